@@ -38,7 +38,7 @@ pub fn check_caller(config: &DcExecConfig, uid: Uid) -> Result<u32, DcExecRefusa
     Ok(allowed)
 }
 
-/// The user id of the configured caller.
+/// Looks up the user id of the one user that exec.conf allows to call dc-exec.
 pub fn caller(config: &DcExecConfig) -> Result<u32, DcExecRefusal> {
     match resolve_uid(&config.caller, Stage::Caller)? {
         0 => Err(DcExecRefusal::by_policy(
@@ -98,7 +98,8 @@ pub fn find_account(config: &DcExecConfig, uid: u32, caller: u32) -> Result<JobU
     })
 }
 
-/// Whether any entry matches. All are looked up: an unknown name is an error, not an entry without effect.
+/// Whether any user or group in a list from exec.conf matches. All are looked up: an unknown name is an error, not an
+/// entry without effect.
 fn any_matches(
     list: &[NameOrId],
     is_it: impl Fn(&NameOrId) -> Result<bool, DcExecRefusal>,

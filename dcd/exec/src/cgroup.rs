@@ -18,9 +18,9 @@ use std::fs::File;
 use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// The files a user must be able to write to make groups below a delegated one.
+/// The files of a delegated cgroup that the user must be able to write to create cgroups below it.
 const DELEGATED_FILES: [&str; 3] = ["cgroup.procs", "cgroup.threads", "cgroup.subtree_control"];
-/// The deepest nesting of groups that is removed.
+/// Maximum depth of nested cgroups below a job's that are listed or removed.
 const DEPTH_MAX: usize = 32;
 
 /// The opened parent of all jobs' cgroups in one hierarchy.
@@ -51,7 +51,7 @@ impl JobCgroupParent {
         Ok(all)
     }
 
-    /// Moves this process into the job's group, creating it if missing.
+    /// Moves this process into the job's cgroup, creating it if missing.
     ///
     /// # Errors
     /// When the cgroup cannot be created, delegated or entered, or is another user's.
@@ -98,7 +98,7 @@ impl JobCgroupParent {
         write(&processes, b"0").map(drop).map_err(refusal("enter"))
     }
 
-    /// The job's group, if there is one and it is the user's.
+    /// Opens the job's cgroup, if there is one and it belongs to the job's user.
     pub fn find(&self, request: &DcExecRequest) -> Result<Option<OwnedFd>, DcExecRefusal> {
         let name = cgroup_name(request);
         let refusal = |what: &str| DcExecRefusal::from_errno(Stage::Cgroup, format!("cannot {what} {name}"));
@@ -112,7 +112,7 @@ impl JobCgroupParent {
         }
     }
 
-    /// Removes the job's group, in which nothing may run any more.
+    /// Removes the job's cgroup, in which nothing may run any more.
     pub fn remove(&self, request: &DcExecRequest) -> Result<(), DcExecRefusal> {
         let Some(group) = self.find(request)? else { return Ok(()) };
         let name = cgroup_name(request);
@@ -124,7 +124,7 @@ impl JobCgroupParent {
     }
 }
 
-/// The processes of a group, and of all groups below it.
+/// Lists the processes of a cgroup, and of all cgroups below it.
 pub fn processes(group: &OwnedFd, depth: usize) -> nix::Result<Vec<Pid>> {
     let mut list = String::new();
     // A threaded group lists none, and a group may vanish meanwhile.
@@ -148,7 +148,7 @@ pub fn processes(group: &OwnedFd, depth: usize) -> nix::Result<Vec<Pid>> {
     Ok(pids)
 }
 
-/// Reads a short file of a group.
+/// Reads a short control file of a cgroup.
 fn text(group: &OwnedFd, file: &str) -> nix::Result<Vec<u8>> {
     let mut bytes = vec![0; 1 << 16];
     let count = read(open_beneath(group.as_fd(), file, OFlag::O_RDONLY)?, &mut bytes)?;

@@ -11,9 +11,11 @@ use nix::unistd::{UnlinkatFlags, unlinkat};
 use std::ffi::CStr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
-/// Deeper directories are moved up first, so that neither descriptors nor stack run out.
+/// Maximum depth to which a job's directory is descended during removal. Deeper directories are moved up first, so that
+/// neither descriptors nor stack run out.
 const DEPTH_MAX: usize = 64;
-/// Passes over the whole tree: several where directories are deep, or the user keeps making files.
+/// Maximum number of passes to empty a job's directory: several are needed where directories are deep, or the user
+/// keeps making files.
 const PASSES_MAX: u32 = 10_000;
 
 /// Removes everything in a directory.

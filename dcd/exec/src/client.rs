@@ -6,7 +6,7 @@ use crate::stage::Stage;
 use std::fmt;
 
 impl DcExecRequest {
-    /// A request without signal, digest, lease and name.
+    /// Creates a request to dc-exec for a user's job, with no signal, digest, lease or name set.
     #[must_use]
     pub fn new(verb: DcExecVerb, uid: u32, job: [u8; 16]) -> Self {
         Self { verb, uid, signal: 0, job, digest: [0; 32], first_lease_ms: 0, name: String::new() }
@@ -29,7 +29,7 @@ impl DcExecRequest {
     }
 }
 
-/// The bytes are not a valid reply of this version.
+/// The error for bytes that are not a valid reply from this version of dc-exec.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DcExecReplyError;
 

@@ -5,20 +5,20 @@ use nix::sys::resource::Resource;
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
 
-/// The configuration file. No option and no variable can name another one.
+/// The path of dc-exec's configuration file. No option and no variable can name another one.
 pub const CONFIG_PATH: &str = "/etc/dc/exec.conf";
 pub const CONFIG_BYTES_MAX: usize = 64 << 10;
-/// User ids below this are the system's own accounts.
+/// The default lowest user id that may run jobs: those below are the system's own accounts.
 const UID_MIN: u32 = 1000;
 
-/// An account or a group, as written in the file.
+/// A user or a group as written in exec.conf: by name or by number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NameOrId {
     Id(u32),
     Name(String),
 }
 
-/// A resource limit of the starter: soft and hard.
+/// A resource limit (rlimit) that dc-exec sets for the starter, as both soft and hard limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StarterResourceLimit {
     pub resource: Resource,
@@ -164,7 +164,7 @@ fn line_error(line: usize, why: impl Into<String>) -> DcExecConfigError {
     DcExecConfigError { line, why: why.into() }
 }
 
-/// A plain decimal number: no sign, no leading zero.
+/// Parses a plain decimal number: no sign, no leading zero.
 fn parse_number<T: std::str::FromStr + ToString>(
     (text, line): ExecConfValue<'_>,
 ) -> Result<T, DcExecConfigError> {
@@ -183,7 +183,8 @@ fn parse_name_or_id((text, line): ExecConfValue<'_>) -> Result<NameOrId, DcExecC
     Ok(NameOrId::Name(text.to_owned()))
 }
 
-/// Names and numbers separated by blanks; at least one, so that a list cannot be empty by mistake.
+/// Parses a list of user or group names and numbers, separated by blanks; at least one, so that a list cannot be empty
+/// by mistake.
 fn parse_list((text, line): ExecConfValue<'_>) -> Result<Vec<NameOrId>, DcExecConfigError> {
     if text.is_empty() {
         return Err(line_error(line, "the list is empty: leave the line out"));
@@ -191,7 +192,7 @@ fn parse_list((text, line): ExecConfValue<'_>) -> Result<Vec<NameOrId>, DcExecCo
     text.split_ascii_whitespace().map(|word| parse_name_or_id((word, line))).collect()
 }
 
-/// An absolute path without `.`, `..` or doubled slashes.
+/// Parses an absolute path without `.`, `..` or doubled slashes.
 fn parse_path((text, line): ExecConfValue<'_>) -> Result<PathBuf, DcExecConfigError> {
     let path = Path::new(text);
     let plain = path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)));

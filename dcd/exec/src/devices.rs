@@ -13,7 +13,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 
 const PROG_TYPE_CGROUP_DEVICE: u32 = 15;
 const ATTACH_CGROUP_DEVICE: u32 = 6;
-/// With this flag the programs of all enclosing groups apply too, and only root can detach one.
+/// The BPF attach flag with which the programs of all enclosing cgroups apply too, and only root can detach one.
 const ALLOW_MULTI: u32 = 2;
 const DEVICE_CHAR: i32 = 2;
 /// The maximum number of BPF programs of one type on a cgroup.
@@ -28,7 +28,7 @@ pub struct DeviceAccess {
 }
 
 impl DeviceAccess {
-    /// Formats a list as in a request: `+195:0-195:1`.
+    /// Formats a list of allowed (`+`) and denied (`-`) devices as in a request to dc-exec: `+195:0-195:1`.
     #[must_use]
     pub fn format_list(list: &[Self]) -> String {
         list.iter()
@@ -80,7 +80,7 @@ fn write_rule(
     }
 }
 
-/// Denies exactly these devices, by major and minor number, to a group of version 2 and all below it. Needs root.
+/// Denies exactly these devices, by major and minor number, to a cgroup of version 2 and all below it. Needs root.
 pub fn deny_devices(group: BorrowedFd<'_>, denied: &[(u32, u32)]) -> nix::Result<()> {
     let (group, code, mut ids) =
         (group.as_raw_fd() as u32, device_filter_program(denied), [0_u32; PROGRAMS_MAX]);
@@ -104,7 +104,7 @@ pub fn deny_devices(group: BorrowedFd<'_>, denied: &[(u32, u32)]) -> nix::Result
     Ok(())
 }
 
-/// An address as the two words of a 64-bit field.
+/// Splits an address into the two 32-bit words of a 64-bit field of `bpf_attr`.
 fn split_address(address: usize) -> [u32; 2] {
     let (low, high) = (address as u32, (address as u64 >> 32) as u32);
     if cfg!(target_endian = "little") { [low, high] } else { [high, low] }
@@ -119,7 +119,8 @@ struct BpfInstruction {
     value: i32,
 }
 
-/// A program that gets the kind of access, the major and the minor number, and returns 1 to allow it.
+/// Builds the BPF program that denies these character devices. It gets the kind of access, the major and the minor
+/// number, and returns 1 to allow it.
 fn device_filter_program(denied: &[(u32, u32)]) -> Vec<BpfInstruction> {
     let instruction = |code, to: u8, from: u8, offset, value| {
         let registers = if cfg!(target_endian = "little") { from << 4 | to } else { to << 4 | from };

@@ -14,10 +14,10 @@ use nix::sys::stat::{FileStat, Mode, fchmod, fstat, mkdirat};
 use nix::unistd::{fchown, fsync};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
-/// How often an open is tried while other processes rename files.
+/// How often openat2 is tried when it fails because other processes rename files.
 const TRIES_MAX: u32 = 100;
 
-/// The directory of all jobs, opened.
+/// The open directory that contains the directories of all jobs.
 #[derive(Debug)]
 pub struct JobsRootDir(pub OwnedFd);
 

@@ -49,8 +49,8 @@ pub struct DcExecCall {
 }
 
 impl DcExecCall {
-    /// Runs `args`, the last of which is the request's verb, with only these variables. Of the caller's descriptors it
-    /// gets only standard error and a pidfd.
+    /// Starts dc-exec with `args`, the last of which is the request's verb, and only these environment variables, and
+    /// sends it the request. Of the caller's descriptors it gets only standard error and a pidfd.
     pub fn spawn(
         args: &[CString],
         variables: &[CString],

@@ -19,13 +19,14 @@ use nix::unistd::{Pid, read, write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
-/// The descriptor that may hold a pidfd, or a process's directory in /proc.
+/// The descriptor number at which the caller may pass a pidfd, or a process's directory in /proc.
 pub const PIDFD: i32 = 3;
-/// Without cgroup.kill: how often a group's processes are listed and killed, and the pause between.
+/// How often a cgroup's processes are listed and killed at most, where there is no cgroup.kill. The next constant is
+/// the pause between two passes.
 const PASSES_MAX: u32 = 500;
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Sends the request's signal.
+/// Sends the request's signal to the process of `pidfd`, as the job's user; SIGKILL also goes to the job's cgroup.
 ///
 /// # Errors
 /// When there is no process to signal, or the system refuses.

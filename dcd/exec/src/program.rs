@@ -26,10 +26,10 @@ const USAGE: &str = "usage: dc-exec check | start | kill | remove | open | conne
     All but check take a request from standard input, as dcd writes it, and answer on standard\n\
     output. What is allowed stands in /etc/dc/exec.conf. See dc-exec(8).\n";
 const EXIT_FAILED: u8 = 125;
-/// Time limit for everything but the removal of files.
+/// Time limit for a run of dc-exec, except for the removal of files.
 const TIMEOUT_SECONDS: u32 = 30;
 
-/// Where replies go: the original standard output, which the starter never gets.
+/// The descriptor on which dc-exec replies to dcd: its original standard output, which the starter never gets.
 #[derive(Debug)]
 pub struct DcExecReplyChannel(OwnedFd);
 
@@ -47,7 +47,7 @@ impl DcExecReplyChannel {
         Ok(())
     }
 
-    /// Sends "done" with a descriptor.
+    /// Sends the reply that the request is done, and passes a descriptor with it.
     fn send_fd(&self, fd: BorrowedFd<'_>) -> nix::Result<()> {
         let bytes = DcExecReply::from_status(DcExecReplyStatus::Done).encode();
         let (fds, slices) = ([fd.as_raw_fd()], [IoSlice::new(&bytes)]);
@@ -87,7 +87,7 @@ fn print_and_exit(text: &str, code: ExitCode) -> ExitCode {
     }
 }
 
-/// How a request was completed.
+/// How dc-exec completed a request, which decides its reply.
 enum VerbCompletion {
     Done,
     PassFd(OwnedFd),
@@ -198,7 +198,7 @@ fn read_request(verb: DcExecVerb) -> Result<DcExecRequest, DcExecRefusal> {
     if request.verb == verb { Ok(request) } else { Err(refuse("its verb differs from the command line's")) }
 }
 
-/// Reads to the end, but at most one byte more than allowed.
+/// Reads a file to its end, but at most one byte more than `bytes_max`.
 fn read_all(file: File, bytes_max: usize, stage: Stage) -> Result<Vec<u8>, DcExecRefusal> {
     let mut bytes = Vec::with_capacity(bytes_max + 1);
     let read = file.take(bytes_max as u64 + 1).read_to_end(&mut bytes);
@@ -208,7 +208,7 @@ fn read_all(file: File, bytes_max: usize, stage: Stage) -> Result<Vec<u8>, DcExe
     Ok(bytes)
 }
 
-/// For installation: checks everything that can be checked without a request.
+/// Runs `dc-exec check`, which verifies everything about the installation that can be checked without a request.
 fn check() -> ExitCode {
     match try_check() {
         Ok(text) => print_and_exit(&text, ExitCode::SUCCESS),

@@ -15,7 +15,7 @@ use crate::user::become_user;
 use nix::errno::Errno;
 use nix::unistd::{UnlinkatFlags, alarm, fsync, unlinkat};
 
-/// A cleanup child that takes longer is killed.
+/// How long the child process that empties a job's directory may run before it is killed.
 const REMOVE_TIMEOUT_SECONDS: u32 = 600;
 
 /// Removes the job's control group and directory. A missing one counts as removed.

@@ -17,13 +17,14 @@
 
 use std::fmt;
 
-/// Bytes before the name.
+/// The size of the fixed part of a request to dc-exec, which the name follows.
 pub const REQUEST_BYTES: usize = 72;
 pub const NAME_BYTES_MAX: usize = 160;
 const PATH_COMPONENTS_MAX: usize = 4;
 pub(crate) const MAGIC: &[u8; 4] = b"DCXR";
 pub(crate) const VERSION: u16 = 1;
-/// The only supported kind of proof. The field is reserved for a MUNGE credential.
+/// The code for a request that carries no proof of the user's identity, the only kind supported. The field is reserved
+/// for a MUNGE credential.
 pub(crate) const PROOF_NONE: u8 = 0;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,7 +76,8 @@ pub struct DcExecRequest {
     pub digest: [u8; 32],
     /// For start: how long the starter waits for its first lease; 0 means the starter's default.
     pub first_lease_ms: u32,
-    /// For open: the file below the job's directory; for devices: their list; else empty.
+    /// For `open`, the file's path below the job's directory; for `devices`, the list of allowed and denied devices;
+    /// else empty.
     pub name: String,
 }
 
@@ -187,7 +189,7 @@ impl DcExecRequest {
     }
 }
 
-/// The signals that dcd needs: terminate, kill, stop, continue.
+/// Whether dc-exec may send this signal. Only those that dcd needs are allowed: terminate, kill, stop, continue.
 fn is_allowed_signal(signal: i32) -> bool {
     use nix::libc::{SIGCONT, SIGKILL, SIGSTOP, SIGTERM};
     [SIGTERM, SIGKILL, SIGSTOP, SIGCONT].contains(&signal)

@@ -13,7 +13,7 @@ macro_rules! stages {
         }
 
         impl Stage {
-            /// All steps, in the order of a start.
+            /// All steps at which dc-exec can fail, in the order in which it starts a starter.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
             /// The step with this number.
@@ -55,7 +55,7 @@ stages! {
     Connect = 22, "connect";
 }
 
-/// Why a request failed, completely or in part.
+/// Why a request to dc-exec failed, completely or in part.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DcExecRefusal {
     pub stage: Stage,

@@ -23,12 +23,12 @@ use std::os::unix::ffi::OsStrExt;
 
 /// The starter's PATH; a rank has the job's own.
 const PATH: &str = "/usr/local/bin:/usr/bin:/bin";
-/// The starter's option before the milliseconds of its first lease.
+/// The starter's command-line option that gives the length of its first lease, in milliseconds.
 const FIRST_LEASE_OPTION: &str = "--first-lease-ms";
 /// The file that sets the process's protection from the OOM killer.
 const OOM_SCORE_ADJ_PATH: &str = "/proc/self/oom_score_adj";
 
-/// Becomes the job's starter. Does not return on success.
+/// Replaces this process with the job's starter, running as the job's user. Does not return on success.
 pub fn start(
     config: &DcExecConfig,
     request: &DcExecRequest,
@@ -121,7 +121,7 @@ pub fn set_limits(config: &DcExecConfig) -> Result<(), DcExecRefusal> {
     })
 }
 
-/// Opens the starter's file, so that the file executed is the file checked.
+/// Opens and checks the starter's executable, so that the file executed is the file checked.
 ///
 /// # Errors
 /// When anybody but root could change the file, or it is setuid or setgid.

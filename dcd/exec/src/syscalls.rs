@@ -143,7 +143,7 @@ pub fn join_new_keyring() -> nix::Result<()> {
         .map(drop)
 }
 
-/// The kernel's layout: two halves, each of effective, permitted and inheritable.
+/// A process's capability sets in the kernel's layout: two halves, each of effective, permitted and inheritable.
 type CapabilitySets = [[u32; 3]; 2];
 
 /// Drops all remaining capabilities, the ambient and inheritable ones too.

@@ -16,7 +16,8 @@ pub enum TrustedFileKind {
     Directory,
 }
 
-/// Who may own a file; only that owner may have write permission.
+/// The users besides root who may own a trusted file and its parent directories; only the owner may have write
+/// permission.
 #[derive(Clone, Copy, Debug)]
 pub struct TrustedOwners {
     /// A user allowed besides root as owner of the directories on the way.
@@ -29,7 +30,7 @@ impl TrustedOwners {
     pub const ROOT: Self = Self { parent_owner: 0, file_owner: 0 };
 }
 
-/// Opens a path for reading.
+/// Opens a path for reading, checking at each component that only root or a trusted owner could have changed it.
 ///
 /// # Errors
 /// When a component has the wrong type, owner or mode; the message names it.

@@ -36,7 +36,8 @@ pub fn become_user(user: &JobUserAccount, no_new_privs: bool) -> Result<(), DcEx
         .map_err(DcExecRefusal::from_errno(Stage::Descriptors, "cannot be made undumpable"))
 }
 
-/// Verifies the IDs and groups with the kernel, whatever the calls returned.
+/// Verifies with the kernel that this process has only the user's IDs and groups, whatever the calls that set them
+/// returned.
 fn verify_dropped(user: &JobUserAccount) -> Result<(), DcExecRefusal> {
     let by = |what: &str| DcExecRefusal::from_errno(Stage::Verify, what.to_owned());
     let uids = getresuid().map_err(by("getresuid"))?;

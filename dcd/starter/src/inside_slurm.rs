@@ -14,15 +14,17 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-/// Slurm ends a job with SIGCONT to all its processes, and SIGTERM within this time.
+/// Longest time between the SIGCONT and the SIGTERM that Slurm sends to all processes of a job to end it.
 const SIGTERM_AFTER_SIGCONT_MAX: Duration = Duration::from_millis(200);
 const SIGNAL_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// dcd forwards a signal of the step within this time.
+/// Longest time that dcd takes to forward to the starter a signal that Slurm sent to the step.
 const FORWARDED_SIGNAL_WINDOW: Duration = Duration::from_secs(2);
-/// Slurm may signal a rank before its starter. The starter waits this long for its own SIGTERM if a rank has died of one.
+/// How long the starter waits for its own SIGTERM after a rank has died of one: Slurm may signal a rank before its
+/// starter.
 const SIGTERM_WAIT_AFTER_KILL: Duration = Duration::from_secs(1);
-/// A rank that catches SIGTERM may exit with any status. Its end is held back for a hundredth of its run time, within
-/// these bounds; shorter ranks do not wait.
+/// Bounds on how long the starter waits for its own SIGTERM after a rank exits, since a rank that catches SIGTERM may
+/// exit with any status. The wait is a hundredth of the rank's run time; ranks for which that is below the lower bound
+/// do not wait.
 const SIGTERM_WAIT_AFTER_EXIT: [Duration; 2] = [Duration::from_millis(10), Duration::from_millis(50)];
 
 const SLURM_NODE_VARS: [&str; 3] = ["SLURMD_NODENAME", "SLURM_CPUS_ON_NODE", "SLURM_TOPOLOGY_ADDR"];
@@ -127,8 +129,8 @@ impl Starter {
         Some((ran / 100).min(most)).filter(|wait| *wait >= least)
     }
 
-    /// Holds back the ranks' ends until dcd or dcrun sends `Stop`. A scheduler that saw the ends first would relaunch
-    /// the ranks.
+    /// Handles a SIGTERM from Slurm: delays reporting the ranks' exits until dcd or dcrun sends `Stop`. A scheduler
+    /// that saw the exits first would relaunch the ranks.
     fn on_slurm_sigterm(&mut self) {
         self.record_sigterm();
         for key in self.table.keys() {

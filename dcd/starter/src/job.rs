@@ -35,7 +35,7 @@ pub struct StarterJob {
     pub cwd: Option<CString>,
     pub env: RankEnvironment,
     broadcast_dir: Option<Vec<u8>>,
-    /// The time between a signal and SIGKILL.
+    /// The time between an attempt's stop signal and SIGKILL.
     pub grace: Duration,
     /// How long processes that a rank leaves behind may work.
     pub leftover_grace: Duration,
@@ -56,7 +56,7 @@ pub struct StarterJob {
     pub gang_subtasks: Vec<SubtaskId>,
     /// See [`GangCheckpointSets::awaits_copies`].
     awaits_copies: bool,
-    /// Other nodes, or the copies on them, decide which of the gang's sets may be pruned.
+    /// Whether other nodes, or the copies on them, decide which of the gang's checkpoint sets may be pruned.
     needs_agreement: bool,
     /// The initial state of the checkpoint agreement, while a gang that needs one runs.
     agreement: Option<SafeSetAgreement>,
@@ -144,7 +144,8 @@ impl StarterJob {
         }
     }
 
-    /// Raises the limit on open files for ranks with a connection: those of a gang, and callers of `dc_next`.
+    /// Raises the limit on open files to allow for ranks that have a socket to the starter: those of a gang, and
+    /// callers of `dc_next`.
     pub fn raise_nofile_for_sockets(&mut self, ranks: u32) {
         let raised = raise_nofile_limit(ranks, self.files.plan(), true);
         self.rank_nofile_limits = self.rank_nofile_limits.or(raised);
@@ -193,8 +194,8 @@ const STREAM_FDS_MAX: u64 = 7;
 /// Additional descriptors of a gang's rank: its shim's connection, and the list of its subtasks.
 const GANG_RANK_FDS_MAX: u64 = 2;
 
-/// Results that may be synced while other subtasks have their cores. The syncs run in parallel, so that the
-/// file system can combine them.
+/// Maximum number of results that may be syncing to disk while other subtasks already use their cores. The syncs run in
+/// parallel, so that the file system can combine them.
 const SYNCING_RESULTS_MAX: u64 = 128;
 /// Descriptors for each result that is being synced.
 const RESULT_FDS_MAX: u64 = 3;
@@ -202,7 +203,8 @@ const RESULT_FDS_MAX: u64 = 3;
 /// Descriptors reserved for the starter itself.
 const STARTER_FDS_MAX: u64 = 64;
 
-/// Descriptors per rank. Plain pipes take both ends of two pipes during the launch, and two ends after that.
+/// The number of descriptors that the starter needs for each rank's standard streams. Plain pipes take both ends of two
+/// pipes during the launch, and two ends after that.
 fn fds_per_rank(streams: &StreamPlan) -> u64 {
     if uses_only_dcrun_pipes(streams) { 2 } else { STREAM_FDS_MAX }
 }

@@ -55,7 +55,7 @@ pub fn is_urgent_notice(notice: &str) -> bool {
     notice == launch::unexpected_mpi::UNEXPECTED_MPI_NOTICE || notice.starts_with(gang::SPAWN_FAILED_NOTICE)
 }
 
-/// The parts of a starter that the cluster simulator runs.
+/// The starter's lease state machine and report log, exported for the cluster simulator.
 pub mod rules {
     pub use super::serve::lease::{
         REPORT_RETENTION_LEASES, StarterLeaseAction, StarterLeaseEvent, StarterLeaseState, transition,
@@ -70,7 +70,8 @@ use std::time::{Duration, Instant};
 use stdio::pipes::OutputPipes;
 use timers::StarterTimers;
 
-/// Launches per loop iteration: each blocks the loop until the exec is done.
+/// Maximum number of processes launched in one iteration of the event loop: each launch blocks the loop until the exec
+/// is done.
 const LAUNCHES_PER_ITERATION_MAX: usize = 4;
 
 /// Polling interval for prelaunched processes that are about to exec.
@@ -214,7 +215,7 @@ impl Starter {
         })
     }
 
-    /// Runs the loop in a thread of its own, which is the parent of everything it launches. Orphans are
+    /// Runs the event loop in a thread of its own, which is the parent of everything it launches. Orphans are
     /// reparented to the process's first thread, so that its list of children contains only them.
     fn serve(self) {
         std::thread::scope(|scope| scope.spawn(move || self.run_event_loop()).join())
@@ -344,8 +345,8 @@ impl Starter {
         Ok(None)
     }
 
-    /// Waits for events. A timeout of zero means that received messages are still unhandled: then no more are
-    /// read from the socket.
+    /// Waits in poll(2) for any of the starter's descriptors. A timeout of zero means that received control messages
+    /// are still unhandled: then no more are read from the socket.
     fn wait<'a>(&'a self, timeout: Option<Duration>) -> Result<ReadyDescriptors, ClientGone> {
         let readable = PollFlags::POLLIN;
         let mut control = PollFlags::empty();
@@ -402,7 +403,8 @@ impl Starter {
     }
 }
 
-/// How many of the received messages were handled.
+/// Whether one iteration of the event loop handled all received control messages, some of them, or one that ends the
+/// starter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MessageProgress {
     All,
@@ -424,7 +426,8 @@ struct ReadyDescriptors {
     persistent_workers: bool,
 }
 
-/// Rounds up to milliseconds, so that poll(2) does not return just before the timer is due.
+/// Converts a wait to a poll(2) timeout. Rounds up to milliseconds, so that poll(2) does not return just before the
+/// timer is due.
 fn poll_timeout(wait: Option<Duration>) -> PollTimeout {
     match wait {
         None => PollTimeout::NONE,

@@ -1,6 +1,6 @@
 //! Enums with the names that docs/design/starter-states.md uses for their variants.
 
-/// Defines an enum with the names its variants have in the tables.
+/// Defines an enum whose variants know the names they have in the transition tables of docs/design/starter-states.md.
 macro_rules! named_enum {
     ($(#[$doc:meta])* $name:ident { $($(#[$vdoc:meta])* $variant:ident = $text:literal,)* }) => {
         $(#[$doc])*

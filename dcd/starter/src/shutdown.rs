@@ -11,11 +11,11 @@ use nix::poll::{PollFd, PollFlags, poll};
 use std::os::fd::AsFd;
 use std::time::{Duration, Instant};
 
-/// How long dcrun may take to read the last messages.
+/// How long a starter that is shutting down waits for dcrun to read its last messages.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Starter {
-    /// Kills everything that runs. Returns whether no process of the job is left: one that is stuck in the
+    /// Kills all ranks and their descendants. Returns whether no process of the job is left: one that is stuck in the
     /// kernel (on a disk that hangs) has its SIGKILL pending.
     pub(super) fn kill_all(&mut self) -> bool {
         // Process groups are killed first: they contain most processes.

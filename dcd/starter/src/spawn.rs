@@ -1,8 +1,8 @@
 //! Starts the starter process for dcrun: finds its program, starts it and connects its sockets.
 //!
 //! Control (descriptor 3) and output (4) are separate sockets, so a reader that does not read dcrun's output stops the
-//! output, and never a decision. Progress (5) is a memory file, which kernels open as `/proc/<starter>/fd/5`: nothing
-//! of it is left behind, whichever process dies.
+//! output, and never a decision. Progress (5) is a memfd, which ranks open as `/proc/<starter>/fd/5`: nothing of it is
+//! left behind, whichever process dies.
 
 use super::{CONTROL_FD, OUTPUT_FD, PROGRESS_FD, STARTER_ROLE_ARG};
 use crate::client::{FIRST_LEASE_OPTION, RECORD_BINDINGS_OPTION, SERVE_ROLE_ARG};
@@ -56,7 +56,7 @@ pub enum StarterSpawnError {
 /// ranks and exits.
 #[derive(Debug)]
 pub struct StarterProcess {
-    /// Messages in both directions; blocking by default.
+    /// The socket for control messages in both directions; blocking by default.
     pub control: UnixStream,
     /// Output frames from the starter; blocking by default.
     pub output: UnixStream,

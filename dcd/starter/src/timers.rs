@@ -40,7 +40,7 @@ pub enum StarterTimer {
     ThreadDrainTimeout(AttemptKey),
     /// Check whether an attempt has written the requested checkpoint.
     CheckCheckpoint(crate::checkpoint::requests::PendingCheckpointRequest),
-    /// Save the report with this number, unless it is acknowledged.
+    /// Save a script's end report with this sequence number to disk, unless it is acknowledged by now.
     SaveEnds(u64),
 }
 
@@ -63,7 +63,7 @@ impl StarterTimers {
         })
     }
 
-    /// Removes and returns the timers of running attempts, for a pause.
+    /// Removes and returns the timers of running attempts, so that they do not fire while the job is paused.
     pub fn suspend(&mut self) -> Self {
         let keeps_running = |timer| {
             matches!(

@@ -10,7 +10,8 @@ use dc_model::{Attempt, Outcome, SubtaskId};
 use nix::libc::SIGKILL;
 use std::collections::{HashMap, VecDeque};
 
-/// Launches that may wait for acknowledgements. A client that sends more is disconnected.
+/// Maximum number of launches that may be deferred until the starter's reports are acknowledged. A client that sends
+/// more is disconnected.
 const DEFERRED_LAUNCHES_MAX: usize = 32 << 10;
 
 #[derive(Debug, Default)]
@@ -34,7 +35,7 @@ impl LaunchAdmission {
 }
 
 impl Starter {
-    /// Handles a new launch; returns it if it is to be started at once.
+    /// Accepts, defers or rejects a request to launch an attempt; returns the launch if it is to be started at once.
     pub(crate) fn admit(
         &mut self,
         launch: Box<AttemptLaunch>,
@@ -54,7 +55,7 @@ impl Starter {
         Ok(self.supersede_older_attempt(launch))
     }
 
-    /// Records the attempt number; returns whether it is new and the lease is valid.
+    /// Records a launch's attempt number; returns whether the attempt is new and the starter's lease is valid.
     fn accept_attempt(&mut self, launch: &AttemptLaunch) -> bool {
         let AttemptLaunch { subtask, attempt, .. } = *launch;
         let fence = self.admission.highest_attempts.entry(subtask).or_insert(Attempt(0));
@@ -70,7 +71,8 @@ impl Starter {
         true
     }
 
-    /// Kills an older attempt of the same subtask first; returns the launch if there is none.
+    /// Returns the launch if its subtask has no older live attempt. Otherwise kills that attempt, and keeps the launch
+    /// until it has ended.
     fn supersede_older_attempt(&mut self, launch: Box<AttemptLaunch>) -> Option<Box<AttemptLaunch>> {
         let Some(older) = self.table.find_by_subtask(launch.subtask) else { return Some(launch) };
         let replaced = self.admission.blocked_by_older.insert(launch.subtask, launch);
@@ -81,7 +83,7 @@ impl Starter {
         None
     }
 
-    /// Handles a new gang; returns it if it is to be started at once.
+    /// Accepts, defers or rejects a request to launch a gang; returns the gang if it is to be started at once.
     pub(crate) fn admit_gang(
         &mut self,
         gang: Box<GangLaunch>,

@@ -20,9 +20,9 @@ use std::time::{Duration, Instant};
 
 /// Interval at which leftover processes are checked.
 const LEFTOVER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Shortest time in which work can be measured, however short the grace period is.
+/// Shortest interval over which the activity of leftover processes is measured, however short the grace period is.
 const LEFTOVER_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// Processes named in one notice.
+/// Maximum number of leftover processes that one notice to the user names.
 const PROCESSES_PER_NOTICE_MAX: usize = 5;
 /// How many attempts get a notice about idle leftovers. Every subtask of a job may leave the same agent behind.
 const LEFTOVER_NOTICES_MAX: u32 = 10;
@@ -50,8 +50,8 @@ impl Starter {
         leader.into_iter().chain(self.leftover_pids(key)).collect()
     }
 
-    /// Measures an attempt that is about to be signalled. A shell that dies does not wait for its children, so its
-    /// own usage lacks theirs.
+    /// Records the CPU time and peak memory of an attempt that is about to be signalled. A shell that dies does not
+    /// wait for its children, so its own usage lacks theirs.
     pub(crate) fn sample_usage(&mut self, key: AttemptKey) {
         let usage = ProcessActivity::measure(&self.attempt_processes(key)).usage();
         if let Some(sampled) = self.table.get_mut(key).map(|entry| &mut entry.usage_at_stop) {
@@ -189,7 +189,8 @@ impl Starter {
         self.leftover_pids(key).into_iter().any(|pid| getpgid(Some(pid)).ok() == group)
     }
 
-    /// Signals the process group while a member of it is not reaped: until then its number cannot be reused.
+    /// Signals the process group of an attempt's leftover processes, but only while a member of it is not reaped: until
+    /// then its number cannot be reused.
     pub(crate) fn signal_leftovers(&mut self, key: AttemptKey, signals: &[u8]) {
         let Some(group) = self.table.get(key).and_then(|entry| Some(entry.process?.pid)) else { return };
         if self.has_leftovers_in_group(key) {

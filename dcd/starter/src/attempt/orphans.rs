@@ -13,7 +13,7 @@ use std::collections::HashMap;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum OrphanOwner {
-    /// Identified by its process group, or by the tag in its environment.
+    /// The orphan belongs to this attempt, as its process group or the tag in its environment shows.
     Attempt(AttemptKey),
     /// The orphan's tag names an attempt that has ended.
     Nobody,
@@ -22,7 +22,8 @@ enum OrphanOwner {
     LaunchedUpTo(u64),
 }
 
-/// The known orphans, and the list of children in which they are found.
+/// Tracks the processes that ranks left behind: finds them among the starter's children, and remembers the attempt of
+/// each.
 #[derive(Debug)]
 pub struct OrphanTracker {
     children: OwnChildList,
@@ -40,8 +41,8 @@ pub struct OrphanContext<'a> {
 }
 
 impl OrphanTracker {
-    /// Must be called by the process's first thread, to which orphans are reparented. Ranks are launched by
-    /// another thread, so that the list of orphans is short however many ranks there are.
+    /// Creates the tracker. Must be called by the process's first thread, to which orphans are reparented. Ranks are
+    /// launched by another thread, so that the list of orphans is short however many ranks there are.
     #[must_use]
     pub fn new() -> Self {
         Self { children: OwnChildList::open(), known: HashMap::new(), needs_scan: false }

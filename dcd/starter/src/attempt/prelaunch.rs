@@ -50,7 +50,8 @@ impl Starter {
         true
     }
 
-    /// Prepares a stop: prevents a prelaunched process from calling exec, or records that it has already resumed.
+    /// Prevents a prelaunched process from calling exec because its attempt is to be stopped, or records that it has
+    /// already resumed.
     pub(crate) fn prevent_exec(&mut self, key: AttemptKey) {
         let Some((AttemptState::Held, pid)) =
             self.table.get(key).and_then(|e| Some((e.state, e.process?.pid)))
@@ -79,7 +80,8 @@ impl Starter {
         None
     }
 
-    /// Checks the processes that are about to exec.
+    /// Checks whether the prelaunched processes that were released have called exec, and marks those attempts as
+    /// started.
     pub(crate) fn poll_pending_execs(&mut self) {
         for key in std::mem::take(&mut self.awaiting_exec) {
             match self.table.get(key).map(|entry| entry.state) {
@@ -92,7 +94,7 @@ impl Starter {
         }
     }
 
-    /// Returns whether the process has called exec; if so, frees its launch memory.
+    /// Returns whether the attempt's prelaunched process has called exec; if so, frees its launch memory.
     fn confirm_exec(&mut self, key: AttemptKey) -> bool {
         let Some(pid) = self.table.get(key).and_then(|entry| Some(entry.process?.pid)) else { return false };
         let Some(HeldLaunchState::Executed(launched, since)) = self.launcher.held_state(pid) else {

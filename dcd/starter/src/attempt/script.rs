@@ -19,12 +19,13 @@ use std::io::Write;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
-/// Delay before a script's end is saved to disk. Most ends are acknowledged sooner, and then cost no write.
+/// Delay before a batch script's end report is saved to disk. Most reports are acknowledged sooner, and then cost no
+/// write.
 const END_SAVE_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub struct BatchScriptState {
-    /// Messages for reruns that are about to be launched.
+    /// Messages to write to a script's standard error when its rerun is launched, by subtask.
     remarks: HashMap<SubtaskId, String>,
     pub(crate) tmpdirs: Option<ScriptTmpDirs>,
 }
@@ -57,7 +58,8 @@ impl Starter {
             && self.table.get(key).is_some_and(|it| !self.scripts.remarks.contains_key(&it.launch.subtask))
     }
 
-    /// Writes the message that precedes a launch, and keeps a script's standard error open for further ones.
+    /// Writes dc's pending message, if any, to the standard error of an attempt that is being launched. For a script,
+    /// keeps that descriptor open for further messages.
     pub(crate) fn keep_stderr(&mut self, key: AttemptKey, stderr: BorrowedFd<'_>) {
         let is_script = self.is_script();
         // A truncated file has no earlier run to separate from.
@@ -121,7 +123,8 @@ impl Starter {
         self.scripts.tmpdirs.take().into_iter().for_each(ScriptTmpDirs::finish);
     }
 
-    /// Schedules saving the newest report, which is the end of an attempt that ended by itself.
+    /// Sets a timer to save a script's newest report to disk. That report is the end of an attempt that ended by
+    /// itself.
     pub(crate) fn schedule_save_ends(&mut self) {
         if self.is_script() {
             self.timers.set(

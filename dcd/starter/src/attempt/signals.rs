@@ -10,7 +10,8 @@ use dc_model::SubtaskId;
 use nix::libc::{SIGCONT, SIGSTOP};
 
 impl Starter {
-    /// Signals the ranks of the dcruns below a script, because a script's warning signal is meant for its steps.
+    /// Signals the ranks of the job steps that a batch script has started with dcrun, because a script's warning signal
+    /// is meant for its steps.
     fn signal_step_ranks(&mut self, signal: u8, only: Option<SubtaskId>) {
         let is_target = |entry: &AttemptEntry| only.is_none_or(|only| entry.launch.subtask == only);
         let mut keys = self.table.keys();
@@ -75,7 +76,7 @@ impl Starter {
         }
     }
 
-    /// Freezes an attempt that is launched while all are frozen.
+    /// Sends SIGSTOP to a newly launched attempt if the job's other ranks are stopped by SIGSTOP.
     pub(crate) fn freeze_if_job_frozen(&self, key: AttemptKey) {
         if !self.is_frozen {
             return;

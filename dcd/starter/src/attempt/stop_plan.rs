@@ -10,8 +10,8 @@ use nix::unistd::Pid;
 const MPI_LAUNCHER_PREFIXES: [&str; 8] =
     ["mpirun", "mpiexec", "orterun", "prterun", "orted", "prted", "hydra_pmi_proxy", "pmi_proxy"];
 
-/// Programs that forward the signal to their children. A launcher among the children would cut its ranks' grace period
-/// short.
+/// Names of programs that forward a stop signal to their children. An MPI launcher among the children would cut its
+/// ranks' grace period short.
 const SIGNAL_FORWARDERS: [&str; 3] = ["timeout", "make", "gmake"];
 
 #[must_use]
@@ -19,7 +19,8 @@ pub fn is_mpi_launcher(process_name: &str) -> bool {
     MPI_LAUNCHER_PREFIXES.iter().any(|name| process_name.starts_with(name))
 }
 
-/// Filters that buffer data until their input ends. They catch a signal only to clean up, and then die of it.
+/// Names of pipeline programs that buffer data until their input ends. They catch a signal only to clean up, and then
+/// die of it.
 const BUFFERING_FILTERS: [&str; 9] =
     ["gzip", "pigz", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "lz4", "sort"];
 
@@ -37,7 +38,7 @@ pub enum ProcessStopAction {
 pub struct StopPlan {
     /// The action for each process of the tree.
     pub process_actions: Vec<ProcessStopAction>,
-    /// The programs behind suspended wrappers.
+    /// The programs whose end is awaited before their suspended wrapper processes are signalled.
     pub awaited_programs: Vec<Pid>,
 }
 

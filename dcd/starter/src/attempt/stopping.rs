@@ -10,10 +10,12 @@ use nix::libc::{SIGCONT, SIGSTOP};
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 
-/// Interval at which the programs behind suspended wrappers are checked.
+/// Interval at which a stopping attempt is checked for whether the programs run by its suspended wrapper processes have
+/// ended.
 const WRAPPER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The wrappers of an attempt that get their signal when their programs have ended.
+/// The wrapper processes (shells, for example) of a stopping attempt that are suspended, and get the stop signal once
+/// the programs they run have ended.
 #[derive(Default, Debug)]
 pub struct SuspendedWrappers {
     wrappers: Vec<Pid>,

@@ -28,7 +28,7 @@ use std::time::Instant;
 const UNKNOWN_ATTEMPT_ERROR: ProcessLaunchError =
     ProcessLaunchError { stage: LaunchStage::Clone, errno: nix::errno::Errno::EINVAL as i32 };
 
-/// A prepared launch.
+/// A newly created rank process, with its standard streams and the strings that its exec needs.
 #[derive(Debug)]
 pub(crate) struct PreparedLaunch<T> {
     pub process: T,
@@ -80,7 +80,7 @@ impl Starter {
         }
     }
 
-    /// Carries out one action; returns the event that follows from it immediately, if any.
+    /// Carries out one action of the attempt state machine; returns the event that follows from it immediately, if any.
     fn perform_action(&mut self, key: AttemptKey, action: AttemptAction) -> Option<AttemptEvent> {
         match action {
             AttemptAction::Pick => return self.pick_checkpoint(key),
@@ -210,7 +210,8 @@ impl Starter {
         Ok(LaunchStrings { variables: own, args, program })
     }
 
-    /// Prepares the pipes and everything else that a launch needs, and passes the plan to `how`.
+    /// Prepares an attempt's pipes and everything else that its launch needs, and passes the launch plan to `how`,
+    /// which creates the process.
     pub(crate) fn prepare_and_launch<T>(
         &mut self,
         key: AttemptKey,
@@ -423,7 +424,7 @@ impl Starter {
         self.unblocked_attempts.extend(self.table.take_successor(key));
     }
 
-    /// Reports that another subtask may use the cores while the result is still being synced.
+    /// Reports to dcrun that another subtask may use an attempt's cores while its result is still being synced.
     fn report_cores_released(&mut self, key: AttemptKey) {
         if let Some(launch) = self.table.get(key).map(|entry| &entry.launch) {
             let (subtask, attempt) = (launch.subtask, launch.attempt);
@@ -527,7 +528,8 @@ impl Starter {
         }
     }
 
-    /// Whether the programs behind an attempt's dead shell are still in their grace period.
+    /// Whether an attempt's main process has ended after the stop signal, while the processes it started are still in
+    /// their grace period.
     pub(crate) fn has_stopping_leftovers(&self, key: AttemptKey) -> bool {
         self.table.get(key).is_some_and(|entry| entry.state == AttemptState::Leaving)
     }

@@ -76,7 +76,7 @@ pub struct AttemptEntry {
     pub successor: Option<AttemptKey>,
     /// The attempt whose rank slot and cores this one takes over.
     pub predecessor: Option<AttemptKey>,
-    /// Counts launches: an orphan first seen at some count cannot belong to a later launch.
+    /// The attempt's position in launch order: an orphan first seen at some serial cannot belong to a later launch.
     pub serial: u64,
     /// The checkpoint from which the attempt restarts.
     pub restart_checkpoint: Option<RestartCheckpoint>,
@@ -128,7 +128,7 @@ impl AttemptEntry {
         Some(end_message(&self.launch, &report))
     }
 
-    /// Describes the attempt for the state that is sent to a new connection.
+    /// Summarizes the attempt for the starter's state, which is sent to a client that connects.
     #[must_use]
     pub fn summary(&self) -> StarterAttempt {
         let phase = match self.state {
@@ -163,7 +163,7 @@ pub fn end_message(launch: &AttemptLaunch, report: &AttemptEndReport) -> FromSta
 pub struct AttemptTable {
     entries: SlotMap<AttemptKey, AttemptEntry>,
     by_pid: HashMap<Pid, AttemptKey>,
-    /// By process group, for attempts whose process is reaped while others of its group are left.
+    /// The attempts whose main process is reaped while other processes of its group are left, by process group.
     by_leftover_group: HashMap<Pid, AttemptKey>,
     by_subtask: HashMap<SubtaskId, AttemptKey>,
     local_ranks: LocalRankAllocator,
@@ -213,7 +213,7 @@ impl AttemptTable {
         Some(key)
     }
 
-    /// The serial of the newest attempt.
+    /// The serial number (position in launch order) of the newest attempt.
     #[must_use]
     pub fn serial(&self) -> u64 {
         self.serial
@@ -289,7 +289,8 @@ impl AttemptTable {
         self.entries.keys().collect()
     }
 
-    /// The last in an attempt's chain of successors; the attempt itself if it has none.
+    /// Returns the last of the attempts that wait, one after another, for this attempt's rank slot; the attempt itself
+    /// if none waits.
     #[must_use]
     pub fn last_successor(&self, key: AttemptKey) -> AttemptKey {
         let behind = |key: &AttemptKey| {

@@ -15,10 +15,10 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
-/// Valid checkpoints that are kept per subtask, whatever attempts wrote them.
+/// The number of valid checkpoints that pruning keeps per subtask, whatever attempts wrote them.
 pub const CHECKPOINTS_KEPT: usize = 2;
 
-/// What a helper thread reports to the loop.
+/// What a helper thread reports to the starter's event loop.
 #[derive(Debug)]
 pub enum HelperEvent {
     /// The checkpoint from which an attempt restarts.
@@ -59,7 +59,7 @@ pub enum HelperEvent {
     Notice(String),
 }
 
-/// A set of checkpoints, with each subtask's files.
+/// A checkpoint set from which a gang can restart, with the checkpoint files of each of its attempts.
 pub type PickedCheckpointSet = (Restart, Vec<(AttemptKey, RestartCheckpoint)>);
 
 /// Sends events from helper threads to the event loop: a queue, and an eventfd that wakes the loop.
@@ -93,7 +93,7 @@ pub struct CheckpointLookups {
 }
 
 impl CheckpointLookups {
-    /// Does not start the thread yet: most jobs never need it.
+    /// Creates the event queue, but does not start the lookup thread yet: most jobs never need it.
     pub fn new() -> nix::Result<Self> {
         let wakeup = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
         let (queue, received) = channel();
@@ -176,7 +176,7 @@ impl CheckpointLookups {
     }
 }
 
-/// The answer when nothing was found.
+/// The event that answers a checkpoint query when no checkpoint was found.
 fn empty_reply(query: &CheckpointQuery) -> HelperEvent {
     match query {
         CheckpointQuery::Pick { key, .. } => HelperEvent::Picked { key: *key, origin: None },
@@ -250,7 +250,8 @@ fn run_query(
     }
 }
 
-/// All ranks of a gang continue from one set, or all start from the beginning.
+/// Finds the newest checkpoint sets from which a gang can restart. All its ranks continue from one set, or all start
+/// from the beginning.
 fn pick_set(
     spool: &Path,
     checkpoints: &CheckpointStore,

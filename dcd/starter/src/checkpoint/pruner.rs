@@ -23,29 +23,32 @@ use std::time::{Duration, Instant};
 /// Minimum time between pruning rounds. Pruning reads whole checkpoints, and must not take up a core.
 const PRUNE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// Interval of checks after a disk error, or if directories cannot be watched.
+/// Interval at which checkpoint directories are polled after a disk error, or if inotify cannot watch them.
 const POLL_INTERVAL_MS: u16 = 10_000;
-/// How long the starter's end waits for the last pruning.
+/// How long an exiting starter waits for the last pruning of checkpoints.
 const FINAL_PRUNE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The usual maximum lag of checkpoint copies. A gang's sets within this time are kept: one may be newer than the safe
-/// set.
+/// The usual maximum delay until a checkpoint is copied to another node. A gang's checkpoint sets within this time of
+/// the newest are kept: one may be newer than the safe set.
 const COPY_LAG: Duration = Duration::from_secs(30);
-/// The most sets that are kept besides the two held ones.
+/// Maximum number of a gang's recent checkpoint sets that are kept, besides the two that the safe-set agreement
+/// protects.
 const RECENT_SETS_MAX: usize = SETS_MAX - 2;
 
-/// The subtasks of a gang on this node, whose checkpoints are kept by sets; none in other jobs.
+/// What the pruner knows about a gang, whose checkpoints are kept or removed as whole sets: its subtasks on this node
+/// (none in other jobs), and the safe-set agreement.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct GangCheckpointSets {
     pub subtasks: Vec<SubtaskId>,
-    /// Other nodes have ranks too, and checkpoints on their own disks. After the loss of one the gang needs the set
-    /// that was last copied from there.
+    /// Whether other nodes have ranks too, and checkpoints on their own disks. After the loss of one the gang needs the
+    /// set that was last copied from there.
     pub awaits_copies: bool,
     pub agreement: Option<SafeSetAgreement>,
 }
 
 impl GangCheckpointSets {
-    /// Advances the agreement, and removes the checkpoint sets that are neither held nor recent.
+    /// Takes the next step in the nodes' agreement on a safe checkpoint set, and removes the sets that are neither
+    /// protected by it nor recent.
     fn prune(
         &mut self,
         spool: &Path,
@@ -151,7 +154,7 @@ impl CheckpointPruner {
         }
     }
 
-    /// Ends the thread without waiting for it; [`CheckpointPruner::start`] starts another.
+    /// Ends the pruner thread without waiting for it; [`CheckpointPruner::start`] starts another.
     pub fn stop(&mut self) {
         if let Self::Running { queue, wakeup, .. } = std::mem::replace(self, Self::NotStarted) {
             drop(queue);
@@ -159,7 +162,7 @@ impl CheckpointPruner {
         }
     }
 
-    /// Lets the thread prune one last time, after all attempts have ended.
+    /// Lets the pruner thread prune one last time and end, after all attempts have ended.
     pub fn finish(self) {
         if let Self::Running { queue, wakeup, done } = self {
             drop(queue);
@@ -321,7 +324,8 @@ impl PrunerThread {
         }
     }
 
-    /// Lists all subtasks' directories: at the start, and when events were lost.
+    /// Watches the checkpoint directories of all subtasks and marks them for pruning: at the start, and when inotify
+    /// events were lost.
     fn list_all(&mut self) {
         let entries = std::fs::read_dir(self.spool.join(layout::CHECKPOINT_DIR));
         for entry in entries.into_iter().flatten().flatten() {

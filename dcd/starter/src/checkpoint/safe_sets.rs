@@ -4,7 +4,7 @@
 use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError};
 use dc_model::{Attempt, Restart, SubtaskId};
 
-/// The fence group that these exchanges use, among those of a gang.
+/// The fence group number that a gang's nodes use for their exchanges about the safe checkpoint set.
 pub const SAFE_SET_FENCE_GROUP: u64 = u64::MAX - 1;
 
 /// One node's contribution to an exchange about the safe checkpoint set.
@@ -49,7 +49,7 @@ enum SafeSetPhase {
     /// Waits for the attempt's first set after the given one, to offer it next.
     Waiting(Option<Restart>),
     Offered(Restart),
-    /// The offer of this set is answered.
+    /// The other nodes have answered this node's offer of this checkpoint set.
     Answered(Restart),
     /// This set was announced to the other nodes as the newest on this node.
     Comparing(Restart),
@@ -63,7 +63,7 @@ pub struct SafeSetAgreement {
 }
 
 impl SafeSetAgreement {
-    /// `from` is the checkpoint set from which the attempt restarts.
+    /// Starts the agreement for an attempt of a gang. `from` is the checkpoint set from which the attempt restarts.
     #[must_use]
     pub fn new(attempt: Attempt, from: Option<Restart>) -> Self {
         Self { attempt, safe: from, phase: from.map_or(SafeSetPhase::Waiting(None), SafeSetPhase::Resumed) }
@@ -95,7 +95,7 @@ impl SafeSetAgreement {
         })
     }
 
-    /// Handles the contributions of all nodes.
+    /// Takes the next step of the safe-set agreement, given the contributions of all nodes to the last exchange.
     pub fn on_answer(&mut self, parts: &[SafeSetContribution]) {
         match self.phase {
             SafeSetPhase::Offered(set) => {
@@ -112,7 +112,7 @@ impl SafeSetAgreement {
         }
     }
 
-    /// The sets that must not be pruned: the safe one, and the one that may become safe next.
+    /// The checkpoint sets that must not be pruned: the safe one, and the one that may become safe next.
     #[must_use]
     pub fn protected_sets(&self, sets: &[Restart]) -> Vec<Restart> {
         let next = match self.phase {
@@ -123,7 +123,8 @@ impl SafeSetAgreement {
         self.safe.into_iter().chain(next).collect()
     }
 
-    /// Whether any of the latest sets may turn out to be the next one to offer.
+    /// Whether the nodes are comparing their newest checkpoint sets, so that any of the latest sets may turn out to be
+    /// the next one to offer.
     #[must_use]
     pub fn is_comparing(&self) -> bool {
         matches!(self.phase, SafeSetPhase::Comparing(_))

@@ -6,11 +6,11 @@ use dc_model::wire::{FromStarter, StarterConnectionKind, StarterState, ToStarter
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::Path;
 
-/// How far the owner has handled a starter's reports. Carried from one connection to the next; owners that store the
-/// reports also store this, for use after a restart.
+/// How far a client has handled a starter's numbered reports. Carried from one connection to the next; clients that
+/// store the reports also store this, for use after a restart.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReportCursor {
-    /// The starter's random number. Another starter's reports are numbered from 1 again.
+    /// The random number that identifies the starter process. Another starter's reports are numbered from 1 again.
     pub starter_inc: u64,
     /// All reports up to this number were handled.
     pub seq: u64,
@@ -35,12 +35,12 @@ pub enum StarterControlEvent {
     Transient(FromStarter),
 }
 
-/// The control connection. A starter has only one: a second one replaces the first.
+/// The client's end of the control connection to a starter. A starter has only one: a second one replaces the first.
 #[derive(Debug)]
 pub struct StarterControlClient {
     connection: StarterConnection,
     cursor: Option<ReportCursor>,
-    /// The highest report number on this connection; `None` before the state.
+    /// The highest report number received on this connection; `None` until the starter's state has arrived.
     seen_seq: Option<u64>,
     /// The newest protocol version that the starter knows; 0 before the state is received.
     version: u16,
@@ -84,13 +84,13 @@ impl StarterControlClient {
         self.connection.unsent_bytes() > 0
     }
 
-    /// Bytes that the starter has not read yet: check this before sending more input.
+    /// The number of bytes that are queued for the starter and not yet sent: check this before sending more input.
     #[must_use]
     pub fn unsent_bytes(&self) -> usize {
         self.connection.unsent_bytes()
     }
 
-    /// To be called when the socket is readable, or closed by the starter.
+    /// Reads from the socket. To be called when it is readable, or closed by the starter.
     pub fn on_readable(&mut self) {
         self.connection.on_readable();
     }
@@ -114,7 +114,7 @@ impl StarterControlClient {
         self.send(&ToStarter::Ack { seq });
     }
 
-    /// The next message, without reports that were handled before.
+    /// Returns the starter's next message, skipping reports that were handled before.
     ///
     /// # Errors
     /// [`StarterDisconnect`], once all received messages are returned: drop this connection; another one may be made.
@@ -165,7 +165,7 @@ impl StarterControlClient {
         }
     }
 
-    /// How far reports were handled, for the next connection.
+    /// How far the starter's reports were handled, to be passed to the next connection.
     #[must_use]
     pub fn cursor(&self) -> Option<ReportCursor> {
         self.cursor

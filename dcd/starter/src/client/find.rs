@@ -10,7 +10,7 @@ use nix::sys::stat::fstatat;
 use std::io;
 use std::path::Path;
 
-/// Whether a directory has a starter.
+/// Whether the starter of a job's directory is alive, dead or absent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StarterLiveness {
     /// A starter lives. If it has only just been started its socket may not exist yet.

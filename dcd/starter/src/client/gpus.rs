@@ -14,7 +14,7 @@ pub struct GpuAccessController {
     job: UserJob,
     /// The major and minor number of each GPU's device file.
     device_numbers: Vec<(u32, u32)>,
-    /// Whether a job without a GPU is denied all.
+    /// Whether a job that has no GPU assigned is denied access to all GPUs.
     denies_all_by_default: bool,
     gpus_by_attempt: BTreeMap<(SubtaskId, Attempt), Vec<u32>>,
     /// The access list last sent to dc-exec.
@@ -22,7 +22,8 @@ pub struct GpuAccessController {
 }
 
 impl GpuAccessController {
-    /// `None` where nothing is enforced, or the host has no GPUs whose files can be denied.
+    /// Creates the controller; `None` where nothing is enforced, or the host has no GPUs whose device files can be
+    /// denied.
     pub(super) fn new(exec: &DcExecClient, job: UserJob, host: &StarterHost) -> Option<Self> {
         let device_numbers: Vec<_> = host.gpus.iter().map(|gpu| gpu.device_number).collect::<Option<_>>()?;
         (!device_numbers.is_empty() && host.enforced != Default::default()).then(|| Self {
@@ -35,7 +36,8 @@ impl GpuAccessController {
         })
     }
 
-    /// To be called before the starter gets the message.
+    /// Updates the job's GPU access for the attempts that a command launches. To be called before the starter gets the
+    /// command.
     pub(super) fn on_command(&mut self, command: &ToStarter) {
         let launches = match command {
             ToStarter::Launch(launch) => vec![&**launch],

@@ -20,7 +20,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Timeout for a helper process. Starting or checking takes milliseconds; killing all of a job takes seconds.
+/// Timeout for a helper process that dc-exec runs as the job's user. Starting or checking a starter takes milliseconds;
+/// killing all of a job takes seconds.
 const HELPER_TIMEOUT_MS: u16 = 30_000;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,7 +39,7 @@ pub struct NodeJobDirs {
 }
 
 impl NodeJobDirs {
-    /// `jobs` is the parent of all job directories; `exec` is set if dc-exec is needed.
+    /// Creates the handle. `jobs` is the parent of all job directories; `exec` is set if dc-exec is needed.
     #[must_use]
     pub fn new(jobs: &Path, exec: Option<&DcExecClient>) -> Self {
         Self { jobs: jobs.to_owned(), exec: exec.cloned() }
@@ -81,7 +82,8 @@ impl NodeJobDir {
         &self.dir
     }
 
-    /// Whether dc-exec is needed, so that each operation takes some milliseconds.
+    /// Whether the job belongs to another user, so that each operation goes through dc-exec and takes some
+    /// milliseconds.
     #[must_use]
     pub fn belongs_to_other_user(&self) -> bool {
         self.privileged.is_some()
@@ -126,7 +128,7 @@ impl NodeJobDir {
         }
     }
 
-    /// Whether the directory has a starter.
+    /// Checks whether the job's starter is alive, dead or absent.
     pub fn liveness(&self) -> io::Result<StarterLiveness> {
         match &self.privileged {
             None => liveness(&self.dir),
@@ -134,7 +136,8 @@ impl NodeJobDir {
         }
     }
 
-    /// Kills what a dead starter left; with `by_force` also a live starter. Returns the liveness afterwards.
+    /// Kills the processes that a dead starter left; with `by_force` also a live starter. Returns the starter's
+    /// liveness afterwards.
     pub fn clean_up(&self, by_force: bool) -> io::Result<StarterLiveness> {
         let Some((exec, of)) = &self.privileged else {
             if by_force && liveness(&self.dir)? == StarterLiveness::Alive {

@@ -13,7 +13,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// More than the file ever contains.
+/// Maximum number of bytes read from a starter's lock file: more than the cgroup path that it contains.
 const LOCK_NOTE_BYTES_MAX: u64 = 64 << 10;
 
 /// The held lock on a starter's directory.
@@ -61,7 +61,8 @@ impl StarterLock {
         }
     }
 
-    /// Replaces the lock file's content with a note for whoever finds the lock released.
+    /// Replaces the lock file's content with the path of the starter's cgroup, for whoever finds the lock released and
+    /// cleans up.
     pub fn write_note(&self, text: &[u8]) -> io::Result<()> {
         self.file.set_len(0)?;
         self.file.write_all_at(text, 0)?;
@@ -78,7 +79,7 @@ pub(super) fn is_held(dir: impl AsFd) -> io::Result<Option<bool>> {
     Ok(Some(i32::from(lock.l_type) != libc::F_UNLCK))
 }
 
-/// The note that the last holder has written into the file.
+/// Reads the cgroup path that the last starter has written into the lock file.
 pub(super) fn read_note(dir: impl AsFd) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     if let Some(file) = open_lock_file(dir)? {

@@ -46,8 +46,8 @@ pub const LOCK_FILE: &str = "starter.lock";
 pub const SWEEP_ROLE_ARG: &str = "sweep";
 /// The argument that makes the starter's program serve a directory.
 pub const SERVE_ROLE_ARG: &str = "serve";
-/// The option for how long a starter lives without a lease, in ms.
+/// The starter's command-line option that says how long it lives before it gets its first lease, in ms.
 pub const FIRST_LEASE_OPTION: &str = "--first-lease-ms";
-/// The option for CPUs that are not this machine's: they appear in the ranks' environment, but ranks are not bound to
-/// them.
+/// The starter's command-line option that turns CPU binding off, for CPUs that are not this machine's: they only appear
+/// in the ranks' environment.
 pub const RECORD_BINDINGS_OPTION: &str = "--record-bindings";

@@ -7,7 +7,7 @@ use dc_model::wire::{FromStarter, OutputFrame, OutputPosition, StarterConnection
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::path::Path;
 
-/// A frame's length and kind, in bytes.
+/// The size of an output frame's header (its length and kind), in bytes.
 const FRAME_HEADER_BYTES: u64 = 5;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -22,7 +22,8 @@ pub enum StarterOutputEvent {
     },
 }
 
-/// The output connection. A starter has only one: a second one replaces the first.
+/// The client's end of the connection on which a starter sends its ranks' output. A starter has only one: a second one
+/// replaces the first.
 #[derive(Debug)]
 pub struct StarterOutputReader {
     connection: StarterConnection,
@@ -30,8 +31,8 @@ pub struct StarterOutputReader {
 }
 
 impl StarterOutputReader {
-    /// Connects to the starter of this directory. `have` is the offset up to which output was handled; with `None` the
-    /// starter sends everything that is unacknowledged.
+    /// Connects to the starter of this directory. `received` is the offset up to which output was handled; with `None`
+    /// the starter sends everything that is unacknowledged.
     pub fn connect(dir: &Path, received: Option<OutputPosition>) -> Result<Self, StarterConnectError> {
         let connection =
             StarterConnection::connect(dir, &ToStarter::Open(StarterConnectionKind::Output { received }))?;
@@ -67,7 +68,7 @@ impl StarterOutputReader {
         self.connection.unsent_bytes() > 0
     }
 
-    /// To be called when the socket is readable, or closed by the starter.
+    /// Reads from the socket. To be called when it is readable, or closed by the starter.
     pub fn on_readable(&mut self) {
         self.connection.on_readable();
     }
@@ -82,7 +83,7 @@ impl StarterOutputReader {
         self.connection.on_writable();
     }
 
-    /// The next event.
+    /// Returns the next output frame or start offset that has been received, if any.
     ///
     /// # Errors
     /// [`StarterDisconnect`], once all received frames are returned: drop this connection; another one may be made.

@@ -8,7 +8,7 @@ use std::io::Read;
 use std::path::Path;
 
 pub const ENDS_FILE: &str = "ends";
-/// Enough for all reports that a starter keeps.
+/// Maximum number of bytes read from the file of saved end reports: enough for all reports that a starter keeps.
 const ENDS_FILE_BYTES_MAX: u64 = 8 << 20;
 
 /// Durably replaces the file of saved end reports.

@@ -42,7 +42,7 @@ fn colon_prefixed(stderr: &str) -> String {
     if stderr.is_empty() { String::new() } else { format!(": {stderr}") }
 }
 
-/// A starter that was just started.
+/// A starter process that was just spawned, and may not accept connections yet.
 #[derive(Debug)]
 pub struct PendingStarter {
     pid: Pid,

@@ -10,10 +10,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// The argument after the directory and the job: kill everything.
+/// The sweep helper's optional last argument, after the directory and the job: kill all of the job's processes.
 const KILL_ARG: &str = "kill";
 
-/// The exit status for each result; dc's own errors have another.
+/// The sweep helper's exit status for each liveness of a starter; dc's own errors have another.
 const LIVENESS_BY_EXIT_STATUS: [(u8, StarterLiveness); 3] =
     [(0, StarterLiveness::Absent), (3, StarterLiveness::Alive), (4, StarterLiveness::Dead)];
 
@@ -23,7 +23,7 @@ pub(crate) fn liveness_from_status(status: u8) -> Option<StarterLiveness> {
     LIVENESS_BY_EXIT_STATUS.iter().find(|row| row.0 == status).map(|row| row.1)
 }
 
-/// The program, with the arguments after `sweep`: DIRECTORY JOB [kill].
+/// Runs the sweep helper, with the arguments after `sweep`: DIRECTORY JOB [kill].
 #[must_use]
 pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let dir = args.next().map(PathBuf::from);

@@ -89,7 +89,7 @@ impl Starter {
         }
     }
 
-    /// Records why the control connection is refused.
+    /// Records why the client on the control connection is refused, and returns the error that closes the connection.
     pub(crate) fn reject_client(&mut self, why: impl Into<String>) -> ClientGone {
         self.link.refusal_reason = why.into();
         ClientGone

@@ -6,7 +6,8 @@ use dc_model::{Attempt, SubtaskId};
 use std::collections::{HashMap, VecDeque};
 use std::time::Instant;
 
-/// Unacknowledged reports above which nothing more is launched. Attempts that run by then add a few each.
+/// The number of unacknowledged reports at which a starter stops launching attempts. Attempts that run by then add a
+/// few each.
 pub const UNACKED_REPORTS_MAX: usize = 32 << 10;
 
 #[derive(Debug)]
@@ -18,7 +19,8 @@ struct UnackedReport {
 }
 
 impl UnackedReport {
-    /// The end report with its age, in whole seconds: a shorter delay is not worth correcting in the accounting.
+    /// Returns the end report of an attempt that dc did not stop, with the time since then added in whole seconds: a
+    /// shorter delay is not worth correcting in the accounting.
     fn aged_end(&self) -> Option<FromStarter> {
         self.natural_end
             .clone()
@@ -35,7 +37,7 @@ pub struct ReportLog {
     dropped_notices: u64,
 }
 
-/// An acknowledgement of a report that was never made.
+/// The error for an acknowledgement of a report number that the starter has not used yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AckOutOfRange;
 
@@ -107,8 +109,8 @@ impl ReportLog {
         self.acked_seq
     }
 
-    /// Acknowledges reports up to this number. Returns how many lines were dropped, once that can be
-    /// reported.
+    /// Acknowledges reports up to this number. Returns how many notices were dropped while the log was full, once there
+    /// is room to report that.
     pub fn ack(&mut self, seq: u64) -> Result<Option<u64>, AckOutOfRange> {
         if seq >= self.next_seq() {
             return Err(AckOutOfRange);

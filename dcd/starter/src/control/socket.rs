@@ -14,7 +14,7 @@ use std::os::unix::net::UnixStream;
 
 const READ_BYTES: usize = 64 << 10;
 
-/// Both directions of the control socket.
+/// The starter's end of the control socket, with its receive and send buffers and the log of unacknowledged reports.
 #[derive(Debug)]
 pub struct ControlSocket {
     socket: Option<UnixStream>,
@@ -89,7 +89,7 @@ impl ControlSocket {
         self.batching.add(!matches!(message, FromStarter::Started { .. }));
     }
 
-    /// Queues a line for the user.
+    /// Queues a notice: one line of text that is shown to the user.
     pub fn send_notice(&mut self, text: impl Into<String>) {
         self.send(&FromStarter::Notice { text: text.into() });
     }
@@ -140,8 +140,8 @@ impl ControlSocket {
         self.socket.as_ref()
     }
 
-    /// Takes over a new connection, and sends it the starter's state. The latest pause comes first, so that the
-    /// scheduler knows of it when it applies time limits.
+    /// Takes over a new control connection, and sends it the starter's state. The report of the latest pause of the
+    /// ranks comes first, so that the scheduler knows of it when it applies time limits.
     pub fn attach_client(
         &mut self,
         socket: UnixStream,

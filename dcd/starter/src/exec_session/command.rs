@@ -19,7 +19,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, Command, Stdio};
 
-/// Runs the command and kills what it left behind. Returns the message with its exit status, for the caller to send.
+/// Runs the command of `dcrun --overlap`, and kills the processes it left behind. Returns the message with its exit
+/// status, for the caller to send.
 pub(super) fn run(
     line: &mut BlockingConn<'_>,
     argv: &[Vec<u8>],
@@ -45,7 +46,7 @@ pub(super) fn run(
     ended.map(DataReply::Exited)
 }
 
-/// Starts the command; returns the process, and a pipe that is closed when it exits.
+/// Starts the command of `dcrun --overlap`; returns the process, and a pipe that is closed when it exits.
 fn start(mut command: Command) -> io::Result<(Child, OwnedFd)> {
     become_subreaper()?;
     let (end, held) = io::pipe()?;
@@ -59,7 +60,8 @@ fn start(mut command: Command) -> io::Result<(Child, OwnedFd)> {
     Ok((child, end.into()))
 }
 
-/// Relays the streams until the command has ended and the client has written its output; returns the exit status.
+/// Relays the standard streams of a `dcrun --overlap` command until it has ended and the client has written its output;
+/// returns the exit status.
 fn relay_streams(
     line: &mut BlockingConn<'_>,
     mut child: Child,

@@ -11,9 +11,11 @@ use std::process::{Command, Output, Stdio};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
-/// Timeout for one process; reading the debug information of a large program takes some seconds.
+/// How long the debugger may take for the backtraces of one process; reading the debug information of a large program
+/// takes some seconds.
 const DEBUGGER_TIMEOUT: Duration = Duration::from_secs(60);
-/// Variables of the job that are not meant for the debugger. With the last it would wait for downloads.
+/// The job's environment variables that are removed for the debugger. With `DEBUGINFOD_URLS` it would wait for
+/// downloads.
 const NOT_INHERITED: [&str; 5] =
     ["LD_PRELOAD", "LD_LIBRARY_PATH", "PYTHONHOME", "PYTHONPATH", "DEBUGINFOD_URLS"];
 const GDB_SETTINGS: [&str; 4] =
@@ -96,7 +98,8 @@ fn file_name(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or(path)
 }
 
-/// Reads `TID 7:`, `#0  0x5586 function - /module`, and below that an indented `/file:line:column`.
+/// Parses the output of eu-stack into thread stacks: `TID 7:`, `#0  0x5586 function - /module`, and below that an
+/// indented `/file:line:column`.
 fn parse_eu_stack(text: &str) -> Vec<ThreadStack> {
     let mut threads: Vec<ThreadStack> = Vec::new();
     let mut lines = text.lines().peekable();
@@ -126,8 +129,8 @@ fn parse_eu_stack(text: &str) -> Vec<ThreadStack> {
     threads
 }
 
-/// Reads `Thread 1 (Thread 0x7f (LWP 7) "name"):` or `Thread 1 (process 7 …`, and `#0  function (a=...) at file:line`
-/// or `… from /module`.
+/// Parses gdb's backtraces into thread stacks: `Thread 1 (Thread 0x7f (LWP 7) "name"):` or `Thread 1 (process 7 …`, and
+/// `#0  function (a=...) at file:line` or `… from /module`.
 fn parse_gdb(text: &str) -> Vec<ThreadStack> {
     let mut threads: Vec<ThreadStack> = Vec::new();
     for line in text.lines() {

@@ -118,7 +118,8 @@ impl Starter {
         }
     }
 
-    /// The cores, memory and devices of all ranks on this node: the memory is that of the largest.
+    /// Returns a launch that combines the cores, memory and devices of all ranks on this node: the memory is that of
+    /// the largest.
     fn combined_rank_resources(&self) -> Option<AttemptLaunch> {
         let mut launches = self.table.values().map(|entry| &entry.launch);
         let mut all = AttemptLaunch::clone(launches.next()?);

@@ -13,14 +13,15 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-/// Debuggers that run at the same time, unless there are fewer cores.
+/// Maximum number of debuggers that run at the same time; fewer if there are fewer cores.
 const DEBUGGERS_MAX: usize = 8;
-/// A process found in an uninterruptible wait this many times in a row is not attached: the debugger would hang with
-/// it.
+/// How many times in a row a process must be found in an uninterruptible wait to count as stuck. No debugger is
+/// attached to it then, as it would hang too.
 const STUCK_CHECKS: usize = 10;
 const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Sends all backtraces, and returns the last message.
+/// Sends the backtraces of all ranks and their descendants to the client, and returns the final reply for the caller to
+/// send.
 pub(super) fn send_backtraces(
     line: &mut BlockingConn<'_>,
     ranks: &[SessionTargetProcess],

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
-/// An interval is at least this many times the CPU time of the search before it.
+/// The interval between searches for MPI launchers is at least this many times the CPU time of the previous search.
 const PAUSE_FACTOR: u32 = 200;
 
 fn cpu_time() -> Duration {
@@ -30,7 +30,7 @@ pub struct MpiLauncherWatch {
 }
 
 impl MpiLauncherWatch {
-    /// Sets the timer of the first search, unless a search is due already.
+    /// Sets the timer of the first search for MPI launchers, unless a search is due already.
     pub(crate) fn start(&mut self, timers: &mut StarterTimers) {
         if !std::mem::replace(&mut self.has_timer, true) {
             timers.set(Instant::now() + INTERVAL_MIN, StarterTimer::CheckMpiLaunchers);

@@ -24,7 +24,7 @@ const REAP_POLL_INTERVAL: Duration = Duration::from_millis(2);
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
 const BLOCK_BYTES: u64 = 512;
 
-/// Tracks the writes of all attempts since this node was last idle.
+/// Tracks whether any attempt has written files since this node was last idle.
 #[derive(Debug)]
 pub struct FileWriteWatch {
     bytes_before: u64,
@@ -70,8 +70,8 @@ impl Starter {
         }
     }
 
-    /// Determines an ended attempt's footprint. Returns whether its report must wait for a search, after which this is
-    /// called again.
+    /// Determines whether an ended attempt has written files (its footprint). Returns whether its report must wait for
+    /// a search for changed files, after which this is called again.
     pub(super) fn awaits_footprint(&mut self, key: AttemptKey) -> bool {
         let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else { return false };
         let (Some(report), Some(watch), None) = (entry.report, &mut self.write_watch, entry.footprint) else {
@@ -101,7 +101,7 @@ impl Starter {
         false
     }
 
-    /// Starts the search once all processes are reaped: only then are their writes counted.
+    /// Starts the search for changed files once all processes are reaped: only then are their writes counted.
     pub(super) fn poll_footprint(&mut self, now: Instant) {
         let is_all_reaped = self.gang.is_none() && self.orphans.is_empty();
         let Some(watch) = &mut self.write_watch else { return };
@@ -128,8 +128,8 @@ impl Starter {
         );
     }
 
-    /// Handles the end of the search with this deadline. It may be that of an earlier attempt, which did not wait for
-    /// it.
+    /// Handles the end of the search for changed files that has this deadline. It may be that of an earlier attempt,
+    /// which did not wait for it.
     pub(super) fn on_write_search_done(&mut self, deadline: Instant, is_found: bool) {
         if self.write_watch.as_ref().is_some_and(|watch| watch.deadline == Some(deadline)) {
             self.resolve_footprint(if is_found {
@@ -155,7 +155,8 @@ impl FileWriteWatch {
         written_bytes().map_or(u64::MAX, |bytes| bytes.saturating_sub(self.bytes_before))
     }
 
-    /// Whether the count alone shows a write. If ranks write their streams to files, the search has to subtract those.
+    /// Whether Linux's count of written bytes alone shows that a file was written. If ranks write their streams to
+    /// files, the search for changed files has to subtract those.
     fn has_written(&self) -> bool {
         self.counted_bytes() > 0 && !self.search.has_direct_streams()
     }

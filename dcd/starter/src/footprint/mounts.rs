@@ -16,7 +16,7 @@ const SHARED_MEMORY: &str = "/dev/shm";
 pub struct UncountedMounts {
     /// Mount points of in-memory file systems, which are small enough to be searched.
     pub in_memory: Vec<PathBuf>,
-    /// Whether there are other uncounted file systems, which are too large to search.
+    /// Whether there are other file systems on which Linux does not count writes; they are too large to search.
     pub has_others: bool,
 }
 

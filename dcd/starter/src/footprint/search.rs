@@ -14,7 +14,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The search aborts after this many entries, because the other ranks wait for its result.
+/// Maximum number of directory entries that the search for changed files visits, because the other ranks wait for its
+/// result.
 const ENTRIES_MAX: usize = 20_000;
 const ARGUMENT_PATHS_MAX: usize = 64;
 /// Name prefixes of shared memory and session files: of dc, MPI libraries, their transports, and OpenMP.
@@ -65,7 +66,8 @@ pub struct ChangedFileSearch {
 }
 
 impl ChangedFileSearch {
-    /// Starts recording at the current time. `directory` is the ranks' working directory, if it is not the starter's.
+    /// Creates a search for the files that change from now on. `directory` is the ranks' working directory, if it is
+    /// not the starter's.
     #[must_use]
     pub fn from_now(directory: Option<&CStr>, spool: &Path) -> Self {
         // Files get their times from the coarse clock.
@@ -134,7 +136,8 @@ impl ChangedFileSearch {
             || mounts.in_memory.iter().any(|place| walk.has_changes_under(place, true))
     }
 
-    /// A lower bound of the bytes that Linux has counted for the streams: their new pages.
+    /// A lower bound of the written bytes that Linux has counted for the ranks' stdout and stderr files: their new
+    /// pages.
     fn stream_bytes(&self, mounts: &UncountedMounts) -> u64 {
         let page = sysconf(SysconfVar::PAGE_SIZE).ok().flatten().map_or(1, |bytes| bytes as u64);
         let in_memory: Vec<_> =

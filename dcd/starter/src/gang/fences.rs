@@ -8,7 +8,8 @@ use dc_model::wire::{FromStarter, MpiFence, MpiFenceId};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Time without an answer after which a contribution is resent. Doubles up to the second value.
+/// Time without an answer after which a node resends its contribution to an MPI fence. Starts at the first value and
+/// doubles up to the second.
 const FENCE_RESEND_INTERVALS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(8)];
 
 #[derive(Debug)]
@@ -57,8 +58,8 @@ impl FenceContributions {
         pending.into_iter().chain(self.answered.get(&id.group)).find(|part| part.id == id)
     }
 
-    /// Called at the start of a fence and at each deadline. Returns the contribution, if it must be sent, and the time
-    /// to the next deadline.
+    /// Decides whether to send this node's contribution to a fence, at its start and at each resend deadline. Returns
+    /// the contribution, if it must be sent, and the time to the next deadline.
     fn on_deadline(&mut self, id: MpiFenceId) -> Option<(Option<MpiFence>, Duration)> {
         let pending = self.pending(id)?;
         let wait = pending.resend_interval;
@@ -67,8 +68,8 @@ impl FenceContributions {
         Some((is_silent.then(|| pending.part.clone()), wait))
     }
 
-    /// Adds a piece, and returns the whole answer after the last one. After a gap, pieces are dropped until they
-    /// restart from the beginning.
+    /// Adds a chunk of a fence's answer, and returns the whole answer after the last one. After a gap, chunks are
+    /// dropped until they restart from the beginning.
     fn on_piece(&mut self, piece: MpiFence) -> Option<MpiFence> {
         let pending = self.pending(piece.id)?;
         if piece.bytes_before == 0 {
@@ -83,7 +84,7 @@ impl FenceContributions {
             .then(|| MpiFence::unchunked(piece.id, piece.nodes, std::mem::take(&mut pending.answer)))
     }
 
-    /// Returns whether this node was waiting for the answer.
+    /// Marks a fence as answered; returns whether this node was waiting for the answer.
     pub(super) fn on_answer(&mut self, id: MpiFenceId) -> bool {
         let is_awaited = self.pending(id).is_some();
         if is_awaited {

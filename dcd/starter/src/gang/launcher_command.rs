@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 /// Shared memory of Open MPI 4 for all ranks (8 MiB), and for each (4 MiB at most), with some reserve.
 const SHM_BASE_BYTES: u64 = 12 << 20;
 const SHM_PER_RANK_BYTES: u64 = 5 << 20;
-/// Variables inherited from Slurm that mislead Intel MPI: it guesses the ranks' nodes from the first, and looks for
-/// srun because of the second.
+/// Variables inherited from Slurm that mislead Intel MPI: it guesses the ranks' nodes from `SLURM_TASKS_PER_NODE`, and
+/// looks for srun because of `I_MPI_PMI_LIBRARY`.
 const MISLEADING_SLURM_VARS: [&CStr; 2] = [c"SLURM_TASKS_PER_NODE", c"I_MPI_PMI_LIBRARY"];
 /// Settings that stop Intel MPI and MVAPICH from binding ranks in the library.
 pub const DISABLE_MPI_BINDING_VARS: [(&str, &str); 2] = [("I_MPI_PIN", "0"), ("MV2_ENABLE_AFFINITY", "0")];
@@ -65,7 +65,7 @@ pub fn launcher_argv(
     args.into_iter().map(CString::new).collect()
 }
 
-/// The launcher's own variables, which override the job's.
+/// The environment variables that dc sets for the MPI launcher, which override the job's.
 pub fn variables(family: MpiFamily, directory: Option<&Path>, has: impl Fn(&str) -> bool) -> Vec<String> {
     let mut variables = Vec::new();
     match family {

@@ -32,7 +32,8 @@ pub enum GangSocketEvent {
     PmixServer,
 }
 
-/// The listening socket and its connections.
+/// The sockets of a gang under one epoll descriptor: the listening socket for shims, their connections, and those of
+/// ranks and the PMIx server.
 #[derive(Debug)]
 pub struct GangListener {
     epoll: Epoll,
@@ -44,7 +45,7 @@ pub struct GangListener {
 }
 
 impl GangListener {
-    /// Listens for this many shims.
+    /// Opens a listening socket for the shims of this many ranks.
     pub fn open(ranks: usize) -> nix::Result<Self> {
         let mut random = [0; 2 * TOKEN_BYTES];
         let drawn = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut random));
@@ -80,7 +81,7 @@ impl GangListener {
         )
     }
 
-    /// The value of the variable by which shims find the starter.
+    /// The socket's name and token, as the value of the environment variable by which shims find the starter.
     #[must_use]
     pub fn address(&self) -> String {
         format!("{}:{}", self.name, hex(&self.token))
@@ -154,7 +155,7 @@ impl GangListener {
         }
     }
 
-    /// Sends a message of one byte, with descriptors.
+    /// Sends a shim a message of one byte, with descriptors.
     pub fn send(&self, index: usize, word: u8, fds: &[BorrowedFd<'_>]) -> nix::Result<()> {
         let connection = self.connections.get(index).and_then(Option::as_ref).ok_or(Errno::ENOTCONN)?;
         let flags = MsgFlags::MSG_NOSIGNAL | MsgFlags::MSG_DONTWAIT;

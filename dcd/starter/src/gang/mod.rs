@@ -43,9 +43,9 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-/// How long the launcher may take to exit after its ranks.
+/// How long the MPI launcher may take to exit after its ranks.
 const LAUNCHER_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Extra descriptors reserved for spawned processes, counted in ranks.
+/// Extra descriptors reserved for the processes of MPI_Comm_spawn, counted in ranks.
 const SPAWNED_FD_RESERVE: usize = 1024;
 
 /// The purpose of a gang's timer.
@@ -101,7 +101,7 @@ pub struct LocalGang {
     serial: u64,
     stage: GangStage,
     slots: Vec<GangRankSlot>,
-    /// The number of each rank's program.
+    /// For each rank, the index of the program it runs.
     programs: Vec<u32>,
     listener: GangListener,
     /// Set if dc launches the ranks itself, without a launcher.
@@ -243,7 +243,8 @@ impl Starter {
         self.gang.iter().flat_map(|gang| &gang.slots).flat_map(|slot| slot.keys.clone()).collect()
     }
 
-    /// Whether this attempt belongs to a gang, which picks checkpoints and starts processes in its own way.
+    /// Whether this attempt belongs to a gang, whose checkpoints are picked and whose processes are started for all
+    /// ranks together.
     pub(super) fn is_gang_member(&self, key: AttemptKey) -> bool {
         self.attempts_sharing_rank(key).is_some()
     }
@@ -474,7 +475,7 @@ impl Starter {
         }
     }
 
-    /// Drops a gang whose ranks are all over, once its launcher has exited too.
+    /// Drops the gang once all its ranks have ended and its MPI launcher has exited too.
     pub(super) fn finish_gang_if_done(&mut self) {
         let Some(gang) = &mut self.gang else { return };
         if gang.stage == GangStage::Picking
@@ -530,7 +531,7 @@ impl Starter {
     }
 }
 
-/// The number of the program of a rank with these subtasks.
+/// The index of the program that a rank with these subtasks runs.
 fn program_index(list: &[wire::AttemptLaunch]) -> u32 {
     list.first().map_or(0, |launch| args::program(launch.args.iter().map(Vec::as_slice)).0)
 }

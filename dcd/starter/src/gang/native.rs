@@ -40,7 +40,7 @@ pub struct MpiWorld {
     pub pmi_server: PmiServer,
     /// The node of each rank.
     pub rank_nodes: Vec<u32>,
-    /// Indexed by slot, like the next two fields.
+    /// The starter's end of each local process's PMI socket. Indexed by slot, like the next two fields.
     sockets: Vec<Option<OwnedFd>>,
     pub pmix_variables: Vec<Vec<Vec<u8>>>,
     pub unlaunched: Vec<(SpawnProgram, SpawnPlacement)>,
@@ -54,7 +54,7 @@ impl MpiWorld {
     }
 }
 
-/// The receiver of an exchange's answer.
+/// What waits for the answer to an exchange of data between a gang's nodes.
 #[derive(Debug)]
 pub enum ExchangeWaiter {
     /// The choice of checkpoints, with the sets on this node.
@@ -139,12 +139,12 @@ impl NativeGang {
         }
     }
 
-    /// The server of the job's own ranks.
+    /// The PMI server of the job's own ranks, as opposed to spawned ones.
     pub(super) fn job_pmi_server(&self) -> &PmiServer {
         &self.worlds[&JOB_WORLD].pmi_server
     }
 
-    /// Whether this node can have spawned processes.
+    /// Whether MPI_Comm_spawn may start processes on this node.
     pub(super) fn may_spawn(&self) -> bool {
         match self.mpi_mode {
             NodeMpiHint::Oversubscribed => true,
@@ -269,7 +269,8 @@ impl Starter {
         Ok((peer_end, to_cstrings(own.into_iter().chain(defaults))))
     }
 
-    /// Launches the rank of a slot; `list` is an additional variable, or empty.
+    /// Launches the MPI rank of a slot. `list` is the `DC_SUBTASK_FILE` variable of a rank with several subtasks, or
+    /// empty.
     pub(super) fn launch_rank(
         &mut self,
         slot: usize,
@@ -360,7 +361,7 @@ impl Starter {
         }
     }
 
-    /// Sends bytes to the nodes of a group, this one included. The waiter gets the bytes of all.
+    /// Starts an all-gather of bytes between the nodes of a group, this one included. The waiter gets the bytes of all.
     pub(super) fn start_exchange(&mut self, waiter: ExchangeWaiter, group: u64, nodes: u32, bytes: Vec<u8>) {
         if nodes <= 1 {
             return self.on_exchanged(waiter, &bytes);
@@ -413,7 +414,7 @@ impl Starter {
         self.fail_job();
     }
 
-    /// Chooses the set of checkpoints: with several nodes, the newest that all of them have.
+    /// Chooses the checkpoint set from which the gang restarts: with several nodes, the newest that all of them have.
     pub(crate) fn on_sets_picked(&mut self, sets: Vec<PickedCheckpointSet>) {
         let Some(nodes) = self.native_gang().map(|native| native.node_count).filter(|nodes| *nodes > 1)
         else {

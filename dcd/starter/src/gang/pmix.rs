@@ -21,15 +21,18 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 
 const PMIX_READ_BYTES: usize = 64 << 10;
-/// libpmix has hwloc discover the machine, for devices that dc never asks it about. That would be most of its start.
+/// Environment variables that turn hwloc's discovery off in the PMIx server. libpmix has hwloc discover the machine,
+/// for devices that dc never asks it about; that would be most of its start.
 const SERVER_VARIABLES: [&CStr; 2] = [c"HWLOC_PLUGINS_PATH=/dev/null", c"HWLOC_COMPONENTS=no_os,stop"];
-/// libpmix's shared-memory store nearly halves the start of 64 ranks, but keeps 8 MiB for each spawned world until the
-/// job ends. Jobs with fewer ranks than this do without it.
+/// The number of ranks from which a job uses libpmix's shared-memory store. The store nearly halves the start of 64
+/// ranks, but keeps 8 MiB for each spawned world until the job ends.
 const SHARED_STORE_RANKS: usize = 16;
-/// Excludes the stores of libpmix 5 and later, which Open MPI 4.1 does not know.
+/// The setting that lets libpmix use its shared-memory store, but excludes the stores of libpmix 5 and later, which
+/// Open MPI 4.1 does not know.
 const SHARED_STORE: &CStr = c"PMIX_MCA_gds=^shmem,shmem2,shmem3";
 const PLAIN_STORE: &CStr = c"PMIX_MCA_gds=hash";
-/// Makes MPI_Init of Open MPI fail, by a component that does not exist. Without a server each rank would be 0 of 1.
+/// The setting that makes MPI_Init of Open MPI fail when there is no PMIx server, by naming a component that does not
+/// exist. Without a server each rank would be 0 of 1.
 const NO_PMIX_SERVER_SETTING: &str = "OMPI_MCA_pml=dc_has_no_pmix_server";
 
 /// The connection to this node's PMIx server.
@@ -110,8 +113,8 @@ impl Starter {
         Ok(())
     }
 
-    /// Registers a world with the PMIx server, with the program and CPUs of each local rank. Returns whether there is a
-    /// server, whose reply launches the world.
+    /// Registers an `MPI_COMM_WORLD` with the PMIx server, with the program and CPUs of each local rank. Returns
+    /// whether there is a server, whose reply launches the world.
     pub(super) fn register_world(&mut self, number: u32, here: Vec<(u32, CpuSet)>) -> bool {
         let Some(native) =
             self.native_gang().filter(|it| it.pmix.as_ref().is_some_and(|pmix| pmix.is_working))

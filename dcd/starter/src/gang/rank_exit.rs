@@ -12,10 +12,11 @@ use nix::libc::SIGKILL;
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 
-/// How long a rank that has called MPI_Abort waits, so that the failure behind it is reported first.
+/// Delay before a rank that has called MPI_Abort is killed, so that the failure behind it is reported first.
 const ABORT_KILL_DELAY: Duration = Duration::from_millis(150);
 
-/// The notice on which srun kills the other tasks of a step: they would wait for this one for ever.
+/// The notice that a task of a step has ended inside MPI. When srun gets it, it kills the other tasks: they would wait
+/// for this one for ever.
 pub const STEP_FAILED_NOTICE: &str = "a task has ended inside MPI: the step is killed";
 
 impl Starter {

@@ -17,13 +17,15 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 pub const SPAWN_FAILED_NOTICE: &str = "MPI_Comm_spawn fails";
-/// The fence group that service rounds use.
+/// The fence group number of the exchanges (rounds) in which a gang's nodes share requests for name, spawn and address
+/// services.
 const ROUND_FENCE_GROUP: u64 = u64::MAX;
-/// How long a spawn waits for the cores of earlier processes. They exit some time after they have disconnected.
+/// How long MPI_Comm_spawn waits for the cores of earlier spawned processes. They exit some time after they have
+/// disconnected.
 const SPAWN_CORES_TIMEOUT: Duration = Duration::from_secs(10);
 const SPAWN_CORES_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The sender of a request.
+/// Where an MPI service request came from, and its reply goes: a rank's PMI socket, or the PMIx server.
 #[derive(Clone, Copy, Debug)]
 pub enum MpiRequester {
     Pmi { world: u32, slot: usize },
@@ -36,7 +38,7 @@ pub struct GangRequests {
     /// This node's requests without a reply, by number.
     pending: BTreeMap<u32, (MpiRequester, MpiServiceRequest, Instant)>,
     last_number: u32,
-    /// The posts for the next round.
+    /// The requests and answers that this node contributes to the next round.
     posts: Vec<ServicePost>,
     rounds_started: u32,
     is_in_round: bool,
@@ -75,7 +77,8 @@ impl Starter {
         self.run_rounds();
     }
 
-    /// Starts a round if there is something to post. On a single node the round completes at once.
+    /// Starts an exchange round between the gang's nodes if this node has service requests or answers to share. On a
+    /// single node the round completes at once.
     fn run_rounds(&mut self) {
         while let Some(native) = self.native_gang()
             && !native.requests.is_in_round
@@ -87,7 +90,8 @@ impl Starter {
         }
     }
 
-    /// Joins a round that another node may have started, when the scheduler asks for this node's contribution.
+    /// Joins a round of service requests that another node may have started, when the scheduler asks for this node's
+    /// contribution.
     pub(crate) fn on_round_wanted(&mut self, id: MpiFenceId) {
         if let Some(native) = self.native_gang()
             && !native.requests.is_in_round
@@ -102,7 +106,8 @@ impl Starter {
         }
     }
 
-    /// Contributes to the next round; returns the exchange, if there are other nodes to wait for.
+    /// Sends this node's contribution to the next round of service requests; returns the ID of the exchange, if there
+    /// are other nodes to wait for.
     fn join_round(&mut self) -> Option<MpiFenceId> {
         let (spare, free) = self.spare_cores();
         let native = self.native_gang()?;
@@ -137,7 +142,8 @@ impl Starter {
         self.run_rounds();
     }
 
-    /// Applies a completed round. Posts caused by its effects wait until all effects are carried out.
+    /// Applies all nodes' contributions to a completed round of service requests. New posts caused by its effects wait
+    /// until all effects are carried out.
     fn apply_round(&mut self, parts: Vec<RoundContribution>) {
         let Some(native) = self.native_gang() else { return };
         let here = native.node;

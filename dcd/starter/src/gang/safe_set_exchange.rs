@@ -6,7 +6,7 @@ use crate::checkpoint::safe_sets::{SAFE_SET_FENCE_GROUP, SafeSetAgreement, SafeS
 use dc_model::{Attempt, Restart};
 
 impl Starter {
-    /// Enables pruning, once the gang restarts from this set or from scratch.
+    /// Enables the pruning of a gang's checkpoints, once it restarts from this checkpoint set or from scratch.
     pub(super) fn start_pruning(&mut self, from: Option<Restart>) {
         let Some(attempt) = self.native_gang().map(|native| native.attempt) else { return };
         let Some(job) = &mut self.job else { return };
@@ -16,8 +16,8 @@ impl Starter {
         }
     }
 
-    /// Sends this node's contribution, even if it is the gang's only node: its dcd holds it back until it has made
-    /// copies.
+    /// Sends this node's contribution to the agreement on the safe checkpoint set, even if it is the gang's only node:
+    /// its dcd holds it back until it has made copies.
     pub(crate) fn send_safe_set_contribution(&mut self, attempt: Attempt, part: &SafeSetContribution) {
         if let Some(native) = self.native_gang().filter(|native| native.attempt == attempt) {
             native.waiters.insert(SAFE_SET_FENCE_GROUP, ExchangeWaiter::SafeSet);

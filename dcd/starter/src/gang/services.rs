@@ -6,12 +6,12 @@ use crate::pmix::protocol::{Member, MpiServiceReply, MpiServiceRequest, MpiSpawn
 use dc_model::layouts;
 use std::collections::BTreeMap;
 
-/// Total bytes of a job's published names and values.
+/// Maximum total size of the names and values that a job publishes with MPI_Publish_name, in bytes.
 const NAMES_BYTES_MAX: usize = 64 << 20;
-/// The most processes of one spawn, with --oversubscribe too.
+/// Maximum number of processes that one MPI_Comm_spawn may start, even with --oversubscribe.
 pub const SPAWNED_PROCESSES_MAX: u64 = 4096;
 
-/// Identifies a request across all nodes.
+/// Identifies an MPI service request (name, spawn or address) across all nodes of a gang.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MpiRequestId {
     pub node: u32,
@@ -178,8 +178,8 @@ impl GangServices {
         MpiServiceReply::Done(Vec::new())
     }
 
-    /// Places a spawn on free cores, starting with the caller's node. Excess processes are spread evenly, if
-    /// oversubscription is allowed.
+    /// Chooses nodes with free cores for the processes of an MPI_Comm_spawn, starting with the caller's node. Excess
+    /// processes are spread evenly, if oversubscription is allowed.
     fn place_spawn(
         &mut self,
         ticket: MpiRequestId,

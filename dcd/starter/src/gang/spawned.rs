@@ -20,7 +20,7 @@ use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Where a spawned process runs.
+/// Where a process of MPI_Comm_spawn runs: the rank that hosts it, and its CPUs.
 #[derive(Clone, Debug)]
 pub struct SpawnPlacement {
     /// The slot of the host rank.
@@ -74,7 +74,8 @@ impl LocalGang {
 }
 
 impl Starter {
-    /// The slots that can host spawned processes, each with its spare cores and its count of spawned processes.
+    /// The rank slots that can host processes of MPI_Comm_spawn, each with its attempt, its spare cores and its count
+    /// of spawned processes.
     fn spawn_hosts(&self) -> Vec<(usize, &AttemptEntry, u32, u32)> {
         let Some(gang) = &self.gang else { return Vec::new() };
         let slots = gang.slots.iter().enumerate().filter(|(_, slot)| slot.output.is_some());
@@ -87,7 +88,7 @@ impl Starter {
         slots.filter_map(host).collect()
     }
 
-    /// This node's spare cores, and the free ones among them.
+    /// Counts this node's spare cores (those beyond one per rank), and how many of them have no spawned process.
     pub(super) fn spare_cores(&self) -> (u32, u32) {
         let add = |(all, free), (_, _, spare, used): (_, _, u32, u32)| {
             (all + spare, free + spare.saturating_sub(used))
@@ -95,8 +96,8 @@ impl Starter {
         self.spawn_hosts().into_iter().fold((0, 0), add)
     }
 
-    /// Chooses the host of the next spawned process. On a single machine, a process beyond the spare cores may run on
-    /// any CPU of dcrun.
+    /// Chooses the rank that hosts the next process of MPI_Comm_spawn, and its CPUs. On a single machine, a process
+    /// beyond the spare cores may run on any CPU of dcrun.
     fn next_spawn_placement(&self) -> Option<SpawnPlacement> {
         let spawn_hosts = self.spawn_hosts().into_iter();
         let (host, entry, spare, used) =
@@ -266,7 +267,7 @@ impl Starter {
         }
     }
 
-    /// Ends the host of a spawned process that has called MPI_Abort.
+    /// Fails the rank that hosts a spawned process which has called MPI_Abort.
     pub(super) fn end_aborted_spawned(&mut self) {
         let Some(native) = self.native_gang() else { return };
         let abort = |it: &SpawnedProcess| {
@@ -366,7 +367,8 @@ impl Starter {
     }
 }
 
-/// Resolves a program: as named if the name has a slash, else from the spawn's path, `path`, or its directory.
+/// Finds the file of a program for MPI_Comm_spawn: as named if the name has a slash, else in the spawn request's path,
+/// in `path`, or in its working directory.
 fn resolve_program(program: &SpawnProgram, path: &[u8]) -> PathBuf {
     let as_path = |bytes| Path::new(OsStr::from_bytes(bytes));
     let name = as_path(&program.name);

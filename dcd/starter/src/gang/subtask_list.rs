@@ -5,7 +5,8 @@ use dc_model::args::SubtaskArgEntry;
 use dc_model::wire::AttemptLaunch;
 use std::os::unix::ffi::OsStrExt;
 
-/// The line of one subtask: number, cells, block or `-`, checkpoint or `-`, then its arguments, with tabs between.
+/// Formats one subtask's line of `DC_SUBTASK_FILE`: number, cells, block or `-`, checkpoint or `-`, then its arguments,
+/// with tabs between.
 pub fn subtask_line(launch: &AttemptLaunch, origin: Option<&RestartCheckpoint>) -> Vec<u8> {
     let block = launch.block.map_or("-".to_owned(), |block| block.to_string());
     let mut subtask_line = format!("{}\t{}\t{block}\t", launch.subtask, launch.cells).into_bytes();

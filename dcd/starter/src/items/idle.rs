@@ -13,7 +13,7 @@ pub(super) enum WorkerActivity {
     Busy,
 }
 
-/// The highest activity among all processes below a supervisor.
+/// Whether an item worker is idle, sleeping or busy: the highest activity among all processes below its supervisor.
 pub(super) fn descendant_activity(supervisor: Pid) -> WorkerActivity {
     descendants(supervisor).into_iter().map(process_activity).max().unwrap_or(WorkerActivity::Idle)
 }

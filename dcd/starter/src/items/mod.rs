@@ -3,8 +3,9 @@
 //! dcrun: it owns the workers' pipes, and carries out the decisions of the `items` crate.
 //!
 //! Supervisors connect to the node dispatcher's abstract socket. They send u32 numbers: first their subtask, then for
-//! each worker its exit status, or [`SIGNALLED`] and its signal; [`STOPPED`] when the starter stops the rank. The node
-//! dispatcher sends single bytes: [`START`] with the worker's standard input and output, or [`RELEASE`].
+//! each worker its exit status, or [`WORKER_SIGNALLED_FLAG`] and its signal; [`RANK_STOPPED_REPORT`] when the starter
+//! stops the rank. The node dispatcher sends single bytes: [`START_WORKER_COMMAND`] with the worker's standard input
+//! and output, or [`RELEASE_RANK_COMMAND`].
 
 mod idle;
 mod node_dispatcher;

@@ -104,7 +104,8 @@ impl NodeDispatcherLoop {
         Ok(())
     }
 
-    /// Polls, and returns the readiness of `own`, followed by three flags for each slot and each new supervisor.
+    /// Polls all descriptors of the node dispatcher. Returns the readiness of the two in `own`, followed by three flags
+    /// for each worker slot and each new supervisor.
     fn wait(&mut self, own: [PollFd<'_>; 2]) -> Vec<bool> {
         let watches = self
             .slots
@@ -162,7 +163,8 @@ impl NodeDispatcherLoop {
         Some(bytes.len())
     }
 
-    /// Handles a worker's end. Without a report, or if it was stopped, its supervisor is gone too.
+    /// Handles the end of an item worker. Without a report from its supervisor, or if the rank was stopped, the
+    /// supervisor is gone too.
     fn on_worker_ended(&mut self, id: u32, report: Option<u32>) {
         // Read only what is in the pipe at this point: a leftover process may keep writing.
         let mut left = self.slots.get(&id).map_or(0, WorkerSlot::readable_bytes);
@@ -196,7 +198,7 @@ impl NodeDispatcherLoop {
     }
 }
 
-/// Lets this process run on another one's CPUs too.
+/// Adds another process's CPUs to this process's CPU affinity.
 fn share_cpus(other: Pid) -> nix::Result<()> {
     let (mut own, peer_end) = (sched_getaffinity(Pid::from_raw(0))?, sched_getaffinity(other)?);
     (0..CpuSet::count()).filter(|cpu| peer_end.is_set(*cpu) == Ok(true)).try_for_each(|cpu| own.set(cpu))?;

@@ -22,7 +22,8 @@ use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 use std::time::Duration;
 
-/// How long a supervisor waits for the node dispatcher. Time in which the job is paused does not count.
+/// How long a worker's supervisor tries to connect to the node dispatcher. Time in which the job is paused does not
+/// count.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(90);
 /// Signals that also act on the supervisor. All others that are sent to the rank are left to the worker.
 const UNBLOCKED_SIGNALS: [Signal; 6] =
@@ -105,7 +106,8 @@ impl WorkerSupervisor {
         Ok(Self { program, argv, env, mask, signals, worker: None })
     }
 
-    /// Executes the node dispatcher's commands. Returns true if it released the rank, false if it is gone.
+    /// Executes the node dispatcher's commands, and reports each worker's exit to it. Returns true if the dispatcher
+    /// released the rank, false if it is gone.
     fn serve(&mut self, mut dispatcher: &UnixStream) -> Result<bool, SupervisorFailure> {
         loop {
             let mut fds =
@@ -162,8 +164,8 @@ impl WorkerSupervisor {
     }
 }
 
-/// Terminates this process by SIGTERM. If the starter sent it, as in a preemption, first reports that no item is to
-/// blame.
+/// Terminates the supervisor by SIGTERM. If the starter sent the signal, as in a preemption, first tells the node
+/// dispatcher that no item is to blame.
 fn terminate(mut dispatcher: &UnixStream, sender: Pid) {
     if sender == getppid() {
         let _ = dispatcher.write_all(&STOPPED.to_le_bytes());

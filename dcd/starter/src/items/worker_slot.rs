@@ -16,7 +16,7 @@ use std::io::{IoSlice, Read};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
-/// A filter that sleeps this long without an answer is offered another item.
+/// How long a worker may sleep without answering before it is offered another item, in nanoseconds.
 const SLEEP_NS_MAX: u64 = 10_000_000_000;
 
 #[derive(Debug)]
@@ -39,7 +39,7 @@ struct WorkerPipes {
     output: Option<OwnedFd>,
     /// When the worker was last offered an item while it slept.
     offered_ns: Option<u64>,
-    /// The worker took an item at once while it slept, so sleeping does not mean that it is busy.
+    /// Whether the worker once took an item at once while it slept, so that sleeping does not mean that it is busy.
     always_sleeps: bool,
 }
 
@@ -61,7 +61,8 @@ impl WorkerSlot {
         ]
     }
 
-    /// Reads the supervisor's next number, once its connection is ready; `None` if the supervisor is gone.
+    /// Reads the next u32 that the supervisor has sent (its subtask, or a worker's exit), once its connection is
+    /// readable; `None` if the supervisor is gone.
     pub fn read_report(&mut self) -> Option<u32> {
         let mut number = [0; 4];
         self.supervisor.read_exact(&mut number).ok().map(|()| u32::from_le_bytes(number))
@@ -129,7 +130,7 @@ impl WorkerSlot {
         None
     }
 
-    /// The bytes that wait in the worker's output.
+    /// The number of unread bytes in the worker's output pipe.
     pub fn readable_bytes(&self) -> usize {
         let output = self.pipes.as_ref().and_then(|pipes| pipes.output.as_ref());
         output.and_then(|fd| bytes_readable(fd).ok()).unwrap_or(0)
@@ -142,7 +143,8 @@ impl WorkerSlot {
         self.pipes.as_ref().map_or(0, unread)
     }
 
-    /// Closes the pipes of a worker that has ended. `report` is the supervisor's, unless that is gone too.
+    /// Closes the pipes of a worker that has ended, and returns how it ended. `report` is the exit report of its
+    /// supervisor, `None` if that is gone too.
     pub fn end(&mut self, report: Option<u32>) -> Option<ItemWorkerExit> {
         let unread_bytes = self.unread_bytes() as u64;
         self.pipes.take()?;
@@ -162,7 +164,7 @@ impl WorkerSlot {
         Some(ItemWorkerExit { status, is_signal, rank, text, unread_bytes })
     }
 
-    /// Whether the worker has read everything and wants more.
+    /// Whether the worker has read all its input and waits for more items.
     pub fn is_drained(&mut self, watch: DrainPollSchedule, now_ns: u64) -> bool {
         self.last_checked_ns = now_ns;
         if self.unread_bytes() > 0 {

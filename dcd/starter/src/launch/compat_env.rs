@@ -29,14 +29,14 @@ const LOCAL_RANK_VARS: [&str; 5] = [
 ];
 const CPUS_PER_TASK_VAR: &str = "SLURM_CPUS_PER_TASK";
 
-/// The variables that are the same for all ranks of a job on one node.
+/// The variables of other launchers (Slurm, Open MPI, PMI, Flux) that are the same for all ranks of a job on one node.
 pub(crate) fn shared_vars(ranks: u32, place: &StarterPlacement) -> Vec<NumericVar> {
     let of_all = WORLD_SIZE_VARS.into_iter().map(|name| (name, ranks));
     let of_node = LOCAL_SIZE_VARS.into_iter().map(|name| (name, place.ranks_max));
     of_all.chain(of_node).chain([(NODE_ID_VAR, place.node)]).collect()
 }
 
-/// The variables of one rank.
+/// The variables of other launchers (Slurm, Open MPI, PMI, Flux) that are specific to one rank.
 pub(crate) fn own(rank: u32, local: u32, cores: u32, nodes: u32) -> Vec<NumericVar> {
     let ranks = RANK_VARS.into_iter().map(|name| (name, rank));
     let local_ranks = LOCAL_RANK_VARS.into_iter().map(|name| (name, local));
@@ -51,7 +51,8 @@ pub(crate) fn tasks_per_node_vars(counts: impl IntoIterator<Item = u32>) -> Vec<
     TASKS_PER_NODE_VARS.iter().map(|name| format!("{name}={list}")).collect()
 }
 
-/// Overrides for a rank of an MPI job, whose nodes are all known. `nodes` holds the node of each rank.
+/// The node and rank count variables of other launchers, with exact values for a rank of an MPI job, whose nodes are
+/// all known. `nodes` holds the node of each rank.
 pub(crate) fn gang_vars(node: u32, local: u32, nodes: &[u32]) -> Vec<String> {
     let mut counts = vec![0; nodes.iter().max().map_or(1, |last| *last as usize + 1)];
     nodes.iter().for_each(|node| counts[*node as usize] += 1);

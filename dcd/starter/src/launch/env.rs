@@ -156,7 +156,7 @@ impl RankEnvironment {
         super::mpi_time::preload(&mut self.shared)
     }
 
-    /// Sets the local and the total rank count: an MPI job may restart with another size.
+    /// Sets the variables with the local and the total rank count: an MPI job may restart with another size.
     pub fn set_ranks(&mut self, ranks: u32) {
         for var in &mut self.shared {
             let name = var.to_str().ok().and_then(|text| text.split_once('=')).map_or("", |(name, _)| name);
@@ -178,7 +178,7 @@ impl RankEnvironment {
         &self.position.place().host
     }
 
-    /// Whether other launchers' variables are set too.
+    /// Whether ranks also get the variables of other launchers (Slurm, Open MPI, PMI, Flux).
     #[must_use]
     pub fn is_compat(&self) -> bool {
         self.compat

@@ -5,7 +5,7 @@ use crate::attempt::state_machine::AttemptEvent;
 use crate::attempt::table::AttemptKey;
 use std::collections::VecDeque;
 
-/// Attempts that wait until another attempt ends and frees descriptors.
+/// The attempts whose launch waits until another attempt ends and frees file descriptors.
 #[derive(Debug, Default)]
 pub struct FdWaitQueue {
     keys: VecDeque<AttemptKey>,
@@ -27,7 +27,7 @@ impl Starter {
             || self.table.values().filter(|entry| entry.process.is_some()).take(most).count() < most
     }
 
-    /// Defers a launch; the attempt returns to the `Picking` state.
+    /// Defers an attempt's launch until file descriptors are free; the attempt returns to the `Picking` state.
     pub(crate) fn defer_for_fds(&mut self, key: AttemptKey) -> AttemptEvent {
         self.deferred_launches.keys.push_back(key);
         if !std::mem::replace(&mut self.deferred_launches.is_reported, true)

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 const MPI_TIME_LIBRARY: &str = "libdcmpitime.so";
 const LD_PRELOAD_PREFIX: &[u8] = b"LD_PRELOAD=";
 
-/// Puts the library first in LD_PRELOAD.
+/// Puts the library that measures time outside MPI first in LD_PRELOAD.
 ///
 /// # Errors
 /// A message for the user, if the library cannot be preloaded.
@@ -28,7 +28,7 @@ pub fn preload(vars: &mut Vec<CString>) -> Result<(), String> {
     Ok(())
 }
 
-/// Finds the library relative to PREFIX/bin/dcrun, PREFIX/libexec/dc/dc-starter, or a program in a build directory.
+/// Finds libdcmpitime.so relative to PREFIX/bin/dcrun, PREFIX/libexec/dc/dc-starter, or a program in a build directory.
 fn find_library(program: &Path) -> Option<PathBuf> {
     let directory = program.parent()?;
     let installed = directory.parent().map(|prefix| prefix.join("libexec/dc"));

@@ -5,7 +5,7 @@ use dc_model::Rank;
 use dc_model::wire::{StarterHello, StarterPlacement};
 use std::ffi::CString;
 
-/// The longest list of node names for ranks, in bytes: Linux allows no variable of 128 KiB.
+/// Maximum length of `DC_NODELIST`, in bytes: Linux allows no environment variable of 128 KiB.
 const NODELIST_BYTES_MAX: usize = 120_000;
 
 #[derive(Debug)]

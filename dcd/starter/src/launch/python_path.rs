@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 const PYTHONPATH_PREFIX: &[u8] = b"PYTHONPATH=";
 
-/// The module's directory in the installation of `program`: PREFIX/bin/dcrun or PREFIX/libexec/dc/dc-starter.
+/// Finds the directory of the Python module dcspool in the installation of `program`: PREFIX/bin/dcrun or
+/// PREFIX/libexec/dc/dc-starter.
 #[must_use]
 pub fn module_dir(program: &Path) -> Option<PathBuf> {
     let mut places = program.ancestors().skip(2).take(2).map(|prefix| prefix.join("lib/dc/python"));

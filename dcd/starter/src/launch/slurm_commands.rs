@@ -38,7 +38,7 @@ fn commands_dir_for_program(program: &Path, spool: &Path) -> io::Result<PathBuf>
     Ok(made)
 }
 
-/// Prepends `directory` to PATH, and removes the command directories of other jobs.
+/// Prepends the directory of Slurm's commands to PATH, and removes the command directories of other jobs.
 pub fn prepend_to_path(vars: &mut Vec<CString>, commands_dir: &Path) {
     let commands_dir = commands_dir.as_os_str().as_bytes();
     let at = vars.iter().position(|var| var.as_bytes().starts_with(PATH_PREFIX));

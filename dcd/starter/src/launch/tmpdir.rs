@@ -16,10 +16,11 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
-/// The link in the job's directory. Its name prefix causes it to be removed with the job.
+/// The name of the symbolic link from the job's directory to the list of TMPDIRs made on this node. Its prefix causes
+/// it to be removed with the job.
 const RUN_LIST_LINK: &str = ".tmp-tmpdir";
 
-/// The directories of a script's runs on this node.
+/// The temporary directories (TMPDIR) of a batch script's runs on this node.
 #[derive(Debug)]
 pub struct ScriptTmpDirs {
     run_list: PathBuf,
@@ -36,7 +37,7 @@ fn run_list_path(top: &Path, node: &[u8]) -> PathBuf {
     top.join(path(&[b"@", node].concat()))
 }
 
-/// A node's run list, and its fallback path for when its base directory cannot be used.
+/// Returns the directory that lists a node's TMPDIRs, and its fallback path for when its base directory cannot be used.
 fn with_fallback(list: &Path) -> [PathBuf; 2] {
     let base = list.ancestors().nth(2).and_then(|base| list.strip_prefix(base).ok());
     [list.to_owned(), Path::new(FALLBACK_BASE).join(base.unwrap_or(list))]
@@ -54,7 +55,7 @@ fn is_owned_by_user(dir: &Path) -> bool {
     fs::symlink_metadata(dir).is_ok_and(|it| it.is_dir() && it.uid() == nix::unistd::geteuid().as_raw())
 }
 
-/// Creates the directory of a run, unless it exists.
+/// Creates the TMPDIR of a script's run, unless it exists, and enters it in this node's list.
 fn create_run_dir(list: &Path, run_name: &OsStr) -> io::Result<PathBuf> {
     let make_in = |list: &Path| {
         create_private_dir(list.parent().unwrap_or(list))?;
@@ -84,7 +85,7 @@ fn remove_tree(dir: &Path) {
     let _ = fs::remove_dir_all(dir);
 }
 
-/// Those paths of a run list that exist, in a directory of this user.
+/// Returns those of the two possible paths of a node's TMPDIR list that exist, in a directory of this user.
 fn existing_lists(list: &Path) -> impl Iterator<Item = PathBuf> {
     with_fallback(list)
         .into_iter()
@@ -123,17 +124,17 @@ impl ScriptTmpDirs {
         })
     }
 
-    /// The variables that name the directory of an attempt.
+    /// The environment variables that are set to an attempt's temporary directory.
     pub fn variable_names(&self) -> impl Iterator<Item = &'static str> {
         TMPDIR_VARIABLES.into_iter().chain((!self.keeps_tmpdir).then_some("TMPDIR"))
     }
 
-    /// Makes the directory of an attempt.
+    /// Creates the temporary directory of a script's attempt.
     pub fn create_for_attempt(&self, launch: &AttemptLaunch) -> io::Result<PathBuf> {
         create_run_dir(&self.run_list, run_name(launch).as_ref())
     }
 
-    /// Moves an attempt's directory away at once, and removes its files in a background thread.
+    /// Moves an attempt's temporary directory away at once, and removes its files in a background thread.
     pub fn remove_for_attempt(&mut self, launch: &AttemptLaunch) {
         self.removals.retain(|removal| !removal.is_finished());
         for listed in existing_lists(&self.run_list).map(|list| list.join(run_name(launch))) {

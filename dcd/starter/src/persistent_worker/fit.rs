@@ -41,7 +41,7 @@ impl From<FileStat> for OutputFileId {
     }
 }
 
-/// The files that an attempt was given as standard output and error.
+/// The device and inode numbers of the files that an attempt was given as standard output and error.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct OutputIdentities([Option<OutputFileId>; 2]);
 
@@ -54,8 +54,8 @@ impl OutputIdentities {
         Self([1, 2].map(|fd| stat(format!("/proc/{pid}/fd/{fd}").as_str()).ok().map(OutputFileId::from)))
     }
 
-    /// Whether a process has one of the pipes open under a number that is not in `except`. The pipes are closed after
-    /// their subtask, so later output would be lost.
+    /// Whether a process has one of an attempt's output pipes open under a descriptor number that is not in `except`.
+    /// The pipes are closed after their subtask, so later output would be lost.
     fn are_open_in(self, pid: Pid, except: &[&str]) -> bool {
         let pipes = self.0.iter().flatten().filter(|file| file.is_pipe);
         let names: Vec<String> = pipes.map(|pipe| format!("pipe:[{}]", pipe.inode)).collect();

@@ -29,7 +29,7 @@ use std::io::IoSlice;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-/// How long a process waits for the scheduler's answer, which a restart of a daemon may lose.
+/// How long a process waits in `dc_next` for the scheduler's answer, which a restart of a daemon may lose.
 const NEXT_SUBTASK_TIMEOUT: Duration = Duration::from_secs(5);
 const EVENTS_MAX: usize = 64;
 /// The listener's token in the epoll set; a connection's is its pid.
@@ -190,7 +190,8 @@ impl Starter {
         self.persistent_workers.by_pid.get(&pid)?.done.map(|_| pid)
     }
 
-    /// Starts the successor if the attempt's process waits in `dc_next` and has one. Returns whether that is so.
+    /// Starts an attempt's successor, if it has one and the attempt's process waits in `dc_next`. Returns whether that
+    /// is so.
     pub(super) fn offer_successor(&mut self, key: AttemptKey) -> bool {
         let successor = self.waiting_pid(key).and_then(|_| self.table.get(key)?.successor);
         let Some((successor, entry)) = successor.and_then(|key| Some((key, self.table.get(key)?))) else {
@@ -216,7 +217,7 @@ impl Starter {
             .for_each(|pid| self.persistent_workers.close(pid));
     }
 
-    /// Launches an attempt in its predecessor's process. Returns `None` if that process is gone.
+    /// Hands an attempt to its predecessor's process, which waits in `dc_next`. Returns `None` if that process is gone.
     pub(super) fn launch_in_predecessor(&mut self, key: AttemptKey) -> Option<AttemptEvent> {
         let ahead = self.table.get(key)?.predecessor?;
         self.table.get(ahead).filter(|entry| entry.successor == Some(key) && entry.state.holds_cores())?;

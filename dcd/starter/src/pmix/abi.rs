@@ -8,7 +8,7 @@ use nix::libc::{c_char, c_int, c_void};
 use std::ffi::CStr;
 
 pub const SUCCESS: c_int = 0;
-/// Done at once: the library does not wait for a callback.
+/// The PMIx status for an operation that completed at once: libpmix does not wait for a callback.
 pub const SUCCEEDED: c_int = -157;
 pub const ERROR: c_int = -1;
 pub const EXISTS: c_int = -11;
@@ -75,7 +75,7 @@ pub struct PmixDataArray {
     pub items: *const c_void,
 }
 
-/// The result of a lookup.
+/// A published name with its value and publisher: the result of a PMIx lookup.
 #[repr(C)]
 pub struct PmixPublishedData {
     pub by: PmixProc,
@@ -117,7 +117,8 @@ fn from_c_array(characters: &[c_char]) -> Vec<u8> {
 }
 
 impl PmixProc {
-    /// `job` is the namespace of the job's own ranks; that of a spawned world has its number added.
+    /// Builds the PMIx name of a process. `job` is the namespace of the job's own ranks; that of a spawned world has
+    /// its number added.
     pub fn new(job: &str, Member { world, rank }: Member) -> Self {
         let nspace = if world == JOB_WORLD { job.to_owned() } else { format!("{job}-{world}") };
         Self { nspace: characters(nspace.as_bytes()), rank }
@@ -140,7 +141,7 @@ impl PmixValue {
         Self { kind, data }
     }
 
-    /// The content of a string or of bytes.
+    /// Returns the content of a PMIx value that is a string or a byte object; `None` for other types.
     ///
     /// # Safety
     /// The value must come from libpmix.

@@ -27,7 +27,7 @@ const GROUP_CONSTRUCT: c_int = 0;
 const PERSIST_FIRST_READ: u8 = 1;
 const GROUP_DATA: &str = "pmix.grp.endpt";
 
-/// The library's function that completes a call.
+/// The libpmix callback that completes a rank's pending call, by kind of call.
 enum PmixCompletion {
     Done(PmixOpCallback),
     Bytes(PmixModexCallback),
@@ -44,7 +44,8 @@ struct PmixCallbackState {
     pending: Mutex<PendingPmixCalls>,
 }
 
-/// The calls that wait for a reply, by ticket, each with the argument of its completion.
+/// The calls from libpmix that wait for the starter's reply, by ticket, each with its completion callback and that
+/// callback's argument.
 #[derive(Default)]
 struct PendingPmixCalls {
     last_ticket: u32,
@@ -133,7 +134,7 @@ extern "C" fn on_finalized(who: &PmixProc) -> c_int {
     SUCCEEDED
 }
 
-/// The aborting rank waits for an answer, but is killed before it gets one.
+/// Reports a rank's MPI_Abort to the starter. The rank waits for an answer, but is killed before it gets one.
 extern "C" fn on_abort(who: &PmixProc, _: *mut c_void, code: c_int) -> c_int {
     member(who).into_iter().for_each(|who| send_to_starter(&FromPmixServer::Aborted { who, code }));
     SUCCESS
@@ -319,7 +320,8 @@ fn lend<T>(value: Box<T>) -> (Option<super::abi::PmixReleaseCallback>, *mut c_vo
     (Some(release::<T>), Box::into_raw(value).cast())
 }
 
-/// The first node's proposal for a group's number, and the data of all nodes.
+/// Decodes the nodes' contributions to constructing a PMIx group: returns the first node's proposal for the group's
+/// number, and the data of all nodes.
 fn decode_group(parts: &[u8]) -> Result<(u64, Vec<u8>), DecodeError> {
     let (r, mut number, mut data) = (&mut ByteReader::new(parts), None, Vec::new());
     while !r.rest().is_empty() {

@@ -21,7 +21,7 @@ use std::ptr::null_mut;
 
 const LIBRARY: &CStr = c"libpmix.so.2";
 const VERSION_MIN: u32 = 3;
-/// The prefix of a list that is not encoded otherwise (since version 4).
+/// The prefix that marks a list of hosts or ranks as plain text for libpmix (since version 4).
 const PLAIN_LIST: &str = "raw:";
 
 type PmixInitFn =
@@ -71,7 +71,7 @@ fn check(what: &str, status: c_int) -> Result<(), String> {
     }
 }
 
-/// The library's encoding of a list of hosts, or of their ranks.
+/// Encodes a list of hosts, or of their ranks, in libpmix's format.
 fn encode_list(generate: PmixGenerateFn, list: &[u8]) -> Result<CString, String> {
     let (text, mut made) = (c_string(list)?, null_mut());
     // SAFETY: the function takes a C string, and makes one.
@@ -140,7 +140,8 @@ impl PmixLibrary {
         }
     }
 
-    /// Registers a world, also on nodes without its ranks. Returns the variables of each rank on this node.
+    /// Registers an `MPI_COMM_WORLD` with libpmix, also on nodes without its ranks. Returns the environment variables
+    /// of each rank on this node.
     pub fn register(&self, world: &PmixWorldInfo) -> Result<Vec<Vec<Vec<u8>>>, String> {
         let ranks_of = |node: u32| {
             let ranks = (0u32..).zip(&world.nodes).filter(move |(_, of)| **of == node);
@@ -198,8 +199,8 @@ impl PmixLibrary {
         ranks_of(self.job.node).map(process).map(register).collect()
     }
 
-    /// The data of each rank, starting with its number. If any is given, libpmix does not derive the ranks' nodes and
-    /// local ranks itself.
+    /// Builds the PMIx info array of each rank, starting with its number. If any is given, libpmix does not derive the
+    /// ranks' nodes and local ranks itself.
     fn rank_infos(
         &self,
         world: &PmixWorldInfo,

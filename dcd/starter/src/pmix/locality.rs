@@ -6,7 +6,8 @@ use std::path::Path;
 
 pub const SYSFS_CPU_DIR: &str = "/sys/devices/system/cpu";
 
-/// Open MPI's name of each level, and the file of a CPU that lists the CPUs of its object there.
+/// The levels of the hardware topology: Open MPI's name for each, and the sysfs file that lists the CPUs sharing a
+/// socket, cache or core with a given CPU.
 const TOPOLOGY_LEVELS: [(&str, &str); 5] = [
     ("SK", "topology/core_siblings_list"),
     ("L3", "cache/index3/shared_cpu_list"),

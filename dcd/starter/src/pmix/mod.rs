@@ -50,7 +50,8 @@ fn serve(socket: &UnixStream) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Reads in a separate thread: the starter does not read while it writes, so both sides could otherwise deadlock.
+/// Reads the starter's messages in a separate thread: the starter does not read while it writes, so both sides could
+/// otherwise deadlock.
 fn start_reader(mut socket: UnixStream) -> std::io::Result<Receiver<ToPmixServer>> {
     let (sender, messages) = channel();
     let (mut frames, mut bytes, mut message) = (FrameBuffer::default(), vec![0; READ_BYTES], Vec::new());

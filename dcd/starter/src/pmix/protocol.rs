@@ -5,11 +5,11 @@ use dc_model::wire::{FRAME_BYTES_MAX, write_frame};
 use dc_model::{CpuSet, layouts};
 use std::path::PathBuf;
 
-/// The first argument of the program as a PMIx server.
+/// The first argument that makes the starter's program act as a PMIx server.
 pub const PMIX_ROLE_ARG: &str = "pmix";
-/// Open MPI's session directory, within the library's.
+/// The name of Open MPI's session directory, within the directory for libpmix's files.
 pub const SESSION_DIR: &str = "session";
-/// The number of the world of the job's own ranks. Spawned worlds follow.
+/// The number that identifies the `MPI_COMM_WORLD` of the job's own ranks. Spawned worlds get the following numbers.
 pub const JOB_WORLD: u32 = 0;
 
 /// A process, by its `MPI_COMM_WORLD` and its rank there.
@@ -20,7 +20,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// In place of a rank: all ranks of the world.
+    /// The wildcard rank number that stands for all ranks of an `MPI_COMM_WORLD`.
     pub const ALL: u32 = u32::MAX - 1;
 }
 
@@ -47,10 +47,11 @@ pub struct MpiSpawnRequest {
     pub strands_others: bool,
 }
 
-/// A request that may concern any node of the gang.
+/// A request of an MPI process that may concern any node of the gang: to publish or look up a name, spawn processes, or
+/// get a peer's addresses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MpiServiceRequest {
-    /// With `is_once` the first lookup removes the name.
+    /// Publish a name. With `is_once` the first lookup removes it.
     Publish {
         name: Vec<u8>,
         value: Vec<u8>,
@@ -63,7 +64,7 @@ pub enum MpiServiceRequest {
     Unpublish {
         name: Vec<u8>,
     },
-    /// The reply is the new world's number.
+    /// Start processes for MPI_Comm_spawn. The reply is the new world's number.
     MpiSpawnRequest(MpiSpawnRequest),
     /// The addresses of a process on another node.
     Addresses(Member),
@@ -78,7 +79,7 @@ pub enum MpiServiceReply {
     Failed,
 }
 
-/// The job, as described to one node's server.
+/// The job's namespace, nodes and directories, as the starter describes them to its PMIx server.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct PmixJobInfo {
     /// A namespace that no other job on this host has.
@@ -107,7 +108,7 @@ pub struct PmixWorldInfo {
 pub enum ToPmixServer {
     PmixJobInfo(PmixJobInfo),
     PmixWorldInfo(PmixWorldInfo),
-    /// Answers [`FromPmixServer::Collective`] or [`FromPmixServer::Request`].
+    /// Answers [`FromPmixServer::Collective`] or [`FromPmixServer::MpiServiceRequest`].
     MpiServiceReply {
         ticket: u32,
         reply: MpiServiceReply,

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 /// How long a job must have run before its cgroup is created.
 const CGROUP_CREATION_DELAY: Duration = Duration::from_secs(1);
-/// Rounds of moving new processes into the group, until there are none.
+/// Maximum number of passes that move newly found processes into the job's cgroup.
 const MIGRATION_ROUNDS_MAX: usize = 64;
 
 impl Starter {
@@ -31,7 +31,7 @@ impl Starter {
         }
     }
 
-    /// Creates the group and moves everything that runs into it, this process first.
+    /// Creates the job's cgroup and moves all of the job's processes into it, the starter first.
     pub(crate) fn enter_job_cgroup(&mut self) {
         let Some(job) = &self.job else { return };
         let made = match &self.serve {
@@ -63,7 +63,7 @@ impl Starter {
         self.group = Some(group);
     }
 
-    /// Removes the group at the end, if dcrun is not there to do it.
+    /// Removes the job's cgroup when the starter exits, if dcrun is not there to do it.
     pub(crate) fn remove_job_cgroup(&mut self) {
         let Some(group) = self.group.take() else { return };
         if group.leave().is_ok() {

@@ -11,11 +11,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::time::Instant;
 
-/// Lines of the log that are read at once.
+/// Maximum number of lines of the kernel log that are read in one check for OOM kills.
 const LOG_LINES_PER_READ_MAX: usize = 10_000;
 /// How many OOM victims from the kernel log are remembered.
 const LOGGED_VICTIMS_MAX: usize = 1000;
-/// The initial pid namespace, whose numbers the log uses.
+/// The /proc link target of the initial pid namespace, whose pids the kernel log uses.
 const INITIAL_PID_NAMESPACE: &str = "pid:[4026531836]";
 
 /// Evidence that a process was killed by the OOM killer.
@@ -42,7 +42,8 @@ impl OomCounter {
         Self { explained: now, last: now, increased_at: Instant::now() }
     }
 
-    /// Takes the current value; returns whether an unexplained increment was seen after `since`.
+    /// Updates the OOM counter with its current value; returns whether an increment that no death explains yet was seen
+    /// after `since`.
     fn has_increased(&mut self, now: u64, since: Instant) -> bool {
         if now > self.last {
             self.last = now;
@@ -56,7 +57,8 @@ impl OomCounter {
     }
 }
 
-/// The three sources of OOM evidence, with baselines from the launch of the first rank.
+/// Detects OOM kills from the node's counter, the cgroup's counter and the kernel log, with baselines from the launch
+/// of the first rank.
 #[derive(Debug)]
 pub struct OomDetector {
     node: Option<OomCounter>,

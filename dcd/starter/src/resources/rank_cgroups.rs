@@ -8,7 +8,7 @@ use dc_host::cgroup::ranks::{RankCgroup, RankCgroupLimits, RankCgroupPool};
 use dc_model::node::gres::GPU;
 use dc_model::wire::{AttemptLaunch, EnforcedLimits, StarterHello, StarterHost};
 
-/// Memory that a debugger needs, however little the ranks have.
+/// Minimum memory limit of an exec session's cgroup: what a debugger needs, however little the ranks have.
 const DEBUGGER_MEM_BYTES_MIN: u64 = 512 << 20;
 
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use nix::unistd::{Pid, getpid};
 use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
-/// Passes over the process tree in search of processes that were forked meanwhile.
+/// Maximum number of passes over the process tree to stop processes that were forked meanwhile.
 const PASSES_MAX: usize = 64;
 
 #[derive(Debug, Default)]

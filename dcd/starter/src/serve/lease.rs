@@ -13,7 +13,7 @@ use nix::time::clock_gettime;
 use std::sync::MutexGuard;
 use std::time::Duration;
 
-/// After the lease, the starter stays for this many lease lengths, so that its reports can be fetched.
+/// For how many lease lengths a starter keeps running after its lease has ended, so that its reports can be fetched.
 pub const REPORT_RETENTION_LEASES: u32 = 10;
 /// The minimum time for which reports are retained, however short leases are.
 const REPORT_RETENTION_MIN: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ named_enum! {
         /// A new expiry time was received.
         Renewed = "renewed",
         RanOut = "ran out",
-        /// The timer has fired under terms that keep the ranks.
+        /// The lease's timer has fired, and the lease's terms say that ranks are not killed yet.
         Expired = "expired",
         /// The scheduler has killed the attempts that it abandoned, and the lease is valid.
         Resumed = "resumed",
@@ -57,8 +57,8 @@ named_enum! {
         /// Set the timer to the end of the report retention time.
         Stay = "stay",
         End = "end",
-        /// Drop the attempts that have not started, apply the terms to the others, and set the timer to the outage
-        /// limit.
+        /// Drop the attempts that have not started, pause the others if the lease's terms say so, and set the timer to
+        /// the outage limit.
         Pause = "pause",
         Thaw = "thaw",
     }
@@ -106,7 +106,7 @@ pub fn boottime_ns() -> u64 {
         .unwrap_or(0)
 }
 
-/// The lease and its timer.
+/// A starter's lease (until when it may run ranks without hearing from the scheduler), with its timer and watchdog.
 #[derive(Debug)]
 pub struct StarterLease {
     state: StarterLeaseState,
@@ -162,7 +162,7 @@ impl StarterLease {
         self.state == StarterLeaseState::Lapsed
     }
 
-    /// Whether the latest expiry time is still in the future.
+    /// Whether the lease's latest expiry time is still in the future.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         boottime_ns() < self.expiry_ns || self.suspension.extension_until_ns().is_some()
@@ -184,13 +184,14 @@ impl StarterLease {
         self.watchdog.freezer()
     }
 
-    /// Whether something may be launched. Looks at the clock too: the timer may have fired unnoticed.
+    /// Whether the lease allows launching an attempt. Looks at the clock too: the timer may have fired unnoticed.
     #[must_use]
     pub fn allows_launch(&self) -> bool {
         !self.is_over() && self.is_valid()
     }
 
-    /// Whether the timer has fired since it was set; resets that. After a suspension the timer is rearmed instead.
+    /// Returns whether the lease's timer has fired since it was set, and resets that. If this process was just
+    /// suspended, the timer is rearmed instead.
     pub fn take_timer_expiry(&mut self) -> bool {
         let mut count = [0; 8];
         let has_fired = nix::unistd::read(&self.timer, &mut count).is_ok_and(|bytes| bytes == count.len());
@@ -205,8 +206,8 @@ impl StarterLease {
         has_fired
     }
 
-    /// Applies a new expiry time. Returns whether it is accepted: it must be later than the previous one, and in the
-    /// future unless it is the first.
+    /// Extends the lease to a new expiry time. Returns whether that is accepted: it must be later than the previous
+    /// one, and in the future unless it is the first.
     #[must_use]
     pub fn try_extend(&mut self, until_ns: u64) -> bool {
         let now_ns = boottime_ns();
@@ -220,7 +221,7 @@ impl StarterLease {
         is_new
     }
 
-    /// Applies an event; returns the resulting actions.
+    /// Applies an event to the lease's state machine; returns the resulting actions.
     pub fn apply_event(&mut self, event: StarterLeaseEvent) -> &'static [StarterLeaseAction] {
         let (state, actions) = transition(self.state, event);
         self.state = state;
@@ -233,7 +234,7 @@ impl StarterLease {
         self.watchdog.arm(self.expiry_ns, self.terms.on_expiry);
     }
 
-    /// Sets the timer to the end of the time for which ranks outlive the lease.
+    /// Sets the lease's timer to the outage limit: the end of the time for which ranks may outlive an expired lease.
     pub fn arm_for_outage_limit(&self) {
         let bound_ns = boottime_ns().saturating_add(self.terms.outage_max_ns);
         self.set(bound_ns);

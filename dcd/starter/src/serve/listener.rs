@@ -21,7 +21,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use thiserror::Error;
 
-/// Connections without a first message; above this number the oldest is closed.
+/// Maximum number of connections that have not sent their first message yet; above it the oldest is closed.
 const UNIDENTIFIED_CONNECTIONS_MAX: usize = 8;
 const LISTEN_BACKLOG: i32 = 16;
 const READ_BYTES: usize = 4096;
@@ -30,7 +30,7 @@ const LISTENER_TOKEN: u64 = u64::MAX;
 /// The epoll token of the lease's timer, which wakes the loop by the same descriptor.
 pub const LEASE_TIMER_TOKEN: u64 = u64::MAX - 1;
 
-/// Why a directory cannot be served.
+/// Why a starter cannot listen in a job's directory.
 #[derive(Debug, Error)]
 pub enum StarterListenError {
     /// The directory is not private to this user.
@@ -113,7 +113,7 @@ impl StarterListener {
         &self.epoll
     }
 
-    /// Writes a note into the lock file, for whoever finds this starter dead.
+    /// Writes the path of the job's cgroup into the lock file, for whoever finds this starter dead.
     pub fn write_lock_note(&self, text: &[u8]) {
         let _ = self.lock.write_note(text);
     }
@@ -205,7 +205,7 @@ impl StarterListener {
         self.epoll.add(other, EpollEvent::new(EpollFlags::EPOLLIN, token))
     }
 
-    /// Whether the socket's name, or its whole directory, was removed.
+    /// Whether the starter's socket file, or its whole directory, was removed.
     pub fn is_removed(&self) -> bool {
         matches!(fstatat(&self.dir, SOCKET_FILE, AtFlags::AT_SYMLINK_NOFOLLOW), Err(Errno::ENOENT))
     }

@@ -30,7 +30,7 @@ use std::time::Duration;
 /// Interval at which a starter without lease and client checks that its socket still exists.
 pub(super) const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The additional state of a serving starter.
+/// The additional state of a starter that outlives its clients: its listening socket and its lease.
 #[derive(Debug)]
 pub(super) struct ServingState {
     pub(super) dir: PathBuf,
@@ -144,7 +144,8 @@ impl Starter {
         }
     }
 
-    /// Kills all processes at once, and continues serving: the ends are reported as usual.
+    /// Kills all of the job's processes at once, while the starter keeps accepting connections: the attempts' ends are
+    /// reported as usual.
     pub(super) fn kill_all_and_keep_serving(&mut self) {
         // Attempts that have ended by themselves do not count as killed.
         self.reap_exited_children();
@@ -210,7 +211,7 @@ impl Starter {
         }
     }
 
-    /// Whether the lease lets a new attempt start. If so, the job uses this node again.
+    /// Whether the starter's lease lets a new attempt start. If so, records that the job uses this node again.
     pub(super) fn use_lease(&mut self) -> bool {
         self.serve.as_mut().is_none_or(|serve| {
             let is_held = serve.lease.allows_launch();
@@ -220,8 +221,8 @@ impl Starter {
         })
     }
 
-    /// Whether the watchdog may have killed the ranks. Checks the clock, because the lease's timer may have fired
-    /// unnoticed.
+    /// Whether the lease's watchdog may have killed the ranks. Checks the clock, because the lease's timer may have
+    /// fired unnoticed.
     pub(super) fn may_watchdog_have_killed(&self) -> bool {
         self.serve.as_ref().is_some_and(|serve| {
             !serve.lease.allows_launch() && serve.lease.terms().on_expiry != LeaseExpiryAction::Run
@@ -241,7 +242,8 @@ impl Starter {
         Ok(())
     }
 
-    /// Decides whether to exit after the lease: when no client needs the reports, or their retention time has passed.
+    /// Decides whether a starter whose lease has ended should exit: when no client needs its reports, or their
+    /// retention time has passed.
     pub(super) fn lease_exit_reason(&mut self, is_idle: bool) -> Option<StarterExitReason> {
         // Without its socket no client can ever connect again.
         if let Some(serve) = &self.serve
@@ -263,7 +265,7 @@ impl Starter {
         self.serve.as_ref().map_or(is_over, |serve| serve.should_exit).then_some(StarterExitReason::Closed)
     }
 
-    /// Whether the output will never be read: the job ended without this node, and no command is attached.
+    /// Whether the ranks' output will never be read: the job ended without this node, and no reader is attached.
     pub(super) fn is_abandoned(&self) -> bool {
         self.serve.as_ref().is_some_and(|serve| serve.has_lost_ranks) && self.output.socket().is_none()
     }

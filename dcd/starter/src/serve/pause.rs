@@ -85,7 +85,8 @@ impl Starter {
             .map_or_else(Instant::now, |it| it.0)
     }
 
-    /// The latest pause. Every new connection gets it, because a scheduler may have crashed before recording it.
+    /// Builds the report of the latest pause of the ranks after a lease expiry. Every new connection gets it, because a
+    /// scheduler may have crashed before recording it.
     pub(crate) fn pause_report(&self) -> Option<FromStarter> {
         let ((start, end), now) = (self.serve.as_ref()?.pause.latest?, boottime_ns());
         let end = end.unwrap_or(now);

@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 const TICK: Duration = Duration::from_secs(1);
-/// A longer gap between two ticks counts as a suspension.
+/// The gap between two ticks of the detector's thread above which this process counts as having been suspended, in
+/// nanoseconds.
 const SUSPENSION_GAP_NS: u64 = 6_000_000_000;
 
 #[derive(Debug, Default)]
@@ -45,7 +46,7 @@ impl SuspensionDetector {
         }
     }
 
-    /// Until when ranks may run because a suspension has just ended, by CLOCK_BOOTTIME.
+    /// Returns until when the lease is extended because a suspension of this process has just ended, by CLOCK_BOOTTIME.
     pub fn extension_until_ns(&self) -> Option<u64> {
         let mut times = self.0.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         let now_ns = boottime_ns();

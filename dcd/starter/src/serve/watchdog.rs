@@ -14,9 +14,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use std::time::Duration;
 
-/// How long after the lease's end the loop may take to kill the ranks itself.
+/// How long after the lease's end the watchdog waits for the event loop to kill the ranks itself.
 const EVENT_LOOP_GRACE: Duration = Duration::from_millis(250);
-/// Interval at which processes created meanwhile are killed.
+/// Interval at which the watchdog repeats killing or pausing, to catch processes created meanwhile.
 const ENFORCE_INTERVAL: Duration = Duration::from_millis(50);
 const STACK_BYTES: usize = 256 << 10;
 

@@ -26,7 +26,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::process::ExitCode;
 
-/// The variables in which launchers pass rank and size.
+/// The pairs of environment variables in which MPI launchers pass a process's rank and the number of ranks.
 const RANK_VARIABLES: [(&str, &str); 4] = [
     ("OMPI_COMM_WORLD_RANK", "OMPI_COMM_WORLD_SIZE"),
     ("PMI_RANK", "PMI_SIZE"),
@@ -130,7 +130,7 @@ fn send_to_starter(starter: &OwnedFd, message: &FromShim) -> nix::Result<()> {
     send(starter.as_raw_fd(), &message.encode(), MsgFlags::MSG_NOSIGNAL).map(drop)
 }
 
-/// The name of the starter's socket, and the token.
+/// Reads the name of the starter's socket and the shim's authentication token from `DC_GANG`.
 fn starter_address() -> Option<(Vec<u8>, [u8; TOKEN_BYTES])> {
     let text = std::env::var(GANG_VARIABLE).ok()?;
     let (name, token) = text.split_once(':')?;
@@ -140,7 +140,7 @@ fn starter_address() -> Option<(Vec<u8>, [u8; TOKEN_BYTES])> {
     Some((name.as_bytes().to_vec(), token.try_into().ok()?))
 }
 
-/// This process's rank, and the number of ranks; 0 if that is not known.
+/// Reads this process's MPI rank and the number of ranks (0 if unknown) from the launcher's environment variables.
 fn rank() -> Option<(u32, u32)> {
     let number = |name: &str| std::env::var(name).ok()?.parse().ok();
     RANK_VARIABLES.iter().find_map(|(rank, size)| Some((number(rank)?, number(size).unwrap_or(0))))

@@ -1,5 +1,5 @@
 //! The messages between a rank's shim and the starter: one datagram each, over a socket that preserves their
-//! boundaries. Long data (arguments, environment) is passed in a memory file.
+//! boundaries. Long data (arguments, environment) is passed in a memfd.
 
 use dc_host::launch::{LaunchedProcess, ProcessLaunchError};
 use dc_host::process::syscalls::ProcessTermination;
@@ -8,7 +8,7 @@ use dc_model::wire::AttemptUsage;
 use dc_model::{CpuSet, LaunchStage};
 use nix::unistd::Pid;
 
-/// The longest datagram, in bytes.
+/// Maximum size of a datagram between a shim and the starter, in bytes.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
 /// The variable with the starter's address for shims: the socket's name and the token, in hexadecimal.
 pub const GANG_VARIABLE: &str = "DC_GANG";
@@ -56,7 +56,8 @@ pub struct ShimLaunchSpec {
     pub files_max: Option<(u64, u64)>,
 }
 
-/// The datagram that carries the descriptors of a launch.
+/// The one-byte message that tells a shim to launch its kernel. It carries the descriptors of the launch specification
+/// and the streams.
 pub const LAUNCH_MESSAGE: u8 = 1;
 /// The starter's reply to the kernel's end, which allows the shim to reap it.
 pub const REAP_MESSAGE: u8 = 2;
@@ -128,7 +129,7 @@ impl FromShim {
 }
 
 impl ShimLaunchSpec {
-    /// Encodes the specification for the memory file.
+    /// Encodes the launch specification for the memfd that is passed to the shim.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut w = ByteWriter::new();
@@ -149,7 +150,7 @@ impl ShimLaunchSpec {
         w.bytes
     }
 
-    /// Decodes the content of a memory file.
+    /// Decodes a launch specification from the content of the memfd that the starter passed.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let r = &mut ByteReader::new(bytes);
         let program = r.bytes()?.to_vec();

@@ -20,7 +20,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
 
 const READ_BYTES: usize = LINE_BYTES_MAX;
-/// Small, because read buffers are on the heap.
+/// The stack size of a drain thread: small, because its read buffers are on the heap.
 const STACK_BYTES: usize = 256 << 10;
 
 /// Why a rank's output could not be stored.
@@ -38,7 +38,7 @@ impl From<StreamFileError> for OutputStoreError {
     }
 }
 
-/// The destination of a drained stream.
+/// Where a drain thread writes a rank's output: a shared file, or the subtask's result.
 #[derive(Debug)]
 pub enum DrainTarget {
     /// A file shared with other streams, and an optional marker line to write first.
@@ -70,7 +70,7 @@ struct DrainHandle {
     is_woken: bool,
 }
 
-/// All drained streams, by attempt.
+/// The threads that copy ranks' output from pipes into shared files or results, by attempt.
 #[derive(Debug, Default)]
 pub struct OutputDrains {
     handles: HashMap<AttemptKey, (usize, Vec<DrainHandle>)>,
@@ -193,7 +193,8 @@ impl OutputDrains {
         is_last
     }
 
-    /// Notifies the drain threads of the rank's end; `counts` says whether the output may become the result.
+    /// Notifies an attempt's drain threads that its rank has ended; `counts` says whether the output may be committed
+    /// as the subtask's result.
     pub fn on_rank_ended(&self, key: AttemptKey, counts: bool) {
         for held in self.handles.get(&key).iter().flat_map(|(_, held)| held) {
             // Fails if the thread has ended, which needs no answer any more.

@@ -14,12 +14,14 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// This node's state of a file that other nodes write too.
+/// The lock by which this node takes turns with others in writing an output file, and what it knows of the file's
+/// length.
 #[derive(Debug)]
 pub struct SharedFileLock {
     /// A read handle of the file, to check its last byte; `None` without read permission.
     reader: Option<File>,
-    /// If the file was last written before this, it is an earlier job's and is truncated; 0: already checked.
+    /// A time in ns since 1970: if the file was last written before it, it is an earlier job's and is truncated. 0 once
+    /// that is checked.
     since_ns: u64,
     /// The file's length after this node's last write; `None` before the first.
     len: Option<i64>,
@@ -40,13 +42,13 @@ impl SharedFileLock {
         self.since_ns > 0
     }
 
-    /// Returns the lock error, unless the user was already warned.
+    /// Returns the error from locking the output file, unless the user was already warned.
     #[must_use]
     pub fn unreported_error(&self) -> Option<Errno> {
         self.lock_error.filter(|_| !self.is_reported.swap(true, Ordering::Relaxed))
     }
 
-    /// Takes the lock and calls `write`, which appends and returns how many bytes. `cursor` is corrected
+    /// Locks the shared output file and calls `write`, which appends and returns how many bytes. `cursor` is corrected
     /// first, if other nodes have written.
     ///
     /// # Errors

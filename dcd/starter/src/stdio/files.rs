@@ -32,7 +32,7 @@ pub struct StreamFileError {
 }
 
 impl StreamFileError {
-    /// `what` is the operation that failed.
+    /// Creates the error for a failed operation `what` on the stream file `name`.
     pub(crate) fn new(what: &str, name: &[u8], errno: Errno) -> Self {
         let shown = String::from_utf8_lossy(name).escape_debug().to_string();
         Self { text: format!("cannot {what} {shown}: {}", std::io::Error::from(errno)), errno }
@@ -52,8 +52,8 @@ impl DirectOutputFile {
         self.fd.try_clone().map_err(|e| Errno::from_raw(e.raw_os_error().unwrap_or(0)))
     }
 
-    /// Checks that the disk has space beyond the file's end: if not, the rank may have ignored failed writes. The
-    /// allocated space is not freed, because others may be writing there by now, and their output would be lost.
+    /// Checks that the disk has space beyond the output file's end: if not, the rank may have ignored failed writes.
+    /// The allocated space is not freed, because others may be writing there by now, and their output would be lost.
     pub fn check_disk_space(&self) -> Result<(), StreamFileError> {
         let Ok(stat) = fstat(&self.fd) else { return Ok(()) };
         if file_type(stat.st_mode) != SFlag::S_IFREG {
@@ -92,7 +92,7 @@ impl TruncatePolicy {
     }
 }
 
-/// All files of a job's streams.
+/// Names and opens the files to which a job's standard input, output and error are redirected.
 #[derive(Debug)]
 pub struct StreamFiles {
     plan: StreamPlan,
@@ -113,7 +113,7 @@ pub struct StreamFiles {
 }
 
 impl StreamFiles {
-    /// An invalid pattern, which dcrun would have refused, names no file.
+    /// Parses the job's file name patterns. An invalid pattern, which dcrun would have refused, names no file.
     #[must_use]
     pub fn new(hello: &StarterHello, host: &str) -> Self {
         let plan = &hello.streams;
@@ -191,7 +191,8 @@ impl StreamFiles {
         self.stdout.iter().chain(&self.stderr).filter_map(file)
     }
 
-    /// Lines shared by several ranks, and labels, need the starter; otherwise the rank can write directly.
+    /// Whether a rank can write the file of this pattern directly. Files shared by several ranks, and rank labels, need
+    /// the starter in between.
     fn is_direct(&self, pattern: &FilePattern) -> bool {
         (self.is_per_subtask(pattern) || pattern.is_per_rank()) && !self.plan.label
     }
@@ -320,7 +321,8 @@ fn path(name: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(name))
 }
 
-/// Opening a named pipe must not wait for its other end.
+/// The flags for opening any stream file. They include O_NONBLOCK, because opening a named pipe must not wait for its
+/// other end.
 const OPEN_FLAGS: OFlag = OFlag::O_CLOEXEC.union(OFlag::O_NOCTTY).union(OFlag::O_NONBLOCK);
 
 fn open_for_writing(name: &[u8], truncate: bool) -> Result<OwnedFd, StreamFileError> {

@@ -32,7 +32,7 @@ impl LineCursor {
         }
     }
 
-    /// Appends a piece unchanged.
+    /// Appends a piece of a rank's output to `out` unchanged.
     pub fn append_plain(&mut self, out: &mut Vec<u8>, piece: &OutputFrame) {
         if !piece.bytes.is_empty() {
             out.extend_from_slice(&piece.bytes);
@@ -40,7 +40,7 @@ impl LineCursor {
         }
     }
 
-    /// Appends a piece unchanged, but first ends an unfinished line of another stream.
+    /// Appends a piece of a rank's output unchanged, but first ends an unfinished line of another stream.
     pub fn append_separated(&mut self, out: &mut Vec<u8>, piece: &OutputFrame) {
         if !piece.bytes.is_empty() && *self != Self::Open(line_owner(piece)) {
             self.terminate_line(out);
@@ -48,7 +48,7 @@ impl LineCursor {
         self.append_plain(out, piece);
     }
 
-    /// Appends a piece with its rank before each line, right-aligned to `width`.
+    /// Appends a piece of a rank's output with the rank number before each line, right-aligned to `label_width`.
     pub fn append_labelled(&mut self, out: &mut Vec<u8>, piece: &OutputFrame, label_width: usize) {
         if piece.bytes.is_empty() {
             return;

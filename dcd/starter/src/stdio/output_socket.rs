@@ -9,10 +9,10 @@ use nix::sys::socket::{MsgFlags, recv, send};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 
-/// Queued bytes above which pipes are left unread.
+/// The number of queued output bytes above which the ranks' pipes are left unread.
 const QUEUED_BYTES_MAX: usize = 256 << 10;
 const READ_BYTES: usize = 4096;
-/// A frame's length, in bytes.
+/// The size of the length field that precedes each output frame, in bytes.
 const LEN_BYTES: usize = 4;
 
 /// The socket that carries the ranks' output, with its queue of frames.
@@ -43,7 +43,8 @@ pub struct OutputSocket {
 struct OutputProtocolError(&'static str);
 
 impl OutputSocket {
-    /// With a socket, that is the only reader. Without one, readers connect one after another.
+    /// Creates the output queue. If `socket` is given, that is its only reader; otherwise readers may connect one after
+    /// another.
     #[must_use]
     pub fn new(socket: Option<UnixStream>, starter_inc: u64) -> Self {
         Self { is_resumable: socket.is_none(), socket, starter_inc, ..Self::default() }
@@ -54,7 +55,7 @@ impl OutputSocket {
         self.starter_inc
     }
 
-    /// Queues a frame. It is dropped if no reader can come any more: ranks must not block on that.
+    /// Queues a frame of a rank's output. It is dropped if no reader can come any more: ranks must not block on that.
     pub fn push(&mut self, frame: &OutputFrame) {
         if self.socket.is_some() {
             // The mere end of a stream is not urgent.
@@ -68,7 +69,8 @@ impl OutputSocket {
         }
     }
 
-    /// Protects the output queued so far: an attempt that ended by itself is not rerun, so its output must not be lost.
+    /// Marks the output queued so far as having to be delivered: an attempt that ended by itself is not rerun, so its
+    /// output must not be lost.
     pub fn on_natural_end(&mut self) {
         self.must_deliver_until = self.last_output_offset;
     }
@@ -154,7 +156,7 @@ impl OutputSocket {
         self.socket.as_ref()
     }
 
-    /// Whether the reader acknowledges what it has read.
+    /// Whether output is kept until the reader acknowledges it, so that another reader can resume.
     #[must_use]
     pub fn is_resumable(&self) -> bool {
         self.is_resumable

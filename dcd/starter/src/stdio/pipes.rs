@@ -19,10 +19,10 @@ use slotmap::{Key, KeyData, SlotMap, new_key_type};
 use std::os::fd::{AsFd, OwnedFd};
 use std::time::{Duration, Instant};
 
-/// How long a stream may be held open by others after its rank has ended.
+/// How long other processes may hold a rank's output stream open after the rank has ended.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const READ_BYTES: usize = 64 << 10;
-/// More than the kernel buffers for a terminal, which cannot be asked how much it holds.
+/// An upper bound on the bytes that Linux buffers in a pseudo-terminal, which cannot be asked how much it holds.
 const TERMINAL_BYTES_MAX: usize = 256 << 10;
 const EVENTS_MAX: usize = 64;
 
@@ -69,7 +69,7 @@ impl OutputPipe {
     }
 }
 
-/// The master and the slave of a pseudo-terminal that changes no byte.
+/// Opens a pseudo-terminal in raw mode, so that it changes no byte; returns its master and its slave.
 fn open_raw_pty() -> nix::Result<(OwnedFd, OwnedFd)> {
     let flags = OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC;
     let master = posix_openpt(flags)?;
@@ -185,7 +185,7 @@ impl OutputPipes {
         Some(stream)
     }
 
-    /// The descriptor that is readable when a pipe is.
+    /// An epoll descriptor that is readable when any rank's output pipe is.
     #[must_use]
     pub fn epoll(&self) -> &Epoll {
         &self.epoll
@@ -244,7 +244,8 @@ impl OutputPipes {
         }
     }
 
-    /// Reads only once, so that one rank cannot starve the others.
+    /// Reads from a rank's output pipe and queues the bytes for sending. Reads only once, so that one rank cannot
+    /// starve the others.
     fn read(&mut self, key: StreamKey, out: &mut OutputSocket) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         let room = match stream.phase {

@@ -17,7 +17,8 @@ use std::os::fd::AsFd;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Child, Command, ExitCode};
 
-/// The argument that makes the starter's program act as this rank.
+/// The argument that makes the starter's program act as the rank of `dcrun --pty`, which runs the user's program on a
+/// pseudo-terminal.
 pub const PTY_ROLE_ARG: &str = "pty";
 /// Interval at which the program's exit is checked while the terminal has no output.
 const EXIT_POLL_MS: u8 = 100;
@@ -73,7 +74,7 @@ pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     ))
 }
 
-/// Returns the program's process, and the master side of its terminal.
+/// Starts the user's program on a new pseudo-terminal; returns its process, and the master side of the terminal.
 fn spawn_on_pty(mut command: Command) -> io::Result<(Child, File)> {
     // A new attempt would be sent all input again, and would repeat every command that was typed.
     if std::env::var_os("DC_ATTEMPT").is_some_and(|attempt| attempt != "1") {

@@ -171,7 +171,7 @@ impl Starter {
         }
     }
 
-    /// Asks dcrun for more input once the rank has read all that it had.
+    /// Asks dcrun for more standard input, once the rank has read all that it was given.
     pub(crate) fn request_more_input(&mut self, key: AttemptKey, at: u64) {
         let is_fed = self.feeds.has_feed(key);
         let Some(entry) = self.table.get_mut(key).filter(|_| is_fed) else { return };
@@ -243,7 +243,7 @@ impl Starter {
         }
     }
 
-    /// Limits the wait for the disk when dcrun stops an attempt that has ended but is still being drained.
+    /// Limits how long an ended attempt's output may still take to reach the disk, when dcrun stops that attempt.
     pub(crate) fn on_stop_while_drained(&mut self, key: AttemptKey) {
         let waits = self.table.get(key).is_some_and(|entry| entry.state == AttemptState::Looking);
         if waits && self.drains.is_draining(key) {

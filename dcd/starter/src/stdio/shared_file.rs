@@ -63,7 +63,7 @@ impl SharedOutputFile {
         })
     }
 
-    /// Returns a warning about failed locks, only once.
+    /// Returns a warning for the user if the output file could not be locked; only the first time.
     #[must_use]
     pub fn lock_warning(&self) -> Option<String> {
         let errno = self.inner().file_lock.as_ref().and_then(SharedFileLock::unreported_error)?;

@@ -17,14 +17,16 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The kernel rounds this up to one page, so a rank's pipe becomes writable only when everything in it was read.
+/// The initial size of a rank's stdin pipe. Linux rounds it up to one page, so the pipe becomes writable only when
+/// everything in it was read.
 const PIPE_BYTES: usize = 4096;
-/// After this many bytes the pipe is enlarged, so as not to wait for the rank at each page.
+/// The number of bytes after which a rank's stdin pipe is enlarged, so as not to wait for the rank at each page.
 const SMALL_PIPE_UNTIL_BYTES: u64 = 1 << 20;
 const LARGE_PIPE_BYTES: usize = 64 << 10;
 const STACK_BYTES: usize = 128 << 10;
 
-/// The stdin feeds of all ranks. Closing a feed's channel ends its input.
+/// The threads that write standard input from dcrun into ranks' pipes, by attempt. Closing a thread's channel ends that
+/// rank's input.
 #[derive(Debug, Default)]
 pub struct StdinFeeds {
     feeds: HashMap<AttemptKey, (Sender<Vec<u8>>, Arc<StdinPipe>)>,

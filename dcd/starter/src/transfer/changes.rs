@@ -8,7 +8,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use tracing::warn;
 
-/// Interval for scans, and for checking whether a job's directory exists yet, in ns.
+/// Interval of scans for new checkpoints without inotify, and of checks whether a job's directory exists yet, in ns.
 const SCAN_INTERVAL_NS: u64 = 200_000_000;
 
 pub type WatchedSubtask = (JobUuid, SubtaskId);

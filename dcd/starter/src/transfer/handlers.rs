@@ -74,7 +74,7 @@ pub fn read_in_pieces(
     Ok(())
 }
 
-/// Receives a checkpoint.
+/// Receives a checkpoint from the connection and stores it.
 pub fn store(
     line: &mut BlockingConn<'_>,
     mut incoming: IncomingCheckpoint,

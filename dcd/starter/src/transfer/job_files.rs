@@ -3,7 +3,8 @@
 use dc_spool::layout;
 use dc_sys::files::{FileError, OpenDir};
 
-/// Read and execute: the same content may be a kernel for one job and data for another.
+/// The permissions of a broadcast file: read and execute, since the same content may be a kernel for one job and data
+/// for another.
 pub const JOB_FILE_MODE: u32 = 0o500;
 
 /// Name of the directory for broadcast files in a job's directory.

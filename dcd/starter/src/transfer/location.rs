@@ -14,19 +14,19 @@ use dc_spool::checkpoint::{CheckpointStore, SETS_MAX};
 use dc_sys::files::OpenDir;
 use std::path::Path;
 
-/// How many checkpoints of a subtask are listed.
+/// Maximum number of checkpoints per subtask in a listing of a job's checkpoints.
 pub const LISTED_PER_SUBTASK_MAX: usize = 2 * SETS_MAX;
 pub const CONNECT_TIMEOUT_NS: u64 = 2_000_000_000;
-/// Timeout for a list, in ns.
+/// How long to wait for a peer's list of checkpoints, in ns.
 const LIST_TIMEOUT_NS: u64 = 5_000_000_000;
 /// Timeout for the next piece of a file, in ns.
 const PIECE_TIMEOUT_NS: u64 = 5_000_000_000;
 /// Timeout for storing a checkpoint, in ns: the peer writes it to disk before answering.
 const STORE_TIMEOUT_NS: u64 = 60_000_000_000;
 
-/// Receives the pieces of a file.
+/// A callback that receives a file piece by piece.
 pub type PieceSink<'a> = &'a mut dyn FnMut(Vec<u8>) -> Result<(), BlockingConnError>;
-/// Sends all pieces of a file.
+/// A callback that passes all pieces of a file to a [`PieceSink`].
 pub type PieceSource<'a> = &'a mut dyn FnMut(PieceSink<'_>) -> Result<(), BlockingConnError>;
 
 pub enum CheckpointLocation<'a> {
@@ -39,8 +39,8 @@ fn refused(error: impl ToString) -> BlockingConnError {
     BlockingConnError::Refused(error.to_string())
 }
 
-/// The oldest and the newest of a subtask's sorted checkpoints. A rank that runs ahead of others on its node has many,
-/// and its gang's sets are the oldest.
+/// Shortens a subtask's sorted list of checkpoints to the oldest and the newest ones. A rank that runs ahead of others
+/// on its node has many, and its gang's sets are the oldest.
 pub(super) fn oldest_and_newest(mut all: Vec<Restart>) -> Vec<Restart> {
     if all.len() > LISTED_PER_SUBTASK_MAX {
         all.drain(SETS_MAX..all.len() - SETS_MAX);
@@ -96,8 +96,8 @@ impl CheckpointLocation<'_> {
         OpenDir::open(dir).and_then(|dir| CheckpointStore::open(&dir, job)).map(Self::Local).map_err(refused)
     }
 
-    /// The checkpoints of each subtask from attempts before the given one; at most [`LISTED_PER_SUBTASK_MAX`] for each. They
-    /// are listed by name: reading them would take minutes where they are large.
+    /// Lists the checkpoints of each subtask from attempts before the given one; at most [`LISTED_PER_SUBTASK_MAX`] for
+    /// each. They are listed by name: reading them would take minutes where they are large.
     pub fn list_newest(
         &mut self,
         below: &[(SubtaskId, Attempt)],
@@ -189,8 +189,8 @@ impl CheckpointLocation<'_> {
     }
 }
 
-/// Offers a file by this request, and sends its pieces if the peer lacks it. A refusal leaves the connection usable,
-/// unless it comes from `send_pieces`.
+/// Offers a file to the peer with `request`, and sends its pieces if the peer lacks it. A refusal leaves the connection
+/// usable, unless it comes from `send_pieces`.
 pub fn upload(
     line: &mut BlockingConn<'_>,
     request: &DataRequest,

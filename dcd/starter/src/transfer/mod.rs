@@ -33,7 +33,7 @@ use std::path::Path;
 
 /// Timeout for the starter to answer a new connection, in ns.
 pub const CONNECT_TIMEOUT_NS: u64 = 5_000_000_000;
-/// Timeout for the next request, in ns.
+/// How long a starter waits for the next request on a data connection, in ns.
 const REQUEST_TIMEOUT_NS: u64 = 600_000_000_000;
 /// Timeout for the next piece of a file, in ns.
 const PIECE_TIMEOUT_NS: u64 = 60_000_000_000;
@@ -135,7 +135,7 @@ fn handle_request(
     }
 }
 
-/// Receives a file for the job's file directory.
+/// Receives a broadcast file, and stores it in the job's directory.
 fn receive_file(
     line: &mut BlockingConn<'_>,
     dir: &Path,

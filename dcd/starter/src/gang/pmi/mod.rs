@@ -15,10 +15,10 @@ use std::collections::{BTreeSet, HashMap};
 const PMI_LINE_BYTES_MAX: usize = 1 << 20;
 /// The size of a rank's buffer for a value, with its final zero.
 const PMI_VALUE_BYTES: usize = 1024;
-/// Total bytes of a job's keys and values.
+/// Maximum total size of the keys and values in a job's PMI store, in bytes.
 const STORE_BYTES_MAX: usize = 256 << 20;
 
-/// What the caller must do after a line.
+/// What the starter must do after the PMI server has handled a line from a rank.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PmiAction {
     /// Send this reply to the rank in a slot.
@@ -64,7 +64,7 @@ impl PmiClient {
     }
 }
 
-/// A barrier of version 1.2 that ranks of this node wait in. The threads of a rank may be in several at once.
+/// A barrier of some ranks (PMI 1.2) that ranks of this node wait in. The threads of a rank may be in several at once.
 #[derive(Debug)]
 struct PmiGroupBarrier {
     tag: String,
@@ -129,7 +129,7 @@ impl PmiServer {
         self.universe
     }
 
-    /// Marks the ranks as spawned, and stores the values by which they find their parents.
+    /// Marks the ranks as started by MPI_Comm_spawn, and stores the PMI values by which they find their parents.
     pub fn set_spawned(&mut self, values: Vec<(String, String)>) {
         self.is_spawned = true;
         self.store.extend(values);
@@ -152,7 +152,7 @@ impl PmiServer {
         self.ranks[slot]
     }
 
-    /// Sets the phase of a rank that does not speak PMI-1.
+    /// Records that a rank has passed MPI_Init or MPI_Finalize, for ranks that do not speak PMI-1.
     pub fn set_phase(&mut self, slot: usize, phase: MpiRankPhase) {
         if let Some(client) = self.clients.get_mut(slot) {
             client.phase = phase;
@@ -176,7 +176,7 @@ impl PmiServer {
         self.clients.get(slot).and_then(|client| client.aborted)
     }
 
-    /// The variables for a rank, except for the descriptor.
+    /// The `PMI_*` environment variables of a rank, except for `PMI_FD`.
     #[must_use]
     pub fn variables(&self, slot: usize) -> Vec<String> {
         let own = [format!("PMI_RANK={}", self.ranks[slot]), format!("PMI_SIZE={}", self.rank_nodes.len())];
@@ -300,7 +300,8 @@ impl PmiServer {
         }
     }
 
-    /// `name` is `WORLD`, `NODE` or a list of ranks, then `:` and a tag. `None`: it is no group of this rank.
+    /// Enters a rank into the barrier of a group of ranks. `name` is `WORLD`, `NODE` or a list of ranks, then `:` and a
+    /// tag. Returns `None` if that is no group of this rank.
     fn on_group_barrier(&mut self, slot: usize, name: &str, actions: &mut Vec<PmiAction>) -> Option<()> {
         let group = group_number(name);
         if !self.barriers.contains_key(&group) {
@@ -395,7 +396,8 @@ impl PmiServer {
     }
 }
 
-/// Hashes a group's name (FNV-1a) to a number that is the same on every node, and never [`Fence::ALL`].
+/// Hashes the name of a group of ranks (FNV-1a) to a fence group number that is the same on every node, and never
+/// [`MpiFence::ALL_RANKS_GROUP`].
 pub fn group_number(name: &str) -> u64 {
     let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     name.bytes().fold(0xcbf2_9ce4_8422_2325, mix).max(1)

@@ -2,7 +2,7 @@
 
 use crate::pmix::protocol::{MpiServiceReply, MpiServiceRequest, MpiSpawnRequest, SpawnProgram};
 
-/// The first byte of a published value says that it is text, as in PMIx.
+/// The first byte of a published value that is text: PMIx's type code for a string.
 const TEXT_VALUE_TAG: u8 = 3;
 /// Maximum total size of the lines of a spawn request.
 const SPAWN_BYTES_MAX: usize = 4 << 20;
@@ -50,13 +50,14 @@ pub struct PmiSpawnParser {
     spawn: MpiSpawnRequest,
     program: SpawnProgram,
     programs: usize,
-    /// The key that the next value belongs to.
+    /// The last `preput_key` or `info_key`, to which the next value belongs.
     key: Vec<u8>,
     bytes: usize,
 }
 
 impl PmiSpawnParser {
-    /// Returns the spawn after its last line. One that is too long has no programs, and is refused for that.
+    /// Parses one line of a PMI spawn request, and returns the request once its last line is read. A request that is
+    /// too long is returned without programs, so that it is refused.
     pub fn on_line(&mut self, line: &[u8]) -> Option<MpiSpawnRequest> {
         self.bytes += line.len();
         if line == b"endcmd" {
