@@ -19,9 +19,9 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Above this size, the older half of the history is dropped.
+/// Size of the job history file above which its older half is dropped.
 const HISTORY_BYTES_MAX: u64 = 256 << 10;
-/// The longest command that is stored, in characters.
+/// The longest command line that the job history stores, in characters.
 const COMMAND_CHARS_MAX: usize = 200;
 
 /// Writes one job's entries to the history file.
@@ -62,14 +62,16 @@ impl HistoryWriter {
         Some(log)
     }
 
-    /// Records the end of the run. `is_kept`: the scheduler keeps work that can be resumed.
+    /// Records the end of the run in the job history. `is_kept` says whether the scheduler keeps work that can be
+    /// resumed.
     pub fn record_end(&self, progress: JobRunProgress, is_kept: bool) {
         let JobRunProgress { state, done, failed, total } = progress;
         let (uuid, unix_s) = (self.uuid.clone(), now_unix_s());
         self.append_line(&JobLogLine::Ended { uuid, unix_s, state, done, failed, subtasks: total, is_kept });
     }
 
-    /// Ignores errors: a full disk or a read-only home must not keep a job from running.
+    /// Appends a line to the job history. Errors are ignored: a full disk or a read-only home must not keep a job from
+    /// running.
     fn append_line(&self, line: &JobLogLine) {
         let _ = append(&self.path, line);
     }
@@ -91,7 +93,7 @@ fn append(path: &Path, line: &JobLogLine) -> io::Result<()> {
     if file.metadata()?.len() > HISTORY_BYTES_MAX { drop_older_half(file) } else { Ok(()) }
 }
 
-/// Keeps the newer half. A line that another dcrun adds at the same time may be lost.
+/// Truncates the history file to its newer half. A line that another dcrun adds at the same time may be lost.
 fn drop_older_half(file: File) -> io::Result<()> {
     let Ok(mut file) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else { return Ok(()) };
     let mut text = Vec::new();
@@ -118,7 +120,7 @@ pub fn host() -> String {
         .map_or_else(|_| "localhost".to_owned(), |name| name.to_string_lossy().into_owned())
 }
 
-/// Returns the job that `choose` picks for dcrun's working directory.
+/// Returns the job that `choose` picks from the job history for dcrun's working directory.
 pub fn latest_job(
     at: &ProcessEnv,
     purpose: &'static str,

@@ -1,4 +1,4 @@
-//! Tasks that run nothing: `--plan`, `--report`, `--list` and `--mpi=list`.
+//! The dcrun options that print information and run no job: `--plan`, `--report`, `--list` and `--mpi=list`.
 
 use super::backend::cluster;
 use super::prepare::{ClusterOffer, JobSetupError, LocalMachine, ProcessEnv};
@@ -49,7 +49,8 @@ pub fn plan(
     write_output_with(run_options, at, |out| show::plan::write_page(&record, &plan, &found, canvas, out))
 }
 
-/// Returns the nodes that the job would run on, and whether their daemons end with the job. `None` means this machine.
+/// Asks the scheduler which nodes the job would run on. Also returns whether their daemons end with the job. `None`
+/// means that the job would run on this machine.
 fn offer(
     job: &request::NewJobRequest,
     sched: &SchedulerChoice,

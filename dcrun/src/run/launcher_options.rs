@@ -1,7 +1,8 @@
 //! Translates the single-dash long options of mpirun, mpiexec and srun. Supported ones become dcrun's options, and the
 //! others are rejected with a hint. Otherwise `-hostfile` would be read as `-h`, and `-envall` as a file called nvall.
 //!
-//! Only exact words of the tables match. Otherwise the rest of the word is a value: `-n4`, `-eerr.txt`.
+//! An argument is translated only if it exactly matches a name in this file's tables. Otherwise the rest of the word is
+//! a value: `-n4`, `-eerr.txt`.
 
 use super::cli::DcrunArgs;
 use std::ffi::OsString;
@@ -59,7 +60,7 @@ const PLAN_HINT: &str = "--plan shows where ranks would run, and runs nothing";
 const MPMD_HINT: &str = "the programs of an MPI job go on the command line: dcrun -n 2 ./a : -n 1 ./b";
 const NO_EQUIVALENT_HINT: &str = "dcrun has no equivalent; leave it out";
 
-/// Options that dcrun does not have, and what to use instead.
+/// Options of other MPI launchers that dcrun does not have, grouped by the hint that says what to use instead.
 const UNSUPPORTED_OPTIONS: &[(&str, &[&str])] = &[
     (
         HOSTS_HINT,

@@ -35,7 +35,8 @@ use std::process::ExitCode;
 use std::time::Instant;
 use ui::console::{EventFile, EventSink};
 
-/// Runs `dcrun --overlap`, which works on a running job as the queue commands do, and returns its exit status.
+/// The function that runs `dcrun --overlap` and returns its exit status. That option works on a running job, as the
+/// queue commands do.
 pub type Overlap = fn(DcrunArgs, &SignalReceiver) -> u8;
 
 pub fn main(overlap: Overlap) -> ExitCode {
@@ -116,7 +117,7 @@ fn try_main(started_at: Instant, overlap: Overlap) -> Result<u8, DcrunError> {
     run_task(task, &sched, session, &mut machine).or_else(|error| map_already_running(error, continues))
 }
 
-/// Chooses the back end and runs the task on it.
+/// Chooses the back end (this machine or a scheduler) and runs the task that the command line asks for on it.
 fn run_task(
     task: DcrunTask,
     sched: &SchedulerChoice,
@@ -250,7 +251,7 @@ fn open_event_stream(session: DcrunSession<'_>) -> Result<DcrunSession<'_>, JobS
     Ok(DcrunSession { events, ..session })
 }
 
-/// With `--continue`, turns the error that the job is still running into its own exit status.
+/// With `--continue`, turns the error "the job is still running" into the exit status `ALREADY_RUNNING`.
 fn map_already_running(error: DcrunError, continues: bool) -> Result<u8, DcrunError> {
     match &error {
         DcrunError::Setup(running) if continues && running.is_job_running() => {

@@ -38,11 +38,12 @@ pub fn parse_mpiexec_args(args: Vec<OsString>, at: &mut ProcessEnv) -> Result<Dc
 #[derive(Clone)]
 struct EnvAssignment {
     name: OsString,
-    /// `None` keeps the inherited value.
+    /// The variable's new value; `None` keeps the inherited value.
     value: Option<OsString>,
 }
 
-/// Reads the arguments of an option that sets a variable; `None` for another option.
+/// Parses the arguments of an mpiexec option that sets an environment variable, such as `-genv`. Returns `None` for any
+/// other option.
 fn parse_env_option(
     option: &str,
     has_programs: bool,

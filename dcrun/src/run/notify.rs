@@ -1,4 +1,5 @@
-//! `--notify` for a job that is not detached: dcrun runs the command itself, after the merge and the output.
+//! Runs the shell command of `--notify` for a job that is not detached. dcrun runs it itself, after the results are
+//! merged and the output is written.
 
 use super::request::RunOptions;
 use crate::{messages, signals};
@@ -27,7 +28,8 @@ impl NotifyCommand {
         })
     }
 
-    /// A failure is reported, and does not change dcrun's status. `of_job`: the job's own status and state; dcrun may have failed after its end.
+    /// Runs the `--notify` command. Its failure is reported, and does not change dcrun's exit status. `of_job` is the
+    /// job's own status and end state, because dcrun may have failed after the job ended.
     pub fn send(self, status: u8, of_job: Option<(u8, JobEndState)>) {
         let state =
             of_job.filter(|it| it.0 == status).map_or(JobEndState::from_exit_status(status), |it| it.1);

@@ -12,10 +12,10 @@ use std::io::{self, IsTerminal};
 use std::os::fd::AsFd;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// How often the window's size is checked.
+/// How often the size of the terminal window is checked, in milliseconds.
 const RESIZE_POLL_MS: u8 = 200;
 
-/// The process's terminal; `None` without `--pty`.
+/// The saved state of dcrun's terminal; `None` without `--pty`.
 static TERMINAL: Mutex<Option<TerminalState>> = Mutex::new(None);
 
 struct TerminalState {
@@ -62,7 +62,8 @@ pub fn is_enabled() -> bool {
     terminal().is_some()
 }
 
-/// Waits for keystrokes or a window resize and returns them as frames. Returns no bytes at end of input.
+/// Waits for keystrokes or a window resize and returns them encoded as frames for the rank's pseudo-terminal. Returns
+/// no bytes at end of input.
 pub fn next_input_frames(keys: impl FnOnce() -> io::Result<Vec<u8>>) -> io::Result<Vec<u8>> {
     let stdin = io::stdin();
     let mut has_keys = false;

@@ -33,7 +33,7 @@ pub fn is_slurm_task() -> bool {
     slurm_var_u64("SLURM_TASK_PID") == Some(u64::from(std::process::id()))
 }
 
-/// The job's memory on this node, in bytes.
+/// The memory that the enclosing Slurm job has on this node, in bytes.
 pub fn memory_bytes() -> Option<u64> {
     let cpus = slurm_var_u64("SLURM_CPUS_ON_NODE")?;
     let mib = slurm_var_u64("SLURM_MEM_PER_NODE")
@@ -41,13 +41,14 @@ pub fn memory_bytes() -> Option<u64> {
     mib.checked_mul(1 << 20).filter(|bytes| *bytes > 0)
 }
 
-/// The remaining time by the environment (Slurm 23.02 and later), which misses a later change of the limit.
+/// The Slurm job's remaining time according to `SLURM_JOB_END_TIME` (Slurm 23.02 and later). That variable misses a
+/// later change of the time limit.
 pub fn time_left_from_env() -> Option<Duration> {
     let end = Duration::from_secs(slurm_var_u64("SLURM_JOB_END_TIME")?);
     Some(end.saturating_sub(SystemTime::now().duration_since(UNIX_EPOCH).ok()?))
 }
 
-/// Asks Slurm's controller for the remaining time; `None` without a limit.
+/// Asks Slurm's controller for the Slurm job's remaining time; `None` if it has no time limit.
 pub fn query_time_left() -> Option<Duration> {
     let ask = || {
         let job = node_count().and(slurm_var_u64("SLURM_JOB_ID"))?.to_string();

@@ -10,7 +10,7 @@ use std::sync::OnceLock;
 
 static DCWEB_PID: OnceLock<Pid> = OnceLock::new();
 
-/// dcweb's process, which a sweep of this process's descendants must spare.
+/// The process id of dcweb, if it was started. It must be spared when dcrun kills its descendants.
 pub fn pid() -> Option<Pid> {
     DCWEB_PID.get().copied()
 }

@@ -12,7 +12,7 @@ pub const GROUP_COMMIT_DELAY: Duration = Duration::from_millis(10);
 
 #[derive(Debug)]
 pub enum JournalThreadEvent {
-    /// All records up to this one are durable.
+    /// All journal records up to number `seq` are synced to disk.
     Durable {
         seq: u64,
         /// How long the sync took.
@@ -62,7 +62,8 @@ impl JournalThread {
         Ok(Self { shared, thread: Some(thread) })
     }
 
-    /// Queues and drains `records`. With `sync_now` they are synced without the group commit delay.
+    /// Moves `records` into the journal thread's write queue. With `sync_now` they are synced without the group commit
+    /// delay.
     pub fn append(&self, records: &mut Vec<(u64, Record)>, sync_now: bool) {
         if records.is_empty() && !sync_now {
             return;
@@ -97,7 +98,8 @@ impl JournalThread {
     }
 }
 
-/// Waits until a batch is old enough or urgent. Returns `None` once the journal is closed and drained.
+/// Returns the next batch of journal records to write, once the group commit delay has passed or a sync is requested.
+/// Returns `None` once the journal is closed and drained.
 fn next_batch(shared: &SharedJournalQueue) -> Option<Vec<(u64, Record)>> {
     let mut waiting = shared.lock();
     while waiting.records.is_empty() && !waiting.closed {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 /// The event loop's next action.
 pub enum LoopAction {
-    /// All subtasks are computed: start the merge.
+    /// All subtasks are computed: start merging their results.
     Merge,
     RunEnd(RunEnd),
 }
@@ -22,7 +22,8 @@ pub enum LoopAction {
 pub enum RunEnd {
     /// The job has ended with this status.
     Job(u8),
-    /// dcrun exits while the job continues or its state is unknown; with the reason and dcrun's status.
+    /// dcrun exits while the job continues or its state is unknown. Holds the message for the user and dcrun's exit
+    /// status.
     Abandoned(String, u8),
 }
 
@@ -30,18 +31,19 @@ pub enum RunEnd {
 pub enum ResultLocation {
     /// The job's own directory.
     InJobDirectory(OpenDir),
-    /// Another directory, which this function creates and fills in the merge thread.
+    /// Another directory, which the given function creates and fills with the results. The function runs in the merge
+    /// thread.
     Fetched(Box<dyn FnOnce() -> Result<Spool, MergeOutcome> + Send>),
 }
 
-/// The effect of a merge on the job.
+/// What becomes of the job after an attempt to merge its results.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MergeVerdict {
     /// The job ends with this status.
     Merged(u8),
-    /// The job fails, and a resume recomputes these subtasks.
+    /// The results of these subtasks are unusable: the job fails, and a resume recomputes them.
     Refused(Vec<SubtaskId>),
-    /// The job continues and recomputes these subtasks.
+    /// The results of these subtasks are lost: the job continues and recomputes them.
     Lost(Vec<SubtaskId>),
 }
 
@@ -58,11 +60,11 @@ pub enum DrainState {
 /// The exit status of a run, and what it leaves behind.
 #[derive(Clone, Debug)]
 pub struct RunExitSummary {
-    /// dcrun's status: lost output makes a success a failure.
+    /// dcrun's exit status. Lost output turns a success into a failure.
     pub status: u8,
     /// Whether the job's files still exist.
     pub is_kept: bool,
-    /// How to resume a job that has not succeeded.
+    /// A message that tells the user how to resume a job that has not succeeded.
     pub advice: Option<String>,
 }
 
@@ -73,20 +75,20 @@ pub trait Backend: JobControl {
     /// Adds the descriptors to poll. Returns the next deadline, by the reporter's clock.
     fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) -> Option<u64>;
 
-    /// Carries out the action for a signal.
+    /// Carries out the action that dcrun has chosen for a signal that it received.
     fn on_signal_action(&mut self, action: SignalAction, _signal: u8) {
         self.apply_signal_action(action);
     }
 
-    /// Where the results of these parts are, or will be.
+    /// Returns where the merge finds the results of these subtasks, or how it fetches them.
     fn results(&mut self, parts: &[MergePart]) -> ResultLocation;
 
-    /// The limits of open files that a merge command gets, if they are not this process's.
+    /// The soft and hard limits on open files for a merge command, if they differ from this process's.
     fn files_max(&self) -> Option<(u64, u64)> {
         None
     }
 
-    /// How to connect to the cluster's nodes.
+    /// Returns the connector for reaching the cluster's nodes; `None` for a local job.
     fn reach(&self) -> Option<Arc<dyn NodeConnector>> {
         None
     }
@@ -98,16 +100,16 @@ pub trait Backend: JobControl {
 
     fn on_merged(&mut self, verdict: MergeVerdict);
 
-    /// The command that resumes the job.
+    /// The command line with which the user can resume the job.
     fn resume_command(&self) -> String;
 
-    /// The command that lists the job's subtasks.
+    /// The command line with which the user can list the job's subtasks.
     fn list_command(&self) -> String;
 
     /// Notifies the back end that the job ended with this status, so its starters may exit.
     fn close(&mut self, status: u8);
 
-    /// Takes the place of [`Backend::turn`] after the job's end.
+    /// Handles pending input after the job's end, in place of [`Backend::turn`]. Returns whether all output is written.
     fn drain(&mut self) -> DrainState;
 
     /// Whether the user was told that one Ctrl-C ends the wait for output.
@@ -115,7 +117,8 @@ pub trait Backend: JobControl {
         false
     }
 
-    /// Keeps or removes the job's files. `status`: dcrun's so far; `None` if it abandons the job.
+    /// Keeps or removes the job's files at the end of the run. `status` is dcrun's exit status so far, or `None` if
+    /// dcrun abandons the job.
     fn finish(&mut self, status: Option<u8>) -> RunExitSummary;
 
     fn into_reporter(self) -> Reporter;

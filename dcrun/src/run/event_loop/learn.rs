@@ -22,7 +22,7 @@ impl<B: Backend> RunLoop<B> {
         saved.and_then(Result::err).iter().for_each(|error| report_save_error(reporter, error));
     }
 
-    /// Saves the times of individual subtasks, after a success.
+    /// Saves the measured run time of each subtask, if the job has succeeded.
     pub(super) fn save_subtask_times(&mut self, job_status: u8) -> TimingSaveOutcome {
         let reporter = &*self.backend.reporter();
         let save = reporter.run_options.save_cost.as_deref();

@@ -7,11 +7,11 @@ use dc_merge::MergePart;
 use dc_model::{SubtaskId, exit};
 use dcsched_core::job::JobPhase;
 
-/// Limit on the subtasks named in one message.
+/// Maximum number of subtasks named in the message about results that the merge has refused.
 const REFUSED_SHOWN_MAX: usize = 10;
 
 impl<B: Backend> RunLoop<B> {
-    /// Merges these parts, or all, into all targets.
+    /// Starts a thread that merges results into all of the job's merge targets: the results in `only`, or else all.
     pub(super) fn start_merge(&mut self, only: Option<Vec<MergePart>>) {
         let files_max = self.backend.files_max();
         let reporter = self.backend.reporter();
@@ -98,7 +98,8 @@ impl<B: Backend> RunLoop<B> {
     }
 }
 
-/// Whether a watcher's merge has failed for a reason of its own, such as a closed pipe or a full disk.
+/// Whether the merge has failed in a dcrun that only watches the job, for a reason local to that dcrun, such as a
+/// closed pipe or a full disk.
 fn is_watcher_local_failure(reporter: &Reporter, failed: &MergeFailure) -> bool {
     let is_local = failed.is_local || failed.status == exit::BROKEN_PIPE;
     reporter.role == AttachRole::Watcher
@@ -110,7 +111,7 @@ pub(super) fn results_are(count: usize) -> String {
     if count == 1 { "1 result is".to_owned() } else { format!("{count} results are") }
 }
 
-/// The message about results that a merge refuses.
+/// Formats the message about subtask results that the merge has refused.
 fn refused_text(subtasks: &[SubtaskId], is_resumable: bool) -> String {
     let shown: Vec<String> = subtasks.iter().take(REFUSED_SHOWN_MAX).map(SubtaskId::to_string).collect();
     let more = subtasks.len() - shown.len();

@@ -47,11 +47,11 @@ pub struct DcrunSession<'a> {
 pub struct RunSetup {
     pub prepared: PreparedJob,
     pub replica: JobReplica,
-    /// Subtasks that can run at once.
+    /// How many subtasks can run at once.
     pub slots: u32,
     /// The first message to the job's starters. A merge command gets the same environment.
     pub hello: StarterHello,
-    /// The job's own directory, with a journal.
+    /// The job's own directory, which holds its journal, if it has one.
     pub directory: Option<PathBuf>,
     /// In a cluster: the job id and the scheduler's address.
     pub at_scheduler: Option<(u64, String)>,
@@ -69,7 +69,7 @@ struct RunLoop<B> {
     is_resumable: bool,
 }
 
-/// Prints what the user should know before anything runs.
+/// Prints the warnings about the job that the user should see before any rank starts.
 pub fn print_startup_warnings(prepared: &PreparedJob, run_options: &RunOptions, is_resumable: bool) {
     let PreparedJob { record, prediction, .. } = prepared;
     if run_options.verbosity == Verbosity::Quiet {

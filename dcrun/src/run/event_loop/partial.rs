@@ -1,5 +1,5 @@
-//! `--partial`: merges the results there are, although subtasks have failed. The journal does not record
-//! this: a resume runs the failed ones again, and merges all.
+//! `--partial`: merges the available results although subtasks have failed. The journal does not record this merge: a
+//! resume runs the failed subtasks again, and merges all results.
 
 use super::merging::results_are;
 use super::{Backend, RunLoop};
@@ -89,7 +89,7 @@ impl<B: Backend> RunLoop<B> {
     }
 }
 
-/// Partitions the parts into those with a result and those without.
+/// Partitions the job's subtasks into those with a committed result and those without.
 fn partition_by_result(reporter: &Reporter) -> (Vec<MergePart>, Vec<MergePart>) {
     let entries = &reporter.job.durable().subtasks;
     let is_there = |part: &MergePart| {

@@ -8,11 +8,13 @@ use dc_sys::files::OpenDir;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// The environment variable for how many consecutive runs without progress end the chain; 0 means never.
+/// The environment variable that sets after how many consecutive runs without progress `--requeue` stops requeueing; 0
+/// means never.
 const REQUEUE_RUNS_VAR: &str = "DC_REQUEUE_RUNS";
 const DEFAULT_REQUEUE_RUNS: usize = 3;
 
-/// Whether the job in this directory is worth another run. If not, prints why.
+/// Whether the job in this directory should be requeued for another run. If its last runs made no progress, prints why
+/// not.
 pub(super) fn should_requeue(directory: &Path, at: &ProcessEnv) -> bool {
     let runs = at.var(REQUEUE_RUNS_VAR).map_or(DEFAULT_REQUEUE_RUNS, |given| {
         given.to_str().and_then(|text| text.parse().ok()).unwrap_or_else(|| {
@@ -32,8 +34,8 @@ pub(super) fn should_requeue(directory: &Path, at: &ProcessEnv) -> bool {
     false
 }
 
-/// Whether one of the last runs has completed a subtask, logged an answer or written a later checkpoint; `None` if there were fewer
-/// runs, or the directory cannot be read.
+/// Whether one of the job's last `runs` runs has completed a subtask, logged an item's answer or written a later
+/// checkpoint. `None` if there were fewer runs, or the directory cannot be read.
 fn has_progressed(directory: &Path, runs: usize) -> Option<bool> {
     let dir = OpenDir::open(directory).ok()?;
     let uuid = dc_spool::job::load(&dir).ok()?.uuid;

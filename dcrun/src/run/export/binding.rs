@@ -5,7 +5,8 @@ use dc_model::CpuSet;
 use std::collections::BTreeMap;
 use std::io::Write;
 
-/// `rank N=HOST slot=CORES`. Open MPI counts cores as hwloc does, not by the system's numbers.
+/// Writes the plan as an Open MPI rankfile, in lines of `rank N=HOST slot=CORES`. Open MPI numbers cores as hwloc does,
+/// not as the operating system does.
 pub fn write_rankfile(export: &PlanExport<'_>, out: &mut impl Write) -> Result<(), PlanExportError> {
     let ranks = cpus_by_rank(export, "rankfile")?;
     let mut lines = Vec::with_capacity(ranks.len());
@@ -21,7 +22,7 @@ pub fn write_rankfile(export: &PlanExport<'_>, out: &mut impl Write) -> Result<(
     Ok(lines.iter().try_for_each(|line| out.write_all(line.as_bytes()))?)
 }
 
-/// `map_cpu:` with a CPU for each rank: the first hardware thread of its core.
+/// Writes the plan as a `map_cpu:` list for srun, with one CPU for each rank: the first hardware thread of its core.
 pub fn write_map_cpu(export: &PlanExport<'_>, out: &mut impl Write) -> Result<(), PlanExportError> {
     let ranks = cpus_by_rank(export, "map_cpu")?;
     let mut first = Vec::with_capacity(ranks.len());

@@ -1,5 +1,6 @@
-//! METIS's `.part.N`: the rank of each vertex, one a line. A vertex is an effective cell of the domain, row by row from
-//! the first as in the domain's file, a cell of a mesh, or a subtask of a list.
+//! Exports a plan as a METIS partition file (`.part.N`): the rank of each vertex, one per line. A vertex is an
+//! effective cell of the domain (row by row from the first, as in the domain's file), a cell of a mesh, or a subtask of
+//! a list.
 
 use super::{PlanExport, PlanExportError};
 use dc_domain::Domain;

@@ -18,7 +18,7 @@ use dc_sys::files::escaped;
 use std::io::{self, Write};
 use thiserror::Error;
 
-/// Why a format cannot express the plan.
+/// Why a job's plan cannot be exported in the format that `--plan=FORMAT` asks for.
 #[derive(Debug, Error)]
 pub enum PlanExportError {
     #[error("--plan={format} is for one machine: leave -N out")]
@@ -45,7 +45,7 @@ pub enum PlanExportError {
          ranks as subtasks"
     )]
     RankChangesCpus { format: &'static str, rank: u32, first: String, then: String },
-    /// Ranks that take turns on a core.
+    /// Two ranks run one after another on the same core.
     #[error(
         "--plan={format}: ranks {first} and {second} run one after another on CPUs {cpus}, and the format starts all ranks \
          at once: give a smaller -n, or --oversubscribe"
@@ -65,7 +65,7 @@ pub enum PlanExportError {
     /// A mask table was requested without a grid.
     #[error("--plan=mom: a mask table needs a grid: give --domain FILE")]
     NoDomain,
-    /// The blocks do not form a regular layout.
+    /// The domain's blocks do not form the regular layout of tiles that MOM needs.
     #[error(
         "--plan=mom: MOM has a regular layout, not blocks of equal cost: leave --split out, or give the tiles as --split \
          WxH"
@@ -91,7 +91,7 @@ pub enum PlanExportError {
     Write(#[from] io::Error),
 }
 
-/// The parts of a plan that the formats use.
+/// The parts of a job's plan that are needed to export it in another program's format.
 struct PlanExport<'a> {
     record: &'a JobRecord,
     plan: &'a JobPlan,
@@ -102,7 +102,7 @@ struct PlanExport<'a> {
     job: &'a NewJobRequest,
 }
 
-/// Writes a plan to standard output. The inner error is that of writing.
+/// Writes a job's plan to standard output in another program's format. A write error is returned as the inner error.
 ///
 /// # Errors
 /// If the format cannot express the plan. Nothing is then written.
@@ -133,7 +133,8 @@ pub fn export_plan(
 }
 
 impl PlanExport<'_> {
-    /// A comment that names the source by its content, so that a stale file is noticed.
+    /// Returns a comment line with the path and hash of the file that the subtasks come from, so that a stale export is
+    /// noticed.
     fn source_comment(&self) -> String {
         self.source.map_or_else(String::new, |source| {
             format!("# of {}, XXH3-128 {}\n", escaped(&source.path), source.hash)

@@ -1,24 +1,26 @@
-//! MOM's way to divide a grid: a regular layout of tiles, of which those far from any sea are masked.
+//! Divides a grid as the ocean model MOM does: into a regular layout of tiles, of which those far from any sea are
+//! masked.
 
 use super::PlanExportError;
 use dc_domain::Domain;
 use std::ops::Range;
 
-/// The shortest side of a tile: MOM's halo must fit into it.
+/// The minimum side length of a MOM tile, in cells. MOM's halo must fit into it.
 pub const TILE_SIDE_MIN: u32 = 4;
-/// The largest number of ranks for which a layout is searched.
+/// The largest number of ranks for which a MOM tile layout is searched.
 pub const RANKS_MAX: u32 = 1 << 14;
-/// The largest grid; its sums take 4 bytes a cell.
+/// The most cells of a grid for which a MOM layout is computed. Its summed-area table takes 4 bytes per cell.
 pub const CELLS_MAX: u64 = 1 << 28;
-/// A tile with sea within this many cells is not masked, because its halo reads them. MOM6 uses the same width.
+/// The halo width in cells, the same as MOM6 uses. A tile with sea within this distance is not masked, because its halo
+/// reads those cells.
 const HALO: u32 = 2;
 /// Cells that the halos on both sides add to a tile's side when sizes are compared.
 const HALO_MARGIN: u64 = 2 * TILE_SIDE_MIN as u64;
 /// A tile's longer side is at most this many times its shorter one, where any layout allows it.
 const TILE_ASPECT_MAX: u64 = 4;
 
-/// The sizes of the `parts` tiles into which MOM cuts `cells` cells: mirrored where both numbers allow that, else the
-/// larger ones first. Empty if a tile would have no cell.
+/// Returns the sizes of the `parts` tiles into which MOM cuts an axis of `cells` cells. They are symmetric where both
+/// numbers allow that, and otherwise the larger ones come first. Empty if a tile would have no cell.
 #[must_use]
 pub fn tile_sizes(cells: u32, parts: u32) -> Vec<u32> {
     let is_mirrored = match (cells % 2, parts % 2) {
@@ -45,7 +47,7 @@ pub fn tile_sizes(cells: u32, parts: u32) -> Vec<u32> {
     if left > 0 || tile_sizes.contains(&0) { Vec::new() } else { tile_sizes }
 }
 
-/// A layout, and the tiles that may be masked.
+/// A MOM layout of `nx` by `ny` tiles, and the land tiles that may be masked.
 #[derive(Debug)]
 pub struct MomLayout {
     pub nx: u32,
@@ -71,7 +73,7 @@ impl MomLayout {
 pub struct SeaCellTable {
     nx: u32,
     ny: u32,
-    /// Effective cells above and left of each corner of a cell.
+    /// For each cell corner, the number of effective cells above and to the left of it.
     sums: Vec<u32>,
 }
 
@@ -113,7 +115,8 @@ impl SeaCellTable {
         self.count(&(self.nx - columns.end..self.nx - columns.start), &fold) > 0
     }
 
-    /// The layout of `nx` times `ny` tiles; `None` where a tile would be empty, or more than `most` have sea.
+    /// Builds the MOM layout of `nx` by `ny` tiles. Returns `None` if a tile would be empty, or if more than `most`
+    /// tiles have sea.
     #[must_use]
     pub fn layout(&self, nx: u32, ny: u32, most: u32) -> Option<MomLayout> {
         let (columns, rows) =

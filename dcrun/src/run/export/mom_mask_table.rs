@@ -5,8 +5,8 @@ use super::{PlanExport, PlanExportError};
 use crate::run::request::{DomainSplit, SubtaskSource};
 use std::io::Write;
 
-/// Number of masked tiles, layout, then column and row of each, counted from 1: columns and rows as in the domain's
-/// file. MOM skips comments from the third line on.
+/// Writes the plan as a MOM mask table: the number of masked tiles, the layout, then each masked tile's column and row.
+/// Those count from 1, in the order of the domain's file. MOM skips comments from the third line on.
 pub fn write_mask_table(export: &PlanExport<'_>, out: &mut impl Write) -> Result<(), PlanExportError> {
     let domain =
         export.domain.filter(|domain| domain.mesh_order().is_none()).ok_or(PlanExportError::NoDomain)?;

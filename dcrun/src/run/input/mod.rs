@@ -20,12 +20,12 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-/// How often a terminal is checked while dcrun is in the background.
+/// While dcrun is in the background, how often it checks whether it may read its terminal again, in milliseconds.
 const BACKGROUND_POLL_MS: u16 = 200;
-/// How much is removed from a pipe by one call.
+/// The most bytes that one read removes from the stdin pipe.
 const DISCARD_BYTES_MAX: u64 = 64 << 10;
 
-/// Called from the stdin thread with each read; empty at end of input.
+/// A callback that the stdin thread calls with the result of each read. No bytes means end of input.
 pub type StdinReadCallback = Arc<dyn Fn(io::Result<Vec<u8>>) + Send + Sync>;
 
 /// A rank that reads forwarded stdin.
@@ -40,7 +40,7 @@ struct StdinConsumer {
     ended: bool,
 }
 
-/// How the input has ended.
+/// How dcrun's stdin has ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum StdinEnd {
     Eof,
@@ -68,7 +68,7 @@ pub struct StdinForwarder {
 }
 
 impl StdinForwarder {
-    /// Returns `None` if stdin is not forwarded to any rank.
+    /// Creates the forwarder, or returns `None` if stdin is not forwarded to any rank.
     #[must_use]
     pub fn new(
         source: &StdinSource,
@@ -92,7 +92,8 @@ impl StdinForwarder {
         })
     }
 
-    /// Leaves unread bytes in a stdin pipe. The starter must report how much its ranks have read when they end.
+    /// Makes the forwarder leave in a stdin pipe the bytes that no rank reads. The starter must then report how much
+    /// its ranks have read when they end.
     #[must_use]
     pub fn leave_unread_in_pipe(self) -> Self {
         let kind = fstat(io::stdin()).map(|stat| SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT);
@@ -107,13 +108,14 @@ impl StdinForwarder {
         }
     }
 
-    /// Whether the beginning of this subtask's input is dropped: another attempt would get different input.
+    /// Whether the beginning of this subtask's stdin was dropped from the buffer, so that another attempt would get
+    /// different input.
     #[must_use]
     pub fn is_lost_for(&self, subtask: SubtaskId) -> bool {
         self.start_offset > 0 && self.source.is_relayed_to(subtask)
     }
 
-    /// Limit on buffered input.
+    /// The most bytes of stdin that are buffered.
     #[must_use]
     pub fn buffer_bytes_max(&self) -> u64 {
         self.buffer_bytes_max
@@ -195,7 +197,8 @@ impl StdinForwarder {
         !has_queue_room
     }
 
-    /// Drops input above the limit, but none that a rank waits for. Other ranks that are behind lose it.
+    /// Drops buffered stdin above the limit, but none that a rank is waiting for. Other ranks that are behind lose the
+    /// dropped input.
     fn trim(&mut self) {
         let waits = |consumer: &&StdinConsumer| consumer.room > 0 && !consumer.ended;
         let held = self
@@ -266,7 +269,8 @@ fn run_stdin_thread(
     }
 }
 
-/// Removes bytes that were copied before from standard input. Does not wait if another process took them.
+/// Reads and discards `count` bytes of stdin that were already copied from the pipe. Does not wait if another process
+/// has taken them.
 fn discard_from_stdin(mut count: u64) {
     let stdin = io::stdin();
     let mut bytes = vec![0; count.min(DISCARD_BYTES_MAX) as usize];

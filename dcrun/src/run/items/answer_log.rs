@@ -1,5 +1,6 @@
-//! The files of the answer log (docs/formats/item-log.md): a segment for each run. A resume reads them twice: to learn which
-//! items are answered, and then beside the input, to give the answers in the order of the items.
+//! Reads and writes the answer log of `--items` (docs/formats/item-log.md), which has one segment file per run. A
+//! resume reads the segments twice: first to learn which items are answered, then alongside the input, to output the
+//! answers in the order of the items.
 
 use dc_items::log::{
     AnswerLogIndex, AnswerLogLookup, AnswerRecordHeader, RECORD_HEADER_BYTES, SEGMENT_HEADER_BYTES,
@@ -13,7 +14,7 @@ use std::path::Path;
 
 struct AnswerLogSegment {
     file: ReadOnlyFile,
-    /// File offset of the second pass.
+    /// The file offset that the second pass over this segment has reached.
     read_offset: u64,
     /// Offsets of records that the second pass skipped because they came early, keyed by first item.
     skipped_offsets: BTreeMap<u64, u64>,
@@ -29,7 +30,7 @@ pub struct AnswerLog {
 
 /// The result of looking up an item in the answer log.
 pub enum AnswerLookup {
-    /// The record that starts with the item, and its answers.
+    /// The item is logged: the header of the log record that starts with it, and that record's answers.
     Record(AnswerRecordHeader, Vec<u8>),
     MissingUntil(Option<u64>),
 }
@@ -42,7 +43,7 @@ impl AnswerLogSegment {
         Ok(AnswerRecordHeader::parse(&head).filter(|head| u64::from(head.bytes) <= room))
     }
 
-    /// `None`: there is no intact record at this offset.
+    /// Reads the answer record at this file offset; `None` if there is no intact one.
     fn read_record(&self, at: u64) -> Result<Option<(AnswerRecordHeader, Vec<u8>)>, FileError> {
         let Some(head) = self.read_head(at)? else { return Ok(None) };
         let mut answers = vec![0; head.bytes as usize];
@@ -70,7 +71,7 @@ fn numbers(dir: &OpenDir) -> Result<Vec<u32>, FileError> {
     Ok(dir.list()?.iter().filter_map(|entry| layout::parse_answers(&entry.name)).collect())
 }
 
-/// The number of the last run that has logged an answer.
+/// The number of the job's last run that has logged an answer to an item.
 pub fn last_run(dir: &OpenDir) -> Option<u32> {
     numbers(dir).ok()?.into_iter().max()
 }
@@ -109,7 +110,7 @@ impl AnswerLog {
         Ok(self.index.count())
     }
 
-    /// Looks up an item. Items must be looked up in ascending order.
+    /// Looks up an item's answer in the log. Items must be looked up in ascending order.
     pub fn find(&mut self, item: u64) -> Result<AnswerLookup, String> {
         let segment = match self.index.find(item) {
             AnswerLogLookup::MissingUntil(until) => return Ok(AnswerLookup::MissingUntil(until)),
@@ -132,7 +133,7 @@ impl AnswerLog {
     }
 }
 
-/// Writes this run's segment, which is created with its first record.
+/// Writes this run's segment of the answer log. The file is created with its first record.
 pub struct AnswerLogWriter {
     dir: OpenDir,
     job: JobUuid,
@@ -153,7 +154,7 @@ impl AnswerLogWriter {
         self.file.as_ref().map_or(Ok(()), AppendOnlyFile::sync)
     }
 
-    /// Removes the segments of all runs.
+    /// Removes the answer log segments of all runs.
     pub fn remove_all(self) -> Result<(), FileError> {
         numbers(&self.dir)?.into_iter().try_for_each(|it| self.dir.remove(layout::answers(it)).map(drop))?;
         self.dir.sync()

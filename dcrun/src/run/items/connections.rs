@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const CONNECT_TIMEOUT_NS: u64 = 10_000_000_000;
-/// A node without ranks keeps its items this long: a rank that was killed usually starts there again.
+/// How long the connection to a node without ranks stays open, so that the node keeps its items. A rank that was killed
+/// usually restarts there.
 const IDLE_NODE_LINGER: Duration = Duration::from_secs(2);
 /// How long connecting may fail before the user is warned. The starter may not be listening yet when its launch is
 /// recorded.
@@ -80,7 +81,8 @@ impl ItemConnections {
         }
     }
 
-    /// Returns the node's name if it is connected now.
+    /// Stores a newly opened connection to a node. Returns the node's name, or `None` if the connection is no longer
+    /// wanted.
     pub fn on_dialled(&mut self, node: u32, conn: LinkConn) -> Option<&str> {
         let link =
             self.links.get_mut(&node).filter(|link| matches!(link.state, ItemConnectionState::Dialling))?;
@@ -92,7 +94,7 @@ impl ItemConnections {
         Some(&link.site.name)
     }
 
-    /// Schedules a reconnect, with backoff.
+    /// Handles a failed connection to a node by scheduling a reconnect, with backoff.
     pub fn on_failed(&mut self, node: u32, why: &str) -> ItemDisconnect {
         let Some(link) = self.links.get_mut(&node) else { return ItemDisconnect { node, message: None } };
         let (now, name) = (Instant::now(), &link.site.name);

@@ -39,7 +39,8 @@ const CONTENT_CHARS_SHOWN: usize = 100;
 pub enum ItemPumpEvent {
     Dispatcher(dispatcher::ItemDispatcherNotice),
     Message(String),
-    /// All output is finished. `is_complete`: every item was answered and every answer written.
+    /// The item pump has finished writing output. `is_complete` says whether every item was answered and every answer
+    /// written.
     Settled {
         is_complete: bool,
     },
@@ -49,7 +50,8 @@ pub enum ItemPumpEvent {
 #[derive(Clone, Copy, Default, Debug)]
 struct ItemProgress {
     counts: ItemCounts,
-    /// Total number of items: an estimate while a file is being read, and 0 while a pipe is.
+    /// Total number of items. It is an estimate while a file is still being read, and 0 while a pipe is still being
+    /// read.
     total: u64,
 }
 
@@ -57,19 +59,19 @@ pub struct ItemPumpHandle {
     commands: Mailbox<ItemPumpCommand>,
     item_progress: Arc<Mutex<ItemProgress>>,
     format: ItemFormat,
-    /// The nodes last sent to the pump, and the job's record number at that time.
+    /// The nodes last sent to the item pump, and the sequence number of the job's latest record at that time.
     nodes: BTreeSet<u32>,
     seq: Option<u64>,
     is_stopped: bool,
     deaths_shown: u64,
     /// The exit status, if an item failure stopped the job.
     status: Option<u8>,
-    /// Set by [`ItemPumpEvent::Settled`].
+    /// Whether every item was answered and every answer written; `None` until [`ItemPumpEvent::Settled`] arrives.
     is_complete: Option<bool>,
 }
 
 impl ItemPumpHandle {
-    /// Starts the pump, if the job has items. `directory` is the job's own directory.
+    /// Starts the item pump thread, if the job has `--items`. `directory` is the job's own directory.
     pub fn start(reporter: &Reporter, directory: Option<&Path>) -> io::Result<Option<Self>> {
         let Some(options) = &reporter.record.options.items else { return Ok(None) };
         let (commands, item_progress) = (Mailbox::new()?, Arc::default());
@@ -110,7 +112,8 @@ impl ItemPumpHandle {
         self.is_complete.is_some()
     }
 
-    /// dcrun's status for a job that has ended with `status`.
+    /// Returns dcrun's exit status for an `--items` job that has ended with `status`. Failed or unanswered items turn
+    /// it into a failure.
     pub fn status(&self, status: u8, stopped_for: Option<StopReason>) -> u8 {
         match (self.status, stopped_for) {
             (Some(own), None | Some(StopReason::Error)) => own,
@@ -189,7 +192,7 @@ pub fn answer_log_summary(directory: &Path) -> Option<String> {
     Some(format!("its subtasks are workers; the log has {}", count_with_noun(answers, "answer", "answers")))
 }
 
-/// Cancels a job whose dcrun is gone, and waits for its end: its workers get no more items.
+/// Cancels an `--items` job whose dcrun is gone, because its workers get no more items, and waits for it to end.
 pub fn cancel_orphaned_job(
     connection: &mut SchedulerConnection,
     id: u64,
@@ -203,7 +206,7 @@ pub fn cancel_orphaned_job(
     Ok(())
 }
 
-/// Sends the pump any change in the job's nodes or stop state.
+/// Tells the item pump if the job's nodes have changed or the job is being stopped.
 pub fn update_pump(backend: &mut impl Backend) {
     let reach = backend.reach();
     let Reporter { items: Some(items), job, stop_reason, .. } = backend.reporter() else { return };

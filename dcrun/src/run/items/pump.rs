@@ -28,7 +28,7 @@ use std::time::Instant;
 const HELD_BYTES_MAX: usize = 64 << 20;
 
 pub enum ItemPumpCommand {
-    /// All nodes that run ranks.
+    /// Sets the list of all nodes that run the job's ranks.
     SetNodes(Vec<ItemNode>),
     /// The job is being stopped.
     Stop,
@@ -59,7 +59,7 @@ pub struct ItemPump {
     actions: ItemDispatcherActions,
     source: ItemReader,
     links: ItemConnections,
-    /// `None` once the writer was asked to finish.
+    /// The channel to the answer writer thread; `None` once that thread was asked to finish.
     writer: Option<Sender<AnswerWriterCommand>>,
     written_bytes: Arc<AtomicUsize>,
     notices: Mailbox<ReporterMessage>,

@@ -1,4 +1,4 @@
-//! Reads the items, and on a resume matches them with the log's answers.
+//! Reads the input of `--items`, and on a resume matches the items with the answers in the answer log.
 
 use super::answer_log::{AnswerLog, AnswerLookup};
 use dc_items::ItemFormat;
@@ -16,7 +16,7 @@ use std::path::Path;
 
 const READ_BYTES: usize = 64 << 10;
 
-/// A logged record whose items are being reread from the input, to verify their hash.
+/// An answer log record whose items are being reread from the input, to verify their hash.
 struct ReplayedAnswers {
     head: AnswerRecordHeader,
     answers: Vec<u8>,
@@ -27,7 +27,7 @@ pub struct ItemReader {
     file: File,
     name: String,
     format: ItemFormat,
-    /// The length of a regular file.
+    /// The length of the input, if it is a regular file.
     len_bytes: Option<u64>,
     read_bytes: u64,
     scratch: Vec<u8>,
@@ -67,7 +67,7 @@ impl ItemReader {
         })
     }
 
-    /// Reads once, when the descriptor is ready.
+    /// Reads from the item input once. Call it when the descriptor is readable.
     pub fn read(&mut self) -> Result<(), String> {
         match read(&self.file, &mut self.scratch) {
             Ok(count) => {

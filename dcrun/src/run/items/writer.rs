@@ -17,11 +17,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-/// Sync interval of the answer log. A machine crash loses at most this much; a dcrun crash loses no received answer.
+/// How often the answer log is synced to disk. A machine crash loses at most the answers of this interval; a dcrun
+/// crash loses no received answer.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 
 pub enum AnswerWriterCommand {
-    /// `wakes`: wake the pump, which is waiting for this write.
+    /// Appends bytes to the answer log and to the output. `wakes` says to wake the item pump afterwards, because it is
+    /// waiting for this write.
     Write {
         log: Vec<u8>,
         output: Vec<u8>,

@@ -11,7 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
 const STAGES_SCRIPT: &str = include_str!("stages.sh");
-/// For `pipefail`, which /bin/sh may lack.
+/// The shell that runs the map and reduce pipelines. They need `pipefail`, which /bin/sh may lack.
 const BASH: &str = "/bin/bash";
 const COUNT_REDUCER: &str = "count";
 
@@ -44,7 +44,7 @@ fn map_error(text: impl Into<String>) -> RequestError {
 }
 
 impl MapOptions {
-    /// The merge of `--reduce`.
+    /// Returns the merge target that `--reduce` stands for, if that option is given.
     pub fn reduce_target(&self) -> Result<Option<MergeTarget>, RequestError> {
         let Some(reducer) = &self.reduce else { return Ok(None) };
         if is_blank(reducer) {
@@ -63,7 +63,7 @@ fn is_blank(command: &OsStr) -> bool {
     command.as_bytes().trim_ascii().is_empty()
 }
 
-/// Rewrites a `--map` command line into that of an ordinary job, and returns its work.
+/// Rewrites a `--map` command line into that of an ordinary job, and returns the source of its subtasks.
 pub fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSource>, RequestError> {
     let MapOptions { map, combine, reduce, piece } = &cli.map_options;
     let Some(mapper) = map else {

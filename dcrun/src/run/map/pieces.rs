@@ -12,7 +12,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// The number of pieces that is aimed at, and the limits of their size.
+/// How many pieces `--map` cuts its files into by default, within the piece size limits below.
 const TARGET_PIECE_COUNT: u64 = 64;
 const PIECE_BYTES_MIN: u64 = 1 << 20;
 const PIECE_BYTES_MAX: u64 = 64 << 20;
@@ -79,7 +79,8 @@ fn open_input_file(file: &Path, cwd: &Path) -> io::Result<(File, Metadata)> {
     }
 }
 
-/// Offset and length of each piece: `piece_bytes`, and the rest of the line. An empty file has one.
+/// Returns the offset and length of each piece of a file. A piece has `piece_bytes` bytes plus the rest of its last
+/// line. An empty file has one piece.
 fn ranges(mut file: impl BufRead + Seek, length: u64, piece_bytes: u64) -> io::Result<Vec<(u64, u64)>> {
     let (mut ranges, mut offset) = (Vec::new(), 0_u64);
     loop {

@@ -24,7 +24,7 @@ use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-/// The longest time between two checks of a running command, in ms; its end is noticed at once.
+/// The longest time between two checks of a running merge command, in milliseconds. Its exit is noticed at once.
 const COMMAND_POLL_MS: u16 = 60_000;
 
 /// The context in which a merge command starts, apart from the variables that describe the results.
@@ -34,7 +34,7 @@ pub struct MergeCommandContext {
     /// The job's environment, `NAME=value` each.
     pub env: Vec<Vec<u8>>,
     pub spool: Vec<u8>,
-    /// The command's limits on open files, if they differ from this process's.
+    /// The merge command's limits on open files, if they differ from this process's.
     pub files_max: Option<(u64, u64)>,
     /// Writer for dcrun's stdout.
     pub console: ConsoleWriter,
@@ -48,7 +48,7 @@ pub struct MergeStopper(Arc<Mutex<MergeCommandState>>);
 enum MergeCommandState {
     #[default]
     Idle,
-    /// The command's process, which leads its group and is not yet reaped.
+    /// A merge command is running as this process, which leads its process group and is not yet reaped.
     Running(Pid),
     Stopped(u8),
 }
@@ -58,7 +58,7 @@ impl MergeStopper {
         with(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Signals the running command, or else prevents any from starting. Returns whether one was running.
+    /// Signals the running merge command, or else prevents any from starting. Returns whether one was running.
     pub fn stop(&self, signal: u8) -> bool {
         self.with_state(|state| match *state {
             MergeCommandState::Running(pid) => {
@@ -72,19 +72,20 @@ impl MergeStopper {
         })
     }
 
-    /// Whether further commands are prevented from starting.
+    /// Whether further merge commands are prevented from starting.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.with_state(|state| matches!(state, MergeCommandState::Stopped(_)))
     }
 
-    /// The pid of the running command.
+    /// The pid of the running merge command.
     #[must_use]
     pub fn pid(&self) -> Option<Pid> {
         self.with_state(|state| if let MergeCommandState::Running(pid) = *state { Some(pid) } else { None })
     }
 
-    /// Lets `launch` start a process; if the job is being stopped, fails with the signal's status.
+    /// Starts a merge command by calling `launch`. If the job is being stopped, fails instead with the exit status for
+    /// the stop signal.
     fn start(&self, launch: impl FnOnce() -> Result<Pid, MergeFailure>) -> Result<Pid, MergeFailure> {
         self.with_state(|state| match *state {
             MergeCommandState::Stopped(signal) => Err(MergeFailure::caused_by_job(
@@ -115,7 +116,8 @@ pub fn shell_argv(command: &OsStr) -> Vec<Vec<u8>> {
     vec![b"/bin/sh".to_vec(), b"-c".to_vec(), command.as_bytes().to_vec()]
 }
 
-/// Verifies the results and runs a program on them. `words` starts with the program's path.
+/// Verifies the results and runs a merge command on them. `words` is its command line, starting with the program's
+/// path.
 ///
 /// # Errors
 /// If a result is invalid, or the command cannot be run or fails.

@@ -60,7 +60,7 @@ fn grid_failure(why: impl std::fmt::Display) -> MergeFailure {
     MergeFailure::caused_by_job(exit::DC_ERROR, why.to_string())
 }
 
-/// Builds the NetCDF metadata that surrounds the results.
+/// Builds the NetCDF metadata of a merged grid file from the domain's file.
 fn netcdf(domain_file: &DomainFile, names: Option<&str>) -> Result<NetCdfOutput, MergeFailure> {
     let (frame, source) = domain_file
         .frame()
@@ -68,7 +68,7 @@ fn netcdf(domain_file: &DomainFile, names: Option<&str>) -> Result<NetCdfOutput,
     Ok(NetCdfOutput::new(frame, source, names.and_then(NetCdfOutput::names).unwrap_or_default()))
 }
 
-/// Describes the layout or scale of a file whose format does not record it.
+/// Returns a note for the user on the layout or scale of a merged grid, if its file format does not record them.
 fn note(format: GridFormat, report: &GridMergeReport) -> Option<String> {
     let GridMergeReport { dtype, nx, ny, values_per_cell, scale, .. } = report;
     match (format, scale) {

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 
 pub use table::table_for_job;
 
-/// The inputs of a merge.
+/// Everything needed to merge a job's results into its merge targets.
 #[derive(Debug)]
 pub struct ResultMerger {
     pub dir: OpenDir,
@@ -28,7 +28,7 @@ pub struct ResultMerger {
     pub sheet: Option<TableSheet>,
     pub targets: Vec<MergeTarget>,
     pub domain: Option<DomainFile>,
-    /// How many subtasks, from the first, are blocks of that domain.
+    /// How many of the job's subtasks, counted from the first, are blocks of `domain`.
     pub blocks: usize,
     pub command_context: exec::MergeCommandContext,
     /// Handle that stops a running merge command.
@@ -41,7 +41,7 @@ pub struct ResultMerger {
 pub enum MergeOutcome {
     /// The merge ran. Also lists the subtasks whose results no merge would accept.
     Ended(Result<Vec<MergedTarget>, MergeFailure>, Vec<SubtaskId>),
-    /// Nothing was merged, because these results were lost with their nodes; with the reason.
+    /// Nothing was merged, because the results of these subtasks were lost with their nodes. The string is the reason.
     Lost(Vec<SubtaskId>, String),
 }
 
@@ -51,12 +51,12 @@ impl From<MergeFailure> for MergeOutcome {
     }
 }
 
-/// The outcome for one target.
+/// What a successful merge has done for one merge target.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MergedTarget {
-    /// The file is written; with a note on how to read it.
+    /// The merged file was written. The optional note tells the user how to read it.
     File(PathBuf, Option<String>),
-    /// The command has succeeded.
+    /// The user's merge command has succeeded.
     Command(String),
 }
 
@@ -70,7 +70,7 @@ pub struct MergeFailure {
 }
 
 impl MergeFailure {
-    /// A failure that the job's results or command have caused.
+    /// Creates a merge failure that the job's results or its merge command have caused.
     pub fn caused_by_job(status: u8, text: impl Into<String>) -> Self {
         Self { status, text: text.into(), is_local: false }
     }
@@ -90,7 +90,7 @@ impl MergeFailure {
     }
 }
 
-/// The parts of a job: its subtasks with a cost, each with its committed result.
+/// Lists what a merge of the job consists of: each subtask with a nonzero cost, and its committed result if it has one.
 #[must_use]
 pub fn parts(record: &JobRecord, entries: &[DurableSubtaskState]) -> Vec<MergePart> {
     let all = record.subtasks.iter().zip(entries).enumerate();
@@ -219,7 +219,8 @@ impl ResultMerger {
         Ok(MergedTarget::File(path.to_owned(), note))
     }
 
-    /// Verifies all results before writing any, because a stream cannot be rolled back.
+    /// Writes the concatenated results to a stream. All are verified before any is written, because a stream cannot be
+    /// rolled back.
     fn stream_results(
         &self,
         path: &Path,
@@ -233,7 +234,7 @@ impl ResultMerger {
     }
 }
 
-/// The note on a file in numpy's format under another name.
+/// The note for the user about a merged file that is in NumPy's format but lacks the `.npy` extension.
 const NPY_NOTE: &str = "an .npy array";
 
 fn has_extension(path: &Path, wanted: &str) -> bool {

@@ -52,7 +52,7 @@ pub fn open<'a>(
     Ok(Some(MergeOutputStream { sink, stopper }))
 }
 
-/// Opens the file. While a pipe has no reader, tries again until the job is stopped.
+/// Opens a stream for writing. While a named pipe has no reader, retries until the job is stopped.
 fn open_when_read(path: &Path, stopper: &MergeStopper) -> io::Result<File> {
     loop {
         let flags = libc::O_NONBLOCK | libc::O_NOCTTY;

@@ -1,4 +1,5 @@
-//! Builds a merged table's other columns: each subtask's parameters, or its number and name, and its outcome.
+//! Builds the columns that a merged table has besides the results: each subtask's parameters, or its number and name,
+//! and its outcome.
 
 use dc_merge::{MergePart, SubtaskTableRow, TableSheet};
 use dc_model::args;
@@ -10,7 +11,7 @@ use std::borrow::Cow;
 /// Prefix of the environment variables that hold parameters.
 const PARAM_PREFIX: &[u8] = b"DC_PARAM_";
 
-/// The rows of the job's table, in the order of its subtasks; `None` if it has no such merge.
+/// Builds the rows for the job's `table:` merge, in the order of its subtasks; `None` if the job has no such merge.
 #[must_use]
 pub fn table_for_job(record: &JobRecord, entries: &[DurableSubtaskState]) -> Option<TableSheet> {
     let has_table = record.options.merges.iter().any(|merge| merge.kind == MergeKind::Table);
@@ -38,7 +39,8 @@ fn build_table(subtasks: &JobSubtasks, entries: &[DurableSubtaskState]) -> Table
     TableSheet { columns, rows: rows.collect() }
 }
 
-/// The names of the parameters. Old records have only those of their variables.
+/// Returns the names of the subtasks' parameters. For old job records they are taken from the `DC_PARAM_` variables,
+/// since nothing else stores them.
 fn parameters(subtasks: &JobSubtasks) -> Vec<Vec<u8>> {
     match (subtasks.parameters(), subtasks.get(SubtaskId(0))) {
         ([], Some(first)) => values(first).map(|(name, _)| name.to_vec()).collect(),
@@ -46,7 +48,7 @@ fn parameters(subtasks: &JobSubtasks) -> Vec<Vec<u8>> {
     }
 }
 
-/// The subtask's parameters: names in capitals, and values.
+/// Iterates over a subtask's parameters, as pairs of upper-case name and value.
 fn values(subtask: &Subtask) -> impl Iterator<Item = (&[u8], &[u8])> {
     subtask.args.iter().filter_map(|entry| {
         let args::SubtaskArgEntry::Variable(variable) = entry.into() else { return None };

@@ -46,7 +46,8 @@ impl PreparedClusterJob {
     }
 }
 
-/// Makes a new job. It gets a directory on this host only with `--continue`, or to store a domain from a pipe.
+/// Prepares a new job for submission to a scheduler. It gets a directory on this host only with `--continue`, or to
+/// store a domain read from a pipe.
 ///
 /// # Errors
 /// If the request is invalid.
@@ -97,7 +98,7 @@ pub fn prepare_new(
     Ok(home.into_iter().fold(job, PreparedClusterJob::with_directory))
 }
 
-/// Resumes the job in a directory that all nodes see.
+/// Prepares to resume a job on a cluster, from a job directory that all nodes see.
 ///
 /// # Errors
 /// If the job cannot be resumed. It is then unchanged.
@@ -189,7 +190,8 @@ pub fn spec(record: &JobRecord) -> JobSpec {
     JobSpec::from_record(record, Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() })
 }
 
-/// Each run but the first has two epochs: that of the hand-over, and the scheduler's.
+/// Builds the job's report figures from a saved state and the number of earlier runs. Each run but the first has two
+/// epochs: that of the hand-over to the scheduler, and the scheduler's.
 fn account_of_state(record: &JobRecord, state: &DurableJobState, runs: u64) -> JobReportBuilder {
     let mut account = JobReportBuilder::for_job(record);
     account.restore_snapshot(state);
@@ -212,7 +214,7 @@ fn prepare_next_run(
     Ok(prepared)
 }
 
-/// Default output file of a detached job: there may never be a dcrun to show the output.
+/// Default output file pattern of a detached job, which may never have a dcrun to show its output.
 const DETACHED_OUTPUT: &[u8] = b"dc-%j.out";
 
 /// Sets the streams of a detached job, which can use neither dcrun's stdin nor its output.

@@ -25,7 +25,8 @@ use dc_sys::hash;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-/// Where the job will run. Its cores determine the numbers that the user left open.
+/// Where the job will run: on this machine or on a cluster. The cores there determine the rank and block counts that
+/// the user left open.
 pub(super) enum ExecutionSite<'a> {
     Local(&'a mut LocalMachine),
     Cluster(&'a ClusterOffer),
@@ -59,7 +60,8 @@ impl CheckedJobFiles {
         Ok(Self { kernel, has_kernel: true, programs, cwd, merges, mpi })
     }
 
-    /// Accepts a kernel that is not built yet, and a launcher that is not installed here: nothing is run.
+    /// Checks a job's files for `--plan`. A kernel that is not built yet and an MPI launcher that is not installed here
+    /// are accepted, because nothing is run.
     pub fn for_plan(
         job: &NewJobRequest,
         run_options: &RunOptions,
@@ -89,9 +91,9 @@ pub(super) struct JobDraft {
     pub domain: Option<DomainFile>,
     /// The identity of the subtask list file.
     pub list: Option<FileIdentity>,
-    /// The whole domain, if it came from a pipe.
+    /// The bytes of the domain file, if it came from a pipe.
     pub piped_domain: Option<Vec<u8>>,
-    /// A number of blocks with a shorter predicted run time.
+    /// A number of domain blocks with a shorter predicted run time than the requested one.
     pub better_split: Option<u32>,
     pub environment: InheritedEnvironment,
     mpi: mpi::MpiLaunchDecision,
@@ -165,8 +167,8 @@ impl JobDraft {
         Ok(Self { job, record, domain, list, piped_domain, better_split, environment, mpi })
     }
 
-    /// Creates the job's directory: the one that the user has named, else the default one. It gets a piped domain, and
-    /// copies of these files of `--bcast`.
+    /// Creates the job's directory: the one that the user named, or else the default one. Stores in it a domain read
+    /// from a pipe, and copies of these `--bcast` files.
     pub fn create_directory(
         &mut self,
         named: Option<&Path>,
@@ -218,7 +220,7 @@ impl JobDraft {
         }
     }
 
-    /// The ranks' standard input, and how much of it is kept.
+    /// Returns the source of the ranks' stdin, and how many bytes of it are buffered for restarted attempts.
     pub fn stdin_source(&self, at: &ProcessEnv) -> Result<(StdinSource, u64), JobSetupError> {
         Ok((stdin::source(&self.record, false)?, stdin::parse_buffer_bytes(at.var("DC_STDIN_KEEP"))?))
     }
@@ -297,7 +299,7 @@ fn environment(job: &NewJobRequest, cwd: &Path, at: &ProcessEnv) -> InheritedEnv
     environment
 }
 
-/// The job record's options: those given, and those derived from them.
+/// Builds the options stored in the job record: those that the user gave, and those derived from them.
 fn options(job: &NewJobRequest, ranks: u32, merges: Vec<MergeTarget>) -> JobOptions {
     let streams = StreamOptions { original_stdin: stdin::found(&job.options), ..job.options.streams.clone() };
     // Other ranks do not wait for each other: as many run as there are cores.
@@ -305,7 +307,7 @@ fn options(job: &NewJobRequest, ranks: u32, merges: Vec<MergeTarget>) -> JobOpti
     JobOptions { ranks, ranks_min, merges, streams, ..job.options.clone() }
 }
 
-/// Keeps a domain that came from a pipe, before any rank can look for it.
+/// Writes a domain that came from a pipe into the job's directory, before any rank can look for it.
 fn store_piped_domain(spool: &Spool, piped: Option<&[u8]>) -> Result<(), JobSetupError> {
     let Some(bytes) = piped else { return Ok(()) };
     let stored = spool.dir().new_file(layout::FILE_MODE).and_then(|mut file| {

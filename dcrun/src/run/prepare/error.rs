@@ -22,7 +22,7 @@ use thiserror::Error;
 /// Why a job cannot be started or resumed.
 #[derive(Debug, Error)]
 pub enum JobSetupError {
-    /// A new option does not fit the job.
+    /// An option given with a resume does not fit the existing job.
     #[error(transparent)]
     Request(RequestError),
     /// An option about measured cost or the shape of blocks cannot be followed.
@@ -37,7 +37,7 @@ pub enum JobSetupError {
     /// A file of the user's cannot be read.
     #[error("cannot read {}: {source}", escaped(path))]
     Read { path: PathBuf, source: io::Error },
-    /// Input for a rank that does not exist.
+    /// `-i` names a rank that does not exist.
     #[error("-i {rank}: there are {total} subtasks, numbered from 0; give a smaller number, all or none")]
     InputRank { rank: u32, total: u32 },
     /// `DC_STDIN_KEEP` is not a number of bytes.
@@ -48,7 +48,7 @@ pub enum JobSetupError {
     Domain { path: PathBuf, source: DomainError },
     #[error("--bcast: {0}")]
     Broadcast(String),
-    /// More tiles than a job can have.
+    /// `--split WxH` makes more tiles than a job can have subtasks.
     #[error(
         "--split {width}x{height} makes {total} tiles; {} is the most: give larger ones",
         crate::run::request::COUNT_MAX
@@ -113,7 +113,7 @@ pub enum JobSetupError {
     /// `-N` asks for more nodes than exist.
     #[error("-N {min}: there are {nodes} nodes for this job; ranks a node are --ntasks-per-node, ranks -n")]
     TooFewNodes { min: u32, nodes: usize },
-    /// More cores than any node has.
+    /// A subtask needs more cores than any node has.
     #[error("{what} needs {}, and no node for this job has more than {most}; ask for fewer with -c", count_with_noun(u64::from(*cores), "core", "cores"))]
     NodeCores {
         what: String,
@@ -121,7 +121,7 @@ pub enum JobSetupError {
         /// Cores of the largest node.
         most: u32,
     },
-    /// More memory than any node has.
+    /// A subtask needs more memory than any node has.
     #[error(
         "{what} needs {wanted} of memory, and no node for this job has more than {most}; ask for less with --mem"
     )]
@@ -151,7 +151,7 @@ pub enum JobSetupError {
     /// The merge target cannot be written.
     #[error("--merge into {}: {why}", escaped(target))]
     Target { target: PathBuf, why: String },
-    /// The event file cannot be opened.
+    /// The event file of `--json` cannot be opened.
     #[error("--json={}: {source}", escaped(path))]
     Events { path: PathBuf, source: io::Error },
     /// There is no default directory for the job's files.
@@ -160,7 +160,7 @@ pub enum JobSetupError {
              DIR"
     )]
     NoHome,
-    /// The directory above the job's cannot be made.
+    /// The parent of the job's default directory cannot be created.
     #[error("{0}; choose a directory for the job's files with --spool DIR")]
     StateDirectory(#[source] FileError),
     #[error(transparent)]
@@ -173,7 +173,7 @@ pub enum JobSetupError {
     Starter(#[from] StarterSpawnError),
     #[error("cannot {what}: {source}")]
     System { what: &'static str, source: io::Error },
-    /// A resume of another user's job.
+    /// The job to resume belongs to another user.
     #[error("{} is a job of user {}: only that user can resume it", escaped(dir), escaped(owner))]
     NotOwner { dir: PathBuf, owner: String },
     /// The kernel has changed since the job was started.
@@ -194,7 +194,7 @@ pub enum JobSetupError {
         escaped(path)
     )]
     DomainChanged { path: PathBuf, remedy: &'static str },
-    /// A fill value for a job that merges no grid.
+    /// `--fill` was given for a job that merges no grid.
     #[error("--fill: this job merges no grid; leave it out")]
     NoGrid,
     #[error("{}: {error}; dcspool dump shows it, the job must be started from scratch", escaped(dir))]
@@ -217,7 +217,8 @@ impl JobSetupError {
         matches!(self, Self::Spool(SpoolError::Lock(JobLockError::Held { .. })))
     }
 
-    /// For failures of the system that the user did not cause.
+    /// Returns a function that wraps an I/O error as a system failure, which the user did not cause. `what` completes
+    /// "cannot ...".
     pub fn system(what: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::System { what, source }
     }

@@ -24,11 +24,13 @@ use times::SubtaskTimesFile;
 /// Runs whose ranks ran for less than this in total are not learned from: they measure mostly overhead, and
 /// should not wait for a file.
 const LEARNED_RUN_NS_MIN: u64 = 100_000_000;
-/// Earlier knowledge counts as at most this many observations, so that the run's own soon outweigh it.
+/// The most observations that timings from earlier runs count as in the cost model, so that the current run's own soon
+/// outweigh them.
 const PRIOR_OBSERVATIONS_MAX: u64 = 16;
-/// A larger domain is not copied for the end of the run, but read again.
+/// The most cells of a domain that is kept in memory for saving timings at the end of the run. A larger domain is read
+/// again.
 const COPIED_CELLS_MAX: u64 = 1 << 24;
-/// Directory of the cost files, beside those of jobs.
+/// Name of the directory that stores kernel timings, beside the job directories.
 const COST_DIR_NAME: &str = "cost";
 
 /// Which earlier runs a prediction is based on.
@@ -64,7 +66,7 @@ pub struct KernelTimings {
     pub last_s: u64,
     /// Each subtask's time in ns, if these subtasks or their cells were measured; it replaces `model`.
     pub subtask_ns: Vec<u64>,
-    /// How much longer than its subtasks the job takes.
+    /// How much longer the whole job takes than its subtasks account for, in ns.
     pub extra_ns: u64,
 }
 
@@ -83,7 +85,7 @@ pub struct KernelTimingStore {
     pub error: Option<CostStoreError>,
     times: Option<SubtaskTimesFile>,
     domain: Option<Domain>,
-    /// How the job could be cut by its times, and how many of its blocks run at a time.
+    /// The options for splitting the domain by measured times, and how many of the job's blocks run at once.
     pub learnable: Option<(LearnedSplitOptions, u32)>,
 }
 
@@ -127,7 +129,8 @@ impl KernelTimingStore {
         learning
     }
 
-    /// Prefers the times of single subtasks, unless they come from runs that are less like this one.
+    /// Loads the stored times of individual subtasks. They replace the cost model's timings, unless they come from runs
+    /// that are less like this one.
     fn load_subtask_times(&mut self, record: &JobRecord, domain: Option<&Domain>) {
         let found = match self.times.as_ref().map(SubtaskTimesFile::read) {
             Some(Ok(found)) => found,
@@ -194,12 +197,12 @@ fn longest_first_makespan_ns(times_ns: &[u64], slots: u32) -> u64 {
     u64::try_from(makespan(sorted, slots)).unwrap_or(u64::MAX)
 }
 
-/// Whether a change saves at least a twentieth of the time, and a tenth of a second.
+/// Whether a change in run time saves at least 5 % and at least 0.1 s.
 fn is_significant_saving(before_ns: u64, after_ns: u64) -> bool {
     before_ns.saturating_sub(after_ns) >= (before_ns / 20).max(100_000_000)
 }
 
-/// The unit of a subtask's cost: times for one unit say nothing about the other.
+/// The unit in which subtask costs are counted. Times measured in one unit say nothing about the other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum CostUnit {
     /// Subtasks of equal cost, 1 each.
@@ -214,13 +217,13 @@ impl CostUnit {
         if is_plain { Self::Subtasks } else { Self::Cells }
     }
 
-    /// Infers the unit from stored sums: if every subtask cost 1, they were equal subtasks.
+    /// Infers the cost unit from stored sums: `Subtasks` if every subtask cost 1, and otherwise `Cells`.
     fn from_sums(sums: &CostSums) -> Self {
         let weight = u128::from(sums.weight);
         if sums.shift == 0 && sums.x == weight && sums.xx == weight { Self::Subtasks } else { Self::Cells }
     }
 
-    /// Combines the hash of the arguments with this unit.
+    /// Combines the hash of the kernel's arguments with this cost unit, into the key under which timings are stored.
     fn key(self, arguments: u64) -> u64 {
         match self {
             Self::Subtasks => hash64(&[&arguments.to_le_bytes()[..], b"subtasks"].concat()),
@@ -229,7 +232,8 @@ impl CostUnit {
     }
 }
 
-/// The closest match: one of `keys` (of this node), else all other arguments, else all other nodes.
+/// Returns the stored timings that best match this run: those under one of `keys` (this node and these arguments), else
+/// this node's with any arguments, else those of all other nodes.
 fn closest_timings(cost: &KernelCost, unit: CostUnit, keys: &[CostKey]) -> Option<KernelTimings> {
     let sources: [(PredictionSource, &dyn Fn(CostKey) -> bool); 3] = [
         (PredictionSource::Same, &|other| keys.contains(&other)),
@@ -256,8 +260,8 @@ fn closest_timings(cost: &KernelCost, unit: CostUnit, keys: &[CostKey]) -> Optio
     })
 }
 
-/// Identifies a node by what determines its speed. A name alone says little where containers get a new one
-/// each time, and a processor alone little where two nodes share a home.
+/// Hashes what determines a node's speed: its name, its topology and its processor. A name alone says little where
+/// containers get a new one each time, and a processor alone says little where two nodes share a home directory.
 fn node(shape: &str) -> u64 {
     hash64(format!("{shape}\n{}", processor_id()).as_bytes())
 }
@@ -272,7 +276,7 @@ fn shape(topology: &Topology) -> String {
     )
 }
 
-/// Hashes what the job's times depend on: the kernel, and all else that ranks run.
+/// Hashes the programs that the job's run times depend on: the kernel, and all other programs that ranks run.
 fn kernel(record: &JobRecord) -> ContentHash {
     if record.programs.is_empty() {
         return record.kernel.hash;

@@ -69,7 +69,7 @@ impl ProcessEnv {
 pub struct PreparedJob {
     pub record: JobRecord,
     pub inputs: RunInputs,
-    /// The domain, where results are merged onto its grid.
+    /// The job's domain, if results are merged onto its grid.
     pub domain: Option<DomainFile>,
     pub prediction: RunPrediction,
     /// Report figures from the job's earlier runs.
@@ -78,7 +78,7 @@ pub struct PreparedJob {
     pub has_costs: bool,
     /// Bytes of standard input that are kept for another attempt.
     pub stdin_buffer_bytes: u64,
-    /// Lines for the user before anything runs.
+    /// Warnings to print before any rank starts.
     pub warnings: Vec<String>,
 }
 
@@ -101,7 +101,7 @@ impl RunPrediction {
     }
 }
 
-/// A job's own directory, with its journal.
+/// A job's directory that this dcrun owns, with the writer of its journal.
 #[derive(Debug)]
 pub struct OwnedJobDirectory {
     pub spool: Spool,
@@ -129,7 +129,7 @@ pub fn mpi_list(kernel: Option<&OsStr>, at: &ProcessEnv) -> Result<Vec<String>, 
     Ok(mpi::describe_installed_mpis(program.as_deref(), at))
 }
 
-/// Builds the inputs of this run that are not part of the job record.
+/// Builds the inputs of this run that are not part of the job record, such as the MPI launcher and the stdin source.
 fn inputs(
     record: &JobRecord,
     run_options: &RunOptions,

@@ -26,7 +26,7 @@ use dc_sys::files::AtomicFile;
 use dcsched_core::job::{Job, JobSpec};
 use std::path::Path;
 
-/// Makes the job, its directory and its starter.
+/// Creates a new job on this machine, with its directory and its starter.
 ///
 /// # Errors
 /// If any step fails. Nothing is then left behind.
@@ -114,7 +114,7 @@ fn make_job(
 pub struct PlannedJob {
     pub record: JobRecord,
     pub plan: JobPlan,
-    /// This machine. A plan for a cluster has its nodes.
+    /// This machine's topology. A plan for a cluster holds the cluster's nodes itself.
     pub machine: DiscoveredTopology,
     pub domain: Option<Domain>,
     /// The file that the subtasks come from.
@@ -207,7 +207,8 @@ fn spec_for_plan(
     Ok(spec)
 }
 
-/// Explains how a list line with cores was parsed: a number in the third column may have been meant as an argument.
+/// Returns a note on how a subtask list's line with a core count was parsed, because a number in the third column may
+/// have been meant as an argument.
 fn list_parsing_note(job: &NewJobRequest, record: &JobRecord) -> Option<String> {
     let is_list = matches!(job.work, SubtaskSource::List { .. }) && !job.auto_cores;
     let mut all = (0..).map(SubtaskId).zip(record.subtasks.iter());

@@ -19,23 +19,23 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The prediction for a job.
+/// The predicted run of a job: where and in which order its subtasks run, their balance, and the total time.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct JobPlan {
     pub cores: u32,
     pub ranks: u32,
-    /// Subtasks that run at once, at most.
+    /// The most subtasks that run at once.
     pub slots: u32,
     pub cells_total: u64,
-    /// Cost of the most expensive subtask over the mean of those with a cost.
+    /// The cost of the most expensive subtask divided by the mean of all nonzero costs.
     pub balance: f64,
-    /// Whether costs are measured times, counted in cells of mean time.
+    /// Whether the costs come from measured times, expressed in cells that each take the mean time.
     pub is_by_time: bool,
     /// Predicted run time, in units of one core's time for a cell.
     pub makespan: u64,
-    /// The ideal run time over `makespan`.
+    /// The ideal run time divided by `makespan`.
     pub efficiency: f64,
-    /// A number of blocks with a shorter predicted run time.
+    /// A number of domain blocks with a shorter predicted run time than the requested one.
     pub better_split: Option<u32>,
     /// The prediction from earlier runs, if there were any.
     pub forecast: Option<TimeForecast>,
@@ -44,9 +44,9 @@ pub struct JobPlan {
     /// The subtasks that run, in start order, with their placements.
     pub starts: Vec<(SubtaskId, PlannedPlacementId)>,
     pub placements: PlacementTable,
-    /// The host, or the number of nodes.
+    /// Where the job runs, for display: the host's name, or the number of nodes.
     pub host: String,
-    /// The nodes, if it is for a cluster. Only their cores and memory are known.
+    /// The cluster's nodes, if the plan is for a cluster. Only their cores and memory are known.
     pub nodes: Vec<Topology>,
 }
 
@@ -84,7 +84,7 @@ impl JobPlan {
         self.placements.all.iter().map(|place| place.2 + 1).max().unwrap_or(1)
     }
 
-    /// A subtask's node; none for one that costs nothing.
+    /// The index of the node on which a subtask is planned; `None` for a subtask of zero cost.
     pub fn node_of(&self, subtask: SubtaskId) -> Option<u32> {
         let (_, place) = (*self.assignments.get(subtask.index())?)?;
         Some(self.placements.get(place).2)
@@ -100,7 +100,8 @@ impl JobPlan {
         self.assignments.iter().map(|slot| slot.map(|(rank, place)| (rank, &self.placements.get(place).1)))
     }
 
-    /// The subtasks that run, in starting order, with their node and its cores: indices into the topology's.
+    /// Iterates over the subtasks that run, in start order, each with its node and its cores. The cores are indices
+    /// into the topology's cores.
     pub fn starts(&self) -> impl Iterator<Item = (SubtaskId, u32, &[u32])> {
         self.starts.iter().map(|(subtask, place)| {
             let (cores, _, node) = self.placements.get(*place);
@@ -112,16 +113,16 @@ impl JobPlan {
 /// The predicted times of a job.
 #[derive(Clone, PartialEq, Debug)]
 pub struct TimeForecast {
-    /// Time to the end, in ns.
+    /// Predicted time until the job ends, in ns.
     pub makespan_ns: u64,
-    /// Time of all cores together, in ns.
+    /// Predicted time summed over all cores, in ns.
     pub core_ns: u64,
     /// Each subtask's time, in ns, by id; 0 for one that costs nothing.
     pub subtask_ns: Vec<u64>,
     pub timings: KernelTimings,
 }
 
-/// The cores that a job is predicted on: those of its spec, or idle nodes of a cluster.
+/// The cores on which a job's run is simulated for a prediction: those of this machine, or of idle cluster nodes.
 pub struct PredictionCores<'a> {
     spec: Cow<'a, JobSpec>,
     node_shares: Vec<NodeShareSpec>,
@@ -174,7 +175,8 @@ impl<'a> PredictionCores<'a> {
         &self.spec
     }
 
-    /// The hardware that measured times are stored for. A cluster's nodes have other names in each allocation.
+    /// The topology under which measured times are stored. For a cluster it has a fixed host name, because the nodes
+    /// have other names in each allocation.
     #[must_use]
     pub fn timing_topology(&self) -> Cow<'_, Topology> {
         match self.node_shares.first() {
@@ -204,12 +206,13 @@ impl<'a> PredictionCores<'a> {
         self.slot_allocator().max_concurrent_ranks(SubtaskNeed { cells: 1, cores, mem_bytes }).max(1)
     }
 
-    /// Like [`Self::slots`], but all ranks for an MPI job.
+    /// How many ranks run at once: all of them for an MPI job, and otherwise as many as subtasks fit on the cores.
     fn concurrent_ranks(&self) -> u32 {
         if self.spec.is_gang() { self.spec.options.ranks } else { self.slots() }
     }
 
-    /// Simulates the job in predicted time: in cells, and with the times of earlier runs.
+    /// Simulates the job's run and returns its plan. Time is counted in cells, and also in ns if there are timings from
+    /// earlier runs.
     #[must_use]
     pub fn predict(&self, better_split: Option<u32>, timings: Option<&KernelTimings>) -> JobPlan {
         let gang = self.spec.is_gang().then(|| plan_gang_members(&self.spec, &self.node_shares)).flatten();
@@ -243,8 +246,8 @@ impl<'a> PredictionCores<'a> {
         plan
     }
 
-    /// Predicted time left, in ns, without a simulation: the mean load, but at least the longest subtask. For
-    /// jobs whose plan is not shown.
+    /// Estimates the time that the subtasks in `left` take, in ns, without a simulation: the mean load per slot, but at
+    /// least the longest subtask. Used for jobs whose plan is not shown.
     fn predict_roughly(&self, left: impl Iterator<Item = SubtaskId>, timings: &KernelTimings) -> u64 {
         let times =
             left.filter_map(|id| Some(subtask_ns(timings, id.index(), *self.spec.needs.get(id.index())?)));
@@ -254,7 +257,8 @@ impl<'a> PredictionCores<'a> {
     }
 }
 
-/// The subtasks' costs in cells. Measured times are scaled to the same sum.
+/// Returns the subtasks' costs in cells. If they have measured times, those are used, scaled to the same total of
+/// cells.
 fn costs(spec: &JobSpec) -> Cow<'_, [SubtaskNeed]> {
     let mut costs = spec.weighted_needs();
     if let Cow::Owned(costs) = &mut costs {
@@ -301,7 +305,7 @@ impl RunPrediction {
         Self { plan, learning: Some(learning), predicted_ns }
     }
 
-    /// Predicts the subtasks that are unfinished in this state.
+    /// Predicts the remaining time of a resumed job, from the subtasks that are unfinished in `state`.
     pub(super) fn for_resumed_job(
         record: &JobRecord,
         state: &DurableJobState,
@@ -435,7 +439,7 @@ impl PlanSimulation {
         }
     }
 
-    /// Starts an MPI rank, which holds its cores from the start for all its subtasks.
+    /// Simulates the start of an MPI rank, which holds its cores from the beginning for all its subtasks.
     fn start_member(&mut self, member: GangMember, time: impl Fn(SubtaskId) -> u64) {
         let times = member.subtasks.iter().map(|subtask| time(*subtask));
         self.last_end = self.last_end.max(times.fold(0, u64::saturating_add));

@@ -28,7 +28,8 @@ pub struct SrunStepRequest {
     pub nodes: NodeRequest,
 }
 
-/// The file of a task's program. A name without a directory is looked for in PATH, then in the working directory.
+/// Finds the executable of an srun task. A name without a directory is looked for in PATH, then in the working
+/// directory.
 #[must_use]
 pub fn find_task_program(name: &OsString, cwd: &Path, at: &ProcessEnv) -> PathBuf {
     kernel::find(name, at.var("PATH"), cwd).unwrap_or_else(|_| cwd.join(name))

@@ -33,16 +33,17 @@ pub struct BuiltSubtasks {
     pub list: Option<FileIdentity>,
     /// The domain's bytes, if no regular file holds them: read from a pipe, or the parts of a mesh.
     pub piped_domain: Option<Vec<u8>>,
-    /// A number of blocks with a shorter predicted run time.
+    /// A number of domain blocks with a shorter predicted run time than the requested one.
     pub better_split: Option<u32>,
-    /// How many of the kernel's words all subtasks share; the others precede each subtask's own arguments.
+    /// How many words of the kernel's command line all subtasks share. The remaining words precede each subtask's own
+    /// arguments.
     pub shared_words: usize,
     /// Notes for the user about the list or domain, one per line.
     pub notes: Vec<String>,
 }
 
 impl BuiltSubtasks {
-    /// For these subtasks on this many ranks.
+    /// Creates the result for these subtasks and this number of ranks, with no domain, list or notes.
     fn new(job: &NewJobRequest, subtasks: JobSubtasks, ranks: u32) -> Self {
         let shared_words = job.kernel.len();
         let (domain, list, piped_domain, better_split, notes) = (None, None, None, None, Vec::new());
@@ -243,10 +244,11 @@ fn drain_in_chunks(mut list: Vec<Subtask>) -> impl Iterator<Item = Subtask> {
     std::iter::from_fn(move || pieces.pop()).flatten()
 }
 
-/// How to ask for fewer cores; a number in a list's third column may be meant as an argument.
+/// The advice in an error message on how a subtask list can ask for fewer cores. A number in a list's third column may
+/// have been meant as an argument.
 const LIST_CORES_REMEDY: &str = "-c or in the list, where an argument that is a number must be quoted";
 
-/// Reads a list. Returns its name for messages, and its bytes.
+/// Reads a subtask list from a file or from stdin. Returns its name for messages, and its bytes.
 fn read_list(file: &Path, cwd: &Path) -> Result<(PathBuf, Vec<u8>), JobSetupError> {
     if file.as_os_str() == "-" {
         return Ok(("standard input".into(), with_signals_unblocked(read_stdin)?));
@@ -301,7 +303,8 @@ fn build_from_domain(
     })
 }
 
-/// The domain's pieces, and a number of them with a shorter predicted run time. Tiles are left as asked for.
+/// Splits the domain into blocks. Also returns a block count with a shorter predicted run time, if there is one. Tiles
+/// are cut exactly as requested.
 fn pieces(
     domain: &Domain,
     split: DomainSplit,
@@ -329,7 +332,7 @@ fn pieces(
     Ok((pieces, better_split))
 }
 
-/// A number of blocks with a shorter predicted run time, if the requested one is not good.
+/// Returns a block count with a shorter predicted run time, if the requested count is not good.
 fn better_block_count(splitter: &DomainSplitter<'_>, parts: u32, slots: u32) -> Option<u32> {
     let asked = splitter.predict_makespan(parts, slots);
     if asked.is_good() {
@@ -378,7 +381,7 @@ pub(super) fn have_halo(subtasks: &JobSubtasks) -> bool {
     first.is_some_and(|first| first.args.iter().any(|entry| entry.starts_with(b"\0DC_HALO=")))
 }
 
-/// Reads a list from standard input, unless that is a terminal.
+/// Reads a subtask list from standard input. Fails if that is a terminal.
 fn read_stdin() -> Result<Vec<u8>, JobSetupError> {
     let mut stdin = std::io::stdin().lock();
     if stdin.is_terminal() {
@@ -391,7 +394,7 @@ fn read_stdin() -> Result<Vec<u8>, JobSetupError> {
     Ok(bytes)
 }
 
-/// Reads a whole file of the user's.
+/// Reads the whole of a file that the user has named.
 pub fn read(path: &Path) -> Result<Vec<u8>, JobSetupError> {
     std::fs::read(path).map_err(|source| JobSetupError::Read { path: path.to_owned(), source })
 }

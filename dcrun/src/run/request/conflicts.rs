@@ -19,7 +19,7 @@ pub(super) fn check_report(cli: &DcrunArgs, what: &'static str) -> Result<(), Re
     }
 }
 
-/// Refuses options about how a job runs: that was decided by the dcrun that submitted it.
+/// Rejects, with `--attach`, options about how a job runs. The dcrun that submitted the job has decided that.
 pub(super) fn check_attach(cli: &DcrunArgs) -> Result<(), RequestError> {
     let others =
         [("--report", cli.report.is_some()), ("--local", cli.local), ("--signal", cli.signal.is_some())];
@@ -29,7 +29,7 @@ pub(super) fn check_attach(cli: &DcrunArgs) -> Result<(), RequestError> {
     }
 }
 
-/// Refuses options that were fixed when the job was started.
+/// Rejects, with `--resume`, options that were fixed when the job was started.
 pub(super) fn check_resume(cli: &DcrunArgs) -> Result<(), RequestError> {
     if !cli.kernel.is_empty() {
         return Err(RequestError::KernelWithResume);

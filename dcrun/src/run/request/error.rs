@@ -4,7 +4,7 @@ use dc_domain::DomainSelectionError;
 use std::path::PathBuf;
 use thiserror::Error;
 
-/// Why a command line is refused. The status is always 125.
+/// Why dcrun rejects a command line. The exit status is always 125.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum RequestError {
     #[error("{0}")]
@@ -91,7 +91,7 @@ pub enum RequestError {
         given.escape_debug()
     )]
     MergeKind { given: String },
-    /// A format that dc does not write.
+    /// `--merge` names a file format that dc does not write.
     #[error("--merge {}: {what} is written as {formats}; merge into one of these and convert that", given.escape_debug())]
     MergeFormat { given: String, what: &'static str, formats: &'static str },
     #[error(
@@ -188,7 +188,7 @@ pub enum RequestError {
     /// `--signal` without a time limit.
     #[error("--signal needs a time limit: give one with -t")]
     SignalWithoutLimit,
-    /// `--signal` that would be due before the start.
+    /// The signal of `--signal` would be due before the job starts.
     #[error(
         "--signal is due {seconds} s before the time limit, but the limit is too short for that: give a longer -t, or fewer seconds, as in USR1@5"
     )]
@@ -199,7 +199,7 @@ pub enum RequestError {
     /// An invalid `-N`.
     #[error("-N {}: give a number of nodes, or at least and at most, as in 2-4; ranks a node are --ntasks-per-node", given.escape_debug())]
     Nodes { given: String },
-    /// An invalid list of hosts, or of other jobs.
+    /// An invalid host list (`-w`, `-x`) or list of job dependencies.
     #[error("{option} {}: {why}", given.escape_debug())]
     Hosts { option: &'static str, given: String, why: String },
     #[error("-x {}: -x leaves nodes out, as in srun; ranks get the whole environment, set the variable before dcrun", given.escape_debug())]
@@ -221,7 +221,7 @@ pub enum RequestError {
         "{option}: this job runs on this machine alone, {host}, which the list leaves out; name a scheduler to run elsewhere"
     )]
     NotThisHost { option: &'static str, host: String },
-    /// More ranks than may be on the one node.
+    /// `-n` asks for more ranks than `--ntasks-per-node` allows on the only node.
     #[error(
         "--ntasks-per-node {per_node}: {ranks} ranks (-n) do not fit on one node; leave one of the two out"
     )]
@@ -230,7 +230,7 @@ pub enum RequestError {
         per_node: u32,
         ranks: u32,
     },
-    /// Unknown columns, or columns without a name.
+    /// `--columns` names an unknown column, or gives one no name.
     #[error("--columns {}: wanted pairs such as cells=ncells,name=id; name, cells, cores, mem and args can \
              be renamed", given.escape_debug())]
     Columns { given: String },

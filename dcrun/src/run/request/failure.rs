@@ -7,7 +7,7 @@ use dc_model::job::{RetryGrowth, TimeLimitWarning};
 use std::ffi::OsStr;
 use std::time::Duration;
 
-/// Default time between the warning and the time limit, as in Slurm.
+/// How long before the time limit the warning signal of `--signal` is sent by default, as in Slurm.
 const DEFAULT_WARNING_LEAD: Duration = Duration::from_secs(60);
 /// Upper limit for the time between the warning and the time limit, in seconds, as in Slurm.
 pub const WARNING_S_MAX: u64 = 65_535;
@@ -76,7 +76,7 @@ pub fn warning(given: &str) -> Result<TimeLimitWarning, RequestError> {
     Ok(TimeLimitWarning { signal, leaders_only, before_ms: before.as_millis() as u64 })
 }
 
-/// A warning needs a time limit, and must come after the start.
+/// Checks that the warning signal of `--signal` has a time limit to precede, and is not due before the job starts.
 pub fn check_warning(warning: Option<TimeLimitWarning>, limit: Option<Duration>) -> Result<(), RequestError> {
     let Some(warning) = warning else { return Ok(()) };
     let before = Duration::from_millis(warning.before_ms);

@@ -6,10 +6,11 @@ use dc_model::job::{ItemOptions, JobOptions, MergeKind, StdinOption};
 use std::path::{Path, PathBuf};
 
 const DEFAULT_DEATHS_MAX: u32 = 3;
-/// A worker's death costs its rank no attempt. These restarts are for supervisors that are killed with their workers.
+/// How often a rank of an `--items` job may be restarted. A worker's death uses up no attempt; these restarts are for
+/// supervisors that are killed together with their workers.
 const RANK_RESTARTS: u32 = 1000;
 
-/// Parses the item options. The ranks are never MPI ranks, whatever the worker is.
+/// Parses `--items` and its related options. The ranks are never MPI ranks, whatever the worker is.
 pub(super) fn parse_items_options(
     cli: &mut DcrunArgs,
     run_options: &RunOptions,
@@ -63,7 +64,7 @@ pub(super) fn apply_items_options(items: Option<ItemOptions>, options: &mut JobO
     }
 }
 
-/// An empty path stays as it is, and is refused when it is opened.
+/// Makes a path absolute. An empty path stays as it is, and is refused when it is opened.
 fn absolute(path: &Path) -> PathBuf {
     std::path::absolute(path).unwrap_or_else(|_| path.to_owned())
 }

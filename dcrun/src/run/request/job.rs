@@ -34,11 +34,12 @@ pub struct NewJobRequest {
     pub has_colon: bool,
     /// The other programs of an MPI job.
     pub other_programs: Vec<MpmdProgram>,
-    /// `-c auto`, for the first program.
+    /// Whether the first program has `-c auto`, which chooses its subtasks' cores by cost.
     pub auto_cores: bool,
-    /// Ranks; `None`: as many as the work and the cores make useful.
+    /// The number of ranks; `None` means as many as the work and the cores make useful.
     pub ranks: Option<u32>,
-    /// The job record's options that the command line determines: without ranks, with files as typed.
+    /// The job record's options as far as the command line determines them: the number of ranks is not set yet, and
+    /// file names are as typed.
     pub options: JobOptions,
     /// Where the subtasks come from.
     pub work: SubtaskSource,
@@ -179,7 +180,7 @@ pub(super) fn parse_new_job_task(
     }
 }
 
-/// Parses `-c`: the cores, and whether `auto` may add more by cost.
+/// Parses `-c`. Returns the cores per subtask, and whether `auto` may add more by cost.
 pub(super) fn cores(given: Option<&str>) -> Result<(u32, bool), RequestError> {
     let is_auto = given == Some("auto");
     Ok((parse_count("-c", given.filter(|_| !is_auto), RequestError::ZeroCores)?.unwrap_or(1), is_auto))

@@ -6,7 +6,8 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// Extensions of array formats that dc cannot write. Any other name but .nc, .raw and .pgm means numpy's format.
+/// File extensions of array formats that `--merge` cannot write. Any other extension except .nc, .raw and .pgm means
+/// NumPy's format.
 const UNSUPPORTED_ARRAY_EXTENSIONS: [&str; 32] = [
     "asc", "bmp", "cdf", "csv", "fits", "geotiff", "gif", "grb", "grb2", "grib", "grib2", "gz", "h5", "hdf",
     "hdf5", "jpeg", "jpg", "json", "mat", "nc", "nc4", "npz", "parquet", "pbm", "png", "pnm", "ppm", "tif",
@@ -67,7 +68,8 @@ pub(super) fn parse_merge_target(given: &OsStr) -> Result<MergeTarget, RequestEr
     Ok(MergeTarget { variable, ..MergeTarget::new(kind, path) })
 }
 
-/// Splits `FILE.nc:NAME[UNITS],…`. A name with an ending of its own, such as `a.nc:b.npy`, is a file's.
+/// Splits a merge target `FILE.nc:NAME[UNITS],…` into the file and its NetCDF variable names. A suffix with its own
+/// extension, as in `a.nc:b.npy`, is part of the file name.
 ///
 /// # Errors
 /// The text after the colon, if it is not a valid list of variables.

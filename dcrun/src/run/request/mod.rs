@@ -84,9 +84,9 @@ pub enum DcrunTask {
         force: bool,
         /// New merge targets, if any are given.
         merges: Vec<MergeTarget>,
-        /// Options for a cluster (`--continue`).
+        /// The cluster options given with `--continue`.
         nodes: ClusterOptions,
-        /// The job that `--continue` would have started.
+        /// The job that the `--continue` command line would have started, for comparison with the stored one.
         typed: Option<Box<NewJobRequest>>,
     },
 }
@@ -158,7 +158,7 @@ impl DcrunRequest {
     }
 }
 
-/// Whether a directory has a job's record. A dcrun that was killed before it had made the job leaves none.
+/// Whether a directory contains a job record. A dcrun that was killed before it had created the job leaves none.
 fn has_job_record(dir: &Path) -> bool {
     dir.join(dc_spool::layout::JOB_FILE).exists()
 }

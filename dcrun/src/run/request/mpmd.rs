@@ -11,7 +11,7 @@ use clap::parser::ValueSource;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// The arguments that each program may set for itself.
+/// The ids of the command-line arguments that each program of an MPMD job may set for itself.
 const PER_PROGRAM_ARGS: [&str; 4] = ["ntasks", "cores", "domain", "kernel"];
 
 /// A further program of an MPMD job, after the first one.
@@ -24,11 +24,12 @@ pub struct MpmdProgram {
     pub ranks: u32,
     pub cores: u32,
     pub auto_cores: bool,
-    /// Plain, or a domain with a block for each rank.
+    /// The source of the program's subtasks: plain ones, or a domain with a block for each rank.
     pub work: SubtaskSource,
 }
 
-/// Splits the other programs off the first one's arguments. The job's ranks become those of all programs.
+/// Splits the programs after `:` off the first program's arguments (MPMD). The job's number of ranks becomes the sum
+/// over all programs.
 ///
 /// # Errors
 /// If an option or a program is missing or wrong.
@@ -73,7 +74,8 @@ fn split_off_after_colon(words: &mut Vec<OsString>) -> Option<Vec<OsString>> {
     Some(rest.into_iter().skip(1).collect())
 }
 
-/// Parses one program with its options. Also returns whether later `:` are its own arguments.
+/// Parses one program of an MPMD job with its options. Also returns whether any later `:` is an argument of this
+/// program.
 fn part(words: Vec<OsString>) -> Result<(MpmdProgram, bool), DcrunError> {
     let args = translate_options(std::iter::once("dcrun".into()).chain(words).collect())?;
     let command = DcrunArgs::command();

@@ -16,7 +16,7 @@ const HOSTS_MAX: usize = 1 << 16;
 /// Which scheduler places the ranks.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum SchedulerChoice {
-    /// As set by `DC_SCHED` and dc.toml, else that of an allocation.
+    /// The scheduler that `DC_SCHED` or dc.toml names, or else that of the enclosing allocation.
     #[default]
     Auto,
     /// Like [`SchedulerChoice::Auto`], for a job that may outlive this dcrun.
@@ -39,7 +39,7 @@ pub struct ClusterOptions {
     pub detach: bool,
     /// Files that nodes get copies of.
     pub bcast: Vec<PathBuf>,
-    /// An option that only a site's scheduler can obey.
+    /// The name of a given option that only a site's permanent scheduler supports, such as `--constraint`.
     pub site_option: Option<&'static str>,
 }
 

@@ -19,7 +19,7 @@ pub const GRACE_S_MAX: u64 = 86_400;
 pub struct RunOptions {
     /// Whether each output line is prefixed with its rank.
     pub label: bool,
-    /// Output is passed on as it is read.
+    /// Whether ranks' output is passed on as it is read, rather than line by line.
     pub unbuffered: bool,
     pub verbosity: Verbosity,
     /// JSON events: none, to the default stream, or to a file.
@@ -29,13 +29,13 @@ pub struct RunOptions {
     pub scheduling: SchedulingInfo,
     pub policy: Option<std::sync::Arc<PolicyRequest>>,
     pub time_limit: Option<Duration>,
-    /// The user wants no time limit: the one given at the job's start is dropped.
+    /// Whether the user asks for no time limit, which drops the one given at the job's start.
     pub lifts_time_limit: bool,
     /// Time limit of each attempt, in seconds; 0 means unlimited.
     pub subtask_time_s: Option<u32>,
     /// The signal that ranks get before the time limit.
     pub warning: Option<TimeLimitWarning>,
-    /// Time from the signal to SIGKILL, if `DC_GRACE` sets it.
+    /// Time from the stop signal to SIGKILL, if `DC_GRACE` sets it.
     pub grace: Option<Duration>,
     /// Whether the job's files stay after a success.
     pub keep: bool,
@@ -45,13 +45,13 @@ pub struct RunOptions {
     pub partial: bool,
     /// Whether the job is stopped when the process that started dcrun ends.
     pub dies_with_parent: bool,
-    /// The shell command for the job's end.
+    /// The shell command of `--notify`, which runs when the job has ended.
     pub notify: Option<String>,
     /// Whether results come from a cluster's nodes by MPI; `None`: dcrun decides.
     pub gathers_by_mpi: Option<bool>,
     /// `--continue`: start the job, or resume the one in its directory.
     pub continues: bool,
-    /// SIGUSR1 stops the job, and Slurm queues the batch job again.
+    /// `--requeue`: SIGUSR1 stops the job, and Slurm requeues the enclosing batch job.
     pub requeues: bool,
     /// The file that the measured cost is written to.
     pub save_cost: Option<PathBuf>,
@@ -68,7 +68,7 @@ pub enum Verbosity {
 }
 
 impl RunOptions {
-    /// Time from the signal to SIGKILL.
+    /// The grace period between the signal that stops a rank and SIGKILL.
     #[must_use]
     pub fn grace(&self) -> Duration {
         self.grace.unwrap_or(DEFAULT_GRACE)

@@ -7,7 +7,7 @@ use dc_model::syntax::pattern::FilePattern;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-/// The option value that means no file.
+/// The value of `-o`, `-e` or `-i` that means no file.
 const NO_FILE: &[u8] = b"none";
 const DEV_NULL: &[u8] = b"/dev/null";
 

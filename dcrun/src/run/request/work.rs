@@ -21,14 +21,14 @@ pub enum SubtaskSource {
     },
     List {
         file: PathBuf,
-        /// Renamed columns: dc's name, and the table's.
+        /// The columns that `--columns` renames, as pairs of dc's name and the name in the list.
         columns: Vec<(String, String)>,
     },
     /// A list of commands, each run by a shell.
     Commands { file: PathBuf },
     /// Pieces of files, for `--map`.
     Pieces { files: Vec<PathBuf>, piece_bytes: Option<u64> },
-    /// A cost for each rank.
+    /// A file with a cost for each rank (`--weights`).
     Weights { file: PathBuf },
 }
 
@@ -43,7 +43,7 @@ impl SubtaskSource {
 /// Into how many blocks a domain is cut.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DomainSplit {
-    /// As many as there are ranks, if those are given, else as many as balance needs.
+    /// As many blocks as there are ranks, if `-n` is given, and otherwise as many as balance needs.
     Default,
     Auto,
     Blocks(u32),

@@ -20,13 +20,13 @@ pub enum JsonEvent<'a> {
         slots: u32,
         subtasks_total: u32,
         cells_total: u64,
-        /// Cost of the most expensive subtask over the mean of those with a cost.
+        /// The cost of the most expensive subtask divided by the mean of all nonzero costs.
         balance: f64,
         /// Predicted run time, in units of one core's time for a cell.
         makespan: u64,
-        /// The ideal time over the predicted one.
+        /// The ideal run time divided by the predicted one.
         efficiency: f64,
-        /// A number of blocks with a shorter predicted run time.
+        /// A number of domain blocks with a shorter predicted run time than the requested one.
         better_split: Option<u32>,
         /// Prediction from earlier runs, if there were any.
         predicted: Option<PredictionJson>,
@@ -155,7 +155,7 @@ pub enum JsonEvent<'a> {
     },
     /// Results were gathered from the nodes of a cluster.
     Gathered {
-        /// `mpi` or `direct`.
+        /// How the results were transferred: `mpi` or `direct`.
         how: &'a str,
         results: u64,
         bytes: u64,
@@ -219,11 +219,11 @@ pub enum JsonEvent<'a> {
         wall_ns: u64,
         /// The wall time predicted before the first run.
         predicted_ns: Option<u64>,
-        /// Cost of the most expensive subtask over the mean, in cells.
+        /// The cost in cells of the most expensive subtask divided by the mean.
         balance: f64,
         /// Run time of the longest subtask over the mean; none for an MPI job without a measurement.
         balance_time: Option<f64>,
-        /// Core time used over core time that ranks could have used.
+        /// The core time used divided by the core time that ranks could have used.
         efficiency: f64,
         cores: u32,
         /// Cores that ranks could hold at once.
@@ -244,7 +244,7 @@ pub enum JsonEvent<'a> {
         /// The subtask that took longest.
         slowest: Option<SlowestSubtaskJson>,
     },
-    /// A split by the measured times would be faster.
+    /// Splitting the domain by the measured times would make the next run faster.
     Learned {
         split: &'a str,
         predicted_ns: u64,
@@ -346,9 +346,9 @@ pub struct SlowestSubtaskJson {
     pub ran_ns: u64,
     /// Run time expected from the other subtasks' time per cell, in ns.
     pub expected_ns: Option<u64>,
-    /// Actual over expected time of the other subtasks on its core.
+    /// The actual run time of the other subtasks on this subtask's core, divided by their expected time.
     pub core_ratio: Option<f64>,
-    /// `cells`, `core`, `subtask`, `alone` or `unknown`.
+    /// Why the subtask was slowest: `cells`, `core`, `subtask`, `alone` or `unknown`.
     pub why: &'static str,
 }
 

@@ -8,15 +8,16 @@ use dc_net::private::discovery::AllocationReady;
 use std::os::unix::net::UnixStream;
 use std::sync::OnceLock;
 
-/// The connection to the allocation's daemons, which stay as long as any process holds one.
+/// The connection to the dc daemons in the Slurm allocation. They keep running as long as any process holds such a
+/// connection.
 static ALLOCATION_CONNECTION: OnceLock<(UnixStream, AllocationReady)> = OnceLock::new();
 
-/// Whether this process represents a Slurm allocation with cores on other hosts.
+/// Whether this process runs in a Slurm allocation that has cores on other hosts, and may use the whole allocation.
 pub fn has_other_hosts() -> bool {
     slurm_job::node_count().is_some_and(|nodes| nodes > 1 || std::env::var_os("SLURMD_NODENAME").is_none())
 }
 
-/// Connects to the allocation's scheduler, starting it if necessary.
+/// Connects to dc's scheduler in the Slurm allocation, starting it if necessary.
 ///
 /// # Errors
 /// If the allocation's daemons do not start.
@@ -29,8 +30,8 @@ pub fn connect_or_start() -> Result<&'static AllocationReady, String> {
     Ok(&ALLOCATION_CONNECTION.get_or_init(|| entered).1)
 }
 
-/// The socket of the allocation's scheduler, for a job; `None` outside of an allocation, or where this process has
-/// one node to itself.
+/// Returns the socket of dc's scheduler in the Slurm allocation, to run a job there. `None` outside an allocation, or
+/// if this process has just its own node.
 pub fn scheduler_socket() -> Result<Option<String>, String> {
     if !has_other_hosts() {
         return Ok(None);
@@ -41,13 +42,13 @@ pub fn scheduler_socket() -> Result<Option<String>, String> {
     Ok(Some(ready.socket.to_string_lossy().into_owned()))
 }
 
-/// The cores of the nodes and their hardware threads, if this process uses the allocation's scheduler.
+/// The total numbers of cores and hardware threads in the Slurm allocation, if this process uses dc's scheduler there.
 pub fn cores_and_threads() -> Option<(u32, u32)> {
     ALLOCATION_CONNECTION.get().map(|(_, ready)| (ready.cores, ready.threads))
 }
 
-/// Ends the allocation's daemons where this process is the batch script (`exec dcrun`). Slurm kills all
-/// processes of the job when the script ends, and daemons that are killed leave their files.
+/// Stops dc's daemons in the Slurm allocation if this process is the batch script (`exec dcrun`). Slurm kills all
+/// processes of the job when the script ends, and killed daemons leave their files behind.
 pub fn leave_allocation() {
     if ALLOCATION_CONNECTION.get().is_some() && slurm_job::is_slurm_task() {
         discovery::stop_scheduler();

@@ -35,7 +35,7 @@ const NODE_POLL_INTERVAL_NS: u64 = 1_000_000_000;
 /// A message from another thread to the cluster back end.
 pub enum ClusterBackendMessage {
     Streams(output::OutputReaderEvent),
-    /// From the journal of the job's own directory.
+    /// An event from the thread that writes the journal in the job's directory.
     Journal(journal::JournalThreadEvent),
 }
 
@@ -44,7 +44,7 @@ pub enum ClusterMergeState {
     NotStarted,
     Due,
     Running,
-    /// The merge has ended, and this verdict was sent to the scheduler.
+    /// The merge of the results has ended, and this verdict was sent to the scheduler.
     Ended(MergeVerdict),
 }
 
@@ -54,11 +54,11 @@ pub struct ClusterBackendSetup {
     pub reach: Arc<dyn NodeConnector>,
     pub mailbox: Mailbox<ClusterBackendMessage>,
     pub id: u64,
-    /// Where results are copied to.
+    /// The local directory into which the subtasks' results are copied.
     pub results_dir: PathBuf,
     /// Whether the user named `results_dir`.
     pub named_spool: bool,
-    /// The job's own directory, which already holds the results.
+    /// The job's own directory, if it has one. That directory already holds the results.
     pub home: Option<crate::run::prepare::OwnedJobDirectory>,
     /// How many of a rank's two output streams go to dcrun.
     pub streams: i8,
@@ -80,22 +80,23 @@ pub struct ClusterBackend {
     pub(super) last_poll_ns: u64,
     /// The job's pending reason, as last printed.
     pub(super) pending_reason: Option<String>,
-    /// Consecutive scheduler replies showing that the remaining nodes cannot run the job.
+    /// Number of consecutive scheduler replies showing that the nodes left after a node loss cannot run the job.
     pub(super) stranded_count: u32,
     pub(super) has_checkpoints: bool,
-    /// Reports, with their nodes, about attempts whose launch record has not arrived yet.
+    /// Starter reports, each with its node number, about attempts whose launch record has not arrived yet.
     pub(super) early_reports: BTreeMap<(SubtaskId, Attempt), Vec<(u32, FromStarter)>>,
 
     pub(super) reach: Arc<dyn NodeConnector>,
     pub(super) streams: OutputReaderHandle,
-    /// Whether every node is asked for output, including nodes listed later, because this process missed launches.
+    /// Whether every node, including nodes listed later, is asked for ranks' output. That is needed if this process has
+    /// missed launch records.
     pub(super) queries_all_nodes: bool,
-    /// Whether ranks' output comes here at all.
+    /// Whether any output of the ranks is sent to this dcrun.
     pub(super) has_output: bool,
     /// Whether the user was told that dcrun is waiting for the ended job's output, and that Ctrl-C ends the wait.
     pub(super) has_reported_output_wait: bool,
     pub(super) has_missing_output: bool,
-    /// The original limits of open files, if dcrun has raised them.
+    /// The original soft and hard limits on open files, if dcrun has raised them.
     files_max: Option<(u64, u64)>,
     /// The node of each rank that reads stdin.
     pub(super) stdin_nodes: BTreeMap<SubtaskId, u32>,
@@ -173,8 +174,8 @@ impl ClusterBackend {
         JobRef::Uuid(self.reporter.record.uuid)
     }
 
-    /// Whether the job needs this dcrun. A watcher stays passive until the merge: while it is stopped or blocked, the
-    /// scheduler must not wait for it.
+    /// Whether the job depends on this dcrun now. A dcrun that only watches stays passive until the merge, so that the
+    /// scheduler does not wait for it while it is stopped or blocked.
     fn is_needed(&self) -> bool {
         match self.reporter.job.durable().phase {
             JobPhase::Ended(_) => false,
@@ -272,7 +273,8 @@ impl Backend for ClusterBackend {
         Some(Arc::clone(&self.reach))
     }
 
-    /// An older scheduler would leave an MPI job waiting for its merge.
+    /// Whether the job can compute lost results again. An older scheduler would instead leave an MPI job waiting for
+    /// its merge.
     fn recomputes_results(&mut self) -> bool {
         !self.reporter.job.spec().is_gang()
             || self.follower.version().is_none_or(|it| it >= dc_model::VERSION_7)
@@ -306,7 +308,8 @@ impl Backend for ClusterBackend {
         (self.is_closed, self.last_poll_ns) = (true, self.reporter.now_ns());
     }
 
-    /// Waits for the nodes' output as long as the scheduler reports them alive.
+    /// After the job's end, waits for the rest of the ranks' output from the nodes, as long as the scheduler reports
+    /// those nodes alive.
     fn drain(&mut self) -> DrainState {
         let now_ns = self.reporter.now_ns();
         if now_ns >= self.last_poll_ns + NODE_POLL_INTERVAL_NS && self.follower.is_connected() {
@@ -379,7 +382,7 @@ impl JobControl for ClusterBackend {
         self.send_to_ranks(signal, false);
     }
 
-    /// The scheduler sends the warning itself, even without a dcrun.
+    /// Does nothing: the scheduler itself sends the ranks the time limit warning, even without a dcrun.
     fn warn_ranks(&mut self, _: TimeLimitWarning) {}
 
     fn request_checkpoints(&mut self) {

@@ -12,7 +12,7 @@ use dc_model::{GiveUp, Outcome, Record, exit};
 use dcsched_core::job::MaxSubtaskNeed;
 
 const NS_PER_S: u64 = 1_000_000_000;
-/// After this time without a launch, dcrun prints the job's pending reason.
+/// How long no attempt must have been launched before dcrun prints the job's pending reason.
 const PENDING_POLL_INTERVAL_NS: u64 = NS_PER_S;
 /// How often the scheduler is asked for the job's state. The request also serves as a heartbeat.
 const STATUS_POLL_INTERVAL_NS: u64 = 10 * NS_PER_S;
@@ -81,8 +81,8 @@ impl ClusterBackend {
         self.finish.get_or_insert(RunEnd::Abandoned(text, exit::DC_ERROR));
     }
 
-    /// Replaces the replica with the scheduler's state, because the scheduler has dropped the records that this process
-    /// missed.
+    /// Replaces this process's replica of the job state with a snapshot from the scheduler. That is needed when the
+    /// scheduler has dropped the records that this process missed.
     fn replace_state(&mut self, seq: u64, state: &[u8]) {
         let reporter = &mut self.reporter;
         let Ok(before) = reporter.job.restore_snapshot(state, seq) else {
@@ -97,7 +97,7 @@ impl ClusterBackend {
         self.request_node_output(self.reporter.job.nodes());
     }
 
-    /// Asks each live node for output that no command has fetched, if this process missed launches.
+    /// Asks each live node for ranks' output that no client has fetched yet, if this process has missed launch records.
     pub(super) fn request_node_output<'a>(&self, nodes: impl Iterator<Item = &'a NodeRow>) {
         if self.queries_all_nodes {
             let alive = nodes.filter(|row| row.state != NodeState::Lost);
@@ -125,7 +125,8 @@ impl ClusterBackend {
         }
     }
 
-    /// Applies a record; `None` if it contradicts the job's state.
+    /// Applies a journal record from the scheduler to the job's replica. Returns `None` if it contradicts the job's
+    /// state.
     fn on_record(&mut self, mut record: Record) -> Option<()> {
         if let Record::Node { usable, predicted_ns, .. } = &mut record {
             // Earlier runs of the kernel are known here, and not at the scheduler.
@@ -173,7 +174,8 @@ impl ClusterBackend {
         }
     }
 
-    /// Handles a starter's report, in order with the records.
+    /// Handles a report from a node's starter. A report that arrives before its attempt's launch record is held until
+    /// that record comes.
     fn on_report(&mut self, node: u32, report: &FromStarter) {
         if let FromStarter::BindingChanged { subtask, rank, wanted, found } = report {
             let host = self.reporter.job.node_name(node);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Limit on hosts in a file: each needs a local process and three threads while the job runs.
+/// Maximum number of hosts in a host file. Each host needs a local process and three threads while the job runs.
 pub const HOSTS_MAX: usize = 4096;
 /// Size limit of a host file.
 pub const HOSTFILE_BYTES_MAX: u64 = 4 << 20;
@@ -13,7 +13,7 @@ const SLOTS_MAX: u32 = 1 << 20;
 pub struct HostfileEntry {
     /// The name passed to the remote shell: `n1` or `ada@n1`.
     pub name: String,
-    /// Cores that may be used there; `None`: all.
+    /// The number of cores that may be used on the host; `None` means all.
     pub slots: Option<u32>,
     /// The number of host lines before this host's first one, which is its index for `pbsdsh -n`.
     pub index: usize,
@@ -23,7 +23,7 @@ pub struct HostfileEntry {
 pub struct ParsedHostfile {
     /// The distinct hosts, in file order.
     pub hosts: Vec<HostfileEntry>,
-    /// Ignored keywords, each with the line of its first occurrence.
+    /// The host file's keywords that dc ignores, each with the line number of its first occurrence.
     pub ignored: BTreeMap<String, usize>,
 }
 

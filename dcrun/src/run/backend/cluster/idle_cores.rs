@@ -6,7 +6,8 @@ use crate::run::request::NewJobRequest;
 use crate::run::slurm_job;
 use dc_model::CpuSet;
 
-/// Returns the idle-cores warning for a job about to run in the batch job's own cores, if it applies.
+/// Returns a warning if the job's single-core ranks would leave cores idle that the enclosing Slurm or PBS job has
+/// reserved.
 pub fn idle_cores_warning(job: &NewJobRequest, at: &ProcessEnv) -> Option<String> {
     let (cores, each, asked_by) = slurm_core_counts(at).or_else(|| {
         pbs::node_file(at)?;
@@ -21,7 +22,8 @@ pub fn idle_cores_warning(job: &NewJobRequest, at: &ProcessEnv) -> Option<String
     })
 }
 
-/// The Slurm allocation's cores, the cores per task, and the option that requested them.
+/// Returns the Slurm allocation's number of cores, its cores per task, and the name of the Slurm option that requested
+/// those.
 fn slurm_core_counts(at: &ProcessEnv) -> Option<(u32, u32, &'static str)> {
     let number = |name| at.var(name)?.to_str()?.parse::<u32>().ok();
     let cpus_each = slurm_job::node_count().and(number("SLURM_CPUS_PER_TASK"))?;

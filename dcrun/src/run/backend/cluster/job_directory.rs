@@ -39,7 +39,7 @@ impl From<JournalThreadEvent> for ClusterBackendMessage {
 
 pub struct ClusterJobDirectory {
     spool: Spool,
-    /// `None` once the journal has failed or missed a record.
+    /// The thread that writes the directory's journal; `None` once the journal has failed or missed a record.
     journal: Option<JournalThread>,
     /// Number of records in the journal before this run.
     before_seq: u64,
@@ -55,7 +55,7 @@ impl ClusterJobDirectory {
         self.spool.dir()
     }
 
-    /// Writes the scheduler's record number `seq`.
+    /// Appends the scheduler's record with sequence number `seq` to the journal in the job's directory.
     pub fn append(&self, seq: u64, record: &Record) {
         if let Some(journal) = &self.journal {
             journal.append(&mut vec![(self.before_seq + seq, record.clone())], false);
@@ -70,7 +70,8 @@ impl ClusterBackend {
         }
     }
 
-    /// Stops journaling. The next run recomputes subtasks that finish after this.
+    /// Stops writing the journal in the job's directory, and tells the user why. The next run recomputes subtasks that
+    /// finish after this.
     pub(super) fn stop_journal(&mut self, why: &str) {
         let journal = self.home.as_mut().and_then(|home| home.journal.take());
         if let Some(journal) = journal {
@@ -137,7 +138,8 @@ impl ClusterBackend {
         has_work && state.phase != JobPhase::Ended(exit::OK) && !self.reporter.record.is_abridged()
     }
 
-    /// Whether the job has left work that its user would miss. Most other jobs are plain commands.
+    /// Whether the job has left checkpoints or results that its user would want to resume from. Most other jobs are
+    /// plain commands.
     fn has_work_to_resume(&self) -> bool {
         self.has_saved_work()
             && (self.has_checkpoints || self.named_spool || self.reporter.record.has_work_to_keep())

@@ -63,7 +63,7 @@ struct SchedulerSession {
 }
 
 impl SchedulerSession {
-    /// Connects and fetches the current nodes, which may be none.
+    /// Connects to the scheduler and fetches its list of usable nodes, which may be empty.
     fn dial(target: SchedulerTarget, session: &DcrunSession<'_>) -> Result<Self, ClusterError> {
         let nodes = |connection: &mut SchedulerConnection| connection.usable_nodes(&session.signals);
         let (connection, nodes) = SchedulerConnection::retry_until_answered(
@@ -76,7 +76,7 @@ impl SchedulerSession {
         Ok(Self { target, connection, nodes })
     }
 
-    /// Retries a request until it is answered, reconnecting if necessary.
+    /// Retries a request to the scheduler until it is answered, reconnecting if necessary.
     fn request_with_retry<T>(
         self,
         patience: Duration,
@@ -94,7 +94,7 @@ impl SchedulerSession {
         Ok((Self { target, connection, nodes }, answer))
     }
 
-    /// Enrols this user's key, if the nodes need it.
+    /// Enrols this user's key with the cluster, if the nodes need it.
     fn ensure_enrolled(mut self) -> Result<Self, ClusterError> {
         enrol_for_nodes(&self.nodes, &mut self.connection, &self.target)?;
         Ok(self)
@@ -172,8 +172,8 @@ fn output_files_message(record: &JobRecord, id: u64) -> Option<String> {
         .then(|| format!("its ranks write into {names} in {}, on their nodes", cwd.escape_debug()))
 }
 
-/// Follows a submitted job until it ends. `spool`: the directory that the user named. Only an owner has the job's
-/// stdin.
+/// Follows a submitted job until it ends. `spool` is the job directory that the user named. Only the dcrun that
+/// submitted the job supplies its stdin.
 fn follow_job(
     session: DcrunSession<'_>,
     scheduler: SchedulerSession,

@@ -22,16 +22,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The slowest network speed assumed for the timeout, in bytes per second.
+/// The slowest network speed that the timeout of an MPI gather allows for, in bytes per second.
 const BYTES_PER_S_MIN: u64 = 10 << 20;
 /// How long to wait for a stopped gather job to end.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL_MS: u8 = 100;
-/// dcgather's status if no node sees the directory, and if the transfer has stalled.
+/// dcgather's exit status if no node sees the results directory. The next constant is its status if the transfer has
+/// stalled.
 const EXIT_DIRECTORY_UNSEEN: u8 = 3;
 const EXIT_STALLED: u8 = 4;
 
-/// The MPI gather for one job.
+/// Copies one job's results from its nodes into dcrun's directory, by running dcgather as an MPI job.
 pub struct MpiGather<'a> {
     pub job: &'a JobRecord,
     /// The job id at the scheduler.
@@ -53,7 +54,8 @@ impl InterruptSource for MpiGather<'_> {
 }
 
 impl MpiGather<'_> {
-    /// Copies these results into the directory. On success, all match the journal's checksums.
+    /// Copies these subtask results into dcrun's results directory with dcgather. On success, all match the journal's
+    /// checksums.
     pub fn copy_results(
         &self,
         gatherer: GatherProgram,
@@ -87,7 +89,8 @@ impl MpiGather<'_> {
         }
     }
 
-    /// A network file system may not show the copies yet.
+    /// Checks that every gathered result is visible in the results directory. A network file system may not show the
+    /// copies yet.
     fn check_present(&self, results: &[LocatedResult]) -> Result<(), MpiGatherFailure> {
         let present = ResultStore::open(&OpenDir::open(self.directory)?, self.job.uuid)?.list()?;
         match results.iter().find(|one| present.binary_search(&(one.subtask, one.attempt)).is_err()) {
@@ -151,7 +154,7 @@ impl MpiGather<'_> {
     }
 }
 
-/// Waits for the job's status.
+/// Waits until the gather job ends and returns its exit status, unless `abort_reason` returns a failure first.
 fn wait_for_status(
     follower: &mut JobSubscription,
     abort_reason: impl Fn() -> Option<MpiGatherFailure>,
@@ -172,7 +175,7 @@ fn wait_for_status(
     }
 }
 
-/// Ends the job, so that it writes no more into the directory.
+/// Stops the gather job, so that it writes nothing more into the results directory.
 fn stop_gather_job(follower: &mut JobSubscription, job: JobUuid) {
     const BY_SIGNAL: u8 = 3;
     let (job, signal, started_at) = (JobRef::Uuid(job), Signal::SIGTERM as u8, Instant::now());
@@ -183,7 +186,8 @@ fn stop_gather_job(follower: &mut JobSubscription, job: JobUuid) {
     }
 }
 
-/// dcgather's own first line among its errors, else the first line with a word.
+/// Returns the first line of the gather job's log that dcgather itself wrote, or else the first line that contains a
+/// letter.
 fn first_error_line(log: &[u8]) -> Option<String> {
     let log = String::from_utf8_lossy(log);
     let own = log.lines().find_map(|line| line.strip_prefix("dcgather: "));

@@ -5,7 +5,7 @@ use dc_client::output::{MissingOutput, OutputReaderEvent};
 use dc_model::format::count_with_noun;
 use dc_model::wire::{InputContinuation, ToStarter};
 
-/// The reason is printed for at most this many nodes; the others are only named.
+/// Maximum number of nodes for which dcrun prints why their output is missing; the others are only named.
 const REASONS_MAX: usize = 4;
 
 impl ClusterBackend {

@@ -16,12 +16,13 @@ pub fn node_file(at: &ProcessEnv) -> Option<&std::path::Path> {
     at.var("PBS_NODEFILE").filter(|path| !path.is_empty() && !is_task).map(std::path::Path::new)
 }
 
-/// The threads that the job has asked for with each rank.
+/// The number of threads per rank that the PBS job has requested (`NCPUS`).
 pub fn threads_per_rank(at: &ProcessEnv) -> u32 {
     number(at, "NCPUS").unwrap_or(1)
 }
 
-/// PBS sets OMP_NUM_THREADS to NCPUS. That is not the user's choice, and ranks get the number of their own cores.
+/// Removes `OMP_NUM_THREADS` from the environment if PBS has set it to `NCPUS`. That value is not the user's choice,
+/// and ranks get the number of their own cores instead.
 pub fn without_pbs_threads(mut at: ProcessEnv) -> ProcessEnv {
     if at.var("PBS_NODEFILE").is_some() && at.var("OMP_NUM_THREADS") == at.var("NCPUS") {
         at.vars.retain(|(name, _)| name != "OMP_NUM_THREADS");
@@ -29,7 +30,8 @@ pub fn without_pbs_threads(mut at: ProcessEnv) -> ProcessEnv {
     at
 }
 
-/// Sets each host's slots to the job's cores there. The node file lists a host once per rank.
+/// Sets each host's slot count to the number of cores that the PBS job has there. The PBS node file lists a host only
+/// once per rank.
 pub fn set_slots_to_cores(file: &mut ParsedHostfile, at: &ProcessEnv) {
     // NCPUS is the threads of a rank where the job names them, and else all cores of a chunk: only PBS knows which.
     let is_unclear = threads_per_rank(at) > 1 && file.hosts.iter().any(|host| host.slots > Some(1));
@@ -50,7 +52,8 @@ fn status(at: &ProcessEnv) -> Option<String> {
     Some(String::from_utf8_lossy(&ask.ok()?.stdout).replace("\n\t", ""))
 }
 
-/// A host's cores by `exec_host = n1/0*8+n2/0*8`, where names may lack their domain.
+/// Parses a host's number of cores from qstat's line `exec_host = n1/0*8+n2/0*8`, in which host names may lack their
+/// domain.
 fn host_cores(status: &str, host: &str) -> Option<u32> {
     let chunks = status.lines().find_map(|line| line.trim().strip_prefix("exec_host = "))?.split('+');
     let is_here = |chunk: &&str| chunk.split(['/', '.']).next() == host.split('.').next();

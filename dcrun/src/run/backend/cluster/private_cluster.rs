@@ -23,10 +23,10 @@ const PBS_AGENTS: [&str; 2] = ["pbs_tmrsh", "pbsdsh"];
 
 /// Describes two hosts that cannot connect to each other, if there are any.
 static UNREACHABLE_HOST_PAIR: OnceLock<String> = OnceLock::new();
-/// The cores of a PBS job of several hosts.
+/// The total number of cores of the enclosing PBS job, if it has several hosts.
 static PBS_CORES: OnceLock<u32> = OnceLock::new();
 
-/// The hosts that the command line asks for.
+/// The host file, remote shell and minimum number of hosts that the command line asks for.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct HostfileRequest {
     pub file: PathBuf,
@@ -36,8 +36,8 @@ pub struct HostfileRequest {
     pub hosts_min: u32,
 }
 
-/// Starts the daemons on the hosts of a file, and returns the scheduler's socket. An error says why they do
-/// not run.
+/// Starts dc's daemons on the hosts of a host file, and returns the scheduler's socket. An error says why they did not
+/// start.
 pub fn start_from_hostfile(
     hosts: &HostfileRequest,
     job: Option<&NewJobRequest>,
@@ -91,8 +91,8 @@ fn total_cores(file: &ParsedHostfile) -> u32 {
     file.hosts.iter().fold(0, |sum, host| sum.saturating_add(host.slots.unwrap_or(1)))
 }
 
-/// The working directory and kernel that each host must have, if they exist here. Missing ones are reported when the
-/// job is prepared.
+/// Returns the paths that each host must have: the job's working directory and kernel, if they exist here. Missing ones
+/// are reported when the job is prepared.
 fn needs(job: Option<&NewJobRequest>, at: &ProcessEnv) -> Vec<PathBuf> {
     let Some(job) = job else { return Vec::new() };
     let directory = job.chdir.as_ref().map_or_else(|| at.cwd.clone(), |dir| at.cwd.join(dir));

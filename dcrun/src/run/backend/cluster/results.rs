@@ -18,7 +18,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// From this size of all results on, the start of an MPI job is a small part of their transfer.
+/// Total size of a job's results from which they are gathered by MPI. From here on, starting an MPI job takes a small
+/// part of the transfer time.
 const MPI_GATHER_BYTES_MIN: u64 = 256 << 20;
 
 impl ClusterBackend {
@@ -77,7 +78,7 @@ impl ClusterBackend {
     }
 }
 
-/// Summarizes the results to fetch, before the transfer.
+/// Counts the results to fetch, their bytes and their nodes, before the transfer starts.
 fn initial_summary(results: &[LocatedResult]) -> GatherSummary {
     GatherSummary {
         results: results.len() as u64,

@@ -67,7 +67,8 @@ pub fn resume_job(
     submit_and_follow(session, scheduler, job, (detach, &Waits::default()), None)
 }
 
-/// Inherits from the earlier run what the command line omits, except the reservation, which may be over.
+/// Fills in the scheduling options that the command line omits from the job's earlier run. The reservation is not
+/// inherited, because it may be over.
 fn inherit_options(run_options: &mut crate::run::request::RunOptions, before: &ResourceRequest) {
     let (old, mut policy) = (before.policy(), run_options.policy.as_deref().cloned().unwrap_or_default());
     if run_options.scheduling == SchedulingInfo::default() {
@@ -113,8 +114,8 @@ pub fn resume_directory(
     }
 }
 
-/// Refuses a directory whose dcrun was killed while the scheduler still runs its job: its files must not be changed
-/// under its ranks. Any other problem of the directory is reported when it is opened.
+/// Refuses to resume a job directory whose dcrun was killed while the scheduler still runs the job: files must not
+/// change under running ranks. Any other problem of the directory is reported when it is opened.
 fn reject_if_running(
     scheduler: &mut SchedulerSession,
     directory: &Path,

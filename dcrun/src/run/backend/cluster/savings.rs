@@ -7,7 +7,8 @@ use dc_model::GridBlock;
 use dc_model::cluster::NodeRow;
 use dcsched_core::cost::makespan;
 
-/// Estimates the savings, in thousandths of the work, if the job gets all the cores it may use on these nodes.
+/// Estimates the core time that placement by cost saves, in thousandths of the job's work, if the job gets all the
+/// cores it may use on these nodes.
 pub fn estimate_savings(job: &PreparedClusterJob, nodes: &[NodeRow]) -> u32 {
     let made = &job.prepared;
     let Some(offer) = ClusterOffer::new(nodes, &job.node_request).ok().filter(|_| made.has_costs) else {
@@ -23,8 +24,8 @@ pub fn estimate_savings(job: &PreparedClusterJob, nodes: &[NodeRow]) -> u32 {
     )
 }
 
-/// Compares these subtasks, longest first, with the usual way without dc: a domain in as many blocks of equal area, or
-/// a list in its own order. Returns the difference in held core time, in thousandths of the work.
+/// Returns how much held core time is saved by running these subtasks longest first, in thousandths of the work. The
+/// baseline is the usual way without dc: a domain cut into as many blocks of equal area, or a list in its own order.
 fn permille(mut cells: Vec<u64>, domain: Option<&Domain>, slots: u32) -> u32 {
     let slots = slots.min(cells.len() as u32);
     let plain = match domain {
@@ -37,7 +38,8 @@ fn permille(mut cells: Vec<u64>, domain: Option<&Domain>, slots: u32) -> u32 {
     (saved * 1000).checked_div(work).map_or(0, |permille| permille.try_into().unwrap_or(u32::MAX))
 }
 
-/// The costs of `count` blocks, in the grid of blocks that is nearest to a square.
+/// Cuts the domain into `count` blocks of equal area, in a grid as near to a square as possible, and returns their
+/// costs.
 fn equal_area_block_costs(domain: &Domain, count: u64) -> impl Iterator<Item = u64> {
     let few = (1..=count.isqrt()).rfind(|few| count.is_multiple_of(*few)).unwrap_or(1);
     let (columns, rows) = if domain.nx() >= domain.ny() { (count / few, few) } else { (few, count / few) };

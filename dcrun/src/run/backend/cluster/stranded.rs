@@ -10,12 +10,14 @@ use dc_model::cluster::{JobRow, NodeRow, NodeState};
 use dc_model::job::JobRecord;
 use dcsched_core::job::{JobSpec, min_gang_shape};
 
-/// Answers of the scheduler in a row, a second apart, that must show the job stranded.
+/// How many consecutive scheduler replies, a second apart, must show that the remaining nodes cannot run the job before
+/// it is stopped.
 const STRANDED_REPLIES_MIN: u32 = 3;
 /// Words that mark a pending reason as being about nodes, rather than a time, a hold or another job.
 const NODE_REASON_WORDS: [&str; 4] = ["cores", "node", "memory", "resources"];
 
-/// Warns if losing one node would strand the job, whose checkpoints would then end with the private cluster.
+/// Returns a warning if the job could not continue after the loss of one node. Its checkpoints would then be lost when
+/// the private cluster ends.
 pub fn no_spare_node_warning(record: &JobRecord, spec: &JobSpec, nodes: &[NodeRow]) -> Option<String> {
     let cores =
         || nodes.iter().filter(|node| node.state != NodeState::Lost).map(|node| u64::from(node.cores));

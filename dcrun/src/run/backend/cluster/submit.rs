@@ -26,7 +26,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 const NODE_POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long dcrun waits for the first node before it says so.
+/// How long dcrun waits for the first node to register before it prints that it is waiting.
 const NO_NODES_WARNING_DELAY: Duration = Duration::from_secs(2);
 
 impl SchedulerSession {
@@ -60,7 +60,7 @@ impl SchedulerSession {
     }
 }
 
-/// Fetches the nodes that a job with this request is planned for.
+/// Fetches from the scheduler the nodes that a job with this node request is planned for.
 fn candidate_nodes(
     connection: &mut SchedulerConnection,
     is_in_allocation: bool,
@@ -129,7 +129,8 @@ pub fn submit(
     submit_and_follow(session, scheduler, made, (job.nodes.detach, &job.nodes.dependencies), spool)
 }
 
-/// The scheduler's nodes; in a script also a stand-in for each node that it has lost, so that `-N` is not refused.
+/// Returns the scheduler's nodes. Inside a job script, adds a placeholder for each node that the allocation has lost,
+/// so that `-N` is not refused.
 fn with_lost_nodes<'a>(scheduler: &'a SchedulerSession, session: &DcrunSession<'_>) -> Cow<'a, [NodeRow]> {
     let is_in_script = scheduler.target.is_in_job && scheduler.target.allocation.is_some();
     let at_start =
@@ -144,7 +145,7 @@ fn with_lost_nodes<'a>(scheduler: &'a SchedulerSession, session: &DcrunSession<'
     nodes
 }
 
-/// Runs a step of srun, which `make` builds for the scheduler's nodes.
+/// Submits and follows a job step of srun. `make` builds the step for the scheduler's nodes.
 pub fn submit_step(
     mut session: DcrunSession<'_>,
     target: SchedulerTarget,
@@ -192,7 +193,7 @@ pub(super) fn submit_and_follow(
     follow_job(session, scheduler, (job, attached), spool, AttachRole::Owner)
 }
 
-/// The directory that was made for a domain from a pipe.
+/// Opens the job directory that was created to store a domain read from a pipe, if there is one.
 fn piped_domain_spool(job: &PreparedClusterJob) -> Option<Spool> {
     let record = &job.prepared.record;
     let path = &record.domain.as_ref().filter(|it| job.files.last() == Some(&it.file.path))?.file.path;

@@ -10,7 +10,7 @@ use dc_config::UserDirs;
 use std::ffi::OsStr;
 use std::path::Path;
 
-/// The scheduler to ask; `None`: the job runs on this machine.
+/// Finds the scheduler to use; `None` means that the job runs on this machine.
 pub fn find_scheduler(
     sched: &SchedulerChoice,
     at: &ProcessEnv,
@@ -82,7 +82,7 @@ fn find_with(
     }
 }
 
-/// The socket of a scheduler for the allocation that this process is in.
+/// Returns the socket of a private scheduler for the enclosing Slurm or PBS allocation, starting one if necessary.
 fn allocation_scheduler_socket(
     job: Option<&NewJobRequest>,
     sched: &SchedulerChoice,
@@ -102,8 +102,8 @@ fn allocation_scheduler_socket(
     }
 }
 
-/// The scheduler for `--resume DIR`: one that the command line names, or that of the allocation that this process is in.
-/// Elsewhere nodes may not see the directory.
+/// Finds the scheduler for `--resume DIR`: one that the command line names, or that of the enclosing allocation. The
+/// nodes of any other scheduler may not see the directory.
 pub fn find_scheduler_for_resume(
     sched: &SchedulerChoice,
     at: &ProcessEnv,

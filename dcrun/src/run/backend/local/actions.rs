@@ -10,7 +10,7 @@ use dcsched_core::job::launch_order::attempt_launch_order;
 use dcsched_core::job::{GangMember, JobAction, JobEvent};
 use std::os::fd::AsFd;
 
-/// Limit on stdin bytes queued for the starter, because commands queue behind them.
+/// Limit on stdin bytes queued for the starter, because dcrun's commands to the starter queue behind them.
 const INPUT_UNSENT_BYTES_MAX: usize = 1 << 20;
 
 impl LocalBackend {
@@ -109,7 +109,8 @@ impl LocalBackend {
         self.records.push((seq, record));
     }
 
-    /// Refuses to start a subtask whose input is not kept from its beginning: it would get different input.
+    /// Refuses to start a subtask if the beginning of its stdin is no longer buffered, because it would get different
+    /// input. Returns whether it refused.
     fn refuse_without_input(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
         let Some(input) = self.reporter.input.as_ref().filter(|input| input.is_lost_for(subtask)) else {
             return false;

@@ -16,9 +16,9 @@ use nix::unistd::Pid;
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStringExt;
 
-/// How long the starter may take to kill everything before it is killed itself.
+/// How long the starter may take to kill all ranks before dcrun kills the starter itself.
 pub(super) const KILL_TIMEOUT_NS: u64 = 3_000_000_000;
-/// How long the starter may take to read the order to stop all ranks, before dcrun stops anyway.
+/// How long the starter may take to read the order to suspend all ranks, before dcrun suspends itself anyway.
 const SUSPEND_TIMEOUT_MS: u16 = 1000;
 
 impl LocalBackend {
@@ -157,7 +157,7 @@ impl LocalBackend {
         }
     }
 
-    /// Why a rank does not run on the CPUs that it was given.
+    /// Returns the explanation for the user of why a rank does not run on the CPUs that it was given.
     fn rebind_reason(&self, wanted: &CpuSet) -> &'static str {
         match cpu_affinity(Pid::from_raw(0)) {
             Ok(allowed)

@@ -1,4 +1,4 @@
-//! Measurements of a run, for its report and the next run's prediction. No decision depends on them.
+//! Measures the run times of attempts, for the job's report and the next run's prediction. No decision depends on them.
 
 use super::LocalBackend;
 use dc_model::{Attempt, Outcome, SubtaskId};
@@ -6,7 +6,7 @@ use dc_spool::layout;
 use dcsched_core::job::JobEvent;
 
 impl LocalBackend {
-    /// Queues the measurement of an ended attempt, ahead of its `Ended` event.
+    /// Queues the measured run time of an ended attempt as a job event, ahead of its `Ended` event.
     pub(super) fn measure_attempt(
         &mut self,
         subtask: SubtaskId,
@@ -23,7 +23,7 @@ impl LocalBackend {
         self.events.push_back(JobEvent::Measured { subtask, attempt, ran_ns, checkpointed_ns, worked_ns });
     }
 
-    /// Measures the ranks of a lost starter by dcrun's own clock.
+    /// Queues the run times of the attempts that were lost with their starter, measured by dcrun's own clock.
     pub(super) fn measure_lost_attempts(&mut self) {
         let now_ns = self.reporter.now_ns();
         for running in self.job.all_running() {

@@ -60,7 +60,7 @@ struct LocalBackend {
     reporter: Reporter,
     job: Job,
     hello: StarterHello,
-    /// `None` once the directory is removed.
+    /// The job's directory; `None` once it is removed.
     spool: Option<Spool>,
     dir: OpenDir,
     named_spool: bool,
@@ -71,14 +71,14 @@ struct LocalBackend {
     actions: Vec<JobAction>,
     records: Vec<(u64, Record)>,
     sync_now: bool,
-    /// The job has succeeded, and its directory is to be removed.
+    /// Whether journal syncs are skipped, because the job has succeeded and its directory is to be removed.
     discards_journal: bool,
     is_merge_due: bool,
     exit_status: Option<u8>,
     /// When the job ended.
     ended_at: Option<Instant>,
 
-    /// `None` once the journal is closed.
+    /// The thread that writes the journal; `None` once the journal is closed.
     journal: Option<JournalThread>,
     /// Whether the journal has failed. Nothing more is accepted, and the job ends once nothing is running.
     journal_failed: bool,
@@ -253,7 +253,8 @@ impl Backend for LocalBackend {
 }
 
 impl LocalBackend {
-    /// Runs the state machine on all queued events, then flushes to the starter and the journal, in one write each.
+    /// Runs the job's state machine on all queued events, then sends its messages to the starter and its records to the
+    /// journal, in one write each.
     fn step_and_flush(&mut self) {
         self.process_events();
         self.serve_input();
@@ -265,7 +266,7 @@ impl LocalBackend {
         }
     }
 
-    /// Runs the state machine on all queued events and performs its actions.
+    /// Runs the job's state machine on all queued events and performs its actions.
     fn process_events(&mut self) {
         while let Some(event) = self.events.pop_front() {
             let now = self.reporter.now_ns();

@@ -5,22 +5,22 @@ use dc_host::claims::{NeighbourClaim, overlapping_claims};
 use dc_model::CpuSet;
 use nix::unistd::{Uid, User};
 
-/// At most this many neighbours are named; the rest are counted.
+/// Maximum number of other dcruns that the warning about shared CPUs names; the rest are counted.
 const NAMED_NEIGHBOURS_MAX: usize = 3;
 
-/// Whether the neighbours were reported.
+/// Whether the user was warned about other dcruns on this host that use the same CPUs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) enum NeighbourWarningState {
     #[default]
     NotYet,
-    /// Ranks are running: report as soon as nothing more urgent is pending.
+    /// Ranks are running, so the warning is printed as soon as nothing more urgent is pending.
     Due,
     Done,
 }
 
 impl LocalBackend {
-    /// Reports the neighbours when due: after the first launches, as looking up users' names may take a
-    /// while.
+    /// Warns about other dcruns that use the same CPUs, if the warning is due. It waits until after the first launches,
+    /// because looking up user names may take a while.
     pub(super) fn warn_of_neighbours_if_due(&mut self) {
         if self.neighbour_warning != NeighbourWarningState::Due {
             return;
@@ -36,7 +36,7 @@ impl LocalBackend {
     }
 }
 
-/// Formats one warning line for all neighbours that share CPUs with this job.
+/// Formats one warning line that names all other dcruns that share CPUs with this job.
 fn overlap_warning(shared: &[(&NeighbourClaim, CpuSet)]) -> Option<String> {
     let cpus = shared.iter().fold(CpuSet::new(), |all, (_, cpus)| all.union(cpus));
     let cpus = match cpus.len() {

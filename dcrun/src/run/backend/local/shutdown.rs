@@ -75,7 +75,7 @@ impl LocalBackend {
         self.named_spool || !by_itself || self.has_resumable_work()
     }
 
-    /// Whether a resume would have less to do than a new job.
+    /// Whether the job has results or checkpoints, so that a resume would have less to do than a new job.
     fn has_resumable_work(&self) -> bool {
         let needs = &self.job.spec().needs;
         let entries = &self.job.durable().subtasks;
@@ -93,7 +93,8 @@ impl LocalBackend {
         any_done || holds_any(layout::CHECKPOINT_DIR) || holds_any(layout::RESULT_DIR)
     }
 
-    /// Handles what still arrives after the job's end, until the starter has ended and all output is written.
+    /// Handles starter messages that arrive after the job's end, until the starter has exited and all output is
+    /// written.
     pub(super) fn drain_after_end(&mut self) -> DrainState {
         self.mailbox.drain(&mut Vec::new());
         if let Some(link) = &mut self.starter {

@@ -14,7 +14,7 @@ use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
 const READ_BYTES: usize = 64 << 10;
-/// Reports are acknowledged in batches of this size, so that acknowledgements rarely wake the starter.
+/// How many of the starter's reports are acknowledged at once, so that acknowledgements rarely wake the starter.
 const ACK_BATCH_SIZE: u64 = 256;
 
 /// The starter's executable, held open so that a new starter can be spawned after dc was upgraded or removed.
@@ -25,13 +25,14 @@ pub struct StarterExecutable {
 }
 
 impl StarterExecutable {
-    /// Opens the file. One that cannot be read can still be executed, as long as it is there.
+    /// Opens the starter's executable. A file that cannot be read can still be executed, as long as it exists.
     #[must_use]
     pub fn new(path: PathBuf) -> Self {
         Self { file: File::open(&path).ok(), path }
     }
 
-    /// The program's path or, if that is gone or names another file, the path of the open file.
+    /// Returns the path from which to execute the starter: its original path or, if that is gone or names another file,
+    /// the /proc path of the open file.
     fn path(&self) -> PathBuf {
         let id = |meta: Metadata| (meta.dev(), meta.ino());
         let held = self.file.as_ref().and_then(|file| Some((file.as_raw_fd(), id(file.metadata().ok()?))));
@@ -53,9 +54,9 @@ pub struct StarterConnection {
     sent_bytes: usize,
     frames: FrameBuffer,
     buffer: Box<[u8]>,
-    /// The number of the last report received.
+    /// The sequence number of the last report received from the starter.
     seq: u64,
-    /// After Bye the starter exits as soon as all its reports are acknowledged.
+    /// Whether `Bye` was sent. After that, the starter exits as soon as all its reports are acknowledged.
     has_sent_bye: bool,
 }
 
@@ -92,12 +93,12 @@ impl StarterConnection {
         ))
     }
 
-    /// Queues the first message, which describes the job.
+    /// Queues the first message to the starter, which describes the job.
     pub fn send_hello(&mut self, hello: StarterHello) {
         self.send(&ToStarter::Hello(Box::new(hello)));
     }
 
-    /// Asks the starter to exit when it has delivered everything.
+    /// Asks the starter to exit once it has delivered all its reports and output.
     pub fn send_bye(&mut self) {
         self.has_sent_bye = true;
         self.send(&ToStarter::Bye);
@@ -187,7 +188,7 @@ impl StarterConnection {
         let _ = self.starter.kill(); // Gone already: its socket tells.
     }
 
-    /// Sends SIGCONT, in case the starter is suspended.
+    /// Sends the starter SIGCONT, in case it is suspended.
     pub fn resume(&self) {
         let _ = signal_process(self.starter.pid, Signal::SIGCONT as u8); // Gone already: its socket tells.
     }

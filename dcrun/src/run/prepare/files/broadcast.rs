@@ -13,7 +13,7 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// A copy may be read and executed.
+/// File mode of the copies of `--bcast` files: their owner may read and execute them.
 const COPY_MODE: u32 = 0o500;
 const COPY_BUFFER_BYTES: usize = 1 << 20;
 
@@ -21,7 +21,7 @@ fn broadcast_error(error: impl ToString) -> JobSetupError {
     JobSetupError::Broadcast(error.to_string())
 }
 
-/// Adds the files to the job record, by content hash. Returns their paths, in the same order.
+/// Adds the `--bcast` files to the job record, by content hash. Returns their paths, in the same order.
 pub(crate) fn name(
     given: &[PathBuf],
     cwd: &Path,
@@ -53,7 +53,7 @@ pub(crate) fn name(
     Ok(paths)
 }
 
-/// Adds a domain that came from a pipe, and is stored in this file of this host.
+/// Adds a domain that came from a pipe to the job's broadcast files. `path` is the local file in which it is stored.
 pub(crate) fn add_piped_domain(path: &Path, record: &mut JobRecord) -> Result<(), JobSetupError> {
     let list = &mut record.options.node.broadcast;
     if list.len() >= FILES_MAX {
@@ -86,8 +86,8 @@ fn copy(job: &OpenDir, path: &Path) -> Result<(), FileError> {
     }
 }
 
-/// Returns the copies in a job's directory, in record order. A missing one, as in a directory of an earlier release, is
-/// copied from the file in `given` with the same content.
+/// Returns the paths of the copies of the `--bcast` files in a job's directory, in record order. A missing copy, as in
+/// a directory of an earlier release, is made from the file in `given` with the same content.
 pub(crate) fn ensure_copies(
     job: &OpenDir,
     record: &JobRecord,
@@ -114,7 +114,7 @@ pub(crate) fn ensure_copies(
     record.options.node.broadcast.iter().map(one).collect()
 }
 
-/// Where ranks on this machine find the files, if the job has any.
+/// The directory in which ranks on this machine find the `--bcast` files, if the job has any.
 pub(crate) fn broadcast_dir(job: &OpenDir, record: &JobRecord) -> Option<Vec<u8>> {
     let has_files = !record.options.node.broadcast.is_empty();
     has_files.then(|| job.path_of(layout::BCAST_DIR).as_os_str().as_bytes().to_vec())

@@ -6,7 +6,7 @@ use dc_model::JobUuid;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// The directory of a new job.
+/// Returns the default directory of a new job: its name and short id, under the user's state directory.
 pub fn default_directory(
     name: &str,
     uuid: JobUuid,

@@ -56,7 +56,7 @@ pub fn check_resolved(targets: &[MergeTarget], used: &[UsedFile]) -> Result<(), 
     Ok(())
 }
 
-/// Checks one target. Returns whether it is a stream, which replaces no file.
+/// Checks that one merge target can be written. Returns whether it is a stream, which replaces no file.
 fn check_target(target: &MergeTarget) -> Result<bool, String> {
     let path = &target.path;
     let kind = std::fs::metadata(path).ok().map(|meta| meta.file_type());
@@ -113,7 +113,7 @@ fn is_same_file(one: &Path, other: &Path) -> bool {
     }
 }
 
-/// The files that a new job uses.
+/// Lists the files that a new job uses, which no merge target may replace.
 pub fn files_of_new_job(
     job: &NewJobRequest,
     run_options: &RunOptions,
@@ -146,7 +146,7 @@ pub fn files_of_new_job(
     used
 }
 
-/// The files that a resumed job uses.
+/// Lists the files that a resumed job uses, which no merge target may replace.
 pub fn files_of_resumed_job(record: &JobRecord, run_options: &RunOptions, at: &Path) -> Vec<UsedFile> {
     let mut used = vec![("the job's kernel", record.kernel.path.clone())];
     used.extend(record.programs.iter().map(|file| ("the program that the job runs", file.path.clone())));
@@ -156,7 +156,7 @@ pub fn files_of_resumed_job(record: &JobRecord, run_options: &RunOptions, at: &P
     used
 }
 
-/// The files of the ranks' streams whose names have no placeholders.
+/// Lists the files of the ranks' stdin, stdout and stderr whose names have no `%` placeholders.
 fn streams(streams: &StreamOptions, cwd: &Path) -> Vec<UsedFile> {
     let file = |name: &[u8]| (!name.contains(&b'%')).then(|| cwd.join(OsStr::from_bytes(name)));
     let output = |to: &Option<OutputTarget>| match to {

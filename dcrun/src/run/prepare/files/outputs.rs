@@ -15,7 +15,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 /// Assumed limit on clock skew between a node and this host, used when no file gives the time.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(1);
 
-/// Creates or empties the files. Data written before the returned time, in ns since 1970, is not this job's.
+/// Creates or truncates the output files that several nodes write to. Returns a time in ns since 1970: data written
+/// before it is not this job's.
 #[must_use]
 pub fn truncate_shared_outputs(plan: &StreamPlan, cwd: &Path) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -47,7 +47,7 @@ fn inspect_stdin() -> OwnStdinKind {
     OwnStdinKind { found, terminal, device: matches!(kind, Ok(SFlag::S_IFCHR | SFlag::S_IFBLK)) }
 }
 
-/// Describes the ranks' stdin for a new job's record.
+/// Determines what the ranks' stdin is (a file, a stream or nothing), for a new job's record.
 #[must_use]
 pub fn found(options: &JobOptions) -> OriginalStdin {
     let is_in_foreground = || tcgetpgrp(io::stdin()) == Ok(getpgrp());
@@ -75,7 +75,8 @@ fn or_stream(found: OriginalStdin) -> OriginalStdin {
     }
 }
 
-/// The stdin source to send to the starter. With `Source::Relay`, dcrun reads its own stdin.
+/// Returns where the starter gets the ranks' stdin from. With `StdinSource::Relay`, dcrun reads its own stdin and
+/// forwards it.
 ///
 /// # Errors
 /// If there is no such subtask, or a file cannot be opened.
@@ -116,8 +117,8 @@ pub fn source(record: &JobRecord, resumed: bool) -> Result<StdinSource, JobSetup
     }
 }
 
-/// Converts a file source for ranks on other hosts, which cannot open it: dcrun reads it as its own stdin and relays
-/// it.
+/// Turns a stdin file into a relayed source, because ranks on other hosts cannot open it. dcrun reads the file as its
+/// own stdin and forwards it.
 pub fn relay_for_cluster(source: StdinSource) -> Result<StdinSource, JobSetupError> {
     let StdinSource::FileAt { path, offset, only } = source else { return Ok(source) };
     let path = Path::new(std::ffi::OsStr::from_bytes(&path));
@@ -131,7 +132,7 @@ pub fn relay_for_cluster(source: StdinSource) -> Result<StdinSource, JobSetupErr
     Ok(StdinSource::Relay { only })
 }
 
-/// The resume's own stdin, which replaces the original pipe.
+/// Returns the stdin of the resuming dcrun, if it has any. It replaces the pipe that the job originally read.
 fn replacement_stdin(options: &JobOptions) -> Option<OriginalStdin> {
     Some(found(options)).filter(|found| *found != OriginalStdin::Nothing)
 }
@@ -142,7 +143,7 @@ pub fn is_stdin_missed(record: &JobRecord, source: &StdinSource) -> bool {
     record.options.streams.original_stdin == OriginalStdin::Stream && *source == StdinSource::Null
 }
 
-/// Checks the file of a pattern without placeholders, before anything runs.
+/// Checks before anything runs that the ranks' stdin file can be read, if its name has no `%` placeholders.
 fn check_file(record: &JobRecord, pattern: &[u8]) -> Result<(), JobSetupError> {
     if pattern.contains(&b'%') {
         return Ok(());

@@ -1,5 +1,6 @@
-//! Kernel arguments that name an open file of dcrun's, as bash makes them of `<(command)`. Ranks do not have
-//! that file; and several ranks, or a second attempt, could not read the same pipe from its beginning.
+//! Detects kernel arguments that name a file descriptor open in dcrun, such as those that bash makes of `<(command)`.
+//! Ranks do not have that descriptor; and several ranks, or a second attempt, could not read the same pipe from its
+//! beginning.
 
 use nix::libc;
 use std::ffi::{OsStr, OsString};
@@ -10,7 +11,7 @@ pub fn find_descriptor_argument(arguments: &[OsString]) -> Option<&OsStr> {
     arguments.iter().map(OsString::as_os_str).find(|argument| number(argument).is_some_and(is_inherited))
 }
 
-/// The number in `/dev/fd/63` or `--input=/dev/fd/63`.
+/// Parses the descriptor number from an argument such as `/dev/fd/63` or `--input=/dev/fd/63`.
 fn number(argument: &OsStr) -> Option<i32> {
     let text = std::str::from_utf8(argument.as_bytes()).ok()?;
     let (before, number) = text.rsplit_once('/')?;

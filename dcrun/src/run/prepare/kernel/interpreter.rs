@@ -8,7 +8,7 @@ use std::path::Path;
 /// How much of the `#!` line Linux reads.
 const SHEBANG_BYTES_MAX: u64 = 256;
 
-/// The interpreter that is not found because its name ends with a carriage return.
+/// Returns the interpreter in a script's `#!` line, if it cannot be found because its name ends with a carriage return.
 pub fn find_crlf_interpreter(script: &Path) -> Option<String> {
     let mut head = Vec::new();
     File::open(script).ok()?.take(SHEBANG_BYTES_MAX).read_to_end(&mut head).ok()?;

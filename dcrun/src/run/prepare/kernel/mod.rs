@@ -17,26 +17,26 @@ const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 /// Why a kernel cannot be run.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum KernelLookupError {
-    /// A name that no directory of PATH has.
+    /// The kernel's name is found in no directory of PATH.
     #[error("{name}: not found in PATH; give its path, such as ./{name}")]
     NotInPath {
-        /// The name, escaped.
+        /// The kernel's name, escaped for display.
         name: String,
     },
     /// The path does not exist.
     #[error("{path}: no such file")]
     NoFile {
-        /// The path, escaped.
+        /// The kernel's path, escaped for display.
         path: String,
     },
     #[error("{path}: a directory or a special file, which cannot be executed")]
     NoProgram {
-        /// The path, escaped.
+        /// The kernel's path, escaped for display.
         path: String,
     },
     #[error("{path}: permission denied; make it executable with chmod +x")]
     Denied {
-        /// The path, escaped.
+        /// The kernel's path, escaped for display.
         path: String,
     },
     /// A script with Windows line endings.
@@ -44,23 +44,23 @@ pub enum KernelLookupError {
         "{path}: its lines end with a carriage return, as on Windows, so that {interpreter} is not found; fix it with sed -i 's/\\r$//' {path}"
     )]
     WindowsLineEndings {
-        /// The path, escaped.
+        /// The script's path, escaped for display.
         path: String,
         /// The script's interpreter, escaped.
         interpreter: String,
     },
-    /// An argument that names an open file of dcrun's.
+    /// A kernel argument names a file descriptor that is open only in dcrun, such as `/dev/fd/63`.
     #[error(
         "{argument} is a file that is open in dcrun only: write what <(...) gives into a file, and give its name"
     )]
     Descriptor {
-        /// The argument, escaped.
+        /// The kernel argument, escaped for display.
         argument: String,
     },
     /// Any other error.
     #[error("{path}: {why}")]
     Other {
-        /// The path, escaped.
+        /// The kernel's path, escaped for display.
         path: String,
         why: String,
     },
@@ -77,7 +77,8 @@ impl KernelLookupError {
     }
 }
 
-/// The kernel's file, absolute. A relative path counts from `cwd`, which is dcrun's own and not the ranks'.
+/// Finds the kernel's executable and returns its absolute path. A relative path is resolved from `cwd`, which is
+/// dcrun's working directory and not the ranks'.
 pub fn find(name: &OsStr, path: Option<&OsStr>, cwd: &Path) -> Result<PathBuf, KernelLookupError> {
     if name.as_bytes().contains(&b'/') {
         let file = cwd.join(name);
@@ -124,7 +125,7 @@ fn check_executable(file: &Path, named: &OsStr) -> Result<(), KernelLookupError>
     }
 }
 
-/// Checks that ranks can use these arguments.
+/// Checks that ranks can use the kernel's arguments.
 ///
 /// # Errors
 /// If an argument names a descriptor that is open only in dcrun.

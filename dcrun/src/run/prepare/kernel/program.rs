@@ -8,7 +8,7 @@ use std::io::Read;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// Interpreters, without version, and the letter of the option that takes code instead of a file.
+/// Known interpreters, named without a version, each with the letter of its option that takes code instead of a file.
 const INTERPRETERS: &[(&str, u8)] = &[
     ("python", b'c'),
     ("pypy", b'c'),
@@ -50,8 +50,8 @@ pub fn other_programs(job: &NewJobRequest, cwd: &Path) -> impl Iterator<Item = P
         .chain(job.other_programs.iter().flat_map(of_part).flatten())
 }
 
-/// The first argument that names a file, if it is run: by an interpreter any file is, by other programs a script or an
-/// executable. Relative names count from `cwd`.
+/// Finds the script or program that the kernel runs: its first argument that names a file. Any file counts for an
+/// interpreter; for other programs it must be a script or an executable. Relative names are resolved from `cwd`.
 pub fn find_wrapped_program(argv: &[OsString], cwd: &Path) -> Option<PathBuf> {
     let mut code_letter = interpreter_code_option(argv.first()?);
     for arg in argv.get(1..).unwrap_or_default() {
@@ -67,14 +67,15 @@ pub fn find_wrapped_program(argv: &[OsString], cwd: &Path) -> Option<PathBuf> {
     None
 }
 
-/// The letter of an interpreter's option for code; `None` for any other program.
+/// Returns the letter of the option with which a known interpreter takes inline code; `None` for any other program.
 fn interpreter_code_option(name: &OsStr) -> Option<u8> {
     let name = Path::new(name).file_name()?.to_str()?;
     let stem = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.' || c == '-');
     INTERPRETERS.iter().find(|(known, _)| *known == stem).map(|(_, letter)| *letter)
 }
 
-/// `-c CODE`, also as the last of several letters such as `-lc`; and Python's `-m MODULE`.
+/// Whether an interpreter's argument means that no script file follows: `-c` for inline code, also as the last of
+/// several letters such as `-lc`, or Python's `-m`.
 fn is_code_option(arg: &OsStr, letter: u8) -> bool {
     let bytes = arg.as_bytes();
     bytes.len() > 1

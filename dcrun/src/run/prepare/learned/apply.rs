@@ -1,4 +1,5 @@
-//! Adjusts a new job to measured times: its blocks, on request, and the order of its subtasks.
+//! Adjusts a new job to the times measured in earlier runs: the order of its subtasks and, with `--split learned`, its
+//! blocks.
 
 use super::times::{self, SubtaskTimesFile};
 use super::{is_significant_saving, longest_first_makespan_ns};
@@ -128,7 +129,8 @@ fn limit_block_area(
     Ok(true)
 }
 
-/// Replaces the subtasks' blocks with as many new ones, given in the order of their cuts.
+/// Replaces the subtasks' domain blocks with the same number of new ones, which are given in the order in which they
+/// were cut.
 fn replace_blocks(
     record: &mut JobRecord,
     (domain, halo): (&Domain, Option<HaloSpec>),
@@ -152,7 +154,8 @@ fn order_by_cells(record: &JobRecord) -> Vec<dc_model::SubtaskId> {
     longest_first_order(record.subtasks.iter().map(|subtask| (subtask.cells, subtask.cores)))
 }
 
-/// Whether the job ends sooner in the order of these times than in that of its cells.
+/// Whether the job ends significantly sooner if its subtasks are ordered by these expected times rather than by their
+/// cell counts.
 fn is_timed_order_faster(record: &JobRecord, expected: &[u64], slots: u32) -> bool {
     let usual = makespan(order_by_cells(record).iter().map(|id| expected[id.index()]), slots);
     is_significant_saving(

@@ -17,10 +17,10 @@ use dcsched_core::cost_field::SplitConstraints;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
-/// Below this mean run time, timings show mostly launch overhead.
+/// The mean subtask run time below which timings are not stored, because they show mostly launch overhead.
 const MEAN_NS_MIN: u64 = 10_000_000;
 
-/// How the user would ask for a learned split of this job.
+/// The options with which the user could have this job's domain split by measured times (`--split learned`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LearnedSplitOptions {
     split: String,
@@ -39,7 +39,7 @@ impl LearnedSplitOptions {
     }
 }
 
-/// The time that a learned split is predicted to save.
+/// The time that splitting the domain by measured times (`--split learned`) is predicted to save.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LearnedSplitSaving {
     /// The value of `--split`.
@@ -137,7 +137,7 @@ impl KernelTimingStore {
     }
 }
 
-/// The job's domain, if its file is unchanged.
+/// Rereads the job's domain; `None` unless its file is unchanged.
 fn read_domain(record: &JobRecord) -> Option<Domain> {
     let grid = times::grid(record).filter(|grid| grid.file.path.is_file())?;
     let meaning =

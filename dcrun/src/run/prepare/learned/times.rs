@@ -21,7 +21,7 @@ pub struct SubtaskTimesFile {
 }
 
 impl SubtaskTimesFile {
-    /// Returns `None` for a job that is too large.
+    /// Returns the timings file for a job, or `None` if the job is too large for per-subtask timings.
     pub fn for_job(record: &JobRecord, at: &ProcessEnv) -> Option<Self> {
         let mut key = kernel(record).0.to_le_bytes().to_vec();
         match grid(record) {
@@ -62,7 +62,7 @@ impl SubtaskTimesFile {
     }
 }
 
-/// Whether a later run can tell the subtasks apart.
+/// Whether a later run of the job can tell its subtasks apart, to match them with stored times.
 pub fn has_distinct_subtasks(record: &JobRecord) -> bool {
     let first = record.subtasks.iter().next();
     record.options.mpi.is_some() || record.domain.is_some() || first.is_some_and(|it| !is_anonymous(it))
@@ -72,7 +72,7 @@ fn is_anonymous(subtask: &Subtask) -> bool {
     subtask.name.is_none() && subtask.args.iter().next().is_none()
 }
 
-/// The grid, if all subtasks are cut from it.
+/// Returns the identity of the job's domain, if it is a grid and all subtasks are cut from it.
 pub fn grid(record: &JobRecord) -> Option<&DomainIdentity> {
     let is_complete = record.first_program_subtask_count() == record.subtasks.len() as usize;
     record.domain.as_ref().filter(|domain| is_complete && !crate::run::prepare::work::is_mesh(domain))
@@ -82,7 +82,8 @@ pub fn blocks(record: &JobRecord) -> Vec<GridBlock> {
     record.subtasks.iter().filter_map(|subtask| subtask.block).collect()
 }
 
-/// Identifies a subtask from run to run. Ranks of an MPI job and plain subtasks differ by their number.
+/// Returns the key that identifies a subtask from run to run. Ranks of an MPI job and plain subtasks are identified by
+/// their number.
 fn key(record: &JobRecord, id: usize, subtask: &Subtask) -> u64 {
     if record.options.mpi.is_some() || is_anonymous(subtask) {
         return id as u64;

@@ -7,7 +7,7 @@ use object::{Endianness, FileKind, ReadRef};
 
 /// Limit on the needed libraries examined per file.
 const NEEDED_MAX: usize = 256;
-/// The longest table of strings that is read, in bytes.
+/// The longest ELF string table that is read, in bytes.
 const STRINGS_BYTES_MAX: u64 = 64 << 20;
 /// Limit on the dynamic section entries examined.
 const DYNAMIC_MAX: usize = 4096;
@@ -38,7 +38,7 @@ pub fn facts<'d, R: ReadRef<'d>>(data: R) -> Option<ElfLinkInfo> {
     }
 }
 
-/// The first of these functions that is defined in the file itself.
+/// Returns the first of the functions in `names` that the ELF file itself defines.
 pub fn first_defined_function<'d, R: ReadRef<'d>>(data: R, names: &[&'static str]) -> Option<&'static str> {
     match FileKind::parse(data).ok()? {
         FileKind::Elf32 => symbols::<FileHeader32<Endianness>, R>(data, names),

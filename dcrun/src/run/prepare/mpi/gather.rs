@@ -26,7 +26,7 @@ pub struct GatherProgram {
     pub program: PathBuf,
     /// The directory, variables and limits of dcgather's ranks.
     at: ProcessEnv,
-    /// The kernel's MPI library, if dcgather knows it by another name.
+    /// The kernel's MPI library, to be preloaded into dcgather if dcgather was linked with it under another name.
     preloaded: Option<PathBuf>,
 }
 
@@ -60,7 +60,7 @@ impl GatherProgram {
         recognise(&self.program, &library_path(&self.at)).library(family).map(Path::to_owned)
     }
 
-    /// Has dcgather load the MPI in this directory in place of the one that it was built with.
+    /// Makes dcgather load the MPI library in this directory instead of the one that it was built with.
     fn use_mpi_in(&mut self, directory: &Path, family: MpiFamily) {
         let real = |directory: &Path| directory.canonicalize().ok();
         let loads_it =

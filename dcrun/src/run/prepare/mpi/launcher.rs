@@ -1,5 +1,5 @@
-//! The program that launches ranks of an MPI: that of the kernel's own library, or the first on PATH. Its family is
-//! known by a name that no other has, or by its output.
+//! Finds an MPI's launcher (mpirun or mpiexec): the one beside the kernel's MPI library, or the first on PATH. Its MPI
+//! family is known from a name that only that family uses, or from its `--version` output.
 
 use dc_host::process::syscalls::{PidFd, signal_group};
 use dc_model::MpiFamily;
@@ -19,7 +19,7 @@ const VERSION_OUTPUT_BYTES_MAX: u64 = 64 << 10;
 /// Names that any MPI's launcher may have.
 const GENERIC_LAUNCHER_NAMES: [&str; 2] = ["mpirun", "mpiexec"];
 
-/// Names that only one family's launcher has.
+/// The launcher names that only this MPI family uses.
 fn family_launcher_names(family: MpiFamily) -> &'static [&'static str] {
     match family {
         MpiFamily::OpenMpi => &["mpirun.openmpi", "mpiexec.openmpi", "orterun"],
@@ -28,7 +28,7 @@ fn family_launcher_names(family: MpiFamily) -> &'static [&'static str] {
     }
 }
 
-/// Where launchers are looked for.
+/// Where MPI launchers such as mpirun are looked for.
 #[derive(Clone, Copy, Debug)]
 pub struct LauncherSearchPath<'a> {
     /// The kernel's MPI library: its own launcher comes first, as another release's may not fit it.
@@ -52,7 +52,7 @@ fn sibling_bin_dir(library: &Path) -> Option<PathBuf> {
     Some(library.ancestors().find(is_lib)?.parent()?.join("bin"))
 }
 
-/// The launcher of a family: the first in the order of directories, whatever its name.
+/// Finds the launcher of an MPI family: the first one in the search order of the directories, whatever its name.
 #[must_use]
 pub fn find(family: MpiFamily, places: LauncherSearchPath<'_>) -> Option<PathBuf> {
     places.directories().iter().find_map(|dir| {
@@ -66,7 +66,7 @@ pub fn find(family: MpiFamily, places: LauncherSearchPath<'_>) -> Option<PathBuf
     })
 }
 
-/// The launcher that a user of this PATH gets, and its MPI family.
+/// Finds the default MPI launcher, the one that a user of this PATH gets, and its MPI family.
 #[must_use]
 pub fn usual(places: LauncherSearchPath<'_>) -> Option<(MpiFamily, PathBuf)> {
     let directories = places.directories();

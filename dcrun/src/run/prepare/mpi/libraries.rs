@@ -46,7 +46,7 @@ pub struct LibraryResolver<'a> {
 }
 
 impl<'a> LibraryResolver<'a> {
-    /// For a program that runs with this `LD_LIBRARY_PATH`.
+    /// Creates a resolver for a program that runs with this `LD_LIBRARY_PATH`.
     #[must_use]
     pub fn new(library_path: &'a str) -> Self {
         let library_path = library_path.split([':', ';']).filter(|path| !path.is_empty()).collect();
@@ -146,7 +146,8 @@ pub fn is_installed(name: &str) -> bool {
         || DEFAULT_LIBRARY_DIRS.iter().any(|place| Path::new(place).join(name).exists())
 }
 
-/// The loader's list of libraries by name, as ldconfig(8) writes it; empty where there is none that can be read.
+/// Reads the dynamic loader's cache, which ldconfig(8) writes, as a map from library name to path. Empty if it cannot
+/// be read.
 fn read_cache(path: &Path) -> BTreeMap<String, PathBuf> {
     let is_small = std::fs::metadata(path).is_ok_and(|meta| meta.len() <= CACHE_BYTES_MAX);
     let bytes = is_small.then(|| std::fs::read(path).ok()).flatten().unwrap_or_default();

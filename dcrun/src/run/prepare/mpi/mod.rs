@@ -44,7 +44,7 @@ pub enum MpiSetupError {
         family.display_name(), launcher_description(*family), debian_package(*family)
     )]
     NoLauncher {
-        /// The kernel, escaped.
+        /// The kernel's path, escaped for display.
         kernel: String,
         by: String,
         family: MpiFamily,
@@ -62,7 +62,7 @@ pub enum MpiSetupError {
          of each other"
     )]
     UnknownMpi {
-        /// The kernel, escaped.
+        /// The kernel's path, escaped for display.
         kernel: String,
         by: String,
     },
@@ -81,13 +81,13 @@ pub enum MpiSetupError {
         needed: u64,
         allowed: usize,
     },
-    /// Programs of different MPIs.
+    /// The programs of one job are linked with different MPI libraries.
     #[error(
         "{first} is a program of {}, and {other} of {}: one job cannot mix MPI libraries; build both with the same",
         families[0].display_name(), families[1].display_name()
     )]
     MixedLibraries {
-        /// Two of the programs, escaped.
+        /// The paths of two programs with different MPIs, escaped for display.
         first: String,
         other: String,
         families: [MpiFamily; 2],
@@ -111,7 +111,7 @@ pub enum MpiSetupError {
         /// Memory available, in bytes.
         node: u64,
     },
-    /// Numbered CPUs that do not suffice for all ranks.
+    /// The CPUs that `--bind` lists by number do not suffice for all ranks.
     #[error(
         "the {ranks} ranks of an MPI job run at once: --bind must give each of them CPUs of its own; name more, or let \
          ranks share them with --oversubscribe"
@@ -156,7 +156,8 @@ fn debian_package(family: MpiFamily) -> &'static str {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MpiLauncher {
     pub family: MpiFamily,
-    /// The launcher's file. If dc launches the ranks itself: their MPI's libpmix, or empty.
+    /// The path of the MPI's launcher. If dc launches the ranks itself, this is the path of their MPI's libpmix, or
+    /// empty.
     pub path: PathBuf,
     /// Time allowed for all ranks to start.
     pub timeout: Duration,
@@ -188,8 +189,8 @@ impl MpiLaunchDecision {
     }
 }
 
-/// Decides how a job's kernel is run. `behind`: the program that the kernel runs; `cwd`: the ranks'
-/// directory.
+/// Decides whether and how a job's kernel is launched with MPI. `behind` is the script or program that the kernel runs,
+/// and `cwd` the ranks' working directory.
 pub fn decide_job(
     job: &NewJobRequest,
     program: &Path,
@@ -224,7 +225,8 @@ pub fn decide_job(
     Ok(decision)
 }
 
-/// Whether a job of `--commands` protects its files. `cwd`: the ranks' directory.
+/// Decides whether a `--commands` job protects its files from being overwritten by restarts. `cwd` is the ranks'
+/// working directory.
 pub fn protection_of_commands(
     job: &NewJobRequest,
     commands: &dc_model::job::JobSubtasks,
@@ -272,7 +274,8 @@ pub fn find_mpmd_programs(job: &mut NewJobRequest, at: &ProcessEnv, is_plan: boo
     Ok(())
 }
 
-/// Programs of MPICH and of Open MPI would wait for each other for ever.
+/// Checks that all programs of an MPMD job use the same MPI. Programs of MPICH and of Open MPI would wait for each
+/// other forever.
 fn check_same_mpi(first: &Path, parts: &[MpmdProgram], at: &ProcessEnv) -> Result<(), MpiSetupError> {
     let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
     let files = std::iter::once(first).chain(parts.iter().map(|part| &*part.file));
@@ -294,7 +297,8 @@ fn check_same_mpi(first: &Path, parts: &[MpmdProgram], at: &ProcessEnv) -> Resul
     }
 }
 
-/// Decides by the kernel's file, or by the program that it runs if it is a known wrapper.
+/// Decides how a command is launched, by the MPI that the kernel's file is linked with. If the kernel is a known
+/// wrapper such as `nice`, the wrapped program decides.
 pub fn decide_command(
     job: &NewJobRequest,
     kernel: &Path,
@@ -310,7 +314,7 @@ pub fn decide_command(
     decide(asked, &program, at)
 }
 
-/// Decides how a kernel is run, by its own file.
+/// Decides how a program is launched, from the `--mpi` mode and the MPI that its file is linked with.
 ///
 /// # Errors
 /// If the kernel is an MPI program but cannot be launched as one.
@@ -370,7 +374,8 @@ fn decide(asked: MpiLaunchMode, program: &Path, at: &ProcessEnv) -> Result<MpiLa
     })
 }
 
-/// How the tasks of a step find each other, and whether their program is known to use MPI.
+/// Chooses how the tasks of an srun step find each other (PMI or PMIx). Also returns whether their program is known to
+/// use MPI.
 pub fn launcher_for_step(
     argv: &[OsString],
     kernel: &Path,
@@ -387,7 +392,8 @@ pub fn launcher_for_step(
     Ok((MpiLauncher { family, path: path.unwrap_or_default(), timeout: timeout(at)? }, is_mpi))
 }
 
-/// The libpmix of a program's MPI. Open MPI 4 loads it by a plugin, so that no file names it.
+/// Finds the libpmix that belongs to a program's MPI. Open MPI 4 loads it through a plugin, so no file names it as a
+/// dependency.
 fn find_pmix_library(program: &Path, kind: &DetectedMpi, at: &ProcessEnv) -> Option<PathBuf> {
     let DetectedMpi::Mpi { library, .. } = kind else { return None };
     let beside =

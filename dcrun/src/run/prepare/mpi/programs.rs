@@ -12,7 +12,7 @@ use dc_model::{Subtask, SubtaskArgs};
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 
-/// Builds the subtasks of all programs, using a function that builds those of one.
+/// Builds the subtasks of all programs of an MPMD job. `of_one` builds those of a single program.
 pub fn make_programs(
     job: &NewJobRequest,
     mut of_one: impl FnMut(&NewJobRequest) -> Result<BuiltSubtasks, JobSetupError>,
@@ -58,8 +58,8 @@ pub fn make_programs(
     })
 }
 
-/// The argument entries of a later program: its path, arguments and domain variables. The first program's domain
-/// variables are emptied.
+/// Builds the subtask arguments for an MPMD program after the first: its path, arguments and domain variables. The
+/// first program's domain variables are set to empty.
 fn program_args(
     number: u32,
     part: &MpmdProgram,

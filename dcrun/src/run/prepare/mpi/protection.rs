@@ -13,7 +13,8 @@ use std::path::Path;
 
 /// A program with dc's library linked in statically defines one of these functions.
 const DC_LIBRARY_FUNCTIONS: [&str; 4] = ["dc_checkpoint", "dc_result", "dc_result_array", "dc_progress"];
-/// Beside `dcspool`, these show a script that may have checkpoints: by that command, or by the Python module.
+/// Words that, in a script that also names `dcspool`, show that it may use checkpoints: through that command or the
+/// Python module.
 const CHECKPOINT_WORDS: [&str; 3] = ["save", "restore", "import"];
 /// Only this many bytes of a command list are searched.
 const COMMAND_BYTES_MAX: usize = 64 << 10;
@@ -22,13 +23,15 @@ const COMMAND_BYTES_MAX: usize = 64 << 10;
 pub enum FileProtection {
     #[default]
     Never,
-    /// No file shows an MPI program: the nodes watch for a launcher.
+    /// No MPI program was found in the job's files. The nodes watch for an MPI launcher, and files are protected once
+    /// one has run.
     AfterLauncher,
     Always,
 }
 
-/// `argv`: the command that is searched. `scripts`: the kernel's file, and that of the program that it is given.
-/// `is_mpi`: its ranks are one MPI job. `wraps_mpi`: whether these name an MPI program.
+/// Decides whether the job's files are protected from being overwritten by restarts. `argv` is the command line to
+/// search. `scripts` are the kernel's file and that of the program it is given. `is_mpi` says whether the ranks form
+/// one MPI job, and `wraps_mpi` whether the command or scripts name an MPI program.
 pub fn decide_protection(
     job: &NewJobRequest,
     argv: &[OsString],
@@ -71,7 +74,8 @@ pub fn decide_protection(
     }
 }
 
-/// Like [`decide_protection`], for the lines of `--commands`. One line that runs such a program protects all.
+/// Like [`decide_protection`], for the lines of `--commands`. If one line runs an MPI program that needs the
+/// protection, all lines get it.
 pub fn decide_commands_protection(
     job: &NewJobRequest,
     commands: &JobSubtasks,

@@ -45,7 +45,8 @@ pub fn cannot_spawn(program: &Path) -> bool {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum MpiLibraryHint {
     Family(MpiFamily),
-    /// `libmpi.so.12` and `libmpi.so.0`: MPICH's and MVAPICH's, but also those of an Open MPI from before 2016.
+    /// The library is `libmpi.so.12` or `libmpi.so.0`. MPICH and MVAPICH use these names, but so did Open MPI before
+    /// 2016.
     Ambiguous,
     Foreign,
 }
@@ -91,13 +92,13 @@ pub fn recognise(program: &Path, library_path: &str) -> DetectedMpi {
     }
 }
 
-/// The file of a library that a program needs, itself or by another library.
+/// Finds the file of a shared library that a program needs, directly or through another library.
 pub fn needed(program: &Path, library: &str, library_path: &str) -> Option<PathBuf> {
     let own = facts(&ReadCache::new(File::open(program).ok()?))?;
     LibraryResolver::new(library_path).find(program, &own, |name| (name == library).then_some(()))?.2
 }
 
-/// Whether a program itself names an MPI library.
+/// Whether a program is directly linked with an MPI library.
 #[must_use]
 pub fn links_mpi(program: &Path) -> bool {
     let own = File::open(program).ok().and_then(|file| facts(&ReadCache::new(file)));

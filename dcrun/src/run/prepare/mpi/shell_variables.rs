@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
-/// Longer values are lists or data, and name no program.
+/// The longest value of a shell variable that is expanded. Longer values are lists or data, and name no program.
 const VALUE_BYTES_MAX: usize = 512;
 
 pub struct ShellVariableExpander<'a> {
@@ -30,7 +30,8 @@ impl<'a> ShellVariableExpander<'a> {
             .filter(|it| it.len() <= VALUE_BYTES_MAX)
     }
 
-    /// Replaces `$NAME`, `${NAME}` and `${NAME:-DEFAULT}` where a value is known, and notes the line's assignments.
+    /// Replaces `$NAME`, `${NAME}` and `${NAME:-DEFAULT}` in a script's line where a value is known, and remembers the
+    /// line's assignments for later lines.
     pub fn expand(&mut self, line: &str) -> String {
         let mut expanded = String::new();
         for command in line.split_inclusive([';', '\n']) {

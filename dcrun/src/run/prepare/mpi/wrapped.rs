@@ -14,13 +14,15 @@ use std::path::{Path, PathBuf};
 const SCRIPT_BYTES_MAX: u64 = 64 << 10;
 /// Limit on the distinct words that are looked up as programs.
 const WORDS_MAX: usize = 64;
-/// Words at the beginning of a script's command that may name a program, without options and numbers: `exec nice ./ocean`.
+/// How many words at the start of a script's command may name a program, not counting options and numbers, as in `exec
+/// nice ./ocean`.
 const COMMAND_WORDS_MAX: usize = 4;
-/// A kernel that uses one of these starts MPI ranks without dcrun.
+/// Names of MPI launchers. A kernel that calls one of these starts MPI ranks without dcrun.
 const LAUNCHERS: [&str; 7] = ["mpirun", "mpiexec", "orterun", "prterun", "srun", "aprun", "jsrun"];
-/// Programs that run the first program among their arguments, once.
+/// Wrapper programs, which run the first program among their arguments once.
 const WRAPPERS: [&str; 7] = ["env", "nice", "time", "numactl", "valgrind", "taskset", "stdbuf"];
-/// Commands that start no other program. To look up their words would slow every start of a script.
+/// Common shell commands that start no other program. They are skipped, because looking up their arguments would slow
+/// every start of a script.
 const UTILITIES: [&str; 30] = [
     "[", "[[", "basename", "cat", "cd", "chmod", "cp", "cut", "date", "dirname", "echo", "exit", "grep",
     "head", "hostname", "ln", "ls", "mkdir", "mv", "printf", "pwd", "rm", "sed", "set", "sleep", "tail",
@@ -29,7 +31,7 @@ const UTILITIES: [&str; 30] = [
 /// Limit on the Python modules searched for an import of mpi4py.
 const MODULES_MAX: usize = 32;
 
-/// A wrapped MPI program, and what it was recognised by.
+/// An MPI program that the kernel starts, and the library or module by which it was recognised.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WrappedMpiProgram {
     pub program: String,
@@ -50,7 +52,8 @@ fn file_name(word: &OsStr) -> &str {
     Path::new(word).file_name().and_then(OsStr::to_str).unwrap_or_default()
 }
 
-/// The command behind the wrappers at the beginning of `argv`, and its file. `file` is that of `argv`.
+/// Skips wrappers such as `nice` at the start of `argv`, and returns the wrapped command line and its executable.
+/// `file` is the executable of `argv` itself.
 pub fn strip_wrappers<'a>(
     argv: &'a [OsString],
     file: &Path,
@@ -136,8 +139,8 @@ pub fn find(
     })
 }
 
-/// The distinct words that may name a program: of the kernel's arguments, of its scripts, and of the scripts that these
-/// name. `None` if one of the first scripts is unreadable.
+/// Collects the distinct words that may name a program, from the kernel's arguments, its scripts, and the scripts that
+/// these name. `None` if one of `scripts` is unreadable.
 pub fn words(argv: &[OsString], scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> Option<Vec<String>> {
     let (mut variables, mut words) = (ShellVariableExpander::new(paths.vars), Vec::new());
     for arg in argv.get(1..).unwrap_or_default() {
@@ -175,7 +178,7 @@ pub fn words(argv: &[OsString], scripts: &[&Path], paths: ProgramSearchPaths<'_>
     Some(words)
 }
 
-/// The file of a word that names a script by its path, or as `NAME.sh`.
+/// Returns the file of the script that a word names, either by its path or as `NAME.sh`.
 fn inner_script(word: &str, scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> Option<PathBuf> {
     if word.ends_with(".sh") {
         return Some(paths.cwd.join(word))
@@ -192,7 +195,7 @@ pub fn is_launcher(word: &str) -> bool {
     LAUNCHERS.iter().any(|launcher| name.split('.').next() == Some(launcher))
 }
 
-/// The file of the program that a word of these scripts names.
+/// Resolves a word from one of these scripts to the executable that it names, if any.
 pub fn program(word: &str, scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> Option<PathBuf> {
     if word.starts_with("/dev/") || word.contains('$') && !word.contains('/') {
         return None;
@@ -203,7 +206,7 @@ pub fn program(word: &str, scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> 
     find(OsStr::new(word)).or_else(|| scripts.iter().find_map(beside))
 }
 
-/// The words of a shell's command, roughly; without assignments and the keywords before a command.
+/// Splits a shell command roughly into words, leaving out assignments and the keywords that precede a command.
 fn split_words(command: &str) -> impl Iterator<Item = &str> {
     const KEYWORDS: [&str; 8] = ["do", "then", "else", "elif", "if", "while", "until", "!"];
     let words = command.split(|c: char| c.is_whitespace() || ";&|()<>\"'`".contains(c));

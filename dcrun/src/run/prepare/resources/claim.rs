@@ -17,14 +17,15 @@ use std::cmp::Reverse;
 
 #[derive(Debug)]
 pub struct HostClaim {
-    /// This job's claim. An unbound job lists all CPUs of the node.
+    /// The CPUs and GPUs that this job claims on the host. An unbound job lists all CPUs of the node.
     pub own_claim: ClaimContent,
     pub neighbours: Vec<NeighbourClaim>,
-    /// How many cores the job needs although others use them.
+    /// How many cores the job needs although other dcruns use them.
     pub shared_cores: usize,
     /// Lines for verbose output.
     pub verbose_lines: Vec<String>,
-    /// Held for the whole run. `None` is no error: the host may have no place for claims.
+    /// Keeps this job's CPU claim published for the whole run. `None` is not an error: the host may have no directory
+    /// for claims.
     _claim: Option<CpuClaimGuard>,
 }
 
@@ -32,7 +33,7 @@ pub fn claim(spec: &mut JobSpec, record: &JobRecord, gpus: &[HostGpu], at: &Proc
     choose_resources(spec, record, gpus, at, true)
 }
 
-/// Chooses cores as [`claim`] would, without claiming them.
+/// Chooses cores as [`claim`] would, without publishing a claim that other dcruns see.
 pub fn preview_claim(spec: &mut JobSpec, record: &JobRecord, gpus: &[HostGpu], at: &ProcessEnv) -> HostClaim {
     choose_resources(spec, record, gpus, at, false)
 }
@@ -133,7 +134,8 @@ impl HostClaim {
         spec.devices.extend(own);
     }
 
-    /// Marks the cores to avoid in the spec, and finds the CPUs that the job will use.
+    /// Marks in the job's spec the cores that other dcruns use, so that they are avoided, and finds the CPUs that the
+    /// job will use.
     fn choose_cpus(&mut self, spec: &mut JobSpec) {
         self.choose_cores(spec);
         if spec.is_gang() && fitting_gang_ranks(spec).is_none() {

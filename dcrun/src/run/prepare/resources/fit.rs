@@ -36,13 +36,13 @@ pub enum MachineFitError {
     /// `--bind` names a CPU that is not allowed.
     #[error("--bind: entry {entry} names CPU {cpu}, and this process may use CPUs {allowed}")]
     Cpu {
-        /// The entry, counted from 0.
+        /// The position of the entry in the CPU list of `--bind`, counted from 0.
         entry: u32,
         cpu: u32,
         /// The CPUs that this process may use.
         allowed: CpuSet,
     },
-    /// Two ranks on the same CPUs.
+    /// `--bind` gives two ranks the same CPUs.
     #[error(
         "--bind: ranks {first} and {second} would both have CPUs {cpus}: give each its own, or let them share with --oversubscribe"
     )]
@@ -54,7 +54,7 @@ pub enum MachineFitError {
     Entry { rank: Rank, cpus: CpuSet, subtask: String, wanted: u32 },
 }
 
-/// Whether the job has needs that were not checked when its subtasks were made.
+/// Whether the job asks for memory or for CPUs by number, which was not checked when its subtasks were built.
 #[must_use]
 pub fn needs_fit_check(record: &JobRecord) -> bool {
     matches!(record.options.bind, Some(CpuBind::Fixed(_))) || needs_memory(record)
@@ -89,7 +89,8 @@ fn parse_env_var<T: Default>(
     }
 }
 
-/// This machine's counted resources, if the job asks for any, and what is enforced here.
+/// Discovers this machine's counted resources, if the job asks for any, and checks that they suffice. Also returns
+/// which limits are enforced here.
 ///
 /// # Errors
 /// If the machine has too few of them.
@@ -120,7 +121,7 @@ pub fn check_inventory(record: &JobRecord) -> Result<DeviceInventory, MachineFit
     Ok(DeviceInventory { devices, host: StarterHost { enforced, ..host } })
 }
 
-/// Sets the core's memory limit, and checks all needs against the idle machine.
+/// Sets the memory limit in the job's spec, and checks that every subtask would fit on the idle machine.
 ///
 /// # Errors
 /// If a need can never be met.

@@ -42,8 +42,8 @@ impl<T: Send + 'static, E: Send + 'static> BackgroundResult<T, E> {
     }
 }
 
-/// The topology and, where nothing can go wrong before it is needed, the starter: prepared while the command
-/// line is read and the job's directory is made.
+/// This machine's topology and the job's starter, both prepared in the background while the command line is parsed and
+/// the job's directory is created. The starter is launched early only if nothing can fail before it is needed.
 #[derive(Debug)]
 pub struct LocalMachine {
     source: TopologySource,
@@ -70,12 +70,13 @@ impl LocalMachine {
         Ok(Self { source, discovery, starter: BackgroundResult::Gone })
     }
 
-    /// Refuses to run on a machine that is only described.
+    /// Fails if the topology comes from a description of a machine rather than from this one, because no job can run
+    /// there.
     pub fn require_real_machine(&self) -> Result<(), JobSetupError> {
         Ok(self.source.require_local_machine()?)
     }
 
-    /// Whether the machine is this one, and not a described one.
+    /// Whether the topology is this machine's, rather than that of a machine described for planning.
     #[must_use]
     pub fn is_real_machine(&self) -> bool {
         self.source.is_local_machine()
@@ -100,7 +101,7 @@ impl LocalMachine {
         Ok(())
     }
 
-    /// Waits for the starter, or starts one now.
+    /// Returns the prelaunched starter once it is ready, or launches one now.
     pub fn starter(&mut self, ranks: u32, job: JobUuid) -> Result<PrelaunchedStarter, JobSetupError> {
         self.starter.wait()?;
         match std::mem::replace(&mut self.starter, BackgroundResult::Gone) {

@@ -109,7 +109,8 @@ impl ClusterOffer {
         self.cores.first().copied().unwrap_or(1)
     }
 
-    /// The offered cores as one machine, with at most `per_node` ranks of `cores` each on a node.
+    /// Returns the offered cores as the topology of one machine. Each node contributes at most `per_node` ranks of
+    /// `cores` cores each.
     pub fn combined_topology(&self, per_node: u32, cores: u32) -> Topology {
         let most = if per_node == 0 { u32::MAX } else { per_node.saturating_mul(cores.max(1)) };
         let total = self.cores.iter().fold(0u32, |sum, cores| sum.saturating_add((*cores).min(most))).max(1);

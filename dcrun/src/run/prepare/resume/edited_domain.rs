@@ -1,7 +1,7 @@
 //! `--continue DIR --keep` after an edit of the domain: only the blocks whose cells differ are computed again.
 //!
-//! Blocks keep their places and subtasks their numbers. The job record is replaced in one step, and says from
-//! which record on the journal applies to each block ([`JobRecord::current`]).
+//! Blocks keep their places and subtasks their numbers. The job record is replaced atomically, and stores for each
+//! block the first journal record that applies to it ([`JobRecord::current`]).
 
 use super::{check_domain, check_kernel};
 use crate::run::prepare::JobSetupError;
@@ -41,7 +41,8 @@ fn versions(domain: &Domain, subtasks: &JobSubtasks, since_seq: u64) -> Vec<Bloc
     subtasks.iter().map(|subtask| BlockVersion { hash: hash(subtask), since_seq }).collect()
 }
 
-/// Adapts the stored job to its domain's file, if that has changed, and returns a line for the user.
+/// Adapts the stored job to its domain file, if that file was edited. Returns a message for the user about the changed
+/// blocks.
 pub(crate) fn apply_domain_edit(
     spool: &Spool,
     record: &mut JobRecord,

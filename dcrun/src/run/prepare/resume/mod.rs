@@ -102,7 +102,7 @@ pub fn resume(
     }))
 }
 
-/// Finds and locks the job, with the options of this run.
+/// Opens and locks the job in a directory, and applies this run's options to its record.
 pub(super) fn open_and_lock_job(
     directory: &Path,
     merges: &[MergeTarget],
@@ -170,7 +170,8 @@ pub(super) fn replay_job(
         .map_err(|error| JobSetupError::Replay { dir: spool.path().to_owned(), error })
 }
 
-/// Prepares the next run of a job in this state, on these cores. Checks that targets, kernel and domain are as they were.
+/// Prepares the next run of a resumed job from its saved state, on these cores. Checks its merge targets, and that its
+/// kernel and domain are unchanged.
 pub(super) fn prepare_resumed_run(
     mut record: JobRecord,
     account: JobReportBuilder,
@@ -232,8 +233,8 @@ fn new_merge_targets(
     merge_target::resolve_and_check(merges, run_options.fill.as_ref(), &at.cwd, &used)
 }
 
-/// Only a job's own user may resume it: another one would run that user's kernel with rights that it was not
-/// given, and leave files that the owner cannot use. Checked before anything in the directory is opened.
+/// Checks that this user owns the job's directory, before anything in it is opened. Another user who resumed the job
+/// would run the owner's kernel with rights that it was not given, and leave files that the owner cannot use.
 pub(super) fn check_owner(directory: &Path) -> Result<(), JobSetupError> {
     let me = nix::unistd::geteuid();
     for path in [directory.to_owned(), directory.join(dc_spool::layout::JOB_FILE)] {
@@ -294,8 +295,8 @@ const BATCH_JOB_VAR_PREFIXES: [&str; 8] = [
     "GPU_DEVICE_",
 ];
 
-/// Replaces the stored batch job variables with this run's. With `--continue`, replaces all that do not follow from the
-/// job's options.
+/// Replaces the stored environment's batch job variables with those of this run. With `--continue`, replaces all
+/// variables except those that follow from the job's options.
 fn refresh_env(env: &mut Vec<Vec<u8>>, continues: bool, at: &ProcessEnv) {
     let has_prefix = |var: &[u8], names: &[&str]| names.iter().any(|name| var.starts_with(name.as_bytes()));
     let is_new = |var: &[u8]| match continues {

@@ -10,7 +10,8 @@ use dc_spool::spool::SpoolError;
 use dc_sys::files::OpenDir;
 use std::path::Path;
 
-/// The job's subtasks, the totals of its records, and whether it runs.
+/// Reads a job's directory. Returns its subtasks, the report figures summed from its journal, and whether the job is
+/// running.
 ///
 /// # Errors
 /// If there is no job, or it is damaged.

@@ -15,7 +15,8 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// What differs, with its stored value and its value on the command line.
+/// A difference between the stored job and the command line: what differs, its stored value, and its value on the
+/// command line.
 type JobDifference = (&'static str, String, String);
 
 /// Refuses a stored job with another command, list, domain or merge target than `typed`. Numbers of ranks, and other
@@ -78,7 +79,8 @@ fn command_difference(
     Some(("other arguments for a subtask", whole(old.get(at)), whole(new.get(at))))
 }
 
-/// Subtasks with the arguments that this job would have; `None` if its list cannot be read again.
+/// Rebuilds the subtasks of the command line's job, to compare their arguments. `None` if its subtask list cannot be
+/// read again.
 fn subtasks(mut job: NewJobRequest, cwd: &Path, machine: &mut LocalMachine) -> Option<BuiltSubtasks> {
     match &job.work {
         SubtaskSource::List { file, .. } | SubtaskSource::Commands { file } => {
@@ -143,7 +145,8 @@ fn domain_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> O
     (!is_same).then(|| ("another domain", named(old_path.unwrap_or(&stored.file.path), old_selection), given))
 }
 
-/// The items themselves are compared with the log as they are read.
+/// Compares the `--items` options of the stored job and the command line. The items themselves are compared with the
+/// answer log as they are read.
 fn items_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {
     let words = |items: &Option<ItemOptions>| {
         let Some(items) = items else { return "none".to_owned() };
@@ -172,7 +175,7 @@ fn merges_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> O
     (!given.iter().all(is_stored)).then(|| ("another --merge", all(stored), all(given)))
 }
 
-/// A merge target need not exist, so its directory is resolved instead.
+/// Whether two paths name the same file. A merge target need not exist yet; then its directory is resolved instead.
 fn is_same_file(one: &Path, other: &Path) -> bool {
     let real = |path: &Path| {
         path.canonicalize().ok().or_else(|| Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?)))

@@ -1,4 +1,5 @@
-//! The subtasks of a mesh: a part each. The job keeps the parts as its domain, like a domain from a pipe.
+//! Builds the subtasks of a mesh, one for each part of its partition. The job stores the parts as its domain, like a
+//! domain from a pipe.
 
 use super::{BuiltSubtasks, JobSetupError, domain_file_error, metis};
 use crate::run::request::{DomainSplit, NewJobRequest};

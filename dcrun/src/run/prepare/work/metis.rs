@@ -26,7 +26,7 @@ const METIS_LIBRARY: LibrarySpec = LibrarySpec {
 };
 const METIS_OK: c_int = 1;
 const METIS_OPTION_COUNT: usize = 40;
-/// METIS adds weights in its own integers.
+/// The largest sum of weights passed to METIS, which adds them in its own integer type.
 const WEIGHT_SUM_MAX: u64 = 1 << 29;
 
 type MetisArrayPtr = *mut c_void;
@@ -39,7 +39,8 @@ dc_sys::functions! {
     }
 }
 
-/// The part of each cell, from 0. `parts` is at most the number of effective cells, and each part gets one.
+/// Partitions a mesh with METIS and returns each cell's part number, counted from 0. `parts` is at most the number of
+/// effective cells, and each part gets at least one.
 pub fn partition(mesh: &MeshGraph, parts: u32) -> Result<Vec<u32>, DomainError> {
     if parts == 1 {
         return Ok(vec![0; mesh.weights.len()]);
@@ -59,7 +60,7 @@ pub fn partition(mesh: &MeshGraph, parts: u32) -> Result<Vec<u32>, DomainError> 
     found.map(|part_of| fill_empty_parts(mesh, part_of, parts)).ok_or_else(failed)
 }
 
-/// `T` has the width of the library's integers.
+/// Calls `METIS_PartGraphKway` and returns each cell's part. `T` must have the width of the library's integers.
 fn partition_kway<T: From<u32> + Into<u64>>(
     api: &MetisApi,
     mesh: &MeshGraph,
@@ -91,7 +92,7 @@ fn partition_kway<T: From<u32> + Into<u64>>(
     part_of.into_iter().map(part).collect()
 }
 
-/// Weights in the same proportions whose sum METIS can hold.
+/// Scales weights down, keeping their proportions, so that their sum fits METIS's integers.
 fn scale_weights(weights: &[u32]) -> Vec<u32> {
     let divisor = weights.iter().copied().map(u64::from).sum::<u64>().div_ceil(WEIGHT_SUM_MAX).max(1);
     weights.iter().map(|weight| u64::from(*weight).div_ceil(divisor) as u32).collect()

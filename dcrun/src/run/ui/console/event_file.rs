@@ -12,9 +12,10 @@ use std::os::unix::fs::{FileTypeExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Limit on events buffered for a slow or absent reader.
+/// The most bytes of JSON events that are buffered for a slow or absent reader of the `--json` pipe.
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
-/// How long dcrun waits for a reader after the job ends. A reader started together with dcrun may be late.
+/// How long dcrun waits for a reader of the `--json` pipe after the job ends. A reader started together with dcrun may
+/// be late.
 const READER_TIMEOUT: Duration = Duration::from_secs(1);
 const READER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -46,13 +47,14 @@ impl EventFile {
         self.buffer.extend_from_slice(line);
     }
 
-    /// The descriptor to poll until a slow reader has made room.
+    /// The descriptor to poll for writing while buffered events wait for a slow reader.
     #[must_use]
     pub fn blocked_fd(&self) -> Option<BorrowedFd<'_>> {
         self.file.as_ref().filter(|_| !self.buffer.is_empty()).map(AsFd::as_fd)
     }
 
-    /// Writes as much as possible without blocking; at the end everything, if there is a reader.
+    /// Writes as many buffered events as possible without blocking. With `is_end`, writes all of them, if there is a
+    /// reader.
     ///
     /// # Errors
     /// If the write fails, or the pipe has no reader.
@@ -93,7 +95,7 @@ impl EventFile {
     }
 }
 
-/// Opens a pipe, if it has a reader.
+/// Opens a named pipe for writing; `None` if it has no reader yet.
 fn open_pipe(path: &Path) -> io::Result<Option<File>> {
     let opened = File::options().write(true).custom_flags(libc::O_NONBLOCK | libc::O_NOCTTY).open(path);
     match opened {

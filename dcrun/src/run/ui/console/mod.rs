@@ -75,7 +75,7 @@ pub struct ConsoleHandle {
     commands: Mailbox<ConsoleCommand>,
     thread: JoinHandle<()>,
     has_events: bool,
-    /// Whether anything but ranks' output was ever written.
+    /// Whether the console was ever asked to write anything other than ranks' output.
     is_used: AtomicBool,
 }
 
@@ -84,7 +84,8 @@ pub struct ConsoleHandle {
 pub struct ConsoleWriter(Mailbox<ConsoleCommand>);
 
 impl ConsoleWriter {
-    /// Writes the bytes. While waiting, calls `check` every `check_interval`, and returns its error if it fails.
+    /// Writes bytes to stdout or stderr through the console thread, and waits until they are written. Meanwhile calls
+    /// `check` every `check_interval`, and returns its error if it fails.
     pub fn write(
         &self,
         stderr: bool,
@@ -177,7 +178,7 @@ impl ConsoleHandle {
     }
 }
 
-/// Whether standard error is a terminal that a bar can be drawn on.
+/// Whether standard error is a terminal on which a progress bar can be drawn.
 #[must_use]
 pub fn can_draw_bar() -> bool {
     let dumb = std::env::var_os("TERM").is_none_or(|term| term.is_empty() || term == "dumb");

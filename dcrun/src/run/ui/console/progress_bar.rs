@@ -3,7 +3,7 @@
 use crate::run::ui::show::progress::JobProgress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 
-/// A bar on standard error, which must be a terminal.
+/// A progress bar on standard error, which must be a terminal.
 #[derive(Debug)]
 pub struct TerminalProgressBar(ProgressBar);
 

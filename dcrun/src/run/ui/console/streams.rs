@@ -1,4 +1,5 @@
-//! dcrun's standard output and standard error: few, large writes, in order also where both are the same file.
+//! Buffers dcrun's standard output and standard error into few, large writes. Their order is kept even if both are the
+//! same file.
 
 use dc_model::wire::OutputFrame;
 use dc_starter::stdio::label::LineCursor;
@@ -121,7 +122,7 @@ impl BufferedStdStream {
         if open <= PARTIAL_LINE_BYTES_MAX { open } else { 0 }
     }
 
-    /// Writes all but the last `held` bytes.
+    /// Writes the buffered output except for its last `held` bytes.
     fn write(&mut self, held: usize) -> io::Result<()> {
         let len = self.buffer.len() - held;
         if len == 0 {

@@ -20,7 +20,7 @@ use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
 const READ_BYTES: usize = 256 << 10;
-/// Messages have no timestamp during the first minute.
+/// How long after the start of a run dcrun's messages begin to carry a timestamp.
 const TIMESTAMP_DELAY: Duration = Duration::from_secs(60);
 
 pub struct ConsoleThread<F> {
@@ -33,7 +33,7 @@ pub struct ConsoleThread<F> {
     started_at: Instant,
     /// Whether messages have timestamps, because they go to a file or a mail and are read later.
     has_timestamps: bool,
-    /// Starters' outputs, the oldest first; only the first one is read.
+    /// The output streams of the starters, oldest first. Only the first one is read.
     sources: VecDeque<StarterOutputStream>,
 }
 
@@ -229,8 +229,8 @@ fn append_output_events(out: &mut Vec<u8>, piece: &OutputFrame, t_ns: u64) {
     }
 }
 
-/// Consumes all complete frames. Returns false on a malformed frame. With `event_ns`, stderr becomes events with that
-/// timestamp.
+/// Passes all complete frames of rank output to the console streams. Returns false on a malformed frame. With
+/// `event_ns`, stderr output becomes JSON events with that timestamp.
 fn drain_frames(frames: &mut FrameBuffer, streams: &mut ConsoleStreams, event_ns: Option<u64>) -> bool {
     loop {
         match frames.next_frame() {

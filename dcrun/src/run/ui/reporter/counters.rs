@@ -8,7 +8,7 @@ use dc_model::{Record, SubtaskId};
 use dcsched_core::job::{DurableJobState, JobSpec, SubtaskPhase};
 use std::collections::HashMap;
 
-/// Above this number of subtasks, their predicted times are not added up one by one.
+/// The most subtasks for which the remaining time is predicted subtask by subtask.
 const PREDICTED_SUBTASKS_MAX: usize = 200_000;
 
 #[derive(Clone, Debug, Default)]
@@ -169,8 +169,8 @@ impl ProgressCounters {
     }
 }
 
-/// Cells left of `cells` that should take `expected_ns`, after `ran_ns`. A late attempt is assumed to need
-/// another tenth of its time so far.
+/// Estimates how many of an attempt's `cells` are left after `ran_ns`, if all should take `expected_ns`. A late attempt
+/// is assumed to need another tenth of its time so far.
 fn estimate_cells_left(cells: u64, expected_ns: u64, ran_ns: u64) -> u64 {
     let left_ns = expected_ns.saturating_sub(ran_ns).max(ran_ns / 10);
     let left = u128::from(cells) * u128::from(left_ns) / u128::from(expected_ns.max(1));

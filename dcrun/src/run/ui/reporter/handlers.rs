@@ -32,7 +32,8 @@ pub(super) struct ReportedAttemptEnd {
 }
 
 impl Reporter {
-    /// Applies and reports the next record. Returns the attempt that the record ends, if any.
+    /// Applies the job's next journal record to the replica, and reports it to the user. Returns the attempt that the
+    /// record ends, if any.
     ///
     /// # Errors
     /// If the record contradicts the job's state, which is then unchanged.
@@ -77,7 +78,8 @@ impl Reporter {
         Ok(ended)
     }
 
-    /// Reports the recorded end of an attempt, with its starter's details if known. Returns whether memory was short.
+    /// Reports the recorded end of an attempt, with its starter's details if known. Returns whether the OOM killer
+    /// ended any process during the attempt.
     fn on_ended(&mut self, ended: Option<ReplicaEndedAttempt>, outcome: Outcome, stopped: bool) -> bool {
         let Some(ReplicaEndedAttempt { placed: rank_slot, ran_ns }) = ended else { return false };
         let reported =
@@ -219,7 +221,8 @@ impl Reporter {
         self.merge_kill_deadline_ns = None;
     }
 
-    /// The reporter's next deadline: progress display, merge kill, time limit or step.
+    /// The reporter's next deadline: for the progress display, for killing the merge command, for the time limit, or
+    /// for an srun step.
     #[must_use]
     pub fn due_ns(&self) -> Option<u64> {
         [
@@ -263,13 +266,13 @@ pub trait JobControl {
     /// Requests a checkpoint from all ranks, using the harmless SIGCONT.
     fn request_checkpoints(&mut self);
 
-    /// Starts no subtask that is predicted to take longer than this.
+    /// Tells the job to start no subtask that is predicted to take longer than `left_ns`.
     fn set_horizon(&mut self, left_ns: u64);
 
-    /// Waits until queued messages are sent.
+    /// Waits until the messages queued for the starter or the scheduler are sent.
     fn flush(&mut self);
 
-    /// Updates the progress that ranks report.
+    /// Reads the latest progress that the ranks have reported.
     fn refresh_progress(&mut self) {}
 
     fn apply_signal_action(&mut self, action: SignalAction) {

@@ -70,7 +70,8 @@ impl LostCheckpointTracker {
     }
 }
 
-/// Explains why a restart uses this checkpoint; `None` if none was lost. The last checkpoint of a lost node is unknown.
+/// Explains why a restart begins from `from` rather than from a newer checkpoint; `None` if no checkpoint was lost. The
+/// last checkpoint written on a lost node is unknown.
 fn lost_checkpoint_reason(
     from: Option<Restart>,
     newest: Option<Restart>,

@@ -68,7 +68,7 @@ pub struct Reporter {
     pub job: JobReplica,
     pub started_at: Instant,
     pub counters: ProgressCounters,
-    /// The figures for the report.
+    /// Accumulates the figures for the job's final report.
     pub account: JobReportBuilder,
     pub progress_timers: ProgressTimers,
     pub ctrl_c: CtrlCCounter,
@@ -80,11 +80,11 @@ pub struct Reporter {
     time_limit: time_limit::TimeLimitTracker,
     lost_checkpoints: lost_checkpoints::LostCheckpointTracker,
     step: srun_step::SrunStepState,
-    /// Whether the report is shown by default.
+    /// Whether the job's final report is printed without `-v`.
     pub shows_report: bool,
-    /// The exit status of a failed rank, if dcrun uses the same one, and that rank.
+    /// The exit status and number of a rank that failed permanently, in case dcrun exits with that status.
     pub failed_rank_status: Option<(u8, Rank)>,
-    /// The last attempt whose number of ranks was checked, and that number.
+    /// The last attempt of an MPI job whose number of ranks was checked for a change, and that number.
     last_rank_count: (Attempt, u32),
     /// Repeated messages: launch failures and starters' notices.
     repeats: repeats::RepeatedMessages,
@@ -92,7 +92,7 @@ pub struct Reporter {
     pub stdout_failed: Option<StopReason>,
     /// Attempt ends that starters reported, but that no record has confirmed yet.
     pending_ends: BTreeMap<SubtaskId, handlers::ReportedAttemptEnd>,
-    /// Starters' notices held back under `-q`: printed if an attempt fails.
+    /// Starters' notices that are held back under `-q`, and printed only if an attempt fails.
     held_notices: Vec<String>,
     /// Why the job is stopped, once it is.
     pub stop_reason: Option<StopReason>,
@@ -113,15 +113,15 @@ pub struct ReporterSetup {
     pub slots: u32,
     /// Figures of earlier runs for the report.
     pub account: JobReportBuilder,
-    /// Whether the report is shown by default.
+    /// Whether the job's final report is printed without `-v`.
     pub shows_report: bool,
-    /// The ranks' standard input, and how much of it is kept.
+    /// The source of the ranks' stdin, and how many bytes of it are buffered for restarted attempts.
     pub stdin: (StdinSource, u64),
     pub predicted_ns: Option<u64>,
 }
 
 impl Reporter {
-    /// Starts the console.
+    /// Creates the reporter and starts its console thread.
     ///
     /// # Errors
     /// If the thread or a descriptor cannot be created.
@@ -214,7 +214,7 @@ impl Reporter {
             && self.items.as_ref().is_none_or(crate::run::items::ItemPumpHandle::is_settled)
     }
 
-    /// Writes an event, if events were asked for.
+    /// Writes a JSON event, if `--json` was given.
     pub fn emit_event<'a>(&self, event: impl FnOnce() -> JsonEvent<'a>) {
         if self.console.has_events() {
             self.console.write_event(events::json_line(&event(), Some(self.now_ns())));
@@ -247,7 +247,7 @@ impl Reporter {
         }
     }
 
-    /// Returns the action for a signal.
+    /// Decides what dcrun does about a signal that it has received.
     pub fn on_signal(&mut self, signal: u8) -> SignalAction {
         let now_ns = self.now_ns();
         if self.run_options.requeues && signal == Signal::SIGUSR1 as u8 {

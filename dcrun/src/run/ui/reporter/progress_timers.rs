@@ -14,7 +14,7 @@ struct PeriodicTimer {
     grows: bool,
 }
 
-/// Upper limit of a growing period.
+/// The longest period to which the timer for progress lines grows.
 const PERIOD_NS_MAX: u64 = 3600 * NS_PER_S;
 
 impl PeriodicTimer {
@@ -37,7 +37,7 @@ pub struct ProgressDue {
     pub event: bool,
 }
 
-/// The timers of the display and of the events.
+/// The timers for the progress display and for `progress` JSON events.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProgressTimers {
     display: Option<PeriodicTimer>,

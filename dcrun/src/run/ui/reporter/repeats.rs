@@ -10,7 +10,8 @@ use dc_model::format::count_with_noun;
 pub struct RepeatedMessages(BTreeMap<String, (String, u64)>);
 
 impl RepeatedMessages {
-    /// Whether this is the first line of its kind; later ones are counted.
+    /// Counts a message, and returns whether it is the first of its kind. Messages that differ only in their digits are
+    /// of one kind.
     pub fn is_first(&mut self, text: &str) -> bool {
         let alike = text.chars().filter(|c| !c.is_ascii_digit()).collect();
         let (_, count) = self.0.entry(alike).or_insert_with(|| (text.to_owned(), 0));
@@ -18,7 +19,7 @@ impl RepeatedMessages {
         *count == 1
     }
 
-    /// Summaries of the lines that were only counted.
+    /// Returns a summary line for each kind of message that was repeated and so only counted.
     pub fn summaries(&self) -> impl Iterator<Item = String> {
         let more = self.0.values().filter(|(_, count)| *count > 1);
         more.map(|(first, count)| {

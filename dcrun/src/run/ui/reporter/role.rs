@@ -8,7 +8,8 @@ pub enum AttachRole {
     /// This dcrun started the job.
     #[default]
     Owner,
-    /// This dcrun attached to a job that needs a dcrun. The owner may still be running.
+    /// This dcrun attached to a job that cannot go on without a dcrun. The dcrun that submitted it may still be
+    /// running.
     Substitute,
     /// This dcrun attached to a batch or detached job.
     Watcher,
@@ -23,7 +24,7 @@ impl AttachRole {
         matches!(self, Self::Watcher | Self::StepWatcher)
     }
 
-    /// Adapts the owner's action for a signal to this role.
+    /// Adapts the action for a signal, as the dcrun that submitted the job would take it, to this dcrun's role.
     #[must_use]
     pub fn adapt_signal_action(self, action: SignalAction, dies_with_parent: bool) -> SignalAction {
         let is = |signal: u8, number: i32| i32::from(signal) == number;
@@ -43,7 +44,7 @@ impl AttachRole {
         }
     }
 
-    /// The first line of `--attach` for a job that has not ended.
+    /// The message that `--attach` prints first for a job that has not ended.
     #[must_use]
     pub fn attach_message(self, id: u64, has_terminal: bool) -> Option<String> {
         let twice = if has_terminal { " twice" } else { "" };

@@ -12,9 +12,9 @@ use nix::libc::{SIGKILL, SIGTERM};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Tasks that fail within this time share a message.
+/// Tasks of an srun step that fail within this time are reported in one message.
 const FAILURE_GROUPING_NS: u64 = 200_000_000;
-/// Slurm's status for its own errors.
+/// The exit status that srun uses for its own errors.
 const SLURM_ERROR_STATUS: u8 = 1;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -35,7 +35,7 @@ pub struct SrunStepOptions {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TaskFailurePolicy {
     Continue,
-    /// `--kill-on-bad-exit`.
+    /// `--kill-on-bad-exit`: a failed task terminates the step.
     Terminate,
 }
 
@@ -200,7 +200,7 @@ impl Reporter {
         }
     }
 
-    /// The deadline of `--wait` or of `--immediate`.
+    /// The deadline of srun's `--wait` once the step has launched, or of `--immediate` before that.
     fn step_limit_ns(&self) -> Option<u64> {
         let step_options = self.run_options.step.as_ref().filter(|_| !self.step.is_stopped)?;
         match self.step.has_launched {

@@ -1,5 +1,5 @@
 //! Tracks the remaining time of a run. A resumable job (`--continue`) is stopped before its Slurm job ends, as
-//! [`Closing`] advises.
+//! [`WindDownPlanner`] advises.
 
 use super::{JobControl, Reporter};
 use crate::run::slurm_job;
@@ -14,9 +14,10 @@ use std::time::Duration;
 
 const NS_PER_S: u64 = 1_000_000_000;
 const TICK_NS: u64 = NS_PER_S / 4;
-/// Runs shorter than this never query Slurm.
+/// Time into a run at which Slurm is first asked for the remaining time, so that shorter runs never ask.
 const FIRST_TICK_NS: u64 = NS_PER_S;
-/// Slurm's answer must be this recent to stop a job: the limit may be raised, and a suspension moves it.
+/// The maximum age of Slurm's answer about the remaining time for a job to be stopped on it. The time limit may be
+/// raised, and a suspension moves it.
 const SLURM_ANSWER_AGE_MAX_NS: u64 = 10 * NS_PER_S;
 
 #[derive(Debug, Default)]
@@ -26,7 +27,7 @@ pub(super) struct TimeLimitTracker {
     first_launch_ns: Option<u64>,
     slurm_query: Option<JoinHandle<Option<Duration>>>,
     answered_ns: Option<u64>,
-    /// The end of the Slurm job.
+    /// When the enclosing Slurm job ends, by the reporter's clock.
     end_ns: Option<u64>,
     has_horizon: bool,
     /// Whether the warning signal before the limit has been sent, or is not needed any more.
@@ -128,7 +129,8 @@ impl Reporter {
         has_own_time && (self.time_limit.has_horizon || self.time_limit.checkpoint_deadline.is_some())
     }
 
-    /// The time allowed for the last checkpoint, and again for the stop after it.
+    /// The time that ranks get to write their last checkpoint before the Slurm job ends. The stop that follows gets the
+    /// same time again.
     fn checkpoint_allowance_ns(&self) -> u64 {
         saturating_ns(self.run_options.grace())
             .min(self.time_limit.end_ns.map_or(u64::MAX, |end_ns| end_ns / 8))

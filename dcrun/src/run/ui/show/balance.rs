@@ -3,7 +3,8 @@
 use super::format::{count_with_noun, format_count};
 use crate::run::prepare::plan::JobPlan;
 
-/// For a job with costs: balance, predicted efficiency, and a better number of blocks if there is one.
+/// Formats the balance and predicted efficiency of a job whose subtasks have costs, and a better number of blocks if
+/// there is one.
 #[must_use]
 pub fn lines(plan: &JobPlan, subtasks: u32) -> Vec<String> {
     let runs = plan.assignments.iter().flatten().count() as u64;

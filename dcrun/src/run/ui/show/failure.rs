@@ -26,9 +26,10 @@ pub struct RankFailureMessage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AfterFailure {
     Restart(NextRestartPoint),
-    /// All restarts, this many, are used up.
+    /// The subtask has used up all its restarts; holds their number.
     NoRestartsLeft(u32),
-    /// A status without a new checkpoint or progress: another attempt would end the same way.
+    /// The attempt exited with an error status and left no new checkpoint or progress, so another attempt would end the
+    /// same way.
     NoProgress,
     /// `--restart-on` does not include this kind of failure.
     NotInRestartOn(RestartCauseSet),
@@ -79,7 +80,7 @@ fn how(f: &RankFailureMessage) -> String {
     }
 }
 
-/// How an attempt ended, with the signal's name.
+/// Describes how an attempt ended, with the name of the signal if one killed it.
 #[must_use]
 pub fn outcome(outcome: Outcome) -> String {
     let Some(signal) = outcome.signal() else { return outcome.to_string() };
@@ -124,11 +125,11 @@ fn then(then: AfterFailure) -> String {
     }
 }
 
-/// The warning about a resume of a job that protects its files.
+/// The warning that resuming a job whose files are protected from restarts may overwrite them.
 pub const RESUME_OVERWRITES: &str =
     "without checkpoints of dc a resume runs the program from its start, which may overwrite its files";
 
-/// Explains that a status which dcrun uses itself is the kernel's this time.
+/// Returns a note that an exit status comes from the kernel, if it is one that dcrun also uses itself (124 to 127).
 #[must_use]
 pub fn kernel_status_note(status: u8, rank: Rank) -> Option<String> {
     (124..=127)

@@ -14,7 +14,7 @@ fn state_name(past: &LoggedJob) -> &'static str {
     past.progress.map_or("unknown", |progress| progress.state.word())
 }
 
-/// The progress of a cluster's job is logged at its end only.
+/// Returns a job's subtask counts, if they are known. Those of a cluster job are logged only at its end.
 fn counts(past: &LoggedJob) -> Option<JobRunProgress> {
     past.progress.filter(|_| past.id.is_none() || past.ended_unix_s.is_some())
 }

@@ -4,10 +4,10 @@ use dc_domain::Domain;
 use dc_model::GridBlock;
 use std::io::Write;
 
-/// About this many pixels along the longer side.
+/// The approximate size of the plan's picture along its longer side, in pixels.
 const LONGER_SIDE_PIXELS: u32 = 1440;
 
-/// Indices of the palette; the blocks' colours follow.
+/// The palette index for land outside any block. The other fixed indices follow, and then the blocks' colours.
 const LAND: u8 = 0;
 const LAND_IN_BLOCK: u8 = 1;
 const OUTLINE: u8 = 2;

@@ -89,7 +89,8 @@ fn summary(record: &JobRecord, plan: &JobPlan) -> Vec<String> {
     lines
 }
 
-/// Describes the largest rectangle: a kernel that allocates its whole block needs memory for that.
+/// Describes the largest block's rectangle in the plan, because a kernel that allocates its whole block needs memory
+/// for that.
 fn largest_block_line(record: &JobRecord) -> Option<String> {
     let areas = || record.subtasks.iter().filter_map(|subtask| subtask.block).map(|block| block.area());
     let most = areas().max()?;
@@ -101,7 +102,7 @@ fn largest_block_line(record: &JobRecord) -> Option<String> {
     ))
 }
 
-/// The load of each node of a cluster, after an empty line.
+/// Formats the planned load of each node of a cluster, one line each, after an empty line.
 fn cluster_lines(record: &JobRecord, plan: &JobPlan) -> Vec<String> {
     let mut loads = vec![(0, 0); plan.nodes.len()];
     for (id, subtask) in (0..).map(SubtaskId).zip(record.subtasks.iter()) {
@@ -126,7 +127,7 @@ fn cluster_lines(record: &JobRecord, plan: &JobPlan) -> Vec<String> {
         .collect()
 }
 
-/// The programs of an MPI job with several, and the ranks that run each.
+/// Lists the programs of an MPMD job, each with the ranks that run it. Empty for a job of one program.
 fn programs(record: &JobRecord) -> Vec<(String, String)> {
     let of_rank = |(rank, subtask): (u32, &Subtask)| (args::program(subtask.args.iter()).0, rank);
     let ranks: Vec<(u32, u32)> = (0..).zip(record.subtasks.iter()).map(of_rank).collect();
@@ -196,7 +197,7 @@ pub fn events(
     all.try_for_each(|event| out.write_all(&events::json_line(&event, None)))
 }
 
-/// A cluster's node, whose CPU numbers are not known.
+/// Returns the topology of a cluster's node for display, without CPU numbers, which are not known.
 fn cluster_node(node: &Topology) -> DiscoveredTopology {
     let mut topology = node.clone();
     topology.cores.iter_mut().for_each(|core| core.cpus = CpuSet::new());

@@ -7,7 +7,7 @@ use super::format::{count_with_noun, format_count, format_duration, percent, plu
 pub struct JobProgress {
     /// Whether each rank has one subtask.
     pub has_one_subtask_per_rank: bool,
-    /// Whether the numbers are of items; then a total of 0 is unknown.
+    /// Whether the counts are of items (`--items`) rather than subtasks. A total of 0 then means unknown.
     pub counts_items: bool,
     pub done: u64,
     pub total: u64,
@@ -28,7 +28,7 @@ pub struct JobProgress {
 }
 
 impl JobProgress {
-    /// The unit that is shown: ranks, or subtasks where a rank takes several.
+    /// The word for what the progress counts: "ranks", or "subtasks" if a rank runs several.
     fn unit(&self) -> &'static str {
         if self.has_one_subtask_per_rank {
             plural(self.total, "rank", "ranks")
@@ -92,7 +92,7 @@ impl JobProgress {
         out
     }
 
-    /// The text beside the bar.
+    /// The text shown beside the progress bar.
     #[must_use]
     pub fn bar_message(&self) -> String {
         if self.counts_items {

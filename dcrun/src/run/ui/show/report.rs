@@ -10,7 +10,7 @@ use dc_client::report::{
 use dc_model::job::JobSubtasks;
 use dc_model::syntax::size;
 
-/// The report as text lines. `host` names a cluster's node.
+/// Formats a job's report as text lines. `host` returns the name of a cluster's node.
 #[must_use]
 pub fn lines(subtasks: &JobSubtasks, report: &JobRunReport, host: &dyn Fn(u32) -> String) -> Vec<String> {
     let mut lines = vec![timing_line(report), core_time_line(report)];
@@ -19,7 +19,7 @@ pub fn lines(subtasks: &JobSubtasks, report: &JobRunReport, host: &dyn Fn(u32) -
     lines
 }
 
-/// A line about memory and one about time, where they changed.
+/// Formats how the subtasks' memory and time limits were changed during the job: one line for each that changed.
 pub fn resized(resized: &RequestResizeSummary) -> impl Iterator<Item = String> {
     let line = |what: &str, raises: u64, most: String, later: Option<String>| {
         let raised = (raises > 0)
@@ -35,7 +35,7 @@ pub fn resized(resized: &RequestResizeSummary) -> impl Iterator<Item = String> {
     memory.into_iter().chain(line("time", resized.time_raises, format!("{} s", resized.time_most_s), time))
 }
 
-/// Describes what a learned split would save.
+/// Describes the time that splitting the domain by measured times (`--split learned`) would save.
 #[must_use]
 pub fn saving_line(LearnedSplitSaving { split, predicted_ns, saved_ns }: &LearnedSplitSaving) -> String {
     let share = *saved_ns as f64 / (saved_ns + predicted_ns) as f64;
@@ -73,7 +73,7 @@ pub fn status(status: &JobRunProgress) -> String {
     }
 }
 
-/// Times, and how well the cores were used.
+/// Formats the report line with the job's actual and predicted run time, its balance and its efficiency.
 fn timing_line(report: &JobRunReport) -> String {
     let mut line = format!("took {}", format_precise_duration(report.wall_ns));
     if report.runs > 1 {
@@ -104,7 +104,7 @@ fn percent_deviation(found: u64, predicted: u64) -> String {
     format!("{:+.0} %", (found as f64 / predicted as f64 - 1.0) * 100.0)
 }
 
-/// The core time, and how much of it was wasted.
+/// Formats the report line with the job's core time, and how much of it was wasted.
 fn core_time_line(report: &JobRunReport) -> String {
     let mut line = format!("{} core-hours", core_hours(report.core_ns));
     if report.attempts_lost == 0 {

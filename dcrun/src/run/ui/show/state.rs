@@ -4,7 +4,7 @@ use super::format::{format_count, format_duration};
 use super::progress::JobProgress;
 use dc_model::{Attempt, Rank, SubtaskId};
 
-/// Limit on the running ranks that are listed.
+/// The most running ranks that the status after Ctrl-C lists.
 const ROWS_MAX: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]

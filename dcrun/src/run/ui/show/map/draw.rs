@@ -8,7 +8,8 @@ use dc_model::format::{format_count, plural};
 use dc_model::{CpuSet, format};
 use std::collections::BTreeSet;
 
-/// Limit on the lines for cores. Above it, each cache gets one line, then each domain, then each package.
+/// The most lines that the drawing of a machine uses for its cores. Above it, each cache gets one line, then each NUMA
+/// domain, then each package.
 const LINES_MAX: usize = 200;
 
 /// Draws the machine as lines of text, header first.
@@ -75,11 +76,11 @@ struct MachineDrawing<'a> {
     total: u64,
 }
 
-/// The layout of entries: the same in the whole picture, so that columns are aligned.
+/// The layout of the core entries in the drawing of a machine. It is the same throughout, so that columns are aligned.
 struct CoreEntryLayout {
-    /// The widths of the four words of entries of one core.
+    /// The widths of the four fields of a core's entry: CPUs, cores, rank and cells.
     widths: [usize; 4],
-    /// Whether words are set closer, without the last one, to make room for two columns.
+    /// Whether fields are set closer together and the word "cells" is left out, to make room for two columns.
     is_tight: bool,
     /// The width of an entry.
     column: usize,
@@ -124,14 +125,15 @@ impl CoreEntryLayout {
     }
 }
 
-/// Up to this many entries keep the wide spacing, even if two columns do not fit.
+/// The most core entries that keep the wide spacing, even if two columns do not fit.
 const WIDE_ENTRIES_MAX: usize = 32;
 
 /// The longest text after the number of cells.
 const CELLS_SUFFIX: &str = " cells";
 
 impl MachineDrawing<'_> {
-    /// The totals of the machine.
+    /// Formats the drawing's header: the machine's name and its numbers of packages, NUMA domains, caches, cores and
+    /// CPUs.
     fn header(&self, packages: &[LoadedPackage<'_>]) -> Vec<String> {
         let topology = &self.found.topology;
         let amount =
@@ -237,7 +239,7 @@ fn groups<'a, 'b>(cache: &'a [LoadedCore<'b>]) -> impl Iterator<Item = &'a [Load
     cache.chunk_by(|a, b| a.load.subtasks == b.load.subtasks)
 }
 
-/// The columns of an entry: CPUs by OS index, cores by hwloc's index if different, rank, cells.
+/// Formats the fields of a core group's entry: CPUs by OS index, cores by hwloc's index if different, rank, and cells.
 fn row(group: &[LoadedCore<'_>]) -> [String; 4] {
     let many = |set: &CpuSet, one, more| format!("{} {}", plural(set.len() as u64, one, more), shown(set));
     let cpus = cpus_of(group);
@@ -258,7 +260,7 @@ fn cpus_of(loaded_cores: &[LoadedCore<'_>]) -> CpuSet {
     loaded_cores.iter().flat_map(|loaded_core| loaded_core.core.cpus.iter()).collect()
 }
 
-/// `0-3,8`, shortened where it is long.
+/// Formats a CPU set as a list such as `0-3,8`, truncated if it is long.
 fn shown(set: &CpuSet) -> String {
     let text = set.to_string();
     match text.char_indices().nth(40) {

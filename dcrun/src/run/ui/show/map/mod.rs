@@ -14,7 +14,7 @@ use dc_model::{CpuCore, NumaDomain, SubtaskId};
 /// The subtasks and cells assigned to a core.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct CoreLoad {
-    /// Cells; those of a subtask with several cores are spread evenly over them.
+    /// The cells planned on the core. Those of a subtask with several cores are spread evenly over them.
     pub cells: u64,
     /// The subtasks in the order in which they start.
     pub subtasks: Vec<u32>,
