@@ -1,5 +1,5 @@
-//! Handles a failed small allocation: dcrun prints one line and exits with dc's error status instead of dumping core.
-//! Large allocations, such as a mask, are fallible.
+//! Handles a failed small memory allocation: dcrun prints one line and exits with dc's error status instead of dumping
+//! core. Large allocations, such as a mask, are fallible.
 //!
 //! Unsafe because it installs a signal handler, which calls libc directly.
 #![allow(unsafe_code)]

@@ -40,7 +40,7 @@ impl DcrunError {
     }
 }
 
-/// The variable that replaces the exit status of dc's own errors.
+/// The environment variable whose value replaces the exit status of dc's own errors.
 pub const EXIT_ERROR_VAR: &str = "DC_EXIT_ERROR";
 
 /// Parses the value of [`EXIT_ERROR_VAR`], which must be a nonzero exit status.

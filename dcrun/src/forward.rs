@@ -1,5 +1,5 @@
-//! The code of all client commands is in dcrun, which dispatches on its name. The other executables only forward to
-//! it. They are programs and not links because `cargo build` and `cargo install` make no links.
+//! Lets a client command's executable run dcrun under the command's name: the code of all client commands is in dcrun.
+//! The executables are programs and not links because `cargo build` and `cargo install` make no links.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;

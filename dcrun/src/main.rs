@@ -1,5 +1,5 @@
-//! One executable with several names: dcrun, the queue commands, Slurm's commands and the starter.
-//! This file only dispatches.
+//! The dcrun executable, which also acts as the queue commands, Slurm's commands and the starter. This file only
+//! dispatches on the program name and the first argument.
 
 mod abort;
 mod commands;

@@ -53,7 +53,7 @@ fn append_escaped(out: &mut Vec<u8>, text: &str) {
     out.extend_from_slice(rest.as_bytes());
 }
 
-/// Control characters, and those that change the text direction.
+/// Whether a character must be escaped in messages: control characters, and those that change the text direction.
 fn needs_escaping(c: char) -> bool {
     c.is_control() || matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }

@@ -14,13 +14,13 @@ const FORWARDED_SIGNALS: [Signal; 4] = [Signal::SIGUSR1, Signal::SIGUSR2, Signal
 /// Two presses of Ctrl-C within this time stop the job.
 const DOUBLE_CTRL_C_WINDOW: Duration = Duration::from_secs(1);
 
-/// Signals, read from a signalfd.
+/// Receives the signals sent to this process through a signalfd.
 #[derive(Debug)]
 pub struct SignalReceiver(SignalFd, SigSet);
 
 impl SignalReceiver {
-    /// Blocks the signals and opens a signalfd for them. Must run before any thread is started, or that thread would
-    /// still receive them. Ignored signals are not blocked, so they stay ignored, as under nohup(1).
+    /// Blocks the signals that dcrun handles and opens a signalfd for them. Must run before any thread is started, or
+    /// that thread would still receive them. Ignored signals are not blocked, so they stay ignored, as under nohup(1).
     pub fn install() -> nix::Result<Self> {
         let ignored = dc_host::process::ignored_signals();
         let wanted =
@@ -85,7 +85,8 @@ impl AsFd for SignalReceiver {
 }
 
 impl dc_client::InterruptSource for SignalReceiver {
-    /// Stopping and continuing do not end a wait: a node pauses its scripts while the scheduler is down.
+    /// Returns a received signal that ends a wait. SIGTSTP and SIGCONT do not end it: a node pauses its scripts while
+    /// the scheduler is down.
     fn interrupted(&self) -> Option<u8> {
         loop {
             let signal = self.next()?;

@@ -1,4 +1,5 @@
-//! Debug log to standard error, by the filter in DC_LOG. Without that, nothing is set up, at no cost.
+//! Sets up the debug log on standard error, filtered by DC_LOG. If DC_LOG is not set, nothing is set up and logging
+//! costs nothing.
 
 use tracing_subscriber::EnvFilter;
 

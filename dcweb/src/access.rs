@@ -115,7 +115,7 @@ impl WebAccessPolicy {
             || self.is_direct_host(host_header) && origin.strip_prefix("http://") == Some(host_header)
     }
 
-    /// Whether a Host header names this server in a way that no DNS server can take over.
+    /// Whether a Host header names this server as `localhost` or by IP address, which no DNS server can take over.
     fn is_direct_host(&self, header: &str) -> bool {
         let is_own = |ip: IpAddr| {
             ip.is_loopback() || matches!(self.address, WebListenAddress::Tcp(own) if own.ip() == ip)

@@ -144,7 +144,7 @@ impl WebApp {
         }
     }
 
-    /// Removes from a job the actions and views that this mode does not offer.
+    /// Removes from a job the actions and views that dcweb's current mode does not offer.
     pub fn restrict_to_mode(&self, job: Job) -> Job {
         match self.mode {
             Mode::Site => Job { actions: Vec::new(), viewable: false, ..job },

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// How long after a failed connect requests get the same error without a new try.
+/// For this long after a failed connect to the scheduler, requests get the same error without a new try.
 const RECONNECT_DELAY: Duration = Duration::from_millis(300);
 
 type SchedulerResult<T> = std::result::Result<T, ClusterError>;
@@ -59,7 +59,7 @@ impl WebSchedulerClient {
         if self.is_site && self.is_operator() { Err(HttpError::unavailable(message)) } else { Ok(()) }
     }
 
-    /// Opens a dedicated connection, for a request that must not be repeated or that takes long.
+    /// Opens a separate connection to the scheduler, for a request that must not be repeated or that takes long.
     pub fn connect(&self) -> Result<SchedulerConnection> {
         self.refuse_privileged_site()?;
         let mut connection = SchedulerConnection::connect(&self.target)?;
@@ -70,7 +70,7 @@ impl WebSchedulerClient {
         self.refuse_privileged_site().map(|()| connection)
     }
 
-    /// Runs a read-only query on the shared connection.
+    /// Runs a read-only query on the scheduler connection that all requests share, reconnecting if needed.
     pub fn query<T>(&self, question: impl Fn(&mut SchedulerConnection) -> SchedulerResult<T>) -> Result<T> {
         let mut shared = lock(&self.shared);
         if let Some((_, error)) =

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 const LIST_TTL_MIN: Duration = Duration::from_millis(300);
-/// The list is cached this many times as long as it took to fetch, which bounds the scheduler's time spent on it.
+/// The job list is cached this many times as long as it took to fetch, which bounds the scheduler's time spent on it.
 const LIST_TTL_FACTOR: u32 = 20;
 const LIST_TTL_MAX: Duration = Duration::from_secs(30);
 
@@ -24,7 +24,7 @@ pub struct ClusterJobList {
 }
 
 impl ClusterJobList {
-    /// Returns each row's queues, comma-separated. Fetched on first use.
+    /// Returns the queues of each job in the list, comma-separated. They are fetched on first use.
     pub fn queues(&self, cluster: &WebSchedulerClient) -> Result<&[String]> {
         if let Some(queues) = self.queues.get() {
             return Ok(queues);
@@ -45,7 +45,8 @@ struct CachedJobList {
 pub struct JobListCache(Mutex<CachedJobList>);
 
 impl JobListCache {
-    /// Returns all jobs. On an error, returns the last fetched list with it.
+    /// Returns all jobs of the cluster, fetching them again if the cache has expired. If that fails, returns the last
+    /// fetched list with the error.
     pub fn list(&self, cluster: &WebSchedulerClient) -> (Arc<ClusterJobList>, Option<HttpError>) {
         let mut cached = lock(&self.0);
         let started_at = Instant::now();

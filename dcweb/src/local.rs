@@ -75,8 +75,8 @@ impl OpenLocalJob {
         }
     }
 
-    /// Applies new journal records. `is_locked` must be sampled before the read, so that an ended job has all its
-    /// records.
+    /// Applies the job's new journal records. `is_locked` says whether a dcrun holds the job's lock; it must be sampled
+    /// before the read, so that an ended job has all its records.
     fn update(&mut self, is_locked: bool) {
         let mut view = lock(&self.view);
         for record in self.tailer.read() {

@@ -35,8 +35,8 @@ fn sibling_program(name: &str) -> Result<Command> {
     Ok(Command::new(std::env::current_exe().map_err(HttpError::internal)?.with_file_name(name)))
 }
 
-/// Submits a script through dcbatch, and returns the job's number. With a repeated `once` key, that is the earlier
-/// job's.
+/// Submits a script through dcbatch, and returns the job's number. If the idempotency key `once` was used before,
+/// returns the earlier job's number.
 pub fn submit_script(
     cluster: &WebSchedulerClient,
     submission: Submission,
@@ -77,7 +77,7 @@ pub fn submit_script(
     printed.trim().parse().map_err(|_| HttpError::refused("dcbatch printed no job number: check the options"))
 }
 
-/// Returns the command with which a node joins the cluster.
+/// Creates a join token, and returns the `dcd join` command with which a node joins the cluster.
 pub fn join_command(cluster: &WebSchedulerClient) -> Result<String> {
     let connection = cluster.connect()?;
     if !connection.is_local() || !cluster.is_operator() {

@@ -22,7 +22,7 @@ const CONNECTIONS_MAX: usize = 512;
 const BLOCKING_THREADS_MAX: usize = 32;
 const HEADER_BYTES_MAX: usize = 32 << 10;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a connection accepts requests. The client then has as long again to read the last response.
+/// How long an HTTP connection accepts new requests. The client then has as long again to read the last response.
 const CONNECTION_TIME_MAX: Duration = Duration::from_secs(120);
 /// How long the server outlives dcrun, so that an open page can fetch the job's final state.
 const LINGER_AFTER_DCRUN: Duration = Duration::from_secs(3);
@@ -93,7 +93,7 @@ fn bind_unix(path: &Path, is_for_group: bool) -> io::Result<UnixListener> {
     socket.and_then(|socket| socket.set_nonblocking(true).map(|()| socket))
 }
 
-/// Serves until SIGINT or SIGTERM, or with `ends_with_input` until standard input is closed.
+/// Serves HTTP requests until SIGINT or SIGTERM or, with `ends_with_input`, until standard input is closed.
 pub fn serve(
     listener: WebListener,
     router: Router,

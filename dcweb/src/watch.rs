@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 const WATCHED_JOBS_MAX: usize = 32;
 /// How long a job is still watched after the last request for it.
 const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
-/// The delay between reads, so that the scheduler's records arrive in batches.
+/// The pause between two reads of a job's subscription, so that the scheduler's records arrive in batches.
 const BATCH_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
@@ -100,7 +100,7 @@ fn watch_loop(mut subscription: JobSubscription, view: &Weak<Mutex<WebJobView>>)
     subscription.close();
 }
 
-/// Applies updates to the view. Returns whether the job should still be followed.
+/// Applies the scheduler's subscription updates to a job's view. Returns whether the job should still be followed.
 fn apply_updates(view: &mut WebJobView, updates: Vec<SubscriptionUpdate>) -> bool {
     view.is_followed = view.last_requested.elapsed() < WATCH_IDLE_TIMEOUT;
     for update in updates {

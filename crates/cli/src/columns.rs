@@ -7,7 +7,7 @@ use dc_sys::files::escaped;
 pub struct TableColumn<R> {
     /// The column's name for `-o`. The header is this name in capitals.
     pub name: &'static str,
-    /// Numbers are aligned to the right.
+    /// Whether the column holds numbers, which are aligned to the right.
     pub is_number: bool,
     /// Formats the column's cell for a row.
     pub format_cell: fn(&R) -> String,

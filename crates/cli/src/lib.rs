@@ -51,8 +51,8 @@ impl fmt::Display for CliError {
     }
 }
 
-/// Parses the arguments, or returns the exit code. Help and version go to standard output; errors go to standard error,
-/// with dc's own status.
+/// Parses a command's arguments. On a usage error, `--help` or `--version`, prints the text and returns the exit code
+/// instead: help and version go to standard output; errors go to standard error, with dc's own status.
 pub fn parse_args<C: Parser>(name: &str, args: impl IntoIterator<Item = OsString>) -> Result<C, ExitCode> {
     C::try_parse_from(args).map_err(|error| {
         if !error.use_stderr() {

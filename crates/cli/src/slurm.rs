@@ -7,7 +7,7 @@ use std::process::Command;
 
 const JOB_ID_VARIABLE: &str = "SLURM_JOB_ID";
 
-/// Whether Slurm's variables describe a dc job.
+/// Whether this process runs in a dc job, so that its `SLURM_*` variables come from dc and not from a real Slurm.
 #[must_use]
 pub fn is_in_dc_job() -> bool {
     env::var_os(DC_JOB_ID_VARIABLE).is_some_and(|id| Some(id) == env::var_os(JOB_ID_VARIABLE))
@@ -18,7 +18,7 @@ pub fn is_in_real_slurm_job() -> bool {
     env::var_os(JOB_ID_VARIABLE).is_some() && !is_in_dc_job()
 }
 
-/// Finds the first command of this name on PATH that is not dc's.
+/// Finds the real Slurm command `name`: the first file of that name on PATH that is not dc's emulation.
 #[must_use]
 pub fn find_real_command(name: &str) -> Option<PathBuf> {
     let is_real = |file: &PathBuf| file.canonicalize().is_ok_and(|it| it.is_file() && !it.ends_with("dcrun"));
@@ -26,7 +26,7 @@ pub fn find_real_command(name: &str) -> Option<PathBuf> {
     env::split_paths(&path).map(|directory| directory.join(name)).find(is_real)
 }
 
-/// Prepares the command that [`find_real_command`] returns. If there is none, running it fails like a missing program.
+/// Returns a `Command` for the real Slurm command `name`. If there is none, running it fails like a missing program.
 #[must_use]
 pub fn real_command(name: &str) -> Command {
     Command::new(find_real_command(name).unwrap_or_else(|| Path::new("/nonexistent").join(name)))

@@ -53,7 +53,7 @@ fn render_with_width<R>(
     table.lines().map(|line| format!("{}\n", line.trim_end())).collect()
 }
 
-/// Empty cells become a hyphen, so that scripts can count words.
+/// Escapes the text of a table cell. An empty cell becomes a hyphen, so that scripts can count words.
 fn escape_cell(text: &str) -> String {
     if text.is_empty() { "-".to_owned() } else { escaped(text).to_string() }
 }

@@ -12,7 +12,7 @@ pub fn hash(path: &Path) -> Result<[u8; 32], FileError> {
     Ok(content(path)?.hash)
 }
 
-/// Sends the file to the nodes that the node request allows. Returns the nodes that did not take it, with the reason:
+/// Sends a file to the nodes that `node_request` allows. Returns the nodes that did not take it, each with the reason;
 /// they fetch it from the others when the job starts there.
 ///
 /// # Errors

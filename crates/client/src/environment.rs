@@ -119,9 +119,9 @@ const OUTER_RANK_VARIABLES: &[&str] = &[
     "DC_MERGE_BYTES",
 ];
 
-/// Settings that a launcher makes for its ranks, under names that a user may also set. They are removed only if the
-/// first variable of the pair shows that this is a rank of that launcher. An Open MPI that finds them looks for a
-/// foreign daemon and fails.
+/// Environment variables that an MPI launcher sets for its ranks but that a user may also set. Each list is removed
+/// only if the variable paired with it shows that this process is a rank of that launcher. An Open MPI that finds them
+/// looks for a foreign daemon and fails.
 const LAUNCHER_RANK_SETTINGS: &[(&str, &[&str])] = &[
     (
         "OMPI_COMM_WORLD_RANK",
@@ -175,7 +175,7 @@ const SCRIPT_JOB_VARIABLES: &[&str] = &[
     "SLURM_TRES_*",
 ];
 
-/// Exceptions from [`OUTER_RANK_VARIABLES`]: settings that a user makes.
+/// Variables that are kept although they match [`OUTER_RANK_VARIABLES`], because they are a user's own settings.
 const PRESERVED_USER_SETTINGS: &[&str] = &["PMIX_MCA_*"];
 
 /// The environment for the ranks of a new job.

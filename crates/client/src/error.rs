@@ -55,8 +55,8 @@ pub enum ClusterError {
     /// None of several schedulers answered as the leader. `why` is the most informative failure.
     #[error("no scheduler leads, after {} s: {why}", dc_leader::LEADER_SEARCH_TIMEOUT.as_secs())]
     NoLeader { why: String },
-    /// The scheduler on this host is not the leader, as `here` says, and this client cannot use TLS to reach the
-    /// others.
+    /// The scheduler on this host is not the leader (`here` is the message about that), and this client cannot use TLS
+    /// to reach the other schedulers.
     #[error("{here}; other hosts cannot be asked: {source}")]
     LeadsElsewhere { here: String, source: Box<ClusterError> },
     /// A request was sent but not answered, and is not safe to repeat.
@@ -181,7 +181,7 @@ impl ClusterError {
         }
     }
 
-    /// Whether another try a moment later may succeed.
+    /// Whether the error may be temporary, so that another try a moment later may succeed.
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self {

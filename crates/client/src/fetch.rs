@@ -32,7 +32,7 @@ impl SharedNodeList {
     }
 }
 
-/// A committed result, and where it was made.
+/// A subtask's committed result, with the attempt and the node that made it.
 #[derive(Clone, Copy, Debug)]
 pub struct LocatedResult {
     pub subtask: SubtaskId,
@@ -53,7 +53,7 @@ pub struct ResultFetcher {
     pub job: JobUuid,
     pub connector: Arc<dyn NodeConnector>,
     pub nodes: SharedNodeList,
-    /// Whether undeliverable results were already recomputed once. A second time would not help.
+    /// Whether results that no node could deliver were already recomputed once. A second time would not help.
     pub has_recomputed: bool,
 }
 
@@ -176,7 +176,8 @@ impl ResultFetcher {
         Ok(())
     }
 
-    /// Resolves the addresses of the nodes to ask. If a node has none, the reason is stored with its missing results.
+    /// Resolves the addresses of the nodes from which results are to be fetched. If that fails for a node, the reason
+    /// is stored with its missing results.
     fn addresses(
         &self,
         nodes: &BTreeMap<u32, NodeRow>,
@@ -198,7 +199,8 @@ impl ResultFetcher {
         found
     }
 
-    /// Fails if results must be recomputed: at once for lost nodes, otherwise when overdue and only once.
+    /// Fails if missing results must be recomputed or given up. Results of lost nodes are recomputed at once; others
+    /// when the fetch is overdue, and only once.
     fn check_lost(
         &self,
         missing: &BTreeMap<SubtaskId, MissingResult>,

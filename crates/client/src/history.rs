@@ -73,7 +73,7 @@ pub enum JobLogLine {
         done: u64,
         failed: u64,
         subtasks: u64,
-        /// Whether the scheduler has kept work from which the job can resume.
+        /// Whether the scheduler has kept the job's finished work, so that the job can be resumed.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_kept: bool,
     },

@@ -16,7 +16,8 @@ use std::path::{Path, PathBuf};
 pub struct JobBuilder(JobRecord);
 
 impl JobBuilder {
-    /// Starts a record. `argv` starts with the kernel's own name; `cwd` is the ranks' absolute working directory.
+    /// Starts building a job record. `argv` starts with the kernel's own name; `cwd` is the ranks' absolute working
+    /// directory.
     pub fn new(uuid: JobUuid, kernel: FileIdentity, argv: Vec<Vec<u8>>, cwd: PathBuf) -> Self {
         Self(JobRecord {
             uuid,
@@ -72,7 +73,8 @@ pub fn new_uuid() -> io::Result<JobUuid> {
     Ok(JobUuid(bytes))
 }
 
-/// Returns the inputs of a run by this user, with this standard input.
+/// Returns the `RunInputs` for running a job as the current user: its standard input and, if the job needs it, the
+/// user's name.
 #[must_use]
 pub fn run_inputs(record: &JobRecord, stdin: StdinSource) -> RunInputs {
     // Looking up the user's name may be slow, and few jobs need it.

@@ -46,7 +46,7 @@ pub struct JobReplica {
     stop_reason: Option<StopReason>,
 }
 
-/// An attempt whose end a record reported.
+/// An attempt that has ended according to a journal record, with its run time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ReplicaEndedAttempt {
     pub placed: PlacedAttempt,
@@ -54,18 +54,20 @@ pub struct ReplicaEndedAttempt {
     pub ran_ns: Option<u64>,
 }
 
-/// The error for a record that contradicts the job's state.
+/// The error for a journal record that contradicts the job's state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct InconsistentRecordError;
 
 impl JobReplica {
-    /// Creates the replica of a local job in its current state. `cost` is what is known of its kernel's cost.
+    /// Creates the replica of a job that runs on this machine, from its current durable state. `cost` models its
+    /// kernel's run time per cell, as far as that is known.
     #[must_use]
     pub fn for_local_job(spec: Arc<JobSpec>, durable: DurableJobState, cost: CostModel) -> Self {
         Self { durable, is_local: true, ..Self::new(spec, cost) }
     }
 
-    /// Creates the replica of a cluster job before its first record. `cost` is what is known of its kernel's cost.
+    /// Creates the replica of a cluster job before its first journal record. `cost` models its kernel's run time per
+    /// cell, as far as that is known.
     #[must_use]
     pub fn new(spec: Arc<JobSpec>, cost: CostModel) -> Self {
         Self {
@@ -101,8 +103,8 @@ impl JobReplica {
         self.nodes.get(&number)
     }
 
-    /// Whether this node is alive while the gang has run on a lost node. All ranks of an MPI job are abandoned when one
-    /// node is lost.
+    /// Whether the job is a gang that has run on a lost node, and node `number` is not itself lost. All ranks of an MPI
+    /// job are abandoned when one node is lost.
     #[must_use]
     pub fn is_surviving_node(&self, number: u32) -> bool {
         let is_lost = |node: u32| self.node(node).is_some_and(|row| row.state == NodeState::Lost);
@@ -166,7 +168,7 @@ impl JobReplica {
         Ok(std::mem::replace(&mut self.durable, durable))
     }
 
-    /// Applies the next record. Returns the attempt that it ends, if that was seen running.
+    /// Applies the job's next journal record. Returns the attempt that it ends, if that was seen running.
     ///
     /// # Errors
     /// Fails, without changing anything, if the record contradicts the state.
@@ -209,7 +211,8 @@ impl JobReplica {
         Some(ReplicaEndedAttempt { placed: runs.placed, ran_ns: measured.map(|(_, ns)| ns) })
     }
 
-    /// Updates the cost model. As in the scheduler's core, gangs and attempts resumed from a checkpoint are left out.
+    /// Adds a finished subtask's run time to the cost models. As in the scheduler's core, gangs and attempts resumed
+    /// from a checkpoint are left out.
     fn update_cost_model(&mut self, subtask: SubtaskId, ran_ns: Option<u64>) {
         let need = self.spec.needs.get(subtask.index());
         let is_whole =

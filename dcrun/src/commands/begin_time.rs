@@ -18,7 +18,8 @@ pub fn parse_begin_time(given: &str, now: &Zoned) -> Result<u64, String> {
     u64::try_from(at.timestamp().as_nanosecond()).map(|ns| ns.min(Waits::DELAY_FLAG - 1)).map_err(|_| form())
 }
 
-/// Turns the time of a `now+…` into a delay, since this host's clock may be wrong.
+/// Converts a begin time given as `now+…` into a delay, since this host's clock may be wrong. Other begin times are
+/// returned unchanged.
 pub fn relative_to_delay(given: &str, at_ns: u64) -> u64 {
     if given.starts_with("now") { at_ns.saturating_sub(now_ns()) | Waits::DELAY_FLAG } else { at_ns }
 }

@@ -116,7 +116,7 @@ pub fn run(cli: DccancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     Ok(if done.failures.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE })
 }
 
-/// A job, or one subtask of it.
+/// A job or one of its subtasks, to be cancelled or signalled.
 type CancelTarget = (u64, Option<SubtaskId>);
 
 /// Parses a job (`7`) or a subtask of a job (`7.12`).
@@ -180,7 +180,8 @@ pub(crate) fn cancel_in_safe_order(
     jobs: BTreeMap<u64, bool>,
     states: Vec<String>,
 ) -> Result<(u32, BTreeMap<u64, CancelOutcome>), ClusterError> {
-    /// The scheduler needs some kilobytes for each job of a request, and serves no other command meanwhile.
+    /// The maximum number of jobs in one cancel request. The scheduler needs some kilobytes for each job of a request,
+    /// and serves no other command meanwhile.
     const JOBS_PER_REQUEST: usize = 1000;
     let mut order: Vec<u64> = jobs.keys().copied().collect();
     order.sort_by_key(|id| (jobs[id], std::cmp::Reverse(*id)));
@@ -237,7 +238,7 @@ fn cancel_tasks(
     Ok(())
 }
 
-/// Sends a signal to each target.
+/// Sends a signal to each of the given jobs or subtasks, and collects the outcomes.
 fn signal_targets(
     connection: &mut SchedulerConnection,
     targets: Vec<CancelTarget>,

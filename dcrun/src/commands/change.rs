@@ -82,7 +82,7 @@ fn send_change(
     Ok(status)
 }
 
-/// Refuses a change that an older scheduler would misread.
+/// Fails if the scheduler's protocol version is too old for this job change, which it would misread.
 pub(super) fn check_version(connection: &mut SchedulerConnection, change: &Change) -> Result<(), CliError> {
     connection.require_policy_support(change.policy.is_some())?;
     let new = [
@@ -96,7 +96,7 @@ pub(super) fn check_version(connection: &mut SchedulerConnection, change: &Chang
     }
 }
 
-/// Parses one KEY=VALUE setting and adds it to `change`. The error is a one-line message.
+/// Parses one KEY=VALUE argument of `dcctl update` and adds it to `change`. The error is a one-line message.
 pub(crate) fn parse_setting(mut change: Change, setting: &String) -> Result<Change, String> {
     const KEYS_HINT: &str = "the keys are time, begin, dependency, name, priority, queue, account, qos, reservation, constraint and licenses";
     let (key, value) = setting

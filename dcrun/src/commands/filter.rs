@@ -7,7 +7,7 @@ use dc_sys::files::escaped;
 use nix::unistd::{Uid, User, getuid};
 use std::collections::BTreeSet;
 
-/// The most hosts that an option may name.
+/// The maximum number of hosts that a host list in an option may expand to.
 const HOSTS_MAX: usize = 65_536;
 
 /// Expands host lists such as `n[1-4],n9`.

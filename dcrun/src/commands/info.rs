@@ -53,7 +53,7 @@ pub struct DcinfoCli {
     help: Option<bool>,
 }
 
-/// A node, and its features in the scheduler's dc.toml.
+/// A node as the scheduler lists it, with the features that the scheduler's dc.toml gives it.
 struct NodeWithFeatures {
     row: NodeRow,
     features: Vec<String>,

@@ -7,7 +7,7 @@ use dc_model::cluster::query::members::FailoverMemberRow;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
-/// How long the next leader may take to answer, and the pause between two tries.
+/// How long `dcctl handover` waits for the new leader to answer.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(30);
 const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 

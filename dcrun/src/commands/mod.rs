@@ -66,7 +66,8 @@ impl SchedulerArgs {
         })
     }
 
-    /// Connects to the chosen scheduler, else to that of the Slurm allocation.
+    /// Connects to the configured scheduler or, if none is configured, to the private scheduler of the surrounding
+    /// Slurm allocation.
     pub(crate) fn connect(&self) -> Result<SchedulerConnection, CliError> {
         let user_dirs = UserDirs::from_environment();
         let target = match self.find_target(&user_dirs)? {

@@ -57,7 +57,8 @@ pub(super) fn abbreviate_node_list(nodes: &[String]) -> String {
     }
 }
 
-/// Returns the columns to show. The last one, for GPUs, is omitted while no GPU is used.
+/// Returns the columns to show in the queue or fair-share table. The last one, for GPUs, is omitted while no GPU is
+/// used.
 fn visible_columns<'a, R>(
     columns: &'a [TableColumn<RowWithGpus<R>>],
     rows: &[RowWithGpus<R>],

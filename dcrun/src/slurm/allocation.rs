@@ -28,14 +28,15 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The placeholder's script: SIGURG ends it with success, SIGWINCH with failure. Both are ignored until their traps are
-/// set, so they can be sent repeatedly.
+/// The script of the placeholder job that holds an allocation. SIGURG ends it with success, SIGWINCH with failure. Both
+/// are ignored until their traps are set, so they can be sent repeatedly.
 const PLACEHOLDER_SCRIPT: &str = "trap : HUP INT USR1 USR2; trap 'kill $!; exit 0' URG; trap 'kill $!; exit 1' WINCH; \
                       while :; do sleep 86400 & wait; kill $!; done";
 const SIGNAL_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a job may wait for cores before the user is told that it is queued.
 const QUEUED_NOTICE_DELAY: Duration = Duration::from_secs(1);
-/// Variables that describe the script's own process. Commands outside the script do not get them.
+/// Environment variables that describe a batch script's own process. Commands that run in the allocation but outside
+/// the script do not get them.
 const SCRIPT_ONLY_VARIABLES: [&str; 5] =
     ["SLURM_PROCID", "SLURM_LOCALID", "SLURM_NODEID", "SLURM_GTIDS", "SLURM_CPUS_ON_NODE"];
 
@@ -45,7 +46,7 @@ pub type JobVariables = Vec<(OsString, OsString)>;
 pub struct HeldAllocation {
     pub id: u64,
     pub variables: JobVariables,
-    /// Sends the thread that follows the job whether to end it with success.
+    /// Tells the background thread to end the placeholder job: `true` with success, `false` with failure.
     success_mailbox: Mailbox<bool>,
     /// Receives the job's exit status.
     pub exit_status_mailbox: Mailbox<u8>,
@@ -59,7 +60,8 @@ pub struct PendingAllocation {
     subscription: JobSubscription,
 }
 
-/// Finds the scheduler for a command that runs in this allocation.
+/// Finds the scheduler's address for a Slurm command that runs in `allocation`, or outside any allocation if that is
+/// `None`.
 pub fn target(process_env: &ProcessEnv, allocation: Option<u64>) -> Result<SchedulerTarget, CliError> {
     let var = |name: &str| match allocation.filter(|_| name == ALLOCATION_VARIABLE) {
         Some(id) => Some(id.to_string().into()),
@@ -97,7 +99,7 @@ pub fn variables(
         .collect())
 }
 
-/// Replaces the variables of the enclosing job with `variables`.
+/// Replaces the enclosing job's environment variables in `process_env` with `variables`.
 pub fn enter_job_environment(process_env: &mut ProcessEnv, variables: &JobVariables) {
     let is_old = |name: &OsString| {
         is_script_job_variable(name)
@@ -109,7 +111,8 @@ pub fn enter_job_environment(process_env: &mut ProcessEnv, variables: &JobVariab
 }
 
 impl PendingAllocation {
-    /// Submits the placeholder job, and also returns its number of tasks. A detached job stays until it is cancelled.
+    /// Submits the placeholder job for an allocation, and also returns its number of tasks. With `is_detached`, the job
+    /// stays until it is cancelled.
     pub fn submit(
         options: &BatchOptions,
         process_env: &ProcessEnv,
@@ -151,7 +154,8 @@ impl PendingAllocation {
         Ok((Self { id: accepted.id, target, subscription }, layout.tasks))
     }
 
-    /// Waits until the job runs, and returns its variables. Calls `notify` if that takes a while.
+    /// Waits until the placeholder job runs, and returns its environment variables. Calls `notify` once the wait has
+    /// lasted `QUEUED_NOTICE_DELAY`.
     pub fn wait_until_running(
         &mut self,
         timeout_s: Option<u32>,
@@ -205,7 +209,8 @@ impl PendingAllocation {
         let _ = poll(&mut [connection, PollFd::new(wake_fd, PollFlags::POLLIN)], timeout);
     }
 
-    /// Follows the job until it ends, and returns its status. A message in `success_mailbox` ends it.
+    /// Follows the placeholder job until it ends, and returns its exit status. A message in `success_mailbox` ends the
+    /// job.
     fn follow_until_ended(mut self, success_mailbox: &Mailbox<bool>) -> u8 {
         let (mut end_requests, mut sent) = (Vec::new(), None::<Instant>);
         loop {
@@ -233,7 +238,7 @@ impl PendingAllocation {
         }
     }
 
-    /// Starts a thread that keeps following the running job.
+    /// Starts a thread that follows the running placeholder job, so that the allocation stays held.
     pub fn hold_in_background(self, variables: JobVariables) -> Result<HeldAllocation, CliError> {
         let no_thread = |why| CliError::message(format!("cannot follow the job: {why}"));
         let (id, success_mailbox, exit_status_mailbox) =
@@ -247,7 +252,7 @@ impl PendingAllocation {
 }
 
 impl HeldAllocation {
-    /// Submits the job and waits for it, with srun's messages.
+    /// Submits a placeholder job and waits until it has its allocation, printing srun's progress messages.
     pub fn acquire(
         options: &BatchOptions,
         process_env: &ProcessEnv,

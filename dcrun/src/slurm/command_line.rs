@@ -27,8 +27,8 @@ pub fn parse_command_line(
     Ok(None)
 }
 
-/// Rejects options that only a script can have or that dc does not support. Returns warnings for options without
-/// effect.
+/// Rejects srun or salloc options that only a batch script can have or that dc does not support. Returns warnings for
+/// options without effect.
 pub fn check_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result<Vec<String>, CliError> {
     if options.array.is_some() {
         return Err(unsupported_error("--array"));
@@ -40,7 +40,8 @@ pub fn unsupported_error(what: &str) -> CliError {
     error(format!("{what} is not supported by dc: see dc-srun(1)"))
 }
 
-/// Returns the command's exit code. dc's own errors are reworded as Slurm's, prefixed with `failed_action`.
+/// Turns the result of srun or salloc into its exit code. dc's own errors are printed in Slurm's style, prefixed with
+/// `failed_action`.
 pub fn finish_command(name: &str, failed_action: &str, ended: Result<u8, CliError>) -> ExitCode {
     let ended = ended.map_err(|failed| match failed {
         CliError::Other(_) => error(format!("{failed_action}: {}", outage::failure_message(&failed))),

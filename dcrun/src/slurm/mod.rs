@@ -10,12 +10,12 @@ mod srun;
 
 use std::process::ExitCode;
 
-/// The output of `--version`. Programs choose their options by this Slurm release.
+/// What the Slurm commands print for `--version`. Programs that call them choose their options by this Slurm release.
 pub const SLURM_VERSION: &str = concat!("slurm 22.05.8 (dc ", env!("CARGO_PKG_VERSION"), ")");
 
 type CommandMain = fn() -> ExitCode;
 
-/// Each command's name and its main function.
+/// The name and main function of each Slurm command that dc provides.
 const SLURM_COMMANDS: &[(&str, CommandMain)] = &[
     ("sacct", query::sacct),
     ("sacctmgr", query::sacctmgr),
@@ -29,7 +29,7 @@ const SLURM_COMMANDS: &[(&str, CommandMain)] = &[
     ("sshare", query::sshare),
 ];
 
-/// Runs the command of this name, if it is one of Slurm's.
+/// Runs the Slurm command called `name`. Returns `None` if dc provides no such command.
 pub fn run_by_name(name: &str) -> Option<ExitCode> {
     SLURM_COMMANDS.iter().find(|(known, _)| *known == name).map(|(_, main)| main())
 }

@@ -6,15 +6,15 @@ use dc_client::ClusterError;
 use std::fmt;
 use std::time::Duration;
 
-/// How long Slurm retries one request.
+/// How long a Slurm command retries one request while the scheduler is unreachable. The value is Slurm's.
 pub const OUTAGE_TIMEOUT: Duration = Duration::from_secs(9);
-/// The timeout of commands for which Slurm makes two requests, such as `squeue -j`.
+/// The outage timeout of commands for which Slurm makes two requests, such as `squeue -j`.
 pub const LONG_OUTAGE_TIMEOUT: Duration = OUTAGE_TIMEOUT.saturating_mul(2);
 
 const UNKNOWN_OUTCOME_WARNING: &str =
     "the request was sent: check whether it took effect before repeating it";
 
-/// Why the scheduler has not answered.
+/// A failure to get an answer from the scheduler: it is down, or it accepts connections but stays silent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SchedulerOutage {
     /// The scheduler accepts connections, but does not answer.
@@ -27,14 +27,14 @@ impl SchedulerOutage {
     /// The outage in which nothing listens at the scheduler's address.
     pub const DOWN: Self = Self { is_silent: false, is_outcome_unknown: false };
 
-    /// Returns `None` if the failure is not an outage.
+    /// Classifies a command's error as a scheduler outage. Returns `None` for any other error.
     pub fn from_error(failed: &CliError) -> Option<Self> {
         let error = as_cluster_error(failed)?;
         let is_outcome_unknown = matches!(error, ClusterError::OutcomeUnknown(_));
         error.is_transient().then(|| Self { is_silent: error.is_timeout(), is_outcome_unknown })
     }
 
-    /// The low byte of Slurm's error number, which scancel uses as its exit status.
+    /// Returns scancel's exit status for this outage: the low byte of Slurm's error number.
     pub fn exit_status(self) -> u8 {
         if self.is_silent { 140 } else { 8 }
     }

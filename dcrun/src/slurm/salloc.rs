@@ -132,7 +132,7 @@ fn search_path(process_env: &ProcessEnv) -> Option<OsString> {
     .ok()
 }
 
-/// Runs the command until it ends, and forwards signals. Signals from terminal keys reach it directly.
+/// Runs salloc's command until it ends, and forwards signals to it. Signals from terminal keys reach it directly.
 fn supervise(
     mut command: Command,
     holder: &HeldAllocation,

@@ -6,8 +6,8 @@ use dc_model::job::{DomainIdentity, DomainKind};
 
 const IMAGE_SIDE_MAX: u32 = 2048;
 
-/// Renders a grey PNG in which each pixel shows its share of effective cells. Returns `None` if the domain file cannot
-/// be read or has changed.
+/// Renders a job's domain as a grey PNG in which each pixel shows its share of effective cells. Returns `None` if the
+/// domain file cannot be read or has changed.
 pub fn png(identity: &DomainIdentity) -> Option<Vec<u8>> {
     // Reading a pipe would block, or take another reader's data.
     std::fs::metadata(&identity.file.path).ok().filter(std::fs::Metadata::is_file)?;

@@ -24,7 +24,7 @@ use timeline::{Timeline, TimelineBarKind, TimelineBuilder, TimelineWindow};
 
 const COMMAND_CHARS_MAX: usize = 2000;
 
-/// What the records show about a subtask beyond its durable state.
+/// What dcweb tracks about a subtask beyond its durable state: its last change, its lost attempts and its run time.
 #[derive(Clone, Copy, Debug, Default)]
 struct SubtaskViewState {
     /// The view's version when this subtask last changed.
@@ -47,19 +47,19 @@ pub struct WebJobView {
     host: String,
     /// The nodes on which subtasks were launched, in the order of their first launch.
     nodes: Vec<u32>,
-    /// A random id, unique to this view. With `version` it forms a cursor.
+    /// A random id of this view. With `version` it forms the cursor by which a client asks for changes.
     cursor_id: u64,
     version: u64,
-    /// The last version that changed all subtasks.
+    /// The view's version at the last change that affected all subtasks.
     all_changed_version: u64,
     /// The job has succeeded, but its last records are missing.
     has_succeeded: bool,
     created_at: Instant,
     mask: OnceLock<Option<Vec<u8>>>,
     pub last_requested: Instant,
-    /// Whether more records are expected.
+    /// Whether more journal records are expected for this job.
     pub is_followed: bool,
-    /// Why no records arrive at the moment.
+    /// Why the view is not being updated at the moment, such as a lost connection to the scheduler.
     pub stale_reason: Option<String>,
 }
 
@@ -117,7 +117,7 @@ impl WebJobView {
         self.created_at.elapsed().as_secs_f64() * 1000.0
     }
 
-    /// Applies a record. Returns false if it contradicts the job's state.
+    /// Applies a journal record to the view. Returns false if it contradicts the job's state.
     pub fn on_record(&mut self, record: &Record) -> bool {
         if self.replica.apply(record).is_err() {
             return false;
@@ -246,7 +246,7 @@ impl WebJobView {
         self.timeline_builder.set_run_age(age.as_secs_f64() * 1000.0, self.clock_ms());
     }
 
-    /// Handles the scheduler's report of how long a running attempt has run.
+    /// Corrects a running attempt's start on the timeline, from the run time that the scheduler reports.
     pub fn set_attempt_run_time(&mut self, subtask: SubtaskId, ran_ms: u64) {
         self.timeline_builder.set_attempt_run_time(subtask, ran_ms as f64, self.clock_ms());
     }
@@ -260,7 +260,7 @@ impl WebJobView {
         self.replica.is_any_running()
     }
 
-    /// Handles the end of the run: no dcrun holds the job's directory any more.
+    /// Marks a local job's run as ended, once no dcrun holds the job's directory any more.
     pub fn on_run_ended(&mut self, has_succeeded: bool) {
         self.timeline_builder.on_clock_stopped();
         if has_succeeded {
@@ -309,7 +309,8 @@ impl WebJobView {
         self.timeline_builder.render(window, self.clock_ms(), |node| self.node_name(node))
     }
 
-    /// Updates an older row with the job's end. Returns false if the records show no end.
+    /// Writes the job's final state and status into `job`, a row that may have been fetched before the end. Returns
+    /// false if the journal records show no end.
     pub fn apply_end_state(&self, job: &mut Job) -> bool {
         let Some((status, end)) = self.replica.end_state() else { return false };
         let JobFields { subtasks_done, cells_done, .. } = self.summary().job.fields;
@@ -319,7 +320,7 @@ impl WebJobView {
         true
     }
 
-    /// Summarizes the whole job from its records.
+    /// Builds the job's details (state, progress and report) from its journal records.
     pub fn summary(&self) -> JobDetail {
         let (durable, needs) = (self.replica.durable(), &self.replica.spec().needs);
         let progress = self.report_builder.progress(self.is_followed);

@@ -38,8 +38,8 @@ pub struct OutputText {
     text: String,
 }
 
-/// An output file that the job may have written. Its index is twice the first subtask that writes it, plus 1 for
-/// standard error.
+/// An output file that the job may have written. Its index is twice the number of the first subtask that writes it,
+/// plus 1 for standard error.
 pub struct OutputFileCandidate {
     index: u64,
     path: PathBuf,
@@ -125,7 +125,7 @@ impl WebJobView {
     }
 }
 
-/// Reads at most `limit` bytes from `offset`, or the file's last bytes if there is no offset.
+/// Reads at most `limit` bytes of a job's output file from `offset`, or the file's last bytes if there is no offset.
 pub fn read_output_text(path: &Path, offset: Option<u64>, limit: u64) -> Result<OutputText> {
     let failed =
         |error: std::io::Error| HttpError::not_found(format!("cannot read {}: {error}", path.display()));

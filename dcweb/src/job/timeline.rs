@@ -10,7 +10,8 @@ use std::ops::Range;
 use utoipa::ToSchema;
 
 pub const TIMELINE_WIDTH_MAX: u32 = 20_000;
-/// The most CPUs per requested core that still count as pinned. An attempt bound to more gets a row by rank instead.
+/// The maximum number of CPUs per requested core with which an attempt still counts as pinned. An attempt bound to more
+/// gets a timeline row by rank instead of by CPU.
 const THREADS_PER_CORE_MAX: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,7 +48,8 @@ struct TimelineBar {
 struct RunningTimelineBar {
     attempt: Attempt,
     rows: Vec<u32>,
-    /// The last end of any attempt before this launch, on the job's time axis.
+    /// The earliest time at which the attempt can have started: the last end of any attempt before its launch, on the
+    /// job's time axis.
     earliest_start: f64,
     /// The estimated launch time by the watcher's clock: the last moment at which the attempt had not been seen.
     seen_at: Option<f64>,
@@ -60,17 +62,18 @@ pub struct TimelineBuilder {
     rows: BTreeMap<TimelineRowKey, u32>,
     ended: Vec<TimelineBar>,
     running: BTreeMap<SubtaskId, RunningTimelineBar>,
-    /// The bars of each subtask's committed attempt.
+    /// For each subtask, the range of `ended` that holds the bars of its committed attempt.
     committed_bars: HashMap<SubtaskId, Range<usize>>,
     /// For a gang only: the start of the last bar placed, by row and attempt. The subtasks of a gang's rank end
     /// together, so their bars are stacked backwards.
     gang_bar_starts: Option<HashMap<(u32, Attempt), f64>>,
     resume_times: Vec<f64>,
-    /// The job's time axis is the time in records plus `base`, or the watcher's clock plus `skew`.
+    /// The offset from the times in journal records to the job's time axis. `skew` is the offset from the watcher's
+    /// clock to that axis.
     base: f64,
     skew: f64,
     is_calibrated: bool,
-    /// The records' clock may have restarted, so `base` must be estimated again.
+    /// True if the clock behind the journal records may have restarted, so `base` must be estimated again.
     needs_rebase: bool,
     last_end: f64,
     first_start: Option<f64>,
@@ -141,7 +144,7 @@ impl TimelineBuilder {
         (self.base, self.is_calibrated) = (self.last_end, false);
     }
 
-    /// Calibrates the clock: the current run is `age` old at the watcher's time `now`.
+    /// Calibrates the timeline's clock: the job's current run has lasted `age` ms at the watcher's time `now`.
     pub fn set_run_age(&mut self, age: f64, now: f64) {
         (self.skew, self.is_calibrated) = ((self.base + age).max(self.last_end) - now, true);
     }
@@ -154,17 +157,18 @@ impl TimelineBuilder {
         self.last_batch = Some(now);
     }
 
-    /// Whether the records from before the watching started have all been read.
+    /// Whether the timeline has caught up: all journal records from before the watching started have been read.
     pub fn is_live(&self) -> bool {
         self.last_batch.is_some()
     }
 
-    /// Handles a run that ended at an unknown time: unmeasured attempts end with the last measured one.
+    /// Notes that the job's run ended at an unknown time, so that unmeasured attempts end with the last measured one.
     pub fn on_clock_stopped(&mut self) {
         self.last_batch = None;
     }
 
-    /// Starts a bar. `seen` is the watcher's time, if records arrive as they are made.
+    /// Starts the timeline bar of a launched attempt. `seen_at` is the watcher's time of the launch, if records arrive
+    /// as they are made.
     pub fn on_launched(
         &mut self,
         launch: (SubtaskId, Attempt, Rank, u32),
@@ -273,7 +277,8 @@ impl TimelineBuilder {
         Some((now + self.skew - self.start_of(self.running.get(&subtask)?)).max(0.0))
     }
 
-    /// Returns the first start, and the time from there to the last end, or to `now` while attempts run.
+    /// Returns when the first attempt started, and the time from there to the last attempt's end, or to `now` while
+    /// attempts run.
     pub fn extent(&self, now: f64) -> (f64, f64) {
         let starts = self.running.values().map(|running| self.start_of(running));
         let origin = starts.chain(self.first_start).reduce(f64::min).unwrap_or(self.last_end);

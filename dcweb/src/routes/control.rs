@@ -52,7 +52,8 @@ pub async fn submit(app: SharedWebApp, headers: HeaderMap, Json(submission): Jso
     .await
 }
 
-/// Controls a cluster job over a dedicated connection, so that the request is never repeated.
+/// Runs `order` (such as cancel or hold) on a cluster job, if the user may control it. Uses a separate scheduler
+/// connection, so that the request is never repeated.
 fn control_job(
     app: &WebApp,
     (cluster, id): (&WebSchedulerClient, u64),

@@ -12,7 +12,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex};
 use utoipa::{IntoParams, ToSchema};
 
-/// The maximum number of retained events. A cursor older than these is stale.
+/// The maximum number of job state changes that are kept. A client's cursor from before these is stale.
 const RETAINED_EVENTS_MAX: usize = 100_000;
 const EVENTS_PER_RESPONSE_MAX: usize = 1000;
 
@@ -42,7 +42,7 @@ struct Events {
 }
 
 struct StateChangeLog {
-    /// When the log was created. With an event's number it forms a cursor.
+    /// When this log was created, in ms since 1970. With an event's number it forms a client's cursor.
     created_unix_ms: u64,
     local: HashMap<String, &'static str>,
     cluster: Arc<ClusterJobList>,

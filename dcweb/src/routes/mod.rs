@@ -93,7 +93,7 @@ fn add_common_api_parts(mut description: openapi::OpenApi, base: &str) -> openap
     description
 }
 
-/// Computes a response in a separate thread, because files and the scheduler block.
+/// Computes an HTTP response in a separate thread, because reading files and querying the scheduler block.
 async fn respond_blocking(
     app: SharedWebApp,
     make: impl FnOnce(&WebApp) -> Result<Response> + Send + 'static,

@@ -70,7 +70,7 @@ impl Page {
     }
 }
 
-/// Splits a comma-separated parameter, and rejects unknown words.
+/// Splits a comma-separated query parameter into words, and fails on a word that is not in `known`.
 pub fn known_words<'a>(name: &str, filter_value: Option<&'a str>, known: &[&str]) -> Result<Vec<&'a str>> {
     let known_words: Vec<_> =
         filter_value.unwrap_or_default().split(',').filter(|word| !word.is_empty()).collect();
@@ -84,7 +84,7 @@ pub fn known_words<'a>(name: &str, filter_value: Option<&'a str>, known: &[&str]
     }
 }
 
-/// Returns a filter's value, treating an empty one as absent.
+/// Returns the value of a filter query parameter, treating an empty one as absent.
 pub fn filter_value(value: Option<&String>) -> Option<&str> {
     value.map(String::as_str).filter(|value| !value.is_empty())
 }

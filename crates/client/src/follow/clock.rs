@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 pub struct JobClock {
     /// The offset added to the scheduler's times.
     offset_ns: u64,
-    /// When the last attempt ended, by this axis and by this process's clock.
+    /// When the last attempt ended: on the job's time axis, and by this process's clock.
     last_ns: Option<(u64, u64)>,
     /// Whether the scheduler may have restarted, so that the offset must be computed again.
     needs_resync: bool,
@@ -39,8 +39,8 @@ impl JobClock {
         *busy_ns
     }
 
-    /// Handles the end of an attempt at `ended_ns` by the scheduler's clock and `now_ns` by this process's, after its
-    /// rank has run for `ran_ns`. Returns the time from the first attempt's start to that end.
+    /// Converts an attempt's end into the time since the start of the job's first attempt. The attempt ended at
+    /// `ended_ns` by the scheduler's clock and at `now_ns` by this process's, after its rank had run for `ran_ns`.
     pub fn on_ended(&mut self, ended_ns: u64, ran_ns: u64, now_ns: u64) -> u64 {
         if std::mem::take(&mut self.needs_resync)
             && let Some((last_ns, at_ns)) = self.last_ns

@@ -24,7 +24,8 @@ use thiserror::Error;
 pub struct JobAttachment {
     pub id: u64,
     pub resource_request: ResourceRequest,
-    /// The encoded state after record `seq`; empty if the job's records are sent from the first one.
+    /// The job's encoded durable state after journal record `seq`; empty if the job's records are sent from the first
+    /// one.
     pub state: Vec<u8>,
     seq: u64,
     record: Vec<u8>,
@@ -62,8 +63,8 @@ impl SchedulerConnection {
         JobAttachment::from_answer(answer).map_or_else(|| self.unexpected_answer(), Ok)
     }
 
-    /// Like [`SchedulerConnection::attach`], but without any effect on the job. Times in the records stay on the
-    /// scheduler's axis.
+    /// Subscribes to a job as an observer: like [`SchedulerConnection::attach`], but without any effect on the job.
+    /// Times in the records stay on the scheduler's time axis.
     pub fn watch(&mut self, job: JobRef) -> Result<JobAttachment, ClusterError> {
         if self.version() < dc_model::VERSION_6 {
             let text = "the scheduler is of a release that cannot show a job live: it must be upgraded first";
@@ -79,8 +80,8 @@ impl SchedulerConnection {
         )
     }
 
-    /// Like [`SchedulerConnection::attach`], but the scheduler does not count this client until
-    /// [`JobSubscription::offer_merge`].
+    /// Subscribes to a job like [`SchedulerConnection::attach`], but the scheduler does not count this client as
+    /// attached, nor ask it to merge, until [`JobSubscription::offer_merge`].
     pub fn attach_passively(
         &mut self,
         job: JobRef,
@@ -98,10 +99,11 @@ impl SchedulerConnection {
 /// An update about a subscribed job.
 #[derive(Debug)]
 pub enum SubscriptionUpdate {
-    /// A record, with its sequence number. Its times count from the start of the first attempt that was seen.
+    /// A journal record of the job, with its sequence number. Its times count from the start of the first attempt that
+    /// was seen.
     Record(u64, Record),
-    /// The encoded state after the record with this sequence number. It replaces records that the scheduler no longer
-    /// has.
+    /// A snapshot of the job's encoded state after the record with this sequence number. It replaces records that the
+    /// scheduler no longer has.
     State(u64, Vec<u8>),
     /// A report from the starter on this node.
     Report(u32, Box<FromStarter>),
@@ -141,7 +143,7 @@ pub enum SubscriptionError {
     Refused(String),
 }
 
-/// An update that is held back until it and all earlier records are durable.
+/// A record or a starter's report that is held back until it and all earlier records are durable.
 #[derive(Debug)]
 enum UndeliveredUpdate {
     Record(u64, EncodedRecord),
@@ -151,9 +153,11 @@ enum UndeliveredUpdate {
 /// A subscription to one job's records. Never blocks, except in [`JobSubscription::wait`].
 pub struct JobSubscription {
     job: JobUuid,
-    /// If true, the scheduler does not count this client as one of the job's commands, and does not ask it to merge.
+    /// If true, the scheduler does not count this client as attached to the job, and does not ask it to merge the
+    /// results.
     is_passive: bool,
-    /// If true, times in records stay on the scheduler's axis.
+    /// If true, times in records are left as the scheduler gives them, instead of counting from the job's first
+    /// attempt.
     keeps_scheduler_times: bool,
     link: ReconnectingLink,
     /// The id of the last request to subscribe again.
@@ -217,14 +221,16 @@ impl JobSubscription {
         }));
     }
 
-    /// Makes the scheduler count this client as one of the job's commands, so that it may be asked to merge.
+    /// Makes a passive subscription active: the scheduler counts this client as attached to the job, and may ask it to
+    /// merge the results.
     pub fn offer_merge(&mut self) {
         if std::mem::take(&mut self.is_passive) && self.link.is_connected() {
             self.resubscribe();
         }
     }
 
-    /// Queues a message with a new request id. If this connection is lost, it is sent on the next.
+    /// Queues a message to the scheduler, with a new request id. If the current connection is lost, it is sent on the
+    /// next.
     pub fn send(&mut self, message: impl FnOnce(u64) -> FromClient) {
         self.link.send(message);
     }
@@ -334,7 +340,8 @@ impl JobSubscription {
         self.updates.push(SubscriptionUpdate::State(seq, state));
     }
 
-    /// Delivers the durable records and the reports between them, and acknowledges them.
+    /// Moves the records that have become durable, and the starter reports between them, into the updates for the
+    /// caller, and acknowledges them to the scheduler.
     fn deliver_durable(&mut self) {
         let before = self.delivered_seq;
         while let Some(next) = self.pending.front() {

@@ -13,10 +13,11 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The first and the longest delay between two reconnect tries.
+/// The first delay between two tries to reconnect to the scheduler.
 const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
 const RECONNECT_DELAY_MAX: Duration = Duration::from_secs(5);
-/// Shorter outages are not reported: the scheduler may just be restarting.
+/// How long the scheduler must be unreachable before the outage is reported. During a shorter one it may just be
+/// restarting.
 const OUTAGE_REPORT_DELAY: Duration = Duration::from_secs(2);
 /// With several schedulers, the leader is pinged after this time without a message.
 const PING_AFTER_SILENCE: Duration = Duration::from_secs(1);
@@ -44,7 +45,7 @@ pub(super) struct ReconnectingLink {
     unsent: VecDeque<FromClient>,
     /// Stop and signal requests that were sent but not answered, with their ids.
     unanswered: Vec<(u64, FromClient)>,
-    /// The job and the deadline of the last `Horizon` message sent.
+    /// The job and the deadline of the last `TimeHorizon` message, kept so that it can be sent again after a reconnect.
     horizon: Option<(JobUuid, Instant)>,
     /// When to ping the scheduler; `None` with a single scheduler, and while a ping is unanswered.
     ping_at: Option<Instant>,
@@ -174,7 +175,8 @@ impl ReconnectingLink {
         None
     }
 
-    /// Does the work that is due during an outage. Returns whether there is a new connection.
+    /// Drives reconnecting during an outage: collects the result of a try, reports the outage, and starts the next try
+    /// when due. Returns whether there is a new connection.
     pub fn drive_reconnect(&mut self, updates: &mut Vec<SubscriptionUpdate>) -> bool {
         let mut dialled = Vec::new();
         self.connect_results.drain(&mut dialled);
@@ -232,7 +234,7 @@ impl ReconnectingLink {
         }
     }
 
-    /// Returns the time until the next deadline.
+    /// Returns the time until the next reconnect try, outage report, ping or connection check is due.
     pub fn timeout(&self) -> Duration {
         let dues = self
             .outage

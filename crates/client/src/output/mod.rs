@@ -29,7 +29,8 @@ pub enum OutputReaderCommand {
     FetchEarlierOutput(NodeRow),
     /// An attempt was launched on a node.
     AttemptLaunched(NodeRow, OutputStreamKey),
-    /// Records were skipped. Carries the job's nodes, and what happened meanwhile.
+    /// A state snapshot replaced some of the job's records. Carries the job's nodes, and what happened to its attempts
+    /// meanwhile.
     RecordsSkipped(Vec<NodeRow>, Vec<SkippedEvent>),
     /// An attempt on a node has run and ended by itself.
     AttemptEnded(u32, OutputStreamKey),
@@ -59,7 +60,8 @@ pub enum OutputReaderEvent {
     },
     /// Output of these nodes is lost or cannot be fetched. Each comes with its name and address.
     OutputMissing(Vec<(String, MissingOutput)>),
-    /// No node delivered the output of this many attempts, which failed while records were skipped.
+    /// The number of failed attempts whose output no node delivered, among those whose records a state snapshot
+    /// replaced.
     FailureOutputMissing(usize),
     /// The job has ended, but these nodes have not delivered all output yet.
     WaitingForNodes(Vec<String>),
@@ -85,8 +87,8 @@ pub struct OutputReaderConfig {
     pub connections_max: usize,
     /// Whether this client submitted the job. If not, output fetched before it attached is not reported as missing.
     pub has_submitted: bool,
-    /// Whether the job has a directory to resume from. A node may then still have the starter of an earlier run, whose
-    /// output an earlier client took.
+    /// Whether the job may have run before, because it has a directory to resume from. A node may then still have the
+    /// starter of an earlier run, whose output an earlier client took.
     pub may_have_run_before: bool,
 }
 
@@ -105,8 +107,8 @@ impl OutputReaderConfig {
 pub struct OutputReaderHandle(Mailbox<OutputReaderCommand>, OutputReaderConfig);
 
 impl OutputReaderHandle {
-    /// Starts the thread. It writes the ranks' output into `console`, and closes that when the job has ended and all
-    /// output has arrived.
+    /// Starts the thread that fetches the job's output. It writes the ranks' output into `console`, and closes that
+    /// when the job has ended and all output has arrived.
     ///
     /// # Errors
     /// Fails if a thread or a descriptor cannot be created.
@@ -139,19 +141,20 @@ impl OutputReaderHandle {
         self.0.push(OutputReaderCommand::AttemptLaunched(row, self.1.stream_key_of(placed)));
     }
 
-    /// Reports that a state snapshot replaced the records since `before`.
+    /// Tells the output thread that a state snapshot replaced the job's records since the state `before`.
     pub fn on_records_skipped(&self, before: &DurableJobState, job: &JobReplica) {
         let rows = job.durable().nodes.iter().map(|number| job.node_or_placeholder(*number)).collect();
         self.0
             .push(OutputReaderCommand::RecordsSkipped(rows, skipped::events_between(before, job.durable())));
     }
 
-    /// Reports that an attempt has run and ended by itself.
+    /// Tells the output thread that an attempt has run and ended by itself.
     pub fn on_attempt_ended(&self, placed: PlacedAttempt) {
         self.0.push(OutputReaderCommand::AttemptEnded(placed.node, self.1.stream_key_of(placed)));
     }
 
-    /// Reports that an attempt never ran, or is repeated because its starter or node is lost.
+    /// Tells the output thread to expect no output from an attempt that never ran, or is repeated because its starter
+    /// or node is lost.
     pub fn on_attempt_abandoned(&self, placed: PlacedAttempt) {
         self.0.push(OutputReaderCommand::AttemptAbandoned(placed.node, self.1.stream_key_of(placed)));
     }

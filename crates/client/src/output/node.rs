@@ -7,14 +7,14 @@ use dc_model::wire::OutputPosition;
 use dc_node_client::client::JobStreamClient;
 use std::time::{Duration, Instant};
 
-/// The first and the longest delay between two tries to reach a node.
+/// The first delay between two tries to reach a node.
 pub const NODE_RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const NODE_RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
-/// A node that the scheduler can reach, but this client cannot for this long, is abandoned.
+/// How long this client tries to reach a node that the scheduler can reach, before it gives up on the node's output.
 const NODE_UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long after the job's end an unreachable node is still retried.
 const RETRY_TIME_AFTER_END: Duration = Duration::from_secs(2);
-/// A lost node that is still connected counts as drained after this time of silence.
+/// How long a lost node that is still connected must be silent before it counts as having no more output.
 const LOST_NODE_DRAIN_TIME: Duration = Duration::from_secs(1);
 
 pub enum NodeStreamState {
@@ -54,7 +54,8 @@ pub struct OutputSourceNode {
     pub connection: NodeStreamState,
     /// The position up to which all output was received.
     pub received_up_to: Option<OutputPosition>,
-    /// The acknowledgement of `received_up_to` may have been lost with a connection, and the starter waits for it.
+    /// Whether the acknowledgement of `received_up_to` may have been lost with a connection. The node's starter waits
+    /// for it.
     pub is_unacknowledged: bool,
     /// The output that is still expected from the node's ranks.
     pub outstanding: OutstandingOutput,
@@ -64,11 +65,12 @@ pub struct OutputSourceNode {
     pub is_drained: bool,
     /// Another client gets the node's output.
     pub is_taken_by_other_client: bool,
-    /// All further output belongs to this client, because it submitted the job or was attached to this node before.
+    /// Whether all further output of the node belongs to this client, because it submitted the job or was attached to
+    /// this node before.
     pub expects_all: bool,
     /// Another client got output that this one expected.
     pub has_gap: bool,
-    /// The node's release does not report what was fetched before this client attached.
+    /// Whether the node's dc release is too old to report which output was fetched before this client attached.
     pub lacks_fetch_history: bool,
     has_submitted: bool,
     /// When to try connecting again.
@@ -120,13 +122,13 @@ impl OutputSourceNode {
         !self.is_drained && (self.may_have_earlier_output || self.outstanding.expects_more())
     }
 
-    /// Whether to connect, for output or to repeat an acknowledgement.
+    /// Whether this node needs a connection, to fetch output or to repeat an acknowledgement.
     pub fn needs_connection(&self) -> bool {
         self.has_output_to_fetch()
             || self.is_unacknowledged && !self.is_drained && self.row.state != NodeState::Lost
     }
 
-    /// Whether it is time to connect.
+    /// Whether the node is disconnected and its retry delay has passed.
     pub fn is_due(&self, now: Instant) -> bool {
         matches!(self.connection, NodeStreamState::Down) && self.retry_at <= now
     }
@@ -142,7 +144,8 @@ impl OutputSourceNode {
         self.failing = (!is_slow).then(|| (since, why.to_owned()));
     }
 
-    /// Closes the connection without an error, to make room for another node or for good.
+    /// Closes the connection to the node without counting a failure, either to free its descriptor for another node or
+    /// for good.
     pub fn close(&mut self, now: Instant) {
         if let NodeStreamState::Up { stream, .. } =
             std::mem::replace(&mut self.connection, NodeStreamState::Down)
@@ -163,7 +166,8 @@ impl OutputSourceNode {
         }
     }
 
-    /// Returns, only once, why the node is unreachable while the job runs.
+    /// Returns why the node is unreachable, if that has lasted `NODE_UNREACHABLE_TIMEOUT` while its output is expected.
+    /// Returns it only once.
     pub fn take_unreachable_reason(&mut self, now: Instant) -> Option<String> {
         let (since, why) = self.failing.as_ref()?;
         let is_news = !self.has_reported_failure

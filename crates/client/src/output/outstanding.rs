@@ -4,13 +4,14 @@
 use dc_model::{Attempt, SubtaskId};
 use std::collections::BTreeMap;
 
-/// Identifies an attempt's streams. For a gang, whose subtasks may share a process, the rank takes the subtask's place.
+/// Identifies an attempt's output streams by subtask and attempt. For a gang, whose subtasks may share a process, the
+/// rank takes the subtask's place.
 pub type OutputStreamKey = (SubtaskId, Attempt);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct OutstandingStreams {
-    /// The number of last frames still expected. Negative while they arrive before the scheduler's report of the
-    /// launch.
+    /// The number of the attempt's output streams whose last frame has not arrived. Negative while last frames arrive
+    /// before the scheduler reports the launch.
     open_streams: i8,
     /// The attempt has run and ended by itself.
     has_ended: bool,
@@ -52,7 +53,8 @@ impl OutstandingOutput {
         self.0.values().any(|entry| entry.open_streams > 0 && entry.has_ended)
     }
 
-    /// Counts a subtask's attempts whose streams have all arrived although their launch was never reported.
+    /// Counts a subtask's attempts whose output has arrived completely although the scheduler never reported their
+    /// launch.
     #[must_use]
     pub fn count_unreported(&self, subtask: SubtaskId, streams: i8) -> usize {
         let attempts = self.0.range((subtask, Attempt(0))..=(subtask, Attempt(u32::MAX)));

@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 /// The limit on output queued for the console. Above it, nodes are not read.
 const CONSOLE_BACKLOG_BYTES_MAX: usize = 256 << 10;
-/// How many bytes one node may add before the next one is read.
+/// How many bytes of output are read from one node before the next node has its turn.
 const BYTES_PER_NODE_TURN: usize = 64 << 10;
 /// The maximum number of threads that connect to nodes at the same time.
 const PARALLEL_CONNECTS_MAX: usize = 64;
@@ -50,7 +50,7 @@ pub struct JobOutputReader<F> {
     nodes: BTreeMap<u32, OutputSourceNode>,
     /// The ranks of a gang whose launch was reported. Their other subtasks have no streams.
     launched_gang_ranks: BTreeSet<OutputStreamKey>,
-    /// Failed attempts whose launches were skipped, counted by subtask.
+    /// For each subtask, the number of failed attempts whose launch records a state snapshot replaced.
     skipped_failures: BTreeMap<SubtaskId, usize>,
     /// The node to read first in the next round.
     next_node: u32,
@@ -185,7 +185,8 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
         }
     }
 
-    /// Counts the failed attempts whose launches were skipped and whose output no node has delivered.
+    /// Counts the failed attempts whose output no node has delivered, among those whose launch records a state snapshot
+    /// replaced.
     fn count_missed_failures(&self) -> usize {
         if self.config.streams_per_attempt == 0 || self.nodes.values().any(|node| node.lacks_fetch_history) {
             return 0;
@@ -206,7 +207,8 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
         node
     }
 
-    /// Starts connecting to nodes that are due, as far as there are descriptors.
+    /// Starts connecting to the nodes that need a connection and whose retry delay has passed, within the limit on
+    /// connections.
     fn connect_due_nodes(&mut self) {
         let (now, has_ended) = (Instant::now(), self.job_ended_at.is_some());
         let has_input = self.config.has_input && !has_ended;
@@ -253,7 +255,8 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
         }
     }
 
-    /// Closes a connection that is not needed or has had its turn. Returns whether there was one.
+    /// Closes one node connection that has no output to fetch or has used up its time slice. Returns whether there was
+    /// one.
     fn free_one_connection(&mut self, now: Instant) -> bool {
         let since = |node: &OutputSourceNode| match &node.connection {
             NodeStreamState::Up { since, .. } if !node.has_output_to_fetch() => Some((false, *since)),

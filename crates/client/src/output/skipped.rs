@@ -5,7 +5,7 @@ use crate::replica::PlacedAttempt;
 use dc_model::{Outcome, SubtaskId};
 use dcsched_core::job::{DurableJobState, DurableSubtaskState, SubtaskPhase};
 
-/// What a skipped record would have reported about an attempt's output.
+/// An event of an attempt that matters for its output, reconstructed because a state snapshot replaced its record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SkippedEvent {
     Launched(PlacedAttempt),

@@ -8,7 +8,7 @@ use dc_model::{Rank, Record, SubtaskId};
 use dcsched_core::job::{DurableJobState, SubtaskPhase};
 use std::collections::BTreeMap;
 
-/// What the records show about one subtask.
+/// The run times and state of one subtask, accumulated from the job's journal records.
 #[derive(Clone, Copy, Debug, Default)]
 struct SubtaskTally {
     /// How long all the subtask's attempts ran, in ns.
@@ -53,7 +53,7 @@ pub struct JobReportBuilder {
     cores: u32,
     usable: u32,
     runs: u64,
-    /// Whether the last epoch has had neither cores nor a launch.
+    /// Whether the last epoch has so far been given no cores and launched nothing.
     is_epoch_unused: bool,
     predicted_ns: Option<u64>,
     /// The wall time of the earlier runs.
@@ -105,7 +105,8 @@ impl JobReportBuilder {
         }
     }
 
-    /// Takes the finished subtasks and the outcome from a state snapshot, whose records are not available.
+    /// Sets the finished subtasks and the job's outcome from a state snapshot, when the records that led to it are not
+    /// available.
     pub fn restore_snapshot(&mut self, state: &DurableJobState) {
         for (tally, entry) in self.tallies.iter_mut().zip(&state.subtasks) {
             tally.is_done = matches!(
@@ -116,7 +117,7 @@ impl JobReportBuilder {
         self.end_tracker.restore_snapshot(state);
     }
 
-    /// Counts runs whose records are not available.
+    /// Adds earlier runs of the job, whose records are not available, to the count of runs.
     pub fn add_runs(&mut self, runs: u64) {
         self.runs += runs;
     }
@@ -202,14 +203,14 @@ impl JobReportBuilder {
             as u64
     }
 
-    /// Whether attempts have ended without any measurement, because an old version of dc ran the job.
+    /// Whether the job's attempts have ended without recorded run times, because an old version of dc ran it.
     #[must_use]
     pub fn is_from_unmeasured_run(&self) -> bool {
         let is_any = self.attempts_lost > 0 || self.tallies.iter().any(|tally| tally.is_done);
         is_any && !self.is_measured()
     }
 
-    /// Whether times are recorded. An epoch that records them starts with a record of its node.
+    /// Whether the job's records include run times. An epoch that records them starts with a `Node` record.
     fn is_measured(&self) -> bool {
         self.usable > 0 || self.tallies.iter().any(|tally| tally.is_measured)
     }
@@ -269,7 +270,7 @@ impl JobReportBuilder {
         self.core_ns
     }
 
-    /// Whether the run times of finished subtasks reflect their work.
+    /// Whether the work time of finished subtasks is known. For an MPI job, that needs their measured time outside MPI.
     #[must_use]
     pub fn is_work_known(&self) -> bool {
         let mut done = self.tallies.iter().filter(|tally| tally.is_done && tally.is_measured).peekable();

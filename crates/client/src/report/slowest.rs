@@ -6,7 +6,7 @@ use dcsched_core::cost::CostModel;
 
 /// The ratio of actual to expected time, in per mille, from which a subtask counts as slow.
 const SLOW_PER_MILLE: u64 = 1250;
-/// How many other subtasks must have ended before a time can be predicted.
+/// How many other subtasks must have ended before a subtask's run time can be predicted from theirs.
 const COMPARISON_SUBTASKS_MIN: u64 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

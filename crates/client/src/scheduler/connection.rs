@@ -13,7 +13,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The interval at which the search for a new leader is checked.
+/// How often a waiting request checks whether the background search has found a new leader.
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An established, authenticated connection to the scheduler.
@@ -23,7 +23,7 @@ pub struct SchedulerConnection {
     place: String,
     /// The allocation to which node queries are limited.
     pub(crate) allocation: Option<u64>,
-    /// See [`SchedulerTarget::own_job`].
+    /// The job that this process runs in, and its array task index: see [`SchedulerTarget::own_job`].
     pub(crate) own_job: Option<(u64, Option<u32>)>,
     /// Where to reconnect after a loss. Set if another scheduler may take over, or if outages are waited out.
     pub(crate) reconnect_target: Option<Arc<SchedulerTarget>>,
@@ -35,8 +35,8 @@ pub struct SchedulerConnection {
     last_request_id: u64,
     /// Messages that arrived while an answer was awaited.
     pub(crate) buffered_messages: Vec<ToClient>,
-    /// A connection loss that arrived together with an answer. The session reports a goodbye only once, so it is kept
-    /// for the next call of `pump`.
+    /// The error of a connection that was lost just as an answer arrived. The session reports the peer's goodbye only
+    /// once, so the error is kept for the next call of `pump`.
     pub(crate) buffered_loss: Option<ClusterError>,
 }
 
@@ -101,8 +101,8 @@ impl SchedulerConnection {
         Ok(())
     }
 
-    /// Records that an answer is due. If nothing arrives and another scheduler leads, [`SchedulerConnection::pump`]
-    /// fails.
+    /// Notes that an answer from the scheduler is awaited. If nothing arrives and another scheduler leads,
+    /// [`SchedulerConnection::pump`] fails.
     pub(crate) fn await_answer(&mut self) {
         if self.reconnect_target.as_ref().is_some_and(|target| target.has_failover()) {
             self.awaiting_since.get_or_insert_with(Instant::now);

@@ -41,7 +41,7 @@ impl SchedulerConnection {
         }
     }
 
-    /// Fetches the cluster's setup, as this user sees it.
+    /// Fetches the cluster's name, limits and accounts, as the user `uid` sees them.
     pub fn cluster_setup(&mut self, uid: u32) -> Result<ClusterInfo, ClusterError> {
         match self.inquire(SchedulerQuery::ClusterInfo { uid })? {
             ToClient::ClusterInfo { setup, .. } => Ok(setup),

@@ -27,7 +27,8 @@ pub fn enrol_for_nodes(
     if connection.is_local() && nodes.iter().any(needs_key) { enrol(connection, target) } else { Ok(()) }
 }
 
-/// On the leader's host, enrols a user who has no key, so that the next leader can be reached too.
+/// Enrols a user who has no key, if the leader is on this host, so that a leader on another host can be reached after a
+/// fail-over.
 pub(crate) fn enrol_for_failover(connection: &mut SchedulerConnection, target: &SchedulerTarget) {
     let has_key = || target.key.exists() && target.peers.exists();
     let has_addresses = target.addresses.iter().any(|place| place.tcp().is_some());

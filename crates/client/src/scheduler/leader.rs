@@ -127,8 +127,8 @@ struct LeaderSearchFlags {
 }
 
 impl BackgroundLeaderSearch {
-    /// Starts searching for a scheduler newer than the one of this epoch at `silent`. Returns `None` if the thread
-    /// cannot be spawned.
+    /// Starts a thread that looks for a leader with a later epoch than `epoch`, at all addresses except `silent`.
+    /// Returns `None` if the thread cannot be spawned.
     pub fn start(target: Arc<SchedulerTarget>, silent: ServiceEndpoint, epoch: u32) -> Option<Self> {
         let flags = Arc::new(LeaderSearchFlags::default());
         let handle = Self(Arc::clone(&flags));

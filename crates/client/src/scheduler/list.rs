@@ -32,8 +32,8 @@ impl SchedulerConnection {
         }
     }
 
-    /// Fetches the nodes on which to lay out a job: those of its queues that its policy allows, plus those that it
-    /// names, which the scheduler checks later. Returns all nodes while its queue has none.
+    /// Fetches the nodes on which to lay out a job: those of its queues that its policy allows, plus the nodes in
+    /// `named`, which the scheduler checks later. Returns all nodes if its queue has none.
     pub fn queue_nodes(
         &mut self,
         scheduling: &SchedulingInfo,
@@ -80,7 +80,8 @@ impl SchedulerConnection {
         }
     }
 
-    /// Fetches features, QOS, licenses and reservations. They are empty if the scheduler is too old to have them.
+    /// Fetches the cluster's node features, QOS, licenses and reservations. They are empty if the scheduler is too old
+    /// to have them.
     pub fn site_policy(&mut self) -> Result<SiteStatus, ClusterError> {
         if self.version() < dc_model::VERSION_6 {
             return Ok(SiteStatus::default());

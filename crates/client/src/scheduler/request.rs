@@ -20,8 +20,8 @@ const REQUEST_REPEATS_MAX: u32 = 3;
 /// How long a request is retried after its answer was lost.
 pub const REQUEST_RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long to retry before anything is submitted. This is short, so that the user soon learns that no scheduler
-/// answers; a restarting one answers within it.
+/// How long to retry requests to the scheduler before a job is submitted. This is short, so that the user soon learns
+/// that no scheduler answers; a restarting one answers within it.
 pub const PRE_SUBMIT_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A source of signals that can end the wait for an answer.
@@ -95,8 +95,8 @@ impl SchedulerConnection {
         }
     }
 
-    /// Tells the scheduler which job this process runs in, before a request that may stop that job or whose answer
-    /// depends on its task.
+    /// Tells the scheduler which job and array task this process runs in. Sent only before a request that may stop that
+    /// job, or whose answer depends on the task.
     fn send_own_job(&mut self, question: &FromClient) -> Result<(), ClusterError> {
         use FromClient::{Cancel, CancelTasks, Change, InJob, ListAllocationNodes};
         let is_needed = matches!(

@@ -11,7 +11,7 @@ use std::cell::Cell;
 use std::os::fd::BorrowedFd;
 use std::time::{Duration, Instant};
 
-/// How long a signal is held back while a submitted job awaits its answer.
+/// How long a signal such as Ctrl-C is held back while a job submission awaits the scheduler's answer.
 const SIGNAL_HOLD_TIME: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
@@ -114,14 +114,15 @@ impl PreparedSubmission {
     }
 }
 
-/// Holds signals back until a submitted job is answered. The command then knows its job, and can stop it.
+/// An interrupt source that holds signals back until the scheduler has answered a submission. The submitting command
+/// then knows its job, and can stop it.
 struct DelayedSignals<'a, S> {
     signals: &'a S,
     pending_since: Cell<Option<Instant>>,
 }
 
 impl<'a, S: InterruptSource> DelayedSignals<'a, S> {
-    /// Fails if a signal arrived before the job is sent.
+    /// Wraps `signals`. Fails if a signal has already arrived, before the job is sent.
     fn new(signals: &'a S) -> Result<Self, ClusterError> {
         match signals.interrupted() {
             Some(signal) => Err(ClusterError::Signal(signal)),

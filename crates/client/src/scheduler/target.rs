@@ -49,7 +49,7 @@ pub struct SchedulerTarget {
     pub own_job: Option<(u64, Option<u32>)>,
     /// The allocation that jobs are submitted into.
     pub allocation: Option<u64>,
-    /// The job to which `key` is limited, if the user has no key on this node.
+    /// If the user has no key on this node: the job for which the temporary `key` is valid.
     pub key_of_job: Option<u64>,
 }
 

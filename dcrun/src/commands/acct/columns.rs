@@ -75,7 +75,8 @@ pub const SUM_COLUMNS: &[TableColumn<AccountingTotals>] = &[
 ];
 pub const DEFAULT_SUM_COLUMNS: &str = "jobs,failed,corehours,cpuhours,losthours,savedhours";
 
-/// Normalizes the list of `-o`: drops widths, and replaces sacct's and dcqueue's synonyms with dcacct's names.
+/// Normalizes the column list of `dcacct -o`: drops widths, and replaces sacct's and dcqueue's synonyms with dcacct's
+/// names.
 pub fn normalize_column_names(given: &str) -> String {
     let given = given.to_ascii_lowercase();
     let names = given.split([',', ' ']).map(|word| match word.split('%').next().unwrap_or_default() {

@@ -42,8 +42,8 @@ impl AcctJobSelection {
         if self.whole_jobs.is_empty() && all.len() <= FILTER_VALUES_MAX { all } else { Vec::new() }
     }
 
-    /// Keeps only the selected tasks of arrays, each as an entry of its own. Also returns the selected names that have
-    /// no entry, at most one per job.
+    /// Filters accounting entries so that only the selected tasks of an array remain, each as a separate entry. Also
+    /// returns the selected jobs and tasks that have no entry, at most one per job.
     pub fn filter_entries(mut self, entries: Vec<AccountingEntry>) -> (Vec<AccountingEntry>, Vec<String>) {
         let mut selected = Vec::new();
         for entry in entries {

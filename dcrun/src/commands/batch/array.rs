@@ -7,7 +7,8 @@ use dc_model::{Subtask, SubtaskArgs, SubtaskId};
 use std::fs::File;
 use std::io::Read;
 
-/// Each line becomes an environment variable, and Linux limits those to 128 KiB.
+/// The maximum length of a line in the file of `-a @FILE`. Each line becomes an environment variable, and Linux limits
+/// those to 128 KiB.
 const LINE_BYTES_MAX: usize = 127 << 10;
 
 #[derive(Debug)]
@@ -71,7 +72,7 @@ fn read_task_file(path: &str) -> Result<Vec<u8>, String> {
     Ok(bytes)
 }
 
-/// Makes one task of each non-blank line, with the line number as its index.
+/// Makes one array task of each non-blank line of a task file, with the line number as its index.
 fn lines(bytes: &[u8]) -> Result<(Array, Vec<SubtaskArgs>), String> {
     let (mut indices, mut lines) = (Vec::new(), Vec::new());
     for (number, line) in (1..).zip(dc_lists::decoded(bytes).split(|byte| *byte == b'\n')) {

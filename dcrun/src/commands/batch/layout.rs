@@ -19,7 +19,7 @@ pub struct BatchLayout {
     pub tasks: u32,
     /// The memory on each node; 0 means no limit.
     pub mem_bytes: u64,
-    /// The number of nodes that are large enough.
+    /// The number of nodes that are large enough for the script.
     fitting_node_count: u32,
 }
 
@@ -62,7 +62,7 @@ fn parse_known_hosts(option: &str, given: Option<&str>, nodes: &[NodeRow]) -> Re
     }
 }
 
-/// Returns the counted resources per node, for `nodes` nodes with `tasks` tasks each.
+/// Returns the counted resources (GRES) that a script needs on each node, for `nodes` nodes with `tasks` tasks each.
 pub fn resources(options: &BatchOptions, nodes: u32, tasks: u32) -> Result<GresCounts, String> {
     let (mut most, mut model) = (None, None);
     for (option, given, times, divisor) in [
@@ -85,7 +85,7 @@ pub fn resources(options: &BatchOptions, nodes: u32, tasks: u32) -> Result<GresC
     GresCounts::from_options(gpus.as_deref(), options.gres.as_deref())
 }
 
-/// Formats the ` and gpu:2` suffix of a message about a request.
+/// Formats counted resources as a suffix such as ` and gpu:2`, for a message about a script's request.
 fn suffix(resources: &GresCounts) -> String {
     if resources.is_empty() { String::new() } else { format!(" and {resources}") }
 }
@@ -125,7 +125,7 @@ impl BatchLayout {
         ResourceRequest { own_allocation: Some(holds.into()), nodes, ..ResourceRequest::default() }
     }
 
-    /// Describes the layout in a sentence for the user.
+    /// Describes the script's tasks, nodes and cores in a sentence for the user.
     pub fn describe(&self) -> String {
         let count = |count: u32, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
         let nodes = count(self.allocation.nodes.nodes_min, "node");
@@ -140,7 +140,8 @@ impl BatchLayout {
         )
     }
 
-    /// Computes the layout that the options ask for on these nodes. With no nodes, the scheduler lets the script wait.
+    /// Computes the nodes, cores and memory that dcbatch's options ask for, given the cluster's `nodes`. If there are
+    /// no nodes, the scheduler lets the script wait.
     pub fn from_options(options: &BatchOptions, nodes: &[NodeRow]) -> Result<Self, String> {
         let tasks = count("-n", options.ntasks.as_deref())?;
         let cores = count("-c", options.cpus_per_task.as_deref())?.unwrap_or(1);

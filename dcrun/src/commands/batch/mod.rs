@@ -178,8 +178,8 @@ pub(crate) fn submit_script(
     Ok(BatchSubmitResult { id: Some(accepted.id), summary, warnings, target })
 }
 
-/// Removes the options that protocol version 5 lacks, and returns a warning for each. Under the name sbatch, fails
-/// instead.
+/// Removes from a batch request the options that protocol version 5 lacks, and returns a warning for each. When run as
+/// sbatch, fails instead.
 fn downgrade_to_version_5(
     options: &BatchOptions,
     request: &mut BatchRequest,

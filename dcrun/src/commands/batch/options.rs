@@ -191,7 +191,7 @@ fn signal(text: &str) -> Result<TimeLimitWarning, &'static str> {
     Ok(TimeLimitWarning { leaders_only: flags.contains('B'), ..warning })
 }
 
-/// Parses options without a script argument. The error is a one-line message.
+/// Parses a list of dcbatch options that has no script argument. The error is a one-line message.
 pub fn parse(words: &[String]) -> Result<BatchOptions, String> {
     let parsed =
         BatchDirective::try_parse_from(std::iter::once("dcbatch").chain(words.iter().map(String::as_str)));
@@ -204,7 +204,7 @@ pub fn clap_error_line(error: &clap::Error) -> String {
     first.strip_prefix("error: ").unwrap_or(first).to_owned()
 }
 
-/// Finds the option with this name, or the only one that has it as a prefix.
+/// Finds the command-line option called `name`, or the only one whose name starts with `name`.
 fn find_option<'a>(command: &'a clap::Command, name: &str) -> Option<&'a clap::Arg> {
     let Some(long) = name.strip_prefix("--") else {
         return command.get_arguments().find(|arg| arg.get_short() == name.chars().nth(1));

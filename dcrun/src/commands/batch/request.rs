@@ -98,7 +98,7 @@ fn job_notes(script: &BatchScript, options: &BatchOptions) -> Option<Box<JobAnno
     (job_notes != JobAnnotations::default()).then(|| Box::new(job_notes))
 }
 
-/// Returns the variables through which srun inherits the script's options.
+/// Returns the `SLURM_*` environment variables through which srun inherits the batch script's options.
 fn srun_default_variables(options: &BatchOptions) -> [(&'static str, Option<String>); 10] {
     let megabytes = |given: &String| Some((dc_model::syntax::size::parse(given).ok()? >> 20).to_string());
     [
@@ -126,7 +126,8 @@ fn exports_tmpdir(vars: &[(OsString, OsString)], options: &BatchOptions) -> bool
         .is_some_and(|list| list.split(',').any(|item| item.starts_with("TMPDIR=")))
 }
 
-/// Removes the variables that describe the job from which this one is submitted.
+/// Removes the environment variables that describe the enclosing job, when a script is submitted from inside another
+/// job.
 fn remove_outer_job_variables(vars: &mut Vec<(OsString, OsString)>, options: &BatchOptions) {
     if vars.iter().any(|(name, _)| name == "DC_JOB_ID") {
         let outer = srun_default_variables(options).map(|(name, _)| name);

@@ -40,7 +40,7 @@ fn is_variable_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// Returns warnings about directives in the script that are not read.
+/// Returns warnings about a script's directives that dc ignores: `#PBS` lines, and directives below the first command.
 pub fn warnings(text: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(text);
     let mut warnings = Vec::new();

@@ -10,7 +10,7 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
 
-/// The maximum number of bytes read from a script. The limit for a job is lower.
+/// The maximum number of bytes read from a batch script. The size limit for the script in a submitted job is lower.
 const SCRIPT_READ_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,7 +58,7 @@ pub fn read(file: Option<&Path>) -> Result<Vec<u8>, CliError> {
 }
 
 impl BatchScript {
-    /// Parses the text that [`read`] returned.
+    /// Parses the text of a batch script that was read from `file`, or from standard input if `file` is `None`.
     pub fn from_file(file: Option<&Path>, text: Vec<u8>) -> Result<Self, CliError> {
         let path = file.filter(|path| path.is_file()).and_then(|path| std::path::absolute(path).ok());
         let path =
@@ -108,7 +108,8 @@ impl BatchScript {
         Ok(Self { name, path: String::new(), text, interpreter, is_wrapped: false })
     }
 
-    /// Returns the numbered lines above the first command. For Slurm, an indented comment does not end them.
+    /// Returns the script's lines above its first command, with their line numbers. With `is_slurm`, an indented
+    /// comment does not end them.
     pub fn leading_comment_lines(&self, is_slurm: bool) -> impl Iterator<Item = (u32, &[u8])> {
         (1..).zip(self.text.split(|byte| *byte == b'\n')).take_while(move |(_, line)| {
             let text = if is_slurm { line.trim_ascii() } else { line };
@@ -116,7 +117,8 @@ impl BatchScript {
         })
     }
 
-    /// Returns the words of the directive lines, after passing each line through `check`. An error names the line.
+    /// Returns the words of the script's `#DC` and `#SBATCH` lines, after passing each line through `check`. An error
+    /// names the line.
     pub fn directive_words(
         &self,
         is_slurm: bool,

@@ -9,7 +9,8 @@ use dcsched_core::job::DurableJobState;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Slurm's `sbatch --wait` complains this often while its controller is down.
+/// The interval between warnings while the scheduler is unreachable. Slurm's `sbatch --wait` warns this often while its
+/// controller is down.
 const OUTAGE_WARNING_INTERVAL: Duration = Duration::from_secs(18);
 
 pub struct BatchJobEnd {

@@ -114,7 +114,7 @@ fn base_environment() -> BTreeMap<OsString, OsString> {
 }
 
 impl DccronCli {
-    /// Sends a cron request, and returns the table's previous text.
+    /// Sends a request about a cron table to the scheduler, and returns the table's previous text.
     fn send_cron_request(&self, action: CronRequest) -> Result<String, CliError> {
         let mut connection = dc_client::SchedulerConnection::connect(&self.sched.target()?)?;
         connection.require_batch_support()?;

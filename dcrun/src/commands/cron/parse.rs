@@ -30,8 +30,8 @@ struct CronTableParser {
     ignored: Vec<String>,
 }
 
-/// Parses a table into its entries and the cron or scrontab settings that have no effect. The error is a one-line
-/// message.
+/// Parses a cron table. Returns its entries, and the cron or scrontab settings in it that dc ignores. The error is a
+/// one-line message.
 pub fn parse_cron_table(
     text: &str,
     vars: BTreeMap<OsString, OsString>,

@@ -76,7 +76,8 @@ fn private_sockets() -> Vec<PathBuf> {
     sockets.filter(|socket| socket.exists()).collect()
 }
 
-/// A private scheduler keeps its user's key beside its socket.
+/// Returns `target` set up with the user's key of a private scheduler, if such a key lies beside the scheduler's
+/// socket. Otherwise returns it unchanged.
 fn with_private_key(target: SchedulerTarget) -> SchedulerTarget {
     let socket = PathBuf::from(target.display_address());
     let has_key = socket.is_absolute() && socket.with_file_name("client/key").exists();

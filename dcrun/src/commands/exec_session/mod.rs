@@ -28,7 +28,7 @@ struct ExecTargetJob {
     title: String,
     /// The job's hosts, in the order of their first ranks.
     hosts: Vec<ExecTargetHost>,
-    /// If array tasks were selected: the array index of each one's subtask.
+    /// The array index of each selected task, by subtask; `None` unless the user named array tasks.
     tasks: Option<BTreeMap<SubtaskId, u32>>,
 }
 

@@ -98,8 +98,8 @@ fn try_run(cli: DcrunArgs, signals: &SignalReceiver) -> Result<u8, CliError> {
     Ok(status)
 }
 
-/// Selects the nodes of `-w`, or else the node of the first rank. A script's step is preferred to the script, because
-/// the step has the ranks.
+/// Selects the hosts on which `dcrun --overlap` runs its command: those of `-w`, or else the host of the first rank. A
+/// script's step is preferred to the script, because the step has the ranks.
 fn select_hosts<'a>(
     jobs: &'a [ExecTargetJob],
     hosts: Option<&String>,
@@ -118,7 +118,8 @@ fn select_hosts<'a>(
     filter::expand_hosts(hosts)?.into_iter().map(of_name).collect()
 }
 
-/// Returns the command's standard input. A background process has none, because reading its terminal would stop it.
+/// Returns the standard input for the command that `dcrun --overlap` runs. If dcrun is in the background there is none,
+/// because reading its terminal would stop it.
 fn command_stdin() -> io::Result<Option<OwnedFd>> {
     if pty::is_enabled() {
         let (reader, mut writer) = io::pipe()?;
@@ -139,7 +140,8 @@ fn command_stdin() -> io::Result<Option<OwnedFd>> {
 
 struct OverlapCommandEnd {
     status: u8,
-    /// True if no further host should run the command: the user sent a signal or closed the output.
+    /// True if the `--overlap` command must not run on the remaining hosts: the user sent a signal or closed the
+    /// output.
     skips_remaining_hosts: bool,
 }
 

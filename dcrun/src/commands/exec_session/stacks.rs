@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, PoisonError};
 
-/// The maximum number of nodes queried at the same time.
+/// The maximum number of nodes that are asked for backtraces at the same time.
 const PARALLEL_NODES_MAX: usize = 128;
 
 pub fn run(

@@ -10,7 +10,7 @@ use dc_model::cluster::cron::NextCronRun;
 use jiff::Timestamp;
 use serde_json::json;
 
-/// The maximum number of upcoming runs shown below the job list.
+/// The maximum number of upcoming runs of recurring jobs that dcqueue shows below its job list.
 const FOOTER_RUNS_MAX: u32 = 5;
 
 const NEXT_RUN_COLUMNS: &[TableColumn<NextCronRun>] = &[
@@ -48,7 +48,8 @@ fn fetch_next_runs(
     Ok(connection.next_runs(uids, count_max)?)
 }
 
-/// Formats the next runs as a footer for the job list. Empty unless that list is filtered by user at most.
+/// Formats the next runs of recurring jobs as a footer for dcqueue's job list. Empty if that list is filtered by job,
+/// name or state, or has custom columns.
 pub(super) fn next_runs_footer(
     cli: &DcqueueCli,
     connection: &mut SchedulerConnection,

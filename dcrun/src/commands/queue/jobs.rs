@@ -18,7 +18,7 @@ fn all_states() -> Vec<&'static str> {
     JobState::all().map(JobState::word).collect()
 }
 
-/// Parses a list of job states. `failed` includes the failures that have their own state.
+/// Parses a comma-separated list of job states. `failed` also selects `out-of-memory`, `node-failed` and `preempted`.
 pub(in crate::commands) fn states(given: &str) -> Result<BTreeSet<String>, CliError> {
     let mut states = filter::words(given, "job", &all_states())?;
     if states.contains(JobEndState::Failed.as_str()) {

@@ -40,7 +40,7 @@ pub struct SlurmOutputFormat<R: 'static> {
     pub columns: Vec<SlurmFormatColumn<R>>,
 }
 
-/// Splits `.12rest` into right alignment, width and the remaining text.
+/// Splits a format specifier such as `.12rest` into its right-alignment flag, its width and the remaining text.
 fn parse_width(text: &str) -> Option<(bool, usize, &str)> {
     let digits = text.strip_prefix('.').unwrap_or(text);
     let (number, rest) = digits.split_at(digits.bytes().take_while(u8::is_ascii_digit).count());

@@ -36,12 +36,12 @@ impl SlurmJobSpec {
     }
 }
 
-/// A filter of job ids, grouped by job. An empty filter accepts all jobs.
+/// A filter of Slurm job, task and step ids, grouped by job. An empty filter accepts all jobs.
 #[derive(Default, Debug)]
 pub struct SlurmJobIdFilter(BTreeMap<u64, Vec<SlurmJobSpec>>);
 
 impl SlurmJobIdFilter {
-    /// Parses lists of ids. The error is the first invalid word.
+    /// Parses lists of Slurm job ids into a filter. The error is the first invalid word.
     pub fn parse<'a>(lists: impl IntoIterator<Item = &'a String>) -> Result<Self, &'a str> {
         let mut ids = Self::default();
         for word in lists.into_iter().flat_map(|list| list.split_whitespace()).flat_map(filter::split_list) {
@@ -51,7 +51,7 @@ impl SlurmJobIdFilter {
         Ok(ids)
     }
 
-    /// Splits the filter into the ids of jobs and tasks, and the ids of steps.
+    /// Splits the filter in two: one with the ids of jobs and tasks, and one with the ids of steps.
     pub fn split_off_steps(&self) -> [Self; 2] {
         let mut both = [Self::default(), Self::default()];
         for id in self.all() {
@@ -60,7 +60,7 @@ impl SlurmJobIdFilter {
         both
     }
 
-    /// Widens the filter to the whole jobs that its ids belong to.
+    /// Returns a filter that accepts every job named in this one, with all its tasks and steps.
     pub fn whole_jobs(&self) -> Self {
         Self(
             self.0
@@ -87,7 +87,7 @@ impl SlurmJobIdFilter {
         self.0.values().flatten()
     }
 
-    /// Returns the accepted subset of a job's tasks, or `None` if nothing of the job is accepted.
+    /// Returns those of a job's array `tasks` that the filter accepts, or `None` if it accepts nothing of the job.
     pub fn accepted_tasks(&self, job: u64, tasks: Option<Array>) -> Option<Option<Array>> {
         let Some(ids) = self.0.get(&job) else { return self.0.is_empty().then_some(tasks) };
         let Some(named) = ids.iter().map(|id| id.tasks.as_ref()).collect::<Option<Vec<_>>>() else {
@@ -111,7 +111,7 @@ impl SlurmJobIdFilter {
     }
 }
 
-/// Returns the task index if the set has exactly one.
+/// Returns the array index of the only task in `tasks`, or `None` unless there is exactly one.
 pub fn single_task_index(tasks: Option<&Array>) -> Option<u32> {
     tasks.filter(|tasks| tasks.count() == 1)?.indices().next()
 }

@@ -23,11 +23,11 @@ pub struct SlurmJobRow {
     pub state: SlurmJobState,
     pub setup: Rc<ClusterInfo>,
     pub unit: SlurmSizeUnit,
-    /// The filter selected individual tasks of this job.
+    /// True if the job id filter selected individual array tasks of this job.
     is_task_selection: bool,
 }
 
-/// Fetches the selected jobs, without steps.
+/// Fetches from the scheduler the jobs that `selection` and `ids` accept, as Slurm's rows, without steps.
 pub fn list(
     connection: &mut SchedulerConnection,
     setup: ClusterInfo,
@@ -60,7 +60,7 @@ pub fn list(
     Ok(jobs)
 }
 
-/// Like [`list`], but omits jobs and tasks that ended longer ago than Slurm's MinJobAge.
+/// Fetches job rows like [`fetch_job_rows`], but omits jobs and tasks that ended longer ago than Slurm's MinJobAge.
 pub fn fetch_recent_jobs(
     connection: &mut SchedulerConnection,
     setup: ClusterInfo,
@@ -74,7 +74,8 @@ pub fn fetch_recent_jobs(
     Ok(jobs)
 }
 
-/// Whether Slurm would still know one of these jobs, or any task of one of these arrays.
+/// Whether any job in `ids`, or any task of an array in `ids`, is unfinished or ended so recently that Slurm would
+/// still list it.
 pub fn is_any_job_known(
     connection: &mut SchedulerConnection,
     setup: ClusterInfo,
@@ -103,7 +104,7 @@ pub fn fetch_accounting_entries(
     Ok(all)
 }
 
-/// Adds the nodes of ended jobs, and the ended tasks of arrays, from the accounting database.
+/// Completes job details from the accounting database: adds the nodes of ended jobs, and the ended tasks of arrays.
 fn add_ended_from_accounting(
     connection: &mut SchedulerConnection,
     details: &mut [JobDetail],
@@ -162,7 +163,8 @@ pub struct SlurmStepRow {
     pub label: String,
 }
 
-/// Returns a step's label: the number of an srun, or `dcrun` and the job id for a dcrun, which has no number.
+/// Returns the part of a step's id after the dot: the step number for an srun, or `dcrun` plus the job id for a dcrun,
+/// which has no step number.
 pub fn step_label(number: Option<u32>, id: u64) -> String {
     number.map_or_else(|| format!("dcrun{id}"), |number| number.to_string())
 }
@@ -189,7 +191,8 @@ pub fn requested_node_count(job: &JobDetail) -> u32 {
     (node_request(job).nodes_min / lanes).max(1)
 }
 
-/// Returns the path of one of a job's standard streams. Placeholders whose values are not known yet stay in it.
+/// Returns the path of a job's stdin, stdout or stderr file. Placeholders of the file name pattern whose values are not
+/// known yet stay in it.
 pub fn stream_path(
     job: &JobDetail,
     task: Option<u32>,
@@ -232,7 +235,7 @@ impl SlurmJobRow {
         slurm::job_id(self.detail.id, self.single_task_index())
     }
 
-    /// The maximum number of concurrent array tasks, if that is fewer than all.
+    /// Returns the array's limit on concurrently running tasks (`%N`), if it is lower than the number of tasks.
     pub fn array_throttle(&self) -> Option<u32> {
         Some(self.detail.ranks)
             .filter(|ranks| self.detail.is_array && *ranks < self.detail.resource_request.scheduling.subtasks)
@@ -306,7 +309,7 @@ impl SlurmJobRow {
             .map_or("", String::as_str)
     }
 
-    /// When the job started or may start; 0 if unknown.
+    /// When the job started or may start, in ms since 1970; 0 if unknown.
     pub fn start_ms(&self) -> u64 {
         match self.run.started_ms {
             0 if self.state.has_ended() => self.run.ended_ms,
@@ -315,7 +318,7 @@ impl SlurmJobRow {
         }
     }
 
-    /// When the job ended or will reach its time limit; 0 if unknown.
+    /// When the job ended or will reach its time limit, in ms since 1970; 0 if unknown.
     pub fn end_ms(&self) -> u64 {
         match (self.run.ended_ms, self.start_ms(), self.detail.limit_ms) {
             (0, 0, _) | (0, _, 0) => 0,
@@ -324,7 +327,8 @@ impl SlurmJobRow {
         }
     }
 
-    /// Since when the job has waited only for cores; 0 while something else blocks it.
+    /// When the job became eligible to run and waited only for cores, in ms since 1970; 0 while something else blocks
+    /// it.
     pub fn eligible_ms(&self) -> u64 {
         let is_blocked = ["JobHeldUser", "JobHeldAdmin", "Dependency", NEVER_SATISFIED, "JobArrayTaskLimit"]
             .contains(&self.reason());

@@ -7,7 +7,7 @@ use super::values::{NULL_TEXT, format_date, format_host_list, format_time_limit,
 use dc_model::cluster::JobAnnotations;
 use dc_model::format::format_clock;
 
-/// The fields that need [`dc_model::cluster::query::detail::Selection::files`].
+/// The squeue fields for which the scheduler must also send a job's files (`JobDetailFilter::include_files`).
 pub const FIELDS_NEEDING_FILES: &[&str] =
     &["Command", "WorkDir", "StdIn", "StdOut", "StdErr", "NumTasks", "cpus-per-task"];
 const NOT_AVAILABLE: &str = "N/A";
@@ -170,7 +170,8 @@ pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field(' ', "tres-per-task", "TRES_PER_TASK", always_not_available),
 ];
 
-/// Returns a numeric sort key for fields whose text does not sort.
+/// Returns a job's numeric sort key for the squeue field with this letter, if that field's text does not sort
+/// correctly.
 pub fn numeric_sort_key(letter: char, job: &SlurmJobRow) -> Option<u64> {
     let late = |ms| if ms == 0 { u64::MAX } else { ms };
     Some(match letter {
@@ -197,7 +198,8 @@ impl SlurmJobRow {
             .unwrap_or_default()
     }
 
-    /// Whether a filter accepts one of the names in a field. A license's `:count` suffix is ignored.
+    /// Whether a comma-separated `filter` accepts one of the names in this job's squeue field `letter`. A license's
+    /// `:count` suffix is ignored.
     pub fn matches_filter(&self, filter: Option<&str>, letter: char) -> bool {
         let accepts = |item: &str| super::filter_accepts(filter, item.split(':').next().unwrap_or_default());
         filter.is_none() || self.field_text(letter).split(',').any(accepts)

@@ -78,14 +78,16 @@ fn run_query_command<C: Parser>(
     dc_cli::finish_command(name, &mut out, ended)
 }
 
-/// Prints one of Slurm's error messages that lack the command's name.
+/// Prints an error without the command's name in front, as Slurm does for some messages, and returns Slurm's error
+/// status.
 pub(super) fn print_unprefixed_error(printer: &mut CommandPrinter<'_>, text: &str) -> Result<u8, CliError> {
     printer.out.flush()?;
     let _ = writeln!(io::stderr(), "{}", escape_controls(text));
     Ok(SLURM_EXIT_ERROR)
 }
 
-/// If `ended` is an outage, prints the lines that `words` returns, and returns its status. Other results pass through.
+/// If `ended` is a scheduler outage, prints the message that `words` builds for it, and returns the exit status that
+/// `words` gives. Other results pass through.
 fn report_outage(
     ended: Result<u8, CliError>,
     printer: &mut CommandPrinter<'_>,
@@ -98,7 +100,8 @@ fn report_outage(
     Ok(status)
 }
 
-/// Makes Slurm's usual outage message: the library call that failed, and why.
+/// Returns a closure that builds Slurm's usual outage message (the library call that failed, and why) and its exit
+/// status.
 fn failed_call_message(call: &str) -> impl FnOnce(SchedulerOutage) -> (String, u8) {
     move |outage| (format!("{call}: {outage}"), SLURM_EXIT_ERROR)
 }
@@ -185,8 +188,8 @@ fn partition_name(queue: &str) -> &str {
     if queue.is_empty() { DEFAULT_PARTITION } else { queue }
 }
 
-/// Runs `show` once, or every `seconds` seconds. An outage is reported as a failure of `call`, and does not end the
-/// repetition.
+/// Runs `show` once, or every `seconds` seconds. A scheduler outage is reported as a failure of the Slurm library call
+/// `call`, and does not end the repetition.
 fn show_once_or_repeat(
     seconds: Option<u32>,
     call: &str,

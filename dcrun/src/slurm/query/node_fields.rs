@@ -12,7 +12,7 @@ use dc_model::syntax::hostlist::natural_sort_key;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-/// Nodes that differ in one of these fields get separate lines.
+/// The sinfo fields by which nodes are grouped: nodes that differ in one of them get separate lines.
 pub const GROUPING_FIELDS: &[&str] = &[
     "Available",
     "DefaultTime",
@@ -31,7 +31,7 @@ pub const GROUPING_FIELDS: &[&str] = &[
     "StateLong",
     "Time",
 ];
-/// Fields that separate nodes only with `--exact`. Otherwise a line shows their range.
+/// The sinfo fields by which nodes are grouped only with `--exact`. Otherwise a line shows their range.
 pub const EXACT_GROUPING_FIELDS: &[&str] = &["Cores", "CPUs", "CPUsLoad", "Memory", "SocketCoreThread"];
 
 pub struct SinfoNode {
@@ -178,7 +178,7 @@ impl SinfoNodeGroup {
         (values().min().unwrap_or(0), values().max().unwrap_or(0))
     }
 
-    /// Formats the group's minimum: `4`, or `4+` if some nodes have more.
+    /// Formats the minimum of `value` over the group's nodes: `4`, or `4+` if some nodes have more.
     fn format_minimum(&self, value: fn(&NodeRow) -> u64) -> String {
         let (min, max) = self.min_and_max(value);
         format!("{min}{}", if min < max { "+" } else { "" })
@@ -188,7 +188,7 @@ impl SinfoNodeGroup {
         self.format_minimum(|row| row.cores.into())
     }
 
-    /// Returns the allocated, idle, other and total counts, of cores or of nodes.
+    /// Counts the group's cores (with `of_cores`) or nodes as sinfo does: allocated, idle, other and total.
     fn counts_by_state(&self, of_cores: bool) -> [String; 4] {
         let mut counts = [0u64; 4];
         for node in &self.nodes {

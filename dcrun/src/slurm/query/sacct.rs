@@ -230,7 +230,7 @@ fn accounted_jobs(
     Ok(entries)
 }
 
-/// Adds entries for the jobs that have not started, which the accounting database lacks.
+/// Adds accounting entries for the jobs that have not started, which the accounting database lacks.
 fn add_unstarted_jobs(entries: &mut Vec<AccountingEntry>, open: &[SlurmJobRow]) {
     let accounted_jobs: BTreeSet<u64> = entries.iter().map(|entry| entry.id).collect();
     entries.extend(open.iter().filter(|job| !accounted_jobs.contains(&job.detail.id)).map(entry_from_job));
@@ -266,7 +266,7 @@ fn entry_from_job(job: &SlurmJobRow) -> AccountingEntry {
 
 type StepEntriesByTask = BTreeMap<(u64, Option<u32>), Vec<AccountingEntry>>;
 
-/// Fetches the steps of each job or task, in order.
+/// Fetches the accounting entries of the steps of each job or array task, in order of their ids.
 fn fetch_step_entries(
     connection: &mut SchedulerConnection,
     rows: &[SacctRow],
@@ -324,7 +324,7 @@ fn expand_with_steps(mut job: SacctRow, steps: Vec<AccountingEntry>) -> Vec<Sacc
     rows
 }
 
-/// Whether a job that is in the state `now` was in the state `wanted` at some time of the window.
+/// Whether a job, currently in state `now`, was in state `wanted` at some time between `from` and `until`.
 fn was_in_state(
     wanted: SlurmJobState,
     entry: &AccountingEntry,
@@ -358,7 +358,8 @@ impl SacctCli {
         if given.is_empty() { default_fields() } else { given.join(",") }
     }
 
-    /// Returns the start and end of the time window, in ms. Slurm's defaults depend on `-j` and `-s`.
+    /// Returns the start and end of the time window that sacct lists, in ms. As in Slurm, the defaults depend on `-j`
+    /// and `-s`.
     fn time_window(&self, now: &Zoned) -> Result<(u64, u64), CliError> {
         let ms = |given: &str| {
             let at = parse_slurm_time(given, now)

@@ -15,7 +15,8 @@ use dc_model::job::Array;
 use dc_model::{GresCounts, slurm};
 use std::rc::Rc;
 
-/// Fields that the accounting database lacks. They are empty or less exact once the scheduler has forgotten a job.
+/// The sacct fields that the accounting database lacks. They are empty or less exact once the scheduler has forgotten a
+/// job.
 pub const FIELDS_NEEDING_SCHEDULER: &[&str] = &["AllocTRES", "Priority", "ReqCPUS", "ReqTRES"];
 pub const FIELDS_NEEDING_FILES: &[&str] = &["StdErr", "StdIn", "StdOut", "WorkDir"];
 
@@ -59,7 +60,8 @@ impl SacctRow {
         if self.step.is_some() { text.to_string() } else { String::new() }
     }
 
-    /// Formats the squeue field with this letter.
+    /// Formats the job's squeue field with this letter for sacct. Empty for a step, or if the scheduler does not list
+    /// the job.
     fn squeue_field(&self, letter: char) -> String {
         self.only_for_job(
             self.job
@@ -132,7 +134,7 @@ impl SacctRow {
         if started_ms > 0 { started_ms } else { ended_ms.min(now) }.saturating_sub(submitted_ms)
     }
 
-    /// The steps of a job that was stopped count as cancelled.
+    /// Whether this row is a step of a job that was cancelled or timed out. Such steps are shown as cancelled.
     fn is_stopped_step(&self) -> bool {
         self.step.is_some() && [CANCELLED, TIMEOUT].contains(&self.state)
     }
@@ -157,7 +159,7 @@ fn node_list(row: &SacctRow) -> String {
     values::text_or(&values::format_host_list(row.entry.nodelist.split_terminator(',')), "None assigned")
 }
 
-/// The empty value of a field that dc does not measure.
+/// Returns the empty text shown for an sacct field that dc does not measure.
 fn not_measured(_: &SacctRow) -> String {
     String::new()
 }

@@ -241,7 +241,8 @@ impl ScancelCli {
                 .any(|it| it.is_some())
     }
 
-    /// Whether Slurm's scancel would cancel without listing the jobs first.
+    /// Whether the command line has only job ids (no filter, signal or step), so that Slurm's scancel would cancel
+    /// without listing the jobs first.
     fn has_only_job_ids(&self) -> bool {
         !self.has_filter() && self.signal.is_none() && self.jobs.iter().all(|list| !list.contains('.'))
     }
@@ -260,7 +261,7 @@ impl ScancelCli {
         self.full |= is_set("SCANCEL_FULL");
     }
 
-    /// Signals scripts and steps. Without a signal, cancels the steps.
+    /// Sends `signal` to the selected jobs' scripts and steps. Without a signal, cancels the steps.
     fn signal_jobs(
         &self,
         connection: &mut SchedulerConnection,

@@ -21,7 +21,7 @@ use dc_model::syntax::{hostlist, timespec};
 const INVALID_JOB_ID_MESSAGE: &str = "Invalid job id specified";
 /// Slurm's message for any job change that its controller has not answered.
 const UNANSWERED_CHANGE_MESSAGE: &str = "Unexpected message received";
-/// The subcommands, in the order in which abbreviations are tried.
+/// scontrol's subcommands, in the order in which abbreviations are tried.
 const SCONTROL_COMMANDS: &[&str] = &[
     "show",
     "hold",
@@ -108,7 +108,8 @@ pub fn run(cli: ScontrolCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     }
 }
 
-/// Formats Slurm's lines for jobs that an outage left unchanged. `more` follows each line.
+/// Formats Slurm's error line for each job in `words` that a scheduler outage left unchanged. The text `more` follows
+/// each line.
 fn outage_lines(words: &[String], more: &str) -> String {
     let jobs = words.iter().flat_map(|list| filter::split_list(list));
     let jobs = jobs.map(|word| word.split_once('=').map_or(word, |(_, value)| value));
@@ -135,7 +136,8 @@ fn show_hosts(entity: &str, given: Option<String>, printer: &mut CommandPrinter<
     Ok(0)
 }
 
-/// Resolves a relative time limit (`+TIME` or `-TIME`) to `MINUTES:SECONDS`.
+/// Applies a relative time limit (`+TIME` or `-TIME`) to the job's current limit, and returns the result as
+/// `MINUTES:SECONDS`. Other values are returned unchanged.
 fn resolve_relative_limit(job: &SlurmJobRow, value: &str) -> Result<String, String> {
     let Some(span) = value.strip_prefix(['+', '-']) else { return Ok(value.to_owned()) };
     let ms = timespec::parse(span).map_err(|error| error.to_string())?.map_or(0, |span| span.ms);
@@ -148,7 +150,7 @@ fn resolve_relative_limit(job: &SlurmJobRow, value: &str) -> Result<String, Stri
 }
 
 impl ScontrolCli {
-    /// Sends one request. `call` is Slurm's name for it in an outage message.
+    /// Sends one request to the scheduler. `call` is the Slurm call that an outage message names.
     fn send_request(
         &self,
         printer: &mut CommandPrinter<'_>,
@@ -401,7 +403,8 @@ impl ScontrolCli {
     }
 }
 
-/// Changes the jobs that one argument selects. Returns the reasons why some were not changed.
+/// Sends the scheduler a change for each job that one scontrol argument selects. Returns the reasons why some were not
+/// changed.
 fn apply_change(
     connection: &mut SchedulerConnection,
     jobs: &[SlurmJobRow],

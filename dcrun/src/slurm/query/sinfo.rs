@@ -13,7 +13,7 @@ use dc_cli::CliError;
 use dc_model::syntax::escape::escaped;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// State names that filters accept besides [`SLURM_NODE_STATES`].
+/// The node state names that `sinfo --states` accepts besides [`SLURM_NODE_STATES`].
 const EXTRA_FILTER_STATES: &[&str] = &[
     "cloud",
     "comp",
@@ -205,7 +205,7 @@ impl SinfoCli {
         Ok(0)
     }
 
-    /// Groups the nodes whose lines would be identical.
+    /// Groups the nodes whose sinfo lines would be identical.
     fn group_nodes(
         &self,
         partitions: Vec<SinfoNodeGroup>,

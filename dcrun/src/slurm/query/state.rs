@@ -33,7 +33,7 @@ pub const TIMEOUT: SlurmJobState = state("TIMEOUT", "TO", &["timeout"], Some("Ti
 pub const OUT_OF_MEMORY: SlurmJobState =
     state("OUT_OF_MEMORY", "OOM", &["out-of-memory"], Some("OutOfMemory"));
 
-/// All Slurm job states. Filters also accept those that no dc job can have.
+/// All Slurm job states, including those that no dc job can have, because state filters accept them too.
 const ALL_JOB_STATES: &[SlurmJobState] = &[
     PENDING,
     RUNNING,

@@ -34,7 +34,7 @@ pub fn exported_environment(
     vars.into_iter().collect()
 }
 
-/// Splits a list at the commas outside quotes. The quotes are kept.
+/// Splits the value of `--export` at the commas outside quotes. The quotes are kept.
 pub fn items(list: &str) -> Vec<&str> {
     let mut quote = None;
     let separates = |c| {
@@ -46,7 +46,7 @@ pub fn items(list: &str) -> Vec<&str> {
     list.split(separates).collect()
 }
 
-/// Returns the variables of the user's login shell on this host, or none if the shell fails.
+/// Returns the environment that the user's login shell sets up on this host; empty if the shell fails.
 fn login_shell_variables(own: &ExportedVariables) -> ExportedVariables {
     const ENV_START_MARKER: &[u8] = b"login";
     let user = nix::unistd::User::from_uid(nix::unistd::getuid()).ok().flatten();

@@ -160,7 +160,7 @@ fn resolve_script_path(given: &OsString) -> PathBuf {
     elsewhere.find(|file| file.is_file()).unwrap_or_else(|| here.clone())
 }
 
-/// Returns the words of the script's directive lines.
+/// Returns the option words of the script's `#SBATCH` and `#DC` lines, after checking that each line parses.
 fn directive_words(command: &mut Command, script: &BatchScript) -> Result<Vec<String>, CliError> {
     let checked = script.directive_words(true, |_: DirectivePrefix, words| {
         let matches =

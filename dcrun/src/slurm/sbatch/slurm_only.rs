@@ -10,7 +10,7 @@ use dc_sys::files::escaped;
 enum OptionArity {
     NoValue,
     Value,
-    /// An optional value, accepted only after `=`.
+    /// The option takes an optional value, accepted only after `=`.
     Optional,
 }
 
@@ -92,7 +92,8 @@ pub fn clap_args() -> impl Iterator<Item = Arg> {
     })
 }
 
-/// Reads `--nodefile` and rejects unsupported options. Returns a warning for options without effect.
+/// Applies sbatch's `--nodefile` and rejects the sbatch options that dc does not support. Returns a warning for options
+/// without effect.
 pub fn check_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result<Vec<String>, CliError> {
     let given = |wanted: SbatchOptionSupport| {
         let named = SLURM_ONLY_OPTIONS

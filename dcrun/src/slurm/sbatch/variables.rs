@@ -2,12 +2,14 @@
 
 use std::ffi::OsString;
 
-/// Options whose variable is `SBATCH_` and their name in capitals.
+/// The sbatch options with a value that can be set by an environment variable named `SBATCH_` plus the option's name in
+/// capitals.
 const VALUE_OPTIONS: &str = "account acctg-freq batch clusters constraint container core-spec cpus-per-gpu distribution \
     error export gpu-bind gpu-freq gpus gpus-per-node gpus-per-task gres gres-flags hint input job-name mem-bind \
     mem-per-cpu mem-per-gpu network open-mode output partition power profile qos reservation signal thread-spec \
     threads-per-core wckey";
-/// Options without a value whose variable is `SBATCH_` and their name in capitals.
+/// The sbatch options without a value that can be set by an environment variable named `SBATCH_` plus the option's name
+/// in capitals.
 const FLAG_OPTIONS: &str = "exclusive ignore-pbs no-kill no-requeue overcommit requeue spread-job wait";
 const IRREGULAR_VARIABLES: [(&str, &str); 5] = [
     ("SLURM_CLUSTERS", "clusters"),
@@ -17,7 +19,7 @@ const IRREGULAR_VARIABLES: [(&str, &str); 5] = [
     ("SBATCH_TIMELIMIT", "time"),
 ];
 
-/// Converts the variables that are set into command-line words.
+/// Converts the `SBATCH_*` environment variables that are set into the equivalent command-line options.
 pub fn option_words(var: impl Fn(String) -> Option<OsString>) -> Vec<OsString> {
     let named =
         |option: &'static str| (format!("SBATCH_{}", option.to_uppercase().replace('-', "_")), option);

@@ -8,7 +8,7 @@ use dc_model::GresCounts;
 use dc_model::cluster::StepRequest;
 use dc_model::node::gres::GPU;
 
-/// The maximum number of GPU masks per node. The masks repeat for further tasks.
+/// The maximum number of `--gpu-bind` masks per node. With more tasks, the masks repeat.
 const GPU_MASKS_MAX: u32 = 4096;
 
 /// Derives `-n` from `--ntasks-per-gpu` and `-c` from `--cpus-per-gpu`, unless they are already set.

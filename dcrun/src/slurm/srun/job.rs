@@ -6,7 +6,7 @@ use dc_model::slurm;
 use dc_model::syntax::hostlist;
 
 const NODES_MAX: usize = 1 << 16;
-/// The variables that list the job's nodes and their cores.
+/// The environment variables that list the enclosing job's nodes and the cores on each.
 pub const REQUIRED_VARIABLES: [&str; 2] = ["DC_JOB_NODELIST", "SLURM_JOB_CPUS_PER_NODE"];
 
 #[derive(Clone, Default, Debug)]
@@ -25,7 +25,7 @@ pub struct EnclosingJob {
 }
 
 impl EnclosingJob {
-    /// Reads the job from the environment. The error is a one-line message.
+    /// Reads the enclosing job's nodes, cores and task counts from the environment. The error is a one-line message.
     pub fn from_env(process_env: &ProcessEnv, rows: &[NodeRow]) -> Result<Self, String> {
         let text = |name: &str| process_env.var(name).and_then(|it| it.to_str());
         let number = |name: &str| text(name)?.parse::<u32>().ok().filter(|number| *number > 0);

@@ -131,7 +131,8 @@ fn explicit_job_id(cli: &SrunCli, process_env: &ProcessEnv) -> Result<Option<u64
     id.map(Some).ok_or_else(|| bad_option_error(format!("Invalid job id {}", given.escape_debug())))
 }
 
-/// Returns the options of the job that srun creates for its step, and removes the job-only ones from the step's.
+/// Returns the options for the job that srun creates when it runs outside any job, and removes from `cli` those that
+/// apply to that job but not to its step.
 fn split_off_job_options(cli: &mut SrunCli) -> crate::commands::batch::options::BatchOptions {
     let mut job = cli.options.clone();
     let program = std::path::Path::new(&cli.command[0]).file_name().unwrap_or_default();

@@ -2,8 +2,8 @@
 
 use dc_model::job::Array;
 
-/// Builds the script for `tasks` tasks. The script's arguments are appended to each program's. The error is a one-line
-/// message.
+/// Builds the shell script that runs each of `tasks` tasks' program from a `--multi-prog` file. The script's arguments
+/// are appended to each program's. The error is a one-line message.
 pub fn script(file: &str, tasks: u32) -> Result<String, String> {
     let (mut script, mut is_given) = ("case $SLURM_PROCID in\n".to_owned(), vec![false; tasks as usize]);
     for line in
@@ -25,7 +25,7 @@ pub fn script(file: &str, tasks: u32) -> Result<String, String> {
     }
 }
 
-/// Splits at spaces outside of single quotes, and quotes each word for a shell.
+/// Splits a command at spaces outside single quotes, and quotes each word for a shell.
 fn quoted_words(command: &str) -> Vec<String> {
     let mut is_quoted = false;
     let separates = |c: char| {

@@ -73,7 +73,8 @@ pub struct SrunCli {
     pub command: Vec<OsString>,
 }
 
-/// Options that only tune Slurm's internals and are ignored: name, letter, and whether they take a value.
+/// The srun options that only tune Slurm's internals and are ignored, each as its name, its letter, and whether it
+/// takes a value.
 const IGNORED_OPTIONS: [(&str, Option<char>, bool); 5] = [
     ("disable-status", Some('X'), false),
     ("msg-timeout", None, true),
@@ -93,7 +94,8 @@ const UNSUPPORTED_OPTIONS: [&str; 9] = [
     "test-only",
 ];
 
-/// Variables that set an option's value. Those for the job's tasks and nodes are read in `job.rs`.
+/// The environment variables that set the value of an srun option, each with that option. Those for the job's tasks and
+/// nodes are read in `job.rs`.
 const OPTION_VARIABLES: [(&str, &str); 13] = [
     ("SLURM_CPU_BIND", "cpu-bind"),
     ("SLURM_DISTRIBUTION", "distribution"),
@@ -109,7 +111,7 @@ const OPTION_VARIABLES: [(&str, &str); 13] = [
     ("SRUN_CPUS_PER_TASK", "cpus-per-task"),
     ("SRUN_EXPORT_ENV", "export"),
 ];
-/// Variables that apply only when srun creates a new job.
+/// The environment variables that set an srun option only when srun creates a new job, each with that option.
 const NEW_JOB_VARIABLES: [(&str, &str); 8] = [
     ("SLURM_ACCOUNT", "account"),
     ("SLURM_CONSTRAINT", "constraint"),
@@ -129,8 +131,8 @@ const FLAG_VARIABLES: [(&str, &str); 6] = [
     ("SLURM_UNBUFFEREDIO", "unbuffered"),
 ];
 
-/// Parses the variables and then the command line. Returns the options and warnings, or `None` after printing help or
-/// the version.
+/// Parses srun's options from its environment variables and then its command line. Returns the options and warnings, or
+/// `None` after printing help or the version.
 pub fn parse_srun_options(
     typed: impl IntoIterator<Item = OsString>,
     var: impl Fn(&str) -> Option<String>,

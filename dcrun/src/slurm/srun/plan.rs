@@ -17,7 +17,8 @@ pub struct SrunStepPlan {
     /// The number of cores per task.
     pub cores_per_task: u32,
     pub nodes: NodeRequest,
-    /// The plane size of the task distribution, as in `StepRequest`.
+    /// How many consecutive tasks go to each node in turn (`-m plane=SIZE`): 0 for a block distribution, 1 for a cyclic
+    /// one.
     pub plane: u32,
     /// How tasks are distributed over the NUMA domains of a node.
     pub distribution: RankDistribution,
@@ -26,7 +27,8 @@ pub struct SrunStepPlan {
 }
 
 impl SrunStepPlan {
-    /// Computes the step's plan. The error is a one-line message.
+    /// Computes the tasks, nodes and cores of an srun step from its options and its job. The error is a one-line
+    /// message.
     pub fn new(cli: &SrunCli, job: &EnclosingJob) -> Result<Self, String> {
         let options = &cli.options;
         let (tasks, asked_nodes, warning) = task_and_node_counts(cli, job)?;
@@ -72,7 +74,8 @@ impl SrunStepPlan {
         self.tasks_per_node().into_iter().max().unwrap_or(1)
     }
 
-    /// Parses `--cpu-bind`. Slurm's CPUs are cores here, and its lists restart on each node.
+    /// Parses srun's `--cpu-bind` for this step. Slurm's CPUs are cores here, and a `map_cpu` or `mask_cpu` list
+    /// restarts on each node.
     pub fn binding(&self, given: Option<&str>) -> Result<bind::CpuBindOption, String> {
         let Some(given) = given else { return Ok(bind::CpuBindOption::default()) };
         let known = given.replace("rank_ldom", "ldoms").replace("rank", "cores");
@@ -126,8 +129,8 @@ fn task_and_node_counts(cli: &SrunCli, job: &EnclosingJob) -> Result<(u32, u32, 
     Ok((tasks, nodes.min(tasks), (tasks < min).then(warning)))
 }
 
-/// Returns the nodes from which the scheduler picks `count`, in the job's order. The nodes of `-w` are all used, unless
-/// there are more than `count`.
+/// Returns the job's nodes from which the scheduler picks `count` for the step, in the job's order. The nodes of `-w`
+/// are all used, unless there are more than `count`.
 fn candidate_nodes<'a>(
     cli: &SrunCli,
     job: &'a EnclosingJob,

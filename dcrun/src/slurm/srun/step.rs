@@ -34,7 +34,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 /// steps.
 const MPI_DAEMONS: [&str; 5] = ["orted", "prted", "hydra_pmi_proxy", "hydra_bstrap_proxy", "pmi_proxy"];
 
-/// Builds a step of the job with this `SLURM_JOB_ID`.
+/// Builds the dc job that runs an srun step inside the job whose `SLURM_JOB_ID` is `id`.
 pub fn build_step_job(
     mut cli: SrunCli,
     id: u64,
