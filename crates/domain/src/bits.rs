@@ -13,7 +13,7 @@ pub(super) struct BitMask {
     bytes: Vec<u8>,
 }
 
-/// The bits of `columns` (not empty, within one word) in a word whose highest bit is column `first`.
+/// Returns a bit mask for `columns` (not empty, within one word) in a word whose highest bit is column `first`.
 fn column_bits(first: u64, columns: &Range<u64>) -> u64 {
     let from = columns.start.saturating_sub(first).min(64) as u32;
     let to = columns.end.saturating_sub(first).min(64) as u32;
@@ -103,7 +103,8 @@ impl BitMask {
         })
     }
 
-    /// The words that contain `columns`, each with its first column, and other bits cleared.
+    /// Iterates over the 64-bit words of row `y` that contain `columns`, each with its first column, and with the bits
+    /// of other columns cleared.
     fn words(&self, y: u32, columns: Range<u32>) -> impl Iterator<Item = (u64, u64)> + '_ {
         let wide = u64::from(columns.start)..u64::from(columns.end);
         let words = if columns.is_empty() { 0..0 } else { columns.start / 64..columns.end.div_ceil(64) };

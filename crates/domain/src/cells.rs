@@ -71,7 +71,7 @@ impl WeightCollector {
 }
 
 impl CellCollector {
-    /// A collector for explicitly requested weights; fractions are scaled.
+    /// Creates a collector for cell weights that the user has requested explicitly; fractional values are scaled.
     pub(super) fn weights(nx: u32, ny: u32, condition: Option<CellCondition>) -> Result<Self, DomainError> {
         let weights = WeightGrid::zeroed(nx, ny)?;
         Ok(Self::Weights(WeightCollector {

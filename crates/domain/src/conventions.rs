@@ -93,7 +93,8 @@ impl CfConventions {
     }
 }
 
-/// Returns a warning if a packed variable's valid range looks like unpacked values, which readers do not treat it as.
+/// Returns a warning if a packed NetCDF variable's valid range seems to be given in unpacked values, because readers do
+/// not interpret it that way.
 #[must_use]
 pub fn packed_limits_warning(variable: &NetCdfVariable) -> Option<String> {
     let is_float = |kind| matches!(kind, NetCdfType::Float | NetCdfType::Double);
@@ -114,7 +115,7 @@ pub fn packed_limits_warning(variable: &NetCdfVariable) -> Option<String> {
     ))
 }
 
-/// Whether a variable of this type can store the number.
+/// Whether a NetCDF variable of type `kind` can store `number`.
 fn can_represent(kind: NetCdfType, number: f64) -> bool {
     let count = 2f64.powi(8 * i32::from(kind.bytes()));
     let least = if kind.unsigned() == kind { 0.0 } else { -count / 2.0 };

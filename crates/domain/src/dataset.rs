@@ -5,7 +5,7 @@ use super::{CellInterpretation, Domain, DomainError, DomainSelection};
 use crate::formats::netcdf;
 use crate::netcdf::{NetCdfHeader, NetCdfVariable};
 
-/// The most bytes that are read at once.
+/// The maximum number of bytes read from a dataset at once.
 pub(super) const READ_CHUNK_BYTES: u64 = 1 << 20;
 
 pub trait ArrayDataset: std::fmt::Debug {
@@ -22,7 +22,8 @@ pub trait ArrayDataset: std::fmt::Debug {
 }
 
 impl Domain {
-    /// Reads the selected variable. Returns the selection completed by its name.
+    /// Reads a domain from the selected variable of a dataset. Also returns the selection, completed by the variable's
+    /// name.
     ///
     /// # Errors
     /// When there is no such grid, or it cannot be read.

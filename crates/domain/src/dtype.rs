@@ -34,7 +34,7 @@ impl Dtype {
     pub const ALL: [Self; 10] =
         [Self::U1, Self::I1, Self::U2, Self::I2, Self::U4, Self::I4, Self::U8, Self::I8, Self::F4, Self::F8];
 
-    /// Converts the type's number in the file or in the C interface.
+    /// The value type with this number in a result file or in the C interface.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|dtype| *dtype as u8 == number)
@@ -119,7 +119,7 @@ impl Layout {
     /// All layouts, in the order of their numbers.
     pub const ALL: [Self; 3] = [Self::Effective, Self::Block, Self::Bytes];
 
-    /// Converts the layout's number in the file or in the C interface.
+    /// The layout with this number in a result file or in the C interface.
     #[must_use]
     pub fn from_number(number: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|layout| *layout as u8 == number)

@@ -117,12 +117,12 @@ pub enum DomainError {
     /// No variable could be selected.
     #[error("the NetCDF file {what}; give one as FILE:VARIABLE: {names}")]
     NoVariable {
-        /// Why, as the end of a sentence.
+        /// Why no variable could be selected, worded as the end of a sentence.
         what: String,
         /// Possible variables with their axes.
         names: String,
     },
-    /// A name that would be read back as a condition or an index.
+    /// A variable's name that would be parsed as a condition or an index when the selection is read back.
     #[error(
         "the name of the variable {} looks like a condition; add one, as in FILE:{}:!=0",
         escaped(name),
@@ -133,7 +133,7 @@ pub enum DomainError {
     VariableAxes {
         /// The variable's name and axes.
         variable: String,
-        /// Too many or too few axes, and the remedy.
+        /// Says whether the variable has too many or too few axes, and gives the remedy.
         what: String,
     },
     #[error("{variable} has fewer axes than the {given} indices that were given")]

@@ -28,13 +28,13 @@ pub enum OutputVariableSource {
 }
 
 impl NetCdfOutputLayout {
-    /// A grid without coordinates.
+    /// The layout of a NetCDF result file for a grid without coordinates.
     #[must_use]
     pub fn for_plain_grid(nx: u32, ny: u32) -> Self {
         Self::with_header(NetCdfHeader::new([("y", ny.into()), ("x", nx.into())]), vec![0, 1])
     }
 
-    /// A mesh without coordinates.
+    /// The layout of a NetCDF result file for a mesh without coordinates.
     #[must_use]
     pub fn for_plain_mesh(cells: u32) -> Self {
         Self::with_header(NetCdfHeader::new([("cell", cells.into())]), vec![0])
@@ -45,7 +45,7 @@ impl NetCdfOutputLayout {
         Self { header, sources: Vec::new(), axes, attributes: Vec::new() }
     }
 
-    /// A grid with the centres of its cells as coordinates.
+    /// The layout of a NetCDF result file for a grid, with the centres of its cells as coordinates.
     #[must_use]
     pub fn for_georeferenced_grid(nx: u32, ny: u32, map: &GeoReference) -> Self {
         let text = NetCdfAttribute::from_text;
@@ -80,7 +80,7 @@ impl NetCdfOutputLayout {
         frame
     }
 
-    /// This name, or the first of `name_2`, `name_3` … that no variable or dimension has.
+    /// Returns `name`, or else the first of `name_2`, `name_3` … that no variable or dimension has.
     #[must_use]
     pub fn unused_name(&self, name: &str) -> String {
         // A variable with a dimension's name would be its coordinate.

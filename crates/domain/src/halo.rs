@@ -31,7 +31,7 @@ pub struct HaloBlock {
 impl HaloSpec {
     pub const NONE: Self = Self { width: 0, periodic: PeriodicAxes { x: false, y: false } };
 
-    /// Widens a block of a grid of `nx` × `ny` cells.
+    /// Widens a block by the halo, in a grid of `nx` × `ny` cells.
     #[must_use]
     pub fn expand_block(self, block: GridBlock, nx: u32, ny: u32) -> HaloBlock {
         let widen = |from: u32, to: u32, side: u32, is_periodic: bool| {

@@ -7,7 +7,7 @@ use super::{CellCondition, DomainError};
 #[derive(Debug)]
 pub(super) struct LevelCounter {
     condition: Option<CellCondition>,
-    /// Levels with a value; with a condition, those that meet it.
+    /// For each column of cells, the number of levels that have a value; with a condition, of those that meet it.
     present: WeightGrid,
     not_zero: WeightGrid,
     has_missing: bool,

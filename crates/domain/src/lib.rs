@@ -138,7 +138,7 @@ impl Domain {
         Self::from_weight_grid(nx, ny, WeightGrid::Narrow(weights))
     }
 
-    /// The number of weights must be that of the grid's cells.
+    /// Creates a domain from a grid of weights, which must have one weight for each cell.
     fn from_weight_grid(nx: u32, ny: u32, weights: WeightGrid) -> Result<Self, DomainError> {
         let (effective_cells, cost) = weights.totals()?;
         if effective_cells == 0 {

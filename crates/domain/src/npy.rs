@@ -8,10 +8,10 @@ pub const NPY_MAGIC: &[u8; 6] = b"\x93NUMPY";
 pub const DIMENSIONS_MAX: usize = 32;
 /// The number of bytes that [`prefix_bytes`] needs.
 pub const MAGIC_AND_VERSION_BYTES: usize = 8;
-/// Longest dictionary accepted. Arrays of plain numbers need some eighty bytes.
+/// The maximum length of the dictionary in an `.npy` header, in bytes. Arrays of plain numbers need some eighty.
 const DICTIONARY_BYTES_MAX: u32 = 64 << 10;
 
-/// Why a header is invalid, or not that of an array of plain numbers.
+/// Why an `.npy` header is invalid, or not that of an array of plain numbers.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum NpyHeaderError {
     #[error("is not an .npy file: its magic bytes are missing")]
@@ -77,7 +77,7 @@ impl NpyDtype {
     }
 }
 
-/// The array's description from the header.
+/// The description of an array in an `.npy` header.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NpyHeader {
     /// The type as written in the header.
@@ -87,7 +87,7 @@ pub struct NpyHeader {
     pub shape: Vec<u64>,
 }
 
-/// The number of bytes before the dictionary.
+/// The number of bytes before the dictionary of an `.npy` header, given the file's first bytes.
 pub fn prefix_bytes(first: &[u8; MAGIC_AND_VERSION_BYTES]) -> Result<usize, NpyHeaderError> {
     let [magic @ .., major, minor] = first;
     if magic != NPY_MAGIC {
@@ -100,7 +100,7 @@ pub fn prefix_bytes(first: &[u8; MAGIC_AND_VERSION_BYTES]) -> Result<usize, NpyH
     }
 }
 
-/// The length of the dictionary, from the bytes before it.
+/// Reads the length of an `.npy` header's dictionary from the bytes before it.
 pub fn dictionary_bytes(prefix: &[u8]) -> Result<usize, NpyHeaderError> {
     let length = prefix.get(MAGIC_AND_VERSION_BYTES..).unwrap_or_default();
     let length = length.iter().rev().fold(0u32, |all, byte| all << 8 | u32::from(*byte));
@@ -116,7 +116,7 @@ impl NpyHeader {
     }
 }
 
-/// Parses the dictionary of a header.
+/// Parses the Python dictionary in an `.npy` header.
 struct NpyDictParser<'a> {
     rest: &'a [u8],
 }

@@ -36,7 +36,7 @@ impl DomainReader {
         Self { meaning, selection, len_bytes, state: DomainReaderState::Detecting(Vec::new()) }
     }
 
-    /// Processes the next bytes.
+    /// Processes the next bytes of the domain's file.
     ///
     /// # Errors
     /// The first error that can be detected so far.
@@ -62,7 +62,7 @@ impl DomainReader {
         }
     }
 
-    /// Returns the domain, after the last bytes, and the selection completed by the name of the variable.
+    /// Returns the domain once the whole file has been pushed, with the selection completed by the variable's name.
     ///
     /// # Errors
     /// Errors that concern the file as a whole.

@@ -48,7 +48,7 @@ const VALID_KEYWORD: &str = "valid";
 /// Why a selection is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum DomainSelectionError {
-    /// A shell takes an unquoted `>0` as a redirection.
+    /// A part of the selection is empty, for example because a shell took an unquoted `>0` as a redirection.
     #[error("nothing follows the last colon; a condition must be quoted, as in 'FILE:VARIABLE:>0'")]
     EmptyPart,
     #[error("'{}' is not a condition; examples: '<0', '<=0', '>0', '>=0', '=1', '!=1' and 'valid'", escaped(.0))]
@@ -118,7 +118,7 @@ impl CellCondition {
         }
     }
 
-    /// Rounds the limit to 32 bits, so that a single-precision 0.1 in a file matches `=0.1`.
+    /// Rounds the condition's limit to 32 bits, so that a single-precision 0.1 in a file matches `=0.1`.
     #[must_use]
     pub fn in_single_precision(self) -> Self {
         match self {

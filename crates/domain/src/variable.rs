@@ -5,7 +5,7 @@ use crate::netcdf::{NetCdfHeader, NetCdfType, NetCdfVariable};
 use dc_model::syntax::escape::escaped;
 use std::collections::BTreeSet;
 
-/// The most names that a message lists.
+/// The maximum number of variable names that an error message lists.
 const LISTED_NAMES_MAX: usize = 12;
 
 /// A grid within a variable: the position of a cell is `begin + y * row_bytes + x * cell_bytes`.
@@ -80,7 +80,7 @@ fn names_in_attributes(header: &NetCdfHeader) -> BTreeSet<String> {
     pointers.filter_map(|attribute| attribute.text()).flat_map(names).collect()
 }
 
-/// Whether a variable has latitudes or longitudes, perhaps of each cell.
+/// Whether a variable holds latitudes or longitudes, possibly one for each cell.
 pub(super) fn is_coordinate(variable: &NetCdfVariable) -> bool {
     let units = variable.attribute_text("units");
     let direction = units.strip_prefix("degrees").or(units.strip_prefix("degree")).unwrap_or_default();
@@ -148,8 +148,8 @@ pub(super) fn apply_indices<'a>(
     Ok((axes, begin))
 }
 
-/// Locates the grid in a variable. Indices fix the first axes. Of the others, those of length 1 are dropped; two must
-/// remain, or three with levels.
+/// Locates the grid's values within a NetCDF variable. The selection's indices fix the first axes. Of the others, those
+/// of length 1 are dropped; two must remain, or three with levels.
 pub(super) fn locate_grid(
     header: &NetCdfHeader,
     variable: &NetCdfVariable,

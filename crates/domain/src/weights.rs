@@ -21,7 +21,7 @@ pub enum RowWeights<'a> {
 }
 
 impl WeightGrid {
-    /// All weights 0; an error when there is not enough memory.
+    /// Creates a grid in which all weights are 0; an error when there is not enough memory.
     pub(super) fn zeroed(nx: u32, ny: u32) -> Result<Self, DomainError> {
         Ok(Self::Narrow(try_zeroed_vec(u64::from(nx) * u64::from(ny))?))
     }

@@ -14,7 +14,7 @@ pub(crate) enum WorkerOutputError {
     Malformed(ItemProtocolError),
 }
 
-/// Forwards the complete answers and notes in a worker's output to the dispatcher.
+/// Forwards the complete answers in a worker's output, and its notes to the calling program, to dcrun's dispatcher.
 pub(crate) fn forward_answers(
     format: ItemFormat,
     id: u32,

@@ -5,7 +5,7 @@ use crate::frame::{self, ItemFrame};
 use std::ops::Range;
 use std::rc::Rc;
 
-/// Lines are counted in blocks of this size, which is faster than finding each.
+/// The size of the blocks in which lines are counted, which is faster than finding each line's end.
 const BLOCK_BYTES: usize = 512;
 
 /// Consecutively numbered items or answers. Batches split from one another share a buffer.
@@ -19,12 +19,13 @@ pub struct ItemBatch {
 }
 
 impl ItemBatch {
-    /// `bytes` must be `count` whole lines or frames.
+    /// Creates a batch of items numbered from `first`. `bytes` must be `count` whole lines or frames.
     pub(crate) fn new(format: ItemFormat, first: u64, count: u64, bytes: &[u8]) -> Self {
         Self { first, count, format, buffer: bytes.into(), range: 0..bytes.len() }
     }
 
-    /// `None` unless `bytes` are one or more whole lines, or frames of this kind that are numbered from `first`.
+    /// Parses a batch of items; `None` unless `bytes` are one or more whole lines, or frames of this kind that are
+    /// numbered from `first`.
     pub(crate) fn parse(format: ItemFormat, kind: u8, first: u64, bytes: &[u8]) -> Option<Self> {
         let (count, length) = measure_items(format, bytes, kind, first, u64::MAX);
         let is_whole = count > 0 && length == bytes.len() && first.checked_add(count).is_some();
@@ -95,7 +96,7 @@ pub(crate) fn measure_items(
     (count, memchr::memrchr(b'\n', bytes).map_or(0, |at| at + 1))
 }
 
-/// Batches, sorted by their first item number.
+/// A queue of item batches, sorted by their first item number.
 #[derive(Default, Debug)]
 pub(crate) struct ItemBatchQueue {
     batches: std::collections::BTreeMap<u64, ItemBatch>,

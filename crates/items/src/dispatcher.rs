@@ -8,13 +8,13 @@ use crate::reorder::AnswerReorderBuffer;
 use crate::{DC_ERROR_STATUS, ItemFormat, log};
 use std::collections::BTreeMap;
 
-/// Input is read while fewer bytes than this wait to be dispatched.
+/// dcrun reads more items while fewer bytes than this wait to be dispatched.
 const READ_AHEAD_BYTES: usize = 256 << 10;
-/// Dispatching pauses while this much output is unwritten.
+/// Dispatching of items pauses while this many bytes of output are unwritten.
 const UNWRITTEN_BYTES_MAX: usize = 1 << 20;
-/// A job stops when this many items are set aside before the first answer.
+/// A job stops if this many items have been set aside for killing workers before any item is answered.
 const SET_ASIDE_WITHOUT_ANSWER_MAX: u64 = 10;
-/// A job stops when a node is lost this often in a row without an answer.
+/// A job stops if a node that holds items is lost this many times in a row without answering any.
 const NODE_LOSSES_MAX: u32 = 10;
 
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +29,7 @@ pub struct ItemDispatcherSettings {
 #[derive(Debug)]
 pub enum ItemDispatcherEvent<'a> {
     Input(ItemInputChunk),
-    /// The next `count` items have these answers from an earlier run.
+    /// The next `count` items were answered in an earlier run: these are their answers from the log.
     Logged {
         count: u64,
         answers: Vec<u8>,
@@ -54,7 +54,7 @@ pub enum ItemDispatcherNotice {
         worker: u64,
         why: String,
     },
-    /// An item was set aside. `content` is its first bytes.
+    /// An item was set aside, because it kept killing workers. `content` is its first bytes.
     SetAside {
         item: u64,
         content: Vec<u8>,
@@ -110,9 +110,10 @@ struct ItemNodeState {
     sent: u64,
     /// The total number of items that the node has requested. `None` until its first request; nothing is sent before.
     requested_total: Option<u64>,
-    /// For each worker with a process, the number by which the calling program knows that process.
+    /// Maps each worker that has a process to the number by which the program that supplies the items knows that
+    /// process.
     workers: BTreeMap<u64, u64>,
-    /// The last `FLUSH`, `END` or `RELEASE` sent to the node since its last items.
+    /// The last `FLUSH`, `END` or `RELEASE` frame sent to the node since items were last sent to it.
     last_control_frame: Option<(u8, u64)>,
     knows_caller: bool,
     has_ended: bool,
@@ -122,13 +123,15 @@ struct ItemNodeState {
 pub struct ItemDispatcher {
     settings: ItemDispatcherSettings,
     phase: ItemDispatcherPhase,
-    /// Whether the input began with `OPEN`, so it comes from a calling program.
+    /// Whether the input began with an `OPEN` frame, so that it comes from a calling program, which exchanges notes
+    /// with workers and handles failed items itself.
     has_caller: bool,
     nodes: BTreeMap<u32, ItemNodeState>,
     /// The node and worker of each process.
     processes: BTreeMap<u64, (u32, u64)>,
     last_process: u64,
-    /// How often each node was lost with items since its last answer.
+    /// For each node, how many times it was lost while holding unanswered items. An answer from the node resets the
+    /// count.
     losses: BTreeMap<u32, u32>,
     queue: ItemBatchQueue,
     reorder: AnswerReorderBuffer,
@@ -172,13 +175,14 @@ impl ItemDispatcher {
             && (self.has_caller || has_room())
     }
 
-    /// Whether dispatching waits for [`ItemDispatcherEvent::Written`].
+    /// Whether so much output is unwritten that dispatching waits for [`ItemDispatcherEvent::Written`].
     #[must_use]
     pub fn is_backlogged(&self) -> bool {
         self.unwritten_bytes >= UNWRITTEN_BYTES_MAX
     }
 
-    /// Whether answers must arrive before more input is read. Every worker gets an item, however large.
+    /// Whether the nodes hold so many bytes of items that answers must arrive before more input is read. Every worker
+    /// gets an item, however large.
     fn is_full(&self) -> bool {
         let sum = |(count, bytes), node: &ItemNodeState| {
             (count + node.outstanding.count, bytes + node.outstanding.bytes)

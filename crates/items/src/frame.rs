@@ -38,7 +38,7 @@ pub struct ItemFrame<'a> {
     pub bytes: &'a [u8],
 }
 
-/// A violation of the item protocol. The message is meant to follow the name of the writer.
+/// A violation of the item protocol. The message is worded to follow the name of whoever wrote the bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum ItemProtocolError {
     #[error("has a frame of {0} bytes; the limit is 64 MiB, and with --frames all output must be frames")]
@@ -86,7 +86,8 @@ pub fn write_frame(out: &mut Vec<u8>, kind: u8, number: u64, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// The consecutive frames of one kind at the front of `bytes`, numbered from `first`: their count and length.
+/// Returns the count and byte length of the consecutive frames of one kind at the front of `bytes`, numbered from
+/// `first`.
 pub(crate) fn measure_consecutive_frames(bytes: &[u8], kind: u8, first: u64, count_max: u64) -> (u64, usize) {
     let (mut count, mut length) = (0, 0);
     while count < count_max

@@ -7,7 +7,8 @@ use crate::{ITEM_BYTES_MAX, ItemFormat};
 #[derive(Debug)]
 pub enum ItemInputChunk {
     Items(ItemBatch),
-    /// The input comes from a program that exchanges notes and handles failed items itself.
+    /// The input comes from a calling program, which exchanges messages (notes) with workers and handles failed items
+    /// itself.
     Open,
     Note {
         process: u64,

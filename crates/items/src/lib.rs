@@ -15,7 +15,7 @@ mod worker;
 #[cfg(test)]
 mod tests;
 
-/// The longest item, answer or note, in bytes.
+/// The maximum size of an item, an answer or a note (a message between a calling program and a worker), in bytes.
 pub const ITEM_BYTES_MAX: usize = 64 << 20;
 
 /// The exit status of dc's own errors.

@@ -8,13 +8,13 @@ const MAGIC: &[u8; 8] = b"dcitems1";
 pub const SEGMENT_HEADER_BYTES: usize = 24;
 pub const RECORD_HEADER_BYTES: usize = 32;
 
-/// The header of a log segment of this job.
+/// Encodes the header of a segment of this job's answer log.
 #[must_use]
 pub fn segment_header(job: [u8; 16]) -> Vec<u8> {
     [&MAGIC[..], &job].concat()
 }
 
-/// Appends the record of these items' answers.
+/// Appends to `out` an answer log record that holds the answers to `items`.
 pub fn append_record(out: &mut Vec<u8>, items: &ItemBatch, answers: &[u8]) {
     let at = out.len();
     out.extend_from_slice(&[0; 4]);
@@ -53,14 +53,14 @@ impl AnswerRecordHeader {
         is_possible.then(|| Self { crc, header_crc: crc32c::crc32c(&head[4..]), bytes, first, count, hash })
     }
 
-    /// Whether the record is intact.
+    /// Whether a log record's checksum matches its header and these answers.
     #[must_use]
     pub fn is_intact(&self, answers: &[u8]) -> bool {
         crc32c::crc32c_append(self.header_crc, answers) == self.crc
     }
 }
 
-/// The logged items as ranges, each with its segment.
+/// An index of the answer log: the ranges of logged items, each with the segment that holds its answers.
 #[derive(Default, Debug)]
 pub struct AnswerLogIndex {
     ranges: BTreeMap<u64, (u64, usize)>,
@@ -75,7 +75,7 @@ pub enum AnswerLogLookup {
 }
 
 impl AnswerLogIndex {
-    /// Adds a record, unless one of its items already has an answer: the first in the log counts.
+    /// Adds a log record to the index, unless one of its items already has an answer: the first in the log counts.
     pub fn add(&mut self, head: &AnswerRecordHeader, segment: usize) {
         let (mut first, mut end) = (head.first, head.first + head.count);
         match self.ranges.range(..end).next_back() {

@@ -30,7 +30,7 @@ pub struct ItemWorkerExit {
     pub status: u8,
     pub is_signal: bool,
     pub rank: WorkerRankOutcome,
-    /// Such as "killed by SIGSEGV".
+    /// How the process ended, as text for messages, such as "killed by SIGSEGV".
     pub text: String,
     /// Bytes left unread in the worker's input.
     pub unread_bytes: u64,
@@ -43,12 +43,13 @@ pub enum NodeDispatcherEvent<'a> {
     /// A rank is ready to run this worker.
     Joined(u32),
     Output(u32, &'a [u8]),
-    /// A worker has read all its input without answering all of it. This was not yet so at `last_poll_ns`.
+    /// A worker has read all its input without answering all of it. At the previous poll, at `last_poll_ns`, it had not
+    /// yet.
     Drained {
         worker: u32,
         last_poll_ns: u64,
     },
-    /// Comes after all of the process's output.
+    /// A worker's process has ended. Comes after all of the process's output.
     Ended(u32, ItemWorkerExit),
     /// The rank is gone; comes after the end of its process.
     Left(u32),
@@ -63,9 +64,9 @@ pub enum ItemWorkerOrder {
     Start,
     Items(ItemBatch),
     Note(Vec<u8>),
-    /// Close the worker's input, after all earlier orders.
+    /// Close the worker's input, once all earlier orders are carried out.
     Close,
-    /// The rank ends with success.
+    /// Let the worker's rank end with success.
     Release,
 }
 
@@ -80,7 +81,7 @@ pub struct NodeDispatcherActions {
 pub struct DrainPollSchedule {
     pub since_ns: u64,
     pub due_ns: u64,
-    /// Whether an empty input suffices. Otherwise the worker must also be idle.
+    /// Whether an empty input suffices for the worker to count as drained. Otherwise it must also be idle.
     pub is_eager: bool,
 }
 
@@ -104,21 +105,23 @@ pub struct NodeDispatcher {
     queue: ItemBatchQueue,
     /// Items that were unanswered at a worker's death.
     suspects: VecDeque<ItemBatch>,
-    /// How often each suspect was the only outstanding item when a worker died.
+    /// For each item suspected of killing workers, how often it was the only outstanding item when a worker died.
     deaths: BTreeMap<u64, u32>,
     received: u64,
     /// The total number of items last requested from the dispatcher.
     requested_total: Option<u64>,
-    /// The dispatcher sends nothing more until it has the answer to this item, or to [`frame::ALL_ITEMS`].
+    /// The item whose answer dcrun's dispatcher awaits before it sends more, or [`frame::ALL_ITEMS`] if it awaits all
+    /// answers.
     awaited_item: Option<u64>,
     /// Whether a worker was found idle with answers outstanding, so it buffers its output.
     workers_buffer_output: bool,
-    /// The input comes from a program. Workers may then wait for notes, so they are never assumed to buffer.
+    /// Whether the items come from a calling program. Workers may then wait for its messages (notes), so they are never
+    /// assumed to buffer their output.
     has_caller: bool,
 }
 
 impl NodeDispatcher {
-    /// An item is set aside when it has killed a worker `deaths_max` times.
+    /// Creates a node dispatcher that sets an item aside once it has killed a worker `deaths_max` times.
     #[must_use]
     pub fn new(format: ItemFormat, deaths_max: u32) -> Self {
         Self {
@@ -169,8 +172,8 @@ impl NodeDispatcher {
         }
     }
 
-    /// When to next poll whether a worker is drained; `None` if it cannot be now. `last_poll_ns` is the time of the
-    /// last poll.
+    /// When to next poll whether a worker is drained: has read all its input without answering it. `None` if it cannot
+    /// be drained now. `last_poll_ns` is the time of the last poll.
     #[must_use]
     pub fn next_drain_poll(&self, id: u32, last_poll_ns: u64) -> Option<DrainPollSchedule> {
         let worker = self.workers.get(&id)?;
@@ -333,7 +336,7 @@ impl NodeDispatcher {
         self.requeue_after_death(process, end, out);
     }
 
-    /// Requeues the items of a dead process, as suspects if they may have killed it.
+    /// Requeues the unanswered items of a dead worker process, as suspects if they may have killed it.
     fn requeue_after_death(
         &mut self,
         process: ItemWorkerProcess,
@@ -404,7 +407,7 @@ impl NodeDispatcher {
         }
     }
 
-    /// Restarts stopped workers if there are items for them, or notes may arrive.
+    /// Restarts stopped workers if there are items for them, or if messages (notes) from a calling program may arrive.
     fn restart_workers(&mut self, out: &mut NodeDispatcherActions) {
         if self.has_caller || self.queue.count > 0 || !self.suspects.is_empty() {
             let stopped = self.workers.iter().filter(|(_, it)| it.state == ItemWorkerState::Stopped);
@@ -416,8 +419,8 @@ impl NodeDispatcher {
         }
     }
 
-    /// Gives suspects to idle workers. Frames are tried one at a time. If each trial may cost a restart, suspects are
-    /// bisected.
+    /// Gives items that are suspected of killing a worker to idle workers. Frames are tried one at a time. If each
+    /// trial may cost a restart, suspects are bisected.
     fn try_suspects(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
         let is_free = |worker: &ItemWorker| {
             worker.state == ItemWorkerState::Open && worker.process.outstanding_count() == 0

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// Per worker, this many bytes may wait for an earlier answer, or this many batches if answers are large.
+/// Per worker, this many bytes of answers may wait for an earlier answer, or this many batches if answers are large.
 const BYTES_PER_WORKER: usize = 1 << 20;
 const BATCHES_PER_WORKER: usize = 16;
 /// The memory overhead of holding a batch, in bytes.
@@ -10,7 +10,7 @@ const BATCH_OVERHEAD_BYTES: usize = 96;
 
 #[derive(Default, Debug)]
 pub(crate) struct AnswerReorderBuffer {
-    /// The item whose answer is due.
+    /// The number of the item whose answer is to be written next.
     pub next: u64,
     /// Later answers, keyed by first item number, with their counts.
     waiting: BTreeMap<u64, (u64, Vec<u8>)>,
@@ -18,7 +18,8 @@ pub(crate) struct AnswerReorderBuffer {
 }
 
 impl AnswerReorderBuffer {
-    /// Appends to `output` the answers that are due now.
+    /// Accepts the answers to `count` items from `first` on. Appends answers to `output` in order, and holds back those
+    /// that wait for an earlier one.
     pub fn push_answers(&mut self, first: u64, count: u64, answers: &[u8], output: &mut Vec<u8>) {
         if first != self.next {
             self.bytes += BATCH_OVERHEAD_BYTES + answers.len();

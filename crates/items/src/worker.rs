@@ -4,12 +4,15 @@ use crate::batch::ItemBatch;
 use crate::frame::ItemByteQueue;
 use std::collections::VecDeque;
 
-/// A worker gets items for this long ahead: enough to hide dispatch latency, too little to matter at the job's end.
+/// How much work a worker is given in advance, in ns: enough to hide dispatch latency, too little to matter at the
+/// job's end.
 const PREFETCH_NS: u64 = 4_000_000;
 const WINDOW_MAX: u64 = 1 << 16;
-/// Items that take longer are not prefetched for a worker that is still busy.
+/// The time below which an item counts as quick, in ns. Slower items are not prefetched for a worker that is still
+/// busy.
 pub(crate) const QUICK_ITEM_NS: u64 = 50_000_000;
-/// A worker may buffer its answers this long, or for [`HOLD_STARTUP_FACTOR`] times its start-up if that is longer.
+/// How long a worker may buffer its answers, in ns; or [`HOLD_STARTUP_FACTOR`] times its start-up time if that is
+/// longer.
 const HOLD_NS: u64 = 2_000_000_000;
 const HOLD_STARTUP_FACTOR: u64 = 20;
 
@@ -30,9 +33,9 @@ pub(crate) struct ItemWorker {
     window: u64,
     /// The time of one item, as last measured.
     pub item_ns: Option<u64>,
-    /// Until the worker has answered once, an item that it has read may only be in its input buffer.
+    /// Whether the worker has ever answered. Until it has, an item that it has read may only be in its input buffer.
     pub has_answered: bool,
-    /// Processes in a row that were killed before they read or wrote anything.
+    /// How many of the worker's processes in a row were killed before they read or wrote anything.
     pub early_deaths: u32,
 }
 
@@ -43,15 +46,17 @@ pub(crate) struct ItemWorkerProcess {
     pub sent_count: u64,
     pub answered_count: u64,
     pub written_bytes: u64,
-    /// Outstanding items still being processed. A worker that buffers its output has more outstanding.
+    /// The number of outstanding items still being processed. A worker that buffers its output has more outstanding
+    /// than that.
     pub load: u64,
     /// When the load last fell, or rose from zero.
     pub load_changed_ns: u64,
     /// When the process last answered, or got its first outstanding item.
     pub holding_since_ns: u64,
-    /// The times of the first item, which includes start-up, and of the second.
+    /// How long the first item took, including start-up, and how long the second took.
     first_ns: [Option<u64>; 2],
-    /// The process has suspect items, and gets nothing else until they are answered.
+    /// Whether the process has items that are suspected of killing a worker. It gets nothing else until they are
+    /// answered.
     pub has_suspects: bool,
     pub has_written: bool,
     pub output: ItemByteQueue,
@@ -74,7 +79,7 @@ impl ItemWorkerProcess {
         self.outstanding.push_back(run);
     }
 
-    /// The number of the item that the next line answers.
+    /// The number of the item that the worker's next line of output answers.
     pub fn next_outstanding(&self) -> Option<u64> {
         self.outstanding.front().map(|run| run.first)
     }
@@ -100,8 +105,8 @@ impl ItemWorkerProcess {
         count
     }
 
-    /// Whether answers have been buffered long enough to justify a restart. Until then neither the user nor the log
-    /// sees them.
+    /// Whether the worker has buffered its answers long enough to justify a restart, which flushes them. Until then
+    /// neither the user nor the log sees them.
     pub fn has_buffered_too_long(&self, now_ns: u64) -> bool {
         let [first_ns, second_ns] = self.first_ns.map(Option::unwrap_or_default);
         now_ns.saturating_sub(self.holding_since_ns)
@@ -125,8 +130,8 @@ impl ItemWorker {
         }
     }
 
-    /// Records that the worker has finished all but `left` of its load, and adapts the window. The window at most
-    /// doubles per refill.
+    /// Records that the worker has finished all but `left` of its items in progress, and adapts how many it should have
+    /// (its window). The window at most doubles per refill.
     pub fn record_progress(&mut self, now_ns: u64, left: u64) {
         let process = &mut self.process;
         let finished = process.load.saturating_sub(left);
@@ -138,8 +143,8 @@ impl ItemWorker {
         (self.item_ns, process.load, process.load_changed_ns) = (Some(item_ns), left, now_ns);
     }
 
-    /// Records that the worker was found drained. It is assumed to have finished soon after the previous poll, since a
-    /// late poll says nothing about the items.
+    /// Records that the worker was found to have read all its input without answering it. It is assumed to have
+    /// finished soon after the previous poll, since a late poll says nothing about the items.
     pub fn on_drained(&mut self, now_ns: u64, last_poll_ns: u64) {
         self.record_progress(now_ns.min(last_poll_ns.max(self.process.load_changed_ns) + PREFETCH_NS / 4), 0);
     }

@@ -8,7 +8,7 @@ use super::{ListLineError, SubtaskList, SubtaskListError, SubtaskListOptions};
 use csv::ByteRecord;
 use std::borrow::Cow;
 
-/// The header must be among the first this many rows.
+/// How many rows at the top of a CSV file are searched for the header.
 const HEADER_SEARCH_ROWS: usize = 10;
 
 pub(super) fn parse_csv(text: &[u8], options: &SubtaskListOptions) -> Result<SubtaskList, SubtaskListError> {

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 pub(super) struct DecimalMarkTracker {
     has_comma: bool,
     has_point: bool,
-    /// The first number such as 40.310, with its line.
+    /// The first number in which a point may be a decimal mark or a thousands separator, such as 40.310, with its line.
     first_ambiguous: Option<(u64, String)>,
 }
 
@@ -30,8 +30,8 @@ impl DecimalMarkTracker {
         Cow::Borrowed(field)
     }
 
-    /// Rejects a number such as 40.310 in a table with decimal commas. Returns a warning if the table leaves its
-    /// meaning open.
+    /// Rejects an ambiguous number such as 40.310 in a table with decimal commas. Returns a warning if no other number
+    /// shows which decimal mark the table uses.
     pub fn check(self) -> Result<Option<String>, SubtaskListError> {
         let Some((line, value)) = self.first_ambiguous else { return Ok(None) };
         if self.has_comma {

@@ -52,7 +52,7 @@ pub(super) fn parse_json(text: &[u8], options: &SubtaskListOptions) -> Result<Su
     }
 }
 
-/// The length of the object at the beginning of a text.
+/// The length in bytes of the JSON object at the beginning of `text`.
 fn leading_object_len(text: &[u8]) -> Result<usize, ListLineError> {
     let (mut depth, mut in_text, mut is_escaped) = (0u32, false, false);
     for (at, byte) in text.iter().enumerate() {
@@ -80,7 +80,7 @@ fn json_error(column: usize, why: impl Into<String>) -> ListLineError {
     ListLineError::InvalidJson { column, why: why.into() }
 }
 
-/// Adds one object as a row. `all` is the whole input, passed with the first object only.
+/// Adds one JSON object to the list as a row. `all` is the whole input, passed with the first object only.
 fn add_object(
     table: &mut SubtaskListBuilder<'_>,
     object: &[u8],

@@ -26,7 +26,7 @@ mod tests;
 /// The longest name of a subtask, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// Options for reading a list.
+/// Options for reading a list of subtasks.
 #[derive(Clone, Debug, Default)]
 pub struct SubtaskListOptions {
     /// Cores of a subtask that does not set its own; 0 counts as 1.
@@ -37,7 +37,7 @@ pub struct SubtaskListOptions {
     pub kernel: Vec<Vec<u8>>,
 }
 
-/// A parsed list.
+/// A parsed list of subtasks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct SubtaskList {
     /// All subtasks, including those of cost 0. A subtask's id is its position in the list.
@@ -47,7 +47,7 @@ pub struct SubtaskList {
     pub shared_word_count: usize,
     /// Names of the parameter columns, as spelt in the list.
     pub parameters: Vec<Vec<u8>>,
-    /// Hints for the user, one line each.
+    /// Hints for the user about how the list was read, one line each.
     pub notes: Vec<String>,
 }
 

@@ -13,10 +13,10 @@ use std::collections::BTreeSet;
 const BUILTIN_COLUMNS: [&str; 5] = ["name", "cells", "cores", "mem", "args"];
 /// If any cell count has a fraction, all cell counts are multiplied by this factor.
 const FRACTION_SCALE: u64 = 1000;
-/// Row names that indicate a sum of the rows above.
+/// Names that suggest that a row is a sum of the rows above, rather than a subtask.
 const TOTAL_ROW_NAMES: [&str; 9] =
     ["total", "totals", "sum", "grand total", "subtotal", "summe", "gesamt", "totale", "totaal"];
-/// The `mem` column is also passed as a parameter, because in ensembles it names the member.
+/// The name of the memory column. It is also passed as a parameter, because in ensembles `mem` names the member.
 const MEM_COLUMN: &str = "mem";
 
 /// Maps a header's field to one of dc's columns.
@@ -280,7 +280,7 @@ impl<'a> SubtaskListBuilder<'a> {
         Ok(if value > 0.0 { cells.max(1) } else { 0 })
     }
 
-    /// Returns the list, after checking that it is not empty and names are unique.
+    /// Returns the list of subtasks, after checking that it is not empty and names are unique.
     pub fn finish(self) -> Result<SubtaskList, SubtaskListError> {
         if self.subtasks.is_empty() {
             return Err(SubtaskListError::Empty);

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
-/// Returns the text in UTF-8 or an older code page, with lines that end in a line feed, perhaps after a
-/// carriage return.
+/// Normalises a text file: converts UTF-16 to UTF-8, drops a byte order mark, and makes lines end in a line feed,
+/// perhaps after a carriage return. Text in an older code page stays in it.
 #[must_use]
 pub fn normalize_text(bytes: &[u8]) -> Cow<'_, [u8]> {
     let text = match bytes {

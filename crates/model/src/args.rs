@@ -38,7 +38,8 @@ pub fn encode_program_entry(number: u32, path: &[u8]) -> Vec<u8> {
     [&PROGRAM_MARK[..], &number.to_le_bytes(), path].concat()
 }
 
-/// Returns the number of the entries' program within an MPI job, and its path if it differs from the job's.
+/// Returns which program of an MPI job a subtask's argument entries select: its number, and its path if that differs
+/// from the job's program.
 pub fn program<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> (u32, Option<&'a [u8]>) {
     let mut programs = entries.into_iter().filter_map(|entry| match entry.into() {
         SubtaskArgEntry::Program { number, path } => Some((number, Some(path))),
@@ -47,13 +48,13 @@ pub fn program<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> (u32, Option<
     programs.next().unwrap_or_default()
 }
 
-/// Encodes an entry that sets an environment variable.
+/// Encodes an entry of a subtask's arguments that sets an environment variable.
 #[must_use]
 pub fn encode_variable_entry(name: &str, value: &str) -> Vec<u8> {
     [&[VARIABLE_MARK], name.as_bytes(), b"=", value.as_bytes()].concat()
 }
 
-/// Returns the value that the entries assign to the variable `name`.
+/// Returns the value that a subtask's argument entries assign to the environment variable `name`.
 #[must_use]
 pub fn variable<'a>(entries: &'a [Vec<u8>], name: &str) -> Option<&'a str> {
     let value = |entry: &'a Vec<u8>| {

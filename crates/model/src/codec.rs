@@ -68,7 +68,7 @@ impl ByteWriter {
         self.u32(v.len() as u32);
         self.bytes.extend_from_slice(v);
     }
-    /// Like [`ByteWriter::bytes`], for the bytes that `write` appends.
+    /// Writes a `u32` length followed by the bytes that `write` appends, like [`ByteWriter::bytes`].
     pub fn length_prefixed(&mut self, write: impl FnOnce(&mut Self)) {
         let at = self.bytes.len();
         self.u32(0);
@@ -113,7 +113,7 @@ impl<'a> ByteReader<'a> {
         self.rest
     }
 
-    /// The next `n` bytes.
+    /// Reads the next `n` bytes.
     #[inline]
     pub fn raw(&mut self, n: usize) -> Result<&'a [u8], DecodeError> {
         let (head, rest) = self.rest.split_at_checked(n).ok_or(DecodeError::Truncated)?;
@@ -121,7 +121,7 @@ impl<'a> ByteReader<'a> {
         Ok(head)
     }
 
-    /// The next `N` bytes.
+    /// Reads the next `N` bytes.
     #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         self.raw(N)?.try_into().map_err(|_| DecodeError::Truncated)

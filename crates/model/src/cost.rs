@@ -2,18 +2,18 @@
 
 use crate::GridBlock;
 
-/// Observations are counted in units of 1/4096, so that old ones can be given less weight without loss of
-/// precision.
+/// The weight of one timing observation. Weights are counted in units of 1/4096, so that old observations can be given
+/// less weight without loss of precision.
 pub const WEIGHT_ONE: u64 = 1 << 12;
-/// Maximum total weight, in observations; above it, all sums are halved.
+/// Maximum total weight of a [`CostSums`], in observations; above it, all its sums are halved.
 pub const OBSERVATIONS_MAX: u64 = 1024;
-/// Maximum width of a cell count, in bits.
+/// Maximum width of the cell count of a timing observation, in bits.
 pub const CELLS_BITS: u32 = 28;
-/// Maximum width of a time, in bits. 2^52 ns are 52 days; longer times are clamped.
+/// Maximum width of a measured time, in bits. 2^52 ns are 52 days; longer times are clamped.
 pub const NS_BITS: u32 = 52;
 
-/// Weighted sums over observations of x cells (in units of 2^shift) that took y nanoseconds. Two values with
-/// equal shifts are added field by field.
+/// Weighted sums from which a kernel's cost is estimated, over observations of x cells (in units of 2^shift) that took
+/// y nanoseconds. Two values with equal shifts are added field by field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CostSums {
     /// Cells are counted in units of 2^shift, which grows with the largest observation.
@@ -60,7 +60,7 @@ impl CostSums {
         self.weight = max;
     }
 
-    /// Counts cells in units of 2^shift, if that is coarser than the current unit.
+    /// Rescales the sums to count cells in units of 2^shift, if that is coarser than the current unit.
     pub fn coarsen(&mut self, shift: u32) {
         let more = shift.saturating_sub(self.shift).min(u64::BITS - 1);
         self.shift += more;
@@ -90,11 +90,11 @@ impl CostSums {
 /// The time that one rank took for its work.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RankTiming {
-    /// Identifies a subtask without a block from run to run.
+    /// A key that identifies the same subtask in different runs, if it has no block.
     pub key: u64,
     /// The subtask's block, or the blocks of an MPI rank; empty without a domain.
     pub blocks: Vec<GridBlock>,
-    /// The time multiplied by the rank's cores, in ns.
+    /// The rank's run time multiplied by its number of cores, in ns.
     pub ns: u64,
     /// Identifies the node and the first CPU of the rank; 0 if it was not bound.
     pub core_key: u64,
@@ -111,13 +111,13 @@ pub const RUNS_MAX: usize = 6;
 pub struct KernelMeasurements {
     /// Timings by run, oldest run first.
     pub runs: Vec<Vec<RankTiming>>,
-    /// `None`: the domain's own weights explain the times.
+    /// The measured cost of a cell across the grid; `None` if the domain's own weights explain the times.
     pub cost_field: Option<CostField>,
-    /// The standard deviation of a time, in thousandths of it.
+    /// The standard deviation of a measured time, in thousandths of that time.
     pub noise_permille: u32,
-    /// The time of a rank without cells.
+    /// The time that a rank takes even without any cells to compute.
     pub startup_ns: u64,
-    /// How much longer the last run took than its times explain, as for launches and messages.
+    /// How much longer the last run took than its ranks' timings explain, for example for launches and messages.
     pub extra_ns: u64,
     /// Identifies the last run's node and arguments.
     pub node_key: u64,
@@ -127,7 +127,7 @@ pub struct KernelMeasurements {
 }
 
 impl KernelMeasurements {
-    /// Adds a run, and drops the oldest ones beyond the limits.
+    /// Adds the timings of a run, and drops the oldest runs beyond [`RUNS_MAX`] and [`TIMINGS_MAX`].
     pub fn add_run(&mut self, run: Vec<RankTiming>) {
         self.runs.push(run);
         while self.runs.len() > RUNS_MAX || self.runs.iter().map(Vec::len).sum::<usize>() > TIMINGS_MAX {
@@ -148,7 +148,7 @@ pub struct CostField {
 }
 
 impl CostField {
-    /// The value at a cell; 1 outside the tiles.
+    /// The relative cost of the cell at (`x`, `y`); 1 outside the tiles.
     #[must_use]
     pub fn value_at(&self, x: u32, y: u32) -> u16 {
         let (column, row) = (x / self.tile_size.0.max(1), y / self.tile_size.1.max(1));

@@ -51,7 +51,8 @@ impl JobEndState {
         }
     }
 
-    /// The state after a subtask's last attempt. Only array tasks can be cancelled individually.
+    /// The end state that follows from the outcome of a subtask's last attempt. Only array tasks can be cancelled
+    /// individually.
     #[must_use]
     pub fn from_outcome(outcome: Outcome, is_task: bool) -> Self {
         match outcome {

@@ -32,7 +32,7 @@ pub fn format_seconds(ns: u64) -> String {
     format!("{}.{:03}", ns / 1_000_000_000, ns / 1_000_000 % 1000)
 }
 
-/// A duration for comparison with others: three decimals below 100 seconds.
+/// Formats a duration that is to be compared with others: with three decimals below 100 seconds.
 #[must_use]
 pub fn format_precise_duration(ns: u64) -> String {
     match ns {
@@ -55,7 +55,7 @@ pub fn format_count(n: u64) -> String {
     out
 }
 
-/// Whole percent, rounded down: 100 only when everything is done.
+/// `part` as a whole percentage of `whole`, rounded down: 100 only when everything is done.
 #[must_use]
 pub fn percent(part: u64, whole: u64) -> u64 {
     if whole == 0 { 100 } else { (u128::from(part) * 100 / u128::from(whole)).min(100) as u64 }

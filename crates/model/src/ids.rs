@@ -27,7 +27,8 @@ number! {
     SubtaskId, u32
 }
 number! {
-    /// One execution of a subtask: 1, 2, 3 … 0 means none yet. Fences durable data against older attempts.
+    /// The number of one execution of a subtask: 1, 2, 3 … 0 means none yet. Durable data carries it, so that data of
+    /// older attempts can be rejected.
     Attempt, u32
 }
 number! {

@@ -13,7 +13,7 @@ pub enum MpiFamily {
 }
 
 impl MpiFamily {
-    /// The families with a launcher of their own.
+    /// The MPI families that are started by their own launcher rather than by dc.
     pub const WITH_LAUNCHER: [Self; 2] = [Self::OpenMpi, Self::Mpich];
 
     /// Whether dc launches the ranks itself, so that they may be on several nodes.

@@ -2,9 +2,9 @@
 
 use crate::JobEndState;
 
-/// The time limit of the command, in seconds.
+/// The time limit of the `--notify` command, in seconds.
 pub const NOTIFY_TIME_LIMIT_S: u64 = 60;
-/// Prefix of the idempotency key under which the command is submitted as a job. The ended job's id follows.
+/// Prefix of the idempotency key under which the `--notify` command is submitted as a job. The ended job's id follows.
 pub const NOTIFY_KEY_PREFIX: &[u8; 8] = b"dcnotify";
 
 /// The notification command's environment variables. `id` is `None` for a job on one machine.

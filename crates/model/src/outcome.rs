@@ -16,13 +16,14 @@ macro_rules! stages {
             /// All stages, in order.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// From its number on the wire or in the journal.
+            /// The launch stage with this number on the wire or in the journal.
             #[must_use]
             pub fn from_number(number: u8) -> Option<Self> {
                 match number { $($number => Some(Self::$name),)* _ => None }
             }
 
-            /// Whether a retry may succeed. False if a file or input is missing, because it would be missing again.
+            /// Whether a launch that failed at this stage may succeed on a retry. False if a file or input is missing,
+            /// because it would be missing again.
             #[must_use]
             pub fn may_pass(self) -> bool {
                 !matches!(self, Self::Exec | Self::Files | Self::Output | Self::Input | Self::Result)
@@ -89,9 +90,11 @@ impl Outcome {
     pub const CANCELLED: Self = Self::Signalled(15);
     /// A script that was lost with its node and may not run again. The errno is EHOSTDOWN.
     pub const NODE_FAILED: Self = Self::NotLaunched { stage: LaunchStage::Clone, errno: 112 };
-    /// An MPI program that was lost with its node, and is not run again over its files. The errno is EHOSTUNREACH.
+    /// The outcome of an MPI program that was lost with its node, and is not rerun on top of the files it has written.
+    /// The errno is EHOSTUNREACH.
     pub const NODE_LOST: Self = Self::NotLaunched { stage: LaunchStage::Clone, errno: 113 };
-    /// An MPI program that was lost with its starter, and is not run again over its files. The errno is EOWNERDEAD.
+    /// The outcome of an MPI program that was lost with its starter, and is not rerun on top of the files it has
+    /// written. The errno is EOWNERDEAD.
     pub const STARTER_DIED: Self = Self::NotLaunched { stage: LaunchStage::Clone, errno: 130 };
 
     /// The outcome of `MPI_Abort(code)`. A status that shells use for signals is stored as a negative errno, so that it
@@ -105,7 +108,7 @@ impl Outcome {
         }
     }
 
-    /// The status that the program chose itself.
+    /// The exit status that the program chose itself, by exiting or by `MPI_Abort`.
     #[must_use]
     pub fn program_exit_status(self) -> Option<u8> {
         match self {
@@ -158,7 +161,7 @@ impl Outcome {
     }
 }
 
-/// Advice for the user, if there is any. Errnos are Linux's.
+/// Advice for the user on a launch that failed with `errno`, if there is any. Errnos are Linux's.
 fn advice_for(stage: LaunchStage, errno: i32) -> Option<&'static str> {
     const EAGAIN: i32 = 11;
     const EMFILE: i32 = 24;

@@ -50,8 +50,8 @@ pub enum Record {
         /// 1 for the first run, +1 for each resume.
         epoch: u64,
     },
-    /// The attempt may start. This is on disk before its launch; if it never starts, only its number is used
-    /// up.
+    /// An attempt is permitted to start. This record is on disk before the launch; if the attempt never starts, only
+    /// its number is used up.
     Granted { subtask: SubtaskId, attempt: Attempt },
     /// A granted attempt was assigned a rank and cores.
     Launched {
@@ -111,15 +111,15 @@ pub enum Record {
         ended_ns: u64,
         /// Run time, in ns. For a gang rank with several subtasks: this subtask's share, by cells.
         ran_ns: u64,
-        /// The part of `ran_ns` that the newest checkpoint preserves if the attempt is not done.
+        /// The part of `ran_ns` that the attempt's newest checkpoint preserves, if the attempt did not finish.
         kept_ns: u64,
         /// The part of `ran_ns` that a rank of a gang spent outside MPI; 0 if that was not measured.
         worked_ns: u64,
     },
-    /// The subtask's next attempts get this much memory or time; the other value is 0. Precedes the record of the
-    /// failure.
+    /// The memory or the time limit of a subtask is raised for its next attempts; the other value is 0. Precedes the
+    /// record of the failure.
     Raised { subtask: SubtaskId, mem_bytes: u64, time_s: u32 },
-    /// The requests of later subtasks are adjusted to what earlier ones used.
+    /// The memory and time requests of later subtasks are adjusted to what earlier ones used.
     Adjusted(Adjustment),
     /// Nothing new starts for the rest of this epoch.
     Stopping { reason: StopReason },
@@ -127,7 +127,7 @@ pub enum Record {
     Merging,
     /// The merged file is in place.
     Merged,
-    /// The job's end in this epoch.
+    /// The job has ended in this epoch, with this exit status.
     Ended { status: u8 },
 }
 

@@ -2,17 +2,19 @@
 
 /// Variable that equals `SLURM_JOB_ID` when that id names a dc job rather than a job of a real Slurm.
 pub const DC_JOB_ID_VARIABLE: &str = "DC_SLURM_JOB_ID";
-/// Set in a script that was submitted with `--no-kill`: its steps leave out the nodes that it has lost.
+/// Environment variable set in a script that was submitted with `--no-kill`: its steps leave out the nodes that it has
+/// lost.
 pub const NO_KILL_VARIABLE: &str = "DC_JOB_NO_KILL";
 /// The name of the partition of a site without queues.
 pub const DEFAULT_PARTITION: &str = "main";
-/// The commands that dcrun stands in for.
+/// The Slurm commands that dcrun emulates.
 pub const EMULATED_COMMANDS: [&str; 10] =
     ["sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun", "sshare"];
 
 /// Ids of array tasks start here, above all job ids. Larger than any task index.
 const ARRAY_TASK_ID_BASE: u64 = 10_000_000_000;
-/// Varies the last four digits of task ids, which programs use as a port, between arrays with the same indices.
+/// Multiplier that makes the last four digits of task ids differ between arrays with the same indices, because programs
+/// use those digits as a port.
 const PORT_SPREAD_FACTOR: u64 = 6181;
 
 fn task_id_offset(job: u64) -> u64 {
@@ -65,7 +67,8 @@ pub fn spread_tasks(tasks: u32, nodes: u32) -> Vec<u32> {
     (0..nodes).map(|node| tasks / nodes + u32::from(node < tasks % nodes)).collect()
 }
 
-/// Returns the tasks in order, as runs of (node index, task count). `plane` is as in [`crate::cluster::StepRequest`].
+/// Distributes a step's tasks over nodes, and returns them in order as runs of (node index, task count). `plane` is as
+/// in [`crate::cluster::StepRequest`].
 #[must_use]
 pub fn task_runs(tasks: u32, nodes: u32, plane: u32) -> Vec<(u32, u32)> {
     if plane == 0 || nodes <= 1 {
@@ -74,7 +77,7 @@ pub fn task_runs(tasks: u32, nodes: u32, plane: u32) -> Vec<(u32, u32)> {
     (0..tasks.div_ceil(plane)).map(|run| (run % nodes, plane.min(tasks - run * plane))).collect()
 }
 
-/// Sums [`task_runs`] by node.
+/// Counts the tasks of each node in the result of [`task_runs`].
 #[must_use]
 pub fn tasks_per_node(task_runs: &[(u32, u32)]) -> Vec<u32> {
     let mut counts = vec![0; task_runs.iter().map(|(node, _)| *node as usize + 1).max().unwrap_or(0)];

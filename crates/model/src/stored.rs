@@ -70,7 +70,8 @@ layouts! { StoredFormat;
     enum CronOverlap: u8, "overlap" { 0 => Skip, 1 => Queue, 2 => Replace }
 }
 
-/// Set in an accounting entry's stored `id` if the added fields follow the original ones.
+/// Flag in an accounting entry's stored `id`: the fields that were added after the first release follow the original
+/// ones.
 const HAS_ADDED_FIELDS: u64 = 1 << 63;
 
 layout!(StoredFormat: AccountingEntry, 8 * AccountingEntry::ORIGINAL_FIELD_COUNTS.0 + 4 * AccountingEntry::ORIGINAL_FIELD_COUNTS.1,

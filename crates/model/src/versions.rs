@@ -12,7 +12,7 @@ pub struct ProtocolVersions {
     pub oldest: u16,
 }
 
-/// The versions of this release.
+/// The protocol versions that this release supports.
 pub const PROTOCOL_VERSIONS: ProtocolVersions = ProtocolVersions { newest: 7, oldest: 4 };
 
 /// The first version with lease terms, journal positions, `--no-requeue` and changes of running jobs.

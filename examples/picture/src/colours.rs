@@ -1,7 +1,7 @@
 //! The palette: a colour map from cold to warm with evenly rising lightness, and a few extra colours.
 //! Computed in OKLab, where equal distances look equal, from a few control points.
 
-/// Colours of the map; value 0 is the coldest.
+/// The number of colours in the colour map; index 0 is the coldest.
 pub const MAP_COLOURS: u8 = 251;
 pub const LAND: u8 = 251;
 pub const PAPER: u8 = 252;

@@ -8,10 +8,11 @@ use dc_sys::files::AtomicFile;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
-/// Narrower pictures have no legend.
+/// The minimum width of a picture with a legend, in pixels.
 const LEGEND_WIDTH_MIN: usize = 160;
 
-/// Writes the picture of a surveyed grid; an existing file stays until the new one is complete.
+/// Writes a grid as a PNG picture, coloured by the range in `survey`. An existing file stays until the new one is
+/// complete.
 pub fn try_draw(field: &Path, survey: &GridStatistics, scale: u32, out: &Path) -> Result<(), PictureError> {
     if survey.finite == 0 {
         return Err(PictureError::NoValues(field.to_owned()));

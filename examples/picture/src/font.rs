@@ -1,6 +1,6 @@
 //! A font of 3 x 5 pixels for numbers.
 
-/// Columns of a letter, with the gap after it.
+/// The width of a letter in pixels, with the gap after it.
 pub const ADVANCE: usize = 4;
 pub const HEIGHT: usize = 5;
 

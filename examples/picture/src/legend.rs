@@ -46,7 +46,7 @@ pub fn draw(width: usize, size: usize, min: f64, max: f64) -> Vec<u8> {
     pixels
 }
 
-/// At most about `room` round values between `min` and `max`, with their labels.
+/// Chooses the legend's ticks: at most about `room` round values between `min` and `max`, with their labels.
 fn ticks(min: f64, max: f64, room: usize) -> Vec<(f64, String)> {
     let span = max - min;
     if !(span.is_finite() && span > 0.0) {

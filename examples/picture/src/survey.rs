@@ -13,7 +13,7 @@ use std::path::Path;
 pub struct GridStatistics {
     pub nx: u64,
     pub ny: u64,
-    /// Over the finite values; meaningless if there are none.
+    /// The least, greatest and mean of the finite values; meaningless if there are none.
     pub min: f64,
     pub max: f64,
     pub mean: f64,

@@ -8,7 +8,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-/// Enough bytes to hold the signature of every format, and the header of an ESRI grid.
+/// How many bytes are read from the start of a file to detect its format: enough for every signature, and for the
+/// header of an ESRI grid.
 const PREFIX_BYTES: u64 = 4096;
 
 /// An open file with variables.
@@ -115,7 +116,7 @@ impl ArrayDataset for ClassicNetCdfFile {
     }
 }
 
-/// A format that yields a variable's values in slabs of its own choice.
+/// A file format that yields a variable's values in slabs (contiguous pieces) whose size it chooses itself.
 pub(super) trait SlabSource: std::fmt::Debug {
     /// Returns the slab that contains byte `at` of a variable: its starting offset and its big-endian values.
     fn slab(
@@ -137,7 +138,7 @@ pub(super) struct SlabDataset<S> {
 }
 
 impl<S: SlabSource> SlabDataset<S> {
-    /// No variable may have an axis of length 0.
+    /// Presents `slabs` as a dataset with this header. No variable may have an axis of length 0.
     pub(super) fn new(mut header: NetCdfHeader, slabs: S) -> Self {
         let len_bytes = header.assign_offsets();
         Self { header, len_bytes, slabs, cached_slab: (0, Vec::new()) }

@@ -9,11 +9,11 @@ use dc_sys::hash::identify;
 use std::fs::File;
 use std::path::Path;
 
-/// A coordinate frame, and the dataset that holds its coordinate values.
+/// The layout of a NetCDF result file, and the dataset that holds its coordinate values.
 type FrameWithDataset = (NetCdfOutputLayout, Option<Box<dyn ArrayDataset>>);
 
 impl DomainFile {
-    /// Reads the domain's coordinate frame.
+    /// Builds the layout of a NetCDF result file from the coordinates in the domain's file.
     ///
     /// # Errors
     /// When the domain file cannot be read, or has coordinates and has changed since the job read it.

@@ -103,7 +103,7 @@ pub fn read(
     from_bytes(path, &bytes, meaning, selection)
 }
 
-/// As [`read`], from the content of a file.
+/// Reads a domain like [`read`], from a file's content in memory.
 pub fn from_bytes(
     path: &Path,
     bytes: &[u8],
@@ -113,7 +113,8 @@ pub fn from_bytes(
     read_with_identity(memfd_with(bytes)?, path, None, meaning, selection)
 }
 
-/// `on_disk`: the path at which the file can be opened again.
+/// Reads a domain from an open file, and computes the file's identity. `on_disk` is the path at which the file can be
+/// opened again.
 fn read_with_identity(
     file: File,
     path: &Path,

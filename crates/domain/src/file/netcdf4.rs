@@ -27,15 +27,15 @@ const LIBRARY: LibrarySpec = LibrarySpec {
 const NC_GLOBAL: c_int = -1;
 const NC_STRING: c_int = 12;
 const NC_ENUM: c_int = 15;
-/// `NC_MAX_NAME`, and the zero after it.
+/// The size of a buffer for a NetCDF name: `NC_MAX_NAME`, and the zero after it.
 const NAME_BYTES: usize = 257;
 const SLAB_BYTES: u64 = 32 << 20;
-/// Holds the compressed chunks that successive slabs share.
+/// The size of libnetcdf's chunk cache, which holds the compressed chunks that successive slabs share.
 const CACHE_BYTES: usize = 256 << 20;
 /// Nesting limit for groups, which may contain each other.
 const DEPTH_MAX: usize = 16;
 
-/// libnetcdf is not thread-safe, even for different files. Every call of it is made with this lock.
+/// Takes the lock under which every call of libnetcdf is made: it is not thread-safe, even for different files.
 fn lock_library() -> MutexGuard<'static, ()> {
     static LOCK: Mutex<()> = Mutex::new(());
     LOCK.lock().unwrap_or_else(PoisonError::into_inner)
@@ -112,7 +112,8 @@ pub(super) fn open(file: &File, path: Option<&Path>) -> Result<SlabDataset<NetCd
     Ok(SlabDataset::new(header, it))
 }
 
-/// HDF5 prints its errors, also those that libnetcdf expects, in every thread but the first that libnetcdf ran in.
+/// Stops HDF5 from printing errors in this thread. It prints them, also those that libnetcdf expects, in every thread
+/// but the first that libnetcdf ran in.
 fn silence_hdf5() {
     type SetHandler = unsafe extern "C" fn(i64, *mut c_void, *mut c_void) -> c_int;
     // SAFETY: the function's type in HDF5's header; 0 is the thread's own list of errors, and null no handler.
@@ -266,7 +267,7 @@ impl NetCdf4File {
 }
 
 impl SlabSource for NetCdf4File {
-    /// Reads whole rows of the last two axes.
+    /// Reads a slab of whole rows of the variable's last two axes.
     fn slab(&mut self, header: &NetCdfHeader, nth: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
         let (variable, (group, id)) = (&header.variables[nth], self.ids[nth]);
         let _lock = lock_library();

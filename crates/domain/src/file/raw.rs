@@ -14,7 +14,7 @@ const AXES: [&str; 4] = ["x", "y", "level", "record"];
 #[derive(Debug)]
 pub(super) struct RawArrayShape<'a> {
     text: &'a str,
-    /// The fastest axis first.
+    /// The length of each axis, the fastest-varying first.
     lengths: Vec<u64>,
     dtype: Dtype,
     is_little_endian: bool,
@@ -27,7 +27,8 @@ pub(super) struct RawArrayFile {
 }
 
 impl<'a> RawArrayShape<'a> {
-    /// `None` for a text that does not begin with a shape and a comma.
+    /// Parses the shape and type of raw values, such as `90x40,f4be`; `None` if the text does not begin with a shape
+    /// and a comma.
     pub(super) fn parse(text: &'a str) -> Option<Result<Self, DomainError>> {
         let (shape, kind) = text.split_once(',')?;
         let lengths: Vec<u64> = shape.split('x').map(|length| length.parse().ok()).collect::<Option<_>>()?;

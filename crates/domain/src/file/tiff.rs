@@ -36,7 +36,7 @@ const PLANES: u32 = 284;
 const TILE_WIDTH: u32 = 322;
 const TILE_HEIGHT: u32 = 323;
 const NUMBER_KIND: u32 = 339;
-/// Tags that libtiff passes on as lists, each with TIFF's number of its type.
+/// Tags whose values libtiff returns as lists, each with TIFF's number for the values' type.
 const PIXEL_SCALE: (u32, c_int) = (33550, 12);
 const TIE_POINTS: (u32, c_int) = (33922, 12);
 const TRANSFORMATION: (u32, c_int) = (34264, 12);
@@ -44,7 +44,7 @@ const GEO_KEYS: (u32, c_int) = (34735, 3);
 const GDAL_METADATA: (u32, c_int) = (42112, 2);
 const GDAL_NODATA: (u32, c_int) = (42113, 2);
 const YCBCR: u16 = 6;
-/// The field's length is passed in 32 bits, not in 16.
+/// The read count by which libtiff says that a field's length is passed in 32 bits, not in 16.
 const LONG_COUNT: c_int = -3;
 
 type TiffHandle = *mut c_void;
@@ -70,7 +70,7 @@ dc_sys::functions! {
 }
 
 impl TiffApi {
-    /// Keeps the library's messages off standard error. A kernel's own handlers are put back.
+    /// Runs `call` with libtiff's messages kept off standard error. A kernel's own handlers are put back afterwards.
     fn quietly<T>(&self, call: impl FnOnce() -> T) -> T {
         // The handlers are global: a second thread would save the first one's null, and restore that.
         static HANDLERS: Mutex<()> = Mutex::new(());
@@ -120,7 +120,7 @@ fn tiff_error(why: &str) -> DomainError {
     DomainError::Unreadable(format!("this TIFF file {why}"))
 }
 
-/// `band` is the one whose scale applies.
+/// Opens a TIFF file as a dataset, with its georeference. `band` is the band whose scale applies.
 pub(super) fn open(file: File, band: u64) -> Result<(SlabDataset<TiffFile>, GeoReference), DomainError> {
     let api = TiffApi::load(&LIBRARY)?;
     // SAFETY: an open file, and C strings. Without "m" a file that shrinks would end the process.
@@ -257,7 +257,7 @@ impl TiffFile {
 }
 
 impl SlabSource for TiffFile {
-    /// A strip, or a row of tiles, of one band.
+    /// Reads a strip, or a row of tiles, of one band.
     fn slab(&mut self, _: &NetCdfHeader, _: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
         let TiffGeometry { nx, ny, width, height, bits, interleaved, fill_value, .. } = self.shape;
         let size = bits.div_ceil(8);

@@ -26,7 +26,7 @@ const HEADER_KEYS: [&str; 10] = [
 pub(crate) struct EsriTextEncoding {
     /// Length of the byte order mark.
     bom_bytes: u64,
-    /// In UTF-16 each letter of a grid has a zero byte.
+    /// Whether the file is in UTF-16, where each character of a grid has a zero byte.
     is_utf16: bool,
 }
 

@@ -9,7 +9,7 @@ use crate::netcdf::{NetCdfHeader, NetCdfVariable};
 use crate::variable::{GridLocation, find_variable, locate_grid};
 use crate::{CellInterpretation, Domain, DomainError, DomainSelection};
 
-/// The header is first parsed once this many bytes have arrived.
+/// How many bytes of a NetCDF file must have arrived before the first try at parsing its header.
 const FIRST_HEADER_PARSE_BYTES: usize = 4096;
 
 /// Streaming decoder for a classic NetCDF file.
@@ -71,7 +71,7 @@ impl NetCdfDecoder {
     }
 }
 
-/// A partly read variable.
+/// Reads the grid of a NetCDF variable as the file's bytes arrive.
 #[derive(Debug)]
 pub(crate) struct NetCdfGridReader {
     location: GridLocation,
@@ -94,7 +94,7 @@ pub(crate) struct NetCdfGridReader {
 }
 
 impl NetCdfGridReader {
-    /// Finds the variable, and names it in the selection.
+    /// Creates a reader for the selected variable, and writes the variable's name into the selection.
     pub(crate) fn try_new(
         header: &NetCdfHeader,
         len_bytes: u64,
@@ -160,7 +160,7 @@ impl NetCdfGridReader {
         })
     }
 
-    /// Reads all values.
+    /// Reads all of the grid's values from a dataset, and builds the domain.
     pub(crate) fn read(mut self, data: &mut dyn ArrayDataset) -> Result<Domain, DomainError> {
         let mut chunk = Vec::new();
         while self.next_value_offset < self.end_offset {

@@ -21,7 +21,7 @@ pub(crate) fn check_magic(begin: &[u8]) -> Result<(), DomainError> {
     }
 }
 
-/// Reads a whole file. A raw mask is used in place, without copying.
+/// Reads a domain from a whole PBM or PGM file. A raw mask is used in place, without copying.
 pub(crate) fn read_netpbm(
     bytes: Vec<u8>,
     meaning: CellInterpretation,

@@ -67,7 +67,8 @@ impl NpyDecoder {
         }
     }
 
-    /// Called with the whole header. Nothing is allocated if the file is shorter than the header requires.
+    /// Parses the complete `.npy` header, and creates the reader for the values. Nothing is allocated if the file is
+    /// shorter than the header requires.
     fn start_grid(&self) -> Result<NpyGridReader, DomainError> {
         let prefix = self.head.first_chunk::<MAGIC_AND_VERSION_BYTES>().map_or(Ok(0), prefix_bytes)?;
         let NpyHeader { descr_text, fortran_order, shape } =
@@ -108,7 +109,8 @@ impl NpyDecoder {
     }
 }
 
-/// Rows and columns, without additional axes of length 1, which arrays with a single time or level have.
+/// The numbers of rows and columns in an array's shape. Extra axes of length 1, as for a single time or level, are
+/// dropped.
 fn grid_sides(shape: &[u64]) -> Vec<u64> {
     let mut over = shape.len().saturating_sub(2);
     let mut is_kept = |length: &&u64| {
@@ -119,7 +121,7 @@ fn grid_sides(shape: &[u64]) -> Vec<u64> {
     shape.iter().filter(|length| is_kept(length)).copied().collect()
 }
 
-/// A partly read array.
+/// Reads the values of an `.npy` array as the file's bytes arrive.
 #[derive(Debug)]
 struct NpyGridReader {
     nx: u32,

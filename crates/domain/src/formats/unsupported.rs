@@ -19,7 +19,7 @@ const IMAGE_ADVICE: &str =
     "gdal_translate -of PNM, or ImageMagick's convert FILE field.pgm, makes weights of it";
 const UTF16_ADVICE: &str = "iconv -f UTF-16 -t ASCII FILE converts it";
 
-/// The error for a file that starts with `bytes`.
+/// The error for a file of an unsupported or unknown format that starts with `bytes`.
 pub(crate) fn unsupported_format_error(bytes: &[u8]) -> DomainError {
     match UNSUPPORTED_FORMATS.into_iter().find(|(begin, ..)| bytes.starts_with(begin)) {
         Some((_, what, remedy)) => DomainError::UnsupportedFormat { what, remedy },

@@ -41,11 +41,12 @@ const WRF_PROJECTION_ATTRIBUTES: [&str; 11] = [
 /// The variables that hold MPAS's cell positions.
 const MPAS_COORDINATES: [&str; 2] = ["lonCell", "latCell"];
 
-/// Variables by their number in the file, each with the indices on its first axes.
+/// The variables to copy into a result file, by their number in the domain's file, each with the indices on its first
+/// axes.
 type CopiedVariables = BTreeMap<usize, Vec<u64>>;
 
 impl NetCdfOutputLayout {
-    /// Builds the layout from the coordinate variables of the selected grid.
+    /// Builds the layout of a NetCDF result file from the coordinate variables of the selected grid.
     ///
     /// # Errors
     /// When there is no such grid.
@@ -115,7 +116,7 @@ impl NetCdfOutputLayout {
         Ok(frame)
     }
 
-    /// Builds the layout for a mesh: the whole UGRID topology, or MPAS's cell positions.
+    /// Builds the layout of a NetCDF result file for a mesh: with the whole UGRID topology, or MPAS's cell positions.
     #[must_use]
     pub fn for_mesh(header: &NetCdfHeader, cells: &MeshConnectivity) -> Self {
         let text = NetCdfAttribute::from_text;

@@ -22,7 +22,7 @@ pub struct MeshConnectivity {
     pub axis: usize,
     /// For UGRID: the variable that describes the mesh, and whether the cells are its faces or nodes.
     pub topology: Option<(NetCdfVariable, &'static str)>,
-    /// The neighbours of each cell of MPAS; the nodes of each face or edge of UGRID.
+    /// The connectivity table: the neighbours of each cell for MPAS, the nodes of each face or edge for UGRID.
     table: NetCdfVariable,
     /// The dimension of the table's rows.
     rows: usize,
@@ -115,7 +115,7 @@ impl MeshConnectivity {
         Ok(mesh)
     }
 
-    /// Reads the table's entries as 0-based indices, without padding.
+    /// Reads the rows of the connectivity table as 0-based indices, without padding.
     fn read_rows(&self, data: &mut dyn ArrayDataset) -> Result<Vec<Vec<u32>>, DomainError> {
         let number = |name: &str| self.table.attribute(name).and_then(|it| it.numbers().next());
         let first = if self.topology.is_some() { number("start_index").unwrap_or(0.0) } else { 1.0 };

@@ -5,7 +5,7 @@ use super::{MeshGraph, check_size};
 use crate::{CellInterpretation, DomainError};
 
 impl MeshGraph {
-    /// Whether a file begins like a graph: with a comment, or with a line of two to four numbers.
+    /// Whether a file begins like a METIS graph: with a comment, or with a line of two to four numbers.
     #[must_use]
     pub fn looks_like_metis_graph(begin: &[u8]) -> bool {
         let first = lines(begin).find(|line| !line.trim_ascii().is_empty()).unwrap_or_default();
@@ -98,7 +98,8 @@ impl MeshGraph {
     }
 }
 
-/// Splits into lines. An empty line is a cell without neighbours, so the final line end does not start another.
+/// Splits a METIS graph file into lines. An empty line is a cell without neighbours, so the final line end does not
+/// start another.
 fn lines(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text);
     text.strip_suffix(b"\n").unwrap_or(text).split(|byte| *byte == b'\n')

@@ -31,7 +31,7 @@ pub struct MeshOrigin {
 }
 
 impl PartitionedMesh {
-    /// Encodes a partition; `part_of` holds the part of each cell.
+    /// Encodes a partitioned mesh as a NetCDF file; `part_of` holds the part of each cell.
     #[must_use]
     pub fn new(mesh: &MeshGraph, part_of: &[u32], origin: &MeshOrigin) -> Self {
         let mut order: Vec<u32> = (0..mesh.weights.len() as u32).collect();
@@ -84,7 +84,7 @@ impl PartitionedMesh {
 }
 
 impl MeshOrigin {
-    /// Reads the origin from the header of a partitioned mesh's file.
+    /// Reads which mesh file was partitioned from the header of a partitioned mesh's file.
     #[must_use]
     pub fn from_header(header: &NetCdfHeader) -> Option<Self> {
         let [path, selection, hash] =

@@ -6,7 +6,7 @@ use super::{
     NetCdfVariable, NetCdfVersion,
 };
 
-/// The longest header accepted; files of hundreds of variables have some tens of kilobytes.
+/// The maximum size of a NetCDF header, in bytes; files of hundreds of variables have some tens of kilobytes.
 pub const HEADER_BYTES_MAX: usize = 16 << 20;
 
 /// Tags of the header's lists.
@@ -145,7 +145,7 @@ impl<'a> NetCdfHeaderParser<'a> {
         Ok(bytes)
     }
 
-    /// A count, a length or an index.
+    /// Reads a count, a length or an index, which has 32 or 64 bits depending on the format's version.
     fn size(&mut self) -> Result<u64, NetCdfParseStop> {
         if self.is_wide { self.u64() } else { self.u32().map(u64::from) }
     }

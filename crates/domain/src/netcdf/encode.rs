@@ -8,8 +8,8 @@ const LENGTH_MAX: u64 = i32::MAX as u64 - 3;
 const VARIABLE_BYTES_MAX: u64 = u32::MAX as u64 - 3;
 
 impl NetCdfHeader {
-    /// Chooses the oldest version that supports the header's sizes and types, and assigns offsets. Returns the file's
-    /// length. For a header without records.
+    /// Chooses the oldest NetCDF version that supports the header's sizes and types, and assigns the variables' file
+    /// offsets. Returns the file's length. Only for a header without record variables.
     pub fn choose_version_and_offsets(&mut self) -> u64 {
         let before = self.variables.split_last().map_or(&[][..], |(_, before)| before);
         let attributes = self.variables.iter().flat_map(|variable| &variable.attributes);
@@ -28,8 +28,8 @@ impl NetCdfHeader {
         self.assign_offsets()
     }
 
-    /// Places the values of all variables behind the header, those with records last, each at a multiple of 4
-    /// bytes. Returns the position of the first record; without records it is the file's length.
+    /// Assigns each variable's file offset: behind the header, record variables last, each at a multiple of 4 bytes.
+    /// Returns the offset of the first record; without record variables it is the file's length.
     pub fn assign_offsets(&mut self) -> u64 {
         let begin = self.encode().len() as u64;
         let first_record = self.assign_offsets_from(false, begin);
@@ -37,7 +37,8 @@ impl NetCdfHeader {
         first_record
     }
 
-    /// Places the variables with or without records from `at` on; returns the position after them.
+    /// Assigns file offsets from `at` on to the record variables (if `has_records`) or to the others. Returns the
+    /// offset after them.
     fn assign_offsets_from(&mut self, has_records: bool, mut at: u64) -> u64 {
         let sizes: Vec<_> = self.variables.iter().map(|v| (self.is_record(v), self.value_bytes(v))).collect();
         for (variable, (is_record, bytes)) in self.variables.iter_mut().zip(sizes) {

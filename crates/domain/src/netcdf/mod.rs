@@ -14,7 +14,7 @@ use thiserror::Error;
 /// The magic bytes, which precede the version byte.
 pub const NETCDF_MAGIC: &[u8; 3] = b"CDF";
 
-/// The format, which determines how wide sizes and positions are in the header.
+/// The version of NetCDF's classic format, which determines how wide sizes and positions are in the header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum NetCdfVersion {
@@ -117,7 +117,7 @@ impl NetCdfType {
         self as u8 <= Self::Double as u8
     }
 
-    /// Bytes of a value.
+    /// The size of one value, in bytes.
     #[must_use]
     pub fn bytes(self) -> u8 {
         match self {
@@ -190,13 +190,13 @@ impl NetCdfAttribute {
         Self { name: name.to_owned(), kind: NetCdfType::Double, bytes }
     }
 
-    /// The numbers; none for text.
+    /// The attribute's values as numbers; none if it holds text.
     pub fn numbers(&self) -> impl Iterator<Item = f64> {
         let values = self.bytes.chunks_exact(self.kind.bytes().into());
         values.filter(|_| self.kind != NetCdfType::Char).map(|value| self.kind.decode_number(value))
     }
 
-    /// The text; `None` for numbers.
+    /// The attribute's value as text; `None` if it holds numbers.
     #[must_use]
     pub fn text(&self) -> Option<String> {
         (self.kind == NetCdfType::Char).then(|| String::from_utf8_lossy(&self.bytes).into_owned())
@@ -204,7 +204,7 @@ impl NetCdfAttribute {
 }
 
 impl NetCdfVariable {
-    /// A variable whose values are not placed yet.
+    /// Creates a variable whose file offset is not assigned yet.
     #[must_use]
     pub fn new(
         name: &str,
@@ -252,7 +252,7 @@ impl NetCdfHeader {
         self.records = self.records.or(Some(bytes.checked_div(self.record_bytes()).unwrap_or(0)));
     }
 
-    /// Whether a variable has values in each record.
+    /// Whether `variable` is a NetCDF record variable: one whose first axis is the unlimited dimension.
     #[must_use]
     pub fn is_record(&self, variable: &NetCdfVariable) -> bool {
         variable.dimensions.first().is_some_and(|first| self.dimension_length(*first) == 0)
@@ -267,7 +267,8 @@ impl NetCdfHeader {
         })
     }
 
-    /// Bytes of a variable's values, of one record if it has records, without padding.
+    /// The size of a variable's values in bytes, without padding. For a record variable (one along the unlimited
+    /// dimension), the size within one record.
     #[must_use]
     pub fn value_bytes(&self, variable: &NetCdfVariable) -> u64 {
         let lengths = variable.dimensions.iter().skip(usize::from(self.is_record(variable)));

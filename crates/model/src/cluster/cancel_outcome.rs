@@ -6,7 +6,7 @@ pub enum CancelOutcome {
     Stopping,
     /// The job had already ended, with this status.
     AlreadyEnded(u8),
-    /// The job's state is not among the requested ones.
+    /// The job was not cancelled, because it is in none of the states that the request names.
     Skipped,
     NotOwner,
     /// No job has that number.

@@ -15,7 +15,7 @@ use crate::codec::DecodeError;
 use crate::job::Array;
 use crate::{JobUuid, SubtaskId};
 
-/// The message kinds that a command may send.
+/// The message kinds that a client may send to dcsched.
 pub const FROM_CLIENT: &[MessageKindSpec] = &[
     (0x40, "submit", SUBMIT_BYTES_MAX + (512 << 10)),
     (0x41, "attach", 64),
@@ -46,15 +46,15 @@ pub const FROM_CLIENT: &[MessageKindSpec] = &[
     (0x5f, "results refused", 8 << 20),
 ];
 
-/// The only kind that submit hosts and nodes may send too.
+/// The message kind of [`FromClient::Enrol`]: the only kind that both submit hosts and nodes may send too.
 pub const ENROL_KIND: u8 = 0x50;
 /// The kind of [`FromClient::ListNodes`], which a submit host may send too.
 pub const LIST_NODES_KIND: u8 = 0x45;
 
-/// The first version with [`FromClient::ListAllocationNodes`] and [`ResourceRequest::own_allocation`].
+/// The first protocol version with [`FromClient::ListAllocationNodes`] and [`ResourceRequest::own_allocation`].
 pub const ALLOCATIONS_SINCE_VERSION: u16 = 5;
 
-/// The message kinds that dcsched may send to a command.
+/// The message kinds that dcsched may send to a client.
 pub const TO_CLIENT: &[MessageKindSpec] = &[
     (0x60, "accepted", 64),
     (0x61, "refused", 8 << 10),
@@ -86,7 +86,7 @@ pub const TO_CLIENT: &[MessageKindSpec] = &[
 /// The request number of a [`ToClient::Text`] that warns about a job before it is accepted.
 pub const WARNING_REQUEST_ID: u64 = 0;
 
-/// The longest reason of a drain, in bytes.
+/// The maximum length of the reason for draining a node, in bytes.
 pub const DRAIN_REASON_BYTES_MAX: usize = 1000;
 
 /// A job, by its number or its uuid.
@@ -122,8 +122,8 @@ pub enum FromClient {
         /// The last record that the subscriber has; 0: none.
         after: u64,
     },
-    /// As [`FromClient::Attach`], but without any effect on the job: a watcher does not count as the job's
-    /// command, and is never asked to merge. Since version 6.
+    /// Subscribes to a job's records like [`FromClient::Attach`], but without any effect on the job: a watcher does not
+    /// count as the job's attached client, and is never asked to merge. Since version 6.
     Watch {
         request: u64,
         job: JobRef,
@@ -150,7 +150,7 @@ pub enum FromClient {
         job: u64,
         tasks: Array,
     },
-    /// Declares that the command runs inside this job, so that its next requests may stop the job or list its nodes. No
+    /// Declares that the client runs inside this job, so that its next requests may stop the job or list its nodes. No
     /// reply. Since version 7.
     InJob {
         job: u64,
@@ -170,7 +170,7 @@ pub enum FromClient {
         job: JobRef,
         signal: u8,
         subtask: Option<SubtaskId>,
-        /// Only to the ranks' first processes, not to their process groups.
+        /// Whether to signal only the ranks' first processes, not their process groups.
         leaders_only: bool,
         /// Whether the ranks are asked for a checkpoint too.
         wants_checkpoint: bool,
@@ -262,7 +262,7 @@ pub enum FromClient {
         job: JobUuid,
         seq: u64,
     },
-    /// Start no subtask that is predicted to take longer than this.
+    /// Tells the scheduler to start no subtask of the job that is predicted to take longer than `left_ns`.
     TimeHorizon {
         job: JobUuid,
         left_ns: u64,
@@ -282,7 +282,7 @@ pub enum ToClient {
     },
     Refused {
         request: u64,
-        /// The exit status of a command that made only this request.
+        /// The exit status for a client that made only this request.
         status: u8,
         /// One line: what failed, where, and what to do.
         text: String,
@@ -294,7 +294,8 @@ pub enum ToClient {
         resource_request: Box<ResourceRequest>,
         /// The job record; empty if the subscriber already has records.
         record: Vec<u8>,
-        /// The last record included in `state`; if `state` is empty, the last one that the subscriber has.
+        /// The sequence number of the last record included in `state`; if `state` is empty, of the last one that the
+        /// subscriber has.
         seq: u64,
         /// The job's durable state, as dcsched-core encodes it; empty if the missing records are sent one by one.
         state: Vec<u8>,
@@ -337,7 +338,7 @@ pub enum ToClient {
     /// The answer to [`FromClient::Cancel`], sent once the cancellation is on disk.
     Cancelled {
         request: u64,
-        /// The user that the scheduler takes the command to run as.
+        /// The user that the scheduler has identified the client as.
         uid: u32,
         /// Each job that was named, and its outcome.
         jobs: Vec<(u64, CancelOutcome)>,
@@ -368,7 +369,7 @@ pub enum ToClient {
     Progress { job: JobUuid, ranks: Vec<RankProgress> },
     /// The request was carried out; `text` is for the user.
     Text { request: u64, text: String },
-    /// The key is recorded. Contains what the user's peers file needs.
+    /// The user's key is enrolled. Contains what the user's peers file needs.
     Enrolled {
         request: u64,
         cluster: [u8; 16],
@@ -378,8 +379,8 @@ pub enum ToClient {
 }
 
 impl FromClient {
-    /// The encoded body, if dcsched accepts it: dcsched closes a connection that sends names, texts or lists
-    /// above the limits.
+    /// Encodes the message's body, and checks it against dcsched's limits: dcsched closes a connection that sends
+    /// names, texts or lists above them.
     pub fn checked_body(&self) -> Result<Vec<u8>, DecodeError> {
         let (kind, body) = (self.kind(), self.body());
         if FROM_CLIENT.iter().any(|(of, _, bytes_max)| *of == kind && body.len() > *bytes_max) {

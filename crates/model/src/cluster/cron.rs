@@ -3,14 +3,14 @@
 use super::ResourceRequest;
 use super::query::accounting::{AccountingRow, row};
 
-/// The longest text of a table, in bytes.
+/// The maximum length of a cron table's text, in bytes.
 pub const TEXT_BYTES_MAX: usize = 64 << 10;
-/// The longest encoded table, in bytes: it is one record of the journal.
+/// The maximum size of an encoded cron table, in bytes: it is one record of the journal.
 pub const TABLE_BYTES_MAX: usize = 1000 << 10;
-/// The most entries of a table.
+/// The maximum number of entries in a cron table.
 pub const CRON_ENTRIES_MAX: usize = 100;
 
-/// The rule for a run that is due while the previous one has not ended.
+/// What happens to a cron run that is due while the previous one has not ended.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum CronOverlap {
     #[default]
@@ -27,7 +27,7 @@ pub struct CronEntry {
     pub schedule: String,
     /// IANA name of the entry's time zone; empty: the scheduler's.
     pub zone: String,
-    /// Identifies the entry across edits of the table.
+    /// The entry's command, which identifies the entry across edits of the table.
     pub command: String,
     pub overlap: CronOverlap,
     /// Whether runs that were missed during down time are made up for by one run.
@@ -44,7 +44,7 @@ pub struct CronTable {
     pub entries: Vec<CronEntry>,
 }
 
-/// A request about tables. Without a uid it means the sender's table.
+/// A request about cron tables. Without a uid it means the sender's table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum CronRequest {
     Install(CronTable),
@@ -62,7 +62,7 @@ pub enum CronRequest {
 }
 
 row! {
-    /// An entry's next run. `next_s` is in seconds since 1970; it and `last_job` are 0 if there is none.
+    /// The next run of a cron entry. `next_s` is in seconds since 1970; it and `last_job` are 0 if there is none.
     /// `note` says why the last run was not submitted.
     NextCronRun {
         numbers: uid, line, next_s, last_job;

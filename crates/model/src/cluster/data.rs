@@ -11,9 +11,9 @@ use super::MessageKindSpec;
 use crate::{Attempt, JobUuid, Rank, Restart, ResultMeta, SubtaskId};
 
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
-/// The most results in one request.
+/// The maximum number of results in one [`DataRequest::FetchResults`].
 pub const RESULTS_MAX: usize = 4096;
-/// The most checkpoints in one request or list.
+/// The maximum number of checkpoint copies in one request or list.
 pub const COPIES_MAX: usize = 4096;
 /// Maximum number of nodes that a file is forwarded to.
 pub const FORWARD_NODES_MAX: usize = 65_536;
@@ -23,7 +23,7 @@ pub const BACKTRACE_FRAME_BYTES_MAX: usize = 500;
 /// The longest body of [`DataRequest::Run`], in bytes.
 pub const RUN_BYTES_MAX: usize = 128 << 10;
 
-/// Prefix of a node's notice that it makes no copies for a job.
+/// Prefix of a node's notice that it does not copy a job's checkpoints and results to another node.
 pub const NO_REPLICATION_NOTICE: &str = "checkpoints and results are not copied to another node";
 
 /// The data message kinds that the connecting side may send.
@@ -68,7 +68,7 @@ pub struct ResultRequest {
     pub attempt: Attempt,
     /// Payload offset to start at, in bytes; the part before it was received on another connection.
     pub offset: u64,
-    /// The result's description from the journal.
+    /// The result's length and checksum, as the journal has them.
     pub meta: ResultMeta,
 }
 
@@ -119,7 +119,7 @@ pub enum DataRequest {
         from: String,
         /// The subtask's checkpoints to retain when newer ones arrive, at most two; empty: unchanged.
         retained: Vec<Restart>,
-        /// This is a copy of a copy: `retained` adds to the earlier list, which may be newer.
+        /// Whether this is a forwarded copy of a copy: `retained` then adds to the earlier list, which may be newer.
         is_forwarded: bool,
     },
     /// The next bytes of the announced data.
@@ -148,7 +148,7 @@ pub enum DataRequest {
         /// The nodes to forward the file to; at most [`FORWARD_NODES_MAX`].
         below: Vec<NodeAddress>,
     },
-    /// Requests the file with this content.
+    /// Requests the broadcast file with this hash.
     GetFile {
         /// SHA-256.
         hash: [u8; 32],
@@ -182,9 +182,9 @@ pub enum DataRequest {
         job: JobUuid,
         argv: Vec<Vec<u8>>,
     },
-    /// Sends a signal to the command's process group.
+    /// Sends a signal to the process group of the command started by [`DataRequest::Run`].
     Signal(u8),
-    /// The last chunk of the command's stdout or stderr has been written.
+    /// Acknowledges that the latest chunk of the exec session's stdout or stderr has been written.
     Written,
     /// Starts the node dispatcher of a job with `--items`. From here on, chunks and `Written` carry a byte stream in
     /// each direction (dc-link's `duplex.rs`); the node sends first.
@@ -234,8 +234,8 @@ pub enum DataReply {
     Done,
     /// Checkpoints that this node has.
     Copies(Vec<(SubtaskId, Restart)>),
-    /// Length of a file whose bytes follow or (when it is offered) are wanted. `None`: an offered file is
-    /// here already, a requested one does not exist.
+    /// The length of a requested file, whose bytes follow, or of an offered file, whose bytes are wanted. `None`: an
+    /// offered file is here already, a requested one does not exist.
     Length(Option<u64>),
     /// The file has reached this node and all target nodes except those in `failed`.
     Forwarded {
@@ -245,10 +245,10 @@ pub enum DataReply {
     /// The request failed for this reason. The connection remains usable.
     Refused(String),
     Backtrace(ThreadBacktrace),
-    /// A chunk of the command's standard error; its standard output comes as [`DataReply::Chunk`].
+    /// A chunk of the exec session's standard error; its standard output comes as [`DataReply::Chunk`].
     Stderr(Vec<u8>),
-    /// The last chunk of the command's input has been written.
+    /// Acknowledges that the latest chunk of the exec session's input has been written.
     Written,
-    /// The command's status, as a shell shows it.
+    /// The exit status of the exec session's command, as a shell shows it.
     Exited(u8),
 }

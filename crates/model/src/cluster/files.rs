@@ -8,7 +8,7 @@ use std::fmt::Write;
 
 /// File name for a job's domain that came from a pipe. No user file has this name.
 pub const PIPED_DOMAIN_FILE_NAME: &str = ".dc-domain";
-/// The most files of a job.
+/// The maximum number of files that a job sends to its nodes.
 pub const FILES_MAX: usize = 1024;
 
 /// A file that a job's nodes need.
@@ -67,7 +67,7 @@ pub fn format_file_list(files: &[JobFile]) -> String {
     files.iter().map(one).collect::<Vec<_>>().join("/")
 }
 
-/// Parses a list; `None` if it is malformed.
+/// Parses the list of a job's files; `None` if it is malformed.
 #[must_use]
 pub fn parse_file_list(text: &str) -> Option<Vec<JobFile>> {
     let files: Vec<JobFile> = text

@@ -367,7 +367,8 @@ layouts! { WireFormat;
     enum RelayReply: u8, "message" { 0xd0 => Opened, 0xd1 => Refused { text: BoundedText<{ relay::TEXT_BYTES_MAX }> } }
 }
 
-/// A starter's frame at the end of a body. Only frames about streams pass between peers.
+/// The layout of a starter's frame at the end of a message body. Only frames about input and output streams pass
+/// between peers.
 struct StarterFrameLayout;
 
 impl StarterFrameLayout {

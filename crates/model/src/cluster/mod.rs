@@ -64,6 +64,6 @@ mod filled_tests;
 #[cfg(test)]
 mod tests;
 
-/// Variable set for daemons that another batch system may suspend on all nodes at once; their leases outlast the
-/// suspension.
+/// Environment variable set for daemons that another batch system may suspend on all nodes at once; their leases
+/// outlast the suspension.
 pub const SUSPENDABLE_VARIABLE: &str = "DC_SUSPENDABLE";

@@ -55,7 +55,7 @@ pub struct NodeIncarnation {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 #[repr(u8)]
 pub enum KillMode {
-    /// By looking for descendants: a process that forks fast enough may escape.
+    /// Processes are found by searching for descendants: one that forks fast enough may escape.
     #[default]
     Subreaper = 1,
     /// By a cgroup v1 control group, process by process.
@@ -109,7 +109,7 @@ pub struct NodeRegisterMessage {
     pub position: Option<SchedulerPosition>,
 }
 
-/// An attempt that a node reports at registration.
+/// An attempt that a node holds, as the node reports it when it registers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HeldAttempt {
     pub subtask: SubtaskId,
@@ -127,7 +127,7 @@ pub struct HeldAttempt {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FromNode {
     Register(Box<NodeRegisterMessage>),
-    /// The attempts of a job's starter.
+    /// Lists the attempts that a job's starter holds on this node.
     Running {
         job: JobUuid,
         /// Identifies this starter among all that the job had on the node.
@@ -155,7 +155,7 @@ pub enum FromNode {
     Report {
         job: JobUuid,
         starter: u64,
-        /// The starter's number for the report; 0: not to be acknowledged.
+        /// The starter's sequence number for the report; 0: not to be acknowledged.
         seq: u64,
         /// The whole frame, with its length.
         frame: Vec<u8>,
@@ -184,7 +184,7 @@ pub enum FromNode {
         job: JobUuid,
         /// At most [`PROGRESS_RANKS_MAX`].
         ranks: Vec<RankProgress>,
-        /// A rank polls whether a checkpoint is due, so it would save on request.
+        /// Whether a rank polls for checkpoint requests, so that it would save one if asked.
         polls_for_checkpoints: bool,
     },
 }
@@ -199,9 +199,9 @@ pub enum ToNode {
         /// Interval between heartbeats, in ms.
         heartbeat_ms: u64,
     },
-    /// The lease counts from the sending of this heartbeat.
+    /// Renews the node's lease, counted from the sending of the heartbeat with this number.
     Lease { number: u64 },
-    /// Follows [`ToNode::Welcome`]. Since version 6.
+    /// What the node does with its ranks when its lease expires. Follows [`ToNode::Welcome`]. Since version 6.
     Terms(LeaseTerms),
     /// The journal position to store for the next [`NodeRegisterMessage`]. Since version 6.
     Position(SchedulerPosition),
@@ -237,7 +237,7 @@ pub enum ToNode {
     /// [`ToNode::Welcome`] if the node lacks them, and when they change, before anything that leads a peer
     /// with such a key there.
     Keys {
-        /// Whether these are all keys; else they are added to those the node has.
+        /// Whether this is the complete list of keys; else they are added to those the node has.
         all: bool,
         /// Fingerprints that are no longer accepted.
         revoked: Vec<String>,

@@ -47,7 +47,7 @@ pub enum FromPeer {
     /// it. A command already attached to the job there is suspended until this one is gone ([`ToPeer::Superseded`]).
     Attach {
         job: JobUuid,
-        /// The offset up to which the command has everything; `None`: it wants all output that is kept.
+        /// The offset up to which the client has received all output; `None`: it wants all output that is kept.
         received: Option<OutputPosition>,
     },
     /// Acknowledges all output up to an offset.
@@ -62,7 +62,7 @@ pub enum FromPeer {
     KeepAlive,
 }
 
-/// The last frame of one output stream of an attempt.
+/// Identifies an attempt's output stream whose last frame was sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StreamEnd {
     pub subtask: SubtaskId,
@@ -91,8 +91,8 @@ pub enum ToPeer {
     /// The node has no output of this job and will get none: all of it was received, or is lost. Sent only
     /// after [`FromPeer::JobEnded`], because until then the job may still be opened there.
     NoMoreOutput,
-    /// Another command has attached to the job and receives its output. Output resumes here when the other command is
-    /// gone.
+    /// Another client has attached to the job and receives its output. Output resumes on this connection when the other
+    /// client is gone.
     Superseded,
     /// Streams that were fetched to their end over other connections; precedes [`ToPeer::NoMoreOutput`]. Since version
     /// 7.

@@ -2,7 +2,7 @@
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct SchedulerPosition {
-    /// Differs between clusters, and changes with each restore.
+    /// Identifies the journal's history: it differs between clusters, and changes with each restore.
     pub history: u64,
     /// Start of this run of dcsched, on its time axis.
     pub run: u64,

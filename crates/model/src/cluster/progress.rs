@@ -3,7 +3,7 @@
 
 use crate::{Attempt, SubtaskId};
 
-/// The most ranks in one message: above the number of cores of any node.
+/// The maximum number of ranks in one progress message: above the number of cores of any node.
 pub const PROGRESS_RANKS_MAX: usize = 1 << 14;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

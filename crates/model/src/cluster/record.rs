@@ -40,12 +40,13 @@ pub enum ClusterRecord {
         /// `None`: derived by [`JobEndState::from_exit_status`].
         state: Option<JobEndState>,
     },
-    /// A job's ranks were paused for `ns`, up to `until` on the scheduler's axis. That time does not count.
+    /// A job's ranks were paused for `ns`, up to `until` on the scheduler's time axis. The pause does not count as run
+    /// time.
     Paused { job: u64, until: u64, ns: u64 },
     /// One of a job's `nodes` nodes was down for `ns`, with attempts of these subtasks. That time is not charged.
     NodeDown { job: u64, ns: u64, nodes: u32, subtasks: Vec<SubtaskId> },
-    /// This boot of a node started at `at`. From the node's uptime a scheduler on another boot learns how much time has
-    /// passed.
+    /// The time `at` at which this boot of a node started. From the node's uptime, a scheduler whose own host has
+    /// rebooted learns how much time has passed.
     NodeBooted { node: u32, boot: [u8; 16], at: u64 },
     /// The time axis jumped from `from` to `until`, as estimated by a host's wall clock.
     AxisGap {
@@ -56,12 +57,13 @@ pub enum ClusterRecord {
     },
     /// An attempt of a script had started on this node, and is abandoned by the next record.
     Interrupted { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
-    /// An srun step of this attempt of a script has lost tasks on `node`. Any end of the attempt is an interruption.
+    /// An srun step of this attempt of a script has lost tasks on `node`. However the attempt ends, it counts as
+    /// interrupted.
     StepLost { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
     /// An interrupted script is launched again.
     Rerun { job: u64, subtask: SubtaskId },
-    /// The state is an older copy: job numbers up to `last_job`, and `attempts` more attempts of each subtask, may have
-    /// been used since. All unfinished jobs are held.
+    /// The scheduler's state was restored from an older copy: job numbers up to `last_job`, and `attempts` more
+    /// attempts of each subtask, may have been used since. All unfinished jobs are held.
     Restored { last_job: u64, attempts: u32 },
     /// A dependency is satisfied: the job no longer waits for the other job.
     WaitOver { job: u64, after: After },
@@ -81,9 +83,9 @@ pub enum ClusterRecord {
         /// The stopped attempt of `subtask`.
         attempt: Option<Attempt>,
     },
-    /// A fact about an attempt that was ordered to stop.
+    /// Records how the end of an attempt that was ordered to stop is to be interpreted.
     StopNoted { job: u64, note: StopNote },
-    /// Sets or lifts the ban on preempting for a job that preempted others and then failed to start.
+    /// Forbids a job to preempt others, because it did so and then failed to start; or lifts that ban.
     PreemptionBar {
         job: u64,
         /// The subtask that has failed to start; `None`: a node has refused the whole job.
@@ -92,7 +94,8 @@ pub enum ClusterRecord {
     },
     /// Nodes keep the files of a job that ends early, until it is resumed or forgotten.
     FilesKept { job: u64 },
-    /// Points in time are CLOCK_BOOTTIME plus this offset, in nanoseconds: one axis over all restarts.
+    /// Defines the scheduler's time axis, which continues over all restarts: points in time are CLOCK_BOOTTIME plus
+    /// this offset, in nanoseconds.
     Axis {
         /// The boot of the scheduler's host for which the offset holds.
         boot: [u8; 16],
@@ -158,11 +161,13 @@ pub enum ClusterRecord {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StopNote {
-    /// The script has learned of its stop without a signal: any end of this attempt counts as that stop.
+    /// The script has learned without a signal that it is being stopped: however this attempt ends, it counts as
+    /// stopped.
     Known { subtask: SubtaskId, attempt: Attempt },
-    /// The task is cancelled, unless this attempt has ended before its signal.
+    /// The array task is cancelled, unless this attempt ended before it was signalled.
     Cancelled { subtask: SubtaskId, attempt: Attempt },
-    /// The victim of the latest preemption of this subtask, or of the whole job, had ended before its signal.
+    /// The victim of the latest preemption of this subtask, or of the whole job, had already ended when it was
+    /// signalled.
     EndedFirst { subtask: Option<SubtaskId> },
 }
 

@@ -6,10 +6,10 @@
 
 use super::MessageKindSpec;
 
-/// The longest address, in bytes: a host's name (RFC 1035), and a port.
+/// The maximum length of a node's address in a request to a relay, in bytes: a host's name (RFC 1035), and a port.
 pub const ADDRESS_BYTES_MAX: usize = 264;
 
-/// The longest reason, in bytes.
+/// The maximum length of a relay's reason for a refusal, in bytes.
 pub(super) const TEXT_BYTES_MAX: usize = 4096;
 
 /// The message kinds that the connecting side may send to a relay.

@@ -59,7 +59,7 @@ pub trait EnumLayout<T> {
 
     fn get_fields(tag: Self::Tag, r: &mut ByteReader<'_>) -> Result<T, DecodeError>;
 
-    /// The tag, and the bytes of the fields.
+    /// Encodes an enum value as its tag and the bytes of its fields.
     fn to_payload(value: &T) -> (Self::Tag, Vec<u8>) {
         let mut w = ByteWriter::new();
         Self::put_fields(value, &mut w);
@@ -273,7 +273,7 @@ pub fn type_of<T>(_: &T) -> PhantomData<T> {
     PhantomData
 }
 
-/// [`ByteLayout::BYTES_MIN`] of a field whose type only its accessor names.
+/// Returns the [`ByteLayout::BYTES_MIN`] of a struct's field, inferring the field's type from an accessor function.
 #[doc(hidden)]
 pub const fn bytes_min<L: ByteLayout<T>, S, T>(_: fn(&S) -> PhantomData<T>) -> usize {
     L::BYTES_MIN

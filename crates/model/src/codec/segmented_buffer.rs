@@ -4,7 +4,7 @@
 use crate::codec::ByteWriter;
 use std::sync::Arc;
 
-/// Shorter pieces are copied, which is faster than sharing them.
+/// The minimum length of a piece that the buffer shares. Shorter pieces are copied, which is faster than sharing them.
 const SHARED_BYTES_MIN: usize = 256;
 
 /// A byte sequence made of copied and shared segments.

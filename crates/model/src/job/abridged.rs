@@ -4,8 +4,8 @@ use super::{DomainIdentity, JobOptions, JobRecord, JobSubtasks, NodeOptions};
 use crate::Subtask;
 
 impl JobRecord {
-    /// Removes arguments, environment, limits, options of nodes, and the subtasks' names and blocks; keeps the rest, including
-    /// the subtasks' costs and the names of their parameters.
+    /// Returns a copy of the job record without arguments, environment, limits, node options, and the subtasks' names
+    /// and blocks. The rest is kept, including the subtasks' costs and the names of their parameters.
     #[must_use]
     pub fn without_lists(&self) -> Self {
         let subtasks = self.subtasks.iter().map(|subtask| Subtask::unnamed(subtask.cells, subtask.cores));
@@ -17,8 +17,8 @@ impl JobRecord {
         }
     }
 
-    /// The record that a node keeps on disk, which only identifies the job. Ranks get their orders with each
-    /// launch.
+    /// Returns the abridged job record that a node keeps on disk, which only identifies the job. What ranks need is
+    /// sent with each launch.
     #[must_use]
     pub fn abridged_for_node(&self) -> Self {
         Self {

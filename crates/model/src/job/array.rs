@@ -5,14 +5,14 @@ use crate::SubtaskId;
 use crate::args::{SubtaskArgEntry, VARIABLE_MARK};
 use crate::codec::{ByteReader, ByteWriter, DecodeError};
 
-/// One below the largest u32, so that lists can continue after every index.
+/// The largest index of an array task: one below the largest u32, so that lists can continue after every index.
 const INDEX_MAX: u32 = u32::MAX - 1;
 const TASK_ID_PREFIX: &str = "DC_ARRAY_TASK_ID=";
 
 /// The task indices of a job array; never empty.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Array {
-    /// In rising order, without overlap.
+    /// The ranges of task indices, in rising order, without overlap.
     ranges: Vec<Range>,
 }
 
@@ -113,7 +113,7 @@ impl Array {
         if let [only] = self.ranges[..] { only.step } else { 1 }
     }
 
-    /// The items of the list that [`Array::parse`] reads, each with its first index.
+    /// Formats each range of indices as [`Array::parse`] reads it, and returns it with its first index.
     pub fn items(&self) -> impl Iterator<Item = (u32, String)> {
         self.ranges.iter().map(|&Range { first, last, step, .. }| match step {
             _ if first == last => (first, first.to_string()),

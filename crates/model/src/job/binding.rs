@@ -34,7 +34,7 @@ pub(super) fn bind_from_options_byte(word: u8) -> Result<Option<CpuBind>, Decode
     })
 }
 
-/// Writes the binding's section, if one is needed.
+/// Writes the job record's section for the CPU binding, if one is needed.
 pub(super) fn put_bind_section(w: &mut ByteWriter, options: &JobOptions) {
     let word = match &options.bind {
         Some(CpuBind::Socket) => SOCKET,
@@ -56,7 +56,7 @@ pub(super) fn put_bind_section(w: &mut ByteWriter, options: &JobOptions) {
     }
 }
 
-/// Reads the section of the binding. `Core` means that the byte among the options applies.
+/// Reads the job record's section for the CPU binding. `Core` means that the byte in the options section applies.
 pub(super) fn get_bind_section(r: &mut ByteReader<'_>) -> Result<CpuBindOption, DecodeError> {
     let (word, verbose) = (r.u8()?, r.bool()?);
     let bind = match word {
@@ -83,7 +83,7 @@ fn get_entries(r: &mut ByteReader<'_>) -> Result<Vec<CpuSet>, DecodeError> {
     if entries.is_empty() { Err(wrong) } else { Ok(entries) }
 }
 
-/// Combines the byte among the options with the section.
+/// Sets a job's CPU binding by combining the byte from the options section with the binding's own section.
 pub(super) fn apply_bind_section(
     options: &mut JobOptions,
     section: Option<CpuBindOption>,

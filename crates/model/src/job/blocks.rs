@@ -10,7 +10,7 @@ pub(super) const BLOCKS_SECTION: u16 = 0x5f;
 pub struct DomainBlocks {
     /// Width and height, if the domain was cut into uniform tiles.
     pub tile: Option<(u32, u32)>,
-    /// One for each subtask.
+    /// The version of each subtask's block.
     pub versions: Vec<BlockVersion>,
 }
 
@@ -41,8 +41,8 @@ impl DomainBlocks {
 }
 
 impl JobRecord {
-    /// The journal as it applies to this record's version of the domain. Attempts on an earlier version of a
-    /// block only use up their numbers, and the job's merges and ends before the last edit are left out.
+    /// Filters a job's journal down to what applies to this job record's version of the domain. Attempts on an earlier
+    /// version of a block only use up their numbers, and the job's merges and ends before the last edit are left out.
     pub fn current_journal<'a>(&'a self, journal: &'a [(u64, Record)]) -> impl Iterator<Item = Record> + 'a {
         let blocks = self.domain.as_ref().and_then(|domain| domain.blocks.as_ref());
         let versions = blocks.map_or(&[][..], |blocks| &blocks.versions);

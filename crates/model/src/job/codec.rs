@@ -17,14 +17,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::sync::LazyLock;
 
-/// The tags of all sections and their names, in rising order, as `docs/formats/spool-format.md` lists them.
+/// The tags and names of all sections of a job record, in rising order, as `docs/formats/spool-format.md` lists them.
 pub static SECTIONS: LazyLock<Vec<(u16, &str)>> = LazyLock::new(|| {
     let mut all = [OWN_SECTIONS, JobOptions::SECTIONS, FailurePolicy::SECTIONS].concat();
     all.sort_unstable();
     all
 });
 
-/// The sections that are not declared with an option.
+/// The job record's sections that are not declared together with an option in `options.rs`.
 const OWN_SECTIONS: &[(u16, &str)] = &[
     (NAME, "name"),
     (KERNEL, "kernel"),
@@ -61,7 +61,7 @@ const OUTPUTS: u16 = 0x60;
 const PROGRAMS: u16 = section::OPTIONAL_TAG_MIN | 1;
 const PARAMETERS: u16 = section::OPTIONAL_TAG_MIN | 2;
 
-/// Flags of a run of subtasks: which optional fields it has.
+/// Flags that say which optional fields an encoded run of equal subtasks has.
 const HAS_NAME: u8 = 1;
 const HAS_BLOCK: u8 = 2;
 const HAS_ARGS: u8 = 4;
@@ -76,14 +76,14 @@ pub enum RecordDecodeDepth {
 }
 
 impl JobRecord {
-    /// Encodes the payload of the record's file after `head_bytes` of free space, so that a long payload need not be
+    /// Encodes the payload of a job record's file after `head_bytes` of free space, so that a long payload need not be
     /// copied.
     #[must_use]
     pub fn encode_with_headroom(&self, head_bytes: usize) -> Vec<u8> {
         encode_with_headroom(self, head_bytes)
     }
 
-    /// Reads the payload of a record's file.
+    /// Decodes the payload of a job record's file.
     ///
     /// # Errors
     /// The payload is damaged, or has an unknown section.
@@ -121,7 +121,7 @@ fn encode_with_headroom(job: &JobRecord, head_bytes: usize) -> Vec<u8> {
     w.bytes
 }
 
-/// Writes the section of this tag, if the job needs it.
+/// Writes the job record's section with this tag, if the job needs it.
 fn put_section(job: &JobRecord, tag: u16, w: &mut ByteWriter) {
     let JobRecord { options, subtasks, .. } = job;
     let has_later = || options.merges.iter().any(|merge| !merge.kind.is_in_first_version());

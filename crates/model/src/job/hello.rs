@@ -11,8 +11,8 @@ use std::path::Path;
 pub const OPENMP_VARIABLES: [&str; 3] = ["OMP_NUM_THREADS", "OMP_PLACES", "OMP_PROC_BIND"];
 
 impl StarterHello {
-    /// Builds the message for a starter whose job directory is `spool`. Assumes that the starter is not the job's first
-    /// (`streams.is_first_open`) and already runs with the job's limits (`limits`); the caller may change both.
+    /// Builds the first message for a starter whose job directory is `spool`. Assumes that the starter is not the job's
+    /// first (`streams.is_first_open`) and already runs with the job's limits (`limits`); the caller may change both.
     #[must_use]
     pub fn from_record(record: &JobRecord, spool: &Path, inputs: &RunInputs) -> Self {
         let options = &record.options;
@@ -98,7 +98,7 @@ fn output_sinks(options: &JobOptions) -> (OutputSink, OutputSink) {
 }
 
 impl JobRecord {
-    /// Whether a file name pattern contains the user's name.
+    /// Whether the file name pattern of any of the job's streams contains the user's name (`%u`).
     #[must_use]
     pub fn needs_user_name(&self, stdin: &StdinSource) -> bool {
         let (stdout, stderr) = output_sinks(&self.options);

@@ -22,8 +22,8 @@ pub struct RunInputs {
     pub user: Vec<u8>,
     /// The launcher of an MPI job's ranks.
     pub launcher: Option<GangLauncher>,
-    /// Output files last written before this time are an earlier job's
-    /// ([`StreamPlan::since_ns`](crate::wire::StreamPlan::since_ns)); 0: no file is.
+    /// Output files last written before this time belong to an earlier job
+    /// ([`StreamPlan::since_ns`](crate::wire::StreamPlan::since_ns)); 0: none does.
     pub since_ns: u64,
     /// The job's directory on a shared file system, where all nodes keep its checkpoints and results. Empty: each node
     /// has its own.

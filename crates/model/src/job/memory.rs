@@ -5,12 +5,13 @@ use crate::Subtask;
 use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError};
 use crate::stored::StoredFormat;
 
-/// Whether the section is needed.
+/// Whether the job record needs a memory section: some subtask requests memory.
 pub(super) fn is_needed(subtasks: &JobSubtasks) -> bool {
     subtasks.runs().iter().any(|run| run.subtask.mem_bytes > 0)
 }
 
-/// Writes the count of runs, then each run: the number of consecutive subtasks, and their memory in bytes.
+/// Writes the subtasks' memory requirements, run-length encoded: the count of runs, then for each run the number of
+/// consecutive subtasks, and their memory in bytes.
 pub(super) fn put(w: &mut ByteWriter, subtasks: &JobSubtasks) {
     let mut runs: Vec<(u32, u64)> = Vec::new();
     for run in subtasks.runs() {
@@ -28,7 +29,8 @@ pub(super) fn get(r: &mut ByteReader<'_>) -> Result<Vec<(u32, u64)>, DecodeError
     is_canonical.then_some(runs).ok_or(DecodeError::Invalid("memory of the subtasks"))
 }
 
-/// Adds the memory to the subtasks. The runs must cover exactly these subtasks.
+/// Returns the subtasks with their memory requirements set from the run-length encoded `memory`, which must cover
+/// exactly these subtasks.
 pub(super) fn apply(subtasks: &JobSubtasks, memory: &[(u32, u64)]) -> Result<JobSubtasks, DecodeError> {
     let wrong = DecodeError::Invalid("memory of the subtasks");
     let mut with = JobSubtasks::new();

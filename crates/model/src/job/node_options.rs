@@ -15,13 +15,14 @@ const OPEN_MODE: &str = "DC_OPEN_MODE=";
 const ONE_THREAD: &str = "DC_ONE_THREAD=";
 const PROTECTS_FILES: &str = "DC_PROTECTS_FILES=";
 const WATCHES_LAUNCHERS: &str = "DC_WATCHES_LAUNCHERS=";
-/// Reserved in a starter's first message only.
+/// Prefix of the environment entry with the directory of broadcast files. The name is reserved in a starter's first
+/// message only.
 const BROADCAST_DIR: &str = "DC_BCAST_DIR=";
-/// The first variable that a starter's first message adds to those of the job record.
+/// Prefix of the first environment entry that a starter's first message adds to those of the job record.
 const JOB_NAME: &str = "DC_JOB_NAME=";
 
-/// Options that are copied as a whole from the job record to dcd and the starter. Ranks see each as a variable, except
-/// `mpi` and the last two (dc-kernel(7)).
+/// The job options that nodes obey, copied as a whole from the job record to dcd and the starter. Ranks see each as an
+/// environment variable, except `mpi`, `protects_files` and `watches_launchers` (dc-kernel(7)).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeOptions {
     /// Whether ranks get other launchers' variables too.
@@ -33,7 +34,7 @@ pub struct NodeOptions {
     /// The number of the job that this one resumes.
     pub resumed_job: Option<u64>,
     pub mpi: NodeMpiHint,
-    /// `None`: output files are truncated once in the job's life.
+    /// How output files are opened; `None`: they are truncated once in the job's life.
     pub open_mode: Option<OutputOpenMode>,
     /// Whether ranks get only the first hardware thread of each core.
     pub one_thread: bool,
@@ -78,13 +79,13 @@ impl OutputOpenMode {
 pub enum NodeMpiHint {
     #[default]
     Unspecified,
-    /// Several ranks that are not a gang: the user is warned if they load an MPI library.
+    /// The job has several ranks that are not a gang: the user is warned if they load an MPI library.
     Unexpected,
     /// An MPI job whose spawned processes may share cores.
     Oversubscribed,
-    /// An MPI job whose kernel does not spawn, so that it needs no port for that.
+    /// An MPI job whose kernel does not spawn processes, so that it needs no port for spawning.
     WithoutSpawn,
-    /// A step, whose tasks need not be an MPI's ranks.
+    /// A job step, whose tasks need not be MPI ranks.
     Step,
     /// A step whose tasks get no connection to PMI, such as the daemons of an mpirun.
     StepWithoutPmi,
@@ -137,7 +138,8 @@ impl NodeOptions {
         entries.into_iter().flatten().map(|entry| entry.into_bytes().into())
     }
 
-    /// Removes the options' entries from a decoded environment. A malformed one sets nothing.
+    /// Parses the node options from their entries in a decoded environment, and removes those entries. A malformed one
+    /// sets nothing.
     pub(crate) fn extract_from_env(env: &mut Vec<Vec<u8>>) -> Self {
         let mut options = Self::default();
         env.retain(|entry| {

@@ -117,7 +117,7 @@ pub struct RetryGrowth {
 }
 
 impl RetryGrowth {
-    /// Whether a factor is 1, or large enough to reach a node's memory in a few attempts.
+    /// Whether a growth factor is valid: 1, or large enough to reach a node's memory in a few attempts.
     #[must_use]
     pub fn is_valid_factor(permille: u32) -> bool {
         matches!(permille, 1000 | 1100..=100_000)
@@ -135,13 +135,13 @@ impl Default for RetryGrowth {
     }
 }
 
-/// A signal before the time limit.
+/// A signal that warns a job's ranks before its time limit.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TimeLimitWarning {
     pub signal: u8,
-    /// Only to the ranks' first processes, not to their process groups.
+    /// Whether to signal only the ranks' first processes, not their process groups.
     pub leaders_only: bool,
-    /// How long before the limit, in ms.
+    /// How long before the time limit the signal is sent, in ms.
     pub before_ms: u64,
 }
 
@@ -183,7 +183,8 @@ pub enum MergeKind {
     /// Like `Grid`, as an image.
     GridPgm = 4,
     Exec = 5,
-    /// As text, a row for each subtask. The file's ending gives the format, as for the following kinds.
+    /// As a text table, with a row for each subtask. The file name's extension selects the format, as for the following
+    /// kinds.
     Table = 6,
     /// As one array, added element by element.
     Sum = 7,

@@ -33,7 +33,8 @@ pub struct JobRecord {
 }
 
 impl JobRecord {
-    /// Whether checkpoints or results are to be expected: other jobs show that only by writing one.
+    /// Whether the job is expected to write checkpoints or results, because it has a domain or a merge. Other jobs show
+    /// that only by writing one.
     #[must_use]
     pub fn has_work_to_keep(&self) -> bool {
         self.domain.is_some() || !self.options.merges.is_empty()

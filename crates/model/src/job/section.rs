@@ -3,7 +3,7 @@
 
 use crate::codec::{ByteReader, ByteWriter, DecodeError};
 
-/// Readers may skip unknown tags from this number on.
+/// The lowest tag of an optional section: readers may skip unknown tags from this number on.
 pub(super) const OPTIONAL_TAG_MIN: u16 = 0x8000;
 
 pub(super) fn put(w: &mut ByteWriter, tag: u16, body: impl FnOnce(&mut ByteWriter)) {
@@ -20,8 +20,8 @@ pub(super) fn put(w: &mut ByteWriter, tag: u16, body: impl FnOnce(&mut ByteWrite
     }
 }
 
-/// Passes each section to `take`. Tags must be in rising order; an unknown tag is an error, unless it is
-/// optional.
+/// Passes each section of a job record's payload to `take`. Tags must be in rising order; an unknown tag is an error,
+/// unless it is optional.
 pub(super) fn for_each_section<'a>(
     payload: &'a [u8],
     mut take: impl FnMut(u16, &mut ByteReader<'a>) -> Result<bool, DecodeError>,

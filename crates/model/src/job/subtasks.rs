@@ -68,7 +68,7 @@ impl JobSubtasks {
         changed
     }
 
-    /// Sets the names of the parameters, as the list has them.
+    /// Sets the names of the subtasks' parameters, as the user's list of subtasks has them.
     #[must_use]
     pub fn with_parameters(self, parameters: Vec<Vec<u8>>) -> Self {
         Self { parameters, ..self }

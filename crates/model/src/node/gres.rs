@@ -10,7 +10,7 @@ const DEVICE_COUNT_MAX: u32 = 1024;
 const KINDS_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 32;
 const MODEL_BYTES_MAX: usize = 64;
-/// The accepted syntax, for error messages.
+/// The accepted syntax of `--gres`, for error messages.
 pub const GRES_SYNTAX: &str =
     "up to 16 of NAME[:TYPE]:COUNT with commas between, such as gpu:a100:2,fpga:1, with counts up to 1024";
 

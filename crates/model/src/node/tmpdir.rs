@@ -4,7 +4,7 @@
 /// set.
 pub const TMPDIR_VARIABLES: [&str; 2] = ["DC_TMPDIR", "SLURM_TMPDIR"];
 pub const KEEP_TMPDIR_VARIABLE: &str = "DC_KEEP_TMPDIR";
-/// Base for temporary directories when no other is configured or usable.
+/// The parent of scripts' temporary directories when no other is configured or usable.
 pub const FALLBACK_BASE: &str = "/tmp";
 
 /// The value of a variable in a list of `NAME=value`.

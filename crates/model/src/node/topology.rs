@@ -24,7 +24,7 @@ pub struct NumaDomain {
     pub memory_bytes: u64,
 }
 
-/// The allowed part of one node.
+/// The part of a node's topology that this process may use.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Topology {
     pub host: String,

@@ -5,8 +5,8 @@ use crate::node::cpuset::CPUS_MAX;
 
 /// Maximum number of entries in a CPU map or mask list, including repetitions.
 pub const BIND_ENTRIES_MAX: usize = 1 << 16;
-/// Memory limit for the entries' CPU sets, in 64-bit words, because a short text can expand to a lot. Enough for one
-/// entry for each of 8,192 CPUs.
+/// Memory limit for the CPU sets of a `map_cpu` or `mask_cpu` list, in 64-bit words, because a short text can expand to
+/// a lot. Enough for one entry for each of 8,192 CPUs.
 const WORDS_MAX: usize = 1 << 20;
 
 /// The CPUs that a rank is bound to.
@@ -138,7 +138,8 @@ fn unknown_keyword_error(given: &str) -> CpuBindError {
         .map_or(CpuBindError::UnknownKeyword, |(_, hint)| CpuBindError::Unsupported(hint))
 }
 
-/// Parses a list, expanding `*N` repetitions one entry at a time so that a huge count stops at the limits.
+/// Parses the list of `map_cpu` or `mask_cpu`, expanding `*N` repetitions one entry at a time so that a huge count
+/// stops at the limits.
 fn parse_entries<I: Iterator<Item = CpuSet>>(
     list: &str,
     (word, form): (&'static str, &'static str),
@@ -173,7 +174,8 @@ fn parse_number(digits: &str) -> Option<u32> {
     plain.then(|| digits.parse().ok()).flatten()
 }
 
-/// Each number is one rank's entry; `0-3` is short for `0,1,2,3`, the form in which dc prints CPUs.
+/// Parses the list of `map_cpu`, in which each number is one rank's CPU. `0-3` is short for `0,1,2,3`, the form in
+/// which dc prints CPUs.
 fn parse_cpu_map(list: &str) -> Result<Vec<CpuSet>, CpuBindError> {
     let cpu = |text: &str| {
         // As in Slurm, numbers may be hexadecimal.
@@ -196,7 +198,7 @@ fn parse_cpu_map(list: &str) -> Result<Vec<CpuSet>, CpuBindError> {
     })
 }
 
-/// Each mask is one rank's entry.
+/// Parses the list of `mask_cpu`, in which each mask gives one rank's CPUs.
 fn parse_cpu_masks(list: &str) -> Result<Vec<CpuSet>, CpuBindError> {
     parse_entries(list, MASK_CPU_SYNTAX, |entry| {
         let digits = entry.strip_prefix("0x").or_else(|| entry.strip_prefix("0X")).unwrap_or(entry);

@@ -21,7 +21,7 @@ pub enum DistributionError {
     /// A distribution that the user must specify rank by rank.
     #[error("say which rank gets which CPU with --bind map_cpu:LIST")]
     Arbitrary,
-    /// Blocks of n ranks over nodes.
+    /// Slurm's `plane` distribution, which spreads blocks of n ranks over nodes.
     #[error(
         "planes are for several nodes; here give block or cyclic, or --bind map_cpu:LIST for an order of your own"
     )]

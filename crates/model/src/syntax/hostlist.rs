@@ -28,7 +28,7 @@ pub fn parse(text: &str, hosts_max: usize) -> Result<Vec<String>, HostListError>
     Ok(names)
 }
 
-/// The shortest list that [`parse`] reads as these names, in their order: `n[1-3,7],login`.
+/// Formats host names as the shortest list that [`parse`] reads back in the same order: `n[1-3,7],login`.
 pub fn compress<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
     let names: Vec<S> = names.into_iter().collect();
     let split_names: Vec<_> = names.iter().map(|name| split_number(name.as_ref())).collect();
@@ -92,7 +92,7 @@ fn split_at_commas(text: &str) -> Result<Vec<&str>, HostListError> {
     Ok(parts)
 }
 
-/// Expands one part into its names; the last bracket varies fastest.
+/// Expands one comma-separated part of a host list into its names; the last bracket varies fastest.
 fn expand_brackets(part: &str, hosts_max: usize) -> Result<Vec<String>, HostListError> {
     let mut names = vec![String::new()];
     let mut rest = part;
@@ -114,7 +114,7 @@ fn expand_brackets(part: &str, hosts_max: usize) -> Result<Vec<String>, HostList
     Ok(names)
 }
 
-/// The numbers between brackets, with their leading zeros.
+/// Expands the ranges between a host list's brackets into numbers, with their leading zeros.
 fn expand_ranges(text: &str, hosts_max: usize) -> Result<Vec<String>, HostListError> {
     let mut out = Vec::new();
     for part in text.split(',') {

@@ -191,8 +191,8 @@ impl FilePattern {
         self.has_placeholder(PatternPlaceholder::User)
     }
 
-    /// The pattern as shown before any rank runs: with the job's number filled in, and the other placeholders
-    /// as typed.
+    /// Formats the file name pattern for display before any rank runs: with the job's number filled in, and the other
+    /// placeholders as typed.
     #[must_use]
     pub fn display_for_job(&self, job: u64) -> String {
         let mut out = String::new();

@@ -14,7 +14,7 @@ pub enum RestartCause {
     Signal = 1,
     /// The node lacked a resource to launch the rank.
     Node = 2,
-    /// The attempt got further than any before it, however it ended.
+    /// The attempt made more progress than any earlier one, regardless of how it ended.
     Progress = 4,
     /// The rank exited with a non-zero status.
     Exit = 8,

@@ -10,8 +10,8 @@ pub enum MemorySizeError {
     Overflow,
 }
 
-/// Reads an amount, in bytes: `4G`, `512M`, `512` (megabytes, as in Slurm). A unit may be followed by `B` or `iB`; all
-/// are powers of 1024.
+/// Parses an amount of memory into bytes: `4G`, `512M`, `512` (megabytes, as in Slurm). A unit may be followed by `B`
+/// or `iB`; all are powers of 1024.
 pub fn parse(text: &str) -> Result<u64, MemorySizeError> {
     parse_with_default_unit(text, 20)
 }

@@ -86,7 +86,7 @@ impl TimeLimit {
         }
     }
 
-    /// The limit as requests and the journal carry it.
+    /// The time limit in ns, as requests and the journal carry it; `None` if unlimited.
     #[must_use]
     pub fn ns(self) -> Option<u64> {
         self.duration().map(|limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX))

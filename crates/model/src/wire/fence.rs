@@ -8,7 +8,7 @@ use crate::Attempt;
 pub struct MpiFenceId {
     /// The gang's attempt.
     pub attempt: Attempt,
-    /// Identifies the ranks that wait. Exchanges of different groups are independent.
+    /// Identifies the group of ranks that wait in the fence. Fences of different groups are independent.
     pub group: u64,
     /// The exchange's number within attempt and group, from 1.
     pub number: u32,
@@ -21,8 +21,8 @@ pub struct MpiFence {
     /// How many nodes take part.
     pub nodes: u32,
     pub bytes: Vec<u8>,
-    /// In a contribution: the reply may come in chunks. A dcd or starter of version 5 does not set or forward this
-    /// flag.
+    /// Set in a node's contribution if the reply may come in chunks. A dcd or starter of version 5 does not set or
+    /// forward this flag.
     pub accepts_chunks: bool,
     /// In a chunk: how many bytes of the reply precede it, and how many follow.
     pub bytes_before: u32,
@@ -31,11 +31,12 @@ pub struct MpiFence {
 
 impl MpiFence {
     pub const ALL_RANKS_GROUP: u64 = 0;
-    /// The most bytes of one node, which must fit into a report.
+    /// The maximum size of one node's contribution to a fence, in bytes: it must fit into a starter's report.
     pub const NODE_BYTES_MAX: usize = 7 << 20;
-    /// The most bytes of all nodes together.
+    /// The maximum size of all nodes' contributions to a fence together, in bytes.
     pub const BYTES_MAX: usize = 32 << 20;
-    /// Limit for all nodes together if a node accepts no chunks: the reply must fit into one message.
+    /// The maximum size of all contributions to a fence together, in bytes, if a node accepts no chunks: the reply must
+    /// fit into one message.
     pub const UNCHUNKED_BYTES_MAX: usize = 14 << 20;
 
     #[must_use]

@@ -18,7 +18,7 @@ pub struct AttemptUsage {
     pub paused_ns: u64,
     /// For a rank of a gang: its time outside MPI.
     pub worked_ns: u64,
-    /// Set only for a job that protects its files.
+    /// Whether a rerun of the attempt could destroy files. Set only for a job that protects its files.
     pub footprint: FileFootprint,
 }
 
@@ -40,7 +40,7 @@ pub enum FileFootprint {
 }
 
 impl FileFootprint {
-    /// The footprint of an attempt that has opened its progress slot.
+    /// The file footprint of an attempt that has opened its progress slot and written this many checkpoints.
     #[must_use]
     pub fn from_progress_slot(checkpoints: u32) -> Self {
         if checkpoints > 0 { Self::Checkpointed } else { Self::UsesDc }
@@ -157,7 +157,7 @@ pub enum FromStarter {
 }
 
 impl FromStarter {
-    /// Returns the report with `ns` added to its age.
+    /// Adds `ns` to the time since the attempt's end, if this is an `Ended` report.
     #[must_use]
     pub fn with_added_age(mut self, ns: u64) -> Self {
         if let Self::Ended { usage, .. } = &mut self {

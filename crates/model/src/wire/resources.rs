@@ -17,9 +17,9 @@ pub struct LaunchResources {
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct EnforcedLimits {
     pub cores: bool,
-    /// The `--mem` of every job.
+    /// Whether the `--mem` of every job is enforced.
     pub memory: bool,
-    /// The `--mem` of batch scripts, for them and their steps.
+    /// Whether the `--mem` of batch scripts is enforced, for them and their steps.
     pub scripts: bool,
 }
 
@@ -44,14 +44,14 @@ pub struct StarterHost {
     pub hides_gpus: bool,
     /// The job is a batch script or an array.
     pub is_script: bool,
-    /// How long processes that a rank leaves behind may work, if that is longer than the grace period.
+    /// How long processes that a rank leaves behind may keep running, if that is longer than the grace period.
     pub linger_ms: u64,
 }
 
 impl EnforcedLimits {
     pub const ALL: Self = Self { cores: true, memory: true, scripts: true };
     pub const BATCH: Self = Self { memory: false, ..Self::ALL };
-    /// The values of the setting.
+    /// The keywords of the setting that chooses which limits are enforced.
     pub const KEYWORDS: [(&str, Self); 5] = [
         ("all", Self::ALL),
         ("batch", Self::BATCH),

@@ -10,13 +10,13 @@ pub enum StarterConnectionKind {
     Control,
     /// Output frames. Replaces the previous output connection.
     Output {
-        /// The offset up to which the reader has everything. `None`, or an offset of another starter: it gets
+        /// The offset up to which the reader has received all output. `None`, or an offset of another starter: it gets
         /// all output that is kept.
         received: Option<OutputPosition>,
     },
-    /// Files of the job's directory, for a dcd that runs as another user than the job. After this message
-    /// both sides talk like two nodes ([`crate::cluster::data`]); the starter speaks first. There may be
-    /// several such connections.
+    /// A connection that transfers files of the job's directory, for a dcd that runs as another user than the job.
+    /// After this message both sides talk like two nodes ([`crate::cluster::data`]); the starter speaks first. There
+    /// may be several such connections.
     Data,
     /// Like [`StarterConnectionKind::Data`], for one request to show the ranks' stacks or to run a command. Since
     /// version 6.

@@ -15,7 +15,7 @@ pub enum OutputSink {
     Result,
 }
 
-/// The three standard streams, and their options.
+/// Where the ranks' three standard streams go and come from, and their options.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StreamPlan {
     pub stdout: OutputSink,
@@ -31,8 +31,8 @@ pub struct StreamPlan {
     /// Whether no output file was opened before: this is the job's first starter in its first run, or in a
     /// cluster the first on this node.
     pub is_first_open: bool,
-    /// In a cluster: output files that several nodes may write and that were last written before this time
-    /// are an earlier job's. In ns since 1970, by the clock of the file system.
+    /// In a cluster: output files that several nodes may write belong to an earlier job if they were last written
+    /// before this time. In ns since 1970, by the clock of the file system.
     pub since_ns: u64,
     /// The job's name, for patterns.
     pub name: Vec<u8>,

@@ -9,7 +9,7 @@ use crate::job::NodeOptions;
 use crate::lease::LeaseTerms;
 use crate::{Attempt, CpuSet, GridBlock, JobUuid, MpiFamily, ProcessLimits, Rank, Restart, SubtaskId};
 
-/// The job's description, sent once.
+/// The first message to a starter: the job's description, sent once.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StarterHello {
     pub job: JobUuid,
@@ -105,7 +105,7 @@ pub enum ToStarter {
         attempt: Attempt,
         signal: u8,
     },
-    /// There is no further subtask for the process of this attempt. Sent only to a starter that has asked.
+    /// Tells a persistent worker that there is no further subtask for it. Sent only to a starter that has asked.
     Dismiss {
         subtask: SubtaskId,
         attempt: Attempt,
@@ -157,7 +157,7 @@ pub enum ToStarter {
     Ack {
         seq: u64,
     },
-    /// To a serving starter: ranks may run until this instant. An instant before the current one changes
+    /// Tells a serving starter that ranks may run until this instant. A lease that ends before the current one changes
     /// nothing.
     Lease {
         /// By CLOCK_BOOTTIME, in ns.

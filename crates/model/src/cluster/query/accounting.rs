@@ -2,9 +2,10 @@
 
 use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, TruncatedText};
 
-/// The longest text of a row, in bytes.
+/// The maximum length of a text field of an accounting row, in bytes.
 pub const TEXT_BYTES_MAX: usize = 1024;
-/// Length limit of the texts beyond [`AccountingRow::ORIGINAL_FIELD_COUNTS`], so that a page fits into a message.
+/// The maximum length of the text fields added after [`AccountingRow::ORIGINAL_FIELD_COUNTS`], in bytes, so that a page
+/// of rows fits into a message.
 const ADDED_TEXT_BYTES_MAX: usize = 256;
 /// Maximum number of jobs in one reply.
 pub const JOBS_PER_PAGE: usize = 1500;
@@ -13,7 +14,7 @@ pub const FILTER_VALUES_MAX: usize = 1000;
 /// `ended_ms` of a job that has not ended; also the largest number that the database holds.
 pub const NOT_ENDED: u64 = i64::MAX as u64;
 
-/// A row of numbers and texts. Messages and the database have its fields in this order.
+/// A row of accounting data: numbers and texts. Messages and the database have its fields in this order.
 pub trait AccountingRow: Default {
     const NUMBER_FIELDS: &[&str];
     const TEXT_FIELDS: &[&str];
@@ -61,7 +62,7 @@ pub trait AccountingRow: Default {
             .for_each(|text| TruncatedText::<ADDED_TEXT_BYTES_MAX>::put_str(text, w));
     }
 
-    /// Reads the added fields, skipping those of a later release.
+    /// Reads the fields that were added after the row's first release, skipping those that this release does not know.
     fn get_added_fields(&mut self, r: &mut ByteReader<'_>) -> Result<(), DecodeError> {
         let (mut numbers, mut texts) = self.fields_mut();
         for at in 0..usize::from(r.u8()?) {
@@ -116,7 +117,7 @@ macro_rules! row {
 pub(crate) use row;
 
 row! {
-    /// One job, or tasks of an array; docs/design/accounting.md describes the fields.
+    /// The accounting entry of one job, or of tasks of an array; docs/design/accounting.md describes the fields.
     AccountingEntry {
         numbers: id, parent, position, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
             subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms,
@@ -128,14 +129,15 @@ row! {
 }
 
 row! {
-    /// Totals of the jobs that have equal texts here. Texts that the query does not group by are empty.
+    /// Accounting totals over the jobs that agree in the text fields. Fields that the query does not group by are
+    /// empty.
     AccountingTotals {
         numbers: jobs, failed, cells, restarts, cpu_ms, peak_bytes, core_ms, lost_ms, saved_ms;
         texts: user, account, queue, kernel, month;
     }
 }
 
-/// Selects jobs. An empty list accepts every value.
+/// Selects jobs from the accounting database. An empty list accepts every value.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct AccountingQuery {
     /// Selects these jobs and their steps.
@@ -150,7 +152,7 @@ pub struct AccountingQuery {
     pub start_key: [u64; 3],
     /// Restricts rows of single array tasks to these `position`s.
     pub positions: Vec<u64>,
-    /// Listed jobs were submitted before this time; summed jobs ended before it.
+    /// Upper time bound: listed jobs were submitted before this time; summed jobs ended before it.
     pub until_ms: u64,
     /// Text fields of [`AccountingTotals`] to group by; if empty, jobs are listed.
     pub group_by: Vec<String>,

@@ -10,7 +10,7 @@ pub struct AlarmRow {
     /// Start of the alarm, in ms since 1970.
     pub since_ms: u64,
     pub text: String,
-    /// The alarm command has run for the alarm's start, and that fact is on disk.
+    /// Whether the site's alarm command has run for the start of this alarm, and that fact is on disk.
     pub is_reported: bool,
 }
 

@@ -8,7 +8,7 @@ use crate::wire::WireFormat;
 
 pub const NEVER_SATISFIED: &str = "DependencyNeverSatisfied";
 
-/// Selects jobs. An empty list accepts every value.
+/// Selects the jobs that are listed in detail. An empty list accepts every value.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct JobDetailFilter {
     /// Selects these jobs and, with `include_steps`, the jobs in their allocations.
@@ -20,7 +20,7 @@ pub struct JobDetailFilter {
     pub include_steps: bool,
     /// Whether to fill [`JobDetail::files`], for which the scheduler decodes each job's record.
     pub include_files: bool,
-    /// The lowest job number.
+    /// The lowest job number to list.
     pub first_id: u64,
 }
 
@@ -42,14 +42,14 @@ pub struct JobDetail {
     pub begin_ms: u64,
     /// The time limit, for an array that of each task; 0: none.
     pub limit_ms: u64,
-    /// Filled only for users who may attach to the job.
+    /// The job's program, directory and stream files. Filled only for users who may attach to the job.
     pub files: Option<Box<JobRecordDetail>>,
     /// One entry for a plain job. An array has one for each running task and one for all pending tasks; its ended tasks
     /// are in the accounting database.
     pub runs: Vec<JobRunDetail>,
 }
 
-/// Details taken from the job record.
+/// A job's program, working directory, task counts and stream files, taken from its job record.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct JobRecordDetail {
     pub program: String,

@@ -8,7 +8,7 @@ pub enum FailoverRequest {
     HandOver {
         to: String,
     },
-    /// Replied to once the current peers and tokens files would survive a fail-over.
+    /// Asks for a reply as soon as the current peers and tokens files would survive a fail-over.
     ShareKeys,
 }
 
@@ -16,7 +16,7 @@ pub enum FailoverRequest {
 pub struct FailoverMemberRow {
     pub name: String,
     pub is_leader: bool,
-    /// The member has not reported for the takeover time.
+    /// Whether the member has been silent for as long as it takes a standby to take over.
     pub is_lost: bool,
     /// The last record on the member's disk.
     pub last_record: u64,

@@ -17,7 +17,8 @@ pub enum SchedulerQuery {
     Nodes(SchedulingInfo),
     /// Queue and account of at most [`SchedulerQuery::JOBS_MAX`] jobs.
     Labels(Vec<u64>),
-    /// Slurm's variables of the user's running script. The answer is a text with a zero byte after each.
+    /// Asks for the `SLURM_*` variables of the user's running script. The answer is a text with a zero byte after each
+    /// variable.
     Variables { job: u64, task: Option<u32> },
     /// Whether this batch script would be accepted. The answer is a refusal, or a text with any warning.
     TestSubmit { resource_request: Box<ResourceRequest>, record: Vec<u8> },
@@ -29,7 +30,7 @@ pub enum SchedulerQuery {
     Alarms,
 }
 
-/// Core-milliseconds of a user in an account, up to a time on the scheduler's axis.
+/// The usage of a user in an account, in core-milliseconds, up to a time on the scheduler's axis.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct AccountUsage {
     pub at: u64,
@@ -40,7 +41,7 @@ pub struct AccountUsage {
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct QueueRow {
-    /// Empty at a site without queues.
+    /// The queue's name; empty at a site without queues.
     pub name: String,
     pub nodes: Vec<String>,
     pub priority: u64,
@@ -54,7 +55,7 @@ pub struct QueueRow {
     pub time_max_ms: Option<u64>,
 }
 
-/// An account with its descendants, or one user in it.
+/// The fair-share row of an account with its descendants, or of one user in it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ShareRow {
     pub account: String,
@@ -62,7 +63,7 @@ pub struct ShareRow {
     /// The user's number, and fair-share factor in thousandths.
     pub user: Option<(u32, u32)>,
     pub shares: u64,
-    /// As in [`AccountUsage`].
+    /// Usage after half-life decay, as in [`AccountUsage`].
     pub recent_ms: u64,
     pub total_ms: u64,
     /// The budget, in core-hours.

@@ -42,7 +42,7 @@ pub struct ReservationRow {
     /// Start of the reservation, in ms since 1970.
     pub from_ms: u64,
     pub until_ms: u64,
-    /// As in dc.toml; "all" stands for every user.
+    /// The users who may use the reservation, as in dc.toml; "all" stands for every user.
     pub users: Vec<String>,
     pub accounts: Vec<String>,
     /// Unfinished jobs that name the reservation.

@@ -34,7 +34,7 @@ impl MailEvents {
     pub const TIME_LIMIT: Self = Self(32);
     /// Not an event: makes the other events apply to each task of an array.
     pub const ARRAY_TASKS: Self = Self(64);
-    /// Percentages of the time limit.
+    /// The events of reaching a percentage of the time limit, each with its percentage.
     pub const AT_PERCENT: [(u64, Self); 3] = [(50, Self(128)), (80, Self(256)), (90, Self(512))];
 
     const KEYWORDS: [(&str, Self); 13] = [

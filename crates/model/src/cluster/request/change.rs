@@ -19,16 +19,17 @@ pub struct Change {
     /// A new queue or account. A client leaves a name empty to keep it; the journal has the complete value.
     pub ticket: Option<SchedulingInfo>,
     pub priority: Option<u32>,
-    /// The scheduler turns `time_limit_ns` into this for an array; 0: none.
+    /// New time limit of each task of an array, in seconds; 0: none. The scheduler derives it from `time_limit_ns`.
     pub task_time_s: Option<u32>,
-    /// Applied only together with `ticket`, in which the names may be empty. Since version 6.
+    /// A change of the job's policy request. Applied only together with `ticket`, in which the names may be empty.
+    /// Since version 6.
     pub policy: Option<Box<PolicyChange>>,
     /// Only these tasks of an array are requeued.
     pub tasks: Option<Array>,
 }
 
 impl Change {
-    /// Applies every change except the name, which is stored in the job record.
+    /// Applies the change to a job's resource request, except for the name, which is stored in the job record.
     pub fn apply(&self, request: &mut ResourceRequest) {
         if let Some(ns) = self.time_limit_ns {
             let limit = request.own_allocation.as_mut().map_or(&mut request.time_limit_ns, |holds| {

@@ -18,7 +18,7 @@ pub struct Constraint {
     choices: usize,
 }
 
-/// Terms, each with the operator before it. As in Slurm they are combined from left to right.
+/// The terms of a constraint, each with the operator before it. As in Slurm they are combined from left to right.
 type ConstraintChain = Vec<(ConstraintOperator, ConstraintTerm)>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

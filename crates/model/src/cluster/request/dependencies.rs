@@ -137,7 +137,7 @@ pub struct Waits {
     pub is_requeued: bool,
     /// The job ended early, and nodes keep its checkpoints and results for a resume.
     pub awaits_resume: bool,
-    /// One of `after` and `is_singleton` is enough.
+    /// Whether one satisfied dependency, of `after` or `is_singleton`, is enough.
     pub is_any: bool,
     /// The job stays pending even if its dependencies can never be satisfied.
     pub stays: bool,

@@ -6,17 +6,17 @@ use crate::layout;
 use std::fmt;
 use std::sync::Arc;
 
-/// The most queues of one job.
+/// The maximum number of queues that one job may name.
 pub(crate) const QUEUES_MAX: usize = 16;
 const LICENSES_MAX: usize = 16;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct PolicyRequest {
     pub constraint: Constraint,
-    /// Empty: [`PolicyRequest::DEFAULT_QOS`].
+    /// The name of the job's QOS; empty: [`PolicyRequest::DEFAULT_QOS`].
     pub qos: String,
     pub reservation: String,
-    /// Held by the job while it has cores; by each running task of an array.
+    /// The licenses that the job holds while it has cores; in an array, each running task holds them.
     pub licenses: Licenses,
     /// The queues in which the job may start, if there are several. Its [`SchedulingInfo`] names one of them.
     pub queues: Vec<String>,
@@ -89,7 +89,8 @@ impl PolicyRequest {
 }
 
 impl PolicyOptionTexts<'_> {
-    /// Parses the options into a job's scheduling info and policy request. The error is a one-line message.
+    /// Parses the values of the policy options into a job's scheduling info and policy request. The error is a one-line
+    /// message.
     pub fn parse(self) -> Result<(SchedulingInfo, Option<Arc<PolicyRequest>>), String> {
         let mut queues = Vec::new();
         for name in self.queue.iter().flat_map(|list| list.split(',')) {
@@ -123,7 +124,7 @@ impl PolicyOptionTexts<'_> {
 }
 
 impl PolicyChange {
-    /// The change that replaces everything.
+    /// A change that replaces every field of a policy request with that of `new`.
     #[must_use]
     pub fn replacing_all(new: &PolicyRequest) -> Self {
         let PolicyRequest { constraint, qos, reservation, licenses, queues, has_default_time, array_lanes } =

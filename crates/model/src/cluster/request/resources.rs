@@ -51,7 +51,8 @@ pub struct ResourceRequest {
     pub priority: u32,
     /// Replaces the job record's time limit for each task of an array; 0: none.
     pub task_time_s: Option<u32>,
-    /// Read through [`ResourceRequest::policy`]. Since version 6.
+    /// The job's constraint, QOS, reservation, licenses and queues. Read through [`ResourceRequest::policy`]. Since
+    /// version 6.
     pub policy: Option<Arc<PolicyRequest>>,
     pub annotations: Option<Box<JobAnnotations>>,
     /// Set if the job is a step of the script in `allocation`.

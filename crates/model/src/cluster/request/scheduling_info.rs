@@ -50,7 +50,7 @@ impl std::fmt::Debug for SchedulingInfo {
 }
 
 impl SchedulingInfo {
-    /// Builds the info from the values of `-p` and `-A`. The error is a one-line message.
+    /// Builds a job's scheduling info from the values of `-p` and `-A`. The error is a one-line message.
     pub fn from_names(queue: Option<&str>, account: Option<&str>) -> Result<Self, String> {
         let checked = |option: &str, given: Option<&str>| match given {
             Some(name) if name.is_empty() || !is_valid_label(name) => Err(format!(

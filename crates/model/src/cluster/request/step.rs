@@ -3,8 +3,8 @@
 
 use crate::{CpuSet, GresCounts, GresDevice};
 
-/// A step's request. The script is [`crate::cluster::ResourceRequest::allocation`]. The step gets `nodes_min` of the nodes in
-/// `only`, in that order.
+/// What a job step requests from the script that it runs in, which is [`crate::cluster::ResourceRequest::allocation`].
+/// The step gets `nodes_min` of the nodes in `only`, in that order.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct StepRequest {
     /// The index of the script's task, if the script is an array.
@@ -15,7 +15,8 @@ pub struct StepRequest {
     pub plane: u32,
     /// The devices that the step's tasks share on each node; `None`: their own, or else all of the script's.
     pub resources: Option<GresCounts>,
-    /// The GPUs that each task of a node sees, as a bit for each of the step's; repeated for further tasks. Empty: all.
+    /// The GPUs that each task of a node sees: one mask per task, with a bit for each of the step's GPUs; the list
+    /// repeats for further tasks. Empty: all.
     pub gpu_masks: Vec<u64>,
     /// Memory limit of the step's tasks on each node; 0: the script's.
     pub mem_bytes: u64,
