@@ -3,7 +3,7 @@
 
 const FORMAT_DOC: &str = include_str!("../../docs/formats/spool-format.md");
 
-/// The bytes of the hex dump called `name`.
+/// Returns the bytes of the hex dump called `name` in spool-format.md.
 pub(crate) fn documented_bytes(name: &str) -> Vec<u8> {
     let marker = format!("<!-- {name} bytes, held to the code by a test -->");
     let (_, after) = FORMAT_DOC.split_once(&marker).unwrap_or_else(|| panic!("the page draws no {name}"));
@@ -11,7 +11,7 @@ pub(crate) fn documented_bytes(name: &str) -> Vec<u8> {
     lines.flat_map(str::split_whitespace).map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect()
 }
 
-/// The rows of the table called `name`, without its header row.
+/// Returns the rows of the table called `name` in spool-format.md, without its header row.
 pub(crate) fn documented_table(name: &str) -> Vec<Vec<String>> {
     let marker = format!("<!-- {name} table, held to the code by a test -->");
     let (_, after) =
@@ -23,7 +23,7 @@ pub(crate) fn documented_table(name: &str) -> Vec<Vec<String>> {
     rows
 }
 
-/// How many bytes a field of this type takes.
+/// Returns the size in bytes of a field type as spool-format.md spells it, such as `u32`.
 pub(crate) fn type_bytes(text: &str) -> usize {
     match text {
         "u8" => 1,

@@ -20,7 +20,7 @@ use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use dc_model::{Attempt, JobUuid, KernelStep, SubtaskId};
 use thiserror::Error;
 
-/// Bytes of a header without fields specific to its kind.
+/// The length of a record file's header, without the fields specific to the kind of file.
 pub const HEADER_BYTES: usize = 64;
 
 pub const HEADER_BYTES_MAX: usize = 4096;
@@ -35,8 +35,8 @@ pub enum RecordFileKind {
     Journal,
     Checkpoint,
     Result,
-    /// The identity of a scheduler's state directory. For this and the following kinds, the job uuid field holds the
-    /// cluster's uuid.
+    /// The file that identifies a scheduler's state directory. For this and the following kinds, the header's job uuid
+    /// field holds the cluster's uuid.
     Cluster,
     /// A segment of the scheduler's journal.
     SchedulerJournal,
@@ -45,10 +45,11 @@ pub enum RecordFileKind {
 }
 
 impl RecordFileKind {
-    /// The kinds found in a job's directory.
+    /// The kinds of record files found in a job's directory.
     pub const ALL: [Self; 4] = [Self::Job, Self::Journal, Self::Checkpoint, Self::Result];
 
-    /// The first eight bytes: 0x89 marks it as binary, a line feed reveals a conversion of line ends.
+    /// Returns the magic number that opens a file of this kind. 0x89 marks the file as binary, and the line feed
+    /// reveals a conversion of line ends.
     #[must_use]
     pub const fn magic(self) -> [u8; 8] {
         match self {
@@ -85,7 +86,7 @@ impl RecordFileKind {
     }
 }
 
-/// Why a header is not accepted.
+/// Why a record file's header, or the payload that it describes, is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Error)]
 pub enum HeaderError {
     #[error("it ends within its header")]
@@ -129,11 +130,11 @@ pub enum HeaderError {
 pub struct RecordFileHeader {
     /// The job that the file belongs to.
     pub job: JobUuid,
-    /// The subtask; 0 where there is none.
+    /// The subtask that the file belongs to; 0 if the file belongs to none.
     pub subtask: SubtaskId,
     /// The attempt that wrote the file; 0 where there is none.
     pub attempt: Attempt,
-    /// The kernel's step; the epoch of a journal segment; else 0.
+    /// The kernel's step in a checkpoint, or the epoch of a journal segment; otherwise 0.
     pub step: KernelStep,
     /// Length of what follows the header, in bytes.
     pub payload_bytes: u64,
@@ -141,7 +142,7 @@ pub struct RecordFileHeader {
 }
 
 impl RecordFileHeader {
-    /// Encodes the header; `extension` holds the fields specific to the kind.
+    /// Encodes the header of a record file; `extension` holds the fields specific to that kind of file.
     ///
     /// # Panics
     /// When `extension` is not a multiple of 8 bytes, or makes the header longer than [`HEADER_BYTES_MAX`].
@@ -189,7 +190,8 @@ impl RecordFileHeader {
         Ok(len)
     }
 
-    /// Decodes the header at the start of `file`; returns it, its kind's own fields, and the bytes after it.
+    /// Decodes the header at the start of `file`. Returns it, the header fields specific to this kind of file, and the
+    /// bytes after the header.
     ///
     /// # Errors
     /// When the file is of another kind or a newer version, or is damaged.

@@ -8,13 +8,13 @@ use dc_sys::files::{AtomicFile, FileError, OpenDir, escaped};
 use std::path::PathBuf;
 use thiserror::Error;
 
-/// The longest job record that is written or read.
+/// The maximum size of a job record file, for writing and for reading.
 pub const JOB_BYTES_MAX: u64 = 1 << 30;
 
 /// Why a job record cannot be read or written.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum JobRecordError {
-    /// There is no job record.
+    /// The directory has no job record file.
     #[error("{} holds no job: it has no file `{}`", escaped(.dir), layout::JOB_FILE)]
     NoJob {
         /// The directory that was searched.
@@ -25,7 +25,7 @@ pub enum JobRecordError {
     File(#[from] FileError),
     #[error("the job record {} cannot be used: {error}", escaped(.path))]
     Refused { path: PathBuf, error: HeaderError },
-    /// The directory is one node's share of a cluster job.
+    /// The directory holds only one node's part of a cluster job.
     #[error("{} is a node's part of a cluster job, and cannot be resumed here: submit the job again", escaped(.dir))]
     NodeDirectory { dir: PathBuf },
     /// The record would be too long to be read back.
@@ -35,8 +35,8 @@ pub enum JobRecordError {
     TooLong { bytes: u64 },
 }
 
-/// Writes the job record; the job exists from its rename on. The caller makes that durable with [`OpenDir::sync`],
-/// which covers the directory's other entries too.
+/// Writes the job record file without syncing its directory; the job exists once the file is renamed into place. The
+/// caller makes that durable with [`OpenDir::sync`], which covers the directory's other entries too.
 ///
 /// # Errors
 /// When a job record already exists, the record is too long, or writing fails.
@@ -99,7 +99,7 @@ pub fn decode(bytes: &[u8]) -> Result<JobRecord, HeaderError> {
     decode_as(bytes, RecordDecodeDepth::All)
 }
 
-/// Decodes a job record, but of its long lists only the subtasks' costs and resource needs.
+/// Decodes a job record file partly: from its long lists, only the subtasks' costs and resource needs are read.
 pub fn decode_needs(bytes: &[u8]) -> Result<JobRecord, HeaderError> {
     decode_as(bytes, RecordDecodeDepth::Resources)
 }

@@ -4,33 +4,34 @@
 use dc_model::{Attempt, Restart, SubtaskId};
 use std::ffi::OsStr;
 
-/// The job record; a job exists as long as this file does.
+/// The name of the job record file; a job exists as long as this file does.
 pub const JOB_FILE: &str = "job";
-/// Locked by the dcrun that owns the job.
+/// The name of the file that the dcrun which owns the job keeps locked.
 pub const LOCK_FILE: &str = "lock";
 /// The directory of checkpoints, with one directory per subtask.
 pub const CHECKPOINT_DIR: &str = "ckpt";
-/// Among a subtask's copies on another node: the list of checkpoints that are not pruned.
+/// The name of the file that lists the checkpoints which must not be pruned, among a subtask's checkpoint copies on
+/// another node.
 pub const HELD_LIST_FILE: &str = "held";
 pub const RESULT_DIR: &str = "result";
-/// A copy of a domain that came from a pipe, for ranks and resumes to read.
+/// The name of the file that holds a copy of a domain that came from a pipe, for ranks and resumes to read.
 pub const DOMAIN_FILE: &str = "domain";
-/// The directory of the copies of the files of `--bcast`.
+/// The directory that holds the copies of the files given to `--bcast`.
 pub const BCAST_DIR: &str = "bcast";
-/// Symlinks through which a script finds the Slurm commands where dc is not installed.
+/// The directory of symlinks through which a script finds the Slurm commands where dc is not installed.
 pub const SLURM_COMMANDS_DIR: &str = "slurm-commands";
 /// Mode of every directory of a job.
 pub const DIR_MODE: u32 = 0o700;
 /// Mode of every file of a job.
 pub const FILE_MODE: u32 = 0o600;
 
-/// A segment of the journal, one per epoch, from 1 on: `journal.000001`.
+/// Returns the file name of an epoch's journal segment, such as `journal.000001`. Epochs count from 1.
 #[must_use]
 pub fn journal(epoch: u32) -> String {
     format!("journal.{epoch:06}")
 }
 
-/// The epoch of a journal segment's name.
+/// Parses the epoch from the file name of a journal segment.
 #[must_use]
 pub fn parse_journal(name: &OsStr) -> Option<u32> {
     let text = name.to_str()?;
@@ -38,7 +39,8 @@ pub fn parse_journal(name: &OsStr) -> Option<u32> {
     (epoch > 0 && journal(epoch) == text).then_some(epoch)
 }
 
-/// A segment of the log of answers to items, one per run, from 1 on: `answers.000001`.
+/// Returns the file name of a segment of the log of answers to items, such as `answers.000001`. There is one segment
+/// per run, from 1 on.
 #[must_use]
 pub fn answers(segment: u32) -> String {
     format!("answers.{segment:06}")
@@ -51,7 +53,7 @@ pub fn parse_answers(name: &OsStr) -> Option<u32> {
     parse_digits(text.strip_prefix("answers.")?).filter(|segment| answers(*segment) == text)
 }
 
-/// Directory of a subtask's checkpoints, in [`CHECKPOINT_DIR`]: `00000007`.
+/// Returns the name of a subtask's checkpoint directory in [`CHECKPOINT_DIR`], such as `00000007`.
 #[must_use]
 pub fn subtask_dir(subtask: SubtaskId) -> String {
     format!("{:08}", subtask.0)
@@ -65,13 +67,13 @@ pub fn parse_subtask_dir(name: &OsStr) -> Option<SubtaskId> {
     (subtask_dir(subtask) == text).then_some(subtask)
 }
 
-/// A checkpoint, in its subtask's directory: `a000002-s00000000000000000120.ckpt`.
+/// Returns the file name of a checkpoint in its subtask's directory, such as `a000002-s00000000000000000120.ckpt`.
 #[must_use]
 pub fn checkpoint(at: Restart) -> String {
     format!("a{:06}-s{:020}.ckpt", at.attempt.0, at.step)
 }
 
-/// The attempt and step of a checkpoint's name.
+/// Parses the attempt and step from a checkpoint's file name.
 #[must_use]
 pub fn parse_checkpoint(name: &OsStr) -> Option<Restart> {
     let text = name.to_str()?;
@@ -80,13 +82,13 @@ pub fn parse_checkpoint(name: &OsStr) -> Option<Restart> {
     (checkpoint(at) == text).then_some(at)
 }
 
-/// A result, in [`RESULT_DIR`]: `00000007-a000002.result`.
+/// Returns the file name of a result in [`RESULT_DIR`], such as `00000007-a000002.result`.
 #[must_use]
 pub fn result(subtask: SubtaskId, attempt: Attempt) -> String {
     format!("{:08}-a{:06}.result", subtask.0, attempt.0)
 }
 
-/// The subtask and attempt of a result's name.
+/// Parses the subtask and attempt from a result's file name.
 #[must_use]
 pub fn parse_result(name: &OsStr) -> Option<(SubtaskId, Attempt)> {
     let text = name.to_str()?;

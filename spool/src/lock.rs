@@ -9,10 +9,10 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// Larger than any owner's record.
+/// The most bytes read from a lock file; more than any owner writes into it.
 const RECORD_BYTES_MAX: u64 = 128;
 
-/// Why the lock was not taken.
+/// Why a job's lock could not be acquired.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum JobLockError {
     #[error("{} is in use{}: wait for it to end, or stop it", escaped(.dir), owner_suffix(*.pid))]
@@ -42,7 +42,8 @@ impl JobLock {
         Self::acquire_with_record(dir, &std::process::id().to_string())
     }
 
-    /// Like [`JobLock::acquire`], and writes the owner's record to the file: one line, with the pid first.
+    /// Takes the job's lock like [`JobLock::acquire`], and writes `record` to the lock file: one line that describes
+    /// the owner, with its pid first.
     pub fn acquire_with_record(dir: &OpenDir, record: &str) -> Result<Self, JobLockError> {
         let path = dir.path_of(layout::LOCK_FILE);
         let failed = |errno| FileError::os(FileOp::Lock, &path, errno);
@@ -97,7 +98,8 @@ fn locks_inode(line: &str, inode: u64) -> bool {
     held && place == Some(inode)
 }
 
-/// Best effort: the record serves messages only, and a full disk must not prevent a run.
+/// Writes the line that describes the lock's owner to the lock file. Errors are ignored: the line serves messages only,
+/// and a full disk must not prevent a run.
 fn write_record(file: BorrowedFd<'_>, record: &str) {
     let line = format!("{record}\n");
     let _ = nix::unistd::ftruncate(file, 0).and_then(|()| nix::sys::uio::pwrite(file, line.as_bytes(), 0));

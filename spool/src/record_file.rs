@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Bytes read or written at once: enough to keep a disk busy, little enough to stay in a core's cache.
+/// How many bytes of a record file are read or written at once: enough to keep a disk busy, little enough to stay in a
+/// core's cache.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
 
 /// Why a record file cannot be used.
@@ -89,7 +90,7 @@ impl RecordFile {
         Ok(Self { file, path, kind, header, header_extension, payload_offset })
     }
 
-    /// Opens a path; symbolic links are followed except in its last component.
+    /// Opens the record file at `path`; symbolic links are followed except in the last component.
     pub fn open_path(path: &Path, kind: RecordFileKind) -> Result<Self, RecordFileError> {
         let (dir, name) = OpenDir::open_parent_on(Arc::new(RealDisk), path)?;
         match name.to_str() {
@@ -105,7 +106,7 @@ impl RecordFile {
         &self.header
     }
 
-    /// The header fields specific to the kind.
+    /// Returns the header fields specific to this kind of record file.
     #[must_use]
     pub fn header_extension(&self) -> &[u8] {
         &self.header_extension

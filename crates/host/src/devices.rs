@@ -9,10 +9,11 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-/// The environment variable that replaces / as the root for proc, sys and dev.
+/// The environment variable that replaces `/` as the root of the proc, sys and dev directories in which GPUs are looked
+/// for.
 const GPU_ROOT_VARIABLE: &str = "DC_GPU_ROOT";
 pub const INTEL_SELECTOR_VARIABLE: &str = "ZE_AFFINITY_MASK";
-/// The variables by which runtimes select GPUs. AMD's obeys the first four, in this order.
+/// The environment variables by which GPU runtimes select devices. AMD's runtime obeys the first four, in this order.
 pub const GPU_SELECTOR_VARIABLES: [&str; 5] = [
     "ROCR_VISIBLE_DEVICES",
     "HIP_VISIBLE_DEVICES",
@@ -22,7 +23,7 @@ pub const GPU_SELECTOR_VARIABLES: [&str; 5] = [
 ];
 const AMD_VENDOR: &str = "0x1002";
 
-/// The resources of a host, for the core and for starters.
+/// A host's GPUs and other counted resources (GRES), as the scheduling core and the starters need them.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct DeviceInventory {
     pub devices: Vec<GresDevice>,
@@ -100,9 +101,9 @@ fn undetected_card(id: &str) -> GpuCard {
     GpuCard { gpu: HostGpu { id: id.to_owned(), device_number: None }, ..GpuCard::default() }
 }
 
-/// The cards that an outer job has left to this process, up to the first invalid entry. Numbers are passed on
-/// unchanged, because the runtime may count in another order than the bus. If Slurm confines the job, they count from 0
-/// among its cards, and `slurm_gpus` has the host's numbers.
+/// Returns the GPUs that an outer job lets this process see: those listed in `visible`, up to its first invalid entry.
+/// Numbers are passed on unchanged, because the runtime may count in another order than the bus. If Slurm confines the
+/// job, they count from 0 among its cards, and `slurm_gpus` has the host's numbers.
 fn visible_cards(cards: &[GpuCard], visible: &str, slurm_gpus: &str) -> Vec<GpuCard> {
     let numbers =
         |list: &str| list.split(',').filter_map(|id| id.trim().parse().ok()).collect::<Vec<usize>>();
@@ -166,7 +167,8 @@ fn amd_cards(root: &Path) -> Vec<GpuCard> {
     cards
 }
 
-/// A card without a UUID keeps no device file: denying one would change the numbers of the others.
+/// Describes a detected GPU from its device file and PCI directory. A card without a UUID gets no device number:
+/// denying access to it would change the numbers of the others.
 fn card(uuid: Option<String>, product: &str, index: usize, device_number: &Path, pci: &Path) -> GpuCard {
     let device_number = fs::metadata(device_number)
         .ok()

@@ -5,7 +5,7 @@ use dc_model::{ProcessLimits, ResourceLimit};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::sys::stat::{Mode, umask};
 
-/// All limits of Linux, by number, with the names used by a shell's `ulimit`.
+/// All resource limits of Linux, by number, with the names used by a shell's `ulimit`.
 const RLIMIT_NAMES: [(Resource, &str); 16] = [
     (Resource::RLIMIT_CPU, "cpu time"),
     (Resource::RLIMIT_FSIZE, "file size"),
@@ -25,8 +25,8 @@ const RLIMIT_NAMES: [(Resource, &str); 16] = [
     (Resource::RLIMIT_RTTIME, "real-time cpu time"),
 ];
 
-/// Reads the limits of this process. Call it before other threads start: the umask can only be read by changing it
-/// twice.
+/// Reads the resource limits and the umask of this process. Call it before other threads start: the umask can only be
+/// read by changing it twice.
 #[must_use]
 pub fn current_limits() -> ProcessLimits {
     let list = RLIMIT_NAMES.iter().filter_map(|(resource, _)| {

@@ -4,15 +4,16 @@
 use std::fs::read_to_string;
 use std::path::{Path, PathBuf};
 
-/// The limit on this process, in bytes; `None` if there is none or it cannot be read.
+/// Returns the memory limit that control groups put on this process, in bytes; `None` if there is none or it cannot be
+/// read.
 #[must_use]
 pub fn own_memory_limit_bytes() -> Option<u64> {
     let read = |name: &str| read_to_string(Path::new("/proc/self").join(name)).unwrap_or_default();
     limit_bytes(&read("cgroup"), &read("mountinfo"), Path::new("/"))
 }
 
-/// Evaluates the texts of `/proc/self/cgroup` and `/proc/self/mountinfo`; mount points are relative to
-/// `root`.
+/// Finds a process's cgroup memory limit from the texts of `/proc/self/cgroup` and `/proc/self/mountinfo`; mount points
+/// are relative to `root`.
 fn limit_bytes(cgroup: &str, mountinfo: &str, root: &Path) -> Option<u64> {
     let limits = cgroup.lines().filter_map(|line| {
         let (_, rest) = line.split_once(':')?;
@@ -31,7 +32,7 @@ fn limit_bytes(cgroup: &str, mountinfo: &str, root: &Path) -> Option<u64> {
     limits.min()
 }
 
-/// The single hierarchy of version 2, or the memory hierarchy of version 1.
+/// The cgroup hierarchy that holds a memory limit: the single one of version 2, or the memory hierarchy of version 1.
 #[derive(Clone, Copy)]
 enum CgroupHierarchy {
     Unified,
@@ -39,7 +40,8 @@ enum CgroupHierarchy {
 }
 
 impl CgroupHierarchy {
-    /// The mount point through which the group is visible, and the group's path below it.
+    /// If this line of mountinfo mounts the hierarchy, returns its mount point and the path of the cgroup `path` below
+    /// it.
     fn find_mount(self, line: &str, path: &str) -> Option<(String, PathBuf)> {
         let (fields, rest) = line.split_once(" - ")?;
         let mut fields = fields.split(' ').skip(3);
@@ -56,7 +58,7 @@ impl CgroupHierarchy {
     }
 }
 
-/// The lowest limit of a group and its parents, up to the mount point.
+/// Returns the lowest memory limit of a cgroup and its parents, up to the mount point.
 fn lowest_limit(mount: &Path, group: &Path, file: &str) -> Option<u64> {
     let limits = group.ancestors().filter_map(|group| {
         // `max` is not a number, and means no limit.

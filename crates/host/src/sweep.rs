@@ -13,8 +13,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long to keep trying when no process appears or ends. The remaining ones are blocked in the kernel, and die when
-/// they return from it.
+/// How long killing a job's processes goes on while no process appears or ends. The remaining ones are blocked in the
+/// kernel, and die when they return from it.
 const SWEEP_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a killed process to end before scanning again.
 const RESCAN_MS: u16 = 20;
@@ -84,7 +84,7 @@ pub fn kill_tree(child: Pid) {
     kill_levels(level);
 }
 
-/// Kills these (parent, process) pairs and their descendants.
+/// Kills the processes in these (parent, process) pairs, then their descendants, level by level.
 fn kill_levels(mut level: Vec<(Pid, Pid)>) {
     for _ in 0..TREE_LEVELS_MAX {
         let next: Vec<(Pid, Pid)> = level.iter().flat_map(|(_, pid)| child_pairs(*pid)).collect();
@@ -120,8 +120,8 @@ pub fn kill_job_processes(job: JobUuid) -> io::Result<usize> {
         + kill_matching_processes(|pid| tag::read_tag(pid).is_some_and(|tag| tag.job == job))?)
 }
 
-/// Like [`kill_job_processes`], but only for processes started in this directory of the job, and without its control
-/// groups: another starter of the job may run on this host.
+/// Like [`kill_job_processes`], but kills only the job's processes whose spool is `dir`, and leaves its control groups
+/// alone: another starter of the job may run on this host.
 pub fn kill_job_processes_in(job: JobUuid, dir: &Path) -> io::Result<usize> {
     let dir = std::fs::canonicalize(dir)?;
     let is_here =

@@ -7,7 +7,7 @@ use dc_domain::Domain;
 use std::io::Read;
 use thiserror::Error;
 
-/// Why a grid is not a correct grid of indices.
+/// Why a merged grid fails the check that each effective cell holds its own index.
 #[derive(Debug, Error)]
 pub enum IndexCheckError {
     /// The file is no valid grid.
@@ -19,15 +19,15 @@ pub enum IndexCheckError {
     /// The grid's type cannot hold the fill value.
     #[error(transparent)]
     Fill(#[from] FillValueError),
-    /// The type cannot represent all indices exactly.
+    /// The grid's value type cannot represent all cell indices exactly.
     #[error("is of type {0}, which cannot hold every index of the domain")]
     Type(Dtype),
-    /// Some cells hold a wrong value; with the first of them.
+    /// Some cells hold a wrong value; reports their count and the first of them.
     #[error("is wrong in {count} cells, the first at column {x}, row {y}: {found} in place of {expected}")]
     Wrong { count: u64, x: u32, y: u32, found: f64, expected: f64 },
 }
 
-/// The cell counts of a correct grid.
+/// The cell counts of a merged grid that passed the index check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IndexCheckReport {
     /// Cells that hold their own index.

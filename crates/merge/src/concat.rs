@@ -8,7 +8,8 @@ use std::path::Path;
 
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Writes the payloads of all parts into `target`, and returns its length in bytes. Type and layout do not matter.
+/// Concatenates the payloads of all subtasks' results into the file `target`, and returns its length in bytes. Their
+/// type and layout do not matter.
 ///
 /// # Errors
 /// When a result is missing or not what was committed, or writing fails; the target is then unchanged.
@@ -39,7 +40,7 @@ pub fn concat_into(
     Ok(total_bytes)
 }
 
-/// Reads to the end, passing each chunk to `take`; returns the number of bytes.
+/// Reads `input` to its end, passing each chunk to `take`; returns the number of bytes.
 pub(crate) fn copy_chunks<E>(
     input: &mut impl Read,
     failed: impl Fn(std::io::Error) -> E,

@@ -11,7 +11,7 @@ pub(crate) struct ResultContent {
     /// The subtask's label in messages.
     pub subtask_label: String,
     pub description: ResultDescription,
-    /// Bytes of all values.
+    /// The size in bytes of the result's values, without its description.
     values_bytes: u64,
 }
 
@@ -34,13 +34,13 @@ impl ResultContent {
         &self.description.variables
     }
 
-    /// Each value of a cell: its byte offset in the cell, and its variable.
+    /// Iterates over the values of one cell, yielding each value's byte offset in the cell and its variable.
     pub(crate) fn columns(&self) -> impl Iterator<Item = (usize, &ResultVariable)> {
         let each = self.variables().iter().flat_map(|it| std::iter::repeat_n(it, it.values as usize));
         each.scan(0, |at, it| Some((std::mem::replace(at, *at + it.dtype.bytes()), it)))
     }
 
-    /// Describes the variables as text. Results with the same signature can be merged.
+    /// Describes the result's variables as text. Results with the same description can be merged.
     pub(crate) fn signature(&self) -> String {
         let one = |it: &ResultVariable| {
             let name = it.name.as_deref().filter(|_| self.variables().len() > 1).unwrap_or_default();
@@ -49,8 +49,8 @@ impl ResultContent {
         self.variables().iter().map(one).collect::<Vec<_>>().join(", ").trim().to_owned()
     }
 
-    /// Checks that the result has the variables of `first`, and values for its block; returns the block's effective
-    /// cells.
+    /// Checks that the result has the same variables as `first`, and the right number of values for its block. Returns
+    /// the block's number of effective cells.
     pub(crate) fn check_compatible(
         &self,
         block: GridBlock,

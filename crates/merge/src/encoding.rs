@@ -17,7 +17,7 @@ pub enum GridFormat<'a> {
     NetCdf(&'a NetCdfOutput),
 }
 
-/// The smallest and the largest value of a scaled image.
+/// The range of result values that a PGM image maps onto its gray levels.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub struct ImageScale {
     /// The value shown as 1 in the image.
@@ -30,13 +30,13 @@ pub struct ImageScale {
 const GRAY_NONE: u16 = 0;
 const GRAY_MAX: u16 = u16::MAX;
 
-/// How values are encoded in the file.
+/// How the values of a merged grid are encoded in its output file.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) struct GridEncoding {
     dtype: Dtype,
     /// Bytes of a cell in the file.
     pub(crate) cell_bytes: usize,
-    /// The encoding of a cell without a result.
+    /// The bytes written for a cell that has no result.
     pub(crate) fill: Vec<u8>,
     pub(crate) header: Vec<u8>,
     conversion: ValueConversion,
@@ -45,13 +45,13 @@ pub(crate) struct GridEncoding {
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum ValueConversion {
     AsIs,
-    /// Integers, as big-endian ones of 2 bytes.
+    /// Integers are written as 16-bit big-endian gray values.
     Gray,
     Scaled(ImageScale),
 }
 
 impl GridEncoding {
-    /// The encoding for arrays and raw values.
+    /// Creates the encoding for an `.npy` or raw output file.
     pub(crate) fn for_array(
         format: GridFormat<'_>,
         cells: &[u64],
@@ -75,7 +75,7 @@ impl GridEncoding {
         }))
     }
 
-    /// The encoding for an image with one value per cell. A scaled one takes no fill value.
+    /// Creates the encoding for a PGM image with one value per cell. With `scale`, the fill value is ignored.
     pub(crate) fn for_image(
         nx: u32,
         ny: u32,

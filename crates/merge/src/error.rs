@@ -13,13 +13,13 @@ pub enum MergeError {
         "{subtask} left no result: its kernel must commit one (dcspool result, dc_result), or print it with --result stdout"
     )]
     Missing { subtask: String },
-    /// The file's header or payload is not what was written.
+    /// The result file's header or payload is damaged or unreadable.
     #[error("the result of {subtask} cannot be used: {source}")]
     Unusable { subtask: String, source: io::Error },
-    /// The file is intact, but it is not the one that the journal records.
+    /// The result file is intact, but it is not the one that the journal records.
     #[error("the result of {subtask} is not the one that was committed (length or checksum differ)")]
     NotCommitted { subtask: String },
-    /// Too few or too many values for the block.
+    /// A result has too few or too many values for its subtask's block.
     #[error(
         "the result of {subtask} has {found_bytes} bytes where its block needs {need_bytes} ({need_values} values of {dtype}, layout {layout})"
     )]
@@ -47,7 +47,7 @@ pub enum MergeError {
         "the results have {values} values per cell, an image takes 1; merge into grid:FILE.npy or grid:FILE.raw"
     )]
     ImageValues { values: u32 },
-    /// An integer that an image cannot hold.
+    /// A result holds an integer outside the range of a PGM image, 0 to 65535.
     #[error(
         "the result of {subtask} is {value} in cell {x}, {y}; an image holds integers from 0 to 65535: merge into grid:FILE.npy or grid:FILE.raw"
     )]
@@ -60,7 +60,7 @@ pub enum MergeError {
     /// The subtask was not cut from a domain.
     #[error("{subtask} has no block of a domain; --merge grid needs --domain")]
     NoBlock { subtask: String },
-    /// The block is not one of this domain.
+    /// The subtask's block reaches outside the domain.
     #[error("the block of {subtask} reaches outside the domain")]
     BlockOutsideDomain { subtask: String },
     /// There is nothing to merge.
@@ -107,7 +107,7 @@ pub enum MergeError {
         "the results name more than {max} columns, {subtask} the last; in a table each has the same few names"
     )]
     Columns { subtask: String, max: usize },
-    /// The job description available here lacks its long lists.
+    /// A table needs the subtask's parameters, but the job record available here lacks its long lists.
     #[error(
         "the parameters of {subtask} are not known here: the scheduler keeps no lists of so large a job; merge into concat:FILE"
     )]
@@ -120,12 +120,12 @@ pub enum MergeError {
     /// A result is not an array, as a reduction needs.
     #[error("the result of {subtask} {why}; for an array its kernel must give a type, or an .npy file")]
     NoArray { subtask: String, why: String },
-    /// Two arrays that cannot be added.
+    /// Two results cannot be combined element by element, because their arrays differ in shape or type.
     #[error(
         "the result of {subtask} is {array}, that of {first} is {first_array}; all must have one shape and type"
     )]
     ArrayMismatch { subtask: String, array: String, first: String, first_array: String },
-    /// A sum beyond the range of integers.
+    /// The sum of an array element overflows the output's integer type.
     #[error(
         "the sum of value {at} (from 0) is {sum}, beyond the range of {dtype}; merge into mean:FILE, or let the kernel give f8"
     )]
@@ -133,7 +133,7 @@ pub enum MergeError {
     /// The results' type cannot hold the fill value.
     #[error(transparent)]
     Fill(#[from] FillValueError),
-    /// The target cannot be written.
+    /// The merge's output file cannot be written.
     #[error(transparent)]
     Target(#[from] FileError),
 }

@@ -17,7 +17,8 @@ pub enum FillValueError {
     Needed(Dtype),
 }
 
-/// A fill value as the user gave it: a number, whose type is known only once the results are.
+/// The value for grid cells without a result, as the user gave it with `--fill`. Its type is known only once the
+/// results are.
 #[derive(Clone, PartialEq, Debug)]
 pub struct FillValue {
     text: String,
@@ -64,7 +65,7 @@ impl FillValue {
     }
 }
 
-/// The encoded value of uncovered cells: the one given, else NaN.
+/// Encodes the value for grid cells that no result covers: `fill` if given, otherwise NaN.
 ///
 /// # Errors
 /// When the value does not fit, or there is none and the dtype has no NaN.

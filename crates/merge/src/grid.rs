@@ -27,8 +27,8 @@ pub struct GridMergeReport {
     pub renamed: Vec<(String, String)>,
 }
 
-/// Writes the grid into `target`. `parts` must be a partition of the domain's effective cells into blocks that do
-/// not overlap; every other cell holds `fill`, or NaN; in an image 0.
+/// Merges the subtasks' results into one grid in the file `target`. `parts` must be a partition of the domain's
+/// effective cells into blocks that do not overlap; every other cell holds `fill`, or NaN; in an image 0.
 ///
 /// # Errors
 /// When a result is missing, not what was committed, or not of the right size or type, or the target cannot be written;
@@ -44,7 +44,8 @@ pub fn merge_grid(
     merge_grid_into(AtomicFile::for_target(target)?, format, domain, parts, results, fill, true)
 }
 
-/// Like [`merge_grid`], for some of the parts: the cells of the others are filled like ineffective ones.
+/// Like [`merge_grid`], but merges the results of only some subtasks: the cells of the others get the fill value, like
+/// ineffective ones.
 pub fn merge_partial_grid(
     target: &Path,
     format: GridFormat<'_>,
@@ -106,7 +107,7 @@ pub fn merge_grid_into(
     Ok(GridMergeReport { dtype, nx, ny, values_per_cell: values, effective: found, scale, renamed })
 }
 
-/// A row of a block: its number, its runs of effective cells, and the bytes that hold them.
+/// One row of a subtask's block: its y coordinate, its runs of effective cells, and the bytes that hold their values.
 type BlockRow<'a> = (u32, &'a [CellRun], &'a [u8]);
 
 struct GridInputs<'a> {
@@ -137,7 +138,7 @@ impl GridInputs<'_> {
         Ok(found)
     }
 
-    /// Calls `each` with every value that is not missing.
+    /// Calls `each` with every value of all results, except those that a result declares as missing.
     fn for_each_value(&self, mut each: impl FnMut(Dtype, f64)) -> Result<(), MergeError> {
         let all = self.for_each_row(|_, content, (_, runs, bytes)| {
             let cell_bytes = content.description.cell_bytes() as usize;
@@ -164,7 +165,7 @@ impl GridInputs<'_> {
         Ok(if min <= max { ImageScale { min, max } } else { ImageScale { min: 0.0, max: 0.0 } })
     }
 
-    /// Whether doubles hold all integers of the results.
+    /// Whether `f64` can represent every integer in the results exactly.
     fn integers_fit_f64(&self) -> Result<bool, MergeError> {
         let (is_long, mut are_exact) = (|dtype| matches!(dtype, Dtype::I8 | Dtype::U8), true);
         if self.first.variables().iter().any(|variable| is_long(variable.dtype)) {

@@ -9,7 +9,7 @@ const PIECE_BYTES: usize = 1 << 20;
 pub(crate) struct GridFileWriter<'a> {
     file: AtomicFile,
     domain: &'a Domain,
-    /// For a mesh the whole file, because the cells of a part lie all over it.
+    /// For a mesh, the whole output file in memory, because the cells of one subtask lie all over it.
     mesh_buffer: Option<Vec<u8>>,
 }
 
@@ -43,7 +43,7 @@ impl<'a> GridFileWriter<'a> {
         Ok(())
     }
 
-    /// Appends `bytes` bytes of these values, repeated.
+    /// Appends the pattern `values` to the file repeatedly, `bytes` bytes in total.
     pub(crate) fn append_repeated(&mut self, values: &[u8], bytes: u64) -> Result<(), MergeError> {
         let piece = values.repeat((PIECE_BYTES.min(bytes as usize) / values.len().max(1)).max(1));
         let mut ends = (0..bytes).step_by(piece.len().max(1)).map(|at| (bytes - at).min(piece.len() as u64));
@@ -60,7 +60,8 @@ impl<'a> GridFileWriter<'a> {
         }
     }
 
-    /// Writes adjacent cells of a row, from column `x` on, into the array of the domain's shape at `begin`.
+    /// Writes adjacent cells of row `y`, from column `x` on, into the domain-shaped array that starts at file offset
+    /// `begin`.
     pub(crate) fn write_cells(
         &mut self,
         begin: u64,

@@ -9,7 +9,7 @@ use dc_spool::result::ResultStore;
 use std::fmt::Write as _;
 use std::io;
 
-/// The header line of a listing: the column names, separated by tabs.
+/// The header line of the listing of a job's results: the column names, separated by tabs.
 pub const LISTING_HEADER: &str =
     "subtask\tname\tfile\toffset\tbytes\tdtype\tlayout\tvalues_per_cell\tcount\tblock";
 

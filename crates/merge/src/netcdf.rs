@@ -14,9 +14,9 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 const PIECE_BYTES: u64 = 1 << 20;
-/// The variable's name, if neither the user nor the kernel names it.
+/// The name of a NetCDF output variable that neither the user nor the kernel names.
 const DEFAULT_VARIABLE_NAME: &str = "result";
-/// The axis of a cell's values, if the kernel names none.
+/// The name of the NetCDF axis along a cell's several values, if the kernel names none.
 const DEFAULT_AXIS_NAME: &str = "value";
 
 /// A name that the user gives a variable, and its units.
@@ -26,7 +26,7 @@ pub type NameAndUnits = (String, Option<String>);
 #[derive(Debug)]
 pub struct NetCdfOutput {
     frame: NetCdfOutputLayout,
-    /// The file that holds the values of the frame's variables.
+    /// The domain's file, from which the values of the variables in `frame` are copied.
     source: RefCell<Option<Box<dyn ArrayDataset>>>,
     names: Vec<NameAndUnits>,
 }
@@ -48,7 +48,8 @@ struct NetCdfPlane {
 }
 
 impl NetCdfOutput {
-    /// `source` is the file that the frame comes from. Without `names` the variables have the kernel's.
+    /// Describes a NetCDF output file. `source` is the domain's file, which `frame` comes from. If `names` is empty,
+    /// the variables keep the names that the kernel gave them.
     #[must_use]
     pub fn new(
         frame: NetCdfOutputLayout,
@@ -58,7 +59,7 @@ impl NetCdfOutput {
         Self { frame, source: source.into(), names }
     }
 
-    /// Parses `NAME[UNITS],NAME[UNITS]…`, in which units may be left out.
+    /// Parses the user's variable names, `NAME[UNITS],NAME[UNITS]…`, in which units may be left out.
     #[must_use]
     pub fn names(mut text: &str) -> Option<Vec<NameAndUnits>> {
         let mut names: Vec<NameAndUnits> = Vec::new();
@@ -82,7 +83,8 @@ impl NetCdfOutput {
         }
     }
 
-    /// The result's variables under the user's names. Several names divide the values of a single variable.
+    /// Returns the result's variables, renamed as the user asked. If several names are given for a single variable, its
+    /// values are divided among them.
     fn variables(&self, content: &ResultContent) -> Result<Vec<ResultVariable>, MergeError> {
         let count = self.names.len();
         let mut all = match content.variables() {
@@ -104,7 +106,8 @@ impl NetCdfOutput {
         Ok(all)
     }
 
-    /// Writes the file with fill values in place of the results. `are_exact`: whether doubles hold all their integers.
+    /// Writes the whole NetCDF file with fill values in place of the results. `are_exact` says whether doubles hold all
+    /// the results' integers exactly.
     pub(crate) fn write_skeleton<'a>(
         &self,
         file: AtomicFile,
@@ -184,7 +187,8 @@ impl NetCdfOutput {
         Ok(())
     }
 
-    /// Appends bytes of the source; as doubles if they are `converted` from a type.
+    /// Appends `bytes` bytes of the domain's file, from offset `begin`, to the output. If `converted` names their type,
+    /// the values are converted to doubles.
     fn copy_from_source(
         &self,
         begin: u64,

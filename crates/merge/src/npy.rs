@@ -23,10 +23,10 @@ pub enum NpyError {
     Type(String),
     #[error("is in Fortran order; only C order is read")]
     FortranOrder,
-    /// Not a grid of rows and columns.
+    /// The array has this many dimensions instead of a grid's two.
     #[error("has {0} dimensions; a grid has 2")]
     Dimensions(usize),
-    /// An axis of length 0.
+    /// The array has an axis of length 0.
     #[error("has no cells")]
     Empty,
     /// The file ends before its last value, or continues after it.

@@ -6,7 +6,7 @@ use dc_spool::result::{ResultReader, ResultStore};
 use dc_sys::files::escaped;
 use std::io;
 
-/// A subtask whose result is merged. Subtasks of zero cost are never run, and are no parts.
+/// A subtask whose result is merged. Subtasks of zero cost are never run, and do not take part in a merge.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MergePart {
     pub subtask: SubtaskId,
@@ -19,7 +19,7 @@ pub struct MergePart {
 }
 
 impl MergePart {
-    /// A subtask of the job, with its committed result.
+    /// Creates the merge input for one subtask of the job and its committed result.
     #[must_use]
     pub fn new(subtask: SubtaskId, of: &Subtask, committed: Option<(Attempt, ResultMeta)>) -> Self {
         Self { subtask, name: of.name.clone(), block: of.block, committed }

@@ -13,7 +13,8 @@ use std::collections::VecDeque;
 use std::io::{self, BufReader, Read};
 use std::path::Path;
 
-/// The most elements that are combined at a time, each in 16 bytes. Larger arrays are read in several passes.
+/// The most array elements that a reduction combines at a time, each in 16 bytes. Larger arrays are read in several
+/// passes.
 const BLOCK_VALUES: u64 = 8 << 20;
 const READ_BYTES: usize = 256 << 10;
 
@@ -47,7 +48,8 @@ pub struct ReductionReport {
     pub shape: Vec<u64>,
 }
 
-/// Writes the array into `target`: as numpy's file, or without its header if `is_raw`.
+/// Combines the subtasks' arrays element by element, and writes the outcome to `target`: as an `.npy` file, or without
+/// its header if `is_raw`.
 ///
 /// # Errors
 /// When a result is missing, not what was committed, no array or not like the first one, when a sum of integers
@@ -109,7 +111,8 @@ fn reduce_into(
     Ok(ReductionReport { dtype, shape: array.shape })
 }
 
-/// Adds the first block of a part. Verifies the whole result, and records the checksums of the later blocks.
+/// Adds the first block of elements of a subtask's array to the reduction. Verifies the whole result, and records the
+/// checksums of the later blocks.
 fn add_first_block(
     fold: &mut ElementReducer,
     part: &MergePart,
@@ -131,7 +134,8 @@ fn add_first_block(
     }
 }
 
-/// Adds the block that starts at element `begin`.
+/// Adds the block of a subtask's array that starts at element `begin` to the reduction, and checks it against its
+/// recorded checksum.
 fn add_later_block(
     fold: &mut ElementReducer,
     part: &MergePart,

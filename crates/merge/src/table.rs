@@ -12,12 +12,12 @@ use std::collections::{HashMap, HashSet};
 use std::io::Write;
 use std::path::Path;
 
-/// The most columns that results may name: even an empty cell takes a byte in every row.
+/// The maximum number of table columns that the results may name; even an empty cell takes a byte in every row.
 const RESULT_COLUMNS_MAX: usize = 1000;
-/// Rows are written in pieces of at least this length.
+/// The table's rows are buffered, and written in chunks of at least this length.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// The first columns of a table, and its rows.
+/// The input of a table merge: the names of the parameter columns, and a row for each subtask.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TableSheet {
     /// Names of the columns before the results.
@@ -25,7 +25,7 @@ pub struct TableSheet {
     pub rows: Vec<SubtaskTableRow>,
 }
 
-/// A subtask's row.
+/// A subtask's row in a merged table: its result, its parameters, and why it failed, if it did.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SubtaskTableRow {
     pub part: MergePart,
@@ -35,8 +35,8 @@ pub struct SubtaskTableRow {
     pub failed: Option<Cow<'static, str>>,
 }
 
-/// Writes a table into `target`, with this separator between cells. With `is_whole` a completed subtask without a
-/// result is an error; otherwise its row says so.
+/// Merges the results into a table in the file `target`, with `separator` between cells. With `is_whole` a completed
+/// subtask without a result is an error; otherwise its row says so.
 ///
 /// # Errors
 /// When a result is missing, not what was committed, or no text, or writing fails; the target is then unchanged.
@@ -107,7 +107,7 @@ impl ResultTableWriter<'_> {
         Ok(columns)
     }
 
-    /// The result of a row's subtask; `None` if it has none, and need not have one.
+    /// Reads the result of a row's subtask as text; `None` if it has no result and need not have one.
     fn result_text(&self, row: &SubtaskTableRow) -> Result<Option<Vec<u8>>, MergeError> {
         if row.failed.is_some() || (row.part.committed.is_none() && !self.is_whole) {
             return Ok(None);

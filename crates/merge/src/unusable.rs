@@ -46,7 +46,7 @@ fn check_result(part: &MergePart, results: &ResultStore, is_grid: bool) -> Resul
     }
 }
 
-/// A result with the most common variables; on a tie, the first.
+/// Returns the content of a result whose variables are the most common among the results; on a tie, the first.
 fn most_common_content(found: &[ResultHealth]) -> Option<&ResultContent> {
     let mut kinds: Vec<(String, usize, &ResultContent)> = Vec::new();
     for health in found {

@@ -40,10 +40,10 @@ pub(crate) fn text(dtype: Dtype, bytes: &[u8]) -> String {
     }
 }
 
-/// A value's bytes, then zeros up to eight.
+/// The bytes of one encoded value, padded with zeros to eight.
 pub(crate) type PaddedValue = [u8; 8];
 
-/// Encodes an integer, if the dtype can hold exactly that.
+/// Encodes an integer as a value of `dtype`; `None` if that type cannot hold it exactly.
 #[must_use]
 pub(crate) fn encode_exact(dtype: Dtype, number: i128) -> Option<PaddedValue> {
     // Two's complement: the low bytes are the value's encoding in every width that holds it.

@@ -9,7 +9,7 @@ use std::ops::Range;
 
 const READ_BYTES: usize = 256 << 10;
 
-/// A run of adjacent columns, and the range of their values among the row's bytes.
+/// A run of adjacent effective cells in a row: their columns, and the range of their values among the row's bytes.
 pub(crate) type CellRun = (Range<u32>, Range<usize>);
 
 /// Reads results row by row, with buffers that are reused from part to part.

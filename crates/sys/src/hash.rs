@@ -10,8 +10,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
-/// Bytes per read. Small enough to be allocated from the heap: in freshly mapped memory the first touch of
-/// each page waits for other threads that are mapping some.
+/// How many bytes are read at once to hash a file. Small enough to be allocated from the heap: in freshly mapped memory
+/// the first touch of each page waits for other threads that are mapping some.
 pub const CHUNK_BYTES: usize = 64 << 10;
 
 /// XXH3-64 of some bytes, seed 0: for keys of data that is only a hint.
@@ -20,7 +20,7 @@ pub fn hash64(bytes: &[u8]) -> u64 {
     xxh3_64(bytes)
 }
 
-/// Computes the identity of a regular file, reading it once in chunks.
+/// Computes a regular file's identity (path, length and content hash), reading it once in chunks.
 ///
 /// # Errors
 /// When the file cannot be read, or is not a regular file.
@@ -39,7 +39,7 @@ pub fn identify(path: &Path) -> Result<FileIdentity, FileError> {
     Ok(FileIdentity { path: path.to_owned(), len_bytes, hash })
 }
 
-/// The identity of a file whose content was read already.
+/// Computes a file's identity (path, length and hash) from content that was read already.
 #[must_use]
 pub fn identify_bytes(path: &Path, content: &[u8]) -> FileIdentity {
     let hash = ContentHash(xxh3_128(content));

@@ -24,7 +24,7 @@ pub struct LibrarySpec {
     pub dependency: Option<LibraryDependency>,
 }
 
-/// A library that some builds of another one use without being linked to it.
+/// A library that some builds of a dynamically loaded library need without being linked to it.
 #[derive(Debug)]
 pub struct LibraryDependency {
     pub name: &'static str,
@@ -46,8 +46,8 @@ pub struct LoadedLibrary {
 }
 
 impl LibrarySpec {
-    /// Loads the file that the environment variable names. Otherwise searches the system's paths, then the `lib`
-    /// directories beside those in `PATH`, as conda and environment modules lay them out.
+    /// Loads the library from the file that its environment variable names, if set. Otherwise searches the system's
+    /// paths, then the `lib` directories beside those in `PATH`, as conda and environment modules lay them out.
     ///
     /// # Errors
     /// The message says how to install the library, or why the loader rejects it.
@@ -86,7 +86,8 @@ impl LibrarySpec {
         Err(LibraryError(format!("{purpose} needs {name}, which {why}")))
     }
 
-    /// The dependency is loaded only after a failure: its symbols would replace those of a build that has its own.
+    /// Loads a library file; if the loader rejects it, loads its dependency and tries again. The dependency is loaded
+    /// only after a failure: its symbols would replace those of a build that has its own.
     fn open_with_dependency(&self, file: &Path) -> Result<*mut c_void, LibraryLoadError> {
         let opened = open(file, libc::RTLD_LOCAL);
         let (Err(LibraryLoadError::Refused(_)), Some(dependency)) = (&opened, &self.dependency) else {
@@ -107,7 +108,8 @@ fn sibling_lib_dirs(dir: &Path) -> [PathBuf; 2] {
     ["lib", "lib64"].map(|lib| dir.with_file_name(lib))
 }
 
-/// The directories to search. The first is empty, and stands for the system's.
+/// Returns the directories in which libraries are searched. The first is the empty path, which stands for the system's
+/// search path.
 fn search_dirs() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let bins = std::env::split_paths(&path).filter(|dir| dir.is_absolute() && dir.ends_with("bin"));
@@ -124,11 +126,12 @@ fn candidates(name: &str, versions: &[u32], search_dirs: Vec<PathBuf>) -> Vec<Pa
 #[derive(Debug)]
 pub enum LibraryLoadError {
     NotFound,
-    /// The file exists; this is the loader's reason.
+    /// The library file exists, but the dynamic loader rejects it with this message.
     Refused(String),
 }
 
-/// Loads a path, or a name that the system looks up. `scope` is `RTLD_LOCAL` or `RTLD_GLOBAL`.
+/// Loads a shared library with `dlopen`, by path or by a name that the system looks up. `scope` is `RTLD_LOCAL` or
+/// `RTLD_GLOBAL`.
 fn open(file: &Path, scope: c_int) -> Result<*mut c_void, LibraryLoadError> {
     let name = CString::new(file.as_os_str().as_bytes()).map_err(|_| LibraryLoadError::NotFound)?;
     if name.as_bytes().contains(&b'/') && !file.exists() {
@@ -150,7 +153,7 @@ fn open(file: &Path, scope: c_int) -> Result<*mut c_void, LibraryLoadError> {
 }
 
 impl LoadedLibrary {
-    /// Loads exactly this file, and makes its symbols visible to the plug-ins that it loads.
+    /// Loads the library in exactly this file, and makes its symbols visible to the plug-ins that it loads.
     ///
     /// # Errors
     /// Distinguishes a missing file from an unusable one.

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// filter, a fault), messages then arrive late instead of never.
 pub const MAILBOX_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A queue whose readiness can be polled. Clones share the queue.
+/// A queue of messages between threads, whose reader can wait for them in poll. Clones share the queue.
 #[derive(Debug)]
 pub struct Mailbox<T>(Arc<MailboxShared<T>>);
 

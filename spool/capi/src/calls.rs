@@ -1,4 +1,4 @@
-//! The C calls in safe code: they share the process's one kernel, behind a lock.
+//! Safe implementations of the C library's functions. They share the process's one [`Kernel`], behind a lock.
 
 use crate::error::CApiError;
 use dc_model::KernelStep;
@@ -101,7 +101,8 @@ pub fn domain(path: &Path) -> Result<(), CApiError> {
     with_kernel(|kernel| kernel.use_domain(path))
 }
 
-/// Fills `out` unless it is empty, and counts the effective cells.
+/// Writes the domain index of each effective cell of the subtask to `out`, unless `out` is empty. Returns the number of
+/// effective cells.
 pub fn indices(out: &mut [u64]) -> Result<u64, CApiError> {
     let count = with_kernel(Kernel::effective_cells)?;
     if !out.is_empty() && out.len() as u64 != count {
@@ -120,7 +121,7 @@ pub fn halo(mask: Option<&mut [u8]>) -> Result<[i64; 4], CApiError> {
     with_kernel(|kernel| kernel.halo(mask).map(|it| [it.x0, it.y0, it.x1, it.y1]))
 }
 
-/// Counts the effective cells, and fills the mask if one is given.
+/// Returns the number of effective cells in the subtask's block, and fills `mask` if one is given.
 pub fn mask(mask: Option<&mut [u8]>) -> Result<u64, CApiError> {
     with_kernel(|kernel| match mask {
         Some(mask) => kernel.mask(mask),

@@ -7,7 +7,7 @@ use dc_spool::result::ResultWriteError;
 use std::cell::RefCell;
 use std::ffi::CString;
 
-/// Error codes; the numbers are those of `enum dc_failure` in the C header.
+/// The negative error codes that the C library returns; the numbers are those of `enum dc_failure` in the C header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(i32)]
 pub enum CApiErrorCode {

@@ -1,4 +1,4 @@
-//! The functions that C calls.
+//! The `extern "C"` functions that libdcspool exports.
 //!
 //! Unsafe because C's pointers and lengths are trusted, as the header asks the caller to pass valid ones;
 //! null is refused where it makes no sense. No panic leaves a function: it becomes `DC_EPANIC`.
@@ -85,7 +85,7 @@ unsafe fn list<'a>(regions: *const DcRegion, n: usize) -> Result<&'a [DcRegion],
     Ok(unsafe { std::slice::from_raw_parts(regions, n) })
 }
 
-/// Documented in `dcspool.h`.
+/// Fills the kernel's memory regions from the checkpoint to resume from, if any; see `dcspool.h`.
 ///
 /// # Safety
 /// `regions` points to `n` regions of memory that do not overlap; `step` is null or may be written.
@@ -114,7 +114,7 @@ pub extern "C" fn dc_checkpoint_due() -> c_int {
     call_for_status(|| calls::checkpoint_due().map(c_int::from))
 }
 
-/// Documented in `dcspool.h`.
+/// Writes the kernel's memory regions as the checkpoint of `step`; see `dcspool.h`.
 ///
 /// # Safety
 /// `regions` points to `n` regions of memory that nobody changes meanwhile.
@@ -138,7 +138,7 @@ pub extern "C" fn dc_progress(cells: u64) -> c_int {
     call_for_status(|| calls::progress(cells).map(|()| 0))
 }
 
-/// Documented in `dcspool.h`.
+/// Writes the subtask's result from a flat list of values; see `dcspool.h`.
 ///
 /// # Safety
 /// `data` points to `values` values of the type.
@@ -158,7 +158,7 @@ pub unsafe extern "C" fn dc_result(
     })
 }
 
-/// Documented in `dcspool.h`.
+/// Writes the subtask's result from an array of the given shape; see `dcspool.h`.
 ///
 /// # Safety
 /// `shape` points to `axes` lengths, and `data` to as many values of the type as their product says.
@@ -192,8 +192,8 @@ fn array_bytes(dtype: Dtype, lengths: impl IntoIterator<Item = u64>) -> Result<u
     bytes.ok_or_else(|| CApiError::invalid("there are more values than memory holds"))
 }
 
-/// Exits the program on error. Merely leaving the caller's loop would exit with status 0, and the subtask would count
-/// as done.
+/// Moves this process on to its next subtask; returns 0 if there is none. Exits the program on error: merely leaving
+/// the caller's loop would exit with status 0, and the subtask would count as done.
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_next() -> c_int {
     catch_errors(crate::next::next_subtask).map(c_int::from).unwrap_or_else(|_| {
@@ -234,7 +234,7 @@ pub extern "C" fn dc_cells() -> u64 {
     catch_errors(calls::cells).unwrap_or(0)
 }
 
-/// Documented in `dcspool.h`.
+/// Writes the bounds of the subtask's block to `block`; see `dcspool.h`.
 ///
 /// # Safety
 /// `block` points to four numbers.
@@ -251,7 +251,7 @@ pub unsafe extern "C" fn dc_block(block: *mut u32) -> c_int {
     })
 }
 
-/// Documented in `dcspool.h`.
+/// Writes the number of columns and rows of the domain's grid to `nx` and `ny`; see `dcspool.h`.
 ///
 /// # Safety
 /// `nx` and `ny` may be written, or are null.
@@ -269,7 +269,7 @@ pub unsafe extern "C" fn dc_grid(nx: *mut u32, ny: *mut u32) -> c_int {
     })
 }
 
-/// Documented in `dcspool.h`.
+/// Makes the kernel use the domain file at `path`; see `dcspool.h`.
 ///
 /// # Safety
 /// `path` is a C string, or null.
@@ -285,7 +285,7 @@ pub unsafe extern "C" fn dc_domain(path: *const c_char) -> c_int {
     })
 }
 
-/// Documented in `dcspool.h`.
+/// Counts the effective cells of the subtask's block, and marks them in `mask`; see `dcspool.h`.
 ///
 /// # Safety
 /// `mask` points to `n` bytes, or is null.
@@ -294,7 +294,7 @@ pub unsafe extern "C" fn dc_mask(mask: *mut c_uchar, n: usize) -> i64 {
     let call = || {
         let to = match (mask.is_null(), n) {
             (true, 0) => None,
-            // SAFETY: valid by the caller's contract; `bytes_mut` refuses null.
+            // SAFETY: valid by the caller's contract; `mut_slice_from_c_pointer` refuses null.
             _ => Some(unsafe { bytes_mut(mask.cast(), n as u64) }?),
         };
         let effective = calls::mask(to)?;
@@ -303,7 +303,7 @@ pub unsafe extern "C" fn dc_mask(mask: *mut c_uchar, n: usize) -> i64 {
     catch_errors(call).unwrap_or_else(|kind| i64::from(kind as c_int))
 }
 
-/// Documented in `dcspool.h`.
+/// Counts the subtask's effective cells, and writes their indices in the domain to `indices`; see `dcspool.h`.
 ///
 /// # Safety
 /// `indices` points to `n` numbers, or is null.
@@ -320,7 +320,7 @@ pub unsafe extern "C" fn dc_indices(indices: *mut u64, n: usize) -> i64 {
     catch_errors(call).map_or_else(|kind| i64::from(kind as c_int), u64::cast_signed)
 }
 
-/// Documented in `dcspool.h`.
+/// Writes the bounds and the mask of the subtask's block with its halo; see `dcspool.h`.
 ///
 /// # Safety
 /// `block` points to four numbers and `mask` to `n` bytes; either may be null.

@@ -43,7 +43,7 @@ static SUBTASK_LOOP: Mutex<SubtaskLoop> = Mutex::new(SubtaskLoop {
     reply_buffer: Vec::new(),
 });
 
-/// Moves on to the next subtask. Returns false if there is none.
+/// Moves this process on to its next subtask. Returns false if there is none.
 pub fn next_subtask() -> Result<bool, CApiError> {
     let mut state = SUBTASK_LOOP.lock().unwrap_or_else(PoisonError::into_inner);
     if state.subtask_count == 0 {
@@ -98,8 +98,8 @@ impl SubtaskLoop {
     }
 }
 
-/// Connects to the starter, which must be the parent: behind a wrapper script a subtask ends with the script. The
-/// starter notices the attempt, and tells the user.
+/// Connects to the starter's socket, if the starter is this process's parent. Behind a wrapper script it is not, and a
+/// subtask ends with the script; the starter then notices the connection, and tells the user.
 fn connect_to_starter(name: &[u8]) -> Option<OwnedFd> {
     let starter = socket(AddressFamily::Unix, SockType::SeqPacket, SockFlag::SOCK_CLOEXEC, None).ok()?;
     let address = UnixAddr::new_abstract(name).ok()?;

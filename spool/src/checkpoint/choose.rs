@@ -42,7 +42,7 @@ impl CheckpointStore {
         })
     }
 
-    /// Finds the two newest valid checkpoints among the eligible ones.
+    /// Finds the subtask's two newest valid checkpoints among those that `eligible` accepts.
     pub fn newest_valid_matching(
         &self,
         subtask: SubtaskId,

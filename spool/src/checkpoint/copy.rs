@@ -58,7 +58,7 @@ impl CheckpointStore {
 }
 
 impl IncomingCheckpoint {
-    /// Adds the next bytes of the file.
+    /// Appends the next received bytes of the checkpoint file.
     ///
     /// # Errors
     /// When the bytes belong to another checkpoint, exceed the announced length, or cannot be written.

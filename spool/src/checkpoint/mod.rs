@@ -51,7 +51,7 @@ pub enum CheckpointError {
 }
 
 impl CheckpointError {
-    /// Wraps an error from writing to the output that `named` describes.
+    /// Wraps an error from copying a checkpoint to an output stream; `named` describes the stream in the message.
     #[must_use]
     pub fn output(error: std::io::Error, named: &str) -> Self {
         Self::File(FileError::io(FileOp::Write, named.as_ref(), error))
@@ -76,7 +76,7 @@ impl CheckpointStore {
         Ok(Self { dir: spool.subdir(layout::CHECKPOINT_DIR)?, job, synced: Mutex::default() })
     }
 
-    /// The subtask's directory; `None` where it has no checkpoint yet.
+    /// Opens the subtask's checkpoint directory; `None` if the subtask has no checkpoint yet.
     fn subtask_dir(&self, subtask: SubtaskId) -> Result<Option<OpenDir>, FileError> {
         match self.dir.subdir(layout::subtask_dir(subtask)) {
             Err(error) if error.is_not_found() => Ok(None),

@@ -57,7 +57,8 @@ impl CheckpointStore {
         file.commit_unsynced(layout::HELD_LIST_FILE)
     }
 
-    /// The checkpoints last passed to [`CheckpointStore::hold`].
+    /// Returns the subtask's checkpoints that are protected from pruning: those last passed to
+    /// [`CheckpointStore::hold`].
     pub fn held(&self, subtask: SubtaskId) -> Result<Vec<Restart>, FileError> {
         self.subtask_dir(subtask)?.map_or(Ok(Vec::new()), |dir| read_held_list(&dir))
     }

@@ -3,13 +3,13 @@
 use crate::header::HeaderError;
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 
-/// Bytes of one entry: id u32, zero u32, length u64.
+/// The size of one entry of the region table: id u32, zero u32, length u64.
 pub(super) const ENTRY_BYTES: usize = 16;
 
 /// The maximum number of regions in one checkpoint.
 pub const REGIONS_MAX: u32 = 1 << 20;
 
-/// A region to be written, borrowed from the kernel.
+/// A region of the kernel's memory to be written to a checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub struct Region<'a> {
     /// The region's id, chosen by the kernel.
@@ -34,7 +34,7 @@ pub struct RegionTableEntry {
     pub bytes: u64,
 }
 
-/// Encodes the header fields specific to checkpoints.
+/// Encodes the header fields specific to checkpoints: the number of regions, and padding.
 pub(super) fn encode_count(count: u32) -> Vec<u8> {
     let mut w = ByteWriter::new();
     w.u32(count);
@@ -66,7 +66,7 @@ pub(super) fn encode_table(entries: &[RegionTableEntry]) -> Vec<u8> {
     w.bytes
 }
 
-/// Reads a table; the regions after it must fill exactly `data_bytes`.
+/// Decodes a checkpoint's region table; the regions' lengths must add up to exactly `data_bytes`.
 pub(super) fn decode_table(bytes: &[u8], data_bytes: u64) -> Result<Vec<RegionTableEntry>, HeaderError> {
     let read = || {
         let r = &mut ByteReader::new(bytes);

@@ -9,20 +9,20 @@ use std::collections::BTreeMap;
 
 /// The maximum number of checkpoint sets that a node keeps while a gang runs.
 pub const SETS_MAX: usize = 8;
-/// How many of the newest sets are verified before an older one is removed.
+/// How many of a gang's newest checkpoint sets are verified before an older set is removed.
 const VERIFIED_SETS: usize = 2;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct CheckpointSetChoice {
-    /// The complete sets, newest first; each with its files, in the order of the subtasks asked for.
+    /// The complete checkpoint sets, newest first, each with its files in the order of the subtasks asked for.
     pub sets: Vec<(Restart, Vec<ValidCheckpoint>)>,
     /// One message for each file that exists but cannot be used.
     pub skipped: Vec<String>,
 }
 
 impl CheckpointStore {
-    /// Looks for the complete sets written by attempts before `below`. With `before`,
-    /// only those older than that one count. Every file of a candidate is read whole.
+    /// Finds a gang's complete checkpoint sets written by attempts before `below`. With `before`, only sets older than
+    /// that one count. Every file of a candidate is read whole.
     ///
     /// # Errors
     /// When a directory cannot be listed. An unreadable file is skipped.
@@ -56,7 +56,7 @@ impl CheckpointStore {
         Ok(choice)
     }
 
-    /// Lists the complete sets by file name only, oldest first.
+    /// Lists a gang's complete checkpoint sets, oldest first, judging by file names only.
     pub fn list_sets(&self, subtasks: &[SubtaskId]) -> Result<Vec<Restart>, FileError> {
         self.subtask_dirs(subtasks)?.map_or(Ok(Vec::new()), |dirs| common_checkpoints(&dirs))
     }

@@ -13,7 +13,7 @@ pub struct SubtaskFiles {
     pub results: Vec<(Attempt, u64)>,
 }
 
-/// The files of all subtasks.
+/// The checkpoint and result files of all subtasks in a spool directory.
 #[derive(Default, Debug)]
 pub struct SpoolInventory {
     pub subtasks: BTreeMap<SubtaskId, SubtaskFiles>,

@@ -33,7 +33,7 @@ struct SpoolListing {
     is_locked: bool,
 }
 
-/// What the job is doing, in a word.
+/// Returns the word that `dcspool ls` shows for the job's state, such as `running`.
 fn state_word(states: &JournalSummary, is_locked: bool) -> &'static str {
     match (states.job, is_locked) {
         (JobDisplayState::Ended(_), false) => "ended",
@@ -53,7 +53,7 @@ impl SpoolListing {
     }
 }
 
-/// Prints the listing; status 125 if only part of the journal could be read.
+/// Runs `dcspool ls`: prints what a job's directory holds. The status is 125 if only part of the journal could be read.
 pub fn run(args: &SpoolLsArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let spool = InspectedSpool::open(&args.dir)?;
     let inventory = SpoolInventory::scan(&spool.dir)?;

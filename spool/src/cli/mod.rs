@@ -56,7 +56,7 @@ enum DcspoolCommand {
 /// A subcommand's exit status, or its error.
 type SubcommandResult = Result<u8, CliError>;
 
-/// Parses the arguments.
+/// Parses dcspool's command line.
 ///
 /// # Errors
 /// The exit status; the message is printed already.

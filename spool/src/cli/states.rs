@@ -1,4 +1,5 @@
-//! The state of each subtask and of the job by the journal, as in `docs/design/job-states.md`; for display only.
+//! Derives the state of the job and of each subtask from the journal, as in `docs/design/job-states.md`; for display
+//! only.
 
 use dc_model::job::JobRecord;
 use dc_model::{Attempt, Record, Restart, ResultMeta, SubtaskId};
@@ -34,13 +35,13 @@ impl SubtaskDisplayState {
 #[derive(Clone, Copy, Debug)]
 pub struct SubtaskSummary {
     pub state: SubtaskDisplayState,
-    /// The newest attempt; 0: none yet.
+    /// The subtask's newest attempt; 0 if it has had none yet.
     pub attempt: Attempt,
     /// Failures caused by the subtask itself in the newest epoch.
     pub failures: u32,
     /// The checkpoint that the newest attempt resumed from.
     pub from: Option<Restart>,
-    /// The attempt that is done, and the result it left.
+    /// The attempt that completed the subtask, and the length and CRC of the result that it left.
     pub done: Option<(Attempt, Option<ResultMeta>)>,
 }
 

@@ -44,7 +44,8 @@ impl VerifyReport<'_> {
     }
 }
 
-/// Reads everything; status 0 when all is good, 1 when something is damaged.
+/// Runs `dcspool verify`: reads every file of a job's directory. The status is 0 when all is good, 1 when something is
+/// damaged.
 pub fn run(args: &SpoolVerifyArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let spool = InspectedSpool::open(&args.dir)?;
     // Checked before reading: what a running dcrun is writing must not be reported as torn.
@@ -116,7 +117,7 @@ fn verify_journal(
     Ok(done.collect())
 }
 
-/// How many segments come before the one that an error names.
+/// Counts the journal segments that precede the one which `error` names.
 fn good_segment_count(
     segments: &[dc_spool::journal::JournalSegmentSummary],
     error: &dc_spool::journal::JournalError,

@@ -8,10 +8,10 @@ use dc_model::{CostSums, layout, layouts};
 /// The maximum number of entries in a cost file.
 pub const ENTRIES_MAX: usize = 64;
 
-/// The longest file that is written or read.
+/// The maximum size of a cost file, for writing and for reading.
 pub const COST_BYTES_MAX: u64 = (HEADER_BYTES + ENTRIES_MAX * ENTRY_BYTES + 4) as u64;
 
-/// The version that is written, and the newest that is read.
+/// The format version of cost files that is written, and the newest that is read.
 pub(super) const VERSION: u16 = 1;
 
 pub(super) const MAGIC: [u8; 8] = *b"\x89dcCST\x1a\n";
@@ -21,9 +21,9 @@ pub(super) const ENTRY_BYTES: usize = 104;
 /// Why a cost or times file cannot be decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum CostDecodeError {
-    /// Written by a newer dc, in this version.
+    /// A newer dc wrote the file, in this format version.
     Newer(u16),
-    /// Not a cost file, or one of another kernel, truncated or changed.
+    /// The file is no cost file, belongs to another kernel, or is truncated or changed.
     Damaged,
 }
 
@@ -61,7 +61,7 @@ pub fn encode(cost: &KernelCost) -> Vec<u8> {
     w.bytes
 }
 
-/// Reads the whole file of a kernel.
+/// Decodes a complete cost file, and checks that it belongs to `kernel`.
 pub fn decode(kernel: ContentHash, bytes: &[u8]) -> Result<KernelCost, CostDecodeError> {
     let r = &mut ByteReader::new(bytes);
     if r.array::<8>()? != MAGIC {

@@ -24,7 +24,7 @@ pub struct CostKey {
     pub arguments: u64,
 }
 
-/// The costs measured under one key.
+/// A kernel's measured costs on one node with one set of arguments (one [`CostKey`]).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CostEntry {
     pub key: CostKey,

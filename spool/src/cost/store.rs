@@ -24,8 +24,8 @@ pub const KERNELS_MAX: usize = 256;
 const COST_SUFFIX: &str = ".cost";
 const TIMES_SUFFIX: &str = ".times";
 
-/// The lock is held only while a file of a few kilobytes is read and written. A process that finds it taken retries
-/// this often, with this pause, and then stores nothing.
+/// How often a process tries to lock the cost directory, [`LOCK_PAUSE`] apart, before it gives up and stores nothing.
+/// The lock is held only while a file of a few kilobytes is read and written.
 const LOCK_TRIES: u32 = 25;
 const LOCK_PAUSE: Duration = Duration::from_millis(2);
 
@@ -36,7 +36,7 @@ pub struct CostDir {
 }
 
 impl CostDir {
-    /// Uses this directory; its parents may be missing too.
+    /// Uses `path` as the cost directory; it and its parents may still be missing.
     #[must_use]
     pub fn new(path: PathBuf) -> Self {
         Self { path }
@@ -47,7 +47,7 @@ impl CostDir {
         &self.path
     }
 
-    /// The costs known of a kernel; `None` where there is no file.
+    /// Reads the measured costs of a kernel; `None` if it has no cost file.
     pub fn read(&self, kernel: ContentHash) -> Result<Option<KernelCost>, CostStoreError> {
         self.read_file(&name(kernel), (COST_BYTES_MAX, VERSION), |bytes| codec::decode(kernel, bytes))
     }
@@ -83,7 +83,7 @@ impl CostDir {
         }
     }
 
-    /// Replaces the times under this key.
+    /// Replaces the file of measured times stored under `key`.
     ///
     /// # Errors
     /// When the times cannot be stored; the old file is then unchanged.

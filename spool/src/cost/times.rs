@@ -5,7 +5,7 @@ use dc_model::codec::{BoundedList, ByteFormat, ByteLayout, ByteReader, ByteWrite
 use dc_model::cost::{CostField, KernelMeasurements, RUNS_MAX, RankTiming, TIMINGS_MAX};
 use dc_model::{GridBlock, layouts};
 
-/// The longest file that is read.
+/// The maximum size of a file of measured times that is read.
 pub const TIMES_BYTES_MAX: u64 = 1 << 24;
 
 pub(super) const VERSION: u16 = 1;

@@ -42,11 +42,12 @@ const MERGED: u16 = 10;
 const ENDED: u16 = 11;
 const NODE: u16 = 80;
 const MEASURED: u16 = 81;
-/// Used when the rank's time outside MPI is known; otherwise the type is [`MEASURED`].
+/// The type number of a `Measured` record that includes the rank's time outside MPI; without that time the type is
+/// [`MEASURED_RECORD_TYPE`].
 const MEASURED_WORK: u16 = 82;
 const RAISED: u16 = 96;
 const ADJUSTED: u16 = 97;
-/// A launch on a node of a cluster; on one machine it is [`LAUNCHED`].
+/// The type number of a `Launched` record for a node of a cluster; on one machine the type is [`LAUNCHED_RECORD_TYPE`].
 const LAUNCHED_ON: u16 = 128;
 const RESULT_LOST: u16 = 129;
 

@@ -17,13 +17,13 @@ use super::codec;
 use dc_model::Record;
 use dc_model::codec::{ByteReader, ByteWriter};
 
-/// Bytes before a record's payload.
+/// The length of a journal frame's header, which precedes the record's payload.
 pub const FRAME_HEADER_BYTES: usize = 32;
 
-/// The longest payload accepted: the largest set of CPUs fits.
+/// The maximum length of a job journal record's payload; the largest set of CPUs fits.
 pub const PAYLOAD_BYTES_MAX: usize = 16 << 10;
 
-/// Frames begin at multiples of this.
+/// The alignment of frames in a journal segment, in bytes.
 pub const FRAME_ALIGN: usize = 8;
 
 /// The parameters that all frames of a segment share.
@@ -46,7 +46,7 @@ pub struct JournalFrame<'a> {
     pub crc_before: u32,
     pub crc: u32,
     pub payload: &'a [u8],
-    /// Where the next frame begins, relative to this one.
+    /// The length of the whole frame, which is the offset of the next frame from this one.
     pub len_bytes: usize,
 }
 
@@ -117,7 +117,8 @@ pub(super) fn parse(frame_params: SegmentFrameParams, bytes: &[u8]) -> Option<Jo
     parse_within(frame_params, PAYLOAD_BYTES_MAX, bytes)
 }
 
-/// The frame at the start of `bytes`, if its CRC agrees and its payload is within `payload_bytes_max`.
+/// Parses the frame at the start of `bytes`; `None` unless its CRC is valid and its payload is at most
+/// `payload_bytes_max` long.
 #[must_use]
 pub fn parse_within(
     frame_params: SegmentFrameParams,
@@ -164,8 +165,8 @@ pub fn scan_frames_after(
     })
 }
 
-/// The written part of a segment: up to its last nonzero byte. Most of a segment is reserved space, which a
-/// start must not scan byte by byte.
+/// Returns the length of a segment's written part, up to its last nonzero byte. Most of a segment is reserved space,
+/// which must not be scanned byte by byte at start-up.
 #[must_use]
 pub fn written_bytes(segment: &[u8]) -> usize {
     const ZEROS: [u8; 4096] = [0; 4096];

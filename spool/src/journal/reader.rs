@@ -43,21 +43,22 @@ impl fmt::Display for JournalTail {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JobJournalReplay {
-    /// Every record with its number, in order.
+    /// Every record of the journal with its sequence number, in order.
     pub records: Vec<(u64, Record)>,
-    /// The newest epoch with a segment, even an empty one; 0 without any. The next run's is one higher.
+    /// The newest epoch that has a journal segment, even an empty one; 0 if there is none. The next run's epoch is one
+    /// higher.
     pub epoch: u32,
     pub tail: JournalTail,
     /// Where the journal ends, for the next segment's header.
     pub end: SegmentEnd,
 }
 
-/// Sizes of a segment, as far as it was read.
+/// The sizes and record count of one journal segment, as far as it was read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct JournalSegmentSummary {
     pub epoch: u32,
     pub file_bytes: u64,
-    /// The length of the valid part; 0 if not even the header was acknowledged.
+    /// The length of the segment's valid part; 0 if not even its header was acknowledged.
     pub valid_bytes: u64,
     /// Number of valid records in the segment.
     pub records: usize,
@@ -140,8 +141,9 @@ impl JournalReader<'_> {
         Ok(())
     }
 
-    /// Reads a segment's header. One of another job or of a newer dc is an error at once; any other invalid
-    /// header may be one that was never acknowledged.
+    /// Reads a segment's header, and returns where it says the previous segment ends. A header of another job or of a
+    /// newer dc is an error at once; any other invalid header is returned as the inner error, because it may never have
+    /// been acknowledged.
     fn read_header(&self, epoch: u32) -> Result<Result<SegmentEnd, HeaderError>, JournalError> {
         let file = self.dir.open_file(layout::journal(epoch))?;
         let start = file.read_prefix(SEGMENT_HEADER_BYTES as u64)?;
@@ -259,7 +261,8 @@ impl JournalReader<'_> {
     }
 }
 
-/// Whether a good record after `at` shows that the bytes at `at` had been durable.
+/// Whether a valid record after offset `at` shows that the bytes at `at` had been durable, so that they are damaged and
+/// not just torn.
 fn is_acknowledged_by_later_record(
     frame_params: SegmentFrameParams,
     file: &[u8],

@@ -4,7 +4,7 @@ use dc_model::{
     Attempt, CpuSet, GiveUp, LaunchStage, Outcome, Rank, Record, Restart, ResultMeta, StopReason, SubtaskId,
 };
 
-/// At least one record of every type.
+/// Returns sample journal records for tests, at least one of every type.
 pub fn records() -> Vec<Record> {
     let (subtask, attempt) = (SubtaskId(4), Attempt(2));
     let at = Restart { attempt: Attempt(1), step: 120 };

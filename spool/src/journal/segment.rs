@@ -5,10 +5,10 @@ use crate::header::{HEADER_BYTES, HeaderError, RecordFileHeader, RecordFileKind}
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 
-/// Bytes of a segment's header.
+/// The length of a journal segment's header.
 pub const SEGMENT_HEADER_BYTES: usize = HEADER_BYTES + SEGMENT_END_BYTES;
 
-/// The longest segment that is written or read.
+/// The maximum size of a journal segment, for writing and for reading.
 pub const SEGMENT_BYTES_MAX: u64 = 2 << 30;
 
 const SEGMENT_END_BYTES: usize = 24;
@@ -18,9 +18,9 @@ const SEGMENT_END_BYTES: usize = 24;
 pub struct SegmentEnd {
     /// The segment's valid length in bytes; 0 if nothing in it is valid, or there is no segment.
     pub bytes: u64,
-    /// Sequence number of the last record up to there; 0 when there is none.
+    /// The sequence number of the last record up to the segment's end; 0 if there is none.
     pub seq: u64,
-    /// CRC of that record; 0 when there is none.
+    /// The CRC of the last record up to the segment's end; 0 if there is none.
     pub crc: u32,
 }
 
@@ -48,7 +48,7 @@ pub(super) fn crc_seed(header: &[u8]) -> u32 {
     crc32c::crc32c(header)
 }
 
-/// Reads the header of the segment of this epoch and job.
+/// Decodes and checks the header of this job's segment of `epoch`. Returns where the previous segment ends.
 pub(super) fn decode(job: JobUuid, epoch: u32, file: &[u8]) -> Result<SegmentEnd, HeaderError> {
     let (header, extension, _) = RecordFileHeader::decode(RecordFileKind::Journal, file)?;
     header.check_job(job)?;

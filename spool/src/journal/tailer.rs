@@ -18,7 +18,7 @@ const CHUNK_BYTES: usize = 4 * (FRAME_HEADER_BYTES + PAYLOAD_BYTES_MAX);
 pub struct JournalTailer {
     dir: OpenDir,
     epoch: u32,
-    /// `None` if the newest segment had no header yet.
+    /// The parameters for parsing the newest segment's frames; `None` if that segment had no header yet.
     frame_params: Option<SegmentFrameParams>,
     file: Option<File>,
     read: SegmentEnd,
@@ -49,7 +49,7 @@ impl JournalTailer {
         ))
     }
 
-    /// The records that were added since the last call.
+    /// Reads the records that were appended to the journal since the last call.
     pub fn read(&mut self) -> Vec<Record> {
         let (mut records, mut chunk) = (Vec::new(), vec![0; CHUNK_BYTES]);
         let again = || Some(File::from(self.dir.open_file(layout::journal(self.epoch)).ok()?.into_fd()));

@@ -12,16 +12,17 @@ use std::fs::File;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 
-/// Space reserved when a segment is made: small, because every job pays for it at its start.
+/// The disk space allocated when a journal segment is created: small, because every job pays for it at its start.
 pub const FIRST_CHUNK_BYTES: u64 = 64 << 10;
 
-/// Space kept reserved, so that on a full disk the ends of running attempts can still be recorded.
+/// The disk space kept allocated beyond the journal's end, so that on a full disk the ends of running attempts can
+/// still be recorded.
 pub const RESERVE_BYTES: u64 = 16 << 10;
 
-/// The most that is reserved at once; chunks double up to it.
+/// The most disk space allocated for a journal segment at once; allocations double up to this size.
 const CHUNK_BYTES_MAX: u64 = 1 << 20;
 
-/// Writes the records of one epoch.
+/// Writes the journal segment of one epoch.
 #[derive(Debug)]
 pub struct JournalWriter {
     dir: OpenDir,
@@ -33,7 +34,7 @@ pub struct JournalWriter {
     /// The file offset of the buffer; everything before it is durable.
     durable_bytes: u64,
     allocated_bytes: u64,
-    /// The newest record that was appended.
+    /// The sequence number of the last appended record.
     last_seq: u64,
     last_crc: u32,
     durable_seq: u64,
@@ -69,20 +70,20 @@ impl JournalWriter {
         Ok(writer)
     }
 
-    /// The number that the next record must have.
+    /// Returns the sequence number that the next appended record must have.
     #[must_use]
     pub fn next_seq(&self) -> u64 {
         self.last_seq + 1
     }
 
-    /// The newest record that is durable.
+    /// Returns the sequence number of the newest durable record.
     #[must_use]
     pub fn durable_seq(&self) -> u64 {
         self.durable_seq
     }
 
-    /// Set once no more space can be reserved: the reserve still takes the ends of running attempts
-    /// ([`RESERVE_BYTES`]), but nothing new should be started.
+    /// Returns the error with which reserving more disk space failed, if it has. The reserve ([`RESERVE_BYTES`]) still
+    /// holds the ends of running attempts, but nothing new should be started.
     #[must_use]
     pub fn disk_full_error(&self) -> Option<&FileError> {
         self.disk_full_error.as_ref()

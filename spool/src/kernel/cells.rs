@@ -17,8 +17,8 @@ impl Kernel {
         Ok((block.y0..block.y1).flat_map(row))
     }
 
-    /// The block with its halo, which may be none. Fills `mask` with a byte for each of its cells, as
-    /// [`Kernel::mask`] does.
+    /// Returns the subtask's block widened by the job's halo, if it has one. Fills `mask` with a byte for each cell of
+    /// the widened block, as [`Kernel::mask`] does.
     pub fn halo(&mut self, mask: Option<&mut [u8]>) -> Result<HaloBlock, KernelError> {
         let (Some(block), Some((nx, ny))) = (self.block_of_domain()?, self.grid()?) else {
             return Err(KernelError::NoDomain);
@@ -37,7 +37,7 @@ impl Kernel {
         Ok(wide)
     }
 
-    /// The block and its halo, if the job has one.
+    /// Returns the subtask's block without and with its halo; `None` if the job has no halo.
     pub(super) fn block_with_halo(&self) -> Option<(GridBlock, HaloBlock)> {
         let (block, (nx, ny)) = (self.env.block?, self.env.grid?);
         Some((block, self.env.halo?.expand_block(block, nx, ny)))

@@ -3,16 +3,19 @@
 
 use std::time::Duration;
 
-/// Without a fixed interval: the shortest time between two checkpoints.
+/// The shortest time between two checkpoints, unless the user chose a fixed interval.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 
-/// Without a fixed interval: the time between checkpoints is at least this many times the last checkpoint's duration.
+/// The minimum time between checkpoints as a multiple of the last checkpoint's duration, unless the user chose a fixed
+/// interval.
 const COST_FACTOR: u32 = 20;
 
-/// The fraction of the budget to plan with: the next checkpoint may take longer than the last.
+/// The fraction of the checkpoint time budget to plan with; below 1 because the next checkpoint may take longer than
+/// the last.
 const BUDGET_PLANNED: f64 = 0.75;
 
-/// The longest interval that a budget causes, which limits the work lost in a failure.
+/// The longest time for which the checkpoint time budget may postpone a checkpoint; it limits the work lost in a
+/// failure.
 const BUDGET_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
 /// Decides when a checkpoint is due, from durations alone; it has no clock.
@@ -28,7 +31,8 @@ pub struct CheckpointSchedule {
 }
 
 impl CheckpointSchedule {
-    /// `fixed` is the user's interval; without one, `budget` applies.
+    /// Creates a checkpoint schedule with the user's `fixed_interval`. Without one, `budget` applies: the percentage of
+    /// the run time that checkpoints may take.
     #[must_use]
     pub fn new(fixed_interval: Option<Duration>, budget: Option<f64>) -> Self {
         let [last_end, last_duration, spent] = [Duration::ZERO; 3];

@@ -8,8 +8,9 @@ use dc_model::GridBlock;
 use std::path::Path;
 
 impl Kernel {
-    /// For a standalone kernel: uses this mask as the domain, with the whole grid as the block. Under dcrun it does
-    /// nothing, because the job defines the domain. The path may be followed by a selection, as for dcrun's `--domain`.
+    /// Makes a standalone kernel use the mask file at `path` as its domain, with the whole grid as the block. Under
+    /// dcrun it does nothing, because the job defines the domain. The path may be followed by a selection, as for
+    /// dcrun's `--domain`.
     pub fn use_domain(&mut self, path: &Path) -> Result<(), KernelError> {
         if self.env.job.is_none() {
             let why = |why| KernelError::Domain { path: path.to_owned(), why };
@@ -81,7 +82,7 @@ impl Kernel {
         Ok(self.block())
     }
 
-    /// This subtask's cost; `None` where it is unknown.
+    /// Returns this subtask's cost in cells; `None` if it is unknown.
     ///
     /// # Errors
     /// When the mask file is needed, and cannot be read.

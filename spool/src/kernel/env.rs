@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 use thiserror::Error;
 
-/// The spool of a standalone kernel when `DC_SPOOL` is not set.
+/// The spool directory of a standalone kernel when `DC_SPOOL` is not set.
 pub const STANDALONE_SPOOL: &str = "./dc-spool";
 
 /// An environment variable of the kernel that cannot be used.
@@ -52,7 +52,7 @@ pub struct KernelEnv {
     pub domain_selection: DomainSelection,
     /// Whether results are merged into a grid.
     pub merges_grid: bool,
-    /// The list of this rank's subtasks, if it has several.
+    /// The file that lists this rank's subtasks, if it has several.
     pub subtask_file: Option<PathBuf>,
     /// The checkpoint to resume from.
     pub restart_from: Option<PathBuf>,
@@ -65,7 +65,7 @@ pub struct KernelEnv {
 }
 
 impl KernelEnv {
-    /// Reads the variables through `get`. An empty variable counts as not set.
+    /// Reads the kernel's `DC_` environment variables through `get`. An empty variable counts as not set.
     ///
     /// # Errors
     /// The first variable that is malformed, or missing beside `DC_JOB_UUID`.
@@ -161,7 +161,8 @@ pub(super) fn block(text: &str) -> Option<GridBlock> {
     (x0 < x1 && y0 < y1).then_some(GridBlock { x0, y0, x1, y1 })
 }
 
-/// Seconds with or without a fraction; nothing negative, infinite or too large for a `Duration`.
+/// Parses seconds with or without a fraction; rejects negative and infinite values, and those too large for a
+/// `Duration`.
 fn parse_seconds(text: &str) -> Option<Duration> {
     let plain = text.bytes().all(|b| b.is_ascii_digit() || b == b'.');
     plain.then(|| text.parse().ok()).flatten().and_then(|s| Duration::try_from_secs_f64(s).ok())

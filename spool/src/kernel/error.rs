@@ -41,13 +41,13 @@ pub enum KernelError {
         first: String,
         dir: PathBuf,
     },
-    /// The checkpoint to resume from is not of an earlier attempt.
+    /// The checkpoint to resume from was not written by an earlier attempt, but by this one or a later one.
     #[error(
         "the checkpoint to resume from is {found}, but this is attempt {own}: only one of an earlier \
          attempt will do"
     )]
     Fenced { found: Restart, own: Attempt },
-    /// The mask cannot be read.
+    /// The domain's mask file cannot be read or does not fit the job.
     #[error("the domain {} {why}", escaped(.path))]
     Domain { path: PathBuf, why: KernelDomainError },
     #[error("there is no domain: DC_DOMAIN is not set")]
@@ -55,10 +55,10 @@ pub enum KernelError {
     /// The buffer for the mask has another length than the block.
     #[error("a mask of {found} cells was given for a block of {expected}")]
     MaskLength { found: u64, expected: u64 },
-    /// A result of the whole block has another number of cells.
+    /// A result that should cover the whole block has a different number of cells than the block.
     #[error("the result has {found} cells in the layout block, but the block {block} has {}", .block.area())]
     BlockCellCount { found: u64, block: GridBlock },
-    /// A result of effective cells for a grid has the wrong number of them.
+    /// A result to be merged into a grid does not have as many cells as the block has effective cells.
     #[error(
         "the result has {} values, {} a cell; --merge grid needs them for the {effective} effective cells of the block {block}, or for all {} with the layout block",
         .head.values, .head.values_per_cell, .block.area()
@@ -69,10 +69,10 @@ pub enum KernelError {
         effective: u64,
         block: GridBlock,
     },
-    /// A result for a grid has no type of value, only bytes.
+    /// A result to be merged into a grid consists of untyped bytes.
     #[error("the result is bytes without a type; --merge grid needs a type: f8, for example")]
     NoType,
-    /// An array for a grid has another shape than the block.
+    /// An array to be merged into a grid has a different shape than the subtask's block.
     #[error(
         "the array has the shape {}, but the block {block} has {} ({}): {advice}",
         format_shape(.found), format_shape(&block_shape(.block, *.values)),
@@ -93,7 +93,7 @@ pub enum KernelError {
     },
 }
 
-/// Why a mask cannot be used.
+/// Why the kernel cannot use the domain's mask file.
 #[derive(Clone, PartialEq, Debug, Error)]
 pub enum KernelDomainError {
     #[error("cannot be read: {0}")]

@@ -30,7 +30,7 @@ use std::time::Instant;
 use store::KernelStore;
 use subtask_list::RankSubtaskList;
 
-/// The only region of a shell kernel's checkpoint.
+/// The id of the only region in a shell kernel's checkpoint.
 pub const STREAM_REGION: u32 = 0;
 
 /// A kernel's handle to dc: its environment, its progress slot, and its part of the spool.
@@ -41,7 +41,7 @@ pub struct Kernel {
     store: Option<KernelStore>,
     slot: Option<ProgressSlot>,
     domain: Option<Domain>,
-    /// Read by the first [`Kernel::select`].
+    /// The subtasks of a rank that has several; read by the first [`Kernel::select`].
     subtask_list: Option<RankSubtaskList>,
     started_at: Instant,
     checkpoint_schedule: CheckpointSchedule,
@@ -50,7 +50,7 @@ pub struct Kernel {
 }
 
 impl Kernel {
-    /// Reads the process's environment.
+    /// Creates the kernel's handle from the process's `DC_` environment variables.
     ///
     /// # Errors
     /// When a variable is malformed, or some of a job's variables are set and others missing.
@@ -70,7 +70,8 @@ impl Kernel {
         ))
     }
 
-    /// Uses the given environment and disk. Only the progress slot is opened at once, and it is optional.
+    /// Creates the kernel's handle from the given environment and disk. Only the progress slot is opened at once, and
+    /// it is optional.
     #[must_use]
     pub fn new(env: KernelEnv, disk: Arc<dyn DiskIo>) -> Self {
         let slot = open_slot(&env);
@@ -186,7 +187,8 @@ impl Kernel {
         self.env.rank
     }
 
-    /// This attempt. For a standalone kernel, the attempt after the newest that has any file in the spool.
+    /// Returns the number of the current attempt. For a standalone kernel, it is the one after the newest attempt that
+    /// has any file in the spool.
     pub fn attempt(&mut self) -> Result<Attempt, KernelError> {
         match self.env.attempt {
             Some(attempt) => Ok(attempt),

@@ -12,16 +12,19 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Instant;
 
-/// The longest answer. A subtask with more variables gets a process of its own.
+/// The maximum length of the starter's answer to `dc_next`. A subtask whose environment variables need more gets a
+/// process of its own.
 pub const NEXT_ANSWER_BYTES_MAX: usize = 128 << 10;
 
-/// The name of a starter's abstract socket. `progress` is the value of `DC_PROGRESS`, which has the starter's pid.
+/// Returns the name of the abstract socket on which a starter serves `dc_next`. `progress` is the value of
+/// `DC_PROGRESS`, which contains the starter's pid.
 #[must_use]
 pub fn socket_name(job: JobUuid, progress: &Path) -> Vec<u8> {
     [format!("dc-next-{job}").as_bytes(), progress.as_os_str().as_bytes()].concat()
 }
 
-/// Reports a finished subtask. The usage covers the process and its waited-for children since it started.
+/// The message with which a kernel tells its starter that a subtask is finished. The CPU time and peak memory cover the
+/// process and its waited-for children since it started.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SubtaskDoneMessage {
     pub cpu_us: u64,
@@ -43,7 +46,7 @@ impl SubtaskDoneMessage {
     }
 }
 
-/// A variable's name, and its new value; `None` removes it.
+/// An environment variable's name and its new value; `None` removes the variable.
 pub type EnvVarChange<'a> = (&'a [u8], Option<&'a [u8]>);
 
 fn split(entry: &[u8]) -> EnvVarChange<'_> {
@@ -73,13 +76,14 @@ pub fn decode_env_changes(answer: &[u8]) -> impl Iterator<Item = EnvVarChange<'_
 pub enum NextSubtaskSource {
     /// The next subtask was selected from the rank's list; holds the encoded variable changes.
     Listed(Vec<u8>),
-    /// The starter at this socket may have one.
+    /// The starter may have another subtask; holds the name of its socket.
     Starter(Vec<u8>),
     Nothing,
 }
 
 impl Kernel {
-    /// Moves on from the process's `taken`th subtask, counted from 1.
+    /// Finds where this process gets its next subtask after having run `taken` of them. If the rank has a list of
+    /// subtasks, the next one is selected.
     ///
     /// # Errors
     /// When the rank's list of subtasks cannot be read.

@@ -40,8 +40,8 @@ impl Kernel {
         self.result(dtype, layout, values_per_cell, data)
     }
 
-    /// A result of the whole block must have as many cells as the block. In a job that merges into a grid,
-    /// one of effective cells must have as many as are effective.
+    /// Checks that a result's size fits the subtask's block. A result of the whole block must have as many cells as the
+    /// block. In a job that merges into a grid, a result of effective cells must have as many as are effective.
     pub(super) fn check_result_size(&mut self, head: ResultFormat) -> Result<(), KernelError> {
         let Some(block) = self.block() else { return Ok(()) };
         let found = head.cells();
@@ -59,7 +59,8 @@ impl Kernel {
         }
     }
 
-    /// Effective cells of the block. For a block of a mask that is its cost, which saves reading the mask.
+    /// Counts the effective cells of the block, if possible. In a mask domain that is the subtask's cost, which saves
+    /// reading the mask.
     fn effective_if_known(&mut self) -> Option<u64> {
         match self.env.cells {
             Some(cells) if self.env.domain_meaning == CellInterpretation::Mask => Some(cells),

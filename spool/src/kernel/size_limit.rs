@@ -1,10 +1,10 @@
-//! Beyond the limit on file sizes (`ulimit -f`) a write kills the program by SIGXFSZ; this makes it an
-//! ordinary error.
+//! Turns a write beyond the file size limit (`ulimit -f`) into an ordinary error; by default SIGXFSZ would kill the
+//! program.
 
 use nix::sys::signal::{SigSet, SigmaskHow, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
-/// Runs `write` with the signal blocked in this thread, and discards one that was raised.
+/// Runs `write` with SIGXFSZ blocked in this thread, and discards the signal if it was raised.
 pub(super) fn with_sigxfsz_blocked<T, E>(write: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     let signal = SigSet::from(Signal::SIGXFSZ);
     let Ok(before) = signal.thread_swap_mask(SigmaskHow::SIG_BLOCK) else { return write() };

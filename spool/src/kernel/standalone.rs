@@ -53,7 +53,7 @@ impl StandaloneSpool {
     }
 }
 
-/// Claims the spool at `path`, if there is one already.
+/// Opens and locks the standalone spool at `path`, if there is one already.
 pub(super) fn open_existing(
     disk: Arc<dyn DiskIo>,
     path: &Path,
@@ -71,7 +71,7 @@ pub(super) fn open_existing(
     claim(spool).map(Some)
 }
 
-/// Creates what is missing of the spool at `path`, and claims it.
+/// Creates what is missing of the standalone spool at `path`, and locks it.
 pub(super) fn open_or_create(
     disk: Arc<dyn DiskIo>,
     path: &Path,
@@ -122,7 +122,8 @@ fn claim(spool: OpenDir) -> Result<StandaloneSpool, super::KernelError> {
     Ok(StandaloneSpool { spool, job, _lock: lock })
 }
 
-/// The attempt after the newest that has any file in the spool, valid or not.
+/// Returns the number of a standalone kernel's new attempt: one after the newest that has any file in the spool, valid
+/// or not.
 pub(super) fn next_attempt(
     checkpoints: &CheckpointStore,
     results: &ResultStore,
@@ -133,7 +134,7 @@ pub(super) fn next_attempt(
     Ok(Attempt(newest.0.checked_add(1).ok_or(StandaloneSpoolError::AttemptsExhausted)?))
 }
 
-/// The newest attempt with a result; 0 where there is none.
+/// Returns the subtask's newest attempt that has a result file; 0 if there is none.
 pub(super) fn newest_result(
     results: &ResultStore,
     subtask: SubtaskId,

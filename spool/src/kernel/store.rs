@@ -19,7 +19,7 @@ pub(super) struct KernelStore {
 }
 
 impl Kernel {
-    /// Returns the store, creating a standalone spool if there is none.
+    /// Returns the kernel's checkpoint and result stores, creating a standalone spool if there is none.
     pub(super) fn store(&mut self) -> Result<&KernelStore, KernelError> {
         if self.store_if_exists()?.is_none() {
             let claim = standalone::open_or_create(Arc::clone(&self.disk), &self.env.spool)?;
@@ -31,7 +31,7 @@ impl Kernel {
         }
     }
 
-    /// Returns the store; `None` for a standalone kernel that has written nothing yet.
+    /// Returns the kernel's checkpoint and result stores; `None` for a standalone kernel that has written nothing yet.
     pub(super) fn store_if_exists(&mut self) -> Result<Option<&KernelStore>, KernelError> {
         if self.store.is_none() {
             self.store = match (self.env.job, self.env.attempt) {
@@ -53,8 +53,8 @@ impl Kernel {
     fn open_standalone_store(&self, claim: StandaloneSpool) -> Result<KernelStore, KernelError> {
         let checkpoints = CheckpointStore::open(claim.spool(), claim.job())?;
         let results = ResultStore::open(claim.spool(), claim.job())?;
-        // Removes half-written files of killed kernels; the claim ensures that nobody is writing here. If
-        // that fails, the directory can still be read.
+        // Removes half-written files of killed kernels; the spool's lock ensures that nobody is writing here. If that
+        // fails, the directory can still be read.
         let _ = checkpoints.prune(self.env.subtask, usize::MAX, true);
         let _ = claim.spool().subdir(RESULT_DIR).and_then(|dir| dir.remove_temp_files());
         let attempt = match self.env.attempt {

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 use std::path::PathBuf;
 
-/// One line of `DC_SUBTASK_FILE`.
+/// One subtask of a rank that has several, parsed from a line of `DC_SUBTASK_FILE`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct RankSubtask {
     subtask: SubtaskId,
@@ -100,7 +100,8 @@ fn read_subtask_list(env: &KernelEnv) -> Result<Vec<RankSubtask>, KernelError> {
     parsed.map_err(|line| refused(path, format!("is damaged in line {line}")))
 }
 
-/// Parses the tab-separated number, cells, block or `-`, and checkpoint or `-`; arguments may follow.
+/// Parses a line of `DC_SUBTASK_FILE`. Its tab-separated fields are the subtask's number, its cells, its block or `-`,
+/// and its checkpoint or `-`; arguments may follow.
 fn parse_line(line: &[u8]) -> Option<RankSubtask> {
     let mut fields = line.split(|byte| *byte == b'\t');
     let mut text = || std::str::from_utf8(fields.next()?).ok();

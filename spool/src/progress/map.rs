@@ -14,7 +14,7 @@ use std::num::NonZeroUsize;
 use std::ptr::NonNull;
 use std::sync::atomic::AtomicU64;
 
-/// Words of a shared file, mapped until it is dropped.
+/// A shared memory mapping of a file, seen as atomic 64-bit words; unmapped when dropped.
 #[derive(Debug)]
 pub struct MappedWords {
     start: NonNull<c_void>,

@@ -1,5 +1,5 @@
-//! Progress of the ranks: one slot of eight aligned words per rank, in a memory file that the starter creates and the
-//! kernels map. Only a hint: never journaled, never a proof of life. A rank that corrupts it harms only the display.
+//! Progress of the ranks: one slot of eight aligned words per rank, in a memfd that the starter creates and the kernels
+//! map. Only a hint: never journaled, never a proof of life. A rank that corrupts it harms only the display.
 //!
 //! The words of a slot: 0 the tag (subtask in the low half, attempt in the high half; 0: nobody yet), 1 cells done,
 //! 2 step of the newest checkpoint, 3 number of checkpoints, 4 the rank's time outside MPI in ns and 5 the attempt that
@@ -17,7 +17,7 @@ pub use slots::{ProgressSlots, SlotProgress};
 
 use dc_model::{Attempt, SubtaskId};
 
-/// Bytes of a slot: one cache line, so that two ranks never share one.
+/// The size of one rank's progress slot: one cache line, so that two ranks never share one.
 pub const SLOT_BYTES: usize = 64;
 
 const SLOT_WORDS: usize = SLOT_BYTES / size_of::<u64>();
@@ -31,7 +31,8 @@ const WORK_TIME_ATTEMPT_WORD: usize = 5;
 const POLLING_WORD: usize = 6;
 const CHECKPOINT_REQUEST_WORD: usize = 7;
 
-/// Packs subtask and attempt into a slot's tag. Never 0 for a real attempt, since attempts count from 1.
+/// Packs subtask and attempt into the tag that names a progress slot's owner. Never 0 for a real attempt, since
+/// attempts count from 1.
 fn tag(subtask: SubtaskId, attempt: Attempt) -> u64 {
     u64::from(subtask.0) | u64::from(attempt.0) << 32
 }

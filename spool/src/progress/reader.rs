@@ -17,10 +17,10 @@ use std::os::unix::fs::FileExt;
 pub struct ProgressFileReader(File);
 
 impl ProgressFileReader {
-    /// Wraps a descriptor received from another process.
+    /// Wraps the descriptor of a progress file received from another process.
     ///
     /// # Errors
-    /// When the descriptor is not a sealed memory file: reading another kind could block forever.
+    /// When the descriptor is not a sealed memfd: reading another kind of file could block forever.
     pub fn new(fd: OwnedFd) -> io::Result<Self> {
         let seals = SealFlag::from_bits_retain(fcntl(&fd, FcntlArg::F_GET_SEALS)?);
         if !seals.contains(SealFlag::F_SEAL_SHRINK) {

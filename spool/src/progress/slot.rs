@@ -34,8 +34,9 @@ impl ProgressSlot {
         Ok(slot)
     }
 
-    /// The tag is cleared first and set last, so that no reader sees another attempt's numbers under it. The
-    /// word that requests a checkpoint is not reset: it names the attempt it means.
+    /// Resets the progress slot and tags it with this attempt. The tag is cleared first and set last, so that no reader
+    /// sees another attempt's numbers under it. The word that requests a checkpoint is not reset: it names the attempt
+    /// it means.
     fn take_over(&self) {
         self.word(TAG_WORD).store(0, Ordering::SeqCst);
         for i in [CELLS_WORD, STEP_WORD, CHECKPOINT_COUNT_WORD, POLLING_WORD] {

@@ -1,4 +1,4 @@
-//! The starter's and dcrun's side: the file with all slots.
+//! The progress file as the starter and dcrun see it, with the slots of all ranks.
 
 use super::map::MappedWords;
 use super::{
@@ -38,7 +38,7 @@ pub struct ProgressSlots {
 }
 
 impl ProgressSlots {
-    /// Creates a memory file with a slot for each of `ranks` ranks. The descriptor is close-on-exec, and the size is
+    /// Creates a memfd with a progress slot for each of `ranks` ranks. The descriptor is close-on-exec, and the size is
     /// sealed.
     pub fn create(ranks: u32) -> io::Result<Self> {
         let fd = memfd_create("dc-progress", MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING)?;

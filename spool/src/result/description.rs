@@ -25,11 +25,11 @@ pub struct ResultDescription {
 pub struct ResultVariable {
     pub name: Option<String>,
     pub dtype: Dtype,
-    /// Values in each cell.
+    /// How many values of this variable each cell holds.
     pub values: u32,
     /// The variable's extra axes, as indices into [`ResultDescription::axes`].
     pub axes: Vec<usize>,
-    /// The encoded missing value.
+    /// The value that marks missing data in this variable, as bytes of the variable's type.
     pub missing: Option<Vec<u8>>,
     pub attributes: Vec<NetCdfAttribute>,
 }
@@ -87,7 +87,7 @@ impl ResultDescription {
         Ok(Some(Self { layout: layout.ok_or("the layout is missing")?, variables, axes, len_bytes }))
     }
 
-    /// Bytes of a cell; at least 1.
+    /// Returns the size in bytes of one cell's values of all variables; at least 1.
     #[must_use]
     pub fn cell_bytes(&self) -> u64 {
         self.variables.iter().map(|it| u64::from(it.values) * it.dtype.bytes() as u64).sum()

@@ -75,7 +75,7 @@ impl ResultFormat {
         w.bytes
     }
 
-    /// Decodes the fields; `payload_bytes` must match them.
+    /// Decodes a result's format from its header fields; the counts must agree with `payload_bytes`.
     pub(super) fn decode(extension: &[u8], payload_bytes: u64) -> Result<Self, HeaderError> {
         let fields = || {
             let r = &mut ByteReader::new(extension);

@@ -45,8 +45,8 @@ impl ResultStore {
         Ok(Self { dir: spool.subdir(layout::RESULT_DIR)?, job })
     }
 
-    /// The length and CRC in the header of an attempt's result; `None` where there is none, at the cost of
-    /// one call. The payload is not read.
+    /// Reads the payload's length and CRC from the header of an attempt's result; the payload itself is not read.
+    /// Returns `None` if there is no result, which costs one system call.
     ///
     /// # Errors
     /// When there is a file that is not this attempt's result: torn, damaged in its header, or of another job.

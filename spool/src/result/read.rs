@@ -107,15 +107,15 @@ impl ResultReader {
         self.file.read(at, out)
     }
 
-    /// The payload as a stream, for reading it once: damage is an error at the end, before the end of the
-    /// file is reported.
+    /// Returns the result's payload as a stream, for reading it once. Damage causes an error at the last read, before
+    /// the end of the file is reported.
     #[must_use]
     pub fn payload(&self) -> ResultPayloadStream<'_> {
         ResultPayloadStream { file: &self.file, at: 0, crc: 0 }
     }
 }
 
-/// A payload as a stream; its last bytes are returned only if the CRC of the whole is right.
+/// A reader of a result's payload that returns the last bytes only if the CRC of the whole payload is right.
 #[derive(Debug)]
 pub struct ResultPayloadStream<'a> {
     file: &'a RecordFile,

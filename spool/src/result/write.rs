@@ -65,7 +65,8 @@ impl ResultWriter {
         }
     }
 
-    /// The header fields for what was written so far; an error if it cannot be finished yet.
+    /// Returns the result's type, layout and counts for the data written so far; an error if the result cannot be
+    /// finished yet.
     ///
     /// # Errors
     /// When the data is not a whole number of values and cells.

@@ -112,7 +112,7 @@ fn what(kind: FileType) -> &'static str {
     }
 }
 
-/// Creates everything in the directory but the lock.
+/// Creates the contents of a new job's directory, except the lock file.
 fn populate(dir: &OpenDir, job: &JobRecord) -> Result<JournalWriter, SpoolError> {
     dir.create_subdir(layout::CHECKPOINT_DIR, layout::DIR_MODE)?;
     dir.create_subdir(layout::RESULT_DIR, layout::DIR_MODE)?;

@@ -60,7 +60,7 @@ pub struct Spool {
 pub struct ResumedSpool {
     pub spool: Spool,
     pub job: JobRecord,
-    /// The decisions recorded so far.
+    /// The job's journal as read from disk: the decisions recorded so far.
     pub replay: JobJournalReplay,
 }
 
@@ -193,8 +193,8 @@ impl Spool {
         remove::remove(&self.dir)
     }
 
-    /// Like [`Spool::remove`], for a half-removed directory, or one that has files of the caller's beside the
-    /// job's: `also` names those, which are removed after the job record.
+    /// Removes the spool at `path` like [`Spool::remove`], even if it is half removed. `also` names files that the
+    /// caller keeps beside the job's; they are removed after the job record.
     ///
     /// # Errors
     /// When a file cannot be removed; the others may be gone.

@@ -65,7 +65,7 @@ pub(super) fn remove_contents(dir: &OpenDir) -> Result<Vec<PathBuf>, FileError> 
     Ok(left)
 }
 
-/// Whether an entry may belong to the remains of a job that has no record.
+/// Whether a directory entry may be a leftover of a job whose job record file is missing.
 pub(super) fn may_be_leftover(entry: &OpenDirEntry) -> bool {
     [
         layout::LOCK_FILE,

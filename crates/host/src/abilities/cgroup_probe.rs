@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 pub struct CgroupProbe {
     /// The cgroup v2 hierarchy; `None` if it is not mounted, or this process is in none of its groups.
     pub v2: Option<CgroupV2Probe>,
-    /// Mounted controllers of version 1.
+    /// What this process may do in each mounted cgroup v1 controller.
     pub v1: Vec<CgroupV1Probe>,
 }
 
@@ -88,7 +88,7 @@ fn probe_v2(dir: PathBuf) -> CgroupV2Probe {
     }
 }
 
-/// Whether a subgroup can be created, and whether it has cgroup.kill.
+/// Creates and removes a test cgroup below `dir`. Returns whether that worked, and whether the group had `cgroup.kill`.
 fn try_create_subgroup(dir: &Path) -> (bool, bool) {
     let inner = dir.join(format!("dc-probe-{}", std::process::id()));
     if fs::create_dir(&inner).is_err() {

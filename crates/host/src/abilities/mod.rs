@@ -8,11 +8,12 @@ pub use cgroup_probe::{CgroupProbe, CgroupV1Probe, CgroupV2Probe, probe_cgroups}
 use dc_config::KillSetting;
 use dc_model::cluster::node::{CgroupLimitSupport, KillMode};
 
-/// Controllers for limits, with the same names in both versions.
+/// The name of the memory cgroup controller. It and the next two set limits, and have the same names in cgroup v1 and
+/// v2.
 pub const MEMORY: &str = "memory";
 pub const PIDS: &str = "pids";
 pub const CPUSET: &str = "cpuset";
-/// Version 1 only: freezes a group while it is being killed.
+/// The name of the cgroup v1 controller that freezes a group while it is being killed.
 pub const FREEZER: &str = "freezer";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -22,7 +23,8 @@ pub struct HostCapabilities {
 }
 
 impl HostCapabilities {
-    /// Detects the abilities of this process, by creating and removing a control group in each hierarchy.
+    /// Detects how this process can kill and limit a job's ranks, by creating and removing a control group in each
+    /// hierarchy.
     #[must_use]
     pub fn detect() -> Self {
         Self::from_probe(&probe_cgroups())
@@ -52,7 +54,7 @@ impl HostCapabilities {
         }
     }
 
-    /// The kill mode for the setting in dc.toml: the best available one, or the named one.
+    /// Chooses how ranks are killed, by the `kill` setting in dc.toml: the best available mode, or the named one.
     ///
     /// # Errors
     /// If the host does not support the named mode. The error is a one-line message for users.

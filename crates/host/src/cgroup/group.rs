@@ -10,15 +10,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-/// The environment variable that controls the use of a control group: 0 means never, 1 from the start; otherwise it is
-/// used after a delay.
+/// The environment variable that says when a starter puts its processes in a control group: 0 means never, 1 from the
+/// start; otherwise after a delay.
 pub const CGROUP_VARIABLE: &str = "DC_CGROUP";
 
-/// The hierarchies that can hold the group, in order of preference.
+/// The cgroup hierarchies in which a job's control group can be created, in order of preference.
 const HIERARCHIES: [CgroupVersion<'static>; 2] = [CgroupVersion::V2, CgroupVersion::V1("freezer")];
-/// The most groups searched for a name.
+/// The maximum number of cgroup directories visited when looking for a job's control groups.
 const SEARCHED_GROUPS_MAX: usize = 50_000;
-/// How long to keep killing when no process ends.
+/// How long killing a control group's processes goes on while none of them ends.
 const KILL_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 const RESCAN_MS: u16 = 10;
 
@@ -40,7 +40,7 @@ impl JobCgroup {
         Self::create_named(&format!("{}.{starter:016x}", name(job)))
     }
 
-    /// Whether the directory's name is that of a group of the job.
+    /// Whether `dir` is named like a control group of this job.
     #[must_use]
     pub fn belongs_to_job(dir: &Path, job: JobUuid) -> bool {
         let named = dir.file_name().and_then(|found| found.to_str());
@@ -62,13 +62,13 @@ impl JobCgroup {
         })
     }
 
-    /// A group at a known path.
+    /// Refers to the job's control group in the directory `dir`.
     #[must_use]
     pub fn from_dir(dir: PathBuf) -> Self {
         Self { dir }
     }
 
-    /// All groups of a job that this user can see.
+    /// Finds all control groups of a job that this user can see.
     #[must_use]
     pub fn find_for_job(job: JobUuid) -> Vec<Self> {
         let name = name(job);
@@ -109,7 +109,7 @@ impl JobCgroup {
         fs::write(self.dir.join("cgroup.procs"), pid.to_string())
     }
 
-    /// Moves this process back to the parent group.
+    /// Moves this process out of the job's control group, back into the parent group.
     pub fn leave(&self) -> io::Result<()> {
         let above = self.dir.parent().ok_or(io::ErrorKind::NotFound)?;
         fs::write(above.join("cgroup.procs"), std::process::id().to_string())
@@ -156,7 +156,8 @@ impl JobCgroup {
         }
     }
 
-    /// For kernels without cgroup.kill: freezes the group, so that no process forks while it is being killed.
+    /// Kills the group's processes while the group is frozen, so that none forks meanwhile. For Linux kernels without
+    /// `cgroup.kill`.
     fn kill_frozen(&self, fds: &[PidFd]) {
         let hold = |v2: &str, v1: &str| {
             let _ = fs::write(self.dir.join("cgroup.freeze"), v2);

@@ -9,7 +9,8 @@ pub enum CgroupVersion<'a> {
     V1(&'a str),
 }
 
-/// This process's group in a hierarchy, and the mount point of that hierarchy; `None` if it is not mounted.
+/// Returns the directory of this process's control group in a hierarchy, and the hierarchy's mount point; `None` if it
+/// is not mounted.
 #[must_use]
 pub fn own_cgroup_dir(hierarchy: CgroupVersion<'_>) -> Option<(PathBuf, PathBuf)> {
     let read = |name| std::fs::read_to_string(name).ok();

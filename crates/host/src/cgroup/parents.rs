@@ -7,10 +7,10 @@ use nix::unistd::{AccessFlags, Pid, access, getpid};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// This controller exists in version 1 only; version 2 restricts devices by programs.
+/// The name of the devices controller. It exists in cgroup v1 only; v2 restricts devices by eBPF programs.
 pub const DEVICES: &str = "devices";
-/// In version 2 a group with processes cannot limit its subgroups, so dc's own processes live in a subgroup of
-/// this name, beside those of the ranks.
+/// The name of the cgroup v2 subgroup that holds dc's own processes, beside the ranks' subgroups. It is needed because
+/// a v2 group with processes cannot limit its subgroups.
 const MAIN_LEAF_NAME: &str = "dc-main";
 /// The cgroup v2 file that lists the controllers enabled for subgroups.
 pub(super) const SUBTREE_CONTROL: &str = "cgroup.subtree_control";
@@ -32,7 +32,7 @@ pub fn controllers(wanted: EnforcedLimits) -> Vec<&'static str> {
         .collect()
 }
 
-/// The requested limits that these parent groups can enforce.
+/// Returns those of the `wanted` limits that control groups below these parents can enforce.
 #[must_use]
 pub fn enforceable_limits(parents: &[CgroupParent], wanted: EnforcedLimits) -> EnforcedLimits {
     let has = |controller| parents.iter().any(|parent| parent.controllers.contains(&controller));
@@ -43,7 +43,7 @@ pub fn enforceable_limits(parents: &[CgroupParent], wanted: EnforcedLimits) -> E
     }
 }
 
-/// The parent directory for a controller's groups.
+/// Finds the cgroup directory below which this process would create groups for `controller`.
 pub(super) fn locate_parent(controller: &'static str) -> Option<CgroupParent> {
     let controllers = vec![controller];
     if let Some((dir, _)) = own_cgroup_dir(CgroupVersion::V1(controller)) {
@@ -60,7 +60,8 @@ pub(super) fn locate_parent(controller: &'static str) -> Option<CgroupParent> {
     })
 }
 
-/// Prepares a parent group for each available controller. `companion` may be moved to the leaf group with this process.
+/// Prepares a parent cgroup for each of these controllers that is available. In cgroup v2 this process, and the process
+/// `companion`, may be moved to a leaf group.
 #[must_use]
 pub fn prepare_parents(controllers: &[&'static str], companion: Option<Pid>) -> Vec<CgroupParent> {
     let mut parents: Vec<CgroupParent> = Vec::new();
@@ -79,7 +80,8 @@ pub fn prepare_parents(controllers: &[&'static str], companion: Option<Pid>) -> 
     parents
 }
 
-/// The limits that a node's starters can enforce. With dc-exec they have only the groups that it delegates to them.
+/// Returns those of the `wanted` limits that a node's starters can enforce. With dc-exec they can use only the control
+/// groups that it delegates to them.
 #[must_use]
 pub fn enforceable_on_node(wanted: EnforcedLimits, has_exec: bool) -> EnforcedLimits {
     let mut controllers = controllers(wanted);
@@ -118,7 +120,8 @@ fn enable_controller(dir: &Path, controller: &str, companion: Option<Pid>) -> bo
             || fs::write(dir.join(SUBTREE_CONTROL), format!("+{controller}")).is_ok())
 }
 
-/// Moves the processes of a group to its leaf, if all are dc's own; returns whether none is left.
+/// Moves the processes of a cgroup v2 group to its leaf subgroup, if all are dc's own. Returns whether the group is
+/// left without processes.
 fn move_processes_to_leaf(dir: &Path, companion: Option<Pid>) -> bool {
     let Ok(pids) = fs::read_to_string(dir.join("cgroup.procs")) else { return false };
     let is_own =

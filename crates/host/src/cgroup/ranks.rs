@@ -13,11 +13,11 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// The suffix of a rank group's name.
+/// The suffix of the name of a rank's control group.
 pub(super) const RANK_GROUP_EXTENSION: &str = "rank";
-/// The most idle groups kept for reuse.
+/// The maximum number of idle rank control groups kept for reuse.
 const IDLE_GROUPS_MAX: usize = 256;
-/// The lowest memory limit; with less, the exec itself may fail.
+/// The lowest memory limit set on a rank's control group; with less, the exec itself may fail.
 const MEMORY_BYTES_MIN: u64 = 8 << 20;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -30,16 +30,16 @@ pub struct RankCgroupLimits {
     pub denied_devices: Vec<(u32, u32)>,
 }
 
-/// A rank's group in each hierarchy; removed when it is dropped.
+/// The control group that confines one rank, with a directory in each hierarchy; removed when dropped.
 #[derive(Default, Debug)]
 pub struct RankCgroup {
     limits: RankCgroupLimits,
     dirs: Vec<PathBuf>,
-    /// The files to which a process writes 0 to enter.
+    /// The files to which a process writes `0` to join the group.
     pub join_files: Vec<CString>,
     /// The files with the count of OOM kills, and with the memory in use.
     memory_files: Option<[PathBuf; 2]>,
-    /// Why other GPUs could not be denied, though this process is root.
+    /// The error that prevented denying the rank access to other GPUs, though this process is root.
     pub devices_error: Option<nix::errno::Errno>,
 }
 
@@ -55,7 +55,8 @@ pub struct RankCgroupPool {
 }
 
 impl RankCgroupPool {
-    /// `node_job_dir` is the job's directory on a node of a cluster.
+    /// Creates an empty pool of a job's rank control groups below `parents`. `node_job_dir` is the job's directory on a
+    /// node of a cluster.
     #[must_use]
     pub fn new(parents: Vec<CgroupParent>, job: JobUuid, node_job_dir: Option<&Path>) -> Self {
         Self {
@@ -72,7 +73,7 @@ impl RankCgroupPool {
         self.parents.iter().any(|parent| parent.is_v2)
     }
 
-    /// Limits the memory of all later groups together.
+    /// Sets one memory limit for the sum of all rank control groups created later.
     pub fn set_joint_memory_limit(&mut self, mem_bytes: u64) -> io::Result<()> {
         let Some(parent) = self.parents.iter().find(|parent| parent.controllers.contains(&MEMORY)) else {
             return Ok(());
@@ -113,7 +114,8 @@ impl RankCgroupPool {
         Ok(group)
     }
 
-    /// Keeps a group for the next rank, unless the last one has left something that would count against it.
+    /// Keeps a rank's control group for reuse, unless the rank left an OOM kill or memory in use there, which would
+    /// count against the next rank.
     pub fn release(&mut self, group: RankCgroup) {
         if group.limits.mem_bytes > 0
             && (group.was_oom_killed() || group.used_bytes() > group.limits.mem_bytes / 16)
@@ -214,19 +216,20 @@ impl Drop for RankCgroup {
     }
 }
 
-/// Reads the line `oom_kill N` of a file.
+/// Reads the number of OOM kills from the line `oom_kill N` of a cgroup's memory file.
 #[must_use]
 pub fn oom_kills(path: &Path) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok())
 }
 
-/// The name prefix of a starter's groups. Two nodes on one host differ by the inode of the job's directory.
+/// Returns the name prefix of a starter's rank control groups. Two nodes on one host differ by the inode of the job's
+/// directory.
 fn prefix(job: JobUuid, node_job_dir: Option<&Path>) -> String {
     format!("dc-{job}-{}-", node_job_dir.and_then(|dir| fs::metadata(dir).ok()).map_or(0, |dir| dir.ino()))
 }
 
-/// Kills and removes the groups of a dead starter; returns how many processes were seen.
+/// Kills and removes the rank control groups that a dead starter left; returns how many processes were seen.
 pub fn kill_leftover_groups(job: JobUuid, node_job_dir: Option<&Path>) -> io::Result<usize> {
     let parents: Vec<CgroupParent> =
         [CPUSET, MEMORY, DEVICES].into_iter().filter_map(locate_parent).collect();

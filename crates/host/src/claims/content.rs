@@ -1,12 +1,14 @@
-//! The content of a claim and its file format. Files may come from anybody, so nothing in them is trusted.
+//! The content and format of a CPU claim file, in which a dcrun announces the CPUs it uses. Files may come from
+//! anybody, so nothing in them is trusted.
 
 use dc_model::{CpuSet, JobUuid};
 
-/// The first line of a claim. Other versions have another first line and are ignored.
+/// The first line of a CPU claim file. Files of other versions have another first line and are ignored.
 const CLAIM_HEADER: &str = "dc-claim 2";
-/// Limit of the job name in a claim, in bytes.
+/// The maximum length of the job name in a CPU claim file, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
-/// Limit of enclosing jobs in a claim; with deeper nesting the outermost ones count as neighbours.
+/// The maximum number of enclosing jobs listed in a CPU claim file; with deeper nesting the outermost ones count as
+/// neighbours.
 pub const ENCLOSING_JOBS_MAX: usize = 64;
 
 /// The content of a CPU claim file.

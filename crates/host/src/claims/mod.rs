@@ -19,19 +19,21 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
-/// The environment variable that names the parent of the claims directory.
+/// The environment variable that names the parent of the directory in which each dcrun on a host records the CPUs it
+/// uses.
 pub const CLAIMS_DIR_VARIABLE: &str = "DC_CLAIMS";
-/// Name of the claims directory.
+/// The name of the directory in which each dcrun on a host records the CPUs it uses, in a claim file.
 const CLAIMS_DIR_NAME: &str = "dc-claims";
 const CLAIM_SUFFIX: &str = ".claim";
-/// Longer files are not claims.
+/// The maximum size of a CPU claim file; longer files are not claims.
 const CLAIM_BYTES_MAX: u64 = 16 << 10;
-/// The most directory entries read: anybody can fill the directory, and that must not delay a start.
+/// The maximum number of entries read from the CPU claims directory: anybody can fill it, and that must not delay a
+/// job's start.
 const CLAIM_FILES_MAX: usize = 1024;
-/// How long to wait for the lock before continuing without it. Others hold it for well below a millisecond, unless they
-/// are malicious.
+/// How long to wait for the lock on the CPU claims directory before continuing without it. Others hold it for well
+/// below a millisecond, unless they are malicious.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
-/// An unfinished claim of this age that is not locked was left by a killed dcrun.
+/// The age from which an unfinished, unlocked CPU claim file counts as left by a killed dcrun.
 const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
@@ -55,7 +57,8 @@ impl ClaimLock {
     }
 }
 
-/// This dcrun's own claim: removed when dropped; unlocked by the kernel if its owner is killed.
+/// The file in which this dcrun announces the CPUs it uses. It is removed when dropped, and unlocked by the kernel if
+/// its owner is killed.
 #[derive(Debug)]
 pub struct CpuClaimGuard {
     dir: OwnedFd,
@@ -63,16 +66,16 @@ pub struct CpuClaimGuard {
     _file: LockedFile,
 }
 
-/// The result of reading the claims directory.
+/// The CPU claims of other dcruns on this host, as read from the claims directory.
 #[derive(Debug, Default)]
 pub struct ClaimScan {
-    /// Claims of living processes, sorted by file name.
+    /// The CPU claims of living processes, sorted by file name.
     pub neighbours: Vec<NeighbourClaim>,
-    /// Names of locked files that are not valid claims.
+    /// The names of locked files that are not valid CPU claims.
     pub invalid_files: Vec<String>,
 }
 
-/// The classification of a file in the claims directory.
+/// What a file in the CPU claims directory turns out to be: a live claim, an invalid one, or nothing of interest.
 enum ClaimFileKind {
     Alive(NeighbourClaim),
     Invalid,
@@ -80,8 +83,8 @@ enum ClaimFileKind {
 }
 
 impl CpuClaimDir {
-    /// Opens the claims of this host: below the directory that [`CLAIMS_DIR_VARIABLE`] names, else in memory if
-    /// possible, so that they do not survive a reboot.
+    /// Opens the directory in which this host's dcruns record the CPUs they use. It is below the directory that
+    /// [`CLAIMS_DIR_VARIABLE`] names, else in memory if possible, so that claims do not survive a reboot.
     ///
     /// # Errors
     /// When the directory does not exist and cannot be created.
@@ -126,7 +129,7 @@ impl CpuClaimDir {
     pub fn lock(&self) -> ClaimLock {
         let until = Instant::now() + LOCK_TIMEOUT;
         let mut pause = Duration::from_micros(200);
-        // The lock belongs to the open file, so open a separate one that closes with the `ClaimLock`.
+        // The lock belongs to the open file, so open a separate one that closes with the `CpuClaimLock`.
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let Ok(mut dir) = openat(&self.dir, ".", flags, Mode::empty()).map(File::from) else {
             return ClaimLock { _dir: None };
@@ -143,7 +146,8 @@ impl CpuClaimDir {
         }
     }
 
-    /// Reads the claims of living processes. Removes stale claims of the same user; root removes anybody's.
+    /// Reads the CPU claims of the living dcruns on this host. Removes stale claims of the same user; root removes
+    /// anybody's.
     pub fn scan(&self) -> io::Result<ClaimScan> {
         let mut names = Vec::new();
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;

@@ -10,7 +10,7 @@ pub struct NeighbourClaim {
     pub content: ClaimContent,
 }
 
-/// Neighbours that are unrelated to this job: not nested around or inside it. A job nested in another
+/// Returns the CPU claims of other jobs that are not nested around or inside this job. A job nested in another
 /// neighbour is left out too, as it uses that one's CPUs and should count once.
 fn unrelated_claims<'a>(
     neighbours: &'a [NeighbourClaim],
@@ -37,7 +37,7 @@ fn unrelated_claims<'a>(
         })
 }
 
-/// Unrelated neighbours that use some of these CPUs, and the CPUs shared with them.
+/// Returns the claims of unrelated jobs that use some of this job's CPUs, each with the shared CPUs.
 #[must_use]
 pub fn overlapping_claims<'a>(
     neighbours: &'a [NeighbourClaim],

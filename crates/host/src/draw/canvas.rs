@@ -2,12 +2,12 @@
 
 use std::ffi::OsStr;
 
-/// The widest diagram: longer lines are hard to follow.
+/// The maximum width of a diagram, in columns; longer lines are hard to follow.
 const WIDTH_MAX: usize = 160;
-/// The narrowest diagram that is still readable.
+/// The minimum width, in columns, at which a diagram is still readable.
 const WIDTH_MIN: usize = 40;
 
-/// Width and character set of the output.
+/// The width and character set with which text diagrams are drawn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct TextCanvas {
     pub width: usize,

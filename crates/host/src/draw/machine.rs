@@ -6,7 +6,8 @@ use dc_model::format::{count_with_noun, format_memory};
 use dc_model::{CpuCore, CpuSet};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most lines for drawing single cores; above that, each cache is one line.
+/// The maximum number of lines of a machine diagram that shows every core; a longer one shows one line per cache
+/// instead.
 const LINES_MAX: usize = 300;
 
 /// Draws the machine's diagram, starting with its heading.

@@ -15,32 +15,36 @@ use std::ptr::null;
 use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicI32, AtomicU8, AtomicU32, AtomicU64, AtomicUsize};
 
-/// Words of a CPU mask, as long as any kernel's.
+/// The number of 64-bit words in a CPU affinity mask, enough for any Linux kernel.
 pub const CPU_MASK_WORDS: usize = dc_model::node::cpuset::CPUS_MAX as usize / 64;
-/// Words of a mask of NUMA nodes: 1024 of them, as many as Linux can be built for.
+/// The number of words in a NUMA node mask: enough for 1024 nodes, as many as Linux can be built for.
 pub const NUMA_MASK_WORDS: usize = 16;
 const MPOL_PREFERRED: usize = 1;
 const SHELL: &std::ffi::CStr = c"/bin/sh";
 /// Bytes of the kernel's signal set.
 const KERNEL_SIGSET_BYTES: usize = 8;
 
-/// The descriptor number of an MPI rank's socket.
+/// The descriptor number at which an MPI rank finds its PMI socket.
 pub const PMI_FD: RawFd = 3;
 
-/// The descriptor number of the predecessor's pidfd in a held child. Higher descriptors are closed.
+/// The descriptor number at which a child that is held before exec keeps the pidfd of the process it waits for. Higher
+/// descriptors are closed.
 const PREDECESSOR_PIDFD: RawFd = 3;
 
-/// States of the gate before exec: the child waits, has passed, or must never pass.
+/// The state of a prelaunched child that waits before its exec. The next two states mean that it has continued, or must
+/// never continue.
 const GATE_HELD: u32 = 0;
 const GATE_PASSED: u32 = 1;
 const GATE_REVOKED: u32 = 2;
 
-/// The child's parameters, and its report. Pointers are to memory that outlives the exec.
+/// What a cloned child needs to set itself up and exec, and the report that it writes back. Pointers are to memory that
+/// outlives the exec.
 #[derive(Debug)]
 pub struct ChildParams {
     pub program: *const c_char,
     pub parent: libc::pid_t,
-    /// One free slot, then argv, then null: with the slot filled it is the argv of a shell.
+    /// The argument vector: one free slot, then argv, then null. With the slot filled, it is the argv of a shell that
+    /// runs the program as a script.
     pub argv: *mut *const c_char,
     pub envp: *const *const c_char,
     /// The working directory; null keeps the parent's.
@@ -64,14 +68,14 @@ pub struct ChildParams {
 
 #[derive(Debug)]
 pub struct ChildLaunchReport {
-    /// 0, or the number of the stage that failed.
+    /// The number of the launch stage that failed; 0 if none did.
     stage: AtomicU8,
     errno: AtomicI32,
     memory_errno: AtomicI32,
     bound_bytes: AtomicUsize,
     bound: [AtomicU64; CPU_MASK_WORDS],
     gate: AtomicU32,
-    /// When the child passed the gate, by CLOCK_MONOTONIC.
+    /// When the held child was released to its exec, by CLOCK_MONOTONIC.
     released_ns: AtomicU64,
     /// Nonzero until the child has left this memory, by exec or exit: the kernel clears it.
     pub in_parent_memory: AtomicU32,
@@ -110,7 +114,7 @@ impl ChildLaunchReport {
         Some((stage, self.errno.load(Relaxed)))
     }
 
-    /// The errno if the system does not let us set a memory policy.
+    /// Returns the errno if the system did not permit setting the child's NUMA memory policy.
     pub fn mempolicy_errno(&self) -> Option<i32> {
         let errno = self.memory_errno.load(Relaxed);
         (errno != 0).then_some(errno)
@@ -122,7 +126,7 @@ impl ChildLaunchReport {
         (words > 0).then(|| self.bound[..words].iter().map(|word| word.load(Relaxed)).collect())
     }
 
-    /// When the child continued to its exec; `None` if it has not.
+    /// Returns when the held child continued to its exec, in ns of CLOCK_MONOTONIC; `None` if it has not.
     pub fn released_ns(&self) -> Option<u64> {
         (self.gate.load(Acquire) == GATE_PASSED).then(|| self.released_ns.load(Acquire))
     }
@@ -132,7 +136,7 @@ impl ChildLaunchReport {
         self.gate.compare_exchange(GATE_HELD, GATE_REVOKED, AcqRel, Acquire).is_ok()
     }
 
-    /// Whether the child still runs in this memory.
+    /// Whether the child still runs in its parent's memory, that is, has neither executed its program nor exited.
     pub fn is_in_parent_memory(&self) -> bool {
         self.in_parent_memory.load(Acquire) != 0
     }
@@ -154,10 +158,11 @@ pub extern "C" fn run(argument: *mut c_void) -> c_int {
 
 type StageFailure = (LaunchStage, Errno);
 
-/// Runs the stages in order; returns when one fails, or when the child was revoked.
+/// Runs the launch stages in the child, up to exec. Returns only when a stage fails, or when the held child was
+/// revoked.
 ///
 /// # Safety
-/// Only in the child, with orders made by the launcher.
+/// Only in the child, with parameters filled in by the launcher.
 unsafe fn set_up_and_exec(params: &ChildParams) -> Result<(), StageFailure> {
     let ChildParams { report, .. } = params;
     let at = |stage| move |errno| (stage, errno);

@@ -23,7 +23,7 @@ use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::ptr::null;
 use std::time::{Duration, Instant};
 
-/// The most unused launch contexts kept for later held processes.
+/// The maximum number of unused launch contexts (stack and parameters of a child) kept for later prelaunched processes.
 const SPARE_CONTEXTS_MAX: usize = 64;
 
 /// Launches ranks. The thread that launches must live as long as they do: they are killed when it ends.
@@ -50,7 +50,7 @@ struct StagingFds {
 }
 
 impl StagingFds {
-    /// `None` if the kernel cannot copy only a part of the descriptors.
+    /// Opens the staging descriptors; `None` if the kernel cannot give a child only a part of the parent's descriptors.
     fn new() -> nix::Result<Option<Self>> {
         if !can_hold_child() {
             return Ok(None);
@@ -70,27 +70,28 @@ impl StagingFds {
         Ok(())
     }
 
-    /// Closes the copies: another process may be waiting for the end of a pipe that would still be open here.
+    /// Closes the staged copies of a rank's streams: another process may be waiting for the end of a pipe that would
+    /// still be open here.
     fn clear(&mut self, streams: [Option<BorrowedFd<'_>>; 4]) {
         for (staging_fd, _) in self.streams.iter_mut().zip(streams).filter(|(_, stream)| stream.is_some()) {
             let _ = dup3(&self.null, staging_fd, OFlag::O_CLOEXEC); // Both are open: it has no reason to fail.
         }
     }
 
-    /// The child does not get descriptors from this number on.
+    /// Returns the lowest descriptor number that the child does not inherit.
     fn first_unshared_fd(&self) -> RawFd {
         self.streams.iter().map(AsRawFd::as_raw_fd).max().unwrap_or(0) + 1
     }
 }
 
-/// The progress of a held launch.
+/// How far a process has got that was launched early and held before its exec.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HeldLaunchState {
     /// The process is held, or about to exec.
     BeforeExec,
     /// The process executed at this time, or was killed just before, which its exit will show.
     Executed(LaunchedProcess, Instant),
-    /// A stage failed; the process ends by itself.
+    /// A launch stage failed in the child; the process ends by itself.
     Failed(ProcessLaunchError),
     /// The process ended while it was held.
     EndedWhileHeld,
@@ -286,7 +287,8 @@ impl ProcessLauncher {
         Ok(pid)
     }
 
-    /// Keeps the strings of a held process alive.
+    /// Takes ownership of the argument and environment strings of a process held before exec, so that they outlive its
+    /// wait.
     pub fn keep_strings(&mut self, pid: Pid, strings: impl IntoIterator<Item = CString>) {
         if let Some(context) = self.held.get_mut(&pid) {
             context.strings.clear();
@@ -294,7 +296,7 @@ impl ProcessLauncher {
         }
     }
 
-    /// The progress of a held process; `None` after [`ProcessLauncher::release_context`].
+    /// Returns how far a process held before exec has got; `None` after [`ProcessLauncher::release_context`].
     #[must_use]
     pub fn held_state(&self, pid: Pid) -> Option<HeldLaunchState> {
         let context = self.held.get(&pid)?;
@@ -318,7 +320,7 @@ impl ProcessLauncher {
         self.held.get(&pid).is_some_and(|context| context.params.report.try_revoke())
     }
 
-    /// Frees the context of a process that has executed or been reaped.
+    /// Frees the stack and parameters of a held process that has since executed its program or been reaped.
     pub fn release_context(&mut self, pid: Pid) {
         if let Some(context) = self.held.remove(&pid)
             && self.spare.len() < SPARE_CONTEXTS_MAX
@@ -329,7 +331,7 @@ impl ProcessLauncher {
 }
 
 impl Drop for ProcessLauncher {
-    /// Kills the children that still run in this memory, before it is freed.
+    /// Kills the held children that still run in this process's memory, before that memory is freed.
     fn drop(&mut self) {
         for (pid, context) in &self.held {
             if context.params.report.is_in_parent_memory() {

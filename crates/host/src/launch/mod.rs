@@ -49,7 +49,7 @@ pub struct ProcessLaunchPlan<'a> {
 pub struct LaunchedProcess {
     /// The process, which is the leader of its group.
     pub pid: Pid,
-    /// The errno if the system does not let us set a memory policy.
+    /// The errno if the system did not permit setting the process's NUMA memory policy.
     pub mempolicy_errno: Option<i32>,
     /// The CPUs that the process was actually bound to, read back before exec; `None` if no binding was requested.
     pub bound_cpus: Option<CpuSet>,

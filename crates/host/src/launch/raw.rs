@@ -7,10 +7,11 @@
 use nix::errno::Errno;
 use nix::libc::c_long;
 
-/// Whether a child can run at the same time as its parent on this machine.
+/// Whether this architecture has system call wrappers that leave errno alone, which a child needs to run in its
+/// parent's memory while the parent continues.
 const HAS_RAW_SYSCALLS: bool = cfg!(any(target_arch = "x86_64", target_arch = "aarch64"));
 
-/// Whether this kernel supports everything that a held child needs.
+/// Whether this Linux kernel and architecture support holding a cloned child before its exec.
 #[must_use]
 pub fn can_hold_child() -> bool {
     // SAFETY: no descriptor has this number.

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 /// The unit of CPU times in /proc.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
-/// Using one core for at least the elapsed time divided by this counts as work.
+/// Processes count as working if their CPU time is at least the elapsed time divided by this.
 const BUSY_CORE_DIVISOR: u32 = 20;
-/// Writing at least this many bytes a second counts as work.
+/// Processes count as working if they write at least this many bytes a second.
 const BUSY_BYTES_PER_SECOND: u128 = 64 << 10;
-/// The most processes examined.
+/// The maximum number of processes whose activity is measured at once.
 const PROCESSES_MAX: usize = 1000;
 
 /// The CPU time and written bytes of processes since they started.

@@ -37,7 +37,7 @@ pub struct OwnChildList {
 }
 
 impl OwnChildList {
-    /// Opens the list; must be called by the first thread.
+    /// Opens the list of this thread's children in /proc; must be called by the process's first thread.
     #[must_use]
     pub fn open() -> Self {
         let list = File::open("/proc/thread-self/children").ok();
@@ -60,7 +60,8 @@ impl OwnChildList {
     }
 }
 
-/// Finds children by the parent of every process: for kernels without lists of children.
+/// Finds the children of `parent` by reading the parent of every process in /proc, for kernels that do not list
+/// children.
 fn scan_for_children(parent: Pid) -> io::Result<Vec<Pid>> {
     Ok(all_pids()?.into_iter().filter(|pid| parent_of(*pid) == Some(parent)).collect())
 }

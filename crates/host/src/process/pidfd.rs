@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-/// Without a pidfd, the polling interval grows from this minimum to the maximum below.
+/// The shortest interval at which a process is polled for its end when pidfds are unavailable; it grows up to
+/// [`POLL_INTERVAL_MAX`].
 const POLL_INTERVAL_MIN: Duration = Duration::from_micros(200);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
@@ -32,13 +33,14 @@ struct PolledProcess {
     pid: Pid,
     /// The process's /proc directory, unreadable once it is reaped. `None` for a child that /proc hides (hidepid).
     dir: Option<OwnedFd>,
-    /// Made readable at the process's end by a thread, which starts when the descriptor is first requested.
+    /// An eventfd that a polling thread makes readable when the process ends. The thread starts when the descriptor is
+    /// first requested.
     end: EventFd,
     is_watched: AtomicBool,
 }
 
 impl PidFd {
-    /// Opens the process that has this pid at the moment.
+    /// Opens a handle to the process that has this pid at the moment.
     pub fn open(pid: Pid) -> nix::Result<Self> {
         match pidfd_open(pid) {
             // Seccomp filters return either of these errors.
@@ -49,7 +51,7 @@ impl PidFd {
         }
     }
 
-    /// Sends SIGKILL to exactly that process.
+    /// Sends SIGKILL to the process of this handle, never to another that has reused its pid.
     pub fn kill(&self) -> nix::Result<()> {
         self.signal(nix::libc::SIGKILL)
     }
@@ -136,7 +138,8 @@ impl PolledProcess {
         }
     }
 
-    /// Before Linux 5.1 the pid could be reused between the check and the signal.
+    /// Sends a signal to the process. Before Linux 5.1 the pid could be reused between the check that the process lives
+    /// and the signal.
     fn signal(&self, signal: i32) -> nix::Result<()> {
         match self.dir.as_ref().map(|dir| pidfd_signal(dir.as_fd(), signal)) {
             Some(Err(Errno::ENOSYS | Errno::EPERM)) | None if self.has_ended() => Err(Errno::ESRCH),
@@ -147,7 +150,8 @@ impl PolledProcess {
         }
     }
 
-    /// Starts the polling thread unless it runs. If that fails, the next call tries again.
+    /// Starts the thread that polls for the process's end, unless it runs already. If that fails, the next call tries
+    /// again.
     fn watch(this: &Arc<Self>) {
         if this.is_watched.swap(true, Ordering::Relaxed) {
             return;

@@ -86,7 +86,7 @@ pub fn peek_exited_child(target: WaitTarget) -> nix::Result<Option<(Pid, Process
     wait(target, libc::WEXITED | libc::WNOHANG | libc::WNOWAIT)
 }
 
-/// The usage of a child that has ended and is not reaped; zero for any other process.
+/// Returns the CPU time and peak memory of a child that has ended and is not yet reaped; zero for any other process.
 #[must_use]
 pub fn child_usage(pid: Pid) -> AttemptUsage {
     let mut child_usage = MaybeUninit::<libc::rusage>::zeroed();

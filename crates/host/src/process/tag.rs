@@ -8,28 +8,29 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// How long an exec may take.
+/// The longest wait for a process in the middle of an exec to show its environment in /proc.
 const EXEC_TIME_MAX: Duration = Duration::from_millis(20);
 
-/// The variable with the job's uuid.
+/// The environment variable that holds the job's uuid.
 pub const JOB_UUID_VARIABLE: &str = "DC_JOB_UUID";
-/// The variable with the job's directory.
+/// The environment variable that holds the path of the job's directory.
 pub const SPOOL_VARIABLE: &str = "DC_SPOOL";
-/// The variable with the job's directory on a node, if [`SPOOL_VARIABLE`] names one that all nodes share.
+/// The environment variable that holds the job's directory on a node, if [`SPOOL_VARIABLE`] names one that all nodes
+/// share.
 pub const NODE_SPOOL_VARIABLE: &str = "DC_NODE_SPOOL";
-/// All variables of a tag.
+/// The environment variables that tag a process with its job, subtask and attempt.
 pub const TAG_VARIABLES: [&str; 3] = [JOB_UUID_VARIABLE, "DC_SUBTASK", "DC_ATTEMPT"];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ProcessJobTag {
     pub job: JobUuid,
-    /// The subtask, if the tag is a rank's.
+    /// The subtask, if the process is a rank or descends from one.
     pub subtask: Option<SubtaskId>,
-    /// The attempt, if the tag is a rank's.
+    /// The attempt, if the process is a rank or descends from one.
     pub attempt: Option<Attempt>,
 }
 
-/// The tag of a process, if it has a readable one.
+/// Reads a process's job, subtask and attempt from its environment; `None` if it has no job or cannot be read.
 #[must_use]
 pub fn read_tag(pid: Pid) -> Option<ProcessJobTag> {
     parse(&environment(pid)?)
@@ -54,7 +55,7 @@ fn environment(pid: Pid) -> Option<Vec<u8>> {
     }
 }
 
-/// The directory of the starter that a process descends from.
+/// Reads from a process's environment the spool directory of the starter that it descends from.
 #[must_use]
 pub fn spool_of(pid: Pid) -> Option<PathBuf> {
     let environ = environment(pid)?;

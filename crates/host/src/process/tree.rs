@@ -14,13 +14,13 @@ pub type PipeId = (u64, u64);
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TreeProcess {
     pub pid: Pid,
-    /// The index of the parent, always lower than the process's own; `None` for a root.
+    /// The index of the parent in the snapshot, always lower than the process's own; `None` for a root.
     pub parent: Option<usize>,
     pub group: Pid,
     pub name: String,
     /// Whether the executable is a shell. `name` is then that of its script.
     pub is_shell: bool,
-    /// Whether the process catches, blocks or ignores the signal.
+    /// Whether the process catches, blocks or ignores the signal that the snapshot was taken for.
     pub survives_signal: bool,
     /// The standard input, if it is a pipe.
     pub stdin_pipe: Option<PipeId>,

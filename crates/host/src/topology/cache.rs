@@ -8,13 +8,13 @@ use dc_model::{CpuCore, CpuSet, NumaDomain, Topology};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-/// Version of the file format; others are ignored.
+/// The version of the topology cache file's format; files of other versions are ignored.
 const FORMAT_VERSION: u32 = 1;
 
-/// The cache levels that hwloc is asked for.
+/// The CPU cache levels that hwloc is asked for.
 const CACHE_LEVELS: [&str; 3] = ["L1", "L2", "L3"];
 
-/// The cache file for this host, and the key its content must match.
+/// The file that caches this host's hwloc topology, and the key that its content must match.
 #[derive(Clone, Debug)]
 pub struct TopologyCache {
     path: PathBuf,
@@ -22,7 +22,8 @@ pub struct TopologyCache {
 }
 
 impl TopologyCache {
-    /// The cache in this directory; `None` for a described machine, or if the key cannot be read.
+    /// Locates the topology cache in `dir`; `None` for a machine that is only described to hwloc, or if the cache key
+    /// cannot be read.
     #[must_use]
     pub fn new(source: &TopologySource, dir: &Path) -> Option<Self> {
         let host = source.host(None);
@@ -30,7 +31,7 @@ impl TopologyCache {
         Some(Self { path: dir.join(format!("cores.{host}")), key })
     }
 
-    /// The cached result, if it is still valid.
+    /// Loads the cached topology, if it is still valid.
     #[must_use]
     pub fn load(&self) -> Option<DiscoveredTopology> {
         decode(&fs::read(&self.path).ok()?, &self.key).ok()
@@ -48,7 +49,7 @@ impl TopologyCache {
     }
 }
 
-/// The cache key: everything that the result depends on. `None` if it cannot be read.
+/// Builds the topology cache's key from everything that hwloc's result depends on; `None` if some of it cannot be read.
 fn key(host: &str) -> Option<Vec<u8>> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let allowed = status.lines().filter(|line| line.contains("s_allowed_list:"));

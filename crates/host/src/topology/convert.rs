@@ -53,14 +53,14 @@ pub(super) fn convert_machine(
     (cores, numa, memory_only)
 }
 
-/// Whether the unit's core is known, and the core's logical index. If it is unknown, each hardware thread
-/// counts as a core.
+/// Identifies the core of a hardware thread: whether hwloc knows its core, and the logical index. If the core is
+/// unknown, each hardware thread counts as a core.
 fn core_key(unit: &HwlocThread) -> (bool, u32) {
     unit.core.map_or((false, unit.logical), |core| (true, core))
 }
 
-/// The NUMA node of cores with these local nodes. Preferred in this order: a node with CPUs, main memory, a
-/// node with memory, the node shared by the fewest CPUs, the lowest number. Cores without local memory
+/// Chooses the NUMA node for cores whose local nodes are `local`. Preferred in this order: a node with CPUs, main
+/// memory, a node with memory, the node shared by the fewest CPUs, the lowest number. Cores without local memory
 /// (offline or hidden) get the best of all nodes.
 fn best_numa_node(local: &CpuSet, nodes: &BTreeMap<u32, &HwlocNumaNode>) -> u32 {
     let rank = |node: &&&HwlocNumaNode| {
@@ -72,7 +72,8 @@ fn best_numa_node(local: &CpuSet, nodes: &BTreeMap<u32, &HwlocNumaNode>) -> u32 
     best.or_else(any).map_or(0, |node| node.os_index)
 }
 
-/// hwloc only labels other kinds: `HBM`, `MCDRAM`, `NVM`, `GPUMemory`, `CXL-DRAM` …
+/// Whether a NUMA node is ordinary DRAM. hwloc only labels other kinds: `HBM`, `MCDRAM`, `NVM`, `GPUMemory`, `CXL-DRAM`
+/// …
 fn is_main_memory(node: &HwlocNumaNode) -> bool {
     node.kind.as_deref().is_none_or(|kind| kind == "DRAM")
 }

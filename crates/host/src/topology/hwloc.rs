@@ -11,9 +11,9 @@ use dc_model::node::cpuset::CPUS_MAX;
 use hwloc2::{Bitmap, ObjectType, TopologyObject};
 use std::ffi::{CStr, c_char, c_int, c_uint, c_void};
 
-/// `HWLOC_OBJ_NUMANODE` in all 2.x versions.
+/// hwloc's object type number of a NUMA node: `HWLOC_OBJ_NUMANODE` in all 2.x versions.
 const NUMA_NODE: c_int = 13;
-/// The major version whose structures and numbers of object types this file and the crate know.
+/// The major version of hwloc whose structures and object type numbers this file and the `hwloc2` crate know.
 const API_MAJOR_VERSION: c_uint = 2;
 
 unsafe extern "C" {
@@ -35,7 +35,7 @@ pub(super) struct HwlocMachine {
     /// The cache level that [`HwlocThread::cache`] refers to.
     pub cache: Option<&'static str>,
     pub units: Vec<HwlocThread>,
-    /// Sorted by OS index.
+    /// The machine's NUMA nodes, sorted by OS index.
     pub nodes: Vec<HwlocNumaNode>,
     /// All CPUs, including offline and hidden ones.
     pub all_cpus: CpuSet,
@@ -63,7 +63,7 @@ pub(super) struct HwlocNumaNode {
     pub cpus: CpuSet,
 }
 
-/// Runs hwloc, which reads its own environment variables.
+/// Loads the machine's topology with hwloc, which reads its own environment variables.
 pub(super) fn load(is_described: bool) -> Result<HwlocMachine, TopologyError> {
     check_api(hwloc_get_api_version())?;
     let machine = hwloc2::Topology::new().ok_or(TopologyError::Load)?;
@@ -106,7 +106,7 @@ fn checked_cpu_number(cpu: u32) -> Result<u32, TopologyError> {
     if cpu < CPUS_MAX { Ok(cpu) } else { Err(TopologyError::CpuNumber(cpu)) }
 }
 
-/// The numbers in a bitmap below the limit; an infinite bitmap contains all of them.
+/// Converts an hwloc bitmap to a set of its numbers below `CPUS_MAX`; an infinite bitmap contains all of them.
 fn bitmap_to_set(bitmap: &Bitmap) -> CpuSet {
     let last = u32::try_from(bitmap.last()).unwrap_or(CPUS_MAX).min(CPUS_MAX - 1);
     match u32::try_from(bitmap.first()) {
@@ -138,7 +138,7 @@ fn numa_nodes_below(root: &TopologyObject) -> Vec<HwlocNumaNode> {
     nodes
 }
 
-/// `struct hwloc_obj` in all 2.x versions.
+/// hwloc's C structure `struct hwloc_obj`, as in all 2.x versions.
 #[repr(C)]
 struct Raw {
     object_type: c_int,
@@ -191,8 +191,8 @@ struct Info {
 }
 
 fn as_raw_object(object: &TopologyObject) -> &Raw {
-    // SAFETY: the crate's object is hwloc's own structure, and Raw has the same layout (the size is checked
-    // above). It lives as long as the topology that the reference borrows from, and nothing modifies it.
+    // SAFETY: the crate's object is hwloc's own structure, and `RawHwlocObject` has the same layout (the size is
+    // checked above). It lives as long as the topology that the reference borrows from, and nothing modifies it.
     unsafe { &*std::ptr::from_ref(object).cast::<Raw>() }
 }
 
@@ -202,7 +202,7 @@ impl Raw {
         unsafe { self.memory_first_child.as_ref() }
     }
 
-    /// Only for objects of type `NUMA_NODE`.
+    /// Reads the number, memory, kind and CPUs of a NUMA node. Only for objects of type `NUMA_NODE`.
     fn node(&self, object: &TopologyObject) -> HwlocNumaNode {
         // SAFETY: null, or the attributes that hwloc gives to objects of this type.
         let attributes = unsafe { self.attr.as_ref() };

@@ -17,7 +17,7 @@ use nix::unistd::Pid;
 use std::path::PathBuf;
 use thiserror::Error;
 
-/// Why the cores cannot be determined.
+/// Why the machine's CPU cores cannot be determined.
 #[derive(Debug, Error)]
 pub enum TopologyError {
     /// The process's own affinity cannot be read.
@@ -39,12 +39,12 @@ pub enum TopologyError {
     /// A CPU number too large for Linux.
     #[error("hwloc shows a CPU numbered {0}: numbers from {max} on are not supported", max = dc_model::node::cpuset::CPUS_MAX)]
     CpuNumber(u32),
-    /// The variable describes another machine, where nothing can be run from here.
+    /// An hwloc environment variable describes another machine, on which nothing can be run from here.
     #[error(
         "{0} describes another machine, on which nothing can be run from here: unset it, or look with --plan"
     )]
     Elsewhere(&'static str),
-    /// The description file cannot be read.
+    /// The XML file that describes a machine to hwloc cannot be read.
     #[error("{variable}={}: {source}", path.to_string_lossy().escape_debug())]
     Read {
         /// The variable that names the file.
@@ -52,7 +52,7 @@ pub enum TopologyError {
         path: PathBuf,
         source: std::io::Error,
     },
-    /// An invalid description.
+    /// The description of a machine that was given to hwloc is invalid.
     #[error("{variable}={value}: {why}")]
     Description {
         /// The variable that contains or names the description.
@@ -69,7 +69,7 @@ pub enum TopologyError {
 pub struct DiscoveredTopology {
     /// The cores that may be used.
     pub topology: Topology,
-    /// The variable that describes the machine; `None` for this machine.
+    /// The hwloc variable or dc setting that describes the machine; `None` for the local machine.
     pub described_by: Option<&'static str>,
     /// The cache level that [`dc_model::Core::l3`] refers to, such as `L3`; `None` if there is no cache.
     pub cache_level: Option<&'static str>,

@@ -43,7 +43,7 @@ pub(super) fn probe_description() -> Option<&'static str> {
     }
 }
 
-/// Prepares the child: no output, no core file, a time limit.
+/// Prepares the child process that test-reads a machine description: no output, no core file, a time limit.
 fn silence_child() {
     if let Ok(null) = std::fs::File::options().write(true).open("/dev/null") {
         for fd in [1, 2] {

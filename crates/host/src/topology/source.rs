@@ -10,17 +10,17 @@ use std::ffi::OsString;
 use std::io::Read;
 use std::path::PathBuf;
 
-/// Variables that describe a machine, in hwloc's order of precedence.
+/// The environment variables that describe a machine to hwloc, in hwloc's order of precedence.
 const DESCRIPTION_VARIABLES: [&str; 4] =
     ["HWLOC_FSROOT", "HWLOC_CPUID_PATH", "HWLOC_SYNTHETIC", "HWLOC_XMLFILE"];
 
-/// Size limit of a description; those of the largest machines have a few MiB.
+/// The maximum size of an hwloc XML file; those of the largest machines have a few MiB.
 const XML_BYTES_MAX: u64 = 64 << 20;
 
-/// Which machine to read, and how the user chose it.
+/// Which machine's topology hwloc reads, the local one or a described one, and how the user chose it.
 #[derive(Clone, Debug)]
 pub struct TopologySource {
-    /// The variable and its value; `None` for this machine.
+    /// The hwloc variable that describes the machine, and its value; `None` for the local machine.
     described: Option<(&'static str, OsString)>,
     /// The setting or option that the description comes from, if not the variable.
     setting: Option<&'static str>,
@@ -120,7 +120,7 @@ impl TopologySource {
         }
     }
 
-    /// The variable that describes the machine.
+    /// Returns the name of the hwloc variable or dc setting that describes the machine; `None` for the local machine.
     pub(super) fn variable(&self) -> Option<&'static str> {
         self.setting.or(self.described.as_ref().map(|(name, _)| *name))
     }
@@ -174,7 +174,7 @@ impl TopologySource {
         if self.is_described() && is_native { Err(self.load_error()) } else { Ok(()) }
     }
 
-    /// The error for a description, or this machine, that hwloc could not read.
+    /// Builds the error for a machine description, or the local machine, that hwloc could not read.
     pub(super) fn load_error(&self) -> TopologyError {
         let why = match self.variable() {
             None => return TopologyError::Load,
@@ -245,7 +245,7 @@ fn read_file(path: &PathBuf) -> std::io::Result<Vec<u8>> {
     Ok(text)
 }
 
-/// Finds obvious errors in a description.
+/// Finds obvious errors in an hwloc XML file, and returns a message for the first.
 fn find_xml_error(text: &[u8]) -> Option<&'static str> {
     let text = text.strip_prefix(b"\xef\xbb\xbf").unwrap_or(text).trim_ascii();
     let opens = |name: &[u8]| text.windows(name.len()).take(4096).any(|part| part == name);

@@ -7,7 +7,7 @@ use dc_domain::npy::{DIMENSIONS_MAX, MAGIC_AND_VERSION_BYTES, NPY_MAGIC, NpyHead
 use std::fmt::Write as _;
 use std::io::Read;
 
-/// The data of a file starts at a multiple of this.
+/// The alignment of the array data in an `.npy` file: the header is padded to a multiple of this.
 pub const HEADER_ALIGN_BYTES: usize = 64;
 
 /// The array's type and shape.
@@ -18,7 +18,7 @@ pub struct NpyArrayHeader {
     pub shape: Vec<u64>,
 }
 
-/// The header as bytes, version 1.0, padded so that the data after it is aligned.
+/// Encodes an `.npy` header of version 1.0, padded so that the data after it is aligned.
 ///
 /// # Errors
 /// [`HeaderError::Shape`] when the array's size overflows, or there are too many axes.

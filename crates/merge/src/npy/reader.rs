@@ -5,7 +5,7 @@ use crate::{Dtype, value};
 use dc_domain::npy::NpyHeaderError;
 use std::io::{ErrorKind, Read};
 
-/// A grid being read, from its first row on.
+/// Reads a two-dimensional `.npy` array row by row.
 #[derive(Debug)]
 pub struct NpyReader<R> {
     input: R,
@@ -16,7 +16,7 @@ pub struct NpyReader<R> {
 }
 
 impl<R: Read> NpyReader<R> {
-    /// Reads the header; `input` should be buffered.
+    /// Creates a reader by parsing the `.npy` header at the start of `input`, which should be buffered.
     ///
     /// # Errors
     /// When the input is not an `.npy` file of two dimensions that dc reads.

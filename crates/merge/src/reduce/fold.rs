@@ -5,10 +5,10 @@ use super::ReductionOp;
 use crate::{Dtype, MergeError, MergePart, value};
 use std::io::Read;
 
-/// Bytes read at a time: a multiple of every type's size.
+/// How many bytes of a result are read at a time: a multiple of every value type's size.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// The running reduction of a block of elements.
+/// Accumulates the sum, mean, minimum or maximum of a block of array elements over the subtasks' results.
 pub(super) struct ElementReducer {
     how: ReductionOp,
     dtype: Dtype,
@@ -43,7 +43,7 @@ impl ElementReducer {
         Self { how, dtype, all, chunk: vec![0; CHUNK_BYTES], is_first: true }
     }
 
-    /// Combines the elements of one more part, read from `input`.
+    /// Reads one more subtask's elements from `input`, and combines them with the accumulators.
     pub(super) fn add(&mut self, part: &MergePart, input: &mut impl Read) -> Result<(), MergeError> {
         let Self { how, dtype, all, chunk, is_first } = self;
         let (how, is_first) = (*how, std::mem::take(is_first));
@@ -80,7 +80,7 @@ impl ElementReducer {
         Ok(())
     }
 
-    /// Passes the elements, encoded as `dtype`, to `take`. `begin` is the index of the first one in the array.
+    /// Passes the reduced elements, encoded as `dtype`, to `take`. `begin` is the index of the first one in the array.
     pub(super) fn finish(
         self,
         dtype: Dtype,

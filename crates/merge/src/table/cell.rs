@@ -6,9 +6,9 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 use std::io::Read;
 
-/// The longest result that a table takes.
+/// The maximum size of a result that is merged into a table.
 pub(super) const TEXT_BYTES_MAX: usize = 1 << 20;
-/// The column of results that name none.
+/// The name of the table column for results that name no columns.
 const DEFAULT_COLUMN: &[u8] = b"result";
 
 /// Reads and verifies a result as text: opaque bytes are text without the blanks around it, typed values are

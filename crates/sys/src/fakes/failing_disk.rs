@@ -13,7 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 pub enum DiskFault {
     /// The call does nothing and reports this errno.
     Error(Errno),
-    /// A write writes only its first byte, and reports so; any other call works.
+    /// A write stores only its first byte and returns 1; any other call works.
     ShortIo,
     /// The call succeeds, but reports this errno all the same.
     DoneButError(Errno),
@@ -46,7 +46,7 @@ pub struct FailingDisk {
     first: usize,
     fault: DiskFault,
     persistent: bool,
-    /// The calls that may fail; those that undo something (removing) never do.
+    /// Selects the disk calls that may fail; those that undo something (removing) never do.
     ops: fn(FileOp) -> bool,
     state: Mutex<FailingDiskState>,
 }
@@ -65,14 +65,14 @@ impl FailingDisk {
         Self { ops: is_read_op, ..Self::new(first, fault, persistent) }
     }
 
-    /// Fails every change from the `first`-th call on, including cleanup. The disk then looks as if the process had
-    /// been killed at that call.
+    /// Creates a disk that fails every change from the `first`-th call on, including cleanup. The disk then looks as if
+    /// the process had been killed at that call.
     #[must_use]
     pub fn killed_at(first: usize) -> Self {
         Self { ops: |op| !is_read_op(op), ..Self::new(first, DiskFault::Error(Errno::EIO), true) }
     }
 
-    /// Never fails; only logs the calls.
+    /// Creates a disk that never fails and only logs its calls.
     #[must_use]
     pub fn never_failing() -> Self {
         Self::new(usize::MAX, DiskFault::ShortIo, false)

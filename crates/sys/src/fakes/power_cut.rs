@@ -41,7 +41,7 @@ enum DirEntryChange {
 #[derive(Debug, Default)]
 struct PowerCutState {
     nodes: Vec<PowerCutInode>,
-    /// By inode of the real file; a reused inode maps to its newest file.
+    /// The simulated inodes by the inode number of the real file; a reused number maps to its newest file.
     ids: BTreeMap<u64, PowerCutInodeId>,
     calls: usize,
 }
@@ -54,7 +54,8 @@ pub struct PowerCutDisk {
 }
 
 impl PowerCutDisk {
-    /// Works on the empty directory `root`, which counts as durable.
+    /// Creates a disk whose power fails before its `last`-th change. It works on the empty directory `root`, which
+    /// counts as durable.
     pub fn cut_before(last: usize, root: &Path) -> nix::Result<Self> {
         let mut state = PowerCutState::default();
         let stat = nix::sys::stat::stat(root)?;
@@ -91,7 +92,7 @@ impl PowerCutDisk {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts a change; an error once the power has failed.
+    /// Counts one attempted change to the disk; returns an error once the simulated power has failed.
     fn count_change(&self) -> nix::Result<MutexGuard<'_, PowerCutState>> {
         let mut state = self.state();
         state.calls += 1;

@@ -13,7 +13,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Temporary names tried before giving up: random 64-bit names collide only if taken on purpose.
+/// How many temporary file names are tried before giving up; random 64-bit names collide only if taken on purpose.
 const TRIES_MAX: u32 = 16;
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub struct AtomicFile {
     is_tmp_gone: bool,
     /// The final name, for messages, when it is known from the start.
     target: Option<OsString>,
-    /// Held while a file outside any spool is written.
+    /// The lock on the temporary file, held while a file outside any spool is written.
     _lock: Option<LockedFile>,
 }
 
@@ -152,7 +152,8 @@ impl AtomicFile {
         Ok(())
     }
 
-    /// Writes the data so far to the disk. One sync of a large file would delay the syncs of other files.
+    /// Syncs the data written so far, without committing the file. Syncing a large file all at once would delay the
+    /// syncs of other files.
     pub fn write_back(&mut self) -> Result<(), FileError> {
         self.disk_call(FileOp::SyncData, |disk, fd| disk.sync_data(fd))
     }

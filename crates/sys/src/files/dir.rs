@@ -179,7 +179,7 @@ impl OpenDir {
         Ok(self.stat(name.as_ref())?.map(|stat| kind_of(&stat)))
     }
 
-    /// Length of an entry's file; `None` when there is none.
+    /// Returns the length of the file `name` in this directory; `None` if there is no such entry.
     pub fn len_bytes(&self, name: impl AsRef<OsStr>) -> Result<Option<u64>, FileError> {
         Ok(self.stat(name.as_ref())?.map(|stat| stat.st_size.unsigned_abs()))
     }

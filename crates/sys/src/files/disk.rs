@@ -17,7 +17,8 @@ const _: () = assert!(size_of::<nix::libc::off_t>() == 8, "offsets beyond 2 GiB 
 
 const OPEN_DIR: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
 
-/// One method per system call. Names are single components, relative to an open directory.
+/// The file system calls that dc makes, one method each, so that tests can inject failures. Names are single
+/// components, relative to an open directory.
 ///
 /// # Errors
 /// Every method returns the call's errno. Only the caller retries, after `EINTR`, where that is safe.
@@ -99,7 +100,7 @@ pub trait DiskIo: Send + Sync + fmt::Debug {
         nix::fcntl::open(path, OPEN_DIR, Mode::empty())
     }
 
-    /// Opens a directory in another; a link is not followed.
+    /// Opens a subdirectory of `dir`; a symbolic link is not followed.
     fn open_subdir(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<OwnedFd> {
         nix::fcntl::openat(dir, name, OPEN_DIR | OFlag::O_NOFOLLOW, Mode::empty())
     }
@@ -132,7 +133,7 @@ pub trait DiskIo: Send + Sync + fmt::Debug {
         nix::sys::stat::fstat(file)
     }
 
-    /// The stat(2) data of a name; a link is not followed.
+    /// Returns the stat(2) data of the entry `name` in `dir`; a symbolic link is not followed.
     fn stat_at(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<FileStat> {
         nix::sys::stat::fstatat(dir, name, AtFlags::AT_SYMLINK_NOFOLLOW)
     }

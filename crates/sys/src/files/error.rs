@@ -66,14 +66,14 @@ pub enum FileErrorCause {
     /// The file is larger than the reader accepts.
     TooLarge {
         bytes: u64,
-        /// The largest length accepted.
+        /// The largest file length that the reader accepts.
         bytes_max: u64,
     },
     /// The file shrank after it was opened.
     Truncated,
-    /// A name with a slash, an empty one, `.` or `..`, where one component is meant.
+    /// The name is not a single path component: it is empty, `.` or `..`, or contains a slash.
     BadName,
-    /// The code that produced the content failed for a reason of its own.
+    /// The code that produced the file's content failed with this message, not in a system call.
     Source(String),
 }
 

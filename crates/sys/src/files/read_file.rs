@@ -28,7 +28,7 @@ impl ReadOnlyFile {
         Ok(Self { dir: dir.clone(), fd, path, stat })
     }
 
-    /// Opens a name in `dir`, one component.
+    /// Opens the regular file `name` in `dir` for reading; `name` is a single path component.
     pub(super) fn open(dir: &OpenDir, name: &OsStr) -> Result<Self, FileError> {
         let path = dir.path_of(name);
         let failed = |op, errno| FileError::os(op, &path, errno);
@@ -62,7 +62,7 @@ impl ReadOnlyFile {
         self.fd
     }
 
-    /// Fills all of `out` from `at` on.
+    /// Fills all of `out` with the file's bytes from offset `at` on.
     ///
     /// # Errors
     /// When the file cannot be read; [`FileErrorCause::Truncated`] when it ends too early.

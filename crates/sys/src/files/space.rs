@@ -5,7 +5,8 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-/// The used share of blocks or of inodes, whichever is larger, rounded up as by df: 1 to 100. 0: unknown.
+/// Returns how full the file system of `path` is, in percent of its blocks or inodes, whichever is larger. Rounded up
+/// as by df: 1 to 100, or 0 if unknown.
 #[must_use]
 pub fn used_percent(path: &Path) -> u8 {
     let Ok(stat) = statvfs(path) else { return 0 };
@@ -20,12 +21,13 @@ fn percent(used: u64, available: u64) -> u8 {
     }
 }
 
-/// The newest result of a measurement that a thread repeats, so that a hanging file system stops no loop.
+/// Repeats a measurement in a background thread and keeps the newest result, so that a hanging file system blocks no
+/// event loop.
 #[derive(Clone, Debug)]
 pub struct BackgroundSampler<T>(Arc<Mutex<Option<T>>>);
 
 impl<T: Copy + Send + 'static> BackgroundSampler<T> {
-    /// The thread ends after the last clone is dropped.
+    /// Starts the thread that calls `measure` every `interval`. It ends after the last clone of the sampler is dropped.
     pub fn start(interval: Duration, measure: impl Fn() -> T + Send + 'static) -> Self {
         let newest = Arc::new(Mutex::new(None));
         let shared = Arc::downgrade(&newest);
@@ -39,7 +41,7 @@ impl<T: Copy + Send + 'static> BackgroundSampler<T> {
         Self(newest)
     }
 
-    /// `None` until the first result.
+    /// Returns the newest measurement; `None` until the first one has finished.
     #[must_use]
     pub fn latest(&self) -> Option<T> {
         *self.0.lock().ok()?

@@ -8,7 +8,8 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Each lost race against another writer of the same target costs a try.
+/// How often creating a target's temporary file is tried; each lost race against another writer of the same target
+/// costs a try.
 const TRIES_MAX: u32 = 16;
 
 /// A temporary file beside its target, open for writing.
@@ -16,7 +17,8 @@ const TRIES_MAX: u32 = 16;
 pub(super) struct TargetTempFile {
     pub tmp: OsString,
     pub fd: OwnedFd,
-    /// None where the file system has no locks; there a killed writer's file is never removed.
+    /// The lock on the temporary file. `None` if the file system has no locks; there a killed writer's file is never
+    /// removed.
     pub lock: Option<LockedFile>,
 }
 
@@ -87,7 +89,7 @@ fn try_remove_leftover(dir: &OpenDir, tmp: &OsStr) -> bool {
     }
 }
 
-/// Whether an open file still has that name.
+/// Whether the entry `name` in `dir` still refers to the open `file`.
 fn still_has_name(dir: &OpenDir, name: &OsStr, file: BorrowedFd<'_>) -> nix::Result<bool> {
     let open = dir.disk().stat(file)?;
     match dir.disk().stat_at(dir.as_fd(), name) {

@@ -81,7 +81,7 @@ type SpoolTableRow = [String; 6];
 
 const TITLES: [&str; 6] = ["SUBTASK", "NAME", "STATE", "ATTEMPT", "RESULT", "CHECKPOINTS"];
 
-/// A row for every subtask that started or has files.
+/// Builds a table row for every subtask that has started or has files.
 fn rows(listing: &SpoolListing, job: Option<&(&JobRecord, JournalSummary)>) -> Vec<SpoolTableRow> {
     let files = &listing.inventory.subtasks;
     let nothing = SubtaskFiles::default();
