@@ -86,7 +86,7 @@ pub enum TopologySetting {
     Synthetic(String),
 }
 
-/// How streams are transferred if a client cannot reach a node.
+/// How a job's standard streams are transferred if a client cannot reach a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum RelaySetting {
     /// No relay: an unreachable node is an error.

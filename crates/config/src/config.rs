@@ -16,11 +16,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A key with its effective value.
+/// A key of dc.toml with its effective value: the one in the file, or the default.
 #[derive(Clone)]
 pub struct EffectiveSetting {
     pub key: &'static dyn AnyConfigKey,
-    /// The value, in the syntax of the file.
+    /// The value, in TOML syntax.
     pub value: String,
     /// The line that sets the key; `None` for a default.
     pub line: Option<usize>,
@@ -77,19 +77,19 @@ pub struct SchedulerSettings {
     pub client_lost: Duration,
     /// The longest time between the signal that stops a job and SIGKILL.
     pub grace_max: Duration,
-    /// The most jobs that wait or run.
+    /// Limit on the number of pending and running jobs.
     pub jobs_max: u64,
-    /// The most unfinished subtasks of these jobs.
+    /// Limit on the number of unfinished subtasks of all pending and running jobs.
     pub subtasks_max: u64,
-    /// The longest submission, in bytes.
+    /// Size limit of a job submission, in bytes.
     pub submit_bytes_max: u64,
-    /// The most connections at the scheduler's port.
+    /// Limit on the number of connections at the scheduler's port.
     pub connections_max: u64,
-    /// The most connections of one user from one address.
+    /// Limit on the number of connections of one user from one address.
     pub connections_from_one_max: u64,
-    /// The most ended jobs that are remembered.
+    /// Limit on the number of ended jobs that the scheduler remembers.
     pub ended_jobs_max: u64,
-    /// Memory for ended jobs, in bytes.
+    /// Limit on the memory used to remember ended jobs, in bytes.
     pub ended_jobs_bytes_max: u64,
     /// How long ended jobs are remembered.
     pub ended_jobs_keep: Duration,
@@ -99,7 +99,7 @@ pub struct SchedulerSettings {
     pub mail_server: Option<HostPort>,
     /// The program that sends the mails of `--mail-type`, instead of an SMTP server.
     pub mail_command: Option<PathBuf>,
-    /// The base of scripts' temporary directories.
+    /// The directory below which job scripts get their temporary directories.
     pub job_tmp_dir: Option<PathBuf>,
 }
 
@@ -112,9 +112,9 @@ pub struct CheckpointSettings {
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StreamSettings {
-    /// The most output of one job that a node buffers, in bytes.
+    /// Limit on the output of one job that a node buffers, in bytes.
     pub buffer_bytes: u64,
-    /// How streams are transferred if a client cannot reach a node.
+    /// How a job's standard streams are transferred if a client cannot reach a node.
     pub relay: RelaySetting,
 }
 
@@ -126,11 +126,12 @@ pub struct ClientSettings {
     pub key: PathBuf,
     /// The peers file, for TLS.
     pub peers: PathBuf,
-    /// The longest time for connecting.
+    /// Timeout for connecting to the scheduler.
     pub connect_timeout: Duration,
 }
 
-/// Files of a submit host's enrolment proxy (`vouch`). No key of dc.toml sets them.
+/// Paths of the key, peers file and socket of a submit host's enrolment proxy (`dcsched vouch`). They cannot be set in
+/// dc.toml.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SubmitHostPaths {
     pub key: PathBuf,
@@ -155,7 +156,7 @@ pub struct SiteConfig {
     pub alarms: Option<crate::AlarmSettings>,
     pub backup: Option<crate::BackupDestination>,
     pub client: ClientSettings,
-    /// Files of a submit host's service.
+    /// Files of a submit host's enrolment proxy.
     pub submit: SubmitHostPaths,
     /// All keys except those of nodes, with their effective values.
     pub entries: Vec<EffectiveSetting>,
@@ -166,14 +167,14 @@ pub struct SiteConfig {
 }
 
 impl SiteConfig {
-    /// The settings without a file.
+    /// The default settings, used if there is no dc.toml.
     #[must_use]
     pub fn default_for(user_dirs: &UserDirs) -> Self {
         let mut mistakes = Vec::new();
         Self::from_reader(ConfigReader::empty(), None, user_dirs, &mut mistakes)
     }
 
-    /// Parses a file's content. `path` is used for messages and defaults; relative paths are resolved against
+    /// Parses the content of a dc.toml. `path` is used for messages and defaults; relative paths are resolved against
     /// its directory.
     pub fn parse(path: &Path, bytes: &[u8], user_dirs: &UserDirs) -> Result<Self, ConfigError> {
         let failed = |mistakes| ConfigError::Mistakes { path: path.to_owned(), mistakes };
@@ -406,7 +407,7 @@ fn streams(reader: &mut ConfigReader<'_>) -> StreamSettings {
     streams
 }
 
-/// Reads the client's table; also returns whether it names a scheduler.
+/// Reads the `[client]` table of dc.toml; also returns whether it names a scheduler.
 fn client(
     reader: &mut ConfigReader<'_>,
     scheduler: &SchedulerSettings,

@@ -5,10 +5,11 @@ use crate::config::{EffectiveSetting, SiteConfig};
 use crate::node::NodeTable;
 use std::collections::BTreeMap;
 
-/// The most nodes that are listed one by one.
+/// How many changed nodes at most a configuration diff lists by name.
 const NODES_LISTED_MAX: usize = 100;
 
-/// The names of keys that changed, such as `scheduler.lease` and `nodes.n1.memory`, in order.
+/// The keys that differ between two versions of dc.toml, by name and in order, such as `scheduler.lease` and
+/// `nodes.n1.memory`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ConfigDiff {
     /// Keys whose changes take effect at once.
@@ -23,7 +24,7 @@ impl ConfigDiff {
         self.live.is_empty() && self.needs_restart.is_empty()
     }
 
-    /// Compares effective values; for a daemon that uses only some of the keys, such as
+    /// Compares two lists of effective settings; for a daemon that uses only some keys of dc.toml, such as
     /// [`crate::NodeConfigSettings::entries`].
     #[must_use]
     pub fn between(old: &[EffectiveSetting], new: &[EffectiveSetting]) -> Self {
@@ -53,7 +54,7 @@ impl ConfigDiff {
     }
 }
 
-/// Compares two files. Keys of `[node]` are reported as such, keys of `[[nodes]]` with the node's name.
+/// Compares two versions of dc.toml. Keys of `[node]` are reported as such, keys of `[[nodes]]` with the node's name.
 #[must_use]
 pub fn diff_configs(old: &SiteConfig, new: &SiteConfig) -> ConfigDiff {
     let mut diff = ConfigDiff::between(&old.entries, &new.entries);

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// The variable that names the scheduler for clients and overrides every file. It has the syntax of
+/// The environment variable that names the scheduler for clients and overrides every dc.toml. It has the syntax of
 /// [`ServiceEndpoint::parse_list`].
 pub const SCHEDULER_VARIABLE: &str = "DC_SCHED";
 
@@ -40,8 +40,8 @@ impl HostPort {
         self.host == "*" || self.host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
     }
 
-    /// The addresses to listen at, preferred ones first, if they need no name resolution; `*` means both
-    /// address families.
+    /// The socket addresses for this host and port, preferred ones first; empty if the host is a name that needs
+    /// resolving. `*` gives both address families.
     #[must_use]
     pub fn addresses(&self) -> Vec<SocketAddr> {
         if self.host == "*" {

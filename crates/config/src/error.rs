@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use thiserror::Error;
 
-/// The most problems that are reported for a file.
+/// How many problems of one dc.toml are reported at most.
 const PROBLEMS_REPORTED_MAX: usize = 20;
 
 /// A problem in a dc.toml, and its position.
@@ -55,7 +55,7 @@ fn describe_problems(path: &std::path::Path, mistakes: &[ConfigProblem]) -> Stri
     lines.join("\n")
 }
 
-/// Quotes text from the file in a message: escaped, and cut if it is long.
+/// Quotes text from dc.toml for an error message: escaped, and cut if it is long.
 pub(crate) fn quoted(text: &str) -> impl fmt::Display {
     let cut: String = text.chars().take(60).collect();
     let more = if cut.len() < text.len() { "…" } else { "" };

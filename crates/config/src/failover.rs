@@ -22,7 +22,7 @@ pub struct FailoverSettings {
     pub ca: PathBuf,
     pub certificate: PathBuf,
     pub key: PathBuf,
-    /// This member's name; `None` for the host's name.
+    /// This head's name in the fail-over group; `None` for the host's name.
     pub name: Option<String>,
     pub takeover: Duration,
     pub compact: CompactionPolicy,
@@ -42,7 +42,7 @@ impl KeywordValue for CompactionPolicy {
         &[("auto", Self::Auto), ("always", Self::Always), ("never", Self::Never)];
 }
 
-/// The addresses of etcd's members.
+/// Value kind of dc.toml: a list of addresses of etcd's members.
 #[derive(Clone, Copy, Debug)]
 pub struct EtcdEndpointsKind;
 
@@ -77,9 +77,9 @@ impl ValueKind for EtcdEndpointsKind {
 }
 
 const TABLE: &str = "failover";
-/// The tables whose settings decide what a leader does.
+/// The tables of dc.toml that must be equal on all heads, because they decide what a leader does.
 const SHARED_TABLES: [&str; 6] = ["cluster", "scheduler", "priority", "limits", "alarms", "backup"];
-/// The keys of those tables that are specific to one host.
+/// The keys in the tables shared by all heads that may still differ from host to host.
 const HOST_SPECIFIC_KEYS: [&str; 8] =
     ["listen", "socket", "state", "key", "peers", "tokens", "books", "metrics"];
 
@@ -144,7 +144,7 @@ pub(crate) fn read(reader: &mut ConfigReader<'_>, scheduler: &SchedulerSettings)
 }
 
 impl SiteConfig {
-    /// The settings that all members of a fail-over must have in common, as text.
+    /// Formats the settings that all heads of a fail-over group must have in common.
     #[must_use]
     pub fn shared_settings(&self) -> String {
         let is_shared = |entry: &&EffectiveSetting| {

@@ -8,12 +8,12 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The variable that names the file; if it is set, no other place is searched.
+/// The environment variable with the path of dc.toml; if it is set, no other place is searched.
 pub const CONFIG_VARIABLE: &str = "DC_CONFIG";
 
 pub const SYSTEM_CONFIG_FILE: &str = "/etc/dc/dc.toml";
 
-/// The longest file that is read, in bytes.
+/// Size limit of a dc.toml, in bytes.
 pub const FILE_BYTES_MAX: u64 = 4 << 20;
 
 const CONFIG_FILE_NAME: &str = "dc.toml";
@@ -55,7 +55,7 @@ fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-/// Whether the file in the working directory is ignored because another user could have written it; prints a
+/// Whether the dc.toml in the working directory is ignored because another user could have written it; prints a
 /// warning. For a symbolic link both the link and its target are checked.
 fn skip_if_untrusted(path: &Path) -> bool {
     let me = geteuid().as_raw();
@@ -82,7 +82,7 @@ fn check_owner(path: &Path, owner: u32, mode: u32) -> Result<(), ConfigError> {
     Err(ConfigError::Untrusted { path: path.to_owned(), why })
 }
 
-/// Finds and reads the file; returns the defaults if there is none.
+/// Finds and reads dc.toml; returns the defaults if there is none.
 pub fn load(user_dirs: &UserDirs) -> Result<SiteConfig, ConfigError> {
     match find_config_file(user_dirs)? {
         Some(path) => read_config_file(&path, user_dirs),
@@ -90,7 +90,7 @@ pub fn load(user_dirs: &UserDirs) -> Result<SiteConfig, ConfigError> {
     }
 }
 
-/// Reads a file. Relative paths in it are resolved against its own directory.
+/// Reads the dc.toml at `path`. Relative paths in it are resolved against its own directory.
 ///
 /// # Errors
 /// If the file cannot be read, is too long, or is invalid.

@@ -12,19 +12,19 @@ pub struct ConfigKey<K: ValueKind> {
     pub default_value: K::Value,
     /// A description of the default, if it is derived from other settings.
     pub derived_default: Option<&'static str>,
-    /// Whether a running daemon applies a new value.
+    /// Whether a running daemon applies a new value when it rereads dc.toml.
     pub is_reloadable: bool,
 }
 
-/// A key of any kind: for the manual page, for messages, and for the tests that compare them.
+/// A dc.toml key with its value type erased: for the manual page, for messages, and for the tests that compare them.
 pub trait AnyConfigKey: Sync {
     fn table(&self) -> &'static str;
     fn name(&self) -> &'static str;
-    /// The accepted values, in words, with their range.
+    /// Describes the values that the key accepts, in words, with their range.
     fn describe(&self) -> String;
-    /// The default, in the syntax of the file or in words.
+    /// The key's default value, in TOML syntax or in words.
     fn default(&self) -> String;
-    /// Whether a running daemon applies a new value.
+    /// Whether a running daemon applies a new value when it rereads dc.toml.
     fn is_reloadable(&self) -> bool;
 }
 

@@ -30,7 +30,7 @@ const GIB: u64 = 1 << 30;
 const TIB: u64 = 1 << 40;
 const SUBMIT_BYTES_MAX_MAX: u64 = dc_model::cluster::SUBMIT_BYTES_MAX as u64;
 
-/// A key with a default; a reload applies changes.
+/// Defines a dc.toml key with a fixed default, whose changes apply at a reload.
 pub(crate) const fn reloadable_key<K: ValueKind>(
     table: &'static str,
     name: &'static str,
@@ -40,7 +40,7 @@ pub(crate) const fn reloadable_key<K: ValueKind>(
     ConfigKey { table, name, kind, default_value, derived_default: None, is_reloadable: true }
 }
 
-/// A key with a default; changes need a restart.
+/// Defines a dc.toml key with a fixed default, whose changes need a restart of the daemon.
 pub(crate) const fn restart_key<K: ValueKind>(
     table: &'static str,
     name: &'static str,
@@ -50,7 +50,7 @@ pub(crate) const fn restart_key<K: ValueKind>(
     ConfigKey { table, name, kind, default_value, derived_default: None, is_reloadable: false }
 }
 
-/// A path with a derived default; changes need a restart.
+/// Defines a dc.toml key for a path whose default is derived from other settings; changes need a restart.
 pub(crate) const fn path_key(
     table: &'static str,
     name: &'static str,
@@ -82,7 +82,7 @@ const fn reloadable_path_key(
     }
 }
 
-/// Like [`path_key`], for a node.
+/// Like [`path_key`], for a path in `[node]`, which may contain `%n` and `%h`.
 const fn node_path_key(name: &'static str, derived_default: &'static str) -> ConfigKey<NodePathKind> {
     ConfigKey {
         table: "node",
@@ -94,7 +94,7 @@ const fn node_path_key(name: &'static str, derived_default: &'static str) -> Con
     }
 }
 
-/// A program that a node runs; a reload applies changes.
+/// Defines a `[node]` key that names a hook program, such as the prolog; a reload applies changes.
 const fn hook_key(name: &'static str) -> ConfigKey<NodePathKind> {
     ConfigKey {
         table: "node",
@@ -245,7 +245,8 @@ pub static NODE_MEMORY: ConfigKey<AllOrSizeKind> = reloadable_key(
 );
 pub static NODE_RESOURCES: ConfigKey<ResourcesKind> =
     restart_key("node", "resources", ResourcesKind, GresCounts::NONE);
-/// dcrun's `--mem` is a limit only on request: jobs written for release 0.1.0 may use more.
+/// Which resource limits a node enforces. By default dcrun's `--mem` is a limit only on request: jobs written for
+/// release 0.1.0 may use more.
 pub static NODE_ENFORCE: ConfigKey<KeywordKind<EnforcedLimits>> =
     restart_key("node", "enforce", keywords(), EnforcedLimits::BATCH);
 pub static NODE_SPEED: ConfigKey<SpeedFactorKind> = reloadable_key("node", "speed", SpeedFactorKind, 0);
@@ -273,7 +274,7 @@ pub static STREAM_BUFFER: ConfigKey<ByteSizeKind> =
 pub static STREAM_RELAY: ConfigKey<RelayKind> =
     reloadable_key("streams", "relay", RelayKind, RelaySetting::None);
 
-/// A key that may be missing; a reload applies changes.
+/// Defines a dc.toml key that may be left out and has no default; a reload applies changes.
 const fn optional_key<T, K: ValueKind<Value = Option<T>>>(
     table: &'static str,
     name: &'static str,
@@ -352,10 +353,11 @@ pub static PROVIDER_IDLE: ConfigKey<DurationKind> =
 pub static PROVIDER_POLL: ConfigKey<DurationKind> =
     restart_key("provider", "poll", DurationKind { min_ms: SECOND_MS, max_ms: HOUR_MS }, 30 * SECOND_MS);
 
-/// The name in `[[nodes]]`: one name, or several as a host list. Not in [`ALL`], because it has no default.
+/// The key of `[[nodes]]` that names one node, or several as a host list. Not in the list of all keys, because it has
+/// no default.
 pub const NODES_NAME: &str = "name";
 
-/// All keys, by table, in the order of the manual page.
+/// All keys of dc.toml, by table, in the order of the manual page.
 pub static ALL: &[&dyn AnyConfigKey] = &[
     &CLUSTER_NAME,
     &LISTEN,
@@ -459,7 +461,7 @@ pub static ALL: &[&dyn AnyConfigKey] = &[
     &CLIENT_CONNECT_TIMEOUT,
 ];
 
-/// The tables; `nodes` is a list of tables with the keys of `node`.
+/// The names of all tables of dc.toml; `nodes` is a list of tables with the keys of `node`.
 pub const TABLES: [&str; 19] = [
     "cluster",
     "scheduler",
@@ -482,7 +484,7 @@ pub const TABLES: [&str; 19] = [
     "client",
 ];
 
-/// The keys of a table.
+/// The names of the keys that a table of dc.toml accepts.
 pub(crate) fn keys_of_table(table: &str) -> impl Iterator<Item = &'static str> + Clone + use<'_> {
     let of = if table == "nodes" { "node" } else { table };
     let name = (table == "nodes").then_some(NODES_NAME);

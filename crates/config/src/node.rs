@@ -15,13 +15,13 @@ use dc_net::PeerName;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The most nodes that a file may name.
+/// Limit on the number of nodes that a dc.toml may name.
 pub const NODES_MAX: usize = 65_536;
 
-/// The default port of a node: any free one. The scheduler passes the actual port to the others.
+/// The default peer port of a node: any free one. The scheduler passes the actual port to the other nodes and clients.
 const ANY_PORT: u16 = 0;
 
-/// The node keys set in one table, without defaults.
+/// The node settings written in one `[node]` or `[[nodes]]` table of dc.toml, without defaults.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct NodeTable {
     scheduler: Option<Vec<ServiceEndpoint>>,
@@ -80,7 +80,7 @@ impl NodeTable {
         }
     }
 
-    /// The keys that are set, with their values in the syntax of the file.
+    /// Lists the keys that this table sets, with their values in TOML syntax.
     pub(crate) fn set_values(&self) -> Vec<(&'static dyn AnyConfigKey, String)> {
         fn one<K: ValueKind>(
             out: &mut Vec<(&'static dyn AnyConfigKey, String)>,
@@ -238,13 +238,14 @@ impl SiteConfig {
         Ok(NodeConfigSettings { entries: entries(&node), ..node })
     }
 
-    /// The features in `[node]`, and the nodes that have their own.
+    /// Returns the node features (for `--constraint`) set in `[node]`, and the nodes that have their own in
+    /// `[[nodes]]`.
     pub fn features(&self) -> (&[String], impl Iterator<Item = (&PeerName, &[String])>) {
         let own = self.nodes.iter().filter_map(|(name, table)| Some((name, table.features.as_deref()?)));
         (self.node.features.as_deref().unwrap_or_default(), own)
     }
 
-    /// The names in `[[nodes]]`, in order.
+    /// The names of all nodes in `[[nodes]]`, sorted.
     pub fn node_names(&self) -> impl Iterator<Item = &PeerName> {
         self.nodes.keys()
     }

@@ -16,7 +16,7 @@ pub struct AlarmSettings {
     pub standby_lag: Duration,
     /// The backup age that raises an alarm; zero turns it off.
     pub backup_age: Duration,
-    /// The wait beside idle cores that raises an alarm; zero turns it off.
+    /// How long a job may wait while cores are idle before an alarm is raised; zero turns it off.
     pub idle_wait: Duration,
 }
 
@@ -51,7 +51,7 @@ impl ValueKind for ShellCommandKind {
     }
 }
 
-/// A host for ssh, and a directory there.
+/// Value kind of dc.toml: `HOST:DIRECTORY`, a directory on a host that is reached by ssh.
 #[derive(Clone, Copy, Debug)]
 pub struct RemoteDirKind;
 

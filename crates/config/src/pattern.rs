@@ -1,6 +1,6 @@
 //! Expands placeholders in node settings: `%n` is the node's name, `%h` its host's name, and `%%` a `%`.
 
-/// Whether the text has only valid `%` sequences.
+/// Whether every `%` in a node setting starts a valid placeholder: `%n`, `%h` or `%%`.
 pub(crate) fn is_valid_pattern(text: &str) -> bool {
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
@@ -11,7 +11,7 @@ pub(crate) fn is_valid_pattern(text: &str) -> bool {
     true
 }
 
-/// Replaces the placeholders with one node's names.
+/// Replaces `%n` with the node's name, `%h` with its host's name, and `%%` with `%`.
 pub(crate) fn expand_pattern(text: &str, name: &str, host: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars();

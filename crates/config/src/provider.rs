@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 use toml::de::DeValue;
 
-/// The most providers, so that the nodes of all of them fit into one list.
+/// Limit on the number of `[[provider]]` tables, so that the nodes of all providers fit into one list.
 const PROVIDERS_MAX: usize = 8;
 
 /// A `[[provider]]` table; see dc.toml(5).
@@ -38,7 +38,8 @@ impl KeywordValue for ProviderKind {
     const ALL: &'static [(&'static str, Self)] = &[("slurm", Self::Slurm)];
 }
 
-/// Options of a command, each one argument. Any other word would be taken for the batch script.
+/// Value kind of dc.toml: a list of long options for a provider's submit command, each one argument. Any other word
+/// would be taken for the batch script.
 #[derive(Clone, Copy, Debug)]
 pub struct LongOptionsKind;
 

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
-/// The most problems that are collected.
+/// How many problems of one dc.toml are collected at most.
 const PROBLEMS_MAX: usize = 200;
 
 type TableValues<'i> = BTreeMap<String, (Range<usize>, Spanned<DeValue<'i>>)>;
@@ -39,7 +39,7 @@ pub(crate) struct ConfigSection<'r, 'a> {
 }
 
 impl<'a> ConfigReader<'a> {
-    /// Parses a text. Syntax errors are collected; if there are any, nothing else is checked.
+    /// Parses the text of a dc.toml. Syntax errors are collected; if there are any, nothing else is checked.
     pub(crate) fn new(text: &'a str, base: &'a Path) -> Result<Self, Vec<ConfigProblem>> {
         let mut reader =
             Self { text, base, tables: TableValues::new(), mistakes: Vec::new(), entries: Vec::new() };
@@ -65,7 +65,7 @@ impl<'a> ConfigReader<'a> {
         Self { text: "", base, tables: TableValues::new(), mistakes: Vec::new(), entries: Vec::new() }
     }
 
-    /// Records a problem at a byte offset.
+    /// Records a problem at a byte offset in dc.toml.
     pub(crate) fn add_problem(&mut self, at: usize, message: String) {
         if self.mistakes.len() < PROBLEMS_MAX {
             let (line, column) = self.line_and_column(at);
@@ -114,7 +114,7 @@ impl<'a> ConfigReader<'a> {
         self.tables.contains_key(table)
     }
 
-    /// A table; empty if the file does not have it.
+    /// Opens a table of dc.toml for reading; it is empty if the file does not have it.
     pub(crate) fn section(&mut self, table: &'static str) -> ConfigSection<'_, 'a> {
         let found = self.tables.remove(table);
         let offset = found.as_ref().map_or(0, |(key, _)| key.start);
@@ -133,7 +133,7 @@ impl<'a> ConfigReader<'a> {
         ConfigSection { reader: self, title: format!("[{table}]"), table, values, offset, last_offset: None }
     }
 
-    /// The tables of a list such as `[[nodes]]`, each with its position.
+    /// Takes the tables of a list such as `[[nodes]]`, each with its byte offset in the file.
     pub(crate) fn list(&mut self, name: &str) -> Vec<(usize, DeTable<'a>)> {
         let Some((key, value)) = self.tables.remove(name) else { return Vec::new() };
         let wrong = format!("{name} is a list of tables: write [[{name}]], once for each");
@@ -180,7 +180,7 @@ impl ConfigSection<'_, '_> {
         self.values.contains_key(key.name)
     }
 
-    /// The position of the value that was read last; that of the table if the key was missing.
+    /// The byte offset in dc.toml of the value that was read last; that of the table if the key was missing.
     pub(crate) fn last_offset(&self) -> usize {
         self.last_offset.unwrap_or(self.offset)
     }
@@ -189,7 +189,7 @@ impl ConfigSection<'_, '_> {
         self.reader.add_problem(at, message);
     }
 
-    /// A key's value, if it is present and valid.
+    /// Takes and parses a key's value; `None` if the key is missing, or invalid, which is recorded as a problem.
     pub(crate) fn take<K: ValueKind>(&mut self, key: &ConfigKey<K>) -> Option<K::Value> {
         self.last_offset = None;
         let (_, value) = self.values.remove(key.name)?;
@@ -205,7 +205,7 @@ impl ConfigSection<'_, '_> {
         }
     }
 
-    /// A key's value or its default; recorded as an entry.
+    /// Reads a key's value or its default, and records it in the list of effective settings.
     pub(crate) fn value<K: ValueKind>(&mut self, key: &'static ConfigKey<K>) -> K::Value
     where
         ConfigKey<K>: crate::AnyConfigKey,
@@ -214,7 +214,7 @@ impl ConfigSection<'_, '_> {
         self.value_or(key, initial)
     }
 
-    /// A key's value, or else `default`; recorded as an entry.
+    /// Reads a key's value, or else uses `default`, and records it in the list of effective settings.
     pub(crate) fn value_or<K: ValueKind>(&mut self, key: &'static ConfigKey<K>, default: K::Value) -> K::Value
     where
         ConfigKey<K>: crate::AnyConfigKey,
@@ -226,12 +226,12 @@ impl ConfigSection<'_, '_> {
         value
     }
 
-    /// A path, or else `default`; recorded as an entry.
+    /// Reads a path, or else uses `default`, and records it in the list of effective settings.
     pub(crate) fn path(&mut self, key: &'static ConfigKey<PathKind>, default: PathBuf) -> PathBuf {
         self.value_or(key, Some(default.clone())).unwrap_or(default)
     }
 
-    /// Reads a string whose key is not in the list of keys.
+    /// Reads the string value of a key that has no [`ConfigKey`] definition.
     pub(crate) fn text(&mut self, name: &str) -> Option<String> {
         self.last_offset = None;
         let (_, value) = self.values.remove(name)?;

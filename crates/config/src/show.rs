@@ -3,7 +3,7 @@
 use crate::{EffectiveSetting, NodeConfigSettings, SiteConfig};
 use std::fmt::Write as _;
 
-/// The most nodes that are listed.
+/// How many node names at most are listed when the effective configuration is printed.
 const NODES_SHOWN_MAX: usize = 20;
 
 impl SiteConfig {

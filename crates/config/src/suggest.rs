@@ -1,6 +1,6 @@
 //! Suggests the known word that was probably meant.
 
-/// Longer words are not treated as typing errors.
+/// Length limit of words for which a spelling correction is suggested, in characters.
 const WORD_LEN_MAX: usize = 40;
 
 /// The most similar known word, if at most a third of its letters are changed, left out, added or swapped.

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-/// The directories of this user's files.
+/// This user's XDG directories for state and configuration, and the path in `DC_CONFIG`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct UserDirs {
     /// `$XDG_STATE_HOME`, else `~/.local/state`; `None` without a home directory.
@@ -15,7 +15,8 @@ pub struct UserDirs {
 }
 
 impl UserDirs {
-    /// Reads the variables. Relative paths count as not set, as the XDG specification demands.
+    /// Reads the XDG and `DC_CONFIG` environment variables through `var`. Relative XDG paths count as not set, as the
+    /// XDG specification demands.
     #[must_use]
     pub fn from_variables(var: impl Fn(&str) -> Option<OsString>) -> Self {
         let set = |name: &str| var(name).filter(|value| !value.is_empty()).map(PathBuf::from);
@@ -35,8 +36,8 @@ impl UserDirs {
         Self::from_variables(|name| std::env::var_os(name))
     }
 
-    /// The base directory of default paths, and whether it is the system's. The system's is used with the system's file
-    /// or without a home directory; otherwise the user's.
+    /// Returns the base directory of default state paths, and whether it is the system's (`/var/lib/dc`). The system's
+    /// is used with the system's dc.toml or without a home directory; otherwise the user's.
     pub(crate) fn state_base(&self, file: Option<&Path>) -> (PathBuf, bool) {
         let is_system = file == Some(Path::new(crate::SYSTEM_CONFIG_FILE));
         match &self.state_home {

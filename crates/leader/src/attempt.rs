@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Retry delay after a TLS handshake, which costs the other side more than a refusal.
 const RETRY_DELAY_AFTER_TLS: Duration = Duration::from_secs(1);
-/// Retry delay after a permanent error, which the other side logs.
+/// Delay before redialling a scheduler after a permanent error; long, because the scheduler logs each such error.
 const RETRY_DELAY_AFTER_ERROR: Duration = Duration::from_secs(5);
-/// With several schedulers, connecting restarts after this time, since TCP's own retries become rare.
+/// With several schedulers, a TCP connect is restarted after this time, since TCP's own retries become rare.
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 type DnsLookupResult = io::Result<Vec<SocketAddr>>;
@@ -89,7 +89,8 @@ impl<'a> SchedulerDialAttempt<'a> {
         }
     }
 
-    /// Advances the attempt. Returns the connection once the scheduler has greeted.
+    /// Advances the dialling of this address without blocking. Returns the connection once the scheduler has completed
+    /// its handshake.
     pub fn advance(
         &mut self,
         search: &LeaderSearch<'_>,

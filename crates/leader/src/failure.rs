@@ -32,7 +32,7 @@ impl SchedulerDialError {
         }
     }
 
-    /// Ranks failures by how much they explain about a cluster without a leader.
+    /// Ranks a dial failure by how well it explains why no leader was found; the highest is shown to the user.
     pub(crate) fn informativeness(&self) -> u8 {
         match self {
             Self::Link(LinkError::NotLeader { why: NotLeaderReason::NoQuorum, .. }) => 6,

@@ -22,16 +22,17 @@ use std::fmt;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
-/// How long a command looks for a leader.
+/// How long a client command searches for the leading scheduler.
 pub const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
-/// After this time without an answer, a connected side dials the other addresses.
+/// After this time without an answer from the connected scheduler, a node or client dials the other schedulers'
+/// addresses.
 pub const LEADER_SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The head start of a Unix socket, which needs no key.
+/// How long the scheduler's Unix socket, which needs no key, is tried before the TCP addresses are dialled too.
 const HEAD_START: Duration = Duration::from_millis(50);
 /// The longest wait between two checks of [`LeaderSearch::is_stopped`].
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The user that a system's daemons run as.
+/// The Unix user that dc's daemons run as in a system-wide installation.
 const DAEMON_USER: &str = "dc";
 
 /// A monotonic clock, in ns.
@@ -41,12 +42,12 @@ pub fn now_ns() -> u64 {
     u64::try_from(ZERO.elapsed().as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Starts a TLS session with these settings, at this time.
+/// A function that starts a TLS session, given its settings and the current time in ns.
 pub trait TlsSessionFactory: Fn(LinkSettings, u64) -> Result<LinkSession, LinkError> {}
 
 impl<T: Fn(LinkSettings, u64) -> Result<LinkSession, LinkError>> TlsSessionFactory for T {}
 
-/// TLS for a member of the cluster: accepts the scheduler of its peers file.
+/// Returns a factory of TLS sessions for a member of the cluster, which accept only a scheduler listed in `peers`.
 #[must_use]
 pub fn tls_as_member(endpoint: TlsEndpoint, peers: Arc<TrustedPeers>) -> impl TlsSessionFactory {
     move |settings, now_ns| {
@@ -55,7 +56,8 @@ pub fn tls_as_member(endpoint: TlsEndpoint, peers: Arc<TrustedPeers>) -> impl Tl
     }
 }
 
-/// For commands: a scheduler of this host runs as this user, as root, or as the system's user for it.
+/// The users that a client command accepts as the owner of a scheduler's Unix socket: its own user, root, and the
+/// daemons' system user.
 #[must_use]
 pub fn default_local_policy() -> LocalSocketPolicy {
     match User::from_name(DAEMON_USER) {
@@ -70,7 +72,7 @@ pub struct LeaderSearch<'a> {
     pub settings: LinkSettings,
     /// The users that a scheduler at a Unix socket may run as.
     pub policy: fn() -> LocalSocketPolicy,
-    /// The time axis of the connection's session.
+    /// The monotonic clock for the connection's session, in ns.
     pub clock: fn() -> u64,
     /// How long one address may take to connect and greet.
     pub timeout: Duration,
@@ -114,7 +116,7 @@ impl<E: fmt::Display> fmt::Display for LeaderSearchError<E> {
 }
 
 impl<'a> LeaderSearch<'a> {
-    /// Creates a search with the defaults for commands.
+    /// Creates a search for the leading scheduler, with the defaults for client commands.
     #[must_use]
     pub fn new(addresses: &'a [ServiceEndpoint], settings: LinkSettings) -> Self {
         Self {
@@ -130,7 +132,8 @@ impl<'a> LeaderSearch<'a> {
         }
     }
 
-    /// Blocks until a scheduler has greeted. `keys` is called when the first TCP address is due, if at all.
+    /// Dials the addresses, and blocks until the leading scheduler has completed its handshake or the search fails.
+    /// `keys` is called when the first TCP address is due, if at all.
     pub fn run<T: TlsSessionFactory, E>(
         &self,
         keys: impl FnOnce() -> Result<T, E>,
@@ -186,7 +189,7 @@ impl<'a> LeaderSearch<'a> {
     }
 }
 
-/// Whether the attempt is at the socket of a local scheduler that may lead soon.
+/// Whether this dial attempt is at the Unix socket of a local scheduler that may become the leader soon.
 fn may_lead_here(attempt: &SchedulerDialAttempt<'_>) -> bool {
     !attempt.is_tcp()
         && match &attempt.failure {

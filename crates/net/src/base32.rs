@@ -3,7 +3,7 @@
 
 const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
-/// The number of letters that encode `bytes` bytes.
+/// The number of base 32 letters that encode `bytes` bytes.
 pub(crate) const fn letters(bytes: usize) -> usize {
     (bytes * 8).div_ceil(5)
 }
@@ -25,7 +25,8 @@ pub(crate) fn encode_into(bytes: &[u8], out: &mut String) {
     }
 }
 
-/// Reads exactly `N` bytes; `None` for another length, another letter, or bits left over that are not 0.
+/// Decodes base 32 text into exactly `N` bytes; `None` for another length, an invalid letter, or bits left over that
+/// are not 0.
 pub(crate) fn decode<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
     if text.len() != letters(N) {
         return None;

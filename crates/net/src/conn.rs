@@ -65,7 +65,8 @@ impl AsFd for StreamSocket {
     }
 }
 
-/// A session with its socket. Dropping it closes the socket and releases its connection permit.
+/// A connection between two dc processes: a [`LinkSession`] with its socket. Dropping it closes the socket and releases
+/// its connection permit.
 pub struct LinkConn {
     socket: StreamSocket,
     session: LinkSession,
@@ -73,7 +74,7 @@ pub struct LinkConn {
 }
 
 impl LinkConn {
-    /// A session over a socket, which must be non-blocking.
+    /// Combines a session with its socket, which must be non-blocking.
     #[must_use]
     pub fn new(socket: StreamSocket, session: LinkSession) -> Self {
         Self { socket, session, permit: None }
@@ -104,7 +105,8 @@ impl LinkConn {
         self.session.is_finished()
     }
 
-    /// See [`LinkSession::on_readable`]. On an error the last message has been tried: drop the connection.
+    /// Reads from the socket; see [`LinkSession::on_readable`]. After an error, sending the reason to the peer has
+    /// already been tried: drop the connection.
     pub fn on_readable(&mut self, now_ns: u64) -> Result<(), LinkError> {
         let read = self.session.on_readable(&mut self.socket, now_ns);
         self.finish_io(read, now_ns)
@@ -120,7 +122,7 @@ impl LinkConn {
         self.finish_io(ticked, now_ns)
     }
 
-    /// See [`LinkSession::admit_joiner`].
+    /// Accepts a peer whose key was unknown at the handshake, if it is trusted now; see [`LinkSession::admit_joiner`].
     pub fn admit_joiner(
         &mut self,
         peers: &TrustedPeers,
@@ -191,7 +193,7 @@ pub enum AcceptError {
     Link(#[from] LinkError),
 }
 
-/// The listening port of a daemon.
+/// A daemon's listening TCP socket, which accepts TLS connections within connection limits.
 #[derive(Debug)]
 pub struct TlsAcceptor {
     listener: TcpListener,

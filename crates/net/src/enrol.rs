@@ -101,7 +101,8 @@ fn check_cluster(path: &Path, file: &PeersFile, expected: ClusterId) -> Result<(
     }
 }
 
-/// Checks whether an existing file would make [`trust_scheduler`] fail. Nothing is written.
+/// Checks that the peers file, if it exists, is readable and belongs to `cluster`, so that [`trust_scheduler`] will not
+/// fail on it. Nothing is written.
 pub fn check_peers_file_cluster(path: &Path, cluster: ClusterId) -> Result<(), EnrolError> {
     match PeersFile::open(path) {
         Err(PeersFileError::Missing(_)) => Ok(()),
@@ -109,7 +110,7 @@ pub fn check_peers_file_cluster(path: &Path, cluster: ClusterId) -> Result<(), E
     }
 }
 
-/// Adds a line for a key, unless the key is already listed with this role and name.
+/// Adds a key to the peers file, unless it is already listed with this role and name.
 ///
 /// # Errors
 /// When the key or the name is taken, or the file cannot be replaced.

@@ -12,10 +12,10 @@ pub const FRAME_BYTES_MAX: usize = 257 << 20;
 /// Size of a frame's length and kind, in bytes.
 pub const FRAME_HEADER_BYTES: usize = 5;
 
-/// Kinds from this number on are reserved for this crate.
+/// Frame kinds from this number on are reserved for this crate's own messages.
 pub const FIRST_RESERVED_KIND: u8 = 0xf0;
 
-/// How a session classifies the other side.
+/// The role of a connection's peer, which decides the kinds of frames that it may send.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum FrameSender {
@@ -75,7 +75,7 @@ impl FrameSenderSet {
     }
 }
 
-/// One kind of frame that is accepted.
+/// The rule for one kind of frame: who may send it, and how long its body may be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FrameRule {
     pub kind: u8,
@@ -119,7 +119,7 @@ pub struct FrameRules {
 }
 
 impl FrameRules {
-    /// Checks a table.
+    /// Builds the lookup table from a list of frame rules, and checks that they are consistent.
     ///
     /// # Errors
     /// [`FrameRuleError`] for a repeated kind, one reserved for this crate, or a limit above that of all frames.
@@ -162,7 +162,7 @@ pub struct FrameReader {
     start: usize,
 }
 
-/// The head of the first frame in a [`FrameReader`].
+/// The header of the first frame in a [`FrameReader`]: its kind and length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FrameHeader {
     pub kind: u8,
@@ -185,7 +185,8 @@ impl FrameReader {
         &mut self.bytes[at..]
     }
 
-    /// Reports that `filled` bytes of the last buffer, which had `room` bytes, were read.
+    /// Records that `filled` bytes were read into the buffer from [`FrameReader::spare_capacity`], which had `room`
+    /// bytes.
     pub(crate) fn commit_read(&mut self, room: usize, filled: usize) {
         let unused = room.saturating_sub(filled);
         self.bytes.truncate(self.bytes.len().saturating_sub(unused));
@@ -229,7 +230,7 @@ impl FrameReader {
         Ok(Some(FrameHeader { kind: *kind, body_bytes: len - 1, is_complete: rest.len() >= len as usize }))
     }
 
-    /// Consumes the frame of a head that is whole, and returns its body.
+    /// Consumes the frame that `head` describes, which must be complete, and returns its body.
     #[must_use]
     pub fn take(&mut self, head: FrameHeader) -> &[u8] {
         let at = (self.start + FRAME_HEADER_BYTES).min(self.bytes.len());

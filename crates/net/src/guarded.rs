@@ -54,7 +54,7 @@ pub(crate) enum FileSecrecy {
     Public,
 }
 
-/// A file and its directory, both checked.
+/// A key, peers or tokens file, whose owner and mode, and those of its directory, are checked before it is trusted.
 #[derive(Clone, Debug)]
 pub(crate) struct GuardedFile {
     dir: OpenDir,
@@ -168,11 +168,11 @@ impl GuardedFile {
     }
 }
 
-/// Identifies a version of a file.
+/// Identifies a version of a file by its device, inode, change time and length.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FileVersionStamp([u64; 5]);
 
-/// A held lock; released when dropped.
+/// The held lock for editing a guarded file; released when dropped.
 #[derive(Debug)]
 pub(crate) struct EditLock(#[allow(dead_code)] Flock<File>);
 

@@ -5,7 +5,7 @@ use jiff::SignedDuration;
 use jiff::civil::DateTime;
 use std::fmt;
 
-/// A civil time, because jiff's timestamps end a day before the year 9999 does.
+/// The Unix epoch as a civil time. Not a jiff timestamp, because those end a day before the year 9999 does.
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// The end of the year 9999, the last with four digits.
 const END_OF_YEAR_9999_S: u64 = 253_402_300_799;
@@ -28,7 +28,7 @@ impl UnixSeconds {
         Self(self.0.saturating_add(seconds).min(END_OF_YEAR_9999_S))
     }
 
-    /// Reads `2027-01-31T12:00:00Z`: this form, a date that exists, not before 1970.
+    /// Parses a time of exactly the form `2027-01-31T12:00:00Z`; the date must exist and not be before 1970.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let time: DateTime = text.strip_suffix('Z')?.parse().ok()?;

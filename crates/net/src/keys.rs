@@ -54,14 +54,14 @@ impl KeyPair {
         Self::from_seed(Zeroizing::new(random()?)).ok_or(RandomSourceError)
     }
 
-    /// From its 32 secret bytes; `None` if they are not a valid key.
+    /// Builds a key pair from its 32 secret bytes; `None` if they are not a valid key.
     pub(crate) fn from_seed(seed: Zeroizing<[u8; 32]>) -> Option<Self> {
         let pair = Ed25519KeyPair::from_seed_unchecked(&*seed).ok()?;
         Some(Self { seed, pair })
     }
 
-    /// Reads a key file: a regular file, of mode 0600 or less, with one name, of this user or root, in a directory that
-    /// only its owner may change.
+    /// Reads a key file. It must be a regular file of mode 0600 or less, with one hard link, owned by this user or
+    /// root, in a directory that only its owner may change.
     ///
     /// # Errors
     /// When the file is missing, fails these checks, or does not contain a key.
@@ -84,7 +84,7 @@ impl KeyPair {
         Ok(GuardedFile::open_parent(path)?.create(0o600, self.secret_line().as_bytes())?)
     }
 
-    /// The contents of the key file.
+    /// Formats the secret key as the single line of a key file.
     #[must_use]
     pub fn secret_line(&self) -> Zeroizing<String> {
         // Allocated in full, so that growing leaves no copy of the secret in memory.
@@ -115,19 +115,19 @@ impl KeyPair {
         KeyFingerprint::from_spki(&self.spki())
     }
 
-    /// The public half, 32 bytes.
+    /// The public key, 32 bytes.
     pub(crate) fn public(&self) -> [u8; 32] {
         let mut out = [0; 32];
         out.copy_from_slice(&self.pair.public_key().as_ref()[..32]);
         out
     }
 
-    /// The public half in DER.
+    /// The public key in DER (SubjectPublicKeyInfo).
     pub(crate) fn spki(&self) -> [u8; SPKI_BYTES] {
         spki(&self.public())
     }
 
-    /// The secret half in DER, for the TLS library, which wipes its copy.
+    /// The secret key in DER (PKCS #8), for the TLS library, which wipes its copy.
     pub(crate) fn pkcs8(&self) -> Vec<u8> {
         let mut der = Vec::with_capacity(PKCS8_PREFIX.len() + self.seed.len());
         der.extend_from_slice(&PKCS8_PREFIX);

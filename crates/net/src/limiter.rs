@@ -54,7 +54,7 @@ struct ConnectionCounts {
     by_user: BTreeMap<(IpAddr, String), usize>,
 }
 
-/// Counts connections. Clones share the counts.
+/// Counts a daemon's open connections and enforces their limits. Clones share the counts.
 #[derive(Clone, Default, Debug)]
 pub struct ConnectionLimiter(Arc<Mutex<ConnectionCounts>>);
 
@@ -171,7 +171,7 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// The address for which connections are counted: for IPv6 the whole /64 of a host.
+/// The address under which a connection from `from` counts towards the limits: for IPv6 the whole /64 of a host.
 fn counting_address(from: IpAddr) -> IpAddr {
     match from.to_canonical() {
         IpAddr::V6(v6) => IpAddr::V6((u128::from(v6) >> 64 << 64).into()),

@@ -17,14 +17,15 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use thiserror::Error;
 
-/// The longest path of a socket, in bytes: the kernel's 107, less the suffix of the temporary name.
+/// Length limit of a Unix socket's path, in bytes: the kernel's 107, less the suffix of the temporary name under which
+/// it is first bound.
 pub const SOCKET_PATH_BYTES_MAX: usize = 107 - TEMP_SUFFIX.len();
 
 const TEMP_SUFFIX: &str = ".new";
 const LOCK_SUFFIX: &str = ".lock";
 const LISTEN_BACKLOG: i32 = 1024;
 
-/// The kernel's placeholder for users without a number in this user namespace.
+/// The uid that the kernel reports for users who have no uid in this user namespace.
 const OVERFLOW_UID: u32 = 65_534;
 
 /// Credentials of the process at the other end when it connected (or began to listen), from the kernel.
@@ -60,7 +61,8 @@ impl LocalSocketPolicy {
         }
     }
 
-    /// The socket's mode: if only this process's user may connect, it keeps the others out already.
+    /// The file mode of the socket: 0600 if only this process's user may connect, so that the kernel already keeps the
+    /// others out.
     fn mode(&self) -> Mode {
         match self {
             Self::Own => Mode::from_bits_truncate(0o600),
@@ -69,7 +71,7 @@ impl LocalSocketPolicy {
     }
 }
 
-/// Why there is no local connection.
+/// Why listening at, or connecting to, a Unix socket failed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum LocalSocketError {
     /// The socket's path is too long for the kernel.
@@ -159,7 +161,7 @@ impl LocalListener {
         Ok(Self { listener: UnixListener::from(fd), policy, path, inode, _lock: lock })
     }
 
-    /// Takes a connection, non-blocking; `None` when none waits.
+    /// Accepts a connection without blocking, and returns it with the peer's credentials; `None` if none waits.
     ///
     /// # Errors
     /// [`LocalSocketError::User`] for a user who may not connect; that connection is closed, so keep accepting. Other

@@ -43,7 +43,7 @@ impl fmt::Debug for PeerName {
     }
 }
 
-/// The purpose of a key. A key has one role; a process with two roles has two keys.
+/// The role for which a key is trusted in the cluster. A key has one role; a process with two roles has two keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 #[repr(u8)]
 pub enum PeerRole {
@@ -58,7 +58,7 @@ pub enum PeerRole {
 impl PeerRole {
     pub const ALL: [Self; 4] = [Self::Scheduler, Self::Node, Self::Client, Self::Submit];
 
-    /// The word used in files and messages.
+    /// The role's name, as written in the peers file and in messages.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

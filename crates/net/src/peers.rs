@@ -21,7 +21,8 @@ use thiserror::Error;
 /// The longest peers file that is read, in bytes: some 30,000 entries.
 pub const PEERS_BYTES_MAX: u64 = 4 << 20;
 
-/// The owner of a key. Built from a line of the peers file, never from what the other side claims.
+/// A member of the cluster, identified by its key. Built from a line of the peers file, never from what the other side
+/// claims.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TrustedPeer {
     pub fingerprint: KeyFingerprint,
@@ -111,7 +112,7 @@ pub struct TrustedPeers {
 }
 
 impl TrustedPeers {
-    /// A cluster without trusted keys.
+    /// Creates an empty list of trusted keys for a cluster.
     #[must_use]
     pub fn new(cluster: ClusterId) -> Self {
         Self { cluster, by_key: BTreeMap::new() }
@@ -253,7 +254,7 @@ pub struct PeersFile {
 }
 
 impl PeersFile {
-    /// Creates the file of a new cluster, without trusted keys. Mode 0644: it contains no secret.
+    /// Creates the peers file of a new cluster, without trusted keys. Mode 0644: it contains no secret.
     ///
     /// # Errors
     /// When the file exists already, or cannot be created.
@@ -275,7 +276,7 @@ impl PeersFile {
         Ok(Self { file, stamp, peers: Arc::new(peers) })
     }
 
-    /// The contents as last read; cheap to clone, for the sessions to hold.
+    /// The trusted peers as last read from the file; cheap to clone, for sessions to hold.
     #[must_use]
     pub fn peers(&self) -> Arc<TrustedPeers> {
         Arc::clone(&self.peers)
@@ -295,7 +296,7 @@ impl PeersFile {
         Ok(changed)
     }
 
-    /// Adds a line, durably.
+    /// Adds a peer's line to the peers file, durably.
     ///
     /// # Errors
     /// When its key or name is taken, or the file cannot be read or replaced.
@@ -308,7 +309,7 @@ impl PeersFile {
         })
     }
 
-    /// Removes the line of a key, durably, and returns its peer.
+    /// Removes a key's line from the peers file, durably, and returns its peer.
     ///
     /// # Errors
     /// When there is no such line, or the file cannot be read or replaced.

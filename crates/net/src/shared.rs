@@ -27,8 +27,8 @@ impl ReplicatedTextFile {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// The text, if the file was replaced since the last call. A file that the scheduler would refuse is left out;
-    /// the scheduler reports it.
+    /// Returns the file's text if it was replaced since the last call. A peers file that does not parse is not
+    /// returned; the scheduler reports it.
     pub fn read_if_changed(&mut self) -> Option<String> {
         let stamp = self.file.stamp().ok().filter(|stamp| Some(*stamp) != self.stamp)?;
         let text = self.read().ok()?;
@@ -38,7 +38,8 @@ impl ReplicatedTextFile {
         is_valid.then_some(text)
     }
 
-    /// Replaces the text durably. An empty one removes the file.
+    /// Replaces the file's text with the result of `change`, durably and under its lock. An empty text removes the
+    /// file.
     pub fn edit(&self, change: impl FnOnce(&str) -> String) -> Result<(), UntrustedFileError> {
         let _lock = self.file.lock()?;
         let old = self.read()?;

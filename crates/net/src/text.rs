@@ -4,7 +4,7 @@ use dc_sys::files::escaped;
 use std::path::PathBuf;
 use thiserror::Error;
 
-/// A malformed line.
+/// A malformed line in the peers file or the tokens file, with its position.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 #[error("{}:{line}:{column}: {what}", escaped(.path))]
 pub struct TextParseError {
@@ -23,10 +23,10 @@ pub(crate) struct ParsedWord<'a> {
     pub(crate) column: usize,
 }
 
-/// A column, and what is wrong there; the caller adds file and line.
+/// A parse error within a line: the column, and what is wrong there. The caller adds file and line.
 pub(crate) type ColumnError = (usize, String);
 
-/// The words of a line, without comments.
+/// Splits a line into its words; a comment line has none.
 pub(crate) fn words(line: &str) -> Vec<ParsedWord<'_>> {
     if line.trim_start_matches(' ').starts_with('#') {
         return Vec::new();
@@ -76,7 +76,7 @@ pub(crate) fn for_each_line(
     Ok(())
 }
 
-/// Parses the `key=value` words after the fixed ones: each key at most once, and in this order.
+/// Parses the optional `key=value` words at the end of a line: each of `keys` at most once, and in that order.
 pub(crate) fn parse_options<'a, const N: usize>(
     words: &[ParsedWord<'a>],
     keys: [&str; N],

@@ -24,13 +24,13 @@ use rustls::{
 };
 use std::sync::{Arc, OnceLock};
 
-/// The protocol's name in TLS: a connection meant for another service with the same key fails.
+/// The ALPN name of dc's protocol: with it, a connection meant for another service with the same key fails.
 pub(crate) const ALPN: &[u8] = b"dc-link/1";
 
 /// A server name that the TLS library requires; never sent or checked.
 const DUMMY_SERVER_NAME: &str = "dc.invalid";
 
-/// Which keys a side accepts.
+/// The rule for which peer keys a TLS handshake accepts.
 #[derive(Clone, Debug)]
 pub struct KeyAdmission {
     keys: AdmittedKeys,
@@ -48,20 +48,20 @@ enum AdmittedKeys {
 }
 
 impl KeyAdmission {
-    /// Keys of the peers file that have one of these roles.
+    /// Accepts the keys of the peers file that have one of these roles.
     #[must_use]
     pub fn from_peers(peers: Arc<TrustedPeers>, roles: &[PeerRole]) -> Self {
         Self { keys: AdmittedKeys::Listed(peers, roles.to_vec()), allows_joiners: false }
     }
 
-    /// Only this key, as one of this role, whatever the peers file says: for a peer whose key was given by
-    /// the scheduler or a join token.
+    /// Accepts only this key, in this role, whatever the peers file says: for a peer whose key was given by the
+    /// scheduler or a join token.
     #[must_use]
     pub fn only(role: PeerRole, fingerprint: KeyFingerprint) -> Self {
         Self { keys: AdmittedKeys::Only(role, fingerprint), allows_joiners: false }
     }
 
-    /// Any key, as one of this role: for connecting to a relay, which needs no trust.
+    /// Accepts any key, and treats it as having this role: for connecting to a relay, which needs no trust.
     #[must_use]
     pub fn any(role: PeerRole) -> Self {
         Self { keys: AdmittedKeys::Any(role), allows_joiners: false }
@@ -75,7 +75,8 @@ impl KeyAdmission {
         self
     }
 
-    /// Decides on a key. The only input from the other side is the key that it proves.
+    /// Decides whether the peer's key `found` is accepted. The only input from the other side is the key that it
+    /// proves.
     fn decide(
         &self,
         own: KeyFingerprint,
@@ -110,15 +111,15 @@ impl KeyAdmission {
     }
 }
 
-/// The owner of a key. Valid only once the handshake has ended, which proves that the other side has the
-/// secret half.
+/// Who is behind the peer's TLS key: a cluster member or a joiner. Valid only once the handshake has ended, which
+/// proves that the other side has the secret key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum AuthenticatedKey {
     Peer(TrustedPeer),
     Joiner(KeyFingerprint),
 }
 
-/// The verifier's decision on one connection.
+/// The TLS verifier's decision on the peer's key, shared with the session of that connection.
 pub(crate) type SharedKeyVerdict = Arc<OnceLock<Result<AuthenticatedKey, KeyRejection>>>;
 
 /// This process's TLS configuration: its key, ready for any number of connections.
@@ -200,7 +201,7 @@ impl TlsEndpoint {
     }
 }
 
-/// Verifies the other side of one connection.
+/// The TLS certificate verifier for one connection: checks the peer's raw public key against a [`KeyAdmission`].
 #[derive(Debug)]
 struct PinnedKeyVerifier {
     admission: KeyAdmission,

@@ -13,7 +13,8 @@ use thiserror::Error;
 
 /// Limit of frames received while sending: no correct peer sends that many without waiting for an answer.
 const READ_AHEAD_MAX: usize = 64;
-/// Keepalive kinds of the dialling and of the accepting side, the same as for streams.
+/// The frame kinds of keepalives from the dialling and from the accepting side; the same as on connections for a job's
+/// streams.
 pub(crate) const KEEP_ALIVE_KINDS: [u8; 2] = [0x8f, 0x9f];
 
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -39,7 +40,7 @@ pub enum BlockingConnError {
 pub trait TransferMessage: Sized {
     fn kind_and_body(&self) -> (u8, Vec<u8>);
     fn read(kind: u8, body: &[u8]) -> Result<Self, DecodeError>;
-    /// The content, if this is a piece of a file.
+    /// Returns the message's data if it is a chunk of a file.
     fn into_piece(self) -> Option<Vec<u8>>;
 }
 
@@ -67,7 +68,7 @@ impl TransferMessage for DataReply {
     }
 }
 
-/// A descriptor with the events to wait for, or none.
+/// A file descriptor with the poll events to wait for; `None` if there is nothing to wait for.
 pub type AwaitedFd<'a> = Option<(BorrowedFd<'a>, PollFlags)>;
 
 pub struct BlockingConn<'a> {
@@ -80,12 +81,12 @@ pub struct BlockingConn<'a> {
 }
 
 impl<'a> BlockingConn<'a> {
-    /// The dialling side; waits for the handshake.
+    /// Wraps a connection that this side has dialled; waits for the handshake.
     pub fn dialled(conn: &'a mut LinkConn, within_ns: u64) -> Result<Self, BlockingConnError> {
         Self::await_handshake(conn, KEEP_ALIVE_KINDS[0], within_ns)
     }
 
-    /// The accepting side of a new connection; waits for the handshake.
+    /// Wraps a connection that this side has just accepted; waits for the handshake.
     pub fn accepting(conn: &'a mut LinkConn, within_ns: u64) -> Result<Self, BlockingConnError> {
         Self::await_handshake(conn, KEEP_ALIVE_KINDS[1], within_ns)
     }
@@ -112,7 +113,7 @@ impl<'a> BlockingConn<'a> {
         Ok(line)
     }
 
-    /// The accepting side after the handshake; `first` is the first frame received.
+    /// Wraps an accepted connection whose handshake is complete; `first` is the first frame received.
     pub fn accepted(conn: &'a mut LinkConn, first: (u8, Vec<u8>)) -> Self {
         let last_sent_ns = clock::boottime_ns();
         Self {
@@ -142,7 +143,7 @@ impl<'a> BlockingConn<'a> {
         Ok(self.conn.on_writable(now)?)
     }
 
-    /// Receives exactly `bytes` bytes in pieces, with a timeout for each piece.
+    /// Receives exactly `bytes` bytes of a file in chunks and passes each to `take`, with a timeout for each chunk.
     pub fn receive_pieces<M: TransferMessage>(
         &mut self,
         bytes: u64,
@@ -194,7 +195,7 @@ impl<'a> BlockingConn<'a> {
         self.wait_and_do_io(now.saturating_add(within_ns), others)
     }
 
-    /// The descriptor and events to wait for while another connection is polled.
+    /// This connection's descriptor and poll events, to wait for while another connection is polled.
     #[must_use]
     pub fn awaited(&self) -> AwaitedFd<'_> {
         let mut flags = PollFlags::empty();

@@ -50,7 +50,7 @@ pub enum NodeDialTarget {
     Local(PathBuf, Vec<u32>),
 }
 
-/// Why a stream could not be opened, or has ended.
+/// Why a connection for a job's output and input on a node could not be opened, or has ended.
 #[derive(Debug, Error)]
 pub enum JobStreamError {
     #[error(transparent)]
@@ -102,13 +102,13 @@ pub enum JobStreamEvent {
     WantInput(FromStarter),
     /// The job has ended and the node has no more output. This answers [`JobStreamClient::job_ended`].
     Exhausted,
-    /// Another command has attached to the job and gets its output until it disconnects.
+    /// Another client command has attached to the job and gets its output until it disconnects.
     AttachedElsewhere,
     /// Streams that were fetched to their end over other connections. Precedes [`JobStreamEvent::Exhausted`].
     Fetched(Vec<StreamEnd>),
 }
 
-/// A job's streams on one node.
+/// A client connection that receives a job's output from one node, and sends its standard input there.
 pub struct JobStreamClient {
     conn: LinkConn,
     job: JobUuid,
@@ -122,7 +122,8 @@ pub struct JobStreamClient {
 }
 
 impl JobStreamClient {
-    /// Starts connecting; blocks only for a relay. `have`: end of the output taken on an earlier connection.
+    /// Starts connecting to a job's streams on a node; blocks only for a relay. `consumed_until`: the end of the output
+    /// taken on an earlier connection.
     pub fn dial(
         node: &NodeDialTarget,
         job: JobUuid,
@@ -275,7 +276,7 @@ impl JobStreamClient {
         }
     }
 
-    /// End of the output taken so far: pass it to the next connection.
+    /// The position up to which the job's output has been consumed: pass it to the next connection.
     #[must_use]
     pub fn consumed_until(&self) -> Option<OutputPosition> {
         self.consumed_until

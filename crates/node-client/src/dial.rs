@@ -31,7 +31,7 @@ pub enum NodeDialError {
     Rules(#[from] FrameRuleError),
 }
 
-/// Starts connecting; blocks only for a relay.
+/// Starts connecting to a node's peer port; blocks only if a relay is used.
 pub fn dial(node: &NodeDialTarget) -> Result<LinkConn, NodeDialError> {
     let kinds: Vec<MessageKindSpec> = TO_PEER.iter().chain(TO_DATA).copied().collect();
     dial_with_kinds(node, &kinds)

@@ -11,11 +11,11 @@ use nix::poll::{PollFd, PollFlags};
 use std::os::fd::AsFd;
 
 const PIECE_BYTES: usize = 64 << 10;
-/// Queue overhead of a piece, besides its bytes.
+/// Bytes counted against the flow-control window for each chunk, besides its data.
 const OVERHEAD_BYTES: usize = 16;
-/// Each `Written` acknowledges this much.
+/// How many bytes each `Written` message acknowledges.
 const ACK_STEP_BYTES: usize = 32 << 10;
-/// The flow-control window. With one more piece it stays below half of a connection's queue.
+/// The flow-control window, in bytes. With one more chunk it stays below half of a connection's send queue.
 const WINDOW_BYTES: usize = 384 << 10;
 
 pub struct DuplexByteStream {
@@ -32,7 +32,7 @@ pub struct DuplexByteStream {
 }
 
 impl DuplexByteStream {
-    /// Takes over a connection that is up.
+    /// Creates a two-way byte stream over a connection whose handshake is complete.
     #[must_use]
     pub fn new(conn: LinkConn, is_dialler: bool, has_idle_timeout: bool) -> Self {
         let (unsent, last_sent_ns) = (Vec::new(), clock::boottime_ns());
@@ -55,7 +55,7 @@ impl DuplexByteStream {
         PollFd::new(self.conn.as_fd(), flags)
     }
 
-    /// Passes on what has arrived. Call it when the socket is ready.
+    /// Reads from the socket and passes the received bytes to `take`. Call it when the socket is ready.
     pub fn receive(&mut self, mut take: impl FnMut(&[u8])) -> Result<(), BlockingConnError> {
         self.conn.on_readable(clock::boottime_ns())?;
         while let Some(event) = self.conn.next_event()? {
@@ -126,7 +126,7 @@ impl DuplexByteStream {
     }
 }
 
-/// A piece, or `None` for an acknowledgement.
+/// Decodes a frame of the byte stream: its data, or `None` for an acknowledgement.
 fn decode(is_dialler: bool, kind: u8, body: &[u8]) -> Result<Option<Vec<u8>>, BlockingConnError> {
     let other = || Err(DecodeError::Invalid("message in a stream").into());
     if !is_dialler {

@@ -16,7 +16,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
-/// Limit of simultaneous connections.
+/// Limit of nodes from which results are fetched at the same time.
 pub const CONNECTIONS_MAX: usize = 16;
 /// Amount of results requested at once, in bytes: enough to hide a round trip, little enough to repeat.
 const BATCH_BYTES: u64 = 64 << 20;
@@ -130,7 +130,7 @@ struct NodeResultFetcher<'a> {
     answers: &'a Sender<ResultFetchReport>,
 }
 
-/// Why fetching over a connection stopped.
+/// Why fetching results over one connection stopped.
 enum FetchInterruption {
     Connection(BlockingConnError),
     /// A local error: ends the whole fetch.
@@ -190,7 +190,7 @@ impl NodeResultFetcher<'_> {
         }
     }
 
-    /// Skips results that are already here.
+    /// Reports the results that are already stored locally as fetched, and drops them from the wanted list.
     fn skip_present_results(&mut self) {
         let (into, answers) = (self.into, self.answers);
         self.wanted.retain(|one| {
@@ -204,7 +204,7 @@ impl NodeResultFetcher<'_> {
         });
     }
 
-    /// Fetches over one connection until all is done or it fails.
+    /// Fetches the wanted results from a node over one connection, until all are done or it fails.
     fn fetch_over_connection(
         &mut self,
         node: &NodeDialTarget,
@@ -328,7 +328,7 @@ impl NodeResultFetcher<'_> {
         }
     }
 
-    /// A result is complete: stores it if it matches the journal, otherwise requests it once more.
+    /// Handles a completely received result: stores it if it matches the journal, otherwise requests it once more.
     fn finish_result(
         &mut self,
         writer: ResultWriter,

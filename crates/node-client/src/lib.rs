@@ -27,7 +27,8 @@ const OUTBOX_BYTES_MAX: usize = 1 << 20;
 const IDLE_TIMEOUT_NS: u64 = 60_000_000_000;
 pub const KEEP_ALIVE_INTERVAL_NS: u64 = IDLE_TIMEOUT_NS / 3;
 
-/// Link settings for one side of a connection.
+/// Builds the session settings for one side of a connection to a node's peer port: it accepts the message `kinds` from
+/// the senders in `from`.
 pub fn peer_port_settings(
     from: FrameSenderSet,
     kinds: &[MessageKindSpec],
@@ -43,8 +44,8 @@ pub fn peer_port_settings(
     Ok(peer_port_settings)
 }
 
-/// Who may dial a peer port.
+/// The kinds of peers that may dial a node's peer port.
 pub const PEER_PORT_CLIENTS: FrameSenderSet =
     FrameSenderSet::new(&[FrameSender::Client, FrameSender::Submit, FrameSender::Node, FrameSender::Local]);
-/// The peer that must answer at the address.
+/// The kinds of peers that may answer at a peer port's address: a node, or a local process.
 pub const PEER_PORT_SERVERS: FrameSenderSet = FrameSenderSet::new(&[FrameSender::Node, FrameSender::Local]);

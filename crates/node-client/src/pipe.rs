@@ -10,18 +10,18 @@ use std::os::fd::{AsFd, OwnedFd};
 
 const PIECE_BYTES: usize = 64 << 10;
 
-/// The end of a forwarded stream that is read. Closed at end of file.
+/// The local descriptor from which a forwarded standard stream is read. Closed at end of file.
 #[derive(Debug)]
 pub struct PipeReadEnd(pub Option<OwnedFd>);
 
 impl PipeReadEnd {
-    /// The descriptor to wait for. `is_free` means that no piece is in flight.
+    /// The descriptor to poll for reading, if `is_free`: no chunk of this stream is in flight.
     #[must_use]
     pub fn awaited(&self, is_free: bool) -> AwaitedFd<'_> {
         self.0.as_ref().filter(|_| is_free).map(|fd| (fd.as_fd(), PollFlags::POLLIN))
     }
 
-    /// The next piece, once the descriptor is ready. The last one is empty.
+    /// Reads the stream's next chunk, once the descriptor is ready. An empty chunk marks the end of file.
     pub fn read(&mut self) -> Option<Vec<u8>> {
         let mut piece = vec![0; PIECE_BYTES];
         let count = match read(self.0.as_ref()?, &mut piece) {
@@ -36,7 +36,7 @@ impl PipeReadEnd {
     }
 }
 
-/// The end of a forwarded stream that is written.
+/// The local descriptor to which a forwarded standard stream is written, with the chunk being written.
 #[derive(Debug)]
 pub struct PipeWriteEnd {
     fd: Option<OwnedFd>,
@@ -50,7 +50,7 @@ impl PipeWriteEnd {
         Self { fd, piece: Vec::new(), written: 0 }
     }
 
-    /// Takes the next piece; an empty one closes the descriptor.
+    /// Sets the next chunk to write; an empty one closes the descriptor.
     pub fn put(&mut self, piece: Vec<u8>) {
         if piece.is_empty() {
             self.fd = None;

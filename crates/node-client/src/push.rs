@@ -22,7 +22,7 @@ pub struct FileContentId {
     pub bytes: u64,
 }
 
-/// Why no node has the file.
+/// Why a file could not be broadcast to any node.
 #[derive(Debug, Error)]
 pub enum BroadcastError {
     #[error(transparent)]

@@ -22,7 +22,7 @@ use thiserror::Error;
 const DIRECT_TIMEOUT_NS: u64 = 1_500_000_000;
 /// Timeout of a connection through the relay, in ns: the relay itself takes up to 5 s to connect to the node.
 const RELAY_TIMEOUT_NS: u64 = 12_000_000_000;
-/// How long the relay is tried first after only it could reach a node, in ns.
+/// How long the relay is tried before a direct connection, after a node was reachable only through it, in ns.
 const PREFER_RELAY_NS: u64 = 60_000_000_000;
 
 #[derive(Debug, Error)]
@@ -53,7 +53,8 @@ pub struct NodeUnreachableError {
     relay: Box<RelayDialError>,
 }
 
-/// A relay, and whether it is needed. Shared by everything that dials nodes.
+/// Connects to nodes directly or through a relay, and remembers whether the relay is needed. Shared by everything that
+/// dials nodes.
 pub struct RelayDialer {
     at: String,
     endpoint: TlsEndpoint,

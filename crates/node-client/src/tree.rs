@@ -14,11 +14,11 @@ use std::time::Duration;
 pub const FAN_OUT: usize = 3;
 /// Timeout for a node to answer, in ns; then the next one takes its place.
 const HANDSHAKE_TIMEOUT_NS: u64 = 5_000_000_000;
-/// Timeout for all nodes below to receive the file after the last piece was sent, in ns. Keepalives are sent
-/// meanwhile.
+/// Timeout for all nodes further down the broadcast tree to receive the file after its last chunk was sent, in ns.
+/// Keepalives are sent meanwhile.
 const SUBTREE_TIMEOUT_NS: u64 = 3_600_000_000_000;
 
-/// How much of a file has arrived.
+/// How many bytes of a broadcast file have arrived, shared with the threads that forward it.
 #[derive(Clone, Debug, Default)]
 pub struct FileReceiveProgress(Arc<(Mutex<FileReceiveState>, Condvar)>);
 
@@ -29,7 +29,7 @@ struct FileReceiveState {
 }
 
 impl FileReceiveProgress {
-    /// Progress of a file that is complete.
+    /// Creates the progress of a broadcast file that has arrived completely.
     pub fn complete(bytes: u64) -> Self {
         let progress = Self::default();
         progress.set(bytes);
@@ -67,13 +67,14 @@ pub struct ForwardedFile {
     pub progress: FileReceiveProgress,
 }
 
-/// Splits the nodes below into branches.
+/// Splits the nodes that are still to get a broadcast file into at most [`FAN_OUT`] branches.
 pub fn branches(below: &[NodeAddress]) -> Vec<Vec<NodeAddress>> {
     let len = below.len().div_ceil(FAN_OUT).max(1);
     below.chunks(len).map(<[_]>::to_vec).collect()
 }
 
-/// Sends the file to a branch, and returns the nodes that failed, with reasons. `at` resolves how to dial a node.
+/// Sends a broadcast file to the first node of `branch` that answers, which forwards it to the rest. Returns the nodes
+/// that failed, with reasons. `at` resolves how to dial a node.
 pub fn send_to_branch(
     upload: &ForwardedFile,
     at: impl Fn(&NodeAddress) -> Option<NodeDialTarget>,
@@ -108,7 +109,8 @@ fn send_to_branch_head(
     Ok(failed)
 }
 
-/// Sends the file over a connection.
+/// Sends a broadcast file to a connected node, which forwards it to the nodes in `below`. Returns the nodes that
+/// failed, with reasons.
 pub fn send_over_connection(
     line: &mut BlockingConn<'_>,
     upload: &ForwardedFile,
@@ -150,7 +152,7 @@ fn send(line: &mut BlockingConn<'_>, upload: &ForwardedFile) -> Result<(), Block
     Ok(())
 }
 
-/// Cuts a reason to the longest that a message may carry.
+/// Truncates an error text to the length that a protocol message may carry.
 pub fn truncate_reason(mut why: String) -> String {
     let mut end = why.len().min(1000);
     while !why.is_char_boundary(end) {

@@ -23,15 +23,16 @@ use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 use tracing::{debug, warn};
 
-/// Environment variable for a job's commands: the schedulers' addresses, separated by commas, then a blank and the path
-/// of the proxy's socket.
+/// The environment variable that points client commands inside a job to the enrolment proxy. It holds the schedulers'
+/// addresses, separated by commas, then a blank and the path of the proxy's socket.
 pub const VOUCH_VARIABLE: &str = "DC_VOUCH";
-/// The most connections at once: each has a thread, for some seconds.
+/// Limit of simultaneous connections to the enrolment proxy: each has a thread, for some seconds.
 const CONNECTIONS_MAX: usize = 64;
 const CONNECTIONS_PER_USER_MAX: usize = 4;
-/// Time for a command to send its request and read the reply, not counting the scheduler's time.
+/// How long a client may take to send its enrolment request and read the reply, not counting the scheduler's time, in
+/// ns.
 const CLIENT_TIMEOUT_NS: u64 = 5_000_000_000;
-/// A request is 200 bytes long.
+/// Size limit of an enrolment request's body, in bytes; a request is 200 bytes long.
 const BODY_BYTES_MAX: usize = 256;
 const STACK_BYTES: usize = 512 << 10;
 
@@ -43,7 +44,7 @@ pub struct EnrolmentProxy {
 }
 
 impl EnrolmentProxy {
-    /// Listens at a socket; an error is one line.
+    /// Opens the enrolment proxy's Unix socket; an error is a one-line message.
     pub fn open(
         socket: &Path,
         policy: LocalSocketPolicy,
@@ -65,7 +66,7 @@ impl EnrolmentProxy {
         self.listener.path()
     }
 
-    /// Waits for a command and starts its thread. Also returns when `wakeup` is readable.
+    /// Waits for a client's connection and starts a thread to serve it. Also returns when `wakeup` is readable.
     pub fn accept_once(&self, wakeup: Option<BorrowedFd<'_>>) -> Result<(), LocalSocketError> {
         let fds = wakeup.into_iter().chain([self.listener.as_fd()]);
         // An interrupted wait is no error: whatever is ready is handled.
@@ -129,7 +130,7 @@ impl Drop for EnrolmentPermit {
     }
 }
 
-/// Serves one command: forwards its request and returns the scheduler's reply.
+/// Serves one client of the enrolment proxy: forwards its request to the scheduler, and sends the reply back.
 fn serve(
     mut conn: LinkConn,
     who: UnixPeerCredentials,

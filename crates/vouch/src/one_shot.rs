@@ -16,7 +16,8 @@ use std::time::{Duration, Instant};
 /// How long the scheduler may take to greet, and to answer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The schedulers' addresses, and this side's files for TLS.
+/// A client that sends the scheduler single requests, each over a new connection. Holds the schedulers' addresses and
+/// this side's TLS files.
 pub struct OneShotSchedulerClient {
     pub addresses: Vec<ServiceEndpoint>,
     pub key: PathBuf,
@@ -28,11 +29,11 @@ fn text(error: impl std::fmt::Display) -> String {
 }
 
 impl OneShotSchedulerClient {
-    /// Returns the first reply to a request, which may be a refusal. With several schedulers the request is repeated
-    /// until a leader answers, so it must be idempotent.
+    /// Sends a request to the scheduler and returns its first reply, which may be a refusal. With several schedulers
+    /// the request is repeated until a leader answers, so it must be idempotent.
     ///
     /// # Errors
-    /// One line: why there is no answer.
+    /// A one-line message that says why there is no answer.
     pub fn request(&self, question: &FromClient) -> Result<ToClient, String> {
         self.request_within(question, dc_leader::LEADER_SEARCH_TIMEOUT)
     }
@@ -81,7 +82,7 @@ impl OneShotSchedulerClient {
 }
 
 enum OneShotRequestError {
-    /// Another leader may answer.
+    /// The connection was lost or the scheduler is silent; another leader may answer.
     Lost(String),
     Failed(String),
 }

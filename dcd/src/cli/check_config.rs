@@ -7,8 +7,8 @@ use dc_sys::files::escaped;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Prints the settings in the format of dc.toml; mistakes in the file are returned as an error that lists
-/// them.
+/// Prints this node's effective settings in the format of dc.toml; mistakes in the file are returned as an error that
+/// lists them.
 pub fn run(args: &NodeArgs, named: Option<PathBuf>, out: &mut dyn Write) -> Result<u8, CliError> {
     let args = NodeArgs { config: named, ..args.clone() };
     let config = args.load()?;

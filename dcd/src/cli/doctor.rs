@@ -10,7 +10,7 @@ use dcd::doctor::{self, DoctorFinding, DoctorHostFacts};
 use serde_json::json;
 use std::io::Write;
 
-/// Exit status if a requirement is not met.
+/// Exit status of `dcd doctor` if the host does not meet a requirement.
 const EXIT_UNFIT: u8 = 1;
 
 #[derive(clap::Args, Debug)]
@@ -47,7 +47,7 @@ pub fn run(args: &DcdDoctorArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     Ok(if is_fit { exit::OK } else { EXIT_UNFIT })
 }
 
-/// The findings as JSON; dcd(8) lists the fields.
+/// Formats the findings of `dcd doctor` as JSON; dcd(8) lists the fields.
 fn findings_json(
     name: &str,
     facts: &DoctorHostFacts,

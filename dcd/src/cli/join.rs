@@ -17,7 +17,7 @@ use std::io::{BufRead, Write};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-/// Length limit of a token, in bytes.
+/// Length limit of a join token read from standard input, in bytes.
 const TOKEN_BYTES_MAX: u64 = 1024;
 
 #[derive(clap::Args, Debug)]
@@ -35,7 +35,8 @@ pub struct DcdJoinArgs {
 
 struct JoinCredential {
     token: JoinToken,
-    /// True if the input was the public word of `dcsched trust`, not a secret token: the key is already trusted.
+    /// True if the input was the public cluster locator that `dcsched trust` prints, not a secret token: the key is
+    /// already trusted.
     is_word: bool,
 }
 

@@ -32,7 +32,8 @@ pub struct JoiningMember {
 }
 
 impl MemberArgs {
-    /// Determines the member. Root continues as the user who owns the key files.
+    /// Determines who joins the cluster (node, user or submit host) and where its key files are. If run as root, the
+    /// process continues as the user who owns those files.
     pub fn member(&self) -> Result<JoiningMember, CliError> {
         let config = self.node.load()?;
         let member = match (self.client, self.submit) {
@@ -77,7 +78,7 @@ impl MemberArgs {
 }
 
 impl JoiningMember {
-    /// The command that makes the scheduler trust this key, to be run on the scheduler's host.
+    /// The `dcsched trust` command line that makes the scheduler trust `key`, to be run on the scheduler's host.
     pub fn trust_command(&self, key: dc_net::KeyFingerprint) -> String {
         let owner =
             if self.role == PeerRole::Client { format!(" --owner {}", self.name) } else { String::new() };

@@ -19,7 +19,7 @@ use std::io::{self, BufWriter};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-/// The program's name in messages.
+/// The program's name, as it appears in error messages.
 const NAME: &str = "dcd";
 
 #[derive(Parser, Debug)]
@@ -65,7 +65,7 @@ enum DcdCommand {
     Ephemeral(ephemeral::DcdEphemeralArgs),
 }
 
-/// Parses the arguments, or returns the exit status.
+/// Parses dcd's command line, or returns the status to exit with.
 ///
 /// # Errors
 /// The exit status; all messages were already printed.
@@ -73,7 +73,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<DcdCli, ExitCod
     dc_cli::parse_args(NAME, args)
 }
 
-/// Runs the command and returns the exit status. Call it while there is only one thread.
+/// Runs the chosen dcd subcommand and returns the exit status. Call it while the process has only one thread.
 pub fn run(cli: DcdCli) -> ExitCode {
     let mut out = BufWriter::new(io::stdout());
     let ended = match cli.command {

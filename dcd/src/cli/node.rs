@@ -18,7 +18,7 @@ pub struct NodeArgs {
 }
 
 impl NodeArgs {
-    /// Reads the whole configuration.
+    /// Reads the whole of dc.toml, from `--config` or the default places.
     pub fn load(&self) -> Result<SiteConfig, CliError> {
         load(self.config.as_deref())
     }

@@ -50,7 +50,8 @@ pub fn run(args: &NodeArgs, typed: Option<&str>, is_json: bool, out: &mut dyn Wr
     Ok(exit::OK)
 }
 
-/// Selects the machine that a node's configuration names. Must be called while the process has only one thread.
+/// Selects where the hardware topology comes from: this host, or the synthetic machine that dc.toml describes. Must be
+/// called while the process has only one thread.
 pub fn source(topology: &TopologySetting) -> TopologySource {
     match topology {
         TopologySetting::Auto => prepare_hwloc_environment(),

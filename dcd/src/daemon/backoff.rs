@@ -1,10 +1,10 @@
 //! Delay before redialling: doubles with each attempt between two bounds, with jitter in its upper half so
 //! that a thousand nodes do not reconnect at the same moment.
 
-/// The first wait, in ns.
+/// Delay before the first redial of the scheduler, in ns.
 pub const FIRST_DELAY_NS: u64 = 100_000_000;
 
-/// The redial delays of one connection.
+/// Exponential backoff with jitter for redialling one connection.
 #[derive(Clone, Debug)]
 pub struct RedialBackoff {
     next_ns: u64,
@@ -14,7 +14,7 @@ pub struct RedialBackoff {
 }
 
 impl RedialBackoff {
-    /// `seed` should differ between nodes.
+    /// Creates a backoff whose delays grow up to `longest_ns`. `seed` should differ between nodes.
     #[must_use]
     pub fn new(seed: u64, longest_ns: u64) -> Self {
         Self {
@@ -25,7 +25,7 @@ impl RedialBackoff {
         }
     }
 
-    /// The next delay, in ns.
+    /// Returns the delay before the next redial, in ns, and doubles the bound for the one after.
     pub fn next_delay_ns(&mut self) -> u64 {
         // A long delay would let the lease end, and ranks die, although the scheduler is back.
         let upper_bound = self.next_ns.min(self.lease_ns / 10).max(FIRST_DELAY_NS);
@@ -48,7 +48,7 @@ impl RedialBackoff {
         self.lease_ns = lease_ns;
     }
 
-    /// The connection works: the next delay is the shortest again.
+    /// Resets the redial delay to the shortest, after a successful connection.
     pub fn on_success(&mut self) {
         self.next_ns = FIRST_DELAY_NS;
     }

@@ -23,29 +23,30 @@ pub(super) struct DeferredLaunches {
     last_fetch_number: u64,
     /// Resumed and preempted jobs: their checkpoints are fetched from other nodes even if no copies are made.
     pub resumed: BTreeSet<JobUuid>,
-    /// Attempts that have failed here: no other node has a newer checkpoint for the next one.
+    /// Attempts that failed on this node, by job. The attempt after such a one needs no fetch: no other node has a
+    /// newer checkpoint.
     failed_here: BTreeMap<JobUuid, BTreeSet<(SubtaskId, Attempt)>>,
 }
 
 #[derive(Debug)]
 struct DeferredOrderQueue {
-    /// The number of the fetch that the queue waits for.
+    /// Sequence number of the checkpoint fetch that these orders wait for.
     fetch_number: u64,
-    /// How many orders at the front of the queue this fetch is for.
+    /// How many orders at the front of the queue the running checkpoint fetch covers.
     covered_orders: usize,
     orders: VecDeque<ToStarter>,
     cancel_fetch: Arc<AtomicBool>,
 }
 
 impl DeferredLaunches {
-    /// Drops all waiting orders.
+    /// Drops all orders that wait for checkpoints, and cancels their fetches.
     pub fn clear(&mut self) {
         for (_, queue) in std::mem::take(&mut self.by_job) {
             queue.cancel_fetch.store(true, Ordering::Relaxed);
         }
     }
 
-    /// Drops the waiting orders of one job.
+    /// Drops one job's orders that wait for checkpoints, and cancels its fetch.
     pub fn drop_job(&mut self, job: JobUuid) {
         self.resumed.remove(&job);
         self.failed_here.remove(&job);
@@ -54,7 +55,7 @@ impl DeferredLaunches {
         }
     }
 
-    /// The launches in an order whose checkpoints may be on other nodes.
+    /// Returns the restarted attempts in a launch order whose checkpoints may be on other nodes.
     fn restarts_from_elsewhere(&mut self, job: JobUuid, order: &ToStarter) -> Vec<(SubtaskId, Attempt)> {
         let of = |launch: &AttemptLaunch| {
             (launch.attempt > Attempt(1)).then_some((launch.subtask, launch.attempt))
@@ -126,7 +127,7 @@ impl NodeSystem {
             .filter(|_| self.settings.checkpoint_storage == CheckpointStorage::Shared)
     }
 
-    /// The store of copies kept for other nodes.
+    /// The store of checkpoint and result copies that this node keeps for other nodes.
     pub(super) fn copy_store(&self) -> CopyStore {
         self.copies.store().clone()
     }
@@ -141,7 +142,8 @@ impl NodeSystem {
         }
     }
 
-    /// Returns orders that need no checkpoints from other nodes, and queues the others.
+    /// Returns `orders` if they can go to the starter at once; otherwise queues them until checkpoints have been
+    /// fetched from other nodes, and returns `None`.
     pub(super) fn await_checkpoints(
         &mut self,
         job: JobUuid,

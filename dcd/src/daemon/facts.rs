@@ -62,7 +62,7 @@ impl NodeHostFacts {
         self.incarnation
     }
 
-    /// Builds the registration, the first message to a scheduler.
+    /// Builds this node's registration message, the first message that it sends to a scheduler.
     #[must_use]
     pub fn registration(
         &self,
@@ -113,7 +113,7 @@ fn boot_id() -> Result<[u8; 16], BootIdError> {
     parse_uuid(&text).ok_or_else(|| BootIdError("it holds no number".to_owned()))
 }
 
-/// Parses 32 hexadecimal digits with hyphens.
+/// Parses a UUID: 32 hexadecimal digits with hyphens.
 pub fn parse_uuid(text: &str) -> Option<[u8; 16]> {
     let digits: Vec<u32> =
         text.trim_end().chars().filter(|c| *c != '-').map(|c| c.to_digit(16)).collect::<Option<_>>()?;

@@ -102,7 +102,8 @@ impl HookCommand {
     }
 }
 
-/// Empties the pipe, whose capacity depends on the host's page size, and keeps the last bytes.
+/// Reads all that waits in a hook's output pipe, whose capacity depends on the host's page size, and keeps only the
+/// last bytes in `tail`.
 fn read_tail(output: &mut PipeReader, tail: &mut Vec<u8>) -> io::Result<()> {
     let waiting = bytes_readable(&*output)?;
     output.take(waiting as u64).read_to_end(tail)?;

@@ -85,7 +85,7 @@ impl NodeSystem {
         })
     }
 
-    /// Runs the prolog outside the loop, and `open` if it succeeds.
+    /// Runs the job's prolog on a worker thread, and then calls `open` if the prolog succeeded.
     pub(super) fn after_prolog(
         &self,
         job: JobUuid,
@@ -145,7 +145,8 @@ impl NodeSystem {
     }
 }
 
-/// A job's variables for hooks, one per line. The job's user controls none of their values.
+/// Formats a job's environment variables for the prolog and epilog, one per line. The job's user controls none of their
+/// values.
 fn job_variables(id: u64, uid: u32) -> String {
     let user = User::from_uid(uid.into()).ok().flatten().map_or_else(|| uid.to_string(), |user| user.name);
     format!("DC_JOB_ID={id}\nDC_JOB_UID={uid}\nDC_JOB_USER={user}\n")

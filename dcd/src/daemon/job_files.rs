@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 /// How long a node that has just started waits for dcsched to name the other nodes.
 const NODES_WAIT: Duration = Duration::from_secs(3);
 
-/// Returns the files that a job needs, and rewrites `hello` with their future paths.
+/// Returns the files that a job broadcasts to its nodes, and rewrites `hello` with the paths that they will have on
+/// this node.
 pub(super) fn localize_paths(hello: &mut StarterHello, job: &Path) -> Vec<JobFile> {
     let files = hello.options.broadcast.clone();
     let dir = job.join(JOB_FILES_DIR);
@@ -34,7 +35,7 @@ pub(super) fn localize_paths(hello: &mut StarterHello, job: &Path) -> Vec<JobFil
     files
 }
 
-/// Puts a job's files in place, outside the loop.
+/// A job's broadcast files (`--bcast`), with what a worker thread needs to fetch and install them.
 #[derive(Debug)]
 pub(super) struct JobBroadcastFiles {
     list: Vec<JobFile>,
@@ -60,7 +61,8 @@ impl JobBroadcastFiles {
         Ok(bytes)
     }
 
-    /// Puts the files into the job's directory. If that is another user's, its starter must be running.
+    /// Puts the broadcast files into the job's directory. If that directory is another user's, its starter must be
+    /// running.
     pub fn install(&self, job_dir: &NodeJobDir) -> Result<(), String> {
         if self.list.is_empty() {
             return Ok(());
@@ -81,7 +83,7 @@ impl JobBroadcastFiles {
 }
 
 impl NodeSystem {
-    /// This node's store of files by content.
+    /// This node's content-addressed file store.
     pub(super) fn blobs(&self) -> BlobStore {
         BlobStore::new(self.state.path(), self.settings.blobs_bytes_max, self.exec.is_some())
     }

@@ -15,16 +15,16 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The file with the number of the last starter started in a directory.
+/// Name of the file in a job's directory that holds the sequence number of the last starter started there.
 pub const STARTER_NUMBER_FILE: &str = "starter";
 const NUMBER_BYTES_MAX: u64 = 64;
-/// A starter that receives no lease exits after this time: its dcd died, and the next one scanned for starters before
-/// this one listened.
+/// How long a new starter waits for its first lease before it exits. It gets none if its dcd died, and the next dcd
+/// scanned for starters before this one listened.
 const FIRST_LEASE: Duration = Duration::from_secs(30);
 /// Lowest expected speed of copying a job's files to its starter: extends the time until the first lease.
 const FILE_BYTES_PER_SECOND: u64 = 16 << 20;
 
-/// How often, and at which interval, to check whether a starter that is ending has ended.
+/// How often at most to check whether an exiting starter has ended; the interval is the next constant.
 const EXIT_POLLS_MAX: u32 = 20;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -38,7 +38,7 @@ impl From<StarterStartError> for JobOpenRefusal {
     }
 }
 
-/// The parameters for opening a job on this node.
+/// What is needed to create a job's directory and start its starter on this node.
 #[derive(Clone, Debug)]
 pub struct JobOpenParams {
     /// The job's directory on this node.
@@ -47,7 +47,7 @@ pub struct JobOpenParams {
     pub numbers_dir: PathBuf,
     /// The encoded job record.
     pub record: Vec<u8>,
-    /// The number for a new starter.
+    /// The sequence number to give the starter, if a new one is started.
     pub number: u64,
     pub exe: PathBuf,
     /// The shared directory for checkpoints and results, if they are kept there.
@@ -217,7 +217,7 @@ fn save_starter_number(params: &JobOpenParams, number: u64) -> Result<u64, Strin
     file.commit_unsynced(name.as_str()).map(|()| number).map_err(|error| error.to_string())
 }
 
-/// The directory and name of the file with the number of a job's starter.
+/// Returns the directory and name of the file that holds the sequence number of a job's starter.
 fn number_file<'a>(job_dir: &'a NodeJobDir, numbers_dir: &'a Path) -> (&'a Path, String) {
     match job_dir.belongs_to_other_user() {
         true => (numbers_dir, job_dir.job().to_string()),
@@ -225,7 +225,7 @@ fn number_file<'a>(job_dir: &'a NodeJobDir, numbers_dir: &'a Path) -> (&'a Path,
     }
 }
 
-/// The number of the last starter started for a job.
+/// Reads the sequence number of the last starter started for a job.
 #[must_use]
 pub fn number(job_dir: &NodeJobDir, numbers_dir: &Path) -> Option<u64> {
     let (dir, name) = number_file(job_dir, numbers_dir);
@@ -244,8 +244,8 @@ pub fn sweep_numbers_dir(numbers_dir: &Path, jobs: &Path) {
     }
 }
 
-/// Kills everything a starter left, then removes the directory if requested. After success nothing of the job
-/// runs here. Returns the files that were left because they are not dc's.
+/// Kills all processes that a starter left, then removes the job's directory if requested. After success nothing of the
+/// job runs on this node. Returns the files that were not removed because they are not dc's.
 ///
 /// # Errors
 /// A message for the log; the caller retries later.

@@ -51,7 +51,7 @@ use workers::BlockingPool;
 /// Results and messages from other threads to the loop.
 #[derive(Debug)]
 enum WorkerMessage {
-    /// Opening a job has succeeded or failed.
+    /// Setting up a job's directory and starter on this node has succeeded or failed.
     Opened {
         job: JobUuid,
         opened: Result<u64, agent::JobOpenRefusal>,
@@ -77,7 +77,8 @@ enum WorkerMessage {
         job: JobUuid,
         number: u64,
     },
-    /// The checkpoints offered in this part of a gang's exchange are copied, or need no copies.
+    /// The checkpoints offered in this part of a gang's MPI fence have been copied to the partner node, or need no
+    /// copies.
     SetCopied {
         job: JobUuid,
         part: dc_model::wire::MpiFence,
@@ -89,7 +90,7 @@ enum WorkerMessage {
     },
     /// A search for the scheduler has ended.
     SchedulerSearched(Box<uplink::UplinkSearchResult>),
-    /// The loop of an ephemeral node has an event of its own.
+    /// Wakes the loop of an ephemeral node, which has an event of its own to handle.
     EphemeralEvent,
 }
 
@@ -118,12 +119,12 @@ struct NodeSystem {
     copies: CopyService,
     /// Launches that wait for checkpoints.
     deferred_launches: checkpoint_fetch::DeferredLaunches,
-    /// Address of the peer port.
+    /// Address of the peer port, on which other nodes and client commands reach this node.
     address: String,
-    /// The environment variable that points jobs to the service of `vouch.rs`.
+    /// The environment variable that points jobs to this node's enrolment proxy (`vouch.rs`).
     vouch_variable: Option<String>,
     spool_percent: dc_sys::files::BackgroundSampler<u8>,
-    /// Set on an ephemeral node.
+    /// Extra state of an ephemeral node (one of a private cluster); `None` on other nodes.
     ephemeral_host: Option<ephemeral::EphemeralHost>,
 }
 
@@ -239,7 +240,8 @@ impl NodeDaemon {
     }
 }
 
-/// The configured dc-exec. Not allowed with a synthetic topology, which is for one user's experiments.
+/// Returns a client for the privileged helper dc-exec, if dc.toml names one. Not allowed with a synthetic topology,
+/// which is for one user's experiments.
 fn configured_exec(settings: &NodeSettings) -> Result<Option<DcExecClient>, NodeDaemonError> {
     let Some(path) = &settings.exec else { return Ok(None) };
     if settings.synthetic {

@@ -5,7 +5,7 @@ use super::{NodeDaemon, NodeSettings};
 use dc_config::{ConfigDiff, NodeConfigSettings};
 use tracing::{info, warn};
 
-/// Rereads dc.toml.
+/// A callback that rereads this node's settings from dc.toml.
 type ReadNodeConfigFn = Box<dyn FnMut() -> Result<NodeConfigSettings, String>>;
 
 /// The effective dc.toml settings, and how to reread them.
@@ -21,7 +21,7 @@ impl std::fmt::Debug for ReloadableNodeConfig {
 }
 
 impl NodeDaemon {
-    /// Enables rereading the configuration; `node` is the one dcd was started with.
+    /// Enables rereading dc.toml at SIGHUP through `read`; `node` holds the settings that dcd was started with.
     #[must_use]
     pub fn with_reload(
         mut self,

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// The port on which other nodes and commands reach this node.
+/// Settings of the peer port, on which other nodes and client commands reach this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerPortSettings {
     /// Addresses to listen on: the first one that works is used; port 0: any free port.
@@ -50,7 +50,7 @@ pub struct NodeSettings {
     pub shared_dir: Option<PathBuf>,
     /// The node that gets copies of checkpoints and results.
     pub partner: PartnerSetting,
-    /// Size limit of the store of files by content, in bytes.
+    /// Size limit of the content-addressed file store, in bytes.
     pub blobs_bytes_max: u64,
     /// Path of dc-exec, if dcd runs as a user of its own and jobs as their users.
     pub exec: Option<PathBuf>,
@@ -59,7 +59,7 @@ pub struct NodeSettings {
     /// The longest delay before redialling dcsched.
     pub retry_max: Duration,
     pub hooks: NodeHookSettings,
-    /// How long the output of an ended job is kept while no command is attached to fetch it.
+    /// How long the output of an ended job is kept while no client command is attached to fetch it.
     pub close_wait: Duration,
 }
 

@@ -20,7 +20,7 @@ const POSITION_FILE: &str = "position";
 const STARTER_NUMBERS_DIR: &str = "starters";
 /// Size limit of a file that holds a number.
 const NUMBER_BYTES_MAX: u64 = 64;
-/// Each read returns a new random UUID.
+/// The kernel's file that returns a new random UUID at each read.
 const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
 
 /// Why the state directory cannot be used.
@@ -47,7 +47,7 @@ fn by(pid: Option<u32>) -> String {
     pid.map_or_else(String::new, |pid| format!(" (process {pid})"))
 }
 
-/// Takes the lock. Retries for a second: a child of a killed dcd may hold it until its exec.
+/// Locks the state directory. Retries for a second: a child of a killed dcd may hold the lock until its exec.
 fn take_lock(dir: &OpenDir) -> Result<JobLock, NodeStateDirError> {
     const WAIT_MAX: Duration = Duration::from_secs(1);
     const PAUSE: Duration = Duration::from_millis(10);
@@ -73,7 +73,7 @@ pub struct NodeStateDir {
 }
 
 impl NodeStateDir {
-    /// Opens the directory, creating it if missing, and counts this start.
+    /// Opens and locks the state directory, creating it if missing, and increments its count of dcd starts.
     pub fn open_and_lock(path: &Path, jobs_dir: &Path) -> Result<Self, NodeStateDirError> {
         // `make_parents` creates all but the last component.
         Spool::make_parents(&path.join(START_COUNT_FILE))?;
@@ -103,7 +103,7 @@ impl NodeStateDir {
         self.home_id
     }
 
-    /// The number of this start of dcd with this directory, from 1.
+    /// How many times dcd has started with this state directory, including this start.
     #[must_use]
     pub fn start_count(&self) -> u64 {
         self.start_count
@@ -127,7 +127,7 @@ impl NodeStateDir {
         Ok(())
     }
 
-    /// The latest position of the scheduler's journal.
+    /// Reads the last saved position in the scheduler's journal.
     #[must_use]
     pub fn position(&self) -> Option<SchedulerPosition> {
         SchedulerPosition::decode(&mut ByteReader::new(
@@ -136,8 +136,8 @@ impl NodeStateDir {
         .ok()
     }
 
-    /// Saves the position of the scheduler's journal. Not synced: a lost position only weakens the check for an old
-    /// copy.
+    /// Saves the position that the scheduler's journal has reached. Not synced: losing it only weakens the check for a
+    /// scheduler that runs on an old copy of its state.
     pub fn record_position(&self, position: SchedulerPosition) -> Result<(), FileError> {
         let (mut file, mut w) = (self.dir.new_file(dc_spool::layout::FILE_MODE)?, ByteWriter::new());
         position.encode(&mut w);
@@ -145,7 +145,7 @@ impl NodeStateDir {
         file.commit_unsynced(POSITION_FILE)
     }
 
-    /// The directory's path, absolute.
+    /// The absolute path of the state directory.
     #[must_use]
     pub fn path(&self) -> &Path {
         self.dir.path()
@@ -157,7 +157,7 @@ impl NodeStateDir {
         &self.jobs_dir
     }
 
-    /// The directory with the numbers of other users' starters, one file for each job.
+    /// The directory with the sequence numbers of other users' starters, one file for each job.
     #[must_use]
     pub fn numbers_dir(&self) -> PathBuf {
         self.path().join(STARTER_NUMBERS_DIR)
@@ -173,8 +173,8 @@ impl NodeStateDir {
     }
 }
 
-/// The directory's random ID, stored with the directory's inode number: a copied directory gets an ID of its
-/// own.
+/// Reads or creates the state directory's random ID. It is stored with the directory's inode number, so a copied
+/// directory gets an ID of its own.
 fn load_or_create_home_id(dir: &OpenDir) -> Result<[u8; 16], FileError> {
     let path = dir.path();
     let inode = std::fs::metadata(path).map_err(|error| FileError::io(FileOp::Open, path, error))?.ino();

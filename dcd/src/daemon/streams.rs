@@ -19,22 +19,23 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use tracing::warn;
 
-/// Socket name of the peer port in the state directory, used without a key.
+/// Name of the Unix socket in the state directory that serves as the peer port if the node has no key.
 const SOCKET: &str = "peer.sock";
 
-/// The commands attached to each job. The last one gets the streams; the others wait until it disconnects.
+/// The client commands attached to each job's standard streams. The last one to attach gets the streams; the others
+/// wait until it disconnects.
 #[derive(Debug, Default)]
 pub(super) struct AttachedCommands(BTreeMap<JobUuid, Vec<(u64, Mailbox<StreamNotice>)>>);
 
 impl AttachedCommands {
-    /// Forwards a rank's input request to the command that has the job's streams.
+    /// Forwards a rank's request for standard input to the client command that has the job's streams.
     pub fn forward_input_request(&self, job: JobUuid, request: FromStarter) {
         if let Some((_, to)) = self.0.get(&job).and_then(|attached| attached.last()) {
             to.push(StreamNotice::InputRequest(request));
         }
     }
 
-    /// Whether a command is attached to this job.
+    /// Whether a client command is attached to this job's standard streams.
     pub fn is_attached(&self, job: JobUuid) -> bool {
         self.0.contains_key(&job)
     }
@@ -78,7 +79,7 @@ impl NodeDaemon {
         }
     }
 
-    /// Repeats open input requests to the command that has the streams.
+    /// Resends a job's unanswered requests for standard input to the client command that now has its streams.
     fn repeat_input_requests(&self, job: JobUuid) {
         for request in self.agent.jobs.get(&job).into_iter().flat_map(|job| job.open_input_requests()) {
             self.system.streams.forward_input_request(job, request.clone());
@@ -92,7 +93,8 @@ impl NodeSystem {
         self.state.numbers_dir().join(format!("{job}.read"))
     }
 
-    /// Creates the reader marker. Without it, the next dcd only keeps the job's last output for longer.
+    /// Creates the marker file that says a client command has attached to the job. Without it, the next dcd only keeps
+    /// the job's last output for longer.
     pub(super) fn create_reader_marker(&self, job: JobUuid) {
         let _ = File::options().append(true).create(true).mode(FILE_MODE).open(self.reader_marker_path(job));
     }

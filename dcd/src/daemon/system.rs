@@ -17,7 +17,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use tracing::debug;
 
-/// A job that is ready to be opened.
+/// A job that has passed this node's checks, and whose directory and starter can now be created.
 #[derive(Debug)]
 pub struct PreparedNodeJob {
     id: u64,
@@ -43,7 +43,8 @@ impl StarterChannel for StarterControlClient {
     }
 }
 
-/// Wraps a control connection on which the starter repeats every report that dcsched has not acknowledged.
+/// Wraps a socket as a control connection to a starter, on which the starter repeats every report that dcsched has not
+/// acknowledged.
 pub fn control(socket: std::os::fd::OwnedFd) -> StarterControlClient {
     StarterControlClient::from_socket(socket, None)
 }

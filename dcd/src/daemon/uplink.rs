@@ -20,16 +20,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use thiserror::Error;
 
-/// Limit of the send queue, in bytes: twice the longest message.
+/// Size limit of the send queue to dcsched, in bytes: twice the longest message.
 const OUTBOX_BYTES_MAX: usize = 32 << 20;
 /// Idle timeout until dcsched has announced the length of a lease, in ns.
 const IDLE_NS: u64 = 60_000_000_000;
-/// With several schedulers: how long one search lasts, after which its reason is logged.
+/// How long one search for the leader among several schedulers lasts; then the reason for its failure is logged.
 const SEARCH_DURATION: Duration = Duration::from_secs(6);
-/// With several schedulers: the longest delay before the next search.
+/// The longest delay between two searches for the leader, if there are several schedulers.
 const RETRY_MAX: Duration = Duration::from_secs(1);
 
-/// Why dcd cannot start dialling.
+/// Why dcd cannot set up its connection to dcsched.
 #[derive(Debug, Error)]
 pub enum UplinkError {
     #[error(transparent)]
@@ -92,7 +92,7 @@ pub enum UplinkEvent {
 pub struct SchedulerUplink {
     places: Vec<ServiceEndpoint>,
     connected: Option<UplinkConnection>,
-    /// Stops the search that is under way.
+    /// The flag that stops the running search for the scheduler.
     search: Option<Arc<AtomicBool>>,
     /// The earliest time for the next search.
     next_search_ns: u64,
@@ -101,7 +101,7 @@ pub struct SchedulerUplink {
     idle_ns: u64,
 }
 
-/// A search for the scheduler, to be run outside the loop.
+/// A search for the leading scheduler, to be run on a worker thread.
 pub struct UplinkSearch {
     places: Vec<ServiceEndpoint>,
     settings: dc_net::LinkSettings,
@@ -111,7 +111,7 @@ pub struct UplinkSearch {
     stop: Arc<AtomicBool>,
 }
 
-/// The outcome of a search, for [`SchedulerUplink::on_search_done`].
+/// The outcome of a search for the leading scheduler, for [`SchedulerUplink::on_search_done`].
 pub struct UplinkSearchResult {
     found: Result<LeaderConnection, String>,
     stop: Arc<AtomicBool>,
@@ -165,7 +165,7 @@ impl SchedulerUplink {
         Ok(uplink)
     }
 
-    /// Sets the idle timeout of the next connections.
+    /// Adapts the redial delay, and the idle timeout of later connections, to the length of the lease.
     pub fn set_lease_ns(&mut self, lease_ns: u64) {
         self.backoff.set_lease_ns(lease_ns);
         self.idle_ns = lease_ns.clamp(1_000_000_000, IDLE_NS);
@@ -180,7 +180,7 @@ impl SchedulerUplink {
         }));
     }
 
-    /// dcsched has accepted this node: resets the redial delay.
+    /// Resets the redial delay, once dcsched has accepted this node.
     pub fn on_success(&mut self) {
         self.backoff.on_success();
     }
@@ -201,7 +201,8 @@ impl SchedulerUplink {
         of_connection.into_iter().chain(self.search_due_ns()).min()
     }
 
-    /// When a search is due: without a connection, or beside a silent one if there are other schedulers.
+    /// When the next search for the leading scheduler is due. Searches run while there is no connection, or while the
+    /// connected scheduler is silent and there are others.
     fn search_due_ns(&self) -> Option<u64> {
         match &self.connected {
             _ if self.search.is_some() => None,
@@ -213,13 +214,13 @@ impl SchedulerUplink {
         }
     }
 
-    /// Whether messages that can wait should be held back.
+    /// Whether the connection to dcsched is congested, so that messages that can wait should be held back.
     #[must_use]
     pub fn is_congested(&mut self) -> bool {
         self.connected.as_mut().is_some_and(|it| it.conn.session().is_congested())
     }
 
-    /// Closes a connection that has timed out. Returns a search to run, if one is due.
+    /// Closes the connection to dcsched if it has timed out. Returns a search for the scheduler to run, if one is due.
     pub fn on_time(
         &mut self,
         identities: Option<&NodeCredentials>,
@@ -340,7 +341,7 @@ impl SchedulerUplink {
         }
     }
 
-    /// Whether messages can be sent.
+    /// Whether the connection to dcsched is established, so that messages can be sent.
     #[must_use]
     pub fn is_up(&self) -> bool {
         self.connected.is_some()

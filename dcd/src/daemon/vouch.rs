@@ -11,7 +11,8 @@ const SOCKET: &str = "vouch.sock";
 /// The delay after a failed accept, as when descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Starts the service, and returns the environment variable for jobs. The scheduler's own host needs none.
+/// Starts this node's enrolment proxy, and returns the environment variable that points jobs to it. The scheduler's own
+/// host needs none.
 pub(super) fn start(settings: &NodeSettings, state: &Path) -> Option<String> {
     let addresses: Vec<_> =
         settings.schedulers.iter().filter(|place| place.tcp().is_some()).cloned().collect();

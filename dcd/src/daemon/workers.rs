@@ -8,10 +8,11 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 
-/// Several threads, because a hung sweep or a slow disk blocks one of them.
+/// Limit of worker threads in the pool. There are several, because a hung sweep of processes or a slow disk blocks one
+/// of them.
 const THREADS_MAX: usize = 8;
 
-/// Sends results to the loop, from any thread.
+/// Sends results of blocking tasks to the event loop, from any thread.
 #[derive(Debug)]
 pub struct PoolResultSender<T> {
     queue: Sender<T>,
@@ -83,13 +84,13 @@ impl<T: Send + 'static> BlockingPool<T> {
         })
     }
 
-    /// A sender for other threads.
+    /// Returns a handle with which other threads send results to the event loop.
     #[must_use]
     pub fn sender(&self) -> PoolResultSender<T> {
         self.sender.clone()
     }
 
-    /// The eventfd, to be polled for reading.
+    /// The eventfd that becomes readable when a task's result is ready.
     #[must_use]
     pub fn wake_fd(&self) -> BorrowedFd<'_> {
         self.sender.wake_fd.as_fd()
@@ -135,7 +136,7 @@ impl<T: Send + 'static> BlockingPool<T> {
         let _ = self.sender.wake_fd.read();
     }
 
-    /// The next result, if one is ready.
+    /// Takes the result of the next finished task, if there is one.
     #[must_use]
     pub fn next(&self) -> Option<T> {
         self.results.try_recv().ok()

@@ -7,7 +7,7 @@ use nix::unistd::{User, geteuid};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-/// The user of a connection; `None` for a node, and for a key without an owner.
+/// The uid of the user behind a connection; `None` for a node, and for a key without an owner.
 fn user_of(who: &PeerIdentity) -> Option<u32> {
     match who {
         PeerIdentity::Local(who) => Some(who.uid),
@@ -50,8 +50,8 @@ pub(super) fn may_open_exec_session(
     }
 }
 
-/// The owner of a file that is sent or requested; `claimed_uid` is the owner named by the peer. The claim is trusted
-/// from nodes, and from everyone if all jobs belong to one user.
+/// Determines the uid that owns a broadcast file being sent or requested. `claimed_uid`, the owner named by the peer,
+/// is trusted from nodes, and from everyone if all jobs belong to one user.
 pub(super) fn owner_of_file(who: &PeerIdentity, claimed_uid: u32, is_multi_user: bool) -> Option<u32> {
     if is_node(who) || !is_multi_user { Some(claimed_uid) } else { user_of(who) }
 }

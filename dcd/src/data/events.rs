@@ -9,7 +9,7 @@ use std::sync::Arc;
 /// A message from a connection's thread to the daemon's loop.
 #[derive(Debug)]
 pub(crate) enum PeerPortEvent {
-    /// The connection has attached to this job; `to` receives the input requests.
+    /// A client's connection has attached to this job's standard streams; `to` receives the ranks' requests for input.
     Attach {
         job: JobUuid,
         number: u64,
@@ -25,7 +25,7 @@ pub(crate) enum PeerPortEvent {
     },
 }
 
-/// Sends messages to the daemon's loop.
+/// Sends events from the peer port's threads to the daemon's loop.
 #[derive(Clone)]
 pub struct PeerPortEventSender(Arc<dyn Fn(PeerPortEvent) + Send + Sync>);
 

@@ -49,7 +49,8 @@ pub(super) fn serve(
     }
 }
 
-/// Forwards messages both ways until the starter's side ends. An error is the client's.
+/// Forwards an exec session's messages between client and starter until the starter's side ends. Only errors of the
+/// client's connection are returned.
 fn forward(client: &mut BlockingConn<'_>, starter: &mut BlockingConn<'_>) -> Result<(), BlockingConnError> {
     while starter.poll([], 0).is_ok() {
         loop {

@@ -8,8 +8,8 @@ use std::net::ToSocketAddrs;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// How long to wait for an unknown node to be announced: a command may hear of a new node slightly earlier
-/// than this node does.
+/// How long to wait for dcsched to announce an unknown node: a client may hear of a new node slightly earlier than this
+/// node does.
 const ANNOUNCE_WAIT: Duration = Duration::from_secs(1);
 
 /// The other nodes of the cluster, shared by everything that dials them.
@@ -31,7 +31,7 @@ impl std::fmt::Debug for KnownNodesInner {
 }
 
 impl KnownNodes {
-    /// `name` is this node's. Without a key only Unix sockets are dialled.
+    /// Creates an empty list of nodes. `name` is this node's name; without `tls` only Unix sockets are dialled.
     pub fn new(name: &str, tls: Option<(TlsEndpoint, TrustedKeys)>) -> Self {
         Self(Arc::new(KnownNodesInner {
             name: name.to_owned(),
@@ -69,7 +69,7 @@ impl KnownNodes {
         after.into_iter().chain(before).collect()
     }
 
-    /// The node of this name, waiting briefly for dcsched to announce it.
+    /// Looks up a node by name, waiting briefly for dcsched to announce it.
     fn await_announced(&self, name: &str) -> Option<NodeAddress> {
         let is_missing = |nodes: &mut Vec<NodeAddress>| !nodes.iter().any(|node| node.name == name);
         let waited = self.0.updated.wait_timeout_while(self.nodes(), ANNOUNCE_WAIT, is_missing);

@@ -22,18 +22,19 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use thiserror::Error;
 use tracing::{debug, warn};
 
-/// Limit of connections: each takes a thread and up to 2 MiB.
+/// Limit of simultaneous connections to the peer port: each takes a thread and up to 2 MiB.
 const CONNECTIONS_MAX: usize = 512;
-/// Longest wait in poll, in ms: keys may expire, and the peers file may change.
+/// Interval between checks that the keys of open connections are still trusted, in ms: keys may expire, and the peers
+/// file may change. Also the longest wait in poll.
 const RECHECK_INTERVAL_MS: u16 = 1000;
-/// How long a connection with an unknown key is held, in ns: a command can reach the node sooner than the
+/// How long a connection with an unknown key is held open, in ns: a client can reach the node sooner than the
 /// scheduler's message with its new key. Shorter than the handshake's timeout.
 const KEY_WAIT_NS: u64 = 3_000_000_000;
-/// How often the key of a held connection is looked up, in ms.
+/// How often to check whether the unknown key of a waiting connection has become trusted, in ms.
 const KEY_POLL_INTERVAL_MS: u16 = 10;
 const ROLES: &[PeerRole] = &[PeerRole::Client, PeerRole::Submit, PeerRole::Node];
 
-/// Why the port cannot be opened.
+/// Why the node's peer port cannot be opened.
 #[derive(Debug, Error)]
 pub enum PeerPortError {
     /// None of the addresses can be listened on.

@@ -7,7 +7,7 @@ use dc_model::cluster::peer::StreamEnd;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// Limit of all receipts of a node: 10 MiB.
+/// Limit of output receipts (records of fully fetched streams) that a node keeps: 10 MiB in all.
 const RECEIPTS_MAX: usize = 1 << 18;
 
 #[derive(Debug)]
@@ -17,7 +17,8 @@ struct OutputReceipt {
     end: StreamEnd,
 }
 
-/// The node's output receipts, shared by the threads of all connections.
+/// Records of the output streams that client commands have fetched to their end, shared by the threads of all
+/// connections.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct OutputReceipts(Arc<Mutex<VecDeque<OutputReceipt>>>);
 

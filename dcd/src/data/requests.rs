@@ -15,10 +15,12 @@ use dc_starter::transfer::handlers;
 use dc_starter::transfer::location::CheckpointLocation;
 use tracing::warn;
 
-/// Timeout for the next request, in ns: long, as a command fetches repeatedly while a job runs.
+/// How long a data connection may wait for its next request, in ns: long, as a client fetches repeatedly while a job
+/// runs.
 const REQUEST_TIMEOUT_NS: u64 = 600_000_000_000;
 
-/// How many checkpoints of a subtask are kept as copies, besides the held ones.
+/// How many checkpoints of a subtask are kept as copies for another node, besides those that a gang protects from
+/// pruning.
 const COPIES_RETAINED: usize = 2;
 
 /// Whether this message kind belongs to data transfers.
@@ -158,7 +160,7 @@ fn await_starter(job_dir: &NodeJobDir) {
     }
 }
 
-/// The owner of a file that is sent or requested.
+/// The uid that owns a broadcast file being sent or requested; a refusal if it cannot be determined.
 fn file_owner(
     who: &PeerIdentity,
     claimed_uid: u32,

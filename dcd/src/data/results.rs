@@ -11,7 +11,7 @@ use dc_starter::client::NodeJobDir;
 use std::io;
 use std::path::Path;
 
-/// Sends these results, one after another.
+/// Sends the requested subtask results to the client, one after another.
 pub(super) fn serve(
     channel: &mut BlockingConn<'_>,
     job_dirs: &[NodeJobDir],

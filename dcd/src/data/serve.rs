@@ -34,7 +34,7 @@ pub struct PeerPortContext {
     pub events: PeerPortEventSender,
 }
 
-/// Why a connection has ended.
+/// Why a connection to the peer port has ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PeerConnectionEnd {
     #[error(transparent)]
@@ -49,7 +49,7 @@ pub(super) enum PeerConnectionEnd {
     Ended,
 }
 
-/// The main function of a connection's thread.
+/// Serves one authenticated connection to the peer port until it ends: the main function of its thread.
 pub(super) fn serve(mut conn: LinkConn, serving: &PeerPortContext) {
     let end = match try_serve(&mut conn, serving) {
         Ok(()) => return,
@@ -64,7 +64,7 @@ pub(super) fn serve(mut conn: LinkConn, serving: &PeerPortContext) {
     }
 }
 
-/// Sends what is queued, for at most a second.
+/// Tries to send a connection's queued data, for at most a second.
 fn flush_briefly(conn: &mut LinkConn) {
     let end = clock::boottime_ns().saturating_add(1_000_000_000);
     while !conn.is_finished() && clock::boottime_ns() < end {
@@ -102,7 +102,7 @@ fn try_serve(conn: &mut LinkConn, serving: &PeerPortContext) -> Result<(), PeerC
     }
 }
 
-/// The next frame, of any kind.
+/// Returns the kind and body of the next frame from the peer, if one has arrived.
 fn next_frame(conn: &mut LinkConn) -> Result<Option<(u8, Vec<u8>)>, PeerConnectionEnd> {
     match conn.next_event()? {
         None | Some(LinkEvent::Up(_)) => Ok(None),
@@ -114,7 +114,7 @@ fn next_frame(conn: &mut LinkConn) -> Result<Option<(u8, Vec<u8>)>, PeerConnecti
     }
 }
 
-/// The next message, if one has arrived.
+/// Decodes the next message from the peer, if one has arrived.
 pub(super) fn next_message(conn: &mut LinkConn) -> Result<Option<FromPeer>, PeerConnectionEnd> {
     match conn.next_event()? {
         None | Some(LinkEvent::Up(_)) => Ok(None),

@@ -26,10 +26,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// First and longest interval between attempts to connect to a missing starter, in ns.
 const CONNECT_RETRY_NS: [u64; 2] = [20_000_000, 500_000_000];
 
-/// Limit of open input requests: more than the ranks of a node.
+/// Limit of unanswered requests for standard input on one connection: more than the ranks of a node.
 const INPUT_REQUESTS_MAX: usize = 1 << 16;
 
-/// A command's request to attach, and its identity.
+/// A client's request to attach to a job's standard streams, with the client's identity.
 #[derive(Debug)]
 pub(crate) struct AttachRequest {
     pub job: JobUuid,
@@ -41,9 +41,9 @@ pub(crate) struct AttachRequest {
 #[derive(Debug)]
 pub(crate) enum StreamNotice {
     InputRequest(FromStarter),
-    /// Another command has attached to the job and gets its streams.
+    /// Another client command has attached to the job and gets its streams.
     Replaced,
-    /// The other command has disconnected: this one gets the streams again.
+    /// The client command that took over the streams has disconnected: this one gets them again.
     Returned,
 }
 
@@ -75,16 +75,16 @@ struct JobStreamSession<'a> {
     input_requests: BTreeMap<(SubtaskId, Attempt), u64>,
     /// The job is here, and the peer may access its streams.
     is_allowed: bool,
-    /// Another command has the streams.
+    /// Another client command has taken over the job's streams.
     is_elsewhere: bool,
-    /// The peer reported that the job has ended, and waits for [`ToPeer::Nothing`].
+    /// The peer reported that the job has ended, and waits for [`ToPeer::NoMoreOutput`].
     job_ended: bool,
-    /// Distinguishes this connection's receipts from those of others.
+    /// This connection's number, which distinguishes its output receipts from those of other connections.
     number: u64,
     receipts: OutputReceipts,
-    /// Last frames that were sent and are not acknowledged yet, each with its end.
+    /// The final frames of output streams that were sent and are not acknowledged yet, each with its end position.
     unacknowledged: VecDeque<(OutputPosition, StreamEnd)>,
-    /// Receipts still to be sent before [`ToPeer::Nothing`]; `None` unless that is due.
+    /// Output receipts still to be sent before [`ToPeer::NoMoreOutput`]; `None` unless that message is due.
     unsent_receipts: Option<Vec<StreamEnd>>,
 }
 
@@ -177,7 +177,7 @@ impl JobStreamSession<'_> {
         self.send(&ToPeer::WantInput(want))
     }
 
-    /// Whether this input answers an open request; closes the request.
+    /// Returns whether this standard input answers a rank's open request, and removes that request if so.
     fn take_input_request(&mut self, input: &ToStarter) -> bool {
         let ToStarter::Input { subtask, attempt, at, .. } = input else { return false };
         let key = (*subtask, *attempt);
@@ -198,7 +198,7 @@ impl JobStreamSession<'_> {
         (self.connect_at_ns, self.connect_delay_ns) = (clock::boottime_ns(), CONNECT_RETRY_NS[0]);
     }
 
-    /// Connects to the starter when it is time.
+    /// Connects to the job's starter for its output, if not connected and the retry delay has passed.
     fn connect_if_due(&mut self, now: u64) -> Result<(), PeerConnectionEnd> {
         if now.saturating_sub(self.last_sent_ns) >= KEEP_ALIVE_INTERVAL_NS {
             self.send(&ToPeer::KeepAlive)?;
@@ -257,7 +257,7 @@ impl JobStreamSession<'_> {
         Ok(())
     }
 
-    /// Sends the receipts that are due as long as the peer reads them, then [`ToPeer::Nothing`].
+    /// Sends the pending output receipts as long as the peer reads them, then [`ToPeer::NoMoreOutput`].
     fn send_receipts(&mut self) -> Result<(), PeerConnectionEnd> {
         while !self.conn.session().is_congested()
             && let Some(mut receipts) = self.unsent_receipts.take()

@@ -21,12 +21,12 @@ struct TrustedKeysState {
     last_connection_id: u64,
 }
 
-/// Registration of an open connection; ends when dropped.
+/// Keeps an open connection registered for closing when its key is no longer trusted; unregisters it when dropped.
 #[derive(Debug)]
 pub(super) struct TrustedConnectionGuard(TrustedKeys, u64);
 
 impl TrustedKeys {
-    /// Starts with the keys of a peers file.
+    /// Creates the set of trusted keys from a peers file.
     #[must_use]
     pub fn new(file: PeersFile) -> Self {
         Self(Arc::new(Mutex::new(TrustedKeysState {

@@ -54,7 +54,8 @@ pub enum NamespaceSupport {
     Forbidden(&'static str),
 }
 
-/// The spool directory, and whether files can be written there safely.
+/// What `dcd doctor` found out about the spool directory: its file system, and whether files can be written there
+/// safely.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SpoolDiskFacts {
     /// The directory named in dc.toml.
@@ -82,7 +83,7 @@ pub struct DirOwnership {
     pub mode: u32,
 }
 
-/// Whether the port can be listened on.
+/// Whether dcd's peer port can be listened on.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PortAvailability {
     Free(String),

@@ -4,7 +4,7 @@ use super::{DoctorFinding, DoctorHostFacts};
 use dc_model::format::format_memory;
 use dc_sys::files::escaped;
 
-/// Free space below which the check warns, in bytes: results and checkpoints need room.
+/// Free space in the spool below which `dcd doctor` warns, in bytes: results and checkpoints need room.
 const SPOOL_FREE_BYTES: u64 = 1 << 30;
 
 pub(super) fn check_spool(facts: &DoctorHostFacts) -> DoctorFinding {

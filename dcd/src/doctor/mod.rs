@@ -63,7 +63,7 @@ impl DoctorFinding {
 
 type DoctorCheckFn = fn(&DoctorHostFacts) -> DoctorFinding;
 
-/// All checks, in the order of the report.
+/// All checks of `dcd doctor`, in the order of its report.
 const CHECKS: [DoctorCheckFn; 18] = [
     kernel::check_kill_mode,
     kernel::check_memory_limit,
@@ -90,7 +90,7 @@ pub fn run_checks(facts: &DoctorHostFacts) -> Vec<DoctorFinding> {
     CHECKS.iter().map(|check| check(facts)).collect()
 }
 
-/// Whether all requirements are met.
+/// Whether the host meets all requirements for a node: no finding is bad.
 #[must_use]
 pub fn is_fit(findings: &[DoctorFinding]) -> bool {
     findings.iter().all(|finding| finding.level < FindingLevel::Bad)

@@ -59,7 +59,7 @@ fn read_number(path: &str) -> Option<u32> {
     fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
-/// Name, file, and a test for the values that forbid namespaces.
+/// A sysctl that can forbid namespaces: its name, its file, and a test for the forbidding values.
 type NamespaceSysctl = (&'static str, &'static str, fn(u32) -> bool);
 
 /// Checks the kernel settings that forbid namespaces; those for unprivileged users do not apply to root.
@@ -142,7 +142,8 @@ fn port(node: &NodeConfigSettings) -> PortAvailability {
     last
 }
 
-/// Finds the programs of [`LAUNCHERS`] in this order; one with several names is listed once.
+/// Searches `path` for the known MPI launchers, in the order of their list; a program with several names is listed
+/// once.
 fn launchers(path: Option<&OsStr>) -> Vec<PathBuf> {
     let dirs: Vec<PathBuf> = path.map(|path| std::env::split_paths(path).collect()).unwrap_or_default();
     let mut seen = Vec::new();

@@ -29,7 +29,7 @@ const FILE_SYSTEMS: [(u32, &str, bool, bool); 18] = [
     (0x6573_5546, "fuse", true, false),
 ];
 
-/// Examines a directory, or its nearest existing parent.
+/// Examines the file system of the spool directory, or of its nearest existing parent.
 pub(super) fn probe(path: &Path, exec: Option<&Path>) -> SpoolDiskFacts {
     let probed_dir = path.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/")).to_owned();
     let number = statfs(&probed_dir).ok().map(|stat| stat.filesystem_type().0 as u32);

@@ -3,13 +3,13 @@
 use super::{DoctorFinding, DoctorHostFacts};
 use dc_model::format::{count_with_noun, format_count, format_memory};
 
-/// Open files of a starter itself, at most.
+/// How many open files a starter needs at most, besides those for its ranks.
 const STARTER_FILES: u64 = 64;
-/// Open files for each rank: its streams, its process, its progress.
+/// How many open files a starter needs for each rank: for its streams, its process and its progress.
 const FILES_PER_RANK: u64 = 8;
 /// Threads of dcd and the starter together, at most.
 const DAEMON_THREADS: u64 = 32;
-/// Shared memory for each rank below which the check warns, in bytes: MPI needs more.
+/// Free space in /dev/shm for each rank below which `dcd doctor` warns, in bytes: MPI needs more.
 const SHM_BYTES_PER_RANK: u64 = 16 << 20;
 
 /// Number of ranks that can run at once: one for each hardware thread.

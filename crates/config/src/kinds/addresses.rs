@@ -8,7 +8,7 @@ use crate::pattern;
 use std::path::Path;
 use toml::de::DeValue;
 
-/// An address to listen at; must not be empty.
+/// Value kind of dc.toml: a `HOST:PORT` to listen at; must not be empty.
 #[derive(Clone, Copy, Debug)]
 pub struct ListenAddressKind;
 
@@ -30,7 +30,7 @@ impl ValueKind for ListenAddressKind {
     }
 }
 
-/// The address of a server to connect to.
+/// Value kind of dc.toml: the `HOST:PORT` of a server to connect to.
 #[derive(Clone, Copy, Debug)]
 pub struct ServerAddressKind;
 
@@ -52,7 +52,7 @@ impl ValueKind for ServerAddressKind {
     }
 }
 
-/// An address that other hosts cannot reach.
+/// Value kind of dc.toml: a loopback address or a Unix socket, which other hosts cannot reach.
 #[derive(Clone, Copy, Debug)]
 pub struct LocalEndpointKind;
 
@@ -90,11 +90,11 @@ fn format_endpoint(endpoint: &ServiceEndpoint) -> String {
     }
 }
 
-/// The address of the scheduler, or those of several; empty only as a default.
+/// Value kind of dc.toml: the address of the scheduler, or those of several; empty only as a default.
 #[derive(Clone, Copy, Debug)]
 pub struct SchedulerEndpointsKind;
 
-/// The most scheduler addresses; each is tried in every search for the leader.
+/// Limit on the number of scheduler addresses; each is tried in every search for the leader.
 const SCHEDULERS_MAX: usize = 16;
 
 impl ValueKind for SchedulerEndpointsKind {
@@ -131,12 +131,13 @@ impl ValueKind for SchedulerEndpointsKind {
     }
 }
 
-/// The address at which others reach a node: a host, with a port if that differs from the one it listens at.
+/// Value kind of dc.toml: the address at which others reach a node. It is a host, with a port if that differs from the
+/// one the node listens at.
 #[derive(Clone, Copy, Debug)]
 pub struct AdvertisedAddressKind;
 
 impl AdvertisedAddressKind {
-    /// The host and, if there is one, the port. `text` must not contain `%` patterns.
+    /// Splits an advertised address into its host and, if there is one, its port. `text` must not contain `%` patterns.
     pub(crate) fn split(text: &str) -> Option<(String, Option<u16>)> {
         let is_bare = text.ends_with(']') || !text.contains(':');
         let (host, port) = if is_bare {

@@ -23,7 +23,7 @@ use toml::de::DeValue;
 
 pub trait ValueKind {
     type Value: Clone + PartialEq + Debug;
-    /// The accepted values, in words.
+    /// Describes the values that this kind accepts, in words, for messages.
     fn describe(&self) -> String;
     /// Parses a value. Relative paths are resolved against `base`. The error describes the fault, without the
     /// key.
@@ -31,7 +31,7 @@ pub trait ValueKind {
     /// # Errors
     /// When the value has another type or is out of range.
     fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String>;
-    /// The value in the syntax of the file.
+    /// Formats a value in TOML syntax.
     fn format(&self, value: &Self::Value) -> String;
     /// The unit to suggest for a number that was written without quotation marks.
     fn unit(&self) -> &'static str {
@@ -66,7 +66,7 @@ pub(crate) fn wrong_type_error(kind: &impl ValueKind, value: &DeValue<'_>) -> St
     format!("wanted {}, and found {found}", kind.describe())
 }
 
-/// The text of a value; an error if it has another type.
+/// Returns a TOML value as a string; an error message if it has another type.
 pub(crate) fn text<'a>(kind: &impl ValueKind, value: &'a DeValue<'_>) -> Result<&'a str, String> {
     let text = value.as_str().ok_or_else(|| match value {
         DeValue::Integer(number) => {
@@ -85,7 +85,7 @@ pub(crate) fn invalid_value_error(kind: &impl ValueKind, text: &str) -> String {
     format!("{} is not {}", quoted(text), kind.describe())
 }
 
-/// One keyword from a fixed set.
+/// Value kind of dc.toml: one keyword from a fixed set.
 #[derive(Clone, Copy, Debug)]
 pub struct KeywordKind<T: KeywordValue>(pub PhantomData<T>);
 
@@ -116,7 +116,7 @@ impl<T: KeywordValue> ValueKind for KeywordKind<T> {
     }
 }
 
-/// A path; must not be empty. A relative one is resolved against the file's directory.
+/// Value kind of dc.toml: a path, which must not be empty. A relative one is resolved against the file's directory.
 #[derive(Clone, Copy, Debug)]
 pub struct PathKind;
 
@@ -143,7 +143,7 @@ impl ValueKind for PathKind {
     }
 }
 
-/// A path that may contain `%n` and `%h`.
+/// Value kind of dc.toml: a path that may contain `%n` (the node's name) and `%h` (its host's name).
 #[derive(Clone, Copy, Debug)]
 pub struct NodePathKind;
 
@@ -167,7 +167,7 @@ impl ValueKind for NodePathKind {
     }
 }
 
-/// The counted resources of a node.
+/// Value kind of dc.toml: the counted resources (GRES) of a node, or `auto`.
 #[derive(Clone, Copy, Debug)]
 pub struct ResourcesKind;
 
@@ -194,7 +194,7 @@ impl ValueKind for ResourcesKind {
     }
 }
 
-/// A name, with the same rules as in the peers file, of at most so many bytes.
+/// Value kind of dc.toml: a name that follows the rules of the peers file. The field is its length limit, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct NameKind(pub usize);
 
@@ -224,13 +224,13 @@ impl ValueKind for NameKind {
     }
 }
 
-/// The source of a node's topology.
+/// Value kind of dc.toml: a node's topology, `auto` or a synthetic description.
 #[derive(Clone, Copy, Debug)]
 pub struct TopologyKind;
 
 /// The prefix of a synthetic topology description.
 const SYNTHETIC_PREFIX: &str = "synthetic:";
-/// The longest description, in bytes.
+/// Length limit of a synthetic topology description, in bytes.
 const SYNTHETIC_BYTES_MAX: usize = 4096;
 
 impl ValueKind for TopologyKind {
@@ -262,7 +262,7 @@ impl ValueKind for TopologyKind {
     }
 }
 
-/// CPUs by the operating system's numbers, or all.
+/// Value kind of dc.toml: a list of CPUs by the operating system's numbers, or `all`.
 #[derive(Clone, Copy, Debug)]
 pub struct CpuListKind;
 
@@ -288,7 +288,7 @@ impl ValueKind for CpuListKind {
     }
 }
 
-/// The node that keeps copies of a node's checkpoints.
+/// Value kind of dc.toml: the node that keeps copies of a node's checkpoints, by name, `auto` or `none`.
 #[derive(Clone, Copy, Debug)]
 pub struct PartnerKind;
 

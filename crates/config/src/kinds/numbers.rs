@@ -5,7 +5,8 @@ use dc_model::syntax::size;
 use std::path::Path;
 use toml::de::DeValue;
 
-/// A duration: a whole number with `ms`, `s`, `m`, `h` or `d`. The value is in milliseconds.
+/// Value kind of dc.toml: a duration, written as a whole number with `ms`, `s`, `m`, `h` or `d`. The value is in
+/// milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub struct DurationKind {
     pub min_ms: u64,
@@ -51,7 +52,7 @@ impl ValueKind for DurationKind {
     }
 }
 
-/// An amount in bytes, as parsed by `dc_model::size`.
+/// Value kind of dc.toml: a size in bytes, as parsed by `dc_model::size`.
 #[derive(Clone, Copy, Debug)]
 pub struct ByteSizeKind {
     pub min_bytes: u64,
@@ -86,7 +87,7 @@ impl ValueKind for ByteSizeKind {
     }
 }
 
-/// All of a resource, or an amount in bytes.
+/// Value kind of dc.toml: `all`, or a size in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct AllOrSizeKind(
     /// The bounds of an amount.
@@ -141,7 +142,8 @@ impl ValueKind for CountKind {
     }
 }
 
-/// A speed factor in thousandths, from 0.001 to 1000; 0 means that it is measured.
+/// Value kind of dc.toml: a node's speed factor from 0.001 to 1000, stored in thousandths; 0 (`auto`) means that it is
+/// measured.
 #[derive(Clone, Copy, Debug)]
 pub struct SpeedFactorKind;
 

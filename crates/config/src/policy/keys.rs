@@ -10,7 +10,7 @@ use jiff::civil::DateTime;
 
 const WEIGHT_RANGE: CountKind = CountKind { min: 0, max: 1_000_000 };
 const AMOUNT_RANGE: CountKind = CountKind { min: 1, max: 1_000_000_000 };
-/// A limit on GPUs may be 0.
+/// The accepted values of a limit on GPUs. Unlike other limits it may be 0.
 const GPU_LIMIT_RANGE: KeywordOrKind<CountKind> = KeywordOrKind("none", CountKind { min: 0, ..AMOUNT_RANGE });
 const DURATION_RANGE: DurationKind = DurationKind { min_ms: SECOND_MS, max_ms: 3650 * DAY_MS };
 
@@ -173,7 +173,7 @@ pub static MAINTENANCE_NOTICE: ConfigKey<DurationKind> =
 pub static MAINTENANCE_USERS: ConfigKey<KeywordOrKind<ListKind<UserNameKind>>> =
     reloadable_key("maintenance", "users", KeywordOrKind("all", ListKind(UserNameKind)), Some(Vec::new()));
 
-/// The keys of tables that may be repeated.
+/// The keys of those dc.toml tables that may be repeated, such as `[[queues]]`.
 pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &QUEUE_NAME,
     &QUEUE_NODES,

@@ -8,7 +8,7 @@ use jiff::civil::DateTime;
 use std::path::Path;
 use toml::de::DeValue;
 
-/// A keyword that stands for `None`, or a value of another kind.
+/// Value kind of dc.toml: either a keyword such as `all`, which stands for `None`, or a value of another kind.
 #[derive(Clone, Copy, Debug)]
 pub struct KeywordOrKind<K>(pub &'static str, pub K);
 
@@ -34,7 +34,7 @@ impl<K: ValueKind> ValueKind for KeywordOrKind<K> {
     }
 }
 
-/// A TOML array of values of one kind.
+/// Value kind of dc.toml: a TOML array of values of one kind.
 #[derive(Clone, Copy, Debug)]
 pub struct ListKind<K>(pub K);
 
@@ -81,7 +81,7 @@ impl ValueKind for UserNameKind {
     }
 }
 
-/// A string that must pass a validity check.
+/// Value kind of dc.toml: a string that must pass a validity check, such as a feature or license name.
 #[derive(Clone, Copy, Debug)]
 pub struct CheckedWordKind {
     description: &'static str,
@@ -111,7 +111,7 @@ impl ValueKind for CheckedWordKind {
     }
 }
 
-/// A checked host list, kept as text.
+/// Value kind of dc.toml: a host list such as `n[01-16]`, checked and kept as text.
 #[derive(Clone, Copy, Debug)]
 pub struct HostListKind;
 
@@ -136,7 +136,7 @@ impl ValueKind for HostListKind {
 const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
 const DAY_MINUTES: u16 = 24 * 60;
 
-/// A weekly time window.
+/// A weekly time window in which a queue may start jobs, such as `Mon-Fri 20:00-06:00`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct WeeklyHours {
     /// The first and last day on which the window opens; Monday is 0.

@@ -15,7 +15,7 @@ use jiff::civil::DateTime;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-/// The most queues; also the most QOS, reservations and maintenance windows.
+/// Limit on the number of queues in dc.toml; the same limit applies to QOS, reservations and maintenance windows.
 const QUEUES_MAX: usize = 100;
 const ACCOUNTS_MAX: usize = 2000;
 const LICENSES_MAX: usize = 1000;
@@ -31,7 +31,7 @@ pub struct PolicySettings {
     pub licenses: Vec<LicenseSettings>,
     pub reservations: Vec<ReservationSettings>,
     pub maintenance: Vec<MaintenanceSettings>,
-    /// The effective keys of each repeated table.
+    /// The effective settings of each repeated table of dc.toml, such as `[[queues]]`.
     pub(crate) tables: RepeatedTables,
 }
 
@@ -163,7 +163,7 @@ impl PolicySettings {
         Self { priority, limits, queues, accounts, qos, licenses, reservations, maintenance, tables }
     }
 
-    /// The repeated tables that differ.
+    /// The names of the repeated tables of dc.toml, such as `queues`, whose content differs in `new`.
     pub fn changed_tables(&self, new: &Self) -> impl Iterator<Item = String> {
         let tables = [
             ("queues", self.queues == new.queues),
@@ -177,7 +177,8 @@ impl PolicySettings {
     }
 }
 
-/// Reads all repeated tables of one kind. `read` gets a table, its name, and the tables before it.
+/// Reads all tables of one list in dc.toml, such as `[[queues]]`. `read` gets a table, its name, and the tables before
+/// it.
 fn read_repeated_tables<T, K: ValueKind<Value = String> + Sync>(
     reader: &mut ConfigReader<'_>,
     tables: &mut RepeatedTables,

@@ -12,7 +12,7 @@ use thiserror::Error;
 const JOB_KEY_PREFIX: &str = "_job.";
 const SIGNATURE_CONTEXT: &[u8] = b"dc enrol 1\0";
 
-/// The most client keys that enrolment records for one user: one for each home directory.
+/// Limit on the client keys that enrolment records for one user, who needs one for each home directory.
 pub const KEYS_PER_USER_MAX: usize = 16;
 
 /// A public key, with its owner's proof that it belongs to a certain user. Without the proof, a user could enrol
@@ -24,7 +24,7 @@ pub struct KeyOwnershipClaim {
     pub signature: [u8; 64],
 }
 
-/// Why a key is not recorded.
+/// Why a user's key is not enrolled in the peers file.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum KeyClaimError {
     /// The signature was not made with this key, or is for another user.
@@ -46,7 +46,7 @@ pub enum KeyClaimError {
 }
 
 impl KeyOwnershipClaim {
-    /// Signs a claim with the user's key.
+    /// Creates the proof that `key` belongs to `user`, by signing the user's name with it.
     #[must_use]
     pub fn sign(key: &KeyPair, user: &PeerName) -> Self {
         Self { public: key.public(), signature: key.sign(&signed_message(user)) }
@@ -59,8 +59,9 @@ impl KeyOwnershipClaim {
         Ok(KeyFingerprint::from_spki(&spki(&self.public)))
     }
 
-    /// Records the key for the commands of a job on a node, replacing an earlier one. Returns whether the file was
-    /// changed. The caller removes the key when the job has ended: see [`TrustedPeer::job`].
+    /// Adds the key to the peers file for client commands that run inside a job on a node, replacing an earlier such
+    /// key. Returns whether the file was changed. The caller removes the key when the job has ended: see
+    /// [`TrustedPeer::job`].
     pub fn record_for_job(
         &self,
         user: &PeerName,
@@ -89,9 +90,9 @@ impl KeyOwnershipClaim {
         Ok(true)
     }
 
-    /// Records the key as this user's client key, unless it is recorded already. Returns whether the file was changed.
-    /// `knows_cluster`: the user's peers file names this cluster, so the key was recorded once, and a missing line
-    /// means that it was removed.
+    /// Adds the key to the peers file as this user's client key, unless it is there already. Returns whether the file
+    /// was changed. `knows_cluster`: the user's own peers file names this cluster, so the key was added once, and a
+    /// missing line means that it was removed.
     pub fn record(
         &self,
         user: &PeerName,
@@ -124,7 +125,7 @@ impl KeyOwnershipClaim {
 }
 
 impl TrustedPeer {
-    /// The job that this key was recorded for.
+    /// The id of the job for whose client commands this key was enrolled; `None` for other keys.
     #[must_use]
     pub fn job(&self) -> Option<u64> {
         let rest =
@@ -133,7 +134,8 @@ impl TrustedPeer {
     }
 }
 
-/// The first free name of `USER`, `USER-2` …; `None` if the user has too many keys.
+/// Chooses the name for a user's new client key: the first free one of `USER`, `USER-2` …; `None` if the user has too
+/// many keys.
 fn free_name(peers: &TrustedPeers, user: &PeerName) -> Option<PeerName> {
     let of_user = peers
         .iter()

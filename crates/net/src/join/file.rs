@@ -19,10 +19,10 @@ use thiserror::Error;
 
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// Time for which expired tokens are remembered, in seconds.
+/// How long expired join tokens are remembered, in seconds.
 const EXPIRED_RETENTION_S: u64 = 24 * 3600;
 
-/// The most tokens that are kept.
+/// Limit on the number of join tokens in the scheduler's tokens file.
 pub const TOKENS_MAX: usize = 10_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -35,7 +35,7 @@ pub enum JoinTokenState {
     Joined(KeyFingerprint),
 }
 
-/// The scheduler's record of a token.
+/// What the scheduler stores about a join token: its hash, what it grants, and whether it was used.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JoinTokenRecord {
     pub id: JoinTokenId,
@@ -65,7 +65,7 @@ impl fmt::Display for JoinTokenRecord {
     }
 }
 
-/// Why the file of tokens cannot be used or changed.
+/// Why the scheduler's file of join tokens cannot be used or changed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum TokensFileError {
     /// The file is not trustworthy, or cannot be read or written.
@@ -110,7 +110,7 @@ impl JoinError {
     }
 }
 
-/// The file of tokens. Every change is on disk before it is reported.
+/// The scheduler's file of join tokens. Every change is on disk before it is reported.
 #[derive(Debug)]
 pub struct TokensFile {
     file: GuardedFile,
@@ -143,7 +143,7 @@ impl TokensFile {
         Ok(this)
     }
 
-    /// All tokens that are remembered.
+    /// Reads the records of all join tokens that are still remembered.
     pub fn list(&self) -> Result<Vec<JoinTokenRecord>, TokensFileError> {
         self.load()
     }

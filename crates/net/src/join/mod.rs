@@ -17,16 +17,16 @@ use crate::keys::{KeyPair, is_valid_signature};
 use crate::names::{ClusterId, NAME_BYTES_MAX, PeerName, PeerRole};
 use subtle::ConstantTimeEq as _;
 
-/// The label of the channel's value in TLS's exporter interface (RFC 8446).
+/// The label with which the value that binds a join request to its connection is exported from TLS (RFC 8446).
 pub(crate) const EXPORTER_LABEL: &[u8] = b"EXPORTER-dc-join-1";
 const SIGNATURE_CONTEXT: &[u8] = b"dc join 1\0";
 const FIXED_BYTES: usize = 16 + 32 + 64 + 1;
-/// The longest body of the request, in bytes.
+/// Size limit of a join request's body, in bytes.
 pub(crate) const REQUEST_BYTES_MAX: usize = FIXED_BYTES + NAME_BYTES_MAX;
-/// The longest body of the answer, in bytes.
+/// Size limit of the body of the answer to a join request, in bytes.
 pub(crate) const ANSWER_BYTES_MAX: usize = 2 + NAME_BYTES_MAX;
 
-/// Binds a request to one connection: both keys, and a value that TLS derives from the handshake's secrets.
+/// Binds a join request to one connection: both keys, and a value that TLS derives from the handshake's secrets.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct JoinChannelBinding {
     pub(crate) exporter: [u8; 32],
@@ -150,8 +150,8 @@ impl JoinGrant {
     }
 }
 
-/// The reason for a refused join that is sent to the joiner. Without the token's secret it reveals nothing about the
-/// token.
+/// The reason for a refused join, as sent to the joiner. A joiner who lacks the token's secret learns nothing about the
+/// token from it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[repr(u8)]
 pub enum JoinRefusal {
@@ -196,7 +196,7 @@ impl JoinRefusal {
     }
 }
 
-/// The key pair of a token's seed.
+/// Derives a join token's key pair from its secret seed.
 fn token_key(seed: zeroize::Zeroizing<[u8; 32]>) -> Option<KeyPair> {
     KeyPair::from_seed(seed)
 }

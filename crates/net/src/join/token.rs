@@ -50,7 +50,7 @@ impl JoinToken {
         Ok(Self { cluster, scheduler, key: token_key(seed).ok_or(InvalidJoinToken)? })
     }
 
-    /// The text to hand over: secret until it is used or expires.
+    /// Formats the join token as the text to give to a joiner. The text is secret until the token is used or expires.
     #[must_use]
     pub fn reveal(&self) -> Zeroizing<String> {
         let mut out = Zeroizing::new(String::with_capacity(160));
@@ -84,7 +84,7 @@ impl JoinToken {
     }
 }
 
-/// A cluster and the key of its scheduler, as one word; not secret. With it a member whose key is already
+/// A cluster's id and the key of its scheduler, written as one word; not secret. With it a member whose key is already
 /// trusted learns which scheduler to trust.
 ///
 /// ```text
@@ -105,8 +105,8 @@ impl ClusterLocator {
         Some(Self { cluster, scheduler: base32::decode(scheduler.as_bytes()).map(KeyFingerprint)? })
     }
 
-    /// Makes a token that is unknown to the scheduler: asking with it shows whether this side's key is
-    /// trusted.
+    /// Makes a join token that the scheduler does not know: the refusal of a join with it shows whether this side's key
+    /// is already trusted.
     pub fn probe_token(self) -> Result<JoinToken, RandomSourceError> {
         JoinToken::generate(self.cluster, self.scheduler)
     }

@@ -8,11 +8,12 @@ use std::io::{BufRead, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 
-/// The number changes with the layout: both sides are normally of one installation.
+/// The prefix of a boot message's line. Its number changes with the message's layout; both sides are normally of one
+/// installation.
 const HEAD: &str = "dc-boot 1 ";
 const LINE_BYTES_MAX: u64 = 64 << 20;
 
-/// The reason with which a node has itself drained after SIGTERM.
+/// The drain reason that an ephemeral node gives to the scheduler after SIGTERM.
 pub const SIGTERM_DRAIN_REASON: &str = "it has received SIGTERM";
 
 /// Everything that a node needs to join its scheduler, including secret keys.
@@ -32,7 +33,7 @@ pub struct NodeBootMessage {
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct NodeBootIdentity {
-    /// The host, as its agent names it.
+    /// The host's name, as the launcher (srun, ssh or PBS) knows it.
     pub host: String,
     /// The node's name in the cluster.
     pub name: String,
@@ -87,10 +88,10 @@ impl NodeBootMessage {
         line + "\n"
     }
 
-    /// Reads one line, and nothing behind it.
+    /// Reads a boot message from one line of `input`, and consumes nothing after that line.
     ///
     /// # Errors
-    /// One line for people.
+    /// A one-line message for the user.
     pub fn read(input: &mut impl BufRead) -> Result<Self, String> {
         let mut line = Vec::new();
         let read = input.take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
@@ -111,17 +112,18 @@ impl NodeBootMessage {
     }
 }
 
-/// Identifies a variable with its value.
+/// Hashes an environment variable's name and value into 64 bits.
 #[must_use]
 pub fn digest_of_variable(name: &OsStr, value: &OsStr) -> u64 {
     let digest = crate::fingerprint::sha256(&[name.as_bytes(), b"=", value.as_bytes()]);
     digest.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-/// A line on a node's standard error, among those of shells and agents.
+/// An error or warning that an ephemeral node prints as a line on its standard error, among the output of shells and
+/// launchers.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeBootReport {
-    /// Whether the node does not run; else this is a warning.
+    /// True if the node cannot run; otherwise this is a warning.
     pub is_fatal: bool,
     /// Slurm's name of the node; empty elsewhere.
     pub host: String,

@@ -20,7 +20,7 @@ impl PrivateDaemonDir {
     /// network.
     ///
     /// # Errors
-    /// One line, with the reason for each place.
+    /// A one-line message, with the reason for each directory that was tried.
     pub fn for_socket(tag: &str) -> Result<Self, String> {
         let mut places = places();
         places.sort_by_key(|place| !FIXED_TMP_DIRS.iter().any(|fixed| place == Path::new(fixed)));
@@ -34,7 +34,7 @@ impl PrivateDaemonDir {
     /// Creates a node's directory, which also holds the files of its jobs. TMPDIR is tried first.
     ///
     /// # Errors
-    /// One line, with the reason for each place.
+    /// A one-line message, with the reason for each directory that was tried.
     pub fn for_jobs(tag: &str) -> Result<Self, String> {
         Self::make(tag, &places(), |_| Ok(()))
     }
@@ -107,12 +107,13 @@ fn places() -> Vec<PathBuf> {
     named.into_iter().chain(FIXED_TMP_DIRS.map(PathBuf::from)).collect()
 }
 
-/// The marker file names the host, since on a shared file system the locks of other hosts may be invisible.
+/// The name of the file that marks a private daemon's directory. It includes the host's name, since on a shared file
+/// system the locks of other hosts may be invisible.
 fn marker_name() -> String {
     format!("private-on-{}", super::host_name().replace('/', "_"))
 }
 
-/// Writes a new file for this user alone. It is not synced: nothing reads it after a crash.
+/// Writes a new file that only this user may read. It is not synced: nothing reads it after a crash.
 pub fn write_secret(path: &Path, text: &str) -> io::Result<()> {
     OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?.write_all(text.as_bytes())
 }

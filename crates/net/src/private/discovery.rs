@@ -12,17 +12,18 @@ use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-/// A scheduler that is ending closes the connection, and the next try starts a new one.
+/// How often a client tries to connect to the allocation's scheduler: one that is ending closes the connection, and the
+/// next try starts a new one.
 const CONNECT_ATTEMPTS: usize = 5;
 
-/// A command's request, which is one byte.
+/// A client's one-byte request to the private scheduler of a Slurm allocation: use it, or end it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DiscoveryRequest {
     Use = 1,
     End = 2,
 }
 
-/// A scheduler whose nodes have registered or failed.
+/// The reply of an allocation's private scheduler, sent once all its nodes have registered or failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AllocationReady {
     pub socket: PathBuf,
@@ -54,7 +55,8 @@ fn address() -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("dc-slurm-{}-{cluster}-{job}-{run}", geteuid()))
 }
 
-/// Every user can take an abstract name or connect to it, so both sides check.
+/// Fails unless the other end of the socket belongs to this user. Every user can take an abstract name or connect to
+/// it, so both sides check.
 fn require_same_user(stream: UnixStream) -> io::Result<UnixStream> {
     match getsockopt(&stream, PeerCredentials)?.uid() {
         uid if uid == geteuid().as_raw() => Ok(stream),
@@ -70,7 +72,7 @@ pub fn bind_discovery_socket() -> io::Result<Option<UnixListener>> {
     }
 }
 
-/// Reads the request of a new connection.
+/// Reads a client's request from a new connection to the discovery socket.
 pub fn request(stream: UnixStream) -> io::Result<(UnixStream, DiscoveryRequest)> {
     let (mut stream, mut byte) = (require_same_user(stream)?, [0]);
     stream.read_exact(&mut byte)?;
@@ -80,7 +82,8 @@ pub fn request(stream: UnixStream) -> io::Result<(UnixStream, DiscoveryRequest)>
     ))
 }
 
-/// Sends the reply. Errors are ignored: a command that has gone needs none.
+/// Sends the scheduler's reply to a client of the discovery socket. Errors are ignored: a client that has gone needs
+/// none.
 pub fn answer(mut stream: &UnixStream, answer: &DiscoveryReply) {
     let _ = stream.write_all(&<DiscoveryFormat as ByteLayout<DiscoveryReply>>::to_bytes(answer));
     let _ = stream.shutdown(Shutdown::Write);
@@ -93,7 +96,8 @@ fn send_request(request: DiscoveryRequest) -> io::Result<(UnixStream, Vec<u8>)> 
     Ok((stream, bytes))
 }
 
-/// Finds the scheduler, or starts it. It stays for as long as the connection is held.
+/// Connects to the private scheduler of this Slurm allocation, and starts it first if necessary. It runs for as long as
+/// the connection is held.
 ///
 /// # Errors
 /// One line that says why the daemons do not start.

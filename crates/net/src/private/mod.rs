@@ -20,7 +20,7 @@ pub use tunnel::{AllowedTunnelPorts, StdioTunnel, TunnelSide};
 
 use std::path::PathBuf;
 
-/// A command of dc: the one beside this program, else its name, to be found on PATH.
+/// Returns the path of one of dc's programs: the one beside this executable, else just its name, to be found on PATH.
 #[must_use]
 pub fn find_dc_program(name: &str) -> PathBuf {
     let beside = std::env::current_exe().map(|own| own.with_file_name(name));

@@ -4,7 +4,7 @@ use std::net::{IpAddr, TcpStream, ToSocketAddrs};
 use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
-/// The head start of each name or address before the next.
+/// How long a connection attempt to one host name or address runs alone before the next one is tried too.
 const HEAD_START: Duration = Duration::from_millis(100);
 
 #[must_use]
@@ -28,7 +28,7 @@ pub fn local_host_addresses() -> Vec<String> {
     hosts
 }
 
-/// A connection to the first of these hosts that accepts one at the port within the time.
+/// Connects to `port` on the first of these hosts that accepts within `timeout`.
 #[must_use]
 pub fn connect_to_any(hosts: &[String], port: u16, timeout: Duration) -> Option<TcpStream> {
     let (sender, receiver) = channel();

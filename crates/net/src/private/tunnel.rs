@@ -14,32 +14,33 @@ use std::time::Duration;
 
 const GREETING: &[u8] = b"dc-tunnel 1\n";
 const FRAME_BYTES_MAX: usize = 64 << 10;
-/// The most bytes of a connection that the other side has not delivered yet.
+/// The flow-control window of a tunnelled connection: how many bytes may be sent that the other side has not delivered
+/// yet.
 const WINDOW_BYTES: usize = 2 << 20;
 /// The delay after a failed accept, as when descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The scheduler has read the greeting.
+/// Kind of the tunnel frame which says that the scheduler has read the node's greeting.
 const HELLO_FRAME: u8 = 1;
-/// Connect to this port of the loopback address.
+/// Kind of the tunnel frame that asks the other side to connect to a port of its loopback address.
 const OPEN_FRAME: u8 = 2;
 const DATA_FRAME: u8 = 3;
-/// Acknowledges this many delivered bytes.
+/// Kind of the tunnel frame that acknowledges a number of delivered bytes.
 const DELIVERED_FRAME: u8 = 4;
-/// No more data follows in this direction.
+/// Kind of the tunnel frame which says that a connection sends no more data in this direction.
 const CLOSE_FRAME: u8 = 5;
-/// Try to connect to a port of these hosts.
+/// Kind of the tunnel frame that asks the node to test whether it can connect to a port of some hosts.
 const PROBE_FRAME: u8 = 6;
 const PROBE_RESULT_FRAME: u8 = 7;
 
-/// An end of the tunnel. The value is the first number of that side's connections, which rise by two.
+/// Which end of the stdio tunnel this is. The value is the first number of that side's connections, which rise by two.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TunnelSide {
     Scheduler = 0,
     Node = 1,
 }
 
-/// The ports of this host to which the other side may connect.
+/// The ports of this host to which the other end of the tunnel may connect.
 #[derive(Clone, Default, Debug)]
 pub struct AllowedTunnelPorts(Arc<Mutex<BTreeSet<u16>>>);
 
@@ -78,13 +79,13 @@ impl std::fmt::Debug for StdioTunnel {
     }
 }
 
-/// No code panics while it holds one of these locks.
+/// Locks a mutex and ignores poisoning: no code panics while it holds one of the tunnel's locks.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl StdioTunnel {
-    /// How long a probe waits: a lost first packet is repeated after a second.
+    /// How long a test connection (probe) may take: a lost first packet is repeated after a second.
     pub const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
     pub fn new(side: TunnelSide, out: impl Write + Send + 'static, ports: AllowedTunnelPorts) -> Self {
@@ -98,7 +99,8 @@ impl StdioTunnel {
         }))
     }
 
-    /// Writes bytes as they are. A failure means that the other side has ended, which its reader notices.
+    /// Writes raw bytes to the tunnel's output. Errors are ignored: they mean that the other side has ended, which the
+    /// tunnel's reader notices.
     pub fn write(&self, bytes: &[u8]) {
         if let Some(out) = locked(&self.0.out).as_mut() {
             let _ = out.write_all(bytes);
@@ -134,14 +136,14 @@ impl StdioTunnel {
         })
     }
 
-    /// Whether the agent carries bytes both ways; waits that long for the other side.
+    /// Whether the tunnel carries bytes both ways; waits up to `timeout` for the other side.
     #[must_use]
     pub fn is_up(&self, timeout: Duration) -> bool {
         let state = self.wait(timeout, |state| state.is_up);
         state.is_up && !state.is_over
     }
 
-    /// Serves the other side until the input ends, and then ends all connections.
+    /// Handles the frames from the other end of the tunnel until `input` ends, and then ends all tunnelled connections.
     pub fn serve(&self, mut input: impl BufRead) {
         let _ = self.greet(&mut input).and_then(|()| self.read_frames(&mut input));
         self.update_state(|state| (state.is_over, state.inboxes) = (true, BTreeMap::new()));
@@ -179,7 +181,8 @@ impl StdioTunnel {
         }
     }
 
-    /// Handles a frame without writing: both sides would wait for each other when their pipes are full.
+    /// Handles a received tunnel frame. It must not write to the tunnel: both sides would wait for each other when
+    /// their pipes are full.
     fn on_frame(&self, kind: u8, number: u32, body: Vec<u8>) -> io::Result<()> {
         let this = self.clone();
         match (kind, &body[..]) {
@@ -254,7 +257,8 @@ impl StdioTunnel {
         self.send(CLOSE_FRAME, number, &[]);
     }
 
-    /// Carries each connection to this listener to a port of the other side. Returns the listener's port.
+    /// Forwards each connection to `listener` through the tunnel, to `port` on the other side. Returns the listener's
+    /// port.
     pub fn forward(&self, listener: TcpListener, port: u16) -> io::Result<u16> {
         let (this, own) = (self.clone(), listener.local_addr()?.port());
         spawn_detached("tunnel", move || {

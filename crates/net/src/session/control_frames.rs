@@ -13,13 +13,13 @@ pub(super) const BYE_FRAME: u8 = 0xf4;
 pub(super) const REFUSED_FRAME: u8 = 0xf5;
 
 const MAGIC: &[u8; 4] = b"dc\0\x01";
-/// A later version's greeting may be longer than ours.
+/// Size limit of a greeting's body, in bytes. It leaves room for a later version's longer greeting.
 const HELLO_BYTES_MAX: u32 = 64;
 /// The longest goodbye text, in bytes.
 pub(super) const BYE_BYTES_MAX: usize = 256;
 
-/// Checks whether one of the link's own frames is allowed from this party at this point. `joins`: this side
-/// waits for the answer to its own join request.
+/// Checks whether a control frame (greeting, join, goodbye) is allowed from this sender at this point. `joins`: this
+/// side waits for the answer to its own join request.
 pub(super) fn check(head: FrameHeader, party: FrameSender, joins: bool) -> Result<(), FrameError> {
     let wrong = FrameError::FrameSender { kind: head.kind, party };
     let bytes_max = match head.kind {

@@ -62,7 +62,7 @@ pub enum LinkError {
     Closed,
 }
 
-/// Why a scheduler turns connections away; the number is that in its greeting.
+/// Why a scheduler that is not the leader turns connections away; the value is the code sent in its greeting.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NotLeaderReason {
     Standby = 1,
@@ -84,8 +84,8 @@ impl LinkError {
         )
     }
 
-    /// The other side does not accept this side's key. It says so by this frame after the handshake, and by a
-    /// TLS alert before.
+    /// The error for a peer that does not accept this side's key. The peer says so by a refusal frame after the
+    /// handshake, and by a TLS alert before.
     pub(super) fn not_accepted(own: Option<KeyFingerprint>) -> Self {
         let alert = "CertificateUnknown".to_owned();
         own.map_or(Self::Closed, |own| Self::Alert { alert, own })
@@ -103,7 +103,7 @@ fn alert_hint(alert: &str, own: KeyFingerprint) -> String {
     }
 }
 
-/// Why a frame was rejected. No part of it is sent.
+/// Why a frame could not be queued for sending. No part of it is sent.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum FrameSendError {
     /// The queue is full: wait until the session is no longer congested.
@@ -120,7 +120,7 @@ pub enum FrameSendError {
     NotUp,
 }
 
-/// Text from the other side, made safe for one line on a terminal.
+/// Escapes text received from a peer, so that it is safe as one line on a terminal.
 pub(crate) fn escape_peer_text(bytes: &[u8]) -> String {
     escaped(&String::from_utf8_lossy(bytes).into_owned()).to_string()
 }

@@ -19,8 +19,8 @@ impl LinkSession {
         self.fail(refused.into())
     }
 
-    /// Makes a joiner a peer if its key was listed after the handshake, or else refuses it. Call it before the
-    /// first event is taken.
+    /// Accepts a peer whose key was unknown at the handshake if `peers` now lists that key, or else refuses it. Call it
+    /// before the first event is taken.
     pub fn admit_joiner(
         &mut self,
         peers: &TrustedPeers,

@@ -53,7 +53,7 @@ impl PeerIdentity {
         }
     }
 
-    /// The role, if it is a member of the cluster.
+    /// The peer's role, if it is a member of the cluster.
     #[must_use]
     pub fn role(&self) -> Option<PeerRole> {
         match self {
@@ -93,7 +93,7 @@ enum SessionStage {
     Failed(LinkError),
 }
 
-/// The joiner's side of a join.
+/// The token and name with which this side asks to join the cluster.
 struct PendingJoin {
     token: JoinToken,
     name: PeerName,
@@ -135,8 +135,8 @@ enum SessionCloseState {
 }
 
 impl LinkSession {
-    /// The side that accepted the connection. `now_ns` is on any axis that does not jump; `today` is for the
-    /// expiry of keys.
+    /// Starts a TLS session on the side that accepted the connection. `now_ns` is from any clock that does not jump;
+    /// `wall_time` is for the expiry of keys.
     pub fn accept(
         endpoint: &TlsEndpoint,
         admission: KeyAdmission,
@@ -165,9 +165,9 @@ impl LinkSession {
         Ok(Self::with_transport(wire, settings, Some(own), None, now_ns))
     }
 
-    /// The connecting side of a join: the scheduler must have the key that the token names. Ends in
-    /// [`LinkEvent::Joined`]. If the connection is lost before the answer, ask again: [`JoinRefusal::KeyTaken`] means
-    /// that the request was granted.
+    /// Starts a TLS session that asks to join the cluster; the scheduler must have the key that the token names. Ends
+    /// in [`LinkEvent::Joined`]. If the connection is lost before the answer, ask again: [`JoinRefusal::KeyTaken`]
+    /// means that the request was granted.
     pub fn join(
         endpoint: &TlsEndpoint,
         token: JoinToken,
@@ -182,8 +182,8 @@ impl LinkSession {
         Ok(session)
     }
 
-    /// A session over a host's own socket, with credentials that come from the kernel and were accepted by a
-    /// policy.
+    /// Starts a session without TLS over a Unix socket, with peer credentials that come from the kernel and were
+    /// accepted by a policy.
     #[must_use]
     pub fn local(credentials: UnixPeerCredentials, settings: LinkSettings, now_ns: u64) -> Self {
         Self::with_transport(
@@ -238,7 +238,7 @@ impl LinkSession {
         self.identity.as_ref()
     }
 
-    /// The versions of the other side's messages; `None` before it has greeted.
+    /// The protocol versions that the other side speaks; `None` before it has greeted.
     #[must_use]
     pub fn peer_versions(&self) -> Option<ProtocolVersions> {
         self.peer_versions.map(|hello| hello.versions)
@@ -250,7 +250,7 @@ impl LinkSession {
         self.peer_versions.map_or(0, |hello| hello.epoch)
     }
 
-    /// Makes a new session send only that this scheduler does not lead, with this text.
+    /// Makes a new session turn its peer away: it only sends that this scheduler is not the leader, with `text`.
     pub fn refuse_as_standby(&mut self, why: NotLeaderReason, text: &str) {
         self.outbox = SessionSendQueue::new(1 << 10);
         let hello = SessionGreeting { versions: self.settings.versions, epoch: 0, not_leader: Some(why) };

@@ -24,7 +24,7 @@ impl SessionSendQueue {
         self.len() == 0
     }
 
-    /// Set when the queue is more than half full, until it has fallen to a quarter.
+    /// Whether the send queue is congested: true from when it is more than half full until it has fallen to a quarter.
     pub(super) fn is_congested(&self) -> bool {
         self.is_congested
     }
@@ -48,7 +48,7 @@ impl SessionSendQueue {
         }
     }
 
-    /// Appends a frame whose body `write` appends; on an error, nothing.
+    /// Queues a frame whose body `write` appends; on an error nothing is queued.
     pub(super) fn push_frame(
         &mut self,
         kind: u8,

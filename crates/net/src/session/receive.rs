@@ -14,9 +14,9 @@ use std::io::Read;
 
 /// The most bytes read in one call, so that one connection does not starve the others of an event loop.
 const READ_BUDGET_BYTES: usize = 256 << 10;
-/// Reading pauses once this many bytes of whole frames wait for the caller.
+/// Reading from the socket pauses once this many bytes of complete frames wait for the caller.
 const INBOX_BYTES: usize = 256 << 10;
-/// This many bytes of an unfinished frame count as a sign of life.
+/// Receiving this many bytes of an unfinished frame resets the idle timeout.
 const ACTIVITY_BYTES: usize = 64 << 10;
 
 impl LinkSession {
@@ -95,8 +95,8 @@ impl LinkSession {
         Ok(())
     }
 
-    /// The other side's socket has reached its end. Frames received before can still be taken; after them
-    /// comes [`LinkError::Lost`], unless the other side had said goodbye.
+    /// Handles the end of input on the socket. Frames received before can still be taken; after them comes
+    /// [`LinkError::Lost`], unless the other side had said goodbye.
     pub fn on_eof(&mut self, now_ns: u64) -> Result<(), LinkError> {
         self.check_failed()?;
         self.now_ns = now_ns;
@@ -109,7 +109,7 @@ impl LinkSession {
         }
     }
 
-    /// The head of the next frame, if that frame is allowed.
+    /// Returns the header of the next received frame, or an error if the peer may not send that frame.
     fn checked_header(&self) -> Result<Option<FrameHeader>, LinkError> {
         let Some(identity) = &self.identity else { return Ok(None) };
         let Some(head) = self.inbox.peek_header()? else { return Ok(None) };
@@ -158,7 +158,7 @@ impl LinkSession {
         Ok(())
     }
 
-    /// Binds a join request to this connection; the same value on both ends.
+    /// Returns the value that binds a join request to this connection; it is the same on both ends.
     pub(crate) fn channel_binding(&self) -> Option<JoinChannelBinding> {
         let (exporter, own) = (self.wire.exporter()?, self.own_fingerprint?);
         Some(match &self.identity {

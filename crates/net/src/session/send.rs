@@ -8,7 +8,7 @@ use crate::join::{JoinGrant, JoinRefusal};
 use std::io::{self, Write};
 
 impl LinkSession {
-    /// Answers a join; the session ends with it.
+    /// Sends the scheduler's answer to a join request, and closes the session.
     pub fn answer_join(&mut self, answer: Result<&JoinGrant, JoinRefusal>) {
         if self.stage != SessionStage::JoinRequested {
             return;
@@ -132,8 +132,8 @@ impl LinkSession {
             || (frames && (!self.outbox.is_empty() || self.closing == SessionCloseState::Queued))
     }
 
-    /// After a failure only two frames may still be sent: the greeting to a side of another version, which
-    /// needs to learn this one's, and the notice that a key is not accepted.
+    /// Whether queued frames may be written to the socket. After a failure only two may: the greeting to a peer of
+    /// another version, which needs to learn this side's, and the notice that a key is not accepted.
     fn may_send_frames(&self) -> bool {
         match &self.stage {
             SessionStage::Failed(LinkError::Version { .. }) => true,

@@ -21,7 +21,8 @@ impl LinkSession {
         (at < u64::MAX).then_some(at)
     }
 
-    /// Whether silence is the other side's fault: no whole frame waits for this side.
+    /// Whether this side is waiting for the peer, so that the idle timeout applies: the session has not ended, and no
+    /// complete frame waits to be taken.
     fn is_waiting_for_more(&self) -> bool {
         self.stage != SessionStage::Ended
             && !matches!(self.inbox.peek_header(), Ok(Some(head)) if head.is_complete)

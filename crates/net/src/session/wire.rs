@@ -24,8 +24,7 @@ impl SessionTransport {
         matches!(self, Self::Tls { connection, .. } if connection.is_handshaking())
     }
 
-    /// Whether bytes other than queued frames are to be written: of the handshake, an alert, or already
-    /// encrypted.
+    /// Whether TLS has bytes of its own to write: handshake messages, an alert, or data that is already encrypted.
     pub(super) fn want_write(&self) -> bool {
         matches!(self, Self::Tls { connection, .. } if connection.wants_write())
     }
@@ -80,7 +79,7 @@ impl SessionTransport {
         Ok(Some(proved))
     }
 
-    /// A secret that only the two ends of this connection can derive.
+    /// Exports keying material from TLS: a secret that only the two ends of this connection can derive.
     pub(super) fn exporter(&self) -> Option<[u8; 32]> {
         let Self::Tls { connection, .. } = self else { return None };
         connection.export_keying_material([0; 32], crate::join::EXPORTER_LABEL, None).ok()

@@ -11,7 +11,7 @@ pub trait StarterChannel: Debug {
     fn send(&mut self, message: &ToStarter);
     /// Bytes that the starter has not read yet.
     fn waiting_bytes(&self) -> usize;
-    /// The next received message; an error once all are returned and the connection has ended.
+    /// Returns the next message received from the starter; an error once all are returned and the connection has ended.
     fn next_event(&mut self) -> Result<Option<StarterControlEvent>, StarterDisconnect>;
 }
 
@@ -22,7 +22,7 @@ pub trait AgentHost {
     /// The data that [`AgentHost::open`] needs about a job.
     type Opening: Debug;
 
-    /// Sends to dcsched. An error says why the connection is lost.
+    /// Sends a message to dcsched. An error says why the connection is lost.
     fn send(&mut self, message: &FromNode, now: u64) -> Result<(), String>;
     /// Closes the connection to dcsched, and dials again later. `sends_reason`: dcsched is sent the reason.
     fn disconnect(&mut self, why: &str, sends_reason: bool, now: u64);
@@ -31,7 +31,8 @@ pub trait AgentHost {
     /// Accepts a scheduler, and stores its epoch durably.
     fn accept_scheduler(&mut self, epoch: u32, lease_ns: u64) -> Result<(), String>;
 
-    /// Checks an order to open a job, and adds this node's facts to `hello`.
+    /// Checks dcsched's order to open a job, and adds this node's properties to `hello`, the first message for the
+    /// job's starter.
     fn prepare(
         &mut self,
         id: u64,
@@ -61,7 +62,7 @@ pub trait AgentHost {
     fn load(&self) -> (u32, u64) {
         (0, 0)
     }
-    /// How full the disk of the jobs' directories is; 0: unknown.
+    /// How full the disk of the jobs' directories is, in percent; 0: unknown.
     fn spool_percent(&self) -> u8 {
         0
     }
@@ -69,7 +70,8 @@ pub trait AgentHost {
     fn unix_ms(&self) -> u64 {
         0
     }
-    /// Stores the journal's position, the peers or the keys. An error ends the connection.
+    /// Stores what a message from dcsched announces: its journal position, the other nodes or the trusted keys. An
+    /// error ends the connection.
     fn store(&mut self, _message: ToNode) -> Result<(), String> {
         Ok(())
     }
@@ -79,9 +81,10 @@ pub trait AgentHost {
     }
     /// Drops all orders that [`AgentHost::admit`] is holding.
     fn drop_orders(&mut self) {}
-    /// An attempt has ended with a result, or has failed.
+    /// Called when an attempt has ended with a result, or has failed.
     fn on_ended(&mut self, _job: JobUuid, _report: &FromStarter) {}
-    /// Copies the checkpoints offered in a part of a gang's exchange; `NodeAgent::report` then forwards the part.
+    /// Starts copying the checkpoints offered in a part of a gang's MPI fence; `NodeAgent::report` then forwards that
+    /// part to dcsched.
     fn await_copies(&mut self, _job: JobUuid, _part: MpiFence) {}
     /// Called when dcsched closes a job.
     fn on_close(&mut self, _job: JobUuid, _remove: bool) {}
@@ -94,11 +97,11 @@ pub trait AgentHost {
     fn awaits_health_check(&self) -> bool {
         false
     }
-    /// Whether a command is attached to the job's streams.
+    /// Whether a client command is attached to the job's standard streams.
     fn is_attached(&self, _job: JobUuid) -> bool {
         false
     }
-    /// Forwards a rank's request for input to the attached command.
+    /// Forwards a rank's request for standard input to the attached client command.
     fn request_input(&mut self, _job: JobUuid, _request: FromStarter) {}
 }
 

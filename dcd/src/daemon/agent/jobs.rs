@@ -62,7 +62,8 @@ impl<H: AgentHost> NodeAgent<H> {
         }
     }
 
-    /// Handles the end of [`AgentHost::open`], with the number of the job's starter.
+    /// Handles the result of [`AgentHost::open`]: the sequence number of the job's starter, or why the job cannot be
+    /// opened.
     pub fn on_opened(&mut self, host: &mut H, uuid: JobUuid, opened: Result<u64, JobOpenRefusal>, now: u64) {
         self.with_job(host, uuid, now, |job, actions| job.on_opened(opened, now, actions));
     }
@@ -108,19 +109,19 @@ impl<H: AgentHost> NodeAgent<H> {
         self.report(host, uuid, &FromStarter::Notice { text }, now);
     }
 
-    /// Sends dcsched a report that may be lost.
+    /// Sends dcsched a report about a job, without retransmission: it may be lost.
     pub fn report(&mut self, host: &mut H, uuid: JobUuid, report: &FromStarter, now: u64) {
         self.with_job(host, uuid, now, |job, actions| job.send_report(0, report, actions));
     }
 
-    /// Handles orders from dcsched, which the host may delay.
+    /// Handles dcsched's orders for a job's starter, which the [`AgentHost`] may delay.
     pub fn on_orders(&mut self, host: &mut H, uuid: JobUuid, orders: Vec<ToStarter>, now: u64) {
         if let Some(orders) = host.admit(uuid, orders) {
             self.forward_orders(host, uuid, orders, now);
         }
     }
 
-    /// Passes admitted orders to the job.
+    /// Passes orders that the [`AgentHost`] no longer holds back on to the job's starter.
     pub fn forward_orders(&mut self, host: &mut H, uuid: JobUuid, orders: Vec<ToStarter>, now: u64) {
         if let Some(open) = self.reopen.get_mut(&uuid) {
             return open.orders.extend(orders);

@@ -24,8 +24,8 @@ impl NodeLease {
         self.registered_ns = now_ns;
     }
 
-    /// A scheduler has accepted this node: answers to earlier heartbeats no longer count. Returns the new end
-    /// of the lease if it is later than the previous one.
+    /// Starts the lease when a scheduler has accepted this node; answers to earlier heartbeats no longer count. Returns
+    /// the new end of the lease if it is later than the previous one.
     pub fn on_welcome(&mut self, lease_ms: u64, now_ns: u64) -> Option<u64> {
         self.unanswered.clear();
         self.lease_ns = lease_ms.saturating_mul(1_000_000);
@@ -51,7 +51,8 @@ impl NodeLease {
         self.last_heartbeat
     }
 
-    /// A heartbeat was answered. Returns the new end of the lease if it is later than the previous one.
+    /// Extends the lease when dcsched has answered heartbeat `number`. Returns the new end of the lease if it is later
+    /// than the previous one.
     pub fn on_granted(&mut self, number: u64) -> Option<u64> {
         let at = self.unanswered.iter().position(|(sent, _)| *sent == number)?;
         let (_, sent_ns) = self.unanswered.get(at).copied()?;

@@ -21,7 +21,7 @@ use leftovers::LeftoverJob;
 use std::collections::BTreeMap;
 use tracing::{info, warn};
 
-/// An order to open a job, and the orders that have followed it.
+/// A postponed order to open a job on this node, and the starter orders that have arrived since.
 #[derive(Debug)]
 struct PendingJobOpen<O> {
     opening: O,
@@ -37,9 +37,10 @@ enum SchedulerLinkState {
     Accepted {
         heartbeat_ns: u64,
         next_heartbeat_ns: u64,
-        /// All jobs on this node were reported.
+        /// All jobs on this node were reported to dcsched on this connection.
         is_settled: bool,
-        /// From this time on the node reports itself settled even if jobs are still unreported.
+        /// From this time on the node tells dcsched that its list of jobs is complete, even if some are still
+        /// unreported.
         settle_by_ns: u64,
     },
 }
@@ -53,7 +54,7 @@ pub enum InheritedStarter {
     NeverStarted,
     Alive {
         number: Option<u64>,
-        /// A command was attached to the job's streams.
+        /// A client command was attached to the job's standard streams.
         had_reader: bool,
     },
     Dead,
@@ -63,7 +64,7 @@ pub enum InheritedStarter {
 pub struct NodeAgent<H: AgentHost> {
     /// The CPUs that ranks may use.
     allowed_cpus: CpuSet,
-    /// How long a closed job's output waits for a command.
+    /// How long a closed job's output is kept for a client command to fetch it, in ns.
     close_wait_ns: u64,
     link_state: SchedulerLinkState,
     lease: NodeLease,
@@ -83,7 +84,8 @@ pub struct NodeAgent<H: AgentHost> {
 }
 
 impl<H: AgentHost> NodeAgent<H> {
-    /// `start` counts the starts of dcd with its state directory.
+    /// Creates an agent without jobs or a scheduler connection. `start` is how many times dcd has started with its
+    /// state directory.
     #[must_use]
     pub fn new(start: u64, allowed_cpus: CpuSet, close_wait_ns: u64) -> Self {
         Self {

@@ -7,7 +7,7 @@ use dc_model::wire::{AttemptLaunch, FrameBuffer, StarterHello, ToStarter};
 use dc_model::{CpuSet, LaunchStage, Outcome};
 use thiserror::Error;
 
-/// Why an order is invalid.
+/// Why dcsched's order for a starter is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum StarterOrderError {
     #[error("an order for a starter that {0}")]
@@ -19,7 +19,7 @@ pub enum StarterOrderError {
     NotAllowed,
 }
 
-/// Reads all frames of an order.
+/// Decodes the frames that dcsched sent for a starter into orders.
 pub fn decode_orders(frames: &[u8]) -> Result<Vec<ToStarter>, StarterOrderError> {
     let mut buffer = FrameBuffer::default();
     buffer.push(frames);
@@ -55,7 +55,8 @@ pub fn launch_outside_cpus<'a>(order: &'a ToStarter, allowed: &'a CpuSet) -> Opt
     }
 }
 
-/// Reports for launches that are refused: as if the system had refused to bind them.
+/// Builds the attempt-end reports for launches that dcd refuses. They read as if the system had refused to bind the
+/// ranks to their CPUs.
 pub fn refusal_reports(order: &ToStarter) -> Vec<FromStarter> {
     let refusal = |launch: &AttemptLaunch| FromStarter::Ended {
         subtask: launch.subtask,
@@ -76,7 +77,7 @@ pub fn refusal_reports(order: &ToStarter) -> Vec<FromStarter> {
     }
 }
 
-/// Reads a starter's first message, which must fill the frame.
+/// Decodes the `Hello` message that dcsched sent for a job's starter; it must fill the whole frame.
 pub fn decode_hello(frame: &[u8]) -> Result<Box<StarterHello>, DecodeError> {
     let mut buffer = FrameBuffer::default();
     buffer.push(frame);

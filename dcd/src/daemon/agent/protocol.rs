@@ -6,7 +6,7 @@ use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::syntax::escape::escape_controls;
 use tracing::{info, warn};
 
-/// After this time the node reports itself settled even if a starter has not answered, in ns.
+/// Time after which the node tells dcsched that all its jobs are reported even if a starter has not answered, in ns.
 const SETTLE_TIMEOUT_NS: u64 = 30_000_000_000;
 
 impl<H: AgentHost> NodeAgent<H> {
@@ -51,7 +51,7 @@ impl<H: AgentHost> NodeAgent<H> {
         self.send_progress(host, now);
     }
 
-    /// Sends progress to dcsched. Only done with heartbeats, as progress is a hint.
+    /// Sends the ranks' progress to dcsched. Only done with heartbeats, as progress is a hint.
     fn send_progress(&mut self, host: &mut H, now: u64) {
         let updates: Vec<_> = self.jobs.values_mut().filter_map(NodeJob::take_progress).collect();
         for message in updates {

@@ -8,10 +8,10 @@ use std::ffi::OsString;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::ffi::OsStrExt;
 
-/// Prefixes of the variables that describe dcd's own task, and not the node.
+/// Prefixes of the environment variables that describe the Slurm task or process of dcd itself, and not the node.
 const TASK_VARIABLE_PREFIXES: [&str; 9] =
     ["SLURM", "SRUN_", "PMI", "OMPI_", "DC_", "PWD=", "OLDPWD=", "SHLVL=", "_="];
-/// Variables that depend on the user account.
+/// Environment variables whose values depend on the Unix user account.
 const ACCOUNT_VARIABLES: [&str; 5] = ["HOME", "USER", "LOGNAME", "TMPDIR", "XDG_RUNTIME_DIR"];
 
 /// How this node reaches the scheduler's host.
@@ -35,7 +35,8 @@ pub struct EphemeralHost {
 }
 
 impl EphemeralHost {
-    /// `own` is the environment with which this process was started.
+    /// Determines the variables that ranks get from this host. `own` is the environment with which this process was
+    /// started.
     pub fn new(origin: &NodeLaunchOrigin, route: SchedulerRoute, own: Vec<(OsString, OsString)>) -> Self {
         let prefix = |name: &[u8]| [name, b"="].concat();
         let variables = match origin {
@@ -72,8 +73,8 @@ impl EphemeralHost {
         }
     }
 
-    /// Rewrites a node's loopback address, which stands for the scheduler's host: a node runs there, or its tunnel ends
-    /// there.
+    /// Rewrites another node's loopback address so that this node can reach it. Loopback stands for the scheduler's
+    /// host: the node runs there, or its tunnel ends there.
     pub fn route(&mut self, node: &mut NodeAddress) {
         let Some(advertised) = node.address.parse::<SocketAddr>().ok().filter(|it| it.ip().is_loopback())
         else {

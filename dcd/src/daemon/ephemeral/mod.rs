@@ -32,13 +32,13 @@ use std::time::Duration;
 
 type EphemeralNodeError = Box<dyn Error>;
 
-/// How long to try the scheduler's port if there is no other way to it.
+/// How long to try to connect to the scheduler's port if no tunnel leads there.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for the previous dcrun's node on this host to exit.
+/// How long to wait for the ephemeral dcd of a previous dcrun on this host to exit.
 const PREVIOUS_NODE_WAIT: Duration = Duration::from_secs(2);
 
-/// Runs the node until it ends. `from` is the file with the boot message, where tasks have no standard input. Returns
-/// whether the node has run. Must be called while the process has only one thread.
+/// Runs an ephemeral node until it ends. `from` is the file with the boot message, for batch systems whose tasks have
+/// no standard input. Returns whether the node has run. Must be called while the process has only one thread.
 #[must_use]
 pub fn run(from: Option<&Path>) -> bool {
     let ended = try_run(from);
@@ -129,7 +129,7 @@ fn check_paths_accessible(needs: &[PathBuf]) -> Result<(), String> {
     })
 }
 
-/// Holds a host-wide lock until this process ends, and warns if another node has it.
+/// Takes a host-wide lock until this process ends, and warns if another ephemeral node on this host has it.
 fn lock_host() {
     let (locked_sender, locked_receiver) = std::sync::mpsc::channel();
     let _ = private::spawn_detached("claim", move || {
@@ -186,7 +186,8 @@ fn permanent_scheduler(boot: &NodeBootMessage) -> (SchedulerRoute, HostPort, Str
     (SchedulerRoute::AsAdvertised, at, own.map_or_else(private::host_name, |ip| ip.to_string()))
 }
 
-/// Writes the key and the peers file, and builds the settings; everything else has its default.
+/// Writes an ephemeral node's key and peers file from its boot message, and builds its settings; everything else has
+/// its default.
 fn settings(
     boot: &NodeBootMessage,
     slot: &NodeBootIdentity,

@@ -18,13 +18,14 @@ use std::time::Duration;
 
 /// Seconds without a scheduler after which a node exits: a broken connection may never report its end.
 const DISCONNECT_TIMEOUT_S: u32 = 300;
-/// The longer timeout of a node that may have to requeue the job: Slurm takes minutes to notice a lost host.
+/// Seconds without a scheduler after which a node that may have to requeue the Slurm job exits. Longer than for other
+/// nodes: Slurm takes minutes to notice a lost host.
 const WATCHER_DISCONNECT_TIMEOUT_S: u32 = 1200;
 const SLURM_QUERY_INTERVAL_S: u32 = 20;
 /// Delay before a signal is forwarded. Where Slurm signals all processes of the step, starters have received it by
 /// then, and do not repeat it.
 const FORWARD_DELAY: Duration = Duration::from_millis(100);
-/// Signals that are about this process, or that Slurm sends around a suspension.
+/// Signals that are not forwarded to ranks: they concern this process, or Slurm sends them around a suspension.
 const NOT_FORWARDED: [Signal; 6] =
     [Signal::SIGCONT, Signal::SIGTSTP, Signal::SIGTTIN, Signal::SIGTTOU, Signal::SIGPIPE, Signal::SIGXFSZ];
 
@@ -39,7 +40,7 @@ enum EphemeralEvent {
     ForwardSignal(u8),
 }
 
-/// Events from other threads, which may come before the loop exists.
+/// Sends events from other threads to an ephemeral node's loop, and queues those that come before the loop exists.
 #[derive(Clone, Default)]
 pub struct EphemeralEventSender(Arc<Mutex<EphemeralEventQueue>>);
 
@@ -103,7 +104,7 @@ impl EphemeralEventSender {
 
 /// The state that decides when an ephemeral node exits.
 pub struct EphemeralLifetime {
-    /// The file that stands for standard input.
+    /// The boot message's file, which replaces standard input: its removal ends the node.
     file: Option<PathBuf>,
     is_in_step: bool,
     /// Whether the scheduler ends this node after SIGTERM, which may only be a warning.
@@ -196,8 +197,8 @@ impl NodeDaemon {
         }
     }
 
-    /// SIGTERM stops attempts, so that their ends count neither as failures nor as successes. Other signals go to
-    /// the ranks' first processes, as srun's tasks get them.
+    /// Forwards a signal to all ranks on this node. SIGTERM stops their attempts, so that their ends count neither as
+    /// failures nor as successes. Other signals go to the ranks' first processes, as srun's tasks get them.
     fn signal_ranks(&mut self, signal: u8, now: u64) {
         for uuid in self.agent.jobs.keys().copied().collect::<Vec<_>>() {
             let attempts: Vec<_> =
@@ -219,7 +220,7 @@ impl NodeDaemon {
     }
 }
 
-/// Reaps this thread's children only; other threads wait for their own.
+/// Reaps the exited children of this thread only; other threads wait for their own.
 fn reap_orphans() {
     let flags = WaitPidFlag::WNOHANG | WaitPidFlag::__WNOTHREAD;
     while waitpid(None, Some(flags)).is_ok_and(|status| status != WaitStatus::StillAlive) {}

@@ -26,7 +26,7 @@ pub fn cpus() -> u32 {
     env_text("SLURM_CPUS_ON_NODE").parse().unwrap_or(u32::MAX)
 }
 
-/// The job's memory on this node; 0: all.
+/// The Slurm job's memory on this node, in bytes; 0: all.
 pub fn memory_bytes(node_mib: u64, cpu_mib: u64) -> u64 {
     let mib = if node_mib > 0 { node_mib } else { cpu_mib.saturating_mul(cpus().into()) };
     mib.saturating_mul(1 << 20)
@@ -36,8 +36,8 @@ pub fn is_watcher_node() -> bool {
     env_number("SLURM_NODEID").is_some_and(|index| index < WATCHERS)
 }
 
-/// With --no-kill Slurm lets a job run on whose script is lost with its host. The first remaining node requeues it,
-/// once Slurm has noticed the loss.
+/// Requeues the Slurm job if its batch host is lost: with --no-kill Slurm would let it run on without its script. The
+/// first remaining node does this, once Slurm has noticed the loss.
 pub fn requeue_if_lost(batch_host: &str) {
     let run = |program: &str, args: &[&str]| {
         dc_cli::slurm::real_command(program).args(args).stdin(Stdio::null()).output()

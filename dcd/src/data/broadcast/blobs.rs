@@ -20,18 +20,19 @@ pub(crate) struct BlobStore {
 }
 
 impl BlobStore {
-    /// The store in a state directory; creates nothing. `is_multi_user`: jobs belong to several users.
+    /// Returns the content-addressed file store of a state directory; creates nothing on disk. `is_multi_user`: jobs
+    /// belong to several users.
     pub fn new(state: &Path, bytes_max: u64, is_multi_user: bool) -> Self {
         Self { root: state.join("blobs"), bytes_max, user: is_multi_user.then_some(0) }
     }
 
-    /// The files of one user, if they are separated by user: knowing a file's hash is not enough to get
-    /// another user's file.
+    /// Restricts the store to one user's files, if they are separated by user: knowing a file's hash is not enough to
+    /// get another user's file.
     pub fn for_user(&self, uid: u32) -> Self {
         Self { user: self.user.map(|_| uid), ..self.clone() }
     }
 
-    /// The owner of these files, for other nodes.
+    /// The uid that owns the files of this store, as named in requests to other nodes.
     pub fn uid(&self) -> u32 {
         self.user.unwrap_or_else(|| geteuid().as_raw())
     }

@@ -20,7 +20,7 @@ use std::time::Duration;
 const CHUNK_TIMEOUT_NS: u64 = 60_000_000_000;
 const HANDSHAKE_TIMEOUT_NS: u64 = 5_000_000_000;
 
-/// Receives a file and forwards it at the same time.
+/// Receives a broadcast file, and at the same time forwards it to the nodes in `below`.
 pub(super) fn receive_and_forward(
     channel: &mut BlockingConn<'_>,
     blobs: &BlobStore,
@@ -86,7 +86,8 @@ pub(super) fn receive_and_forward(
     }
 }
 
-/// Forwards the file to all branches while the callback receives it.
+/// Forwards a broadcast file to all branches of the distribution tree while the callback receives it. Returns the nodes
+/// that failed, with reasons.
 fn forward_to_branches<'a>(
     channel: &mut BlockingConn<'a>,
     upload: &ForwardedFile,
@@ -134,7 +135,8 @@ pub(super) fn send(
     dc_starter::transfer::handlers::read_in_pieces(&file, &mut |chunk| channel.send(&DataReply::Chunk(chunk)))
 }
 
-/// Makes sure that a file is on this node: if it is missing, the other nodes are asked one after another.
+/// Makes sure that the broadcast file with this hash is on this node: if it is missing, the other nodes are asked one
+/// after another.
 pub(crate) fn ensure_local(
     blobs: &BlobStore,
     known_nodes: &KnownNodes,

@@ -4,7 +4,8 @@ use super::held::HeldCheckpointSets;
 use dc_model::{Attempt, Restart, SubtaskId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A result that took less to compute is cheap: a copy of each would slow the job down.
+/// A result that took less than this to compute, in ns, counts as cheap: copying every such result would slow the job
+/// down.
 const CHEAP_RESULT_NS: u64 = 200_000_000;
 /// How many cheap results of a job are copied in one round; the others wait.
 const CHEAP_RESULTS_PER_ROUND: usize = 5;
@@ -44,7 +45,8 @@ pub(super) struct JobCopyBacklog {
     copied_checkpoints: BTreeMap<SubtaskId, (Restart, String)>,
     /// When each subtask's last copy was made, in ns.
     copied_at_ns: BTreeMap<SubtaskId, u64>,
-    /// Checkpoints whose copies are lost, for a job that is closed: nothing looks for its newest ones.
+    /// Checkpoints of a closed job whose copies are lost. They are listed here because nothing looks for a closed job's
+    /// newest checkpoints.
     lost_copies: BTreeMap<SubtaskId, Restart>,
     is_closed: bool,
     /// Every node that has received a copy, with the results among those copies.
@@ -56,13 +58,13 @@ impl JobCopyBacklog {
         self.results.insert(result);
     }
 
-    /// Whether results or a probe are due; probes are sent in the rounds of results.
+    /// Whether results wait to be copied, or a probe of the partner node is due; probes are sent together with results.
     pub fn has_results(&self) -> bool {
         self.needs_probe || !self.results.is_empty()
     }
 
-    /// The checkpoints that `partner` lacks: the newest of each changed subtask. A gang resumes from one step of all
-    /// subtasks, so for a gang the newest step that all have reached.
+    /// Takes the checkpoints that the node `partner` lacks: the newest of each changed subtask. A gang resumes from one
+    /// step of all subtasks, so for a gang the newest step that all have reached.
     pub fn take_checkpoints(
         &mut self,
         partner: &str,
@@ -86,14 +88,14 @@ impl JobCopyBacklog {
             .collect()
     }
 
-    /// The sort key of checkpoints in a round. Where copying is slow, the last ones are pruned before their turn, so
-    /// the subtask that has waited longest comes first.
+    /// Sort key for the order in which checkpoints are copied: the subtask that has waited longest comes first. Where
+    /// copying is slow, the last ones are pruned before their turn.
     pub fn copy_order_key(&self, item: CopyItem) -> Option<u64> {
         let CopyItem::Checkpoint(subtask, _) = item else { return None };
         self.copied_at_ns.get(&subtask).copied()
     }
 
-    /// The results of one round, those that took longest first.
+    /// Takes the results to copy in one round, those that took longest to compute first.
     pub fn take_results(&mut self) -> Vec<CopyItem> {
         let costly = self.results.iter().rev().take_while(|result| result.ran_ns >= CHEAP_RESULT_NS).count();
         let results = std::iter::from_fn(|| self.results.pop_last()).take(costly + CHEAP_RESULTS_PER_ROUND);
@@ -101,7 +103,7 @@ impl JobCopyBacklog {
         results.map(CopyItem::Result).chain(probe).collect()
     }
 
-    /// Requeues an item after no partner has answered.
+    /// Requeues a checkpoint or result for copying, after no partner node has answered.
     pub fn requeue(&mut self, item: CopyItem) {
         match item {
             CopyItem::Checkpoint(subtask, restart) if self.is_closed => {
@@ -144,7 +146,8 @@ impl JobCopyBacklog {
         self.held.on_nodes_changed(is_present);
     }
 
-    /// A job that is closed here may be resumed later: copies that are lost meanwhile are made again.
+    /// Marks the job as closed or open on this node. A closed job may be resumed later, so copies that are lost
+    /// meanwhile are made again.
     pub fn set_closed(&mut self, is_closed: bool) {
         (self.is_closed, self.needs_probe) = (is_closed, false);
         self.lost_copies.clear();

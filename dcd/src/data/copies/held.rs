@@ -1,5 +1,5 @@
-//! The sets of a gang that this node's partner holds: the safe one, and the one that the starter offers as the next.
-//! The offer reaches the gang's other nodes only when all its files are copied. No I/O.
+//! Tracks the checkpoint sets of a gang that this node's partner must keep: the safe one, and the one that the starter
+//! offers as the next. The offer reaches the gang's other nodes only when all its files are copied. No I/O.
 
 use super::backlog::CopyItem;
 use dc_model::wire::MpiFence;
@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 #[derive(Default, Debug)]
 pub(super) struct HeldCheckpointSets {
     offer: Option<SafeSetContribution>,
-    /// The offer for the other nodes, while it waits.
+    /// The MPI fence part that carries the offer to the gang's other nodes, while it waits for the copies.
     waiting: Option<MpiFence>,
     /// The node that holds each file.
     holders: BTreeMap<(SubtaskId, Restart), String>,
-    /// Whether files without a holder are to be sent.
+    /// Whether checkpoint files that no other node has yet are to be sent.
     pub is_due: bool,
 }
 
@@ -48,7 +48,8 @@ impl HeldCheckpointSets {
         self.is_due = true;
     }
 
-    /// The offer for the other nodes, once its set is copied.
+    /// Takes the MPI fence part that offers a checkpoint set to the gang's other nodes, once all files of the set are
+    /// copied.
     pub fn take_copied(&mut self) -> Option<MpiFence> {
         let offer = self.offer.as_ref()?;
         let is_held = |subtask: &SubtaskId| self.holders.contains_key(&(*subtask, offer.set));

@@ -40,17 +40,17 @@ const SUBSCRIBE_DELAY: Duration = Duration::from_millis(500);
 /// Limit of queued checkpoint reports; above it the reporting starters have to wait.
 const QUEUED_REPORTS_MAX: usize = 4096;
 
-/// A message from the copying thread about a job.
+/// A message about a job from the thread that copies checkpoints and results to other nodes.
 pub(crate) enum CopyEvent {
     /// A message for the job's user.
     Notice(String),
-    /// The set that this part of an exchange offers is copied.
+    /// The checkpoint set that this part of a gang's MPI fence offers has been copied.
     SetCopied(MpiFence),
 }
 
 pub(crate) type CopyEventSender = Box<dyn Fn(JobUuid, CopyEvent) + Send>;
 
-/// A message to the copying thread.
+/// A message to the thread that copies checkpoints and results to other nodes.
 #[derive(Debug)]
 pub(crate) enum ReplicatorMessage {
     Peers,
@@ -62,7 +62,7 @@ pub(crate) enum ReplicatorMessage {
     Expected(JobUuid),
     /// The subtasks of the job's gang on this node.
     Gang(JobUuid, Vec<SubtaskId>),
-    /// The job's gang offers a set, by this part of an exchange.
+    /// The job's gang offers a checkpoint set as its next safe one, in this part of an MPI fence.
     Offer(JobUuid, SafeSetContribution, MpiFence),
     /// A subtask of another user's job has a new checkpoint.
     NewCheckpoint(JobUuid, SubtaskId, Restart),
@@ -135,7 +135,8 @@ impl CopyService {
         ));
     }
 
-    /// If the job has work to preserve and no copies can be made, its user is warned at once.
+    /// Tells the copying thread if a job has checkpoints or results to preserve, so that its user is warned at once if
+    /// no copies can be made.
     pub fn on_record(&self, record: &JobRecord) {
         if record.has_work_to_keep() {
             self.notify_replicator(ReplicatorMessage::Expected(record.uuid));
@@ -184,7 +185,8 @@ impl CopyService {
         self.notify_replicator(ReplicatorMessage::Gang(job, subtasks));
     }
 
-    /// Returns the part if it waits for no copies; otherwise [`CopyEvent::SetCopied`] delivers it later.
+    /// Handles the part of an MPI fence in which a gang offers a checkpoint set. Returns the part if it need not wait
+    /// for copies; otherwise [`CopyEvent::SetCopied`] delivers it later.
     pub fn on_set_part(&self, job: JobUuid, mut fence: MpiFence) -> Option<MpiFence> {
         let part = SafeSetContribution::decode_all(&fence.bytes).ok()?.pop()?;
         // The other nodes need not know the subtasks.

@@ -8,7 +8,8 @@ use dc_model::JobUuid;
 use dc_model::cluster::data::{DataRequest, NodeAddress};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Time from a change of the nodes to the search for such copies, in ns: a daemon that restarts is back by then.
+/// Delay between a change of the cluster's nodes and the search for copies whose original node is lost, in ns: a dcd
+/// that only restarts is back by then.
 const ABSENCE_GRACE_NS: u64 = 5_000_000_000;
 
 #[derive(Default, Debug)]

@@ -19,10 +19,10 @@ use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use tracing::debug;
 
-/// How many nodes are tried for one copy.
+/// How many nodes at most are tried as the destination of one copy.
 const TRIED_MAX: usize = 4;
 
-/// Where this node's copies go.
+/// Which node gets the copies of this node's checkpoints and results.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum CopyTarget {
     /// The next node by name.
@@ -32,7 +32,7 @@ pub(crate) enum CopyTarget {
     Nowhere(&'static str),
 }
 
-/// The outcome of offering one item to the partners.
+/// The outcome of offering one checkpoint or result to the partner nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum CopyOutcome {
     /// Copied to the node of this name.
@@ -61,7 +61,7 @@ impl PartnerNodes {
         matches!(self.target, CopyTarget::Nowhere(_))
     }
 
-    /// All other nodes: the partner, followed by its substitutes.
+    /// All other nodes in the order in which copies are offered to them: the partner, followed by its substitutes.
     pub fn ring(&self) -> Vec<NodeAddress> {
         let mut ring = self.known_nodes.ring();
         if let CopyTarget::Named(named) = &self.target
@@ -72,7 +72,8 @@ impl PartnerNodes {
         ring
     }
 
-    /// Sends each item to the first node of the ring that takes it. The files are those in `store`, or the jobs' own.
+    /// Sends each checkpoint or result to the first node of `ring` that accepts it. The files are read from `store` if
+    /// given, otherwise from the jobs' own directories.
     pub fn send(
         &self,
         ring: &[NodeAddress],
@@ -117,7 +118,7 @@ impl PartnerNodes {
         all
     }
 
-    /// Sends one item; returns `false` if its file does not exist.
+    /// Sends one checkpoint or result to a partner node; returns `false` if its file does not exist.
     fn send_item(
         &self,
         channel: &mut BlockingConn<'_>,
@@ -231,8 +232,8 @@ impl PartnerNodes {
     }
 }
 
-/// Reads a chunk and pads it with zeros, so that the connection stays usable for other jobs. The checksum reveals the
-/// damage.
+/// Reads a chunk of a file, and pads a short read with zeros so that the connection stays usable for other jobs. The
+/// checksum reveals the damage.
 fn read_or_zeroes(file: &File, at: u64, bytes: usize) -> Vec<u8> {
     let mut chunk = vec![0; bytes];
     let mut filled = 0;

@@ -22,11 +22,11 @@ use std::os::fd::AsFd;
 use std::path::PathBuf;
 use tracing::warn;
 
-/// Time from a result to the round that copies it, in ns.
+/// Delay between a finished result and the batch (round) that copies it to the partner node, in ns.
 const ROUND_NS: u64 = 200_000_000;
-/// First and longest delay after no partner has answered, in ns.
+/// First and longest delay before copying is retried after no partner node has answered, in ns.
 const RETRY_DELAY_NS: [u64; 2] = [200_000_000, 10_000_000_000];
-/// Consecutive unanswered rounds after which users are warned.
+/// How many consecutive rounds of copying no partner node may answer before users are warned.
 const UNANSWERED_MAX: u32 = 3;
 /// Interval for reminding partners that a job is still needed, and for removing old copies, in ns.
 const REFRESH_NS: u64 = 3_600_000_000_000;
@@ -43,14 +43,14 @@ struct ReplicatedJob {
 
 pub(super) struct CopyReplicator {
     partners: PartnerNodes,
-    /// The other nodes, as [`PartnerNodes::ring`] orders them.
+    /// The other nodes, in the order in which copies are offered to them.
     ring: Vec<NodeAddress>,
     store: CopyStore,
     job_dirs: NodeJobDirs,
     mailbox: Mailbox<ReplicatorMessage>,
     notify: CopyEventSender,
     orphaned: OrphanedCopies,
-    /// New checkpoints of this user's jobs.
+    /// Watches for new checkpoints in the jobs of dcd's own user.
     changes: CheckpointWatcher,
     /// New checkpoints of other users' jobs, reported by their starters through the mailbox.
     reported: ReportedCheckpoints,
@@ -237,7 +237,8 @@ impl CopyReplicator {
         }
     }
 
-    /// Takes all items that are due; none if there is no other node.
+    /// Takes all checkpoints that are due to be copied, and the results if `with_results`; none if there is no other
+    /// node.
     fn take_due(&mut self, with_results: bool) -> Vec<(JobUuid, CopyItem)> {
         let Some(partner) = self.ring.first() else { return Vec::new() };
         let (mut checkpoints, mut results) = (Vec::new(), Vec::new());

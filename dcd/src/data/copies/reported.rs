@@ -14,7 +14,7 @@ pub(super) const TRACKED_SUBTASKS_MAX: usize = 1 << 18;
 pub(super) struct ReportedCheckpoints(BTreeMap<WatchedSubtask, Restart>);
 
 impl ReportedCheckpoints {
-    /// Records a reported checkpoint; returns whether it is newer.
+    /// Records a checkpoint that a starter reported; returns whether it is newer than the subtask's known one.
     pub fn record(&mut self, key: WatchedSubtask, restart: Restart) -> bool {
         let is_newer = self.0.get(&key).map_or(self.0.len() < TRACKED_SUBTASKS_MAX, |known| *known < restart);
         if is_newer {

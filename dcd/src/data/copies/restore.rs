@@ -18,7 +18,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 use tracing::{debug, info};
 
-/// Number of nodes asked at the same time.
+/// Number of nodes that are asked for checkpoints at the same time.
 const PARALLEL_QUERIES: usize = 16;
 /// Timeout for the job's directory or starter to appear, in ns; another thread creates it.
 const JOB_DIR_TIMEOUT_NS: u64 = 10_000_000_000;

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// A job's copies are removed after this time without a request for them.
+/// The copies of a job's checkpoints and results are removed after this time without a request for them.
 const AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The file that names who may fetch the results: a user id, or nothing where all jobs belong to one user.
@@ -35,7 +35,7 @@ pub(crate) enum StoredCopy {
     Result(SubtaskId, Attempt),
 }
 
-/// Copies by their job, and by the other node that has the same files.
+/// Stored copies, grouped by their job and by the other node that has the same files.
 pub(super) type PairedCopies = BTreeMap<(JobUuid, String), BTreeSet<StoredCopy>>;
 
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ pub(crate) struct CopyStore {
 }
 
 impl CopyStore {
-    /// The store in a state directory; creates nothing.
+    /// Returns the store of copies in a state directory; creates nothing on disk.
     pub fn new(state: &Path) -> Self {
         Self { root: state.join("copies"), paired: Arc::default() }
     }
@@ -55,14 +55,15 @@ impl CopyStore {
         self.paired.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that `node` has the same files. A node of an older release does not send its name.
+    /// Records that `node` has the same files as this stored copy. `node` is empty, and ignored, if the sender is of an
+    /// older release.
     pub fn record_other_holder(&self, job: JobUuid, copy: StoredCopy, node: &str) {
         if !node.is_empty() {
             self.paired().entry((job, node.to_owned())).or_default().insert(copy);
         }
     }
 
-    /// Removes and returns the copies whose other node has left.
+    /// Removes and returns the records of copies for which the other node with the same files has left the cluster.
     pub(super) fn take_unpaired(&self, is_present: impl Fn(&str) -> bool) -> PairedCopies {
         let mut paired = self.paired();
         let (still_paired, unpaired) =
@@ -75,7 +76,7 @@ impl CopyStore {
         self.dir(job).is_dir()
     }
 
-    /// A job's copies as a job's directory, and their user.
+    /// Returns the directory with a job's copies, which is laid out like a job's own, and the owner of its results.
     pub(super) fn files_of(&self, job: JobUuid) -> (NodeJobDir, Option<ResultOwner>) {
         (NodeJobDir::new(job, self.dir(job), None), self.owner(job))
     }
@@ -84,7 +85,7 @@ impl CopyStore {
         self.root.join(job.to_string())
     }
 
-    /// A job's copies; `None` if there are none.
+    /// Opens the copies of a job's checkpoints; `None` if there are none.
     pub fn checkpoints_of(&self, job: JobUuid) -> Option<CheckpointStore> {
         CheckpointStore::open(&OpenDir::open(&self.dir(job)).ok()?, job).ok()
     }
@@ -107,7 +108,8 @@ impl CopyStore {
         Ok((copies, incoming))
     }
 
-    /// Sets the checkpoints of a subtask that stay when newer ones arrive; `adds`: in addition to the earlier list.
+    /// Sets which checkpoints of a subtask are protected from pruning when newer ones arrive; `adds`: in addition to
+    /// the earlier list.
     pub fn hold(
         &self,
         job: JobUuid,

@@ -25,7 +25,7 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 /// Limit of orders queued for a starter that is not connected yet; further ones are dropped.
 const ORDERS_MAX: usize = 1 << 16;
 
-/// An action that a job asks of the agent.
+/// An action that a job's state machine asks dcd's agent to carry out.
 #[derive(Debug)]
 pub enum NodeJobAction {
     SendToScheduler(FromNode),
@@ -35,9 +35,10 @@ pub enum NodeJobAction {
     CleanUp(StarterCleanup),
     /// Connect to the starter; then call [`NodeJob::on_starter_connected`].
     ConnectStarter(NodeJobDir),
-    /// Forward a rank's input request to the attached command.
+    /// Forward a rank's request for standard input to the attached client command.
     RequestInput(FromStarter),
-    /// A part of an exchange about a gang's safe set, which may have to wait for copies.
+    /// A part of the MPI fence in which a gang agrees on a safe checkpoint set. It may have to wait until those
+    /// checkpoints are copied.
     SetPart(dc_model::wire::MpiFence),
     /// A line for the log.
     Log(String),
@@ -74,11 +75,11 @@ struct QueuedStarterMessages {
     orders: Vec<ToStarter>,
 }
 
-/// How long output is kept after an attached command has disconnected, in ns: its connection may have been
-/// cut.
+/// How long a closed job's output is kept after an attached client command has disconnected, in ns: its connection may
+/// have been cut.
 const READER_GONE_NS: u64 = 20_000_000_000;
 
-/// A requested end of the job.
+/// A request to close a job on this node, and how far closing has got.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct JobCloseRequest {
     remove: bool,
@@ -108,22 +109,24 @@ pub struct NodeJob<C> {
     running: BTreeSet<(SubtaskId, Attempt)>,
     /// Progress of the running ranks.
     progress_tracker: progress::RankProgressTracker,
-    /// Sequence number of the newest report that was counted.
+    /// Sequence number of the starter's newest report that was counted, so that repeated reports are not counted twice.
     counted_seq: u64,
     /// Input requests of ranks that are not answered yet.
     input_requests: BTreeMap<(SubtaskId, Attempt), FromStarter>,
     /// The starter's state has not been reported to dcsched yet.
     is_unreported: bool,
-    /// The first heartbeat after that report. dcsched answers it after killing the attempts that it has abandoned.
+    /// Number of the first heartbeat after the starter's state was reported. dcsched answers it after killing the
+    /// attempts that it has abandoned.
     reconciled_by: Option<u64>,
     /// The lease terms; `None`: the starter keeps those from an earlier dcd.
     terms: Option<LeaseTerms>,
-    /// A command was attached to the job's streams and has disconnected.
+    /// A client command was attached to the job's standard streams and has disconnected.
     had_reader: bool,
 }
 
 impl<C: StarterChannel> NodeJob<C> {
-    /// A new job: a worker thread creates its directory and starter. The starter then gets `hello`.
+    /// Creates the state of a new job whose directory and starter a worker thread is creating. The starter then gets
+    /// `hello`.
     #[must_use]
     pub fn opening(job_dir: NodeJobDir, number: u64, hello: Box<StarterHello>, terms: LeaseTerms) -> Self {
         let pending = QueuedStarterMessages { hello: Some(hello), orders: Vec::new() };
@@ -134,7 +137,7 @@ impl<C: StarterChannel> NodeJob<C> {
         job
     }
 
-    /// A job whose starter was found running.
+    /// Creates the state of a job whose starter was found running when dcd started.
     #[must_use]
     pub fn with_running_starter(job_dir: NodeJobDir, number: u64, had_reader: bool, now_ns: u64) -> Self {
         let state = NodeJobState::Connecting {
@@ -145,7 +148,7 @@ impl<C: StarterChannel> NodeJob<C> {
         Self { had_reader, ..Self::new(job_dir, number, state) }
     }
 
-    /// A job without a starter, only to be cleaned up.
+    /// Creates the state of a job that has no starter, and requests its cleanup.
     #[must_use]
     pub fn without_starter(
         job_dir: NodeJobDir,
@@ -193,20 +196,20 @@ impl<C: StarterChannel> NodeJob<C> {
         self.running.iter().copied()
     }
 
-    /// Whether the job can be dropped from the table.
+    /// Whether nothing of the job is left on this node, so that the agent can forget it.
     #[must_use]
     pub fn is_gone(&self) -> bool {
         matches!(self.state, NodeJobState::Gone)
     }
 
-    /// Whether the end was requested: an order to open the job then means a new one. (If a starter died by
-    /// itself, its end is reported first, and orders sent before dcsched knew of it are void.)
+    /// Whether the job is being closed: an order to open it then asks for a new starter. (If a starter died by itself,
+    /// its end is reported first, and orders sent before dcsched knew of it are void.)
     #[must_use]
     pub fn is_closing(&self) -> bool {
         self.closing.is_some()
     }
 
-    /// Whether the job must still be reported to dcsched before the node is settled.
+    /// Whether the job must still be reported to dcsched before the node declares its list of jobs complete.
     #[must_use]
     pub fn is_unreported(&self) -> bool {
         self.is_unreported && !matches!(self.state, NodeJobState::Gone)
@@ -230,7 +233,7 @@ impl<C: StarterChannel> NodeJob<C> {
         }
     }
 
-    /// Handles the disconnect of a command that was attached to the job's streams.
+    /// Handles the disconnect of a client command that was attached to the job's standard streams.
     pub fn on_reader_gone(&mut self, now_ns: u64) {
         self.had_reader = true;
         if let Some(closing) = self.closing.as_mut().filter(|closing| closing.idle_since_ns.is_some()) {
@@ -238,8 +241,8 @@ impl<C: StarterChannel> NodeJob<C> {
         }
     }
 
-    /// How long the last output is kept for a command: shorter if one was attached and left, as it will
-    /// hardly return.
+    /// How long a closed job's last output is kept for a client command, in ns: shorter if one was attached and left,
+    /// as it will hardly return.
     fn close_wait_ns(&self, unread_wait_ns: u64) -> u64 {
         if self.had_reader { READER_GONE_NS.min(unread_wait_ns) } else { unread_wait_ns }
     }

@@ -19,11 +19,12 @@ pub(super) struct RankProgressTracker {
     attempts: BTreeMap<(SubtaskId, Attempt), (Rank, Option<SentProgress>)>,
 }
 
-/// Cells done, number of checkpoints, and whether the rank polls for due checkpoints.
+/// A rank's progress as last sent to dcsched: cells done, number of checkpoints, and whether the rank polls for due
+/// checkpoints.
 type SentProgress = (u64, u32, bool);
 
 impl RankProgressTracker {
-    /// Tracks an attempt that was ordered, or found running.
+    /// Starts tracking the progress of an attempt whose launch was ordered, or that was found running.
     pub fn add(&mut self, subtask: SubtaskId, attempt: Attempt, rank: Rank) {
         self.attempts.insert((subtask, attempt), (rank, None));
     }
@@ -65,7 +66,7 @@ impl<C: StarterChannel> NodeJob<C> {
         self.progress_tracker.file = ProgressFileReader::new(fd).ok();
     }
 
-    /// Takes the progress that has not been sent yet.
+    /// Builds a message for dcsched from the ranks' progress that has not been sent yet; `None` if nothing has changed.
     pub fn take_progress(&mut self) -> Option<FromNode> {
         let ranks = self.progress_tracker.take_updates();
         let polls_for_checkpoints = self

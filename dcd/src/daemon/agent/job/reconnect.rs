@@ -71,7 +71,7 @@ impl<C: StarterChannel> NodeJob<C> {
         }
     }
 
-    /// A new connection to dcsched: the starter is asked for its whole state again. Orders from the previous
+    /// Handles a new connection to dcsched: the starter is asked for its whole state again. Orders from the previous
     /// connection that are still queued are void.
     pub fn on_link_up(&mut self, now_ns: u64) {
         (self.is_unreported, self.reconciled_by, self.needs_resync) = (true, None, false);

@@ -8,7 +8,8 @@ use dc_model::{CpuSet, Outcome};
 use dc_starter::client::{NodeJobDir, StarterControlEvent};
 
 impl<C: StarterChannel> NodeJob<C> {
-    /// Handles decoded orders from dcsched.
+    /// Sends dcsched's orders to the job's starter, or queues them until it is connected. Launches on CPUs outside
+    /// `allowed` are refused.
     pub fn on_orders(&mut self, orders: Vec<ToStarter>, allowed: &CpuSet, actions: &mut Vec<NodeJobAction>) {
         for order in orders {
             if let Some(launch) = orders::launch_outside_cpus(&order, allowed) {
@@ -45,7 +46,8 @@ impl<C: StarterChannel> NodeJob<C> {
         }
     }
 
-    /// Forwards input from the attached command. Input that the rank has not requested is dropped.
+    /// Forwards standard input from the attached client command to the starter. Input that the rank has not requested
+    /// is dropped.
     pub fn on_input(&mut self, input: &ToStarter) {
         let ToStarter::Input { subtask, attempt, at, .. } = input else { return };
         let NodeJobState::Serving { control } = &mut self.state else { return };
@@ -57,12 +59,12 @@ impl<C: StarterChannel> NodeJob<C> {
         }
     }
 
-    /// Input requests that are still open, for a command that has just attached.
+    /// The ranks' unanswered requests for standard input, to be repeated to a client command that has just attached.
     pub fn open_input_requests(&self) -> impl Iterator<Item = &FromStarter> {
         self.input_requests.values()
     }
 
-    /// dcsched has received this starter's reports up to `seq`.
+    /// Tells the starter that dcsched has received its reports up to `seq`.
     pub fn on_acknowledged(&mut self, starter: u64, seq: u64) {
         if starter == self.starter_number
             && let NodeJobState::Serving { control } = &mut self.state
@@ -71,7 +73,7 @@ impl<C: StarterChannel> NodeJob<C> {
         }
     }
 
-    /// The node's lease was extended.
+    /// Tells the starter the new end of the node's lease.
     pub fn on_lease(&mut self, until_boottime_ns: u64) {
         if let NodeJobState::AwaitingState { control, .. } | NodeJobState::Serving { control } =
             &mut self.state
@@ -93,7 +95,8 @@ impl<C: StarterChannel> NodeJob<C> {
         }
     }
 
-    /// Handles dcsched's answer to a heartbeat.
+    /// Handles dcsched's answer to a heartbeat: lets the starter resume if the heartbeat was sent after the job's state
+    /// was reported.
     pub fn on_heartbeat_answered(&mut self, number: u64) {
         if self.reconciled_by.is_some_and(|first| first <= number)
             && let NodeJobState::Serving { control } = &mut self.state
