@@ -2,7 +2,7 @@
 
 use crate::error::BenchError;
 use dc_model::JobUuid;
-use dc_model::cluster::client::TO_CLIENT;
+use dc_model::cluster::client::TO_CLIENT_KINDS;
 use dc_model::cluster::{FromClient, ResourceRequest, ToClient};
 use dc_model::job::{JobOptions, JobRecord, JobSubtasks, RunInputs};
 use dc_net::{
@@ -55,7 +55,7 @@ impl BenchSubmitter {
             dial_local(socket, &LocalSocketPolicy::Everyone).map_err(connection_error)?;
         let from = FrameSenderSet::new(&[FrameSender::Local]);
         let rules: Vec<_> =
-            TO_CLIENT.iter().map(|kind| FrameRule { kind: kind.0, from, body_bytes_max: kind.2 }).collect();
+            TO_CLIENT_KINDS.iter().map(|kind| FrameRule { kind: kind.0, from, body_bytes_max: kind.2 }).collect();
         let settings = LinkSettings {
             outbox_bytes_max: 16 << 20,
             ..LinkSettings::new(

@@ -31,11 +31,11 @@ pub enum DcrunError {
 
 impl DcrunError {
     #[must_use]
-    pub fn status(&self) -> u8 {
+    pub fn exit_status(&self) -> u8 {
         match self {
             Self::Usage(_) | Self::Launcher(_) | Self::Request(_) | Self::Export(_) => exit::DC_ERROR,
             Self::Cluster(error) => error.exit_status(),
-            Self::Setup(error) => error.status(),
+            Self::Setup(error) => error.exit_status(),
         }
     }
 }

@@ -20,13 +20,13 @@ pub fn set_command_name(name: &'static str) {
 static STDERR_IS_JSON: AtomicBool = AtomicBool::new(false);
 
 /// Prints all later messages as JSON events, so that a program can parse all of stderr.
-pub fn switch_to_json() {
+pub fn switch_messages_to_json() {
     STDERR_IS_JSON.store(true, Ordering::Relaxed);
 }
 
 /// Appends each line of `text` as a JSON `message` event.
-pub fn append_events(out: &mut Vec<u8>, text: &str, t_ns: Option<u64>) {
-    text.lines().for_each(|text| out.extend(events::json_line(&JsonEvent::Message { text }, t_ns)));
+pub fn append_message_events(out: &mut Vec<u8>, text: &str, t_ns: Option<u64>) {
+    text.lines().for_each(|text| out.extend(events::encode_json_line(&JsonEvent::Message { text }, t_ns)));
 }
 
 /// Appends each line of `text`, prefixed with the command name and `stamp`.
@@ -62,7 +62,7 @@ fn needs_escaping(c: char) -> bool {
 pub fn print_message(text: &str) {
     let mut bytes = Vec::new();
     if STDERR_IS_JSON.load(Ordering::Relaxed) {
-        append_events(&mut bytes, text, None);
+        append_message_events(&mut bytes, text, None);
     } else {
         append_message(&mut bytes, text, "");
     }
@@ -71,7 +71,7 @@ pub fn print_message(text: &str) {
 }
 
 /// Like [`print_message`], but drops the message if stderr is a full pipe.
-pub fn print_if_writable(text: &str) {
+pub fn print_message_if_writable(text: &str) {
     let stderr = std::io::stderr();
     let mut fds = [PollFd::new(stderr.as_fd(), PollFlags::POLLOUT)];
     if matches!(poll(&mut fds, PollTimeout::ZERO), Ok(1)) {

@@ -7,7 +7,7 @@ use tracing_subscriber::EnvFilter;
 pub const LOG_FILTER_VAR: &str = "DC_LOG";
 
 /// Starts logging if DC_LOG is set. An invalid filter enables all messages.
-pub fn init_from_env() {
+pub fn init_logging_from_env() {
     let Some(filter) = std::env::var_os(LOG_FILTER_VAR) else { return };
     let filter = EnvFilter::try_new(filter.to_string_lossy()).unwrap_or_else(|_| EnvFilter::new("trace"));
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);

@@ -1,7 +1,7 @@
 //! Status of the scheduler's own host: disk usage, and the time of the last successful backup.
 
 use dc_model::cluster::query::members::HeadHostStatus;
-use dc_sys::files::{BackgroundSampler, FileError, FileOp, OpenDir, used_percent};
+use dc_sys::files::{BackgroundSampler, FileError, FileOp, OpenDir, disk_used_percent};
 use nix::sys::stat::{Mode, fchmod};
 use std::path::Path;
 use std::time::Duration;
@@ -14,8 +14,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 pub fn start_host_sampler(state: &Path, books: &Path) -> BackgroundSampler<HeadHostStatus> {
     let (state, books) = (state.to_owned(), books.to_owned());
     BackgroundSampler::start(SAMPLE_INTERVAL, move || HeadHostStatus {
-        state_percent: used_percent(&state),
-        accounting_percent: books.parent().map_or(0, used_percent),
+        state_percent: disk_used_percent(&state),
+        accounting_percent: books.parent().map_or(0, disk_used_percent),
         backup_s: last_backup_s(&state).unwrap_or(0),
         clock_ahead_s: 0,
     })

@@ -32,21 +32,21 @@ pub struct SitePolicy {
     maintenance: Vec<(Range<DateTime>, MaintenanceWindow)>,
 }
 
-fn to_filter<T: Ord>(items: Option<impl IntoIterator<Item = T>>) -> AllowList<T> {
+fn to_allow_list<T: Ord>(items: Option<impl IntoIterator<Item = T>>) -> AllowList<T> {
     items.map_or(AllowList::All, |items| AllowList::Only(items.into_iter().collect()))
 }
 
-fn nodes(list: Option<&str>) -> AllowList<String> {
-    to_filter(list.map(|list| hostlist::parse(list, NODES_MAX).unwrap_or_default()))
+fn node_allow_list(list: Option<&str>) -> AllowList<String> {
+    to_allow_list(list.map(|list| hostlist::parse(list, NODES_MAX).unwrap_or_default()))
 }
 
-fn users(names: Option<&[String]>, unknown: &mut BTreeSet<String>) -> AllowList<u32> {
+fn user_allow_list(names: Option<&[String]>, unknown: &mut BTreeSet<String>) -> AllowList<u32> {
     let uid = |name: &String| {
         let uid = name.parse().ok().or_else(|| Some(User::from_name(name).ok()??.uid.as_raw()));
         unknown.extend(uid.is_none().then(|| name.clone()));
         uid
     };
-    to_filter(names.map(|names| names.iter().filter_map(uid)))
+    to_allow_list(names.map(|names| names.iter().filter_map(uid)))
 }
 
 impl SitePolicy {
@@ -56,9 +56,9 @@ impl SitePolicy {
         let limits = |jobs, cores, gpus| JobLimits { jobs, cores, gpus, ..JobLimits::default() };
         let queues = order.queues.iter().map(|it| QueuePolicy {
             name: it.name.clone(),
-            nodes: nodes(it.nodes.as_deref()),
-            users: users(it.users.as_deref(), &mut unknown),
-            accounts: to_filter(it.accounts.clone()),
+            nodes: node_allow_list(it.nodes.as_deref()),
+            users: user_allow_list(it.users.as_deref(), &mut unknown),
+            accounts: to_allow_list(it.accounts.clone()),
             priority: it.priority,
             time_default_ns: it.time_default.or(it.time_max).map(|ms| ms * NS_PER_MS),
             time_max_ns: it.time_max.map(|ms| ms * NS_PER_MS),
@@ -76,7 +76,7 @@ impl SitePolicy {
         let accounts = order.accounts.iter().map(|it| AccountPolicy {
             name: it.name.clone(),
             parent: it.parent.map_or(0, |at| at + 1),
-            users: users(it.users.as_deref(), &mut unknown),
+            users: user_allow_list(it.users.as_deref(), &mut unknown),
             shares: it.shares,
             budget: it.budget,
             limits: limits(it.jobs, it.cores, it.gpus),
@@ -84,9 +84,9 @@ impl SitePolicy {
         let accounts = [AccountPolicy::default()].into_iter().chain(accounts).collect();
         let qos = order.qos.iter().map(|it| QosPolicy {
             name: it.name.clone(),
-            users: users(it.users.as_deref(), &mut unknown),
-            accounts: to_filter(it.accounts.clone()),
-            queues: to_filter(it.queues.clone()),
+            users: user_allow_list(it.users.as_deref(), &mut unknown),
+            accounts: to_allow_list(it.accounts.clone()),
+            queues: to_allow_list(it.queues.clone()),
             priority: it.priority,
             time_max_ns: it.time_max.map(|ms| ms * NS_PER_MS),
             per_user: JobLimits {
@@ -98,11 +98,11 @@ impl SitePolicy {
         let qos = qos.collect();
         let reserved = order.reservations.iter().map(|it| OperatorReservation {
             name: it.name.clone(),
-            nodes: nodes(Some(&it.nodes)),
-            users: users(it.users.as_deref(), &mut unknown),
-            accounts: to_filter(it.accounts.clone()),
+            nodes: node_allow_list(Some(&it.nodes)),
+            users: user_allow_list(it.users.as_deref(), &mut unknown),
+            accounts: to_allow_list(it.accounts.clone()),
         });
-        let (usual, own) = config.features();
+        let (usual, own) = config.node_features();
         let auto = |value: u64| (scheduler.users != SocketUsers::Own).then_some(value);
         let policy = SchedulingPolicy {
             queues,
@@ -138,7 +138,7 @@ impl SitePolicy {
         };
         let maintenance = order.maintenance.iter().map(|it| {
             let (nodes, exempt_users) =
-                (nodes(it.nodes.as_deref()), users(it.users.as_deref(), &mut unknown));
+                (node_allow_list(it.nodes.as_deref()), user_allow_list(it.users.as_deref(), &mut unknown));
             let notice_ns = it.notice * NS_PER_MS;
             (
                 it.from..it.until,
@@ -155,7 +155,7 @@ impl SitePolicy {
         let reserved = order.reservations.iter().enumerate().map(|(at, it)| {
             let closed = MaintenanceWindow {
                 name: it.name.clone(),
-                nodes: nodes(Some(&it.nodes)),
+                nodes: node_allow_list(Some(&it.nodes)),
                 during: 0..0,
                 notice_ns: it.notice * NS_PER_MS,
                 exempt_users: AllowList::Only(BTreeSet::new()),

@@ -32,14 +32,14 @@ pub fn open(named: Option<PathBuf>) -> Result<EnrolmentProxyServer, EnrolmentPro
         None => dc_config::load(&user_dirs),
     };
     let config = config.map_err(to_proxy_error)?;
-    let scheduler = scheduler(&config)?;
+    let scheduler = build_scheduler_client(&config)?;
     let service = EnrolmentProxy::open(&config.submit.socket, LocalSocketPolicy::Everyone, scheduler)
         .map_err(EnrolmentProxyError)?;
     Ok(EnrolmentProxyServer { service, signals })
 }
 
 /// Builds the client for the scheduler. Fails at once on settings that cannot work.
-fn scheduler(config: &SiteConfig) -> Result<OneShotSchedulerClient, EnrolmentProxyError> {
+fn build_scheduler_client(config: &SiteConfig) -> Result<OneShotSchedulerClient, EnrolmentProxyError> {
     if config.scheduler.users == SocketUsers::Own {
         return Err(to_proxy_error(
             "dc.toml has a cluster of one user (users = \"own\" in [scheduler]), which needs no dcsched vouch",

@@ -100,7 +100,7 @@ impl WebApp {
     }
 
     /// Returns the scheduler client for cluster-wide requests. Fails if the server shows only one job.
-    pub fn cluster(&self) -> Result<&WebSchedulerClient> {
+    pub fn scheduler_client(&self) -> Result<&WebSchedulerClient> {
         match &self.cluster {
             _ if self.only_job_key.is_some() => {
                 Err(HttpError::unavailable("this dcweb shows one job: start one without arguments"))
@@ -113,15 +113,15 @@ impl WebApp {
     }
 
     /// Resolves a job key to the scheduler client and a job number. Returns `None` for a local job.
-    pub fn resolve_key(&self, key: &str) -> Result<Option<(&WebSchedulerClient, u64)>> {
+    pub fn resolve_job_key(&self, key: &str) -> Result<Option<(&WebSchedulerClient, u64)>> {
         if self.only_job_key.as_ref().is_some_and(|only_job_key| only_job_key != key) {
             return Err(HttpError::job_not_found(key));
         }
         Ok(self.cluster.as_ref().zip(key.parse().ok()))
     }
 
-    pub fn info(&self) -> Info {
-        let cluster = self.cluster().ok().map(|cluster| {
+    pub fn server_info(&self) -> Info {
+        let cluster = self.scheduler_client().ok().map(|cluster| {
             let name = cluster.query(|connection| match connection.version() >= dc_model::VERSION_6 {
                 true => connection.cluster_setup(geteuid().as_raw()).map(|setup| setup.name),
                 false => connection.all_nodes(&()).map(|_| String::new()),
@@ -130,7 +130,7 @@ impl WebApp {
             ClusterInfo { name: name.unwrap_or_default(), connected: error.is_none(), error }
         });
         let control = matches!(self.mode, Mode::User | Mode::Job);
-        let operate = control && self.cluster().is_ok_and(WebSchedulerClient::is_operator);
+        let operate = control && self.scheduler_client().is_ok_and(WebSchedulerClient::is_operator);
         Info {
             version: env!("CARGO_PKG_VERSION"),
             mode: self.mode,
@@ -154,14 +154,14 @@ impl WebApp {
     }
 
     pub fn job_detail(&self, key: &str) -> Result<JobDetail> {
-        let detail = match self.resolve_key(key)? {
-            Some((cluster, id)) => self.detail_in_cluster(cluster, id)?,
+        let detail = match self.resolve_job_key(key)? {
+            Some((cluster, id)) => self.cluster_job_detail(cluster, id)?,
             None => self.local_jobs.detail(key)?,
         };
         Ok(JobDetail { job: self.restrict_to_mode(detail.job), ..detail })
     }
 
-    fn detail_in_cluster(&self, cluster: &WebSchedulerClient, id: u64) -> Result<JobDetail> {
+    fn cluster_job_detail(&self, cluster: &WebSchedulerClient, id: u64) -> Result<JobDetail> {
         let mut recent = lock(&self.detail_cache);
         if let Some((_, detail)) =
             recent.get(&id).filter(|(at, _)| at.is_some_and(|at| at.elapsed() < DETAIL_CACHE_TTL))
@@ -203,7 +203,7 @@ impl WebApp {
         if self.mode == Mode::Site {
             return Err(HttpError::forbidden("a site's page shows no maps or output: start your own dcweb"));
         }
-        let Some((cluster, id)) = self.resolve_key(key)? else { return self.local_jobs.view(key) };
+        let Some((cluster, id)) = self.resolve_job_key(key)? else { return self.local_jobs.view(key) };
         let (JobDetail { job, .. }, error) = self.detail_or_last_known(key)?;
         if !job.viewable {
             return Err(HttpError::forbidden(format!(

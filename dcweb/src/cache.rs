@@ -22,7 +22,7 @@ type CachedResponse = Arc<OnceCell<(Instant, Parts, Bytes)>>;
 pub struct ResponseCache(Mutex<HashMap<Uri, CachedResponse>>);
 
 impl ResponseCache {
-    fn slot(&self, uri: &Uri) -> CachedResponse {
+    fn entry_for(&self, uri: &Uri) -> CachedResponse {
         let mut answers = lock(&self.0);
         answers.retain(|_, answer| match answer.get() {
             Some((made, ..)) => made.elapsed() < RESPONSE_TTL,
@@ -46,7 +46,7 @@ pub async fn cache_responses(
         lock(&cache.0).clear();
         return response;
     }
-    let slot = cache.slot(request.uri());
+    let slot = cache.entry_for(request.uri());
     let make = async || {
         let (head, body) = next.run(request).await.into_parts();
         (Instant::now(), head, to_bytes(body, usize::MAX).await.unwrap_or_default())

@@ -18,14 +18,14 @@ pub fn export_job_page(app: &WebApp, file: &Path) -> Result<(), CliError> {
     let view = crate::lock(&view);
     let route = |rest: &str| format!("jobs/{key}{rest}");
     let data = json!({
-        "info": app.info(),
+        "info": app.server_info(),
         route(""): job,
         route("/layout"): view.layout(),
         route("/events"): view.changes_since(None, job.clone()),
         route("/timeline"): view.timeline(TimelineWindow { from_ms: None, to_ms: None, width: TIMELINE_WIDTH_MAX }),
-        route("/mask.png"): view.mask().map(|png| data_url("image/png", png)),
+        route("/mask.png"): view.mask_png().map(|png| data_url("image/png", png)),
     });
-    write_atomically(file, build_page(&data).as_bytes())
+    write_atomically(file, build_export_page(&data).as_bytes())
         .map_err(|error| CliError::message(format!("cannot write {}: {error}", quoted(file))))
 }
 
@@ -48,7 +48,7 @@ fn asset_text(name: &str) -> String {
     String::from_utf8_lossy(&assets::asset_content(name).unwrap_or_default()).into_owned()
 }
 
-fn build_page(data: &Value) -> String {
+fn build_export_page(data: &Value) -> String {
     let (mut html, mut imports) = (asset_text("index.html"), serde_json::Map::new());
     for name in &assets::asset_names() {
         // A module in a data URL cannot import by a relative path.

@@ -30,7 +30,7 @@ impl ClusterJobList {
             return Ok(queues);
         }
         let rows: Vec<_> = self.rows.iter().map(|(row, _)| row.clone()).collect();
-        let labels = cluster.query(|connection| connection.job_labels(&rows))?;
+        let labels = cluster.query(|connection| connection.job_queues_and_accounts(&rows))?;
         Ok(self.queues.get_or_init(|| labels.into_iter().map(|[queue, _]| queue).collect()))
     }
 }
@@ -78,7 +78,7 @@ pub fn fetch_current_jobs(cluster: &WebSchedulerClient, ids: &[u64]) -> Result<H
     }
     let ask = |connection: &mut SchedulerConnection| {
         let rows = connection.list_jobs(ids.to_vec(), true, &())?;
-        let labels = connection.job_labels(&rows)?;
+        let labels = connection.job_queues_and_accounts(&rows)?;
         let selection =
             JobDetailFilter { ids: ids.to_vec(), include_ended: true, ..JobDetailFilter::default() };
         let has_details = connection.version() >= dc_model::VERSION_6;

@@ -57,7 +57,7 @@ impl OpenLocalJob {
         let (view, detail) = (Arc::new(Mutex::new(view)), JobDetail::default());
         let mut open =
             Self { dir, tailer, view, last_read: Instant::now(), started_unix_ms, removed_at: None, detail };
-        open.update(is_running);
+        open.apply_new_records(is_running);
         Ok(open)
     }
 
@@ -71,13 +71,13 @@ impl OpenLocalJob {
         {
             *self = again;
         } else if JobStateGroup::from_state_word(self.detail.job.fields.state) != JobStateGroup::Ended {
-            self.update(JobLock::is_held(&self.dir));
+            self.apply_new_records(JobLock::is_held(&self.dir));
         }
     }
 
     /// Applies the job's new journal records. `is_locked` says whether a dcrun holds the job's lock; it must be sampled
     /// before the read, so that an ended job has all its records.
-    fn update(&mut self, is_locked: bool) {
+    fn apply_new_records(&mut self, is_locked: bool) {
         let mut view = lock(&self.view);
         for record in self.tailer.read() {
             view.on_record(&record);
@@ -101,7 +101,7 @@ impl OpenLocalJob {
             submitted_unix_ms: Some(self.started_unix_ms),
             actions: if is_locked { vec!["cancel", "signal"] } else { Vec::new() },
             viewable: true,
-            ..own(detail.job.fields.uuid.clone(), detail.job)
+            ..as_local_job(detail.job.fields.uuid.clone(), detail.job)
         };
         self.detail = JobDetail { job, directory: Some(self.dir.path().display().to_string()), ..detail };
         self.last_read = Instant::now();
@@ -127,14 +127,14 @@ fn is_logged_as_done(uuid: &str) -> bool {
 }
 
 /// Fills in the key, source and user of a local job's row.
-fn own(uuid: String, job: Job) -> Job {
+fn as_local_job(uuid: String, job: Job) -> Job {
     static USER: std::sync::LazyLock<String> = std::sync::LazyLock::new(|| dc_client::user_name(geteuid()));
     let fields = JobFields { uuid: uuid.clone(), uid: geteuid().as_raw(), user: USER.clone(), ..job.fields };
     Job { key: uuid, source: "local", fields, ..job }
 }
 
 /// Builds the details of a job whose journal is not open, from the job log and, if it still exists, the job record.
-fn logged(past: &LoggedJob) -> JobDetail {
+fn detail_from_job_log(past: &LoggedJob) -> JobDetail {
     let record = OpenDir::open(&past.spool).ok().and_then(|dir| dc_spool::job::load(&dir).ok());
     let record = record.filter(|record| record.uuid.to_string() == past.uuid);
     let program = || dc_client::job_name(Path::new(past.command.split(' ').next().unwrap_or_default()));
@@ -160,7 +160,7 @@ fn logged(past: &LoggedJob) -> JobDetail {
         ..Job::default()
     };
     JobDetail {
-        job: own(past.uuid.clone(), job),
+        job: as_local_job(past.uuid.clone(), job),
         command: Some(past.command.clone()),
         ..JobDetail::default()
     }
@@ -187,15 +187,15 @@ impl LocalJobCache {
             }
             let cache = before.remove(&past.uuid).filter(|(cache, _)| *cache == past);
             if cache.is_none() && past.ended_unix_s.is_none() {
-                let _ = self.open(&past);
+                let _ = self.open_job(&past);
             }
-            let detail = cache.map_or_else(|| logged(&past), |(_, detail)| detail);
+            let detail = cache.map_or_else(|| detail_from_job_log(&past), |(_, detail)| detail);
             self.logged.insert(past.uuid.clone(), (past, detail));
         }
         self.last_read = Some(Instant::now());
     }
 
-    fn open(&mut self, past: &LoggedJob) -> Result<()> {
+    fn open_job(&mut self, past: &LoggedJob) -> Result<()> {
         let gone = |why: &dyn std::fmt::Display| {
             HttpError::not_found(format!("job {} has no files to show: {why}", past.uuid))
         };
@@ -259,7 +259,7 @@ impl LocalJobs {
         let mut cache = self.cache();
         if !cache.open.contains_key(key) {
             let (past, _) = cache.logged.get(key).cloned().ok_or_else(|| HttpError::job_not_found(key))?;
-            cache.open(&past)?;
+            cache.open_job(&past)?;
         }
         let open = cache.open.get_mut(key).ok_or_else(|| HttpError::job_not_found(key))?;
         open.refresh();
@@ -281,7 +281,7 @@ impl LocalJobs {
     /// Sends a signal to the job's dcrun.
     pub fn signal(&self, key: &str, signal: Signal) -> Result<()> {
         self.detail(key)?;
-        let pid = self.with_open_job(key, |open| JobLock::holder(&open.dir)).ok().flatten();
+        let pid = self.with_open_job(key, |open| JobLock::holder_pid(&open.dir)).ok().flatten();
         let pid = pid.ok_or_else(|| HttpError::refused(format!("job {key} does not run on this host")))?;
         kill(Pid::from_raw(pid.cast_signed()), signal).map_err(|errno| {
             HttpError::refused(format!("cannot signal the dcrun of job {key}: {}", errno.desc()))

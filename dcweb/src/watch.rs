@@ -16,7 +16,7 @@ const WATCHED_JOBS_MAX: usize = 32;
 /// How long a job is still watched after the last request for it.
 const WATCH_IDLE_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The pause between two reads of a job's subscription, so that the scheduler's records arrive in batches.
-const BATCH_INTERVAL: Duration = Duration::from_millis(50);
+const UPDATE_BATCH_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Default)]
 pub struct JobWatchers(Mutex<HashMap<u64, Arc<Mutex<WebJobView>>>>);
@@ -82,7 +82,7 @@ fn start_watching(cluster: &WebSchedulerClient, id: u64) -> Result<Arc<Mutex<Web
 
 fn watch_loop(mut subscription: JobSubscription, view: &Weak<Mutex<WebJobView>>) {
     loop {
-        std::thread::sleep(BATCH_INTERVAL);
+        std::thread::sleep(UPDATE_BATCH_INTERVAL);
         subscription.wait();
         let updates = subscription.pump();
         subscription.flush();

@@ -24,7 +24,7 @@ pub(crate) fn documented_table(name: &str) -> Vec<Vec<String>> {
 }
 
 /// Returns the size in bytes of a field type as spool-format.md spells it, such as `u32`.
-pub(crate) fn type_bytes(text: &str) -> usize {
+pub(crate) fn field_type_bytes(text: &str) -> usize {
     match text {
         "u8" => 1,
         "u16" => 2,
@@ -36,12 +36,12 @@ pub(crate) fn type_bytes(text: &str) -> usize {
 }
 
 /// Asserts that the fields in an (offset, type, meaning) table are contiguous from `first` to `end`.
-pub(crate) fn assert_without_gaps(name: &str, first: usize, end: usize) {
+pub(crate) fn assert_fields_contiguous(name: &str, first: usize, end: usize) {
     let mut at = first;
     for row in documented_table(name) {
         let Ok(documented_bytes) = row[0].parse::<usize>() else { continue };
         assert_eq!(documented_bytes, at, "{name}: {}", row[2]);
-        at += type_bytes(&row[1]);
+        at += field_type_bytes(&row[1]);
     }
     assert_eq!(at, end, "{name} ends there");
 }

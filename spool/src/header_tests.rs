@@ -84,7 +84,7 @@ fn format_doc_lists_the_file_kinds() {
 
 #[test]
 fn format_doc_matches_the_header_layout() {
-    crate::format_doc::assert_without_gaps("header", 0, 60);
+    crate::format_doc::assert_fields_contiguous("header", 0, 60);
     let bytes = header().encode(RecordFileKind::Job, b"12345678");
     for row in crate::format_doc::documented_table("header") {
         let at = row[0].parse().unwrap_or(68);

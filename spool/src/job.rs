@@ -96,12 +96,12 @@ pub fn encode(job: &JobRecord) -> Vec<u8> {
 /// # Errors
 /// When the file is damaged, of another kind, or of a newer version.
 pub fn decode(bytes: &[u8]) -> Result<JobRecord, HeaderError> {
-    decode_as(bytes, RecordDecodeDepth::All)
+    decode_to_depth(bytes, RecordDecodeDepth::All)
 }
 
 /// Decodes a job record file partly: from its long lists, only the subtasks' costs and resource needs are read.
-pub fn decode_needs(bytes: &[u8]) -> Result<JobRecord, HeaderError> {
-    decode_as(bytes, RecordDecodeDepth::Resources)
+pub fn decode_resource_needs(bytes: &[u8]) -> Result<JobRecord, HeaderError> {
+    decode_to_depth(bytes, RecordDecodeDepth::Resources)
 }
 
 /// Reads only the job's name from an encoded record.
@@ -112,7 +112,7 @@ pub fn decode_name(bytes: &[u8]) -> Option<String> {
 
 /// Re-encodes a job record with another name. Returns `None` if `bytes` is not a job record.
 #[must_use]
-pub fn renamed(bytes: &[u8], name: &str) -> Option<Vec<u8>> {
+pub fn reencode_with_name(bytes: &[u8], name: &str) -> Option<Vec<u8>> {
     let record = decode(bytes).ok()?;
     Some(encode(&JobRecord { name: name.to_owned(), ..record }))
 }
@@ -121,10 +121,10 @@ pub fn renamed(bytes: &[u8], name: &str) -> Option<Vec<u8>> {
 /// record.
 #[must_use]
 pub fn strip_lists(bytes: &[u8]) -> Option<Vec<u8>> {
-    decode_as(bytes, RecordDecodeDepth::Costs).ok().map(|record| encode(&record))
+    decode_to_depth(bytes, RecordDecodeDepth::Costs).ok().map(|record| encode(&record))
 }
 
-fn decode_as(bytes: &[u8], lists: RecordDecodeDepth) -> Result<JobRecord, HeaderError> {
+fn decode_to_depth(bytes: &[u8], lists: RecordDecodeDepth) -> Result<JobRecord, HeaderError> {
     let (header, _, payload) = RecordFileHeader::decode(RecordFileKind::Job, bytes)?;
     header.check_payload(payload)?;
     JobRecord::decode(header.job, payload, lists).map_err(HeaderError::Content)

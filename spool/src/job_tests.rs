@@ -278,7 +278,7 @@ fn names_of_parameters_add_a_section_at_the_end() {
     let section = b"\x02\x80\0\0\x17\0\0\0\x02\0\0\0\x03\0\0\0eta\x08\0\0\0H\xf6he (m)";
     assert_eq!(payload, [&plain[..], section].concat());
     assert_eq!(decode_payload(&payload).unwrap(), with);
-    assert_eq!(with.without_lists().subtasks.parameters(), with.subtasks.parameters());
+    assert_eq!(with.without_long_lists().subtasks.parameters(), with.subtasks.parameters());
 }
 
 #[test]
@@ -291,12 +291,12 @@ fn stripped_record_keeps_costs_and_drops_lists() {
         |record: &JobRecord| record.subtasks.iter().map(|it| (it.cells, it.cores)).collect::<Vec<_>>();
     assert_eq!(costs(&short), costs(&whole));
     assert!(short.subtasks.iter().all(|it| it.args.is_empty() && it.name.is_none() && it.block.is_none()));
-    assert_eq!(short, whole.without_lists());
+    assert_eq!(short, whole.without_long_lists());
     assert_eq!(strip_lists(&encode(&short)), Some(encode(&short)));
     let needs = |record: &JobRecord| {
         record.subtasks.iter().map(|it| (it.cells, it.cores, it.mem_bytes)).collect::<Vec<_>>()
     };
-    let read = decode_needs(&encode(&whole)).unwrap();
+    let read = decode_resource_needs(&encode(&whole)).unwrap();
     assert_eq!((needs(&read), &read.options), (needs(&whole), &whole.options));
     let node = whole.abridged_for_node();
     assert_eq!((node.subtasks.len(), decode(&encode(&node)).unwrap()), (whole.subtasks.len(), node));

@@ -33,7 +33,7 @@ pub fn journal(epoch: u32) -> String {
 
 /// Parses the epoch from the file name of a journal segment.
 #[must_use]
-pub fn parse_journal(name: &OsStr) -> Option<u32> {
+pub fn parse_journal_file_name(name: &OsStr) -> Option<u32> {
     let text = name.to_str()?;
     let epoch = parse_digits(text.strip_prefix("journal.")?)?;
     (epoch > 0 && journal(epoch) == text).then_some(epoch)
@@ -42,20 +42,20 @@ pub fn parse_journal(name: &OsStr) -> Option<u32> {
 /// Returns the file name of a segment of the log of answers to items, such as `answers.000001`. There is one segment
 /// per run, from 1 on.
 #[must_use]
-pub fn answers(segment: u32) -> String {
+pub fn answer_log_file_name(segment: u32) -> String {
     format!("answers.{segment:06}")
 }
 
 /// Parses the segment number from the name of an answer log.
 #[must_use]
-pub fn parse_answers(name: &OsStr) -> Option<u32> {
+pub fn parse_answer_log_file_name(name: &OsStr) -> Option<u32> {
     let text = name.to_str()?;
-    parse_digits(text.strip_prefix("answers.")?).filter(|segment| answers(*segment) == text)
+    parse_digits(text.strip_prefix("answers.")?).filter(|segment| answer_log_file_name(*segment) == text)
 }
 
 /// Returns the name of a subtask's checkpoint directory in [`CHECKPOINT_DIR`], such as `00000007`.
 #[must_use]
-pub fn subtask_dir(subtask: SubtaskId) -> String {
+pub fn subtask_dir_name(subtask: SubtaskId) -> String {
     format!("{:08}", subtask.0)
 }
 
@@ -64,7 +64,7 @@ pub fn subtask_dir(subtask: SubtaskId) -> String {
 pub fn parse_subtask_dir(name: &OsStr) -> Option<SubtaskId> {
     let text = name.to_str()?;
     let subtask = SubtaskId(parse_digits(text)?);
-    (subtask_dir(subtask) == text).then_some(subtask)
+    (subtask_dir_name(subtask) == text).then_some(subtask)
 }
 
 /// Returns the file name of a checkpoint in its subtask's directory, such as `a000002-s00000000000000000120.ckpt`.
@@ -75,7 +75,7 @@ pub fn checkpoint(at: Restart) -> String {
 
 /// Parses the attempt and step from a checkpoint's file name.
 #[must_use]
-pub fn parse_checkpoint(name: &OsStr) -> Option<Restart> {
+pub fn parse_checkpoint_file_name(name: &OsStr) -> Option<Restart> {
     let text = name.to_str()?;
     let (attempt, step) = text.strip_prefix('a')?.strip_suffix(".ckpt")?.split_once("-s")?;
     let at = Restart { attempt: Attempt(parse_digits(attempt)?), step: parse_digits(step)? };
@@ -90,7 +90,7 @@ pub fn result(subtask: SubtaskId, attempt: Attempt) -> String {
 
 /// Parses the subtask and attempt from a result's file name.
 #[must_use]
-pub fn parse_result(name: &OsStr) -> Option<(SubtaskId, Attempt)> {
+pub fn parse_result_file_name(name: &OsStr) -> Option<(SubtaskId, Attempt)> {
     let text = name.to_str()?;
     let (subtask, attempt) = text.strip_suffix(".result")?.split_once("-a")?;
     let (subtask, attempt) = (SubtaskId(parse_digits(subtask)?), Attempt(parse_digits(attempt)?));
@@ -110,7 +110,7 @@ mod tests {
     #[test]
     fn file_names_have_the_documented_form() {
         assert_eq!(journal(1), "journal.000001");
-        assert_eq!(subtask_dir(SubtaskId(7)), "00000007");
+        assert_eq!(subtask_dir_name(SubtaskId(7)), "00000007");
         let at = Restart { attempt: Attempt(2), step: 120 };
         assert_eq!(checkpoint(at), "a000002-s00000000000000000120.ckpt");
         assert_eq!(result(SubtaskId(7), Attempt(2)), "00000007-a000002.result");
@@ -138,10 +138,10 @@ mod tests {
             ".tmp-1",
         ] {
             let name = OsStr::new(bad);
-            assert_eq!(parse_journal(name), None, "{bad:?}");
-            assert_eq!(parse_checkpoint(name), None, "{bad:?}");
+            assert_eq!(parse_journal_file_name(name), None, "{bad:?}");
+            assert_eq!(parse_checkpoint_file_name(name), None, "{bad:?}");
             assert_eq!(parse_subtask_dir(name), None, "{bad:?}");
-            assert_eq!(parse_result(name), None, "{bad:?}");
+            assert_eq!(parse_result_file_name(name), None, "{bad:?}");
         }
     }
 
@@ -149,11 +149,11 @@ mod tests {
         #[test]
         fn every_file_name_round_trips(a in any::<u32>(), b in any::<u32>(), step in any::<u64>()) {
             let at = Restart { attempt: Attempt(b), step };
-            prop_assert_eq!(parse_checkpoint(OsStr::new(&checkpoint(at))), Some(at));
+            prop_assert_eq!(parse_checkpoint_file_name(OsStr::new(&checkpoint(at))), Some(at));
             let (subtask, attempt) = (SubtaskId(a), Attempt(b));
-            prop_assert_eq!(parse_result(OsStr::new(&result(subtask, attempt))), Some((subtask, attempt)));
-            prop_assert_eq!(parse_subtask_dir(OsStr::new(&subtask_dir(subtask))), Some(subtask));
-            prop_assert_eq!(parse_journal(OsStr::new(&journal(a.max(1)))), Some(a.max(1)));
+            prop_assert_eq!(parse_result_file_name(OsStr::new(&result(subtask, attempt))), Some((subtask, attempt)));
+            prop_assert_eq!(parse_subtask_dir(OsStr::new(&subtask_dir_name(subtask))), Some(subtask));
+            prop_assert_eq!(parse_journal_file_name(OsStr::new(&journal(a.max(1)))), Some(a.max(1)));
         }
     }
 }

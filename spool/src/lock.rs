@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 /// The most bytes read from a lock file; more than any owner writes into it.
-const RECORD_BYTES_MAX: u64 = 128;
+const LOCK_FILE_BYTES_MAX: u64 = 128;
 
 /// Why a job's lock could not be acquired.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
 pub enum JobLockError {
-    #[error("{} is in use{}: wait for it to end, or stop it", escaped(.dir), owner_suffix(*.pid))]
+    #[error("{} is in use{}: wait for it to end, or stop it", escaped(.dir), lock_owner_text(*.pid))]
     Held {
         dir: PathBuf,
         /// The owner's pid, from the lock file; the owner may be on another host.
@@ -26,7 +26,7 @@ pub enum JobLockError {
     File(#[from] FileError),
 }
 
-fn owner_suffix(pid: Option<u32>) -> String {
+fn lock_owner_text(pid: Option<u32>) -> String {
     pid.map_or_else(String::new, |pid| format!(" by the dcrun with process number {pid}"))
 }
 
@@ -58,7 +58,7 @@ impl JobLock {
                 if dir.disk().stat(file.as_fd()).map_err(failed)?.st_nlink == 0 {
                     return Err(failed(Errno::ENOENT).into());
                 }
-                write_record(file.as_fd(), record);
+                write_owner_line(file.as_fd(), record);
                 Ok(Self { _file: file })
             }
             Err((file, Errno::EWOULDBLOCK)) => {
@@ -72,26 +72,26 @@ impl JobLock {
     /// another host or in another pid namespace is not seen.
     #[must_use]
     pub fn is_held(dir: &OpenDir) -> bool {
-        !holder_pids(dir).is_empty()
+        !lock_holder_pids(dir).is_empty()
     }
 
     /// The pid of the local process that holds the lock, if the lock file and /proc/locks agree on it.
     #[must_use]
-    pub fn holder(dir: &OpenDir) -> Option<u32> {
+    pub fn holder_pid(dir: &OpenDir) -> Option<u32> {
         let pid = read_pid(dir.open_file(layout::LOCK_FILE).ok()?.into_fd().into())?;
-        (pid > 0 && holder_pids(dir).contains(&pid.to_string())).then_some(pid)
+        (pid > 0 && lock_holder_pids(dir).contains(&pid.to_string())).then_some(pid)
     }
 }
 
-fn holder_pids(dir: &OpenDir) -> Vec<String> {
+fn lock_holder_pids(dir: &OpenDir) -> Vec<String> {
     let Ok(inode) = dir.open_file(layout::LOCK_FILE).map(|file| file.inode()) else { return Vec::new() };
     let locks = std::fs::read_to_string(Path::new("/proc/locks")).unwrap_or_default();
-    let lines = locks.lines().filter(|line| locks_inode(line, inode));
+    let lines = locks.lines().filter(|line| is_flock_on_inode(line, inode));
     lines.filter_map(|line| line.split_ascii_whitespace().nth(4).map(str::to_owned)).collect()
 }
 
 /// Whether this line of /proc/locks is a flock on that inode: `1: FLOCK ADVISORY WRITE pid major:minor:inode 0 EOF`.
-fn locks_inode(line: &str, inode: u64) -> bool {
+fn is_flock_on_inode(line: &str, inode: u64) -> bool {
     let mut words = line.split_ascii_whitespace().skip(1);
     let held = words.next() == Some("FLOCK");
     let place = words.nth(3).and_then(|place| place.rsplit(':').next()?.parse().ok());
@@ -100,14 +100,14 @@ fn locks_inode(line: &str, inode: u64) -> bool {
 
 /// Writes the line that describes the lock's owner to the lock file. Errors are ignored: the line serves messages only,
 /// and a full disk must not prevent a run.
-fn write_record(file: BorrowedFd<'_>, record: &str) {
+fn write_owner_line(file: BorrowedFd<'_>, record: &str) {
     let line = format!("{record}\n");
     let _ = nix::unistd::ftruncate(file, 0).and_then(|()| nix::sys::uio::pwrite(file, line.as_bytes(), 0));
 }
 
 fn read_pid(file: File) -> Option<u32> {
     let mut text = String::new();
-    file.take(RECORD_BYTES_MAX).read_to_string(&mut text).ok()?;
+    file.take(LOCK_FILE_BYTES_MAX).read_to_string(&mut text).ok()?;
     text.split_ascii_whitespace().next()?.parse().ok()
 }
 
@@ -123,7 +123,7 @@ mod tests {
         let lock = JobLock::acquire(&dir).unwrap();
         assert!(JobLock::is_held(&dir));
         let pid = std::process::id();
-        assert_eq!(JobLock::holder(&dir), Some(pid));
+        assert_eq!(JobLock::holder_pid(&dir), Some(pid));
         let error = JobLock::acquire(&dir).unwrap_err();
         assert_eq!(error, JobLockError::Held { dir: tmp.path().to_owned(), pid: Some(pid) });
         assert!(error.to_string().ends_with(&format!(
@@ -155,9 +155,9 @@ mod tests {
     #[test]
     fn proc_locks_lines_are_matched_by_inode() {
         let line = "3: FLOCK  ADVISORY  WRITE 1234 fe:00:5678 0 EOF";
-        assert!(locks_inode(line, 5678));
-        assert!(!locks_inode(line, 678));
-        assert!(!locks_inode("3: POSIX  ADVISORY  WRITE 1234 fe:00:5678 0 EOF", 5678));
-        assert!(!locks_inode("", 0));
+        assert!(is_flock_on_inode(line, 5678));
+        assert!(!is_flock_on_inode(line, 678));
+        assert!(!is_flock_on_inode("3: POSIX  ADVISORY  WRITE 1234 fe:00:5678 0 EOF", 5678));
+        assert!(!is_flock_on_inode("", 0));
     }
 }

@@ -60,7 +60,7 @@ fn run_job_lifecycle(
     }
     drop((writer, spool));
     let resumed = Spool::resume_on(disk.clone(), path).ok()?;
-    let mut writer = resumed.spool.next_epoch(&resumed.replay).ok()?;
+    let mut writer = resumed.spool.start_next_epoch(&resumed.replay).ok()?;
     let results = ResultStore::open(resumed.spool.dir(), job.uuid).ok()?;
     let mut result = results.writer(SUBTASK, Attempt(1), Dtype::U1, Layout::Bytes, 1).ok()?;
     result.append(&memory(9)).ok()?;
@@ -100,7 +100,7 @@ fn check_after_power_cut(path: &Path, job: &JobRecord, records: &[(u64, Record)]
         return;
     }
     assert!(resumed.replay.records.len() >= acked.records, "{:?}", resumed.replay);
-    let mut writer = resumed.spool.next_epoch(&resumed.replay).unwrap();
+    let mut writer = resumed.spool.start_next_epoch(&resumed.replay).unwrap();
     let next = writer.next_seq();
     writer.append(&[(next, Record::Merging)]).unwrap();
     writer.sync().unwrap();
@@ -132,7 +132,7 @@ fn check_after_power_cut(path: &Path, job: &JobRecord, records: &[(u64, Record)]
 fn acknowledged_writes_survive_a_power_cut() {
     let (seed, each) = (env_number("DC_SEED", 1), env_number("DC_STATES", 20));
     println!("repeat with DC_SEED={seed} DC_STATES={each}");
-    let (job, records) = (sample(), (1..).zip(samples::records()).collect::<Vec<_>>());
+    let (job, records) = (sample(), (1..).zip(samples::sample_records()).collect::<Vec<_>>());
     let mut random = seed;
     let (mut states, mut cuts, mut whole) = (0u64, 0, 0);
     for last in 0.. {

@@ -48,14 +48,14 @@ impl SampleSpool {
         let root = dc_test_support::tempdir_in_memory();
         let path = root.path().join("job");
         let job = sample();
-        let records: Vec<_> = (1..).zip(samples::records()).collect();
+        let records: Vec<_> = (1..).zip(samples::sample_records()).collect();
         let (first, second) = records.split_at(records.len() / 2);
         let (spool, mut writer) = Spool::create(&path, &job).unwrap();
         writer.append(first).unwrap();
         writer.sync().unwrap();
         drop((writer, spool));
         let resumed = Spool::resume(&path).unwrap();
-        let mut writer = resumed.spool.next_epoch(&resumed.replay).unwrap();
+        let mut writer = resumed.spool.start_next_epoch(&resumed.replay).unwrap();
         for batch in second.chunks(3) {
             writer.append(batch).unwrap();
             writer.sync().unwrap();
@@ -81,7 +81,7 @@ impl SampleSpool {
     }
 
     fn checkpoint(&self, step: u64) -> PathBuf {
-        let dir = self.path().join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(SUBTASK));
+        let dir = self.path().join(layout::CHECKPOINT_DIR).join(layout::subtask_dir_name(SUBTASK));
         dir.join(layout::checkpoint(restart_at(step)))
     }
 
@@ -160,7 +160,7 @@ fn next_epoch_loses_no_record_or_checkpoint() {
     with_every_fault("next epoch", &FAULTS, false, |sample, disk| {
         let good: Vec<_> = (1..=5).map(|step| std::fs::read(sample.checkpoint(step)).unwrap()).collect();
         let succeeded = Spool::resume_on(disk, &sample.path())
-            .is_ok_and(|resumed| resumed.spool.next_epoch(&resumed.replay).is_ok());
+            .is_ok_and(|resumed| resumed.spool.start_next_epoch(&resumed.replay).is_ok());
         let again = Spool::resume(&sample.path()).unwrap();
         assert_eq!(again.replay.records, sample.records);
         for (step, good) in (1..=5).zip(good) {
@@ -314,7 +314,7 @@ fn checkpoint_sets_survive_read_faults() {
             let spool = OpenDir::open_on(disk, &sample.path()).ok()?;
             CheckpointStore::open(&spool, sample.job.uuid)
                 .ok()?
-                .newest_sets(&[SUBTASK], None, Attempt(2))
+                .newest_checkpoint_sets(&[SUBTASK], None, Attempt(2))
                 .ok()
         };
         let Some(choice) = choose() else { return false };
@@ -325,7 +325,7 @@ fn checkpoint_sets_survive_read_faults() {
     with_every_fault("prune sets", &faults, false, |sample, disk| {
         let prune = || {
             let spool = OpenDir::open_on(disk, &sample.path()).ok()?;
-            CheckpointStore::open(&spool, sample.job.uuid).ok()?.prune_sets(&[SUBTASK], 2, &[]).ok()
+            CheckpointStore::open(&spool, sample.job.uuid).ok()?.prune_checkpoint_sets(&[SUBTASK], 2, &[]).ok()
         };
         let removed = prune();
         assert!(sample.checkpoint(5).exists() && sample.checkpoint(3).exists(), "{removed:?}");

@@ -10,7 +10,7 @@ use thiserror::Error;
 
 /// How many bytes of a record file are read or written at once: enough to keep a disk busy, little enough to stay in a
 /// core's cache.
-pub(crate) const CHUNK_BYTES: usize = 256 << 10;
+pub(crate) const IO_CHUNK_BYTES: usize = 256 << 10;
 
 /// Why a record file cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -123,7 +123,7 @@ impl RecordFile {
     }
 
     /// Builds the error that rejects this file for the given reason.
-    pub(crate) fn rejection(&self, why: HeaderError) -> RecordFileError {
+    pub(crate) fn invalid_file_error(&self, why: HeaderError) -> RecordFileError {
         RecordFileError::Refused { kind: self.kind, path: self.path.clone(), why }
     }
 
@@ -135,7 +135,7 @@ impl RecordFile {
         let end = at.checked_add(out.len() as u64).filter(|end| *end <= self.header.payload_bytes);
         if end.is_none() {
             return Err(
-                self.rejection(HeaderError::Length { expected: self.header.payload_bytes, found: at })
+                self.invalid_file_error(HeaderError::Length { expected: self.header.payload_bytes, found: at })
             );
         }
         Ok(self.file.read_exact_at(out, self.payload_offset + at)?)
@@ -143,11 +143,11 @@ impl RecordFile {
 
     /// Reads the whole payload once and checks its CRC.
     pub fn verify(&self) -> Result<(), RecordFileError> {
-        let mut chunk = vec![0; CHUNK_BYTES];
+        let mut chunk = vec![0; IO_CHUNK_BYTES];
         let (mut at, mut crc) = (0, 0);
         while at < self.header.payload_bytes {
             let left = self.header.payload_bytes - at;
-            let len = usize::try_from(left).map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
+            let len = usize::try_from(left).map_or(IO_CHUNK_BYTES, |left| left.min(IO_CHUNK_BYTES));
             self.read(at, &mut chunk[..len])?;
             crc = crc32c::crc32c_append(crc, &chunk[..len]);
             at += len as u64;
@@ -157,6 +157,6 @@ impl RecordFile {
 
     /// Compares the CRC of a payload that was read with the header's.
     pub(crate) fn check_crc(&self, crc: u32) -> Result<(), RecordFileError> {
-        if crc == self.header.payload_crc { Ok(()) } else { Err(self.rejection(HeaderError::Payload)) }
+        if crc == self.header.payload_crc { Ok(()) } else { Err(self.invalid_file_error(HeaderError::Payload)) }
     }
 }

@@ -44,7 +44,7 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     let dcrun = settings.dcrun()?;
     let this = std::env::current_exe().map_err(BenchError::io("find", Path::new("this program")))?;
     let frames = write_items_file(settings, "frames", MANY_ITEMS, |out, it| {
-        frame::write_frame(out, frame::ITEM, it, &it.to_le_bytes())
+        frame::write_frame(out, frame::ITEM_KIND, it, &it.to_le_bytes())
     })?;
     let (few, many) = (
         write_items_file(settings, "few", FEW_ITEMS, put_line)?,

@@ -17,7 +17,7 @@ const DEADLINE: Duration = Duration::from_secs(300);
 const PROCESS_PER_SUBTASK_SCRIPT: &str = "import numpy, os\nprint(numpy.sqrt(int(os.environ['DC_SUBTASK'])))";
 const PERSISTENT_WORKER_SCRIPT: &str =
     "import numpy, dcspool\nwhile dcspool.next():\n    print(numpy.sqrt(dcspool.subtask()))";
-const PROCESS_POOL_SCRIPT: &str = "import concurrent.futures as futures, sys
+const PROCESS_POOL_SCRIPT: &str = "import concurrent.futures, sys
 def task(n):
     import numpy
     return float(numpy.sqrt(n))

@@ -10,7 +10,7 @@ use crate::target::BenchTarget;
 use crate::{BenchSettings, table};
 use dc_model::cluster::ResourceRequest;
 use dcsched::sim::site::replay::{ReplayScheduler, ReplayStatistics, start_times};
-use dcsched::sim::site::{SECOND, SimSite, SiteJobWorkload, SiteObservation, model, script_request, swf};
+use dcsched::sim::site::{SECOND_NS, SimSite, SiteJobWorkload, SiteObservation, model, script_request, swf};
 use nix::unistd::{Uid, geteuid, seteuid};
 use serde_json::{Value, json};
 use std::os::unix::fs::PermissionsExt;
@@ -79,7 +79,7 @@ fn simulate(nodes: u32, jobs: u64, ends: u64, is_mixed: bool) -> Result<(SortedS
     let (mut site, mib_before, start) = (SimSite::default(), resident_mib(), cpu_ns());
     site.add_nodes(nodes, CORES, &[]);
     for number in 0..jobs {
-        let (draw, time_limit_ns) = (number.wrapping_mul(2_654_435_761), Some(20 * SECOND));
+        let (draw, time_limit_ns) = (number.wrapping_mul(2_654_435_761), Some(20 * SECOND_NS));
         let wants = match is_mixed && (draw >> 16) % 10 == 0 {
             true => script_request(1 << ((draw >> 8) % 6), 0, time_limit_ns),
             false => ResourceRequest { time_limit_ns, ..ResourceRequest::default() },
@@ -87,13 +87,13 @@ fn simulate(nodes: u32, jobs: u64, ends: u64, is_mixed: bool) -> Result<(SortedS
         site.submit(
             (number % USERS) as u32,
             wants,
-            SiteJobWorkload::single_subtask(SECOND + draw % (9 * SECOND)),
+            SiteJobWorkload::single_subtask(SECOND_NS + draw % (9 * SECOND_NS)),
         )
         .map_err(failed)?;
     }
     let (submit_ms, mib) = ((cpu_ns() - start) as f64 / 1e6 / jobs as f64, resident_mib() - mib_before);
     let mut took = Vec::new();
-    while let Some(end) = site.next_end().filter(|_| (took.len() as u64) < ends) {
+    while let Some(end) = site.next_subtask_end().filter(|_| (took.len() as u64) < ends) {
         let start = cpu_ns();
         site.run_until(end);
         took.push((cpu_ns() - start) as f64 / 1e6);

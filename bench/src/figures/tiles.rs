@@ -33,7 +33,7 @@ fn tile_cells(domain: &Domain) -> Vec<u64> {
     };
     (0..rows)
         .flat_map(|y| (0..columns).map(move |x| (x, y)))
-        .map(|(x, y)| domain.effective_in(block(x, y)))
+        .map(|(x, y)| domain.effective_cells_in(block(x, y)))
         .collect()
 }
 

@@ -12,7 +12,7 @@ pub fn run() -> io::Result<()> {
     while let count @ 1.. = input.read(&mut scratch)? {
         items.push(&scratch[..count]);
         while let Some(item) = ItemFrame::parse_first(items.front(), usize::MAX).map_err(io::Error::other)? {
-            frame::write_frame(&mut answers, frame::ANSWER, item.number, item.bytes);
+            frame::write_frame(&mut answers, frame::ANSWER_KIND, item.number, item.bytes);
             items.take(item.size());
         }
         output.write_all(&answers)?;

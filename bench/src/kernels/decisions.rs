@@ -52,7 +52,7 @@ fn spec_of(_: &ResourceRequest, record: &[u8]) -> Option<JobSpec> {
         |n: u64| SubtaskNeed { cells: 1000 + n.wrapping_mul(2_654_435_761) % 9000, cores: 1, mem_bytes: 0 };
     let ranks = subtasks.min(u64::from(NODES * CORES)) as u32;
     let none = Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() };
-    let plain = JobSpec::plain((0..subtasks).map(need).collect(), ranks);
+    let plain = JobSpec::with_defaults((0..subtasks).map(need).collect(), ranks);
     Some(JobSpec { topology: none, releases_cores: true, ..plain })
 }
 

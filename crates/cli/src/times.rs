@@ -16,43 +16,43 @@ impl ListingTime {
         Self { at: Timestamp::now(), zone: TimeZone::system() }
     }
 
-    fn shifted(&self, ms: i64) -> Option<Timestamp> {
+    fn offset_by_ms(&self, ms: i64) -> Option<Timestamp> {
         let shifted = self.at.checked_add(SignedDuration::from_millis(ms)).ok()?;
         // Milliseconds would be more precise than the data.
         Timestamp::from_second(shifted.as_second()).ok()
     }
 
     /// The time `ms` ago.
-    fn ago(&self, ms: Option<u64>) -> Option<Timestamp> {
-        ms.and_then(|ms| self.shifted(i64::try_from(ms).ok()?.checked_neg()?))
+    fn time_ago(&self, ms: Option<u64>) -> Option<Timestamp> {
+        ms.and_then(|ms| self.offset_by_ms(i64::try_from(ms).ok()?.checked_neg()?))
     }
 
-    fn ahead(&self, ms: Option<u64>) -> Option<Timestamp> {
-        ms.and_then(|ms| self.shifted(i64::try_from(ms).ok()?))
+    fn time_ahead(&self, ms: Option<u64>) -> Option<Timestamp> {
+        ms.and_then(|ms| self.offset_by_ms(i64::try_from(ms).ok()?))
     }
 
     /// Formats the clock time `ms` ago, without the date if it is today.
     #[must_use]
-    pub fn clock_ago(&self, ms: Option<u64>) -> String {
-        self.format_clock(self.ago(ms))
+    pub fn format_clock_ago(&self, ms: Option<u64>) -> String {
+        self.format_clock(self.time_ago(ms))
     }
 
     /// Formats the clock time `ms` from now.
     #[must_use]
-    pub fn clock_ahead(&self, ms: Option<u64>) -> String {
-        self.format_clock(self.ahead(ms))
+    pub fn format_clock_ahead(&self, ms: Option<u64>) -> String {
+        self.format_clock(self.time_ahead(ms))
     }
 
     /// Formats the time `ms` ago as RFC 3339.
     #[must_use]
     pub fn rfc3339_ago(&self, ms: Option<u64>) -> Option<String> {
-        self.ago(ms).map(|at| at.to_string())
+        self.time_ago(ms).map(|at| at.to_string())
     }
 
     /// Formats the time `ms` from now as RFC 3339.
     #[must_use]
     pub fn rfc3339_ahead(&self, ms: Option<u64>) -> Option<String> {
-        self.ahead(ms).map(|at| at.to_string())
+        self.time_ahead(ms).map(|at| at.to_string())
     }
 
     fn format_clock(&self, at: Option<Timestamp>) -> String {
@@ -64,7 +64,7 @@ impl ListingTime {
 
     /// Formats a Unix time as a clock time, without the date if it is today.
     #[must_use]
-    pub fn clock_at(&self, unix_s: i64) -> String {
+    pub fn format_clock_at(&self, unix_s: i64) -> String {
         self.format_clock(Timestamp::from_second(unix_s).ok())
     }
 
@@ -93,12 +93,12 @@ mod tests {
     fn clock_times_are_local_and_dated_unless_today() {
         let zone = TimeZone::posix("CET-1").unwrap();
         let now = ListingTime { at: "2026-03-01T22:59:00.5Z".parse().unwrap(), zone };
-        assert_eq!(now.clock_ahead(Some(0)), "23:59:00");
-        assert_eq!(now.clock_ago(Some(3_600_000)), "22:59:00");
-        assert_eq!(now.clock_ahead(Some(60_000)), "2026-03-02T00:00");
-        assert_eq!(now.clock_ahead(None), "");
+        assert_eq!(now.format_clock_ahead(Some(0)), "23:59:00");
+        assert_eq!(now.format_clock_ago(Some(3_600_000)), "22:59:00");
+        assert_eq!(now.format_clock_ahead(Some(60_000)), "2026-03-02T00:00");
+        assert_eq!(now.format_clock_ahead(None), "");
         assert_eq!(now.rfc3339_ahead(Some(1500)).unwrap(), "2026-03-01T22:59:02Z");
-        assert_eq!(now.clock_ahead(Some(u64::MAX)), "", "the end of all days");
+        assert_eq!(now.format_clock_ahead(Some(u64::MAX)), "", "the end of all days");
     }
 
     #[test]

@@ -3,13 +3,13 @@
 use crate::nodes::NodeConnector;
 use dc_model::cluster::data::NodeAddress;
 use dc_model::cluster::{NodeRequest, NodeRow, NodeState};
-use dc_node_client::push::{BroadcastError, FileContentId, broadcast, content};
+use dc_node_client::push::{BroadcastError, FileContentId, broadcast_file, hash_file};
 use dc_sys::files::{FileError, FileOp};
 use std::path::Path;
 
 /// Returns the content hash by which a job's record identifies the file.
 pub fn hash(path: &Path) -> Result<[u8; 32], FileError> {
-    Ok(content(path)?.hash)
+    Ok(hash_file(path)?.hash)
 }
 
 /// Sends a file to the nodes that `node_request` allows. Returns the nodes that did not take it, each with the reason;
@@ -32,9 +32,9 @@ pub fn send_to_nodes(
         fingerprint: row.fingerprint.clone(),
     };
     let nodes: Vec<_> =
-        rows.iter().filter(|row| is_reachable(row) && node_request.allows(&row.name)).map(address).collect();
+        rows.iter().filter(|row| is_reachable(row) && node_request.allows_node(&row.name)).map(address).collect();
     let dial =
         |node: &NodeAddress| connector.resolve_address(rows.iter().find(|row| row.name == node.name)?).ok();
     let bytes = std::fs::metadata(path).map_err(|error| FileError::io(FileOp::Open, path, error))?.len();
-    broadcast(path, FileContentId { hash, bytes }, &nodes, dial)
+    broadcast_file(path, FileContentId { hash, bytes }, &nodes, dial)
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// How long an unresponsive node is tried before checking whether it is lost.
-const NODE_TRY_DURATION: Duration = Duration::from_secs(1);
+const NODE_FETCH_TRY_DURATION: Duration = Duration::from_secs(1);
 /// How long to keep asking for a result that no node delivers, although no node is lost.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -108,13 +108,13 @@ impl ResultFetcher {
         loop {
             let (nodes, mut lost) = (self.nodes.get(), BTreeMap::new());
             let wanted: Vec<ResultToFetch> = missing.values().map(MissingResult::to_request).collect();
-            let candidate_nodes = self.addresses(&nodes, &wanted, &mut missing);
+            let candidate_nodes = self.resolve_node_addresses(&nodes, &wanted, &mut missing);
             let fetched = fetch_results(
                 self.job,
                 &wanted,
                 &candidate_nodes,
                 &results,
-                FetchRetryTimeout(NODE_TRY_DURATION),
+                FetchRetryTimeout(NODE_FETCH_TRY_DURATION),
                 |one, outcome| match outcome {
                     ResultFetchOutcome::Fetched => drop(missing.remove(&one.subtask)),
                     ResultFetchOutcome::Lost(why) => drop(lost.insert(one.subtask, why)),
@@ -133,15 +133,15 @@ impl ResultFetcher {
             let is_overdue = started_at.elapsed() >= FETCH_TIMEOUT;
             // Search for copies at the first failure, and again before abandoning a result.
             if !std::mem::replace(&mut has_searched, true)
-                || self.check_lost(&missing, is_overdue, false).is_err()
+                || self.check_for_lost_results(&missing, is_overdue, false).is_err()
             {
                 self.fetch_copies(&mut missing, &results, &is_stopped)?;
                 if missing.is_empty() {
                     return Ok(());
                 }
             }
-            self.check_lost(&missing, is_overdue, is_stopped())?;
-            std::thread::park_timeout(NODE_TRY_DURATION / 4);
+            self.check_for_lost_results(&missing, is_overdue, is_stopped())?;
+            std::thread::park_timeout(NODE_FETCH_TRY_DURATION / 4);
         }
     }
 
@@ -170,7 +170,7 @@ impl ResultFetcher {
                     missing.remove(&one.subtask);
                 }
             };
-            fetch_results(self.job, &wanted, &at, results, FetchRetryTimeout(NODE_TRY_DURATION), on_outcome)
+            fetch_results(self.job, &wanted, &at, results, FetchRetryTimeout(NODE_FETCH_TRY_DURATION), on_outcome)
                 .map_err(|error| ResultDownloadError::Failed(error.to_string()))?;
         }
         Ok(())
@@ -178,7 +178,7 @@ impl ResultFetcher {
 
     /// Resolves the addresses of the nodes from which results are to be fetched. If that fails for a node, the reason
     /// is stored with its missing results.
-    fn addresses(
+    fn resolve_node_addresses(
         &self,
         nodes: &BTreeMap<u32, NodeRow>,
         wanted: &[ResultToFetch],
@@ -201,7 +201,7 @@ impl ResultFetcher {
 
     /// Fails if missing results must be recomputed or given up. Results of lost nodes are recomputed at once; others
     /// when the fetch is overdue, and only once.
-    fn check_lost(
+    fn check_for_lost_results(
         &self,
         missing: &BTreeMap<SubtaskId, MissingResult>,
         is_overdue: bool,

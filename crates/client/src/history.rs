@@ -154,13 +154,13 @@ pub fn parse_job_log(lines: &str) -> Vec<LoggedJob> {
 
 /// The latest job that was started in this directory and can be resumed.
 #[must_use]
-pub fn latest_resumable<'a>(jobs: &'a [LoggedJob], cwd: &Path) -> Option<&'a LoggedJob> {
+pub fn latest_resumable_job<'a>(jobs: &'a [LoggedJob], cwd: &Path) -> Option<&'a LoggedJob> {
     jobs.iter().rev().find(|past| past.cwd == cwd && past.can_resume())
 }
 
 /// The latest job that was started in this directory and has files to report from.
 #[must_use]
-pub fn latest_reportable<'a>(jobs: &'a [LoggedJob], cwd: &Path) -> Option<&'a LoggedJob> {
+pub fn latest_reportable_job<'a>(jobs: &'a [LoggedJob], cwd: &Path) -> Option<&'a LoggedJob> {
     jobs.iter().rev().find(|past| past.cwd == cwd && past.has_files && past.id.is_none())
 }
 
@@ -226,9 +226,9 @@ mod tests {
             started_line("elsewhere", 4, b"/y"),
         ];
         let mut jobs = parse_job_log(&log.concat());
-        assert_eq!(latest_resumable(&jobs, Path::new("/x")), None, "no directory is there");
+        assert_eq!(latest_resumable_job(&jobs, Path::new("/x")), None, "no directory is there");
         jobs.iter_mut().for_each(|job| job.has_files = true);
-        assert_eq!(latest_resumable(&jobs, Path::new("/x")).unwrap().uuid, "stopped");
-        assert_eq!(latest_reportable(&jobs, Path::new("/x")).unwrap().uuid, "done");
+        assert_eq!(latest_resumable_job(&jobs, Path::new("/x")).unwrap().uuid, "stopped");
+        assert_eq!(latest_reportable_job(&jobs, Path::new("/x")).unwrap().uuid, "done");
     }
 }

@@ -237,7 +237,7 @@ impl JobReplica {
 
     /// The running attempt of a subtask, and its CPUs.
     #[must_use]
-    pub fn running(&self, subtask: SubtaskId) -> Option<(PlacedAttempt, &CpuSet)> {
+    pub fn running_attempt(&self, subtask: SubtaskId) -> Option<(PlacedAttempt, &CpuSet)> {
         self.running.get(&subtask).map(|runs| (runs.placed, &runs.cpus))
     }
 
@@ -248,7 +248,7 @@ impl JobReplica {
 
     /// All running attempts, ordered by subtask.
     #[must_use]
-    pub fn all_running(&self) -> Vec<PlacedAttempt> {
+    pub fn all_running_attempts(&self) -> Vec<PlacedAttempt> {
         self.running.values().map(|runs| runs.placed).collect()
     }
 
@@ -307,7 +307,7 @@ mod tests {
 
     #[test]
     fn only_the_lost_node_of_an_mpi_job_is_blamed() {
-        let spec = JobSpec::plain(vec![SubtaskNeed { cells: 1, cores: 1, mem_bytes: 0 }; 2], 2)
+        let spec = JobSpec::with_defaults(vec![SubtaskNeed { cells: 1, cores: 1, mem_bytes: 0 }; 2], 2)
             .with_options(|options| options.mpi = Some(dc_model::MpiFamily::Pmi));
         let mut job = JobReplica::new(Arc::new(spec), CostModel::default());
         job.durable.subtasks.iter_mut().zip(1..).for_each(|(entry, node)| entry.node = node);

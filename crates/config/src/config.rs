@@ -2,7 +2,7 @@
 
 use crate::choices::{CheckpointStorage, PartnerSetting, RelaySetting, SocketUsers};
 use crate::endpoint::{HostPort, ServiceEndpoint};
-use crate::error::quoted;
+use crate::error::quote_for_message;
 use crate::key::AnyConfigKey;
 use crate::node::{NODES_MAX, NodeTable};
 use crate::policy::PolicySettings;
@@ -178,8 +178,8 @@ impl SiteConfig {
     /// its directory.
     pub fn parse(path: &Path, bytes: &[u8], user_dirs: &UserDirs) -> Result<Self, ConfigError> {
         let failed = |mistakes| ConfigError::Mistakes { path: path.to_owned(), mistakes };
-        if bytes.len() as u64 > crate::FILE_BYTES_MAX {
-            return Err(ConfigError::TooLarge { path: path.to_owned(), bytes_max: crate::FILE_BYTES_MAX });
+        if bytes.len() as u64 > crate::CONFIG_FILE_BYTES_MAX {
+            return Err(ConfigError::TooLarge { path: path.to_owned(), bytes_max: crate::CONFIG_FILE_BYTES_MAX });
         }
         let text = std::str::from_utf8(bytes)
             .map_err(|error| failed(vec![invalid_utf8_problem(bytes, error.valid_up_to())]))?;
@@ -196,21 +196,21 @@ impl SiteConfig {
         user_dirs: &UserDirs,
         mistakes: &mut Vec<ConfigProblem>,
     ) -> Self {
-        let (state_base, is_system) = user_dirs.state_base(file);
-        let has_scheduler = reader.has("scheduler");
-        let cluster = cluster(&mut reader);
-        let scheduler = scheduler(&mut reader, &state_base, is_system);
-        let failover = crate::failover::read(&mut reader, &scheduler);
+        let (state_base, is_system) = user_dirs.state_base_dir(file);
+        let has_scheduler = reader.has_table("scheduler");
+        let cluster = read_cluster_table(&mut reader);
+        let scheduler = read_scheduler_table(&mut reader, &state_base, is_system);
+        let failover = crate::failover::read_failover_table(&mut reader, &scheduler);
         let policy = PolicySettings::read(&mut reader);
-        let node = node(&mut reader);
-        let nodes = nodes(&mut reader);
-        let providers = crate::provider::read(&mut reader, &scheduler);
-        let checkpoints = checkpoints(&mut reader);
-        let streams = streams(&mut reader);
-        let alarms = crate::operation::alarms(&mut reader);
+        let node = read_node_table(&mut reader);
+        let nodes = read_nodes_tables(&mut reader);
+        let providers = crate::provider::read_provider_tables(&mut reader, &scheduler);
+        let checkpoints = read_checkpoints_table(&mut reader);
+        let streams = read_streams_table(&mut reader);
+        let alarms = crate::operation::read_alarms_table(&mut reader);
         let backup = crate::operation::read_backup_destination(&mut reader);
         let home = user_dirs.state_home.clone().map_or(state_base.clone(), |home| home.join("dc"));
-        let (client, names_scheduler) = client(&mut reader, &scheduler, &home);
+        let (client, names_scheduler) = read_client_table(&mut reader, &scheduler, &home);
         let submit = SubmitHostPaths {
             key: state_base.join("submit/key"),
             peers: state_base.join("submit/peers"),
@@ -248,26 +248,26 @@ fn invalid_utf8_problem(bytes: &[u8], at: usize) -> ConfigProblem {
     ConfigProblem { line, column, message: "this is not UTF-8 text".to_owned() }
 }
 
-fn cluster(reader: &mut ConfigReader<'_>) -> ClusterSettings {
+fn read_cluster_table(reader: &mut ConfigReader<'_>) -> ClusterSettings {
     let mut section = reader.section("cluster");
     let name = section.value_or(&keys::CLUSTER_NAME, "dc".to_owned());
     section.finish();
     ClusterSettings { name }
 }
 
-fn scheduler(reader: &mut ConfigReader<'_>, base: &Path, is_system: bool) -> SchedulerSettings {
+fn read_scheduler_table(reader: &mut ConfigReader<'_>, base: &Path, is_system: bool) -> SchedulerSettings {
     let mut section = reader.section("scheduler");
-    let state = section.path(&keys::STATE, base.join("scheduler"));
+    let state = section.path(&keys::SCHEDULER_STATE_DIR, base.join("scheduler"));
     let default = if is_system { PathBuf::from("/run/dc/socket") } else { state.join("socket") };
-    let socket = section.path(&keys::SOCKET, default);
-    let listen = section.value(&keys::LISTEN);
+    let socket = section.path(&keys::SCHEDULER_SOCKET, default);
+    let listen = section.value(&keys::SCHEDULER_LISTEN);
     let listen_at = section.last_offset();
     let default = match &listen {
         None => ServiceEndpoint::Unix(socket.clone()),
         Some(listen) => ServiceEndpoint::Tcp(listen.clone()),
     };
-    let is_configured = section.has(&keys::ADDRESS);
-    let addresses = section.value_or(&keys::ADDRESS, vec![default]);
+    let is_configured = section.has_key(&keys::SCHEDULER_ADDRESS);
+    let addresses = section.value_or(&keys::SCHEDULER_ADDRESS, vec![default]);
     if let Some(listen) = listen.as_ref().filter(|listen| listen.is_wildcard() && !is_configured) {
         section.add_problem(
             listen_at,
@@ -280,19 +280,19 @@ fn scheduler(reader: &mut ConfigReader<'_>, base: &Path, is_system: bool) -> Sch
     }
     let ms = Duration::from_millis;
     let found = SchedulerSettings {
-        users: section.value(&keys::USERS),
-        key: section.path(&keys::KEY, state.join("key")),
-        peers: section.path(&keys::PEERS, state.join("peers")),
-        tokens: section.path(&keys::TOKENS, state.join("tokens")),
+        users: section.value(&keys::SCHEDULER_SOCKET_USERS),
+        key: section.path(&keys::SCHEDULER_KEY_FILE, state.join("key")),
+        peers: section.path(&keys::SCHEDULER_PEERS_FILE, state.join("peers")),
+        tokens: section.path(&keys::SCHEDULER_TOKENS_FILE, state.join("tokens")),
         accounting_db: section.path(&keys::ACCOUNTING_DB, state.join("books.sqlite")),
-        metrics: section.value(&keys::METRICS),
+        metrics: section.value(&keys::METRICS_ENDPOINT),
         mail_server: section.value(&keys::MAIL_SERVER),
         mail_command: section.value(&keys::MAIL_COMMAND),
         job_tmp_dir: section.value(&keys::JOB_TMP_DIR),
-        lease: ms(section.value(&keys::LEASE)),
+        lease: ms(section.value(&keys::LEASE_DURATION)),
         on_lease_end: section.value(&keys::ON_LEASE_END),
         outage_max: ms(section.value(&keys::OUTAGE_MAX)),
-        client_lost: ms(section.value(&keys::CLIENT_LOST)),
+        client_lost: ms(section.value(&keys::CLIENT_LOST_TIMEOUT)),
         grace_max: ms(section.value(&keys::GRACE_MAX)),
         jobs_max: section.value(&keys::JOBS_MAX),
         subtasks_max: section.value(&keys::SUBTASKS_MAX),
@@ -312,7 +312,7 @@ fn scheduler(reader: &mut ConfigReader<'_>, base: &Path, is_system: bool) -> Sch
     found
 }
 
-fn node(reader: &mut ConfigReader<'_>) -> NodeTable {
+fn read_node_table(reader: &mut ConfigReader<'_>) -> NodeTable {
     let mut section = reader.section("node");
     let table = NodeTable::read(&mut section);
     if let Some(PartnerSetting::Named(name)) = &table.partner {
@@ -320,18 +320,18 @@ fn node(reader: &mut ConfigReader<'_>) -> NodeTable {
         section.add_problem(section.last_offset(), what);
     }
     section.finish();
-    for (key, value) in table.set_values() {
+    for (key, value) in table.explicit_values() {
         reader.entries.push(EffectiveSetting { key, value, line: None });
     }
     table
 }
 
-fn nodes(reader: &mut ConfigReader<'_>) -> BTreeMap<PeerName, Arc<NodeTable>> {
+fn read_nodes_tables(reader: &mut ConfigReader<'_>) -> BTreeMap<PeerName, Arc<NodeTable>> {
     let mut nodes = BTreeMap::new();
     let mut left = NODES_MAX;
-    for (at, table) in reader.list("nodes") {
+    for (at, table) in reader.take_table_list("nodes") {
         let mut section = reader.list_section("nodes", at, table);
-        let listed = section.text(keys::NODES_NAME);
+        let listed = section.take_string(keys::NODES_NAME_KEY);
         let name_at = section.last_offset();
         let part = Arc::new(NodeTable::read(&mut section));
         let partner_at = section.last_offset();
@@ -357,7 +357,7 @@ fn nodes(reader: &mut ConfigReader<'_>) -> BTreeMap<PeerName, Arc<NodeTable>> {
                 Vec::new()
             }
             Err(error) => {
-                section.add_problem(name_at, format!("nodes.name: {}: {error}", quoted(&listed)));
+                section.add_problem(name_at, format!("nodes.name: {}: {error}", quote_for_message(&listed)));
                 Vec::new()
             }
         };
@@ -365,7 +365,7 @@ fn nodes(reader: &mut ConfigReader<'_>) -> BTreeMap<PeerName, Arc<NodeTable>> {
             let Ok(name) = PeerName::parse(&text) else {
                 section.add_problem(
                     name_at,
-                    format!("nodes.name: {} is {}", quoted(&text), dc_net::InvalidPeerName),
+                    format!("nodes.name: {} is {}", quote_for_message(&text), dc_net::InvalidPeerName),
                 );
                 break;
             };
@@ -383,7 +383,7 @@ fn nodes(reader: &mut ConfigReader<'_>) -> BTreeMap<PeerName, Arc<NodeTable>> {
     nodes
 }
 
-fn checkpoints(reader: &mut ConfigReader<'_>) -> CheckpointSettings {
+fn read_checkpoints_table(reader: &mut ConfigReader<'_>) -> CheckpointSettings {
     let mut section = reader.section("checkpoints");
     let keep = section.value(&keys::CHECKPOINTS_KEEP);
     let keep_at = section.last_offset();
@@ -397,7 +397,7 @@ fn checkpoints(reader: &mut ConfigReader<'_>) -> CheckpointSettings {
     CheckpointSettings { keep, shared_dir }
 }
 
-fn streams(reader: &mut ConfigReader<'_>) -> StreamSettings {
+fn read_streams_table(reader: &mut ConfigReader<'_>) -> StreamSettings {
     let mut section = reader.section("streams");
     let streams = StreamSettings {
         buffer_bytes: section.value(&keys::STREAM_BUFFER),
@@ -408,7 +408,7 @@ fn streams(reader: &mut ConfigReader<'_>) -> StreamSettings {
 }
 
 /// Reads the `[client]` table of dc.toml; also returns whether it names a scheduler.
-fn client(
+fn read_client_table(
     reader: &mut ConfigReader<'_>,
     scheduler: &SchedulerSettings,
     home: &Path,

@@ -75,7 +75,7 @@ pub fn diff_configs(old: &SiteConfig, new: &SiteConfig) -> ConfigDiff {
             break;
         }
         let written = |part: &NodeTable| {
-            part.set_values()
+            part.explicit_values()
                 .into_iter()
                 .map(|(key, value)| EffectiveSetting { key, value, line: None })
                 .collect::<Vec<_>>()

@@ -43,7 +43,7 @@ impl HostPort {
     /// The socket addresses for this host and port, preferred ones first; empty if the host is a name that needs
     /// resolving. `*` gives both address families.
     #[must_use]
-    pub fn addresses(&self) -> Vec<SocketAddr> {
+    pub fn socket_addresses(&self) -> Vec<SocketAddr> {
         if self.host == "*" {
             let any: [IpAddr; 2] = [Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()];
             return any.map(|address| SocketAddr::new(address, self.port)).to_vec();
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn wildcard_listens_on_both_address_families() {
-        let of = |text: &str| HostPort::parse(text).map(|endpoint| endpoint.addresses().len());
+        let of = |text: &str| HostPort::parse(text).map(|endpoint| endpoint.socket_addresses().len());
         assert_eq!([of("*:1"), of("127.0.0.1:0"), of("[::]:5"), of("head:5")], [Ok(2), Ok(1), Ok(1), Ok(0)]);
         assert!(
             HostPort::parse("[::]:5").unwrap().is_wildcard()

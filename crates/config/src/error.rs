@@ -56,7 +56,7 @@ fn describe_problems(path: &std::path::Path, mistakes: &[ConfigProblem]) -> Stri
 }
 
 /// Quotes text from dc.toml for an error message: escaped, and cut if it is long.
-pub(crate) fn quoted(text: &str) -> impl fmt::Display {
+pub(crate) fn quote_for_message(text: &str) -> impl fmt::Display {
     let cut: String = text.chars().take(60).collect();
     let more = if cut.len() < text.len() { "…" } else { "" };
     format!("`{}{more}`", escaped(&cut))

@@ -6,7 +6,7 @@ use crate::endpoint::{HostPort, ServiceEndpoint};
 use crate::key::ConfigKey;
 use crate::keys::{SECOND_MS, path_key, restart_key};
 use crate::kinds::{
-    DurationKind, KeywordKind, NameKind, PathKind, ValueKind, invalid_value_error, text, toml_string,
+    DurationKind, KeywordKind, NameKind, PathKind, ValueKind, invalid_value_error, expect_string, toml_string,
     wrong_type_error,
 };
 use crate::reader::ConfigReader;
@@ -49,7 +49,7 @@ pub struct EtcdEndpointsKind;
 impl ValueKind for EtcdEndpointsKind {
     type Value = Vec<HostPort>;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "a list of addresses such as \"head1:2379\"".to_owned()
     }
 
@@ -67,7 +67,7 @@ impl ValueKind for EtcdEndpointsKind {
         if list.is_empty() {
             return Err("the list is empty".to_owned());
         }
-        list.iter().map(|item| one(text(self, item.get_ref())?)).collect()
+        list.iter().map(|item| one(expect_string(self, item.get_ref())?)).collect()
     }
 
     fn format(&self, value: &Vec<HostPort>) -> String {
@@ -76,51 +76,51 @@ impl ValueKind for EtcdEndpointsKind {
     }
 }
 
-const TABLE: &str = "failover";
+const FAILOVER_TABLE: &str = "failover";
 /// The tables of dc.toml that must be equal on all heads, because they decide what a leader does.
 const SHARED_TABLES: [&str; 6] = ["cluster", "scheduler", "priority", "limits", "alarms", "backup"];
 /// The keys in the tables shared by all heads that may still differ from host to host.
 const HOST_SPECIFIC_KEYS: [&str; 8] =
     ["listen", "socket", "state", "key", "peers", "tokens", "books", "metrics"];
 
-pub static ETCD: ConfigKey<EtcdEndpointsKind> = ConfigKey {
-    table: TABLE,
+pub static FAILOVER_ETCD: ConfigKey<EtcdEndpointsKind> = ConfigKey {
+    table: FAILOVER_TABLE,
     name: "etcd",
     kind: EtcdEndpointsKind,
     default_value: Vec::new(),
     derived_default: Some("none, and the table needs it"),
     is_reloadable: true,
 };
-pub static CA: ConfigKey<PathKind> = path_key(TABLE, "ca", "none, and the table needs it");
-pub static CERTIFICATE: ConfigKey<PathKind> = path_key(TABLE, "certificate", "none, and the table needs it");
-pub static KEY: ConfigKey<PathKind> = path_key(TABLE, "key", "none, and the table needs it");
-pub static NAME: ConfigKey<NameKind> = ConfigKey {
-    table: TABLE,
+pub static FAILOVER_CA: ConfigKey<PathKind> = path_key(FAILOVER_TABLE, "ca", "none, and the table needs it");
+pub static FAILOVER_CERTIFICATE: ConfigKey<PathKind> = path_key(FAILOVER_TABLE, "certificate", "none, and the table needs it");
+pub static FAILOVER_KEY: ConfigKey<PathKind> = path_key(FAILOVER_TABLE, "key", "none, and the table needs it");
+pub static FAILOVER_NAME: ConfigKey<NameKind> = ConfigKey {
+    table: FAILOVER_TABLE,
     name: "name",
     kind: NameKind::ANY,
     default_value: String::new(),
     derived_default: Some("the host's name"),
     is_reloadable: false,
 };
-pub static TAKEOVER: ConfigKey<DurationKind> = restart_key(
-    TABLE,
+pub static FAILOVER_TAKEOVER: ConfigKey<DurationKind> = restart_key(
+    FAILOVER_TABLE,
     "takeover",
     DurationKind { min_ms: SECOND_MS, max_ms: 600 * SECOND_MS },
     3 * SECOND_MS,
 );
-pub static COMPACT: ConfigKey<KeywordKind<CompactionPolicy>> =
-    restart_key(TABLE, "compact", KeywordKind(PhantomData), CompactionPolicy::Auto);
+pub static FAILOVER_COMPACT: ConfigKey<KeywordKind<CompactionPolicy>> =
+    restart_key(FAILOVER_TABLE, "compact", KeywordKind(PhantomData), CompactionPolicy::Auto);
 
-pub(crate) fn read(reader: &mut ConfigReader<'_>, scheduler: &SchedulerSettings) -> Option<FailoverSettings> {
-    if !reader.has(TABLE) {
+pub(crate) fn read_failover_table(reader: &mut ConfigReader<'_>, scheduler: &SchedulerSettings) -> Option<FailoverSettings> {
+    if !reader.has_table(FAILOVER_TABLE) {
         return None;
     }
-    let mut section = reader.section(TABLE);
+    let mut section = reader.section(FAILOVER_TABLE);
     let needed = [
-        (section.has(&ETCD), ETCD.name),
-        (section.has(&CA), CA.name),
-        (section.has(&CERTIFICATE), CERTIFICATE.name),
-        (section.has(&KEY), KEY.name),
+        (section.has_key(&FAILOVER_ETCD), FAILOVER_ETCD.name),
+        (section.has_key(&FAILOVER_CA), FAILOVER_CA.name),
+        (section.has_key(&FAILOVER_CERTIFICATE), FAILOVER_CERTIFICATE.name),
+        (section.has_key(&FAILOVER_KEY), FAILOVER_KEY.name),
     ];
     for (_, name) in needed.into_iter().filter(|(has, _)| !has) {
         section
@@ -131,13 +131,13 @@ pub(crate) fn read(reader: &mut ConfigReader<'_>, scheduler: &SchedulerSettings)
         section.add_problem(section.offset(), what.to_owned());
     }
     let found = FailoverSettings {
-        etcd: section.value(&ETCD),
-        ca: section.value(&CA).unwrap_or_default(),
-        certificate: section.value(&CERTIFICATE).unwrap_or_default(),
-        key: section.value(&KEY).unwrap_or_default(),
-        name: section.has(&NAME).then(|| section.value(&NAME)),
-        takeover: Duration::from_millis(section.value(&TAKEOVER)),
-        compact: section.value(&COMPACT),
+        etcd: section.value(&FAILOVER_ETCD),
+        ca: section.value(&FAILOVER_CA).unwrap_or_default(),
+        certificate: section.value(&FAILOVER_CERTIFICATE).unwrap_or_default(),
+        key: section.value(&FAILOVER_KEY).unwrap_or_default(),
+        name: section.has_key(&FAILOVER_NAME).then(|| section.value(&FAILOVER_NAME)),
+        takeover: Duration::from_millis(section.value(&FAILOVER_TAKEOVER)),
+        compact: section.value(&FAILOVER_COMPACT),
     };
     section.finish();
     Some(found)

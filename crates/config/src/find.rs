@@ -14,7 +14,7 @@ pub const CONFIG_VARIABLE: &str = "DC_CONFIG";
 pub const SYSTEM_CONFIG_FILE: &str = "/etc/dc/dc.toml";
 
 /// Size limit of a dc.toml, in bytes.
-pub const FILE_BYTES_MAX: u64 = 4 << 20;
+pub const CONFIG_FILE_BYTES_MAX: u64 = 4 << 20;
 
 const CONFIG_FILE_NAME: &str = "dc.toml";
 
@@ -102,7 +102,7 @@ pub fn read_config_file(path: &Path, user_dirs: &UserDirs) -> Result<SiteConfig,
     }
     let mut bytes = Vec::new();
     let file = File::open(path).map_err(failed)?;
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
+    file.take(CONFIG_FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(failed)?;
     // Made absolute, because relative names depend on the current working directory.
     let whole = std::path::absolute(path).map_err(failed)?;
     SiteConfig::parse(&whole, &bytes, user_dirs)

@@ -21,9 +21,9 @@ pub trait AnyConfigKey: Sync {
     fn table(&self) -> &'static str;
     fn name(&self) -> &'static str;
     /// Describes the values that the key accepts, in words, with their range.
-    fn describe(&self) -> String;
+    fn describe_accepted_values(&self) -> String;
     /// The key's default value, in TOML syntax or in words.
-    fn default(&self) -> String;
+    fn default_text(&self) -> String;
     /// Whether a running daemon applies a new value when it rereads dc.toml.
     fn is_reloadable(&self) -> bool;
 }
@@ -40,11 +40,11 @@ where
         self.name
     }
 
-    fn describe(&self) -> String {
-        self.kind.describe()
+    fn describe_accepted_values(&self) -> String {
+        self.kind.describe_accepted_values()
     }
 
-    fn default(&self) -> String {
+    fn default_text(&self) -> String {
         self.derived_default.map_or_else(|| self.kind.format(&self.default_value), str::to_owned)
     }
 

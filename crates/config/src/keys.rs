@@ -28,7 +28,7 @@ const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
 const GIB: u64 = 1 << 30;
 const TIB: u64 = 1 << 40;
-const SUBMIT_BYTES_MAX_MAX: u64 = dc_model::cluster::SUBMIT_BYTES_MAX as u64;
+const SUBMIT_BYTES_UPPER_BOUND: u64 = dc_model::cluster::SUBMIT_BYTES_MAX as u64;
 
 /// Defines a dc.toml key with a fixed default, whose changes apply at a reload.
 pub(crate) const fn reloadable_key<K: ValueKind>(
@@ -106,7 +106,7 @@ const fn hook_key(name: &'static str) -> ConfigKey<NodePathKind> {
     }
 }
 
-const fn keywords<T: crate::choices::KeywordValue>() -> KeywordKind<T> {
+const fn keyword_kind<T: crate::choices::KeywordValue>() -> KeywordKind<T> {
     KeywordKind(PhantomData)
 }
 
@@ -119,7 +119,7 @@ pub static CLUSTER_NAME: ConfigKey<NameKind> = ConfigKey {
     is_reloadable: false,
 };
 
-pub static LISTEN: ConfigKey<ListenAddressKind> = ConfigKey {
+pub static SCHEDULER_LISTEN: ConfigKey<ListenAddressKind> = ConfigKey {
     table: "scheduler",
     name: "listen",
     kind: ListenAddressKind,
@@ -127,7 +127,7 @@ pub static LISTEN: ConfigKey<ListenAddressKind> = ConfigKey {
     derived_default: Some("none, and only processes of the same host can connect"),
     is_reloadable: false,
 };
-pub static ADDRESS: ConfigKey<SchedulerEndpointsKind> = ConfigKey {
+pub static SCHEDULER_ADDRESS: ConfigKey<SchedulerEndpointsKind> = ConfigKey {
     table: "scheduler",
     name: "address",
     kind: SchedulerEndpointsKind,
@@ -135,16 +135,16 @@ pub static ADDRESS: ConfigKey<SchedulerEndpointsKind> = ConfigKey {
     derived_default: Some("what listen says, where its HOST is not *; without listen the socket"),
     is_reloadable: true,
 };
-pub static SOCKET: ConfigKey<PathKind> =
+pub static SCHEDULER_SOCKET: ConfigKey<PathKind> =
     path_key("scheduler", "socket", "STATE/socket; the system's is /run/dc/socket");
-pub static USERS: ConfigKey<KeywordKind<SocketUsers>> =
-    restart_key("scheduler", "users", keywords(), SocketUsers::Own);
-pub static STATE: ConfigKey<PathKind> = path_key("scheduler", "state", "BASE/scheduler");
-pub static KEY: ConfigKey<PathKind> = path_key("scheduler", "key", "STATE/key");
-pub static PEERS: ConfigKey<PathKind> = path_key("scheduler", "peers", "STATE/peers");
-pub static TOKENS: ConfigKey<PathKind> = path_key("scheduler", "tokens", "STATE/tokens");
+pub static SCHEDULER_SOCKET_USERS: ConfigKey<KeywordKind<SocketUsers>> =
+    restart_key("scheduler", "users", keyword_kind(), SocketUsers::Own);
+pub static SCHEDULER_STATE_DIR: ConfigKey<PathKind> = path_key("scheduler", "state", "BASE/scheduler");
+pub static SCHEDULER_KEY_FILE: ConfigKey<PathKind> = path_key("scheduler", "key", "STATE/key");
+pub static SCHEDULER_PEERS_FILE: ConfigKey<PathKind> = path_key("scheduler", "peers", "STATE/peers");
+pub static SCHEDULER_TOKENS_FILE: ConfigKey<PathKind> = path_key("scheduler", "tokens", "STATE/tokens");
 pub static ACCOUNTING_DB: ConfigKey<PathKind> = path_key("scheduler", "books", "STATE/books.sqlite");
-pub static METRICS: ConfigKey<LocalEndpointKind> = ConfigKey {
+pub static METRICS_ENDPOINT: ConfigKey<LocalEndpointKind> = ConfigKey {
     table: "scheduler",
     name: "metrics",
     kind: LocalEndpointKind,
@@ -156,17 +156,17 @@ pub static MAIL_SERVER: ConfigKey<ServerAddressKind> =
     optional_key("scheduler", "mail_server", ServerAddressKind);
 pub static MAIL_COMMAND: ConfigKey<PathKind> = reloadable_path_key("scheduler", "mail_command", "none");
 pub static JOB_TMP_DIR: ConfigKey<PathKind> = reloadable_path_key("scheduler", "job_tmp_dir", "/tmp");
-pub static LEASE: ConfigKey<DurationKind> =
+pub static LEASE_DURATION: ConfigKey<DurationKind> =
     reloadable_key("scheduler", "lease", DurationKind { min_ms: SECOND_MS, max_ms: HOUR_MS }, MINUTE_MS);
 pub static ON_LEASE_END: ConfigKey<KeywordKind<LeaseExpiryAction>> =
-    reloadable_key("scheduler", "on_lease_end", keywords(), LeaseExpiryAction::Pause);
+    reloadable_key("scheduler", "on_lease_end", keyword_kind(), LeaseExpiryAction::Pause);
 pub static OUTAGE_MAX: ConfigKey<DurationKind> = reloadable_key(
     "scheduler",
     "outage_max",
     DurationKind { min_ms: SECOND_MS, max_ms: 365 * DAY_MS },
     DAY_MS,
 );
-pub static CLIENT_LOST: ConfigKey<DurationKind> =
+pub static CLIENT_LOST_TIMEOUT: ConfigKey<DurationKind> =
     reloadable_key("scheduler", "client_lost", DurationKind { min_ms: 0, max_ms: DAY_MS }, MINUTE_MS);
 pub static GRACE_MAX: ConfigKey<DurationKind> =
     reloadable_key("scheduler", "grace_max", DurationKind { min_ms: 0, max_ms: DAY_MS }, 30 * SECOND_MS);
@@ -177,7 +177,7 @@ pub static SUBTASKS_MAX: ConfigKey<CountKind> =
 pub static SUBMIT_BYTES_MAX: ConfigKey<ByteSizeKind> = reloadable_key(
     "scheduler",
     "submit_bytes_max",
-    ByteSizeKind { min_bytes: 64 * KIB, max_bytes: SUBMIT_BYTES_MAX_MAX },
+    ByteSizeKind { min_bytes: 64 * KIB, max_bytes: SUBMIT_BYTES_UPPER_BOUND },
     64 * MIB,
 );
 pub static CONNECTIONS_MAX: ConfigKey<CountKind> =
@@ -248,10 +248,10 @@ pub static NODE_RESOURCES: ConfigKey<ResourcesKind> =
 /// Which resource limits a node enforces. By default dcrun's `--mem` is a limit only on request: jobs written for
 /// release 0.1.0 may use more.
 pub static NODE_ENFORCE: ConfigKey<KeywordKind<EnforcedLimits>> =
-    restart_key("node", "enforce", keywords(), EnforcedLimits::BATCH);
+    restart_key("node", "enforce", keyword_kind(), EnforcedLimits::BATCH);
 pub static NODE_SPEED: ConfigKey<SpeedFactorKind> = reloadable_key("node", "speed", SpeedFactorKind, 0);
 pub static NODE_KILL: ConfigKey<KeywordKind<KillSetting>> =
-    restart_key("node", "kill", keywords(), KillSetting::Auto);
+    restart_key("node", "kill", keyword_kind(), KillSetting::Auto);
 pub static NODE_EXEC: ConfigKey<NodePathKind> = node_path_key("exec", "none: all jobs belong to dcd's user");
 pub static NODE_PARTNER: ConfigKey<PartnerKind> =
     reloadable_key("node", "partner", PartnerKind, PartnerSetting::Auto);
@@ -266,7 +266,7 @@ pub static NODE_HOOK_TIMEOUT: ConfigKey<DurationKind> =
     reloadable_key("node", "hook_timeout", DurationKind { min_ms: 100, max_ms: HOUR_MS }, MINUTE_MS);
 
 pub static CHECKPOINTS_KEEP: ConfigKey<KeywordKind<CheckpointStorage>> =
-    reloadable_key("checkpoints", "keep", keywords(), CheckpointStorage::PartnerSetting);
+    reloadable_key("checkpoints", "keep", keyword_kind(), CheckpointStorage::PartnerSetting);
 pub static SHARED_DIR: ConfigKey<PathKind> = reloadable_path_key("checkpoints", "shared_dir", "none");
 
 pub static STREAM_BUFFER: ConfigKey<ByteSizeKind> =
@@ -284,7 +284,7 @@ const fn optional_key<T, K: ValueKind<Value = Option<T>>>(
 }
 
 pub static ALARM_COMMAND: ConfigKey<ShellCommandKind> = optional_key("alarms", "command", ShellCommandKind);
-pub static ALARM_HOLD: ConfigKey<DurationKind> =
+pub static ALARM_HOLD_TIME: ConfigKey<DurationKind> =
     reloadable_key("alarms", "hold", DurationKind { min_ms: 0, max_ms: DAY_MS }, MINUTE_MS);
 pub static ALARM_DISK_PERCENT: ConfigKey<CountKind> =
     reloadable_key("alarms", "disk_percent", CountKind { min: 10, max: 100 }, 90);
@@ -322,7 +322,7 @@ pub static CLIENT_CONNECT_TIMEOUT: ConfigKey<DurationKind> = reloadable_key(
 );
 
 pub static PROVIDER_KIND: ConfigKey<KeywordKind<ProviderKind>> =
-    restart_key("provider", "kind", keywords(), ProviderKind::Slurm);
+    restart_key("provider", "kind", keyword_kind(), ProviderKind::Slurm);
 pub static PROVIDER_NAME: ConfigKey<NameKind> = ConfigKey {
     table: "provider",
     name: "name",
@@ -346,37 +346,37 @@ pub static PROVIDER_NODES_MAX: ConfigKey<CountKind> =
     restart_key("provider", "nodes_max", CountKind { min: 1, max: 1024 }, 4);
 pub static PROVIDER_PENDING_MAX: ConfigKey<CountKind> =
     restart_key("provider", "pending_max", CountKind { min: 1, max: 1024 }, 1);
-pub static PROVIDER_WAIT: ConfigKey<DurationKind> =
+pub static PROVIDER_WAIT_TIME: ConfigKey<DurationKind> =
     restart_key("provider", "wait", DurationKind { min_ms: 0, max_ms: DAY_MS }, 10 * SECOND_MS);
-pub static PROVIDER_IDLE: ConfigKey<DurationKind> =
+pub static PROVIDER_IDLE_TIME: ConfigKey<DurationKind> =
     restart_key("provider", "idle", DurationKind { min_ms: SECOND_MS, max_ms: DAY_MS }, 5 * MINUTE_MS);
-pub static PROVIDER_POLL: ConfigKey<DurationKind> =
+pub static PROVIDER_POLL_INTERVAL: ConfigKey<DurationKind> =
     restart_key("provider", "poll", DurationKind { min_ms: SECOND_MS, max_ms: HOUR_MS }, 30 * SECOND_MS);
 
 /// The key of `[[nodes]]` that names one node, or several as a host list. Not in the list of all keys, because it has
 /// no default.
-pub const NODES_NAME: &str = "name";
+pub const NODES_NAME_KEY: &str = "name";
 
 /// All keys of dc.toml, by table, in the order of the manual page.
-pub static ALL: &[&dyn AnyConfigKey] = &[
+pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &CLUSTER_NAME,
-    &LISTEN,
-    &ADDRESS,
-    &SOCKET,
-    &USERS,
-    &STATE,
-    &KEY,
-    &PEERS,
-    &TOKENS,
+    &SCHEDULER_LISTEN,
+    &SCHEDULER_ADDRESS,
+    &SCHEDULER_SOCKET,
+    &SCHEDULER_SOCKET_USERS,
+    &SCHEDULER_STATE_DIR,
+    &SCHEDULER_KEY_FILE,
+    &SCHEDULER_PEERS_FILE,
+    &SCHEDULER_TOKENS_FILE,
     &ACCOUNTING_DB,
-    &METRICS,
+    &METRICS_ENDPOINT,
     &MAIL_SERVER,
     &MAIL_COMMAND,
     &JOB_TMP_DIR,
-    &LEASE,
+    &LEASE_DURATION,
     &ON_LEASE_END,
     &OUTAGE_MAX,
-    &CLIENT_LOST,
+    &CLIENT_LOST_TIMEOUT,
     &GRACE_MAX,
     &JOBS_MAX,
     &SUBTASKS_MAX,
@@ -387,13 +387,13 @@ pub static ALL: &[&dyn AnyConfigKey] = &[
     &ENDED_JOBS_BYTES_MAX,
     &ENDED_JOBS_KEEP,
     &MIN_JOB_AGE,
-    &failover::ETCD,
-    &failover::CA,
-    &failover::CERTIFICATE,
-    &failover::KEY,
-    &failover::NAME,
-    &failover::TAKEOVER,
-    &failover::COMPACT,
+    &failover::FAILOVER_ETCD,
+    &failover::FAILOVER_CA,
+    &failover::FAILOVER_CERTIFICATE,
+    &failover::FAILOVER_KEY,
+    &failover::FAILOVER_NAME,
+    &failover::FAILOVER_TAKEOVER,
+    &failover::FAILOVER_COMPACT,
     &order::PRIORITY_AGE,
     &order::PRIORITY_SIZE,
     &order::PRIORITY_FAIR_SHARE,
@@ -440,15 +440,15 @@ pub static ALL: &[&dyn AnyConfigKey] = &[
     &PROVIDER_NODES_PER_JOB,
     &PROVIDER_NODES_MAX,
     &PROVIDER_PENDING_MAX,
-    &PROVIDER_WAIT,
-    &PROVIDER_IDLE,
-    &PROVIDER_POLL,
+    &PROVIDER_WAIT_TIME,
+    &PROVIDER_IDLE_TIME,
+    &PROVIDER_POLL_INTERVAL,
     &CHECKPOINTS_KEEP,
     &SHARED_DIR,
     &STREAM_BUFFER,
     &STREAM_RELAY,
     &ALARM_COMMAND,
-    &ALARM_HOLD,
+    &ALARM_HOLD_TIME,
     &ALARM_DISK_PERCENT,
     &ALARM_STANDBY_LAG,
     &ALARM_BACKUP_AGE,
@@ -462,7 +462,7 @@ pub static ALL: &[&dyn AnyConfigKey] = &[
 ];
 
 /// The names of all tables of dc.toml; `nodes` is a list of tables with the keys of `node`.
-pub const TABLES: [&str; 19] = [
+pub const TABLE_NAMES: [&str; 19] = [
     "cluster",
     "scheduler",
     "failover",
@@ -487,8 +487,8 @@ pub const TABLES: [&str; 19] = [
 /// The names of the keys that a table of dc.toml accepts.
 pub(crate) fn keys_of_table(table: &str) -> impl Iterator<Item = &'static str> + Clone + use<'_> {
     let of = if table == "nodes" { "node" } else { table };
-    let name = (table == "nodes").then_some(NODES_NAME);
+    let name = (table == "nodes").then_some(NODES_NAME_KEY);
     name.into_iter().chain(
-        ALL.iter().chain(REPEATED_TABLE_KEYS).filter(move |key| key.table() == of).map(|key| key.name()),
+        ALL_CONFIG_KEYS.iter().chain(REPEATED_TABLE_KEYS).filter(move |key| key.table() == of).map(|key| key.name()),
     )
 }

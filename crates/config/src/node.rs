@@ -81,8 +81,8 @@ impl NodeTable {
     }
 
     /// Lists the keys that this table sets, with their values in TOML syntax.
-    pub(crate) fn set_values(&self) -> Vec<(&'static dyn AnyConfigKey, String)> {
-        fn one<K: ValueKind>(
+    pub(crate) fn explicit_values(&self) -> Vec<(&'static dyn AnyConfigKey, String)> {
+        fn push_if_set<K: ValueKind>(
             out: &mut Vec<(&'static dyn AnyConfigKey, String)>,
             key: &'static ConfigKey<K>,
             value: Option<&K::Value>,
@@ -92,29 +92,29 @@ impl NodeTable {
             out.extend(value.map(|value| (key as &'static dyn AnyConfigKey, key.kind.format(value))));
         }
         let mut out = Vec::new();
-        one(&mut out, &keys::NODE_SCHEDULER, self.scheduler.as_ref());
-        one(&mut out, &keys::NODE_LISTEN, self.listen.as_ref());
-        one(&mut out, &keys::NODE_ADDRESS, self.address.as_ref());
-        one(&mut out, &keys::NODE_STATE, self.state.as_ref());
-        one(&mut out, &keys::NODE_SPOOL, self.spool.as_ref());
-        one(&mut out, &keys::NODE_KEY, self.key.as_ref());
-        one(&mut out, &keys::NODE_PEERS, self.peers.as_ref());
-        one(&mut out, &keys::NODE_TOPOLOGY, self.topology.as_ref());
-        one(&mut out, &keys::NODE_CPUS, self.cpus.as_ref());
-        one(&mut out, &keys::NODE_MEMORY, self.memory.as_ref());
-        one(&mut out, &keys::NODE_RESOURCES, self.resources.as_ref());
-        one(&mut out, &NODE_FEATURES, self.features.as_ref());
-        one(&mut out, &keys::NODE_ENFORCE, self.enforce.as_ref());
-        one(&mut out, &keys::NODE_SPEED, self.speed.as_ref());
-        one(&mut out, &keys::NODE_KILL, self.kill.as_ref());
-        one(&mut out, &keys::NODE_EXEC, self.exec.as_ref());
-        one(&mut out, &keys::NODE_PARTNER, self.partner.as_ref());
-        one(&mut out, &keys::NODE_RETRY_MAX, self.retry_max.as_ref());
-        one(&mut out, &keys::NODE_PROLOG, self.prolog.as_ref());
-        one(&mut out, &keys::NODE_EPILOG, self.epilog.as_ref());
-        one(&mut out, &keys::NODE_HEALTH, self.health.as_ref());
-        one(&mut out, &keys::NODE_HEALTH_INTERVAL, self.health_interval.as_ref());
-        one(&mut out, &keys::NODE_HOOK_TIMEOUT, self.hook_timeout.as_ref());
+        push_if_set(&mut out, &keys::NODE_SCHEDULER, self.scheduler.as_ref());
+        push_if_set(&mut out, &keys::NODE_LISTEN, self.listen.as_ref());
+        push_if_set(&mut out, &keys::NODE_ADDRESS, self.address.as_ref());
+        push_if_set(&mut out, &keys::NODE_STATE, self.state.as_ref());
+        push_if_set(&mut out, &keys::NODE_SPOOL, self.spool.as_ref());
+        push_if_set(&mut out, &keys::NODE_KEY, self.key.as_ref());
+        push_if_set(&mut out, &keys::NODE_PEERS, self.peers.as_ref());
+        push_if_set(&mut out, &keys::NODE_TOPOLOGY, self.topology.as_ref());
+        push_if_set(&mut out, &keys::NODE_CPUS, self.cpus.as_ref());
+        push_if_set(&mut out, &keys::NODE_MEMORY, self.memory.as_ref());
+        push_if_set(&mut out, &keys::NODE_RESOURCES, self.resources.as_ref());
+        push_if_set(&mut out, &NODE_FEATURES, self.features.as_ref());
+        push_if_set(&mut out, &keys::NODE_ENFORCE, self.enforce.as_ref());
+        push_if_set(&mut out, &keys::NODE_SPEED, self.speed.as_ref());
+        push_if_set(&mut out, &keys::NODE_KILL, self.kill.as_ref());
+        push_if_set(&mut out, &keys::NODE_EXEC, self.exec.as_ref());
+        push_if_set(&mut out, &keys::NODE_PARTNER, self.partner.as_ref());
+        push_if_set(&mut out, &keys::NODE_RETRY_MAX, self.retry_max.as_ref());
+        push_if_set(&mut out, &keys::NODE_PROLOG, self.prolog.as_ref());
+        push_if_set(&mut out, &keys::NODE_EPILOG, self.epilog.as_ref());
+        push_if_set(&mut out, &keys::NODE_HEALTH, self.health.as_ref());
+        push_if_set(&mut out, &keys::NODE_HEALTH_INTERVAL, self.health_interval.as_ref());
+        push_if_set(&mut out, &keys::NODE_HOOK_TIMEOUT, self.hook_timeout.as_ref());
         out
     }
 }
@@ -173,7 +173,7 @@ pub struct NodeConfigSettings {
 impl SiteConfig {
     /// The settings of a node with this name, on a host with this name. The node need not be listed in
     /// `[[nodes]]`.
-    pub fn node(&self, name: &PeerName, host: &str) -> Result<NodeConfigSettings, ConfigError> {
+    pub fn node_settings(&self, name: &PeerName, host: &str) -> Result<NodeConfigSettings, ConfigError> {
         let (own, all) = (self.nodes.get(name).map(AsRef::as_ref), &self.node);
         let empty = NodeTable::default();
         let own = own.unwrap_or(&empty);
@@ -197,7 +197,7 @@ impl SiteConfig {
         let bound = if listen.is_wildcard() { host } else { &listen.host };
         let advertised = said!(address).map(|text| expand_pattern(&text, name.as_str(), host));
         let advertised = match advertised {
-            Some(text) => AdvertisedAddressKind::split(&text).ok_or_else(|| {
+            Some(text) => AdvertisedAddressKind::split_host_and_port(&text).ok_or_else(|| {
                 ConfigError::Missing(format!(
                     "node.address becomes {text} for node {name}, which is not an address"
                 ))
@@ -235,12 +235,12 @@ impl SiteConfig {
             state,
             entries: Vec::new(),
         };
-        Ok(NodeConfigSettings { entries: entries(&node), ..node })
+        Ok(NodeConfigSettings { entries: effective_node_settings(&node), ..node })
     }
 
     /// Returns the node features (for `--constraint`) set in `[node]`, and the nodes that have their own in
     /// `[[nodes]]`.
-    pub fn features(&self) -> (&[String], impl Iterator<Item = (&PeerName, &[String])>) {
+    pub fn node_features(&self) -> (&[String], impl Iterator<Item = (&PeerName, &[String])>) {
         let own = self.nodes.iter().filter_map(|(name, table)| Some((name, table.features.as_deref()?)));
         (self.node.features.as_deref().unwrap_or_default(), own)
     }
@@ -252,7 +252,7 @@ impl SiteConfig {
 }
 
 /// All keys of a node with their effective values.
-fn entries(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
+fn effective_node_settings(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
     let advertised = match node.advertised_port {
         Some(port) => HostPort { host: node.advertised_host.clone(), port }.to_string(),
         None => node.advertised_host.clone(),
@@ -282,5 +282,5 @@ fn entries(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
         health_interval: Some(node.hooks.health_interval_ms),
         hook_timeout: Some(node.hooks.timeout_ms),
     };
-    table.set_values().into_iter().map(|(key, value)| EffectiveSetting { key, value, line: None }).collect()
+    table.explicit_values().into_iter().map(|(key, value)| EffectiveSetting { key, value, line: None }).collect()
 }

@@ -1,7 +1,7 @@
 //! The `[alarms]` and `[backup]` tables: when the operator is alerted, and where backups go.
 
 use crate::keys;
-use crate::kinds::{ValueKind, invalid_value_error, text, toml_string};
+use crate::kinds::{ValueKind, invalid_value_error, expect_string, toml_string};
 use crate::reader::ConfigReader;
 use std::path::Path;
 use std::time::Duration;
@@ -33,12 +33,12 @@ pub struct ShellCommandKind;
 impl ValueKind for ShellCommandKind {
     type Value = Option<String>;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "a command line for /bin/sh".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<String>, String> {
-        let line = text(self, value)?;
+        let line = expect_string(self, value)?;
         if line.trim().is_empty() {
             Err("the command is empty".to_owned())
         } else {
@@ -58,12 +58,12 @@ pub struct RemoteDirKind;
 impl ValueKind for RemoteDirKind {
     type Value = Option<(String, String)>;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "\"HOST:DIRECTORY\" or \"USER@HOST:DIRECTORY\"".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Self::Value, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         let is_host = |host: &str| {
             host.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')
                 && host.chars().all(|c| c.is_ascii_alphanumeric() || "._-@".contains(c))
@@ -85,12 +85,12 @@ impl ValueKind for RemoteDirKind {
 }
 
 /// Reads `[alarms]`; `None` if it has no command.
-pub(crate) fn alarms(reader: &mut ConfigReader<'_>) -> Option<AlarmSettings> {
+pub(crate) fn read_alarms_table(reader: &mut ConfigReader<'_>) -> Option<AlarmSettings> {
     let mut section = reader.section("alarms");
     let command = section.value(&keys::ALARM_COMMAND);
     let alarms = AlarmSettings {
         command: String::new(),
-        hold: Duration::from_millis(section.value(&keys::ALARM_HOLD)),
+        hold: Duration::from_millis(section.value(&keys::ALARM_HOLD_TIME)),
         disk_percent: section.value(&keys::ALARM_DISK_PERCENT),
         standby_lag: Duration::from_millis(section.value(&keys::ALARM_STANDBY_LAG)),
         backup_age: Duration::from_millis(section.value(&keys::ALARM_BACKUP_AGE)),

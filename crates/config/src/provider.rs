@@ -1,8 +1,8 @@
 //! `[[provider]]`: where the scheduler gets nodes on demand.
 
 use crate::choices::KeywordValue;
-use crate::error::quoted;
-use crate::kinds::{ValueKind, text, toml_string, wrong_type_error};
+use crate::error::quote_for_message;
+use crate::kinds::{ValueKind, expect_string, toml_string, wrong_type_error};
 use crate::reader::ConfigReader;
 use crate::{EffectiveSetting, SchedulerSettings, ServiceEndpoint, SocketUsers, keys};
 use std::path::Path;
@@ -46,15 +46,15 @@ pub struct LongOptionsKind;
 impl ValueKind for LongOptionsKind {
     type Value = Vec<String>;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "a list of options such as \"--partition=short\"".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Vec<String>, String> {
         let DeValue::Array(list) = value else { return Err(wrong_type_error(self, value)) };
-        let options = list.iter().map(|item| match text(self, item.get_ref())? {
+        let options = list.iter().map(|item| match expect_string(self, item.get_ref())? {
             option if option.len() > 2 && option.starts_with("--") => Ok(option.to_owned()),
-            other => Err(format!("{} is not a long option: write \"--name=value\"", quoted(other))),
+            other => Err(format!("{} is not a long option: write \"--name=value\"", quote_for_message(other))),
         });
         options.collect()
     }
@@ -64,9 +64,9 @@ impl ValueKind for LongOptionsKind {
     }
 }
 
-pub(crate) fn read(reader: &mut ConfigReader<'_>, scheduler: &SchedulerSettings) -> Vec<ProviderSettings> {
+pub(crate) fn read_provider_tables(reader: &mut ConfigReader<'_>, scheduler: &SchedulerSettings) -> Vec<ProviderSettings> {
     let mut providers: Vec<ProviderSettings> = Vec::new();
-    for (at, table) in reader.list("provider").into_iter().take(PROVIDERS_MAX + 1) {
+    for (at, table) in reader.take_table_list("provider").into_iter().take(PROVIDERS_MAX + 1) {
         let first_entry = reader.entries.len();
         let mut section = reader.list_section("provider", at, table);
         let ProviderKind::Slurm = section.value(&keys::PROVIDER_KIND);
@@ -79,9 +79,9 @@ pub(crate) fn read(reader: &mut ConfigReader<'_>, scheduler: &SchedulerSettings)
             nodes_per_job: section.value(&keys::PROVIDER_NODES_PER_JOB) as u32,
             nodes_max: section.value(&keys::PROVIDER_NODES_MAX) as u32,
             pending_max: section.value(&keys::PROVIDER_PENDING_MAX) as u32,
-            wait: Duration::from_millis(section.value(&keys::PROVIDER_WAIT)),
-            idle: Duration::from_millis(section.value(&keys::PROVIDER_IDLE)),
-            poll: Duration::from_millis(section.value(&keys::PROVIDER_POLL)),
+            wait: Duration::from_millis(section.value(&keys::PROVIDER_WAIT_TIME)),
+            idle: Duration::from_millis(section.value(&keys::PROVIDER_IDLE_TIME)),
+            poll: Duration::from_millis(section.value(&keys::PROVIDER_POLL_INTERVAL)),
             entries: Vec::new(),
         };
         section.finish();

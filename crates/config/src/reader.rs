@@ -2,7 +2,7 @@
 //! unknown.
 
 use crate::config::EffectiveSetting;
-use crate::error::{ConfigProblem, quoted};
+use crate::error::{ConfigProblem, quote_for_message};
 use crate::key::ConfigKey;
 use crate::keys;
 use crate::kinds::{PathKind, ValueKind};
@@ -55,7 +55,7 @@ impl<'a> ConfigReader<'a> {
         if !reader.mistakes.is_empty() {
             return Err(reader.finish());
         }
-        reader.tables = values(root.into_inner());
+        reader.tables = table_values(root.into_inner());
         reader.report_unknown_tables();
         Ok(reader)
     }
@@ -93,24 +93,24 @@ impl<'a> ConfigReader<'a> {
         let unknown: Vec<_> = self
             .tables
             .iter()
-            .filter(|(name, _)| !keys::TABLES.contains(&name.as_str()))
+            .filter(|(name, _)| !keys::TABLE_NAMES.contains(&name.as_str()))
             .map(|(name, (key, _))| (name.clone(), key.start))
             .collect();
         for (name, at) in unknown {
-            let home = keys::ALL.iter().find(|key| key.name() == name).map(|key| key.table());
-            let near = closest_match(&name, keys::TABLES).map(|table| format!("did you mean [{table}]?"));
+            let home = keys::ALL_CONFIG_KEYS.iter().find(|key| key.name() == name).map(|key| key.table());
+            let near = closest_match(&name, keys::TABLE_NAMES).map(|table| format!("did you mean [{table}]?"));
             let message = match (near, home) {
                 (_, Some(table)) => format!("it belongs below [{table}]"),
                 (Some(near), None) => near,
-                (None, None) => format!("known are {}", list(keys::TABLES.into_iter())),
+                (None, None) => format!("known are {}", list(keys::TABLE_NAMES.into_iter())),
             };
-            self.add_problem(at, format!("unknown table {}: {message}", quoted(&name)));
+            self.add_problem(at, format!("unknown table {}: {message}", quote_for_message(&name)));
             self.tables.remove(&name);
         }
     }
 
     /// Whether the file has this table.
-    pub(crate) fn has(&self, table: &str) -> bool {
+    pub(crate) fn has_table(&self, table: &str) -> bool {
         self.tables.contains_key(table)
     }
 
@@ -120,7 +120,7 @@ impl<'a> ConfigReader<'a> {
         let offset = found.as_ref().map_or(0, |(key, _)| key.start);
         let values = match found.map(|(_, value)| value.into_inner()) {
             None => TableValues::new(),
-            Some(DeValue::Table(table)) => values(table),
+            Some(DeValue::Table(table)) => table_values(table),
             Some(DeValue::Array(_)) => {
                 self.add_problem(offset, format!("there is one {table}: write [{table}], once"));
                 TableValues::new()
@@ -134,7 +134,7 @@ impl<'a> ConfigReader<'a> {
     }
 
     /// Takes the tables of a list such as `[[nodes]]`, each with its byte offset in the file.
-    pub(crate) fn list(&mut self, name: &str) -> Vec<(usize, DeTable<'a>)> {
+    pub(crate) fn take_table_list(&mut self, name: &str) -> Vec<(usize, DeTable<'a>)> {
         let Some((key, value)) = self.tables.remove(name) else { return Vec::new() };
         let wrong = format!("{name} is a list of tables: write [[{name}]], once for each");
         let DeValue::Array(list) = value.into_inner() else {
@@ -163,7 +163,7 @@ impl<'a> ConfigReader<'a> {
             reader: self,
             title: format!("[[{name}]]"),
             table: name,
-            values: values(table),
+            values: table_values(table),
             offset,
             last_offset: None,
         }
@@ -176,7 +176,7 @@ impl ConfigSection<'_, '_> {
     }
 
     /// Whether a key is present and was not read yet.
-    pub(crate) fn has<K: ValueKind>(&self, key: &ConfigKey<K>) -> bool {
+    pub(crate) fn has_key<K: ValueKind>(&self, key: &ConfigKey<K>) -> bool {
         self.values.contains_key(key.name)
     }
 
@@ -232,7 +232,7 @@ impl ConfigSection<'_, '_> {
     }
 
     /// Reads the string value of a key that has no [`ConfigKey`] definition.
-    pub(crate) fn text(&mut self, name: &str) -> Option<String> {
+    pub(crate) fn take_string(&mut self, name: &str) -> Option<String> {
         self.last_offset = None;
         let (_, value) = self.values.remove(name)?;
         let at = value.span().start;
@@ -252,19 +252,19 @@ impl ConfigSection<'_, '_> {
         for (name, (key, _)) in &self.values {
             let known = keys::keys_of_table(self.table);
             let elsewhere =
-                keys::ALL.iter().find(|other| other.name() == name && other.table() != self.table);
+                keys::ALL_CONFIG_KEYS.iter().find(|other| other.name() == name && other.table() != self.table);
             let message = match (closest_match(name, known.clone()), elsewhere) {
                 (Some(near), _) => format!("did you mean `{near}`?"),
                 (None, Some(other)) => format!("it belongs below [{}]", other.table()),
                 (None, None) => format!("known are {}", list(known)),
             };
             self.reader
-                .add_problem(key.start, format!("unknown key {} in {}: {message}", quoted(name), self.title));
+                .add_problem(key.start, format!("unknown key {} in {}: {message}", quote_for_message(name), self.title));
         }
     }
 }
 
-fn values<'i>(table: DeTable<'i>) -> TableValues<'i> {
+fn table_values<'i>(table: DeTable<'i>) -> TableValues<'i> {
     table.into_iter().map(|(key, value)| (key.get_ref().to_string(), (key.span(), value))).collect()
 }
 

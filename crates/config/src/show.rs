@@ -29,7 +29,7 @@ impl SiteConfig {
                 let _ = writeln!(out, "{}{head}", if out.is_empty() { "" } else { "\n" });
             }
             let _ = match (entry.line, entry.value.is_empty()) {
-                (_, true) => writeln!(out, "# {}: {}", entry.key.name(), entry.key.default()),
+                (_, true) => writeln!(out, "# {}: {}", entry.key.name(), entry.key.default_text()),
                 (Some(line), _) => writeln!(out, "{} = {} # line {line}", entry.key.name(), entry.value),
                 (None, _) if table == "node" => writeln!(out, "{} = {}", entry.key.name(), entry.value),
                 (None, _) => writeln!(out, "{} = {} # default", entry.key.name(), entry.value),

@@ -30,7 +30,7 @@ fn the_scheduler_may_have_several_addresses() {
         SiteConfig::parse(Path::new("/p/dc.toml"), text.as_bytes(), &UserDirs::default())
     };
     let config = parse(r#"["a:1", "b:2"]"#).unwrap();
-    let node = config.node(&dc_net::PeerName::parse("n").unwrap(), "host").unwrap();
+    let node = config.node_settings(&dc_net::PeerName::parse("n").unwrap(), "host").unwrap();
     assert_eq!(
         [&node.schedulers, &config.client.schedulers].map(|it| crate::format_endpoints(it)),
         ["a:1,b:2", "/s,a:1,b:2"]
@@ -79,7 +79,7 @@ fn every_setting_has_default_without_file() {
     assert_eq!(config.scheduler.lease, Duration::from_secs(60));
     assert_eq!(config.client.key, Path::new("/home/ann/.local/state/dc/client/key"));
     assert_eq!(config.client.schedulers, [ServiceEndpoint::Unix(config.scheduler.socket.clone())]);
-    let node = config.node(&name("n1"), "host").unwrap();
+    let node = config.node_settings(&name("n1"), "host").unwrap();
     assert_eq!(node.state, Path::new("/home/ann/.local/state/dc/node-n1"));
     assert_eq!(node.spool, Path::new("/home/ann/.local/state/dc/node-n1/jobs"));
     assert_eq!(
@@ -97,7 +97,7 @@ fn system_file_uses_system_directories() {
     let config = parse_at(SYSTEM_CONFIG_FILE, "[scheduler]\n").unwrap();
     assert_eq!(config.scheduler.state, Path::new("/var/lib/dc/scheduler"));
     assert_eq!(config.scheduler.socket, Path::new("/run/dc/socket"));
-    assert_eq!(config.node(&name("n1"), "h").unwrap().state, Path::new("/var/lib/dc/node"));
+    assert_eq!(config.node_settings(&name("n1"), "h").unwrap().state, Path::new("/var/lib/dc/node"));
     assert_eq!(config.client.key, Path::new("/home/ann/.local/state/dc/client/key"), "each user's own");
 }
 
@@ -151,7 +151,7 @@ fn full_config_file_is_parsed() {
     assert_eq!(config.scheduler.users, SocketUsers::Everyone);
     assert_eq!(config.client.schedulers.len(), 2);
     assert_eq!(config.checkpoints.shared_dir, Some(PathBuf::from("/shared/ck")));
-    let n1 = config.node(&name("n1"), "host1").unwrap();
+    let n1 = config.node_settings(&name("n1"), "host1").unwrap();
     assert_eq!(
         (n1.speed_permille, n1.memory_bytes, &n1.partner),
         (2500, None, &PartnerSetting::Named(name("n3")))
@@ -161,13 +161,13 @@ fn full_config_file_is_parsed() {
     assert_eq!(n1.key, Path::new("/scratch/dc/n1/key"));
     assert_eq!(n1.cpus.as_ref().map(ToString::to_string).as_deref(), Some("0-3"));
     assert_eq!(crate::format_endpoints(&n1.schedulers), "head:7700");
-    let n3 = config.node(&name("n3"), "host3").unwrap();
+    let n3 = config.node_settings(&name("n3"), "host3").unwrap();
     assert_eq!(n3.topology, TopologySetting::Synthetic("pack:2 core:4 pu:1".to_owned()));
     assert_eq!((n3.advertised_host.as_str(), n3.advertised_port), ("fd00::3", Some(9)));
     assert_eq!(n3.schedulers, [ServiceEndpoint::Unix("/p/s".into())]);
     assert_eq!((n3.kill, n3.memory_bytes), (KillSetting::Cgroup2, Some(8 << 30)));
     // A node that is not listed in the file has the defaults.
-    let other = config.node(&name("x"), "hx").unwrap();
+    let other = config.node_settings(&name("x"), "hx").unwrap();
     assert_eq!((other.speed_permille, other.advertised_host.as_str()), (0, "x.cluster"));
     assert_eq!(config.node_names().map(PeerName::as_str).collect::<Vec<_>>(), ["n1", "n2", "n3"]);
 }
@@ -187,16 +187,16 @@ fn printed_config_parses_to_same_settings() {
     );
     assert!(text.contains("client_lost = \"1m\" # default\n"), "{text}");
     // For a node: its effective settings, from whichever table.
-    let node = config.node(&name("n1"), "h").unwrap();
+    let node = config.node_settings(&name("n1"), "h").unwrap();
     let text = config.to_toml(Some(&node));
     assert!(text.contains("[[nodes]]\nname = \"n1\"\n") && text.contains("speed = 2.5\n"), "{text}");
-    assert_eq!(parse(&text).node(&name("n1"), "h").unwrap().entries, node.entries);
+    assert_eq!(parse(&text).node_settings(&name("n1"), "h").unwrap().entries, node.entries);
 }
 
 #[test]
 fn every_key_is_read_and_its_default_accepted() {
-    for key in keys::ALL.iter().chain(keys::REPEATED_TABLE_KEYS) {
-        let default = key.default();
+    for key in keys::ALL_CONFIG_KEYS.iter().chain(keys::REPEATED_TABLE_KEYS) {
+        let default = key.default_text();
         let (table, name) = (key.table(), key.name());
         let is_list = ["provider", "queues", "accounts", "qos", "licenses", "reservations", "maintenance"]
             .contains(&table);
@@ -248,7 +248,7 @@ fn diff_separates_reloadable_and_restart_keys() {
     assert_eq!(changed.live, ["scheduler.lease", "nodes.n1.speed", "nodes.n2.speed", "nodes.n3.memory"]);
     assert_eq!(changed.needs_restart, ["node.cpus", "scheduler.users", "nodes.n3.kill"]);
     // The settings as seen by one node.
-    let node = |config: &SiteConfig| config.node(&name("n3"), "h").unwrap().entries;
+    let node = |config: &SiteConfig| config.node_settings(&name("n3"), "h").unwrap().entries;
     let seen = ConfigDiff::between(&node(&old), &node(&new));
     assert_eq!(
         (seen.live, seen.needs_restart),
@@ -286,7 +286,7 @@ fn config_file_search_order() {
 
 #[test]
 fn oversized_file_is_rejected_and_errors_are_capped() {
-    let long = vec![b'#'; FILE_BYTES_MAX as usize + 1];
+    let long = vec![b'#'; CONFIG_FILE_BYTES_MAX as usize + 1];
     let error = SiteConfig::parse(Path::new("/p"), &long, &user_dirs()).unwrap_err();
     assert!(matches!(error, ConfigError::TooLarge { .. }));
     // Only the first of many problems are reported, with the number of the others.

@@ -38,7 +38,7 @@ impl UserDirs {
 
     /// Returns the base directory of default state paths, and whether it is the system's (`/var/lib/dc`). The system's
     /// is used with the system's dc.toml or without a home directory; otherwise the user's.
-    pub(crate) fn state_base(&self, file: Option<&Path>) -> (PathBuf, bool) {
+    pub(crate) fn state_base_dir(&self, file: Option<&Path>) -> (PathBuf, bool) {
         let is_system = file == Some(Path::new(crate::SYSTEM_CONFIG_FILE));
         match &self.state_home {
             Some(home) if !is_system => (home.join("dc"), false),

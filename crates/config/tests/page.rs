@@ -37,11 +37,11 @@ fn man_page_documents_every_config_key() {
     let page = std::fs::read_to_string(page).unwrap();
     let mut items = items(&page);
     let mut wrong = Vec::new();
-    let name = items.remove(&("nodes".to_owned(), keys::NODES_NAME.to_owned()));
+    let name = items.remove(&("nodes".to_owned(), keys::NODES_NAME_KEY.to_owned()));
     if name.is_none() {
         wrong.push("nodes.name is not there".to_owned());
     }
-    for key in keys::ALL.iter().chain(keys::REPEATED_TABLE_KEYS) {
+    for key in keys::ALL_CONFIG_KEYS.iter().chain(keys::REPEATED_TABLE_KEYS) {
         wrong.extend(documentation_gap(*key, items.remove(&(key.table().to_owned(), key.name().to_owned()))));
     }
     wrong
@@ -55,7 +55,7 @@ fn documentation_gap(key: &dyn AnyConfigKey, item: Option<(bool, String)>) -> Op
     if is_marked == key.is_reloadable() {
         return Some(format!("{name} is marked `Pq restart`: {is_marked}"));
     }
-    let wanted = [format!("Takes {}.", key.describe()), format!("Default: {}.", key.default())];
+    let wanted = [format!("Takes {}.", key.describe_accepted_values()), format!("Default: {}.", key.default_text())];
     wanted.into_iter().find(|wanted| !text.contains(wanted)).map(|wanted| format!("{name} lacks: {wanted}"))
 }
 

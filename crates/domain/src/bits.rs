@@ -60,7 +60,7 @@ impl BitMask {
     }
 
     /// Sets eight cells, starting at a column that is a multiple of 8: the leftmost in the highest bit.
-    pub(super) fn set_eight(&mut self, x: u32, y: u32, eight: u8) {
+    pub(super) fn set_eight_cells(&mut self, x: u32, y: u32, eight: u8) {
         if let Some(byte) = self.bytes.get_mut(y as usize * self.stride + (x / 8) as usize) {
             *byte = eight;
         }

@@ -10,7 +10,7 @@ pub fn block_hash(domain: &Domain, block: GridBlock) -> u64 {
     let mut hasher = Xxh3::new();
     let mut add = |number: u32| hasher.update(&number.to_le_bytes());
     for y in block.y0..block.y1 {
-        for run in domain.row_runs(y, block.x0..block.x1) {
+        for run in domain.effective_runs_in_row(y, block.x0..block.x1) {
             [y, run.start, run.end].into_iter().for_each(&mut add);
             if !domain.is_mask() {
                 run.for_each(|x| add(domain.weight(x, y)));

@@ -128,7 +128,7 @@ impl CellCollector {
                         x,
                         y,
                         found: value.to_string(),
-                        remedy: value.advice(),
+                        remedy: value.invalid_weight_advice(),
                     });
                 }
             }
@@ -142,7 +142,7 @@ impl CellCollector {
             Self::Mask(bits) | Self::Conditional(bits, _) => Domain::from_bit_mask(nx, ny, bits),
             Self::Field(field) => Domain::from_bit_mask(nx, ny, field.into_mask()?),
             Self::Weights(WeightCollector { mut weights, fractional_values, .. }) => {
-                weights.try_scale(&fractional_values)?;
+                weights.try_set_scaled(&fractional_values)?;
                 Domain::from_weight_grid(nx, ny, weights)
             }
             Self::Levels(levels) => Domain::from_weight_grid(nx, ny, levels.finish()),
@@ -241,7 +241,7 @@ impl CellValue {
         }
     }
 
-    fn advice(self) -> &'static str {
+    fn invalid_weight_advice(self) -> &'static str {
         match self {
             Self::Float(_) if self.is_missing() => {
                 ": mask:FILE takes all cells that have a number, and leaves those without out"

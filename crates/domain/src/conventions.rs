@@ -33,7 +33,7 @@ impl CfConventions {
                 attribute
                     .bytes
                     .chunks_exact(of.bytes().into())
-                    .map(|value| as_stored(kind, of.decode_number(value)))
+                    .map(|value| round_to_stored_type(kind, of.decode_number(value)))
                     .collect()
             }
             _ => Vec::new(),
@@ -44,7 +44,7 @@ impl CfConventions {
         let first = |name: &str| limits(name)?.first().copied();
         let fill = numbers("_FillValue");
         let mut missing: Vec<f64> = if fill.is_empty() {
-            kind.default_fill().map(|fill| fill as f64).into_iter().collect()
+            kind.default_fill_value().map(|fill| fill as f64).into_iter().collect()
         } else {
             fill
         };
@@ -130,6 +130,6 @@ fn packing_parameter(variable: &NetCdfVariable, name: &str) -> Option<f64> {
 }
 
 /// Rounds a number as a variable of this type stores it: a 64-bit fill value may belong to 32-bit values.
-fn as_stored(kind: NetCdfType, number: f64) -> f64 {
+fn round_to_stored_type(kind: NetCdfType, number: f64) -> f64 {
     0.0 + if kind == NetCdfType::Float { f64::from(number as f32) } else { number }
 }

@@ -45,8 +45,8 @@ pub(super) fn for_each_chunk(
     mut take: impl FnMut(&[u8]) -> Result<(), DomainError>,
 ) -> Result<(), DomainError> {
     let header = data.header();
-    let records = if header.is_record(variable) { header.records.unwrap_or(0) } else { 1 };
-    let (bytes, distance) = (header.value_bytes(variable), header.record_bytes());
+    let records = if header.is_record_variable(variable) { header.records.unwrap_or(0) } else { 1 };
+    let (bytes, distance) = (header.value_bytes(variable), header.record_stride_bytes());
     let mut chunk = vec![0; bytes.min(READ_CHUNK_BYTES) as usize];
     for record in 0..records {
         let begin = variable.begin.saturating_add(record.saturating_mul(distance));

@@ -171,13 +171,13 @@ fn weights_must_fill_the_grid() {
 fn cells_outside_the_grid_are_not_effective() {
     let domain = Domain::read(b"P4\n3 2\n\xff\xff").unwrap();
     assert_eq!((domain.weight(3, 0), domain.weight(0, 2)), (0, 0));
-    assert_eq!(domain.effective_in(GridBlock { x0: 1, y0: 1, x1: 900, y1: 900 }), 2);
-    assert_eq!(domain.effective_in(GridBlock { x0: 5, y0: 0, x1: 6, y1: 2 }), 0);
+    assert_eq!(domain.effective_cells_in(GridBlock { x0: 1, y0: 1, x1: 900, y1: 900 }), 2);
+    assert_eq!(domain.effective_cells_in(GridBlock { x0: 5, y0: 0, x1: 6, y1: 2 }), 0);
     assert_eq!(domain.row_mask(1, 2..5).collect::<Vec<_>>(), [true, false, false]);
-    assert_eq!(domain.row_runs(1, 2..5).map(|run| (run.start, run.end)).collect::<Vec<_>>(), [(2, 3)]);
-    assert_eq!(domain.row_runs(2, 0..3).count(), 0);
-    assert_eq!(domain.row_runs(0, 7..9).count(), 0);
-    assert_eq!((domain.row_word(0, 0), domain.row_word(0, 1), domain.row_word(2, 0)), (0b111 << 61, 0, 0));
+    assert_eq!(domain.effective_runs_in_row(1, 2..5).map(|run| (run.start, run.end)).collect::<Vec<_>>(), [(2, 3)]);
+    assert_eq!(domain.effective_runs_in_row(2, 0..3).count(), 0);
+    assert_eq!(domain.effective_runs_in_row(0, 7..9).count(), 0);
+    assert_eq!((domain.row_mask_word(0, 0), domain.row_mask_word(0, 1), domain.row_mask_word(2, 0)), (0b111 << 61, 0, 0));
 }
 
 /// A small field of weights, many of them 0, and a block that may extend beyond the grid.
@@ -202,18 +202,18 @@ proptest! {
         let cells = || (block.y0..block.y1).flat_map(|y| (block.x0..block.x1).map(move |x| (x, y)));
         let cost: u64 = cells().map(|(x, y)| u64::from(at(x, y))).sum();
         let count = cells().filter(|(x, y)| at(*x, *y) > 0).count() as u64;
-        prop_assert_eq!((field.cost_in(block), field.effective_in(block)), (cost, count));
-        prop_assert_eq!((mask.cost_in(block), mask.effective_in(block)), (count, count));
+        prop_assert_eq!((field.cost_in(block), field.effective_cells_in(block)), (cost, count));
+        prop_assert_eq!((mask.cost_in(block), mask.effective_cells_in(block)), (count, count));
         for domain in [&field, &mask] {
             for y in 0..ny {
                 let wanted: Vec<bool> = (block.x0..block.x1).map(|x| at(x, y) > 0).collect();
                 prop_assert_eq!(domain.row_mask(y, block.x0..block.x1).collect::<Vec<_>>(), wanted);
-                let runs: Vec<_> = domain.row_runs(y, block.x0..block.x1).collect();
+                let runs: Vec<_> = domain.effective_runs_in_row(y, block.x0..block.x1).collect();
                 let wanted: Vec<u32> = (block.x0..block.x1).filter(|x| at(*x, y) > 0).collect();
                 prop_assert_eq!(runs.iter().cloned().flatten().collect::<Vec<_>>(), wanted);
                 prop_assert!(runs.iter().zip(runs.iter().skip(1)).all(|(a, b)| a.end < b.start));
                 for x in 0..nx {
-                    let bit = domain.row_word(y, x / 64) >> (63 - x % 64) & 1 == 1;
+                    let bit = domain.row_mask_word(y, x / 64) >> (63 - x % 64) & 1 == 1;
                     prop_assert_eq!(bit, at(x, y) > 0);
                 }
             }
@@ -253,7 +253,7 @@ proptest! {
         let bytes = [heads[kind], &tail].concat();
         if let Ok(domain) = Domain::read(&bytes) {
             prop_assert!(domain.effective_cells() > 0);
-            prop_assert_eq!(domain.effective_in(domain.full_block()), domain.effective_cells());
+            prop_assert_eq!(domain.effective_cells_in(domain.full_block()), domain.effective_cells());
         }
     }
 }

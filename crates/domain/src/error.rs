@@ -4,15 +4,15 @@ use crate::netcdf;
 use crate::npy::NpyHeaderError;
 use dc_model::syntax::escape::escaped;
 
-const FORMATS: &str = "PBM, PGM, .npy, NetCDF, GeoTIFF, ESRI ASCII grids and METIS graphs are read, and raw values \
+const SUPPORTED_FORMATS_TEXT: &str = "PBM, PGM, .npy, NetCDF, GeoTIFF, ESRI ASCII grids and METIS graphs are read, and raw values \
     with their shape and type, as in FILE:90x40,f4be";
 
 /// Why bytes are not a valid domain.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DomainError {
-    #[error("the file is empty; {FORMATS}")]
+    #[error("the file is empty; {SUPPORTED_FORMATS_TEXT}")]
     EmptyFile,
-    #[error("no known format: it begins with \"{}\"; {FORMATS}", begin.escape_ascii())]
+    #[error("no known format: it begins with \"{}\"; {SUPPORTED_FORMATS_TEXT}", begin.escape_ascii())]
     UnknownFormat {
         /// The file's first bytes, at most 4.
         begin: Vec<u8>,

@@ -5,7 +5,7 @@ mod coordinates;
 use super::GeoReference;
 use crate::netcdf::{NetCdfAttribute, NetCdfDimension, NetCdfHeader, NetCdfType, NetCdfVariable};
 
-const GRID_MAPPING: &str = "grid_mapping";
+const GRID_MAPPING_ATTRIBUTE: &str = "grid_mapping";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NetCdfOutputLayout {
@@ -75,7 +75,7 @@ impl NetCdfOutputLayout {
                 NetCdfVariable::new("crs", NetCdfType::Int, Vec::new(), system),
                 OutputVariableSource::Values(vec![0; 4]),
             );
-            frame.attributes.push(text(GRID_MAPPING, "crs"));
+            frame.attributes.push(text(GRID_MAPPING_ATTRIBUTE, "crs"));
         }
         frame
     }

@@ -59,7 +59,7 @@ fn coordinates_are_copied_with_the_grid() {
         chunks,
         distance,
     };
-    assert_eq!(frame.sources[0], stored(1, 8, 4, from.record_bytes()));
+    assert_eq!(frame.sources[0], stored(1, 8, 4, from.record_stride_bytes()));
     assert_eq!(frame.sources[2], stored(3, 24, 1, 0));
 
     assert_eq!((frame.unused_name("lon"), frame.unused_name("sea")), ("lon_2".to_owned(), "sea".to_owned()));

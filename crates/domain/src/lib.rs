@@ -112,7 +112,7 @@ impl Domain {
         ny: u32,
         mut effective: impl FnMut(u32, u32) -> bool,
     ) -> Result<Self, DomainError> {
-        check_sides(u64::from(nx), u64::from(ny))?;
+        check_grid_sides(u64::from(nx), u64::from(ny))?;
         let mut bits = BitMask::new(nx, ny)?;
         for y in 0..ny {
             for x in 0..nx {
@@ -129,7 +129,7 @@ impl Domain {
     /// # Errors
     /// A side that is 0 or too long, a count other than `nx` × `ny`, or no effective cell at all.
     pub fn from_weights(nx: u32, ny: u32, weights: Vec<u16>) -> Result<Self, DomainError> {
-        check_sides(u64::from(nx), u64::from(ny))?;
+        check_grid_sides(u64::from(nx), u64::from(ny))?;
         let expected = u64::from(nx) * u64::from(ny);
         let found = weights.len() as u64;
         if expected != found {
@@ -230,7 +230,7 @@ impl Domain {
 
     /// Effective cells in the part of `block` that lies in the grid.
     #[must_use]
-    pub fn effective_in(&self, block: GridBlock) -> u64 {
+    pub fn effective_cells_in(&self, block: GridBlock) -> u64 {
         self.clipped_rows(block)
             .map(|(y, xs)| match &self.cells {
                 DomainCells::Mask(bits) => bits.count(y, xs),
@@ -257,7 +257,7 @@ impl Domain {
 
     /// The runs of effective cells of row `y` within `columns`, from left to right; a merge copies each run
     /// at once.
-    pub fn row_runs(&self, y: u32, columns: Range<u32>) -> impl Iterator<Item = Range<u32>> + '_ {
+    pub fn effective_runs_in_row(&self, y: u32, columns: Range<u32>) -> impl Iterator<Item = Range<u32>> + '_ {
         let end = columns.end.min(self.nx);
         let mut at = columns.start;
         std::iter::from_fn(move || {
@@ -274,7 +274,7 @@ impl Domain {
     /// 64 cells of row `y` from column `64 * word` on, the leftmost in the highest bit: set where effective.
     /// Bits outside the grid are 0.
     #[must_use]
-    pub fn row_word(&self, y: u32, word: u32) -> u64 {
+    pub fn row_mask_word(&self, y: u32, word: u32) -> u64 {
         if y >= self.ny {
             return 0;
         }
@@ -326,7 +326,7 @@ impl Domain {
 }
 
 /// Checks the side lengths of a grid.
-fn check_sides(nx: u64, ny: u64) -> Result<(), DomainError> {
+fn check_grid_sides(nx: u64, ny: u64) -> Result<(), DomainError> {
     if nx == 0 || ny == 0 {
         return Err(DomainError::NoCells { nx, ny });
     }

@@ -95,7 +95,7 @@ impl DomainReader {
         }
         self.state = if begin.starts_with(NPY_MAGIC) {
             DomainReaderState::Npy(Box::new(npy::NpyDecoder::new(meaning, condition, len_bytes)))
-        } else if let Some(encoding) = esri::encoding(&begin) {
+        } else if let Some(encoding) = esri::detect_esri_encoding(&begin) {
             DomainReaderState::Esri(Box::new(esri::EsriDecoder::new(meaning, condition, encoding, len_bytes)))
         } else {
             netpbm::check_magic(&begin)?;

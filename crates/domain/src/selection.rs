@@ -34,7 +34,7 @@ pub enum ComparisonOperator {
 }
 
 /// The comparison operators; each comes before any that is its prefix.
-const OPERATORS: [(&str, ComparisonOperator); 7] = [
+const COMPARISON_OPERATORS: [(&str, ComparisonOperator); 7] = [
     ("<=", ComparisonOperator::LessOrEqual),
     (">=", ComparisonOperator::GreaterOrEqual),
     ("!=", ComparisonOperator::NotEqual),
@@ -94,7 +94,7 @@ impl CellCondition {
         if text == VALID_KEYWORD {
             return Ok(Some(Self::Valid));
         }
-        let Some((sign, comparison)) = OPERATORS.into_iter().find(|(sign, _)| text.starts_with(sign)) else {
+        let Some((sign, comparison)) = COMPARISON_OPERATORS.into_iter().find(|(sign, _)| text.starts_with(sign)) else {
             return Ok(None);
         };
         let number = text.get(sign.len()..).unwrap_or_default().trim().parse::<f64>();
@@ -146,7 +146,7 @@ impl fmt::Display for CellCondition {
         match self {
             Self::Valid => f.write_str(VALID_KEYWORD),
             Self::Compared(comparison, limit) => {
-                let sign = OPERATORS.into_iter().find(|(_, meaning)| meaning == comparison);
+                let sign = COMPARISON_OPERATORS.into_iter().find(|(_, meaning)| meaning == comparison);
                 write!(f, "{}{limit}", sign.map_or("", |(sign, _)| sign))
             }
         }

@@ -1,6 +1,6 @@
 //! Finds the variable of a NetCDF file that is the domain, and where the cells of its grid are.
 
-use super::{DomainError, DomainSelection, check_sides};
+use super::{DomainError, DomainSelection, check_grid_sides};
 use crate::netcdf::{NetCdfHeader, NetCdfType, NetCdfVariable};
 use dc_model::syntax::escape::escaped;
 use std::collections::BTreeSet;
@@ -95,7 +95,7 @@ pub(super) fn describe_variable(header: &NetCdfHeader, variable: &NetCdfVariable
     format!("{} ({})", escaped(&variable.name), axes.join(", "))
 }
 
-pub(super) fn axes<'a>(header: &'a NetCdfHeader, variable: &'a NetCdfVariable) -> Vec<VariableAxis<'a>> {
+pub(super) fn variable_axes<'a>(header: &'a NetCdfHeader, variable: &'a NetCdfVariable) -> Vec<VariableAxis<'a>> {
     let shape = variable.dimensions.iter().zip(header.shape(variable));
     let mut axes: Vec<_> = shape
         .map(|(dimension, (name, length))| VariableAxis {
@@ -110,8 +110,8 @@ pub(super) fn axes<'a>(header: &'a NetCdfHeader, variable: &'a NetCdfVariable) -
         axis.stride_bytes = bytes;
         bytes = bytes.saturating_mul(axis.length);
     }
-    if let Some(first) = axes.first_mut().filter(|_| header.is_record(variable)) {
-        first.stride_bytes = header.record_bytes();
+    if let Some(first) = axes.first_mut().filter(|_| header.is_record_variable(variable)) {
+        first.stride_bytes = header.record_stride_bytes();
     }
     axes
 }
@@ -130,7 +130,7 @@ pub(super) fn apply_indices<'a>(
     variable: &'a NetCdfVariable,
     selection: &DomainSelection,
 ) -> Result<(Vec<VariableAxis<'a>>, u64), DomainError> {
-    let mut axes = axes(header, variable);
+    let mut axes = variable_axes(header, variable);
     let mut begin = variable.begin;
     if selection.indices.len() > axes.len() {
         return Err(DomainError::TooManyIndices {
@@ -175,7 +175,7 @@ pub(super) fn locate_grid(
         };
         return Err(DomainError::VariableAxes { variable: describe_variable(header, variable), what });
     };
-    check_sides(columns.length, rows.length)?;
+    check_grid_sides(columns.length, rows.length)?;
     Ok(GridLocation {
         // `check_sides` guarantees that both fit.
         nx: columns.length as u32,

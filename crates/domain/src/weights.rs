@@ -37,7 +37,7 @@ impl WeightGrid {
 
     /// Replaces the weights by non-negative `amounts`, scaled by a power of ten and rounded: the largest has at least
     /// four digits, and no positive amount becomes 0.
-    pub(super) fn try_scale(&mut self, amounts: &[f32]) -> Result<(), DomainError> {
+    pub(super) fn try_set_scaled(&mut self, amounts: &[f32]) -> Result<(), DomainError> {
         let most = f64::from(amounts.iter().copied().fold(0.0, f32::max));
         let mut scale = 1.0;
         while most > 0.0 && most * scale < 999.5 {
@@ -140,7 +140,7 @@ impl RowWeights<'_> {
     }
 
     /// Adds each weight to the sum of its column.
-    pub fn add_to(&self, columns: &mut [u64]) {
+    pub fn add_to_column_sums(&self, columns: &mut [u64]) {
         match self {
             Self::Narrow(all) => {
                 columns.iter_mut().zip(*all).for_each(|(column, w)| *column += u64::from(*w));

@@ -1,7 +1,7 @@
 //! Finds the GPUs of this host in /proc and /sys, without a vendor's library, and adds the resources that are
 //! only declared.
 
-use dc_model::node::gres::{GPU, model, split_gres_name};
+use dc_model::node::gres::{GPU_KIND, normalize_device_type, split_gres_name};
 use dc_model::wire::{HostGpu, StarterHost};
 use dc_model::{GresCounts, GresDevice};
 use nix::sys::stat::{major, minor};
@@ -21,7 +21,7 @@ pub const GPU_SELECTOR_VARIABLES: [&str; 5] = [
     "GPU_DEVICE_ORDINAL",
     INTEL_SELECTOR_VARIABLE,
 ];
-const AMD_VENDOR: &str = "0x1002";
+const AMD_PCI_VENDOR_ID: &str = "0x1002";
 
 /// A host's GPUs and other counted resources (GRES), as the scheduling core and the starters need them.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -64,19 +64,19 @@ pub fn discover_devices(declared: &GresCounts) -> DeviceInventory {
     {
         cards.extend((0..mask.split(',').count()).map(|index| undetected_card(&index.to_string())));
     } else if cards.is_empty() {
-        cards.extend((0..declared.get(GPU).unwrap_or(0)).map(|index| undetected_card(&index.to_string())));
+        cards.extend((0..declared.get(GPU_KIND).unwrap_or(0)).map(|index| undetected_card(&index.to_string())));
     }
-    let used = (0..declared.get(GPU).unwrap_or(u32::MAX)).zip(&cards);
+    let used = (0..declared.get(GPU_KIND).unwrap_or(u32::MAX)).zip(&cards);
     let named = declared
         .iter()
         .map(|(name, _)| split_gres_name(name))
-        .find(|(kind, model)| *kind == GPU && !model.is_empty());
+        .find(|(kind, model)| *kind == GPU_KIND && !model.is_empty());
     let mut devices = Vec::new();
     for (index, card) in used {
         let model = named.map_or(&*card.model, |(_, model)| model).to_owned();
-        devices.push(GresDevice { kind: GPU.to_owned(), index, numa: card.numa, model });
+        devices.push(GresDevice { kind: GPU_KIND.to_owned(), index, numa: card.numa, model });
     }
-    for (name, count) in declared.iter().filter(|(name, _)| split_gres_name(name).0 != GPU) {
+    for (name, count) in declared.iter().filter(|(name, _)| split_gres_name(name).0 != GPU_KIND) {
         let (kind, model) = split_gres_name(name);
         devices.extend((0..count).map(|index| GresDevice {
             kind: kind.to_owned(),
@@ -91,7 +91,7 @@ pub fn discover_devices(declared: &GresCounts) -> DeviceInventory {
         host: StarterHost {
             gpus,
             are_gpus_amd,
-            hides_gpus: declared.get(GPU).is_some(),
+            hides_gpus: declared.get(GPU_KIND).is_some(),
             ..StarterHost::default()
         },
     }
@@ -142,7 +142,7 @@ fn nvidia_cards(root: &Path) -> Vec<GpuCard> {
             (root.join(format!("dev/nvidia{number}")), root.join("sys/bus/pci/devices").join(address));
         // A container has the control file, and the files of its own cards. A host may have none before their first use.
         if file.exists() || !root.join("dev/nvidiactl").exists() {
-            cards.push(card(uuid, field("Model:").unwrap_or_default(), cards.len(), &file, &pci));
+            cards.push(detected_card(uuid, field("Model:").unwrap_or_default(), cards.len(), &file, &pci));
         }
     }
     cards
@@ -153,9 +153,9 @@ fn amd_cards(root: &Path) -> Vec<GpuCard> {
     let drm = root.join("sys/class/drm");
     for name in sorted_entry_names(&drm).into_iter().filter(|name| name.starts_with("renderD")) {
         let (file, pci) = (root.join("dev/dri").join(&name), drm.join(&name).join("device"));
-        if read_trimmed(&pci.join("vendor")) == AMD_VENDOR && file.exists() {
+        if read_trimmed(&pci.join("vendor")) == AMD_PCI_VENDOR_ID && file.exists() {
             let uuid = Some(read_trimmed(&pci.join("unique_id"))).filter(|id| !id.is_empty());
-            cards.push(card(
+            cards.push(detected_card(
                 uuid.map(|id| format!("GPU-{id}")),
                 &read_trimmed(&pci.join("product_name")),
                 cards.len(),
@@ -169,7 +169,7 @@ fn amd_cards(root: &Path) -> Vec<GpuCard> {
 
 /// Describes a detected GPU from its device file and PCI directory. A card without a UUID gets no device number:
 /// denying access to it would change the numbers of the others.
-fn card(uuid: Option<String>, product: &str, index: usize, device_number: &Path, pci: &Path) -> GpuCard {
+fn detected_card(uuid: Option<String>, product: &str, index: usize, device_number: &Path, pci: &Path) -> GpuCard {
     let device_number = fs::metadata(device_number)
         .ok()
         .filter(|device_number| device_number.file_type().is_char_device() && uuid.is_some());
@@ -178,7 +178,7 @@ fn card(uuid: Option<String>, product: &str, index: usize, device_number: &Path,
     GpuCard {
         gpu: HostGpu { id: uuid.unwrap_or_else(|| index.to_string()), device_number },
         numa: read_trimmed(&pci.join("numa_node")).parse().ok(),
-        model: model(product),
+        model: normalize_device_type(product),
     }
 }
 

@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 #[must_use]
 pub fn own_memory_limit_bytes() -> Option<u64> {
     let read = |name: &str| read_to_string(Path::new("/proc/self").join(name)).unwrap_or_default();
-    limit_bytes(&read("cgroup"), &read("mountinfo"), Path::new("/"))
+    cgroup_memory_limit_bytes(&read("cgroup"), &read("mountinfo"), Path::new("/"))
 }
 
 /// Finds a process's cgroup memory limit from the texts of `/proc/self/cgroup` and `/proc/self/mountinfo`; mount points
 /// are relative to `root`.
-fn limit_bytes(cgroup: &str, mountinfo: &str, root: &Path) -> Option<u64> {
+fn cgroup_memory_limit_bytes(cgroup: &str, mountinfo: &str, root: &Path) -> Option<u64> {
     let limits = cgroup.lines().filter_map(|line| {
         let (_, rest) = line.split_once(':')?;
         let (controllers, path) = rest.split_once(':')?;
@@ -27,7 +27,7 @@ fn limit_bytes(cgroup: &str, mountinfo: &str, root: &Path) -> Option<u64> {
         };
         let (mount, group) = mountinfo.lines().find_map(|line| hierarchy.find_mount(line, path))?;
         let mount = root.join(mount.strip_prefix('/')?);
-        lowest_limit(&mount, &group, file)
+        lowest_memory_limit(&mount, &group, file)
     });
     limits.min()
 }
@@ -59,7 +59,7 @@ impl CgroupHierarchy {
 }
 
 /// Returns the lowest memory limit of a cgroup and its parents, up to the mount point.
-fn lowest_limit(mount: &Path, group: &Path, file: &str) -> Option<u64> {
+fn lowest_memory_limit(mount: &Path, group: &Path, file: &str) -> Option<u64> {
     let limits = group.ancestors().filter_map(|group| {
         // `max` is not a number, and means no limit.
         read_to_string(mount.join(group).join(file)).ok()?.trim().parse().ok()
@@ -83,7 +83,7 @@ mod tests {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        limit_bytes(cgroup, MOUNTS, scratch.path())
+        cgroup_memory_limit_bytes(cgroup, MOUNTS, scratch.path())
     }
 
     #[test]

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 /// kernel, and die when they return from it.
 const SWEEP_STALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for a killed process to end before scanning again.
-const RESCAN_MS: u16 = 20;
+const RESCAN_INTERVAL_MS: u16 = 20;
 /// Levels of a process tree killed in one pass; deeper ones are found in the next pass, once their parents
 /// are dead.
 const TREE_LEVELS_MAX: usize = 64;
@@ -58,7 +58,7 @@ pub fn kill_descendants(keep: &[Pid]) -> io::Result<usize> {
         } else if last_change.elapsed() > SWEEP_STALL_TIMEOUT {
             return Err(Errno::ETIMEDOUT.into());
         } else if let Some(child) = children.first() {
-            PidFd::open(*child).map(|fd| fd.wait_for_exit(RESCAN_MS)).ok();
+            PidFd::open(*child).map(|fd| fd.wait_for_exit(RESCAN_INTERVAL_MS)).ok();
         }
     }
 }
@@ -72,22 +72,22 @@ pub fn kill_descendants_once() {
 
 /// Like [`kill_descendants_once`], but safe while another thread reaps children.
 pub fn kill_descendants_from_other_thread() {
-    kill_levels(child_pairs(nix::unistd::getpid()));
+    kill_tree_levels(parent_child_pairs(nix::unistd::getpid()));
 }
 
 /// Kills a child of this process with its process group, then its descendants level by level.
 pub fn kill_tree(child: Pid) {
     // Read before the kill: orphans become children of this process and would be found only in the next pass.
-    let level = child_pairs(child);
+    let level = parent_child_pairs(child);
     let _ = signal_group(child, SIGKILL as u8);
     let _ = signal_process(child, SIGKILL as u8);
-    kill_levels(level);
+    kill_tree_levels(level);
 }
 
 /// Kills the processes in these (parent, process) pairs, then their descendants, level by level.
-fn kill_levels(mut level: Vec<(Pid, Pid)>) {
+fn kill_tree_levels(mut level: Vec<(Pid, Pid)>) {
     for _ in 0..TREE_LEVELS_MAX {
-        let next: Vec<(Pid, Pid)> = level.iter().flat_map(|(_, pid)| child_pairs(*pid)).collect();
+        let next: Vec<(Pid, Pid)> = level.iter().flat_map(|(_, pid)| parent_child_pairs(*pid)).collect();
         for (parent, pid) in &level {
             // Not a child of this process, so its ID may be reused: opening a pidfd and then checking the
             // parent makes sure that the right process is killed.
@@ -105,7 +105,7 @@ fn kill_levels(mut level: Vec<(Pid, Pid)>) {
 }
 
 /// The children of a process, as (parent, child) pairs.
-fn child_pairs(parent: Pid) -> Vec<(Pid, Pid)> {
+fn parent_child_pairs(parent: Pid) -> Vec<(Pid, Pid)> {
     children::children_of(parent).unwrap_or_default().into_iter().map(|pid| (parent, pid)).collect()
 }
 
@@ -117,7 +117,7 @@ fn child_pairs(parent: Pid) -> Vec<(Pid, Pid)> {
 /// When /proc cannot be read, or some processes are stuck in the kernel (ETIMEDOUT).
 pub fn kill_job_processes(job: JobUuid) -> io::Result<usize> {
     Ok(kill_job_cgroups(job)?
-        + kill_matching_processes(|pid| tag::read_tag(pid).is_some_and(|tag| tag.job == job))?)
+        + kill_matching_processes(|pid| tag::read_job_tag(pid).is_some_and(|tag| tag.job == job))?)
 }
 
 /// Like [`kill_job_processes`], but kills only the job's processes whose spool is `dir`, and leaves its control groups
@@ -127,7 +127,7 @@ pub fn kill_job_processes_in(job: JobUuid, dir: &Path) -> io::Result<usize> {
     let is_here =
         |named: PathBuf| named == dir || std::fs::canonicalize(named).is_ok_and(|named| named == dir);
     kill_matching_processes(|pid| {
-        tag::read_tag(pid).is_some_and(|tag| tag.job == job) && tag::spool_of(pid).is_some_and(is_here)
+        tag::read_job_tag(pid).is_some_and(|tag| tag.job == job) && tag::spool_dir_of_process(pid).is_some_and(is_here)
     })
 }
 
@@ -156,7 +156,7 @@ fn kill_matching_processes(is_selected: impl Fn(Pid) -> bool) -> io::Result<usiz
         if last_change.elapsed() > SWEEP_STALL_TIMEOUT {
             return Err(Errno::ETIMEDOUT.into());
         }
-        first.wait_for_exit(RESCAN_MS);
+        first.wait_for_exit(RESCAN_INTERVAL_MS);
     }
 }
 
@@ -170,7 +170,7 @@ pub fn kill_job_cgroups(job: JobUuid) -> io::Result<usize> {
     let others = JobCgroup::find_for_job(job)
         .into_iter()
         .filter(|group| !ancestors.iter().any(|pid| group.contains(*pid)));
-    others.map(|group| group.kill()).chain([crate::cgroup::ranks::kill_leftover_groups(job, None)]).sum()
+    others.map(|group| group.kill()).chain([crate::cgroup::ranks::kill_leftover_cgroups(job, None)]).sum()
 }
 
 /// This process and all its ancestors.

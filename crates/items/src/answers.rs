@@ -32,16 +32,16 @@ pub(crate) fn forward_answers(
                 .map_err(WorkerOutputError::Malformed)?
             {
                 None => return Ok(()),
-                Some(frame) if frame.kind == frame::ANSWER => (frame.number, output.front().len()),
-                Some(frame) if frame.kind == frame::NOTE => {
-                    write_frame(to_dispatcher, frame::NOTE, id.into(), frame.bytes);
+                Some(frame) if frame.kind == frame::ANSWER_KIND => (frame.number, output.front().len()),
+                Some(frame) if frame.kind == frame::NOTE_KIND => {
+                    write_frame(to_dispatcher, frame::NOTE_KIND, id.into(), frame.bytes);
                     output.take(frame.size());
                     continue;
                 }
                 Some(frame) => return Err(WorkerOutputError::Malformed(ItemProtocolError::Kind(frame.kind))),
             },
         };
-        let (mut left, _) = measure_items(format, &output.front()[..whole], frame::ANSWER, first, u64::MAX);
+        let (mut left, _) = measure_items(format, &output.front()[..whole], frame::ANSWER_KIND, first, u64::MAX);
         if left == 0 {
             return Ok(());
         }
@@ -55,8 +55,8 @@ pub(crate) fn forward_answers(
             if count == 0 {
                 return Err(WorkerOutputError::UnexpectedAnswer(first));
             }
-            let (_, length) = measure_items(format, output.front(), frame::ANSWER, first, count);
-            write_frame(to_dispatcher, frame::ANSWERS, first, output.take(length));
+            let (_, length) = measure_items(format, output.front(), frame::ANSWER_KIND, first, count);
+            write_frame(to_dispatcher, frame::ANSWERS_KIND, first, output.take(length));
             (left, next) = (left - count, first + count);
         }
     }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 /// The size of the blocks in which lines are counted, which is faster than finding each line's end.
-const BLOCK_BYTES: usize = 512;
+const LINE_COUNT_BLOCK_BYTES: usize = 512;
 
 /// Consecutively numbered items or answers. Batches split from one another share a buffer.
 #[derive(Clone, Debug)]
@@ -84,12 +84,12 @@ pub(crate) fn measure_items(
         return (0, 0);
     }
     let mut count = 0;
-    for (index, block) in bytes.chunks(BLOCK_BYTES).enumerate() {
+    for (index, block) in bytes.chunks(LINE_COUNT_BLOCK_BYTES).enumerate() {
         let here = memchr::memchr_iter(b'\n', block).count() as u64;
         if count + here >= count_max
             && let Some(at) = memchr::memchr_iter(b'\n', block).nth((count_max - count - 1) as usize)
         {
-            return (count_max, index * BLOCK_BYTES + at + 1);
+            return (count_max, index * LINE_COUNT_BLOCK_BYTES + at + 1);
         }
         count += here;
     }

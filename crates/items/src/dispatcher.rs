@@ -168,7 +168,7 @@ impl ItemDispatcher {
     pub fn needs_input(&self) -> bool {
         let has_room = || {
             self.queue.bytes < READ_AHEAD_BYTES
-                && !(self.is_backlogged() || self.is_full() || self.is_reorder_buffer_full())
+                && !(self.is_output_backlogged() || self.are_nodes_full() || self.is_reorder_buffer_full())
         };
         self.phase == ItemDispatcherPhase::Dispatching
             && !self.counts.has_input_ended
@@ -177,13 +177,13 @@ impl ItemDispatcher {
 
     /// Whether so much output is unwritten that dispatching waits for [`ItemDispatcherEvent::Written`].
     #[must_use]
-    pub fn is_backlogged(&self) -> bool {
+    pub fn is_output_backlogged(&self) -> bool {
         self.unwritten_bytes >= UNWRITTEN_BYTES_MAX
     }
 
     /// Whether the nodes hold so many bytes of items that answers must arrive before more input is read. Every worker
     /// gets an item, however large.
-    fn is_full(&self) -> bool {
+    fn are_nodes_full(&self) -> bool {
         let sum = |(count, bytes), node: &ItemNodeState| {
             (count + node.outstanding.count, bytes + node.outstanding.bytes)
         };
@@ -243,7 +243,7 @@ impl ItemDispatcher {
             ItemInputChunk::Open => self.has_caller = true,
             ItemInputChunk::Note { process, bytes } => {
                 if let Some((node, worker)) = self.processes.get(&process) {
-                    write_frame(out.to_nodes.entry(*node).or_default(), frame::NOTE, *worker, &bytes);
+                    write_frame(out.to_nodes.entry(*node).or_default(), frame::NOTE_KIND, *worker, &bytes);
                 }
             }
             ItemInputChunk::End => self.counts.has_input_ended = true,
@@ -282,9 +282,9 @@ impl ItemDispatcher {
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).replace(char::is_control, " ");
         let on_node_bytes = |bytes: &[u8]| format!("{} on {}", text(bytes), node.name);
         match kind {
-            frame::REQUEST => node.requested_total = Some(number),
-            frame::ANSWERS => {
-                let mut answers = ItemBatch::parse(self.settings.format, frame::ANSWER, number, bytes)?;
+            frame::REQUEST_KIND => node.requested_total = Some(number),
+            frame::ANSWERS_KIND => {
+                let mut answers = ItemBatch::parse(self.settings.format, frame::ANSWER_KIND, number, bytes)?;
                 self.losses.remove(&id);
                 while answers.count > 0 {
                     let items = node.outstanding.take_at(answers.first, answers.count)?;
@@ -296,18 +296,18 @@ impl ItemDispatcher {
                     self.emit_answers(items.first, items.count, theirs.bytes(), out);
                 }
             }
-            frame::SET_ASIDE if self.phase != ItemDispatcherPhase::Dispatching => {}
-            frame::SET_ASIDE => {
+            frame::SET_ASIDE_KIND if self.phase != ItemDispatcherPhase::Dispatching => {}
+            frame::SET_ASIDE_KIND => {
                 let (status, why) = bytes.split_first().map(|(status, why)| (*status, on_node_bytes(why)))?;
-                self.set_aside(&node.outstanding.take_at(number, 1)?, status.max(1), why, out);
+                self.set_item_aside(&node.outstanding.take_at(number, 1)?, status.max(1), why, out);
             }
-            frame::STARTED => {
+            frame::STARTED_KIND => {
                 self.last_process += 1;
                 node.workers.insert(number, self.last_process);
                 self.processes.insert(self.last_process, (id, number));
                 self.counts.workers = self.counts.workers.max(self.processes.len() as u64);
             }
-            frame::GONE => {
+            frame::GONE_KIND => {
                 let (is_death, why) =
                     bytes.split_first().map(|(flag, why)| (*flag != 0, on_node_bytes(why)))?;
                 self.on_process_gone(node.workers.remove(&number)?, &why, out);
@@ -319,27 +319,27 @@ impl ItemDispatcher {
                     );
                 }
             }
-            frame::NOTE if self.has_caller => {
-                write_frame(&mut out.output, frame::NOTE, *node.workers.get(&number)?, bytes)
+            frame::NOTE_KIND if self.has_caller => {
+                write_frame(&mut out.output, frame::NOTE_KIND, *node.workers.get(&number)?, bytes)
             }
-            frame::NOTE => {}
-            frame::FAULT | frame::MISCOUNT => {
+            frame::NOTE_KIND => {}
+            frame::FAULT_KIND | frame::MISCOUNT_KIND => {
                 let status = u8::try_from(number).ok().filter(|status| *status != 0)?;
-                self.fail(status, format!("{}: {}", node.name, text(bytes)), kind == frame::MISCOUNT, out);
+                self.fail(status, format!("{}: {}", node.name, text(bytes)), kind == frame::MISCOUNT_KIND, out);
             }
-            frame::RETURN => self
+            frame::RETURN_KIND => self
                 .queue
                 .insert(node.outstanding.take_at(number, u64::from_le_bytes(bytes.try_into().ok()?))?),
-            frame::ENDED => node.has_ended = true,
+            frame::ENDED_KIND => node.has_ended = true,
             _ => return None,
         }
         Some(())
     }
 
-    fn set_aside(&mut self, item: &ItemBatch, status: u8, why: String, out: &mut ItemDispatcherActions) {
+    fn set_item_aside(&mut self, item: &ItemBatch, status: u8, why: String, out: &mut ItemDispatcherActions) {
         let mut failed = Vec::new();
         if self.settings.format == ItemFormat::Frames {
-            write_frame(&mut failed, frame::FAILED, item.first, why.as_bytes());
+            write_frame(&mut failed, frame::FAILED_KIND, item.first, why.as_bytes());
         }
         self.emit_answers(item.first, 1, &failed, out);
         self.counts.set_aside += 1;
@@ -360,7 +360,7 @@ impl ItemDispatcher {
     fn on_process_gone(&mut self, process: u64, why: &str, out: &mut ItemDispatcherActions) {
         self.processes.remove(&process);
         if self.has_caller && self.phase == ItemDispatcherPhase::Dispatching {
-            write_frame(&mut out.output, frame::GONE, process, why.as_bytes());
+            write_frame(&mut out.output, frame::GONE_KIND, process, why.as_bytes());
         }
     }
 
@@ -406,20 +406,20 @@ impl ItemDispatcher {
             self.nodes.iter_mut().filter(|(_, node)| self.has_caller && node.requested_total.is_some())
         {
             if !std::mem::replace(&mut node.knows_caller, true) {
-                write_frame(out.to_nodes.entry(*id).or_default(), frame::OPEN, 0, &[]);
+                write_frame(out.to_nodes.entry(*id).or_default(), frame::OPEN_KIND, 0, &[]);
             }
         }
         let control_frame = match self.phase {
             ItemDispatcherPhase::Dispatching => {
                 self.send_items_to_nodes(out);
                 match self.queue.count {
-                    0 if has_input_ended || self.is_full() => (frame::FLUSH, frame::ALL_ITEMS),
-                    _ if self.is_reorder_buffer_full() => (frame::FLUSH, self.reorder.next),
+                    0 if has_input_ended || self.are_nodes_full() => (frame::FLUSH_KIND, frame::FLUSH_ALL_ITEMS),
+                    _ if self.is_reorder_buffer_full() => (frame::FLUSH_KIND, self.reorder.next),
                     _ => return,
                 }
             }
-            ItemDispatcherPhase::Ending | ItemDispatcherPhase::Finished => (frame::END, 0),
-            ItemDispatcherPhase::Released => (frame::RELEASE, 0),
+            ItemDispatcherPhase::Ending | ItemDispatcherPhase::Finished => (frame::END_KIND, 0),
+            ItemDispatcherPhase::Released => (frame::RELEASE_KIND, 0),
             ItemDispatcherPhase::Stopped => return,
         };
         for (id, node) in self
@@ -435,7 +435,7 @@ impl ItemDispatcher {
     fn send_items_to_nodes(&mut self, out: &mut ItemDispatcherActions) {
         let is_reorder_buffer_full = self.is_reorder_buffer_full();
         let is_due = !is_reorder_buffer_full || self.queue.first() == Some(self.reorder.next);
-        if self.queue.count == 0 || !is_due || self.is_backlogged() {
+        if self.queue.count == 0 || !is_due || self.is_output_backlogged() {
             return;
         }
         let credit = |node: &ItemNodeState| node.requested_total.unwrap_or(0).saturating_sub(node.sent);
@@ -444,7 +444,7 @@ impl ItemDispatcher {
         for (left, (id, node)) in (1..=takers.len() as u64).rev().zip(takers) {
             let mut share = credit(node).min(self.queue.count.div_ceil(left));
             while let Some(run) = self.queue.take(share) {
-                write_frame(out.to_nodes.entry(*id).or_default(), frame::BATCH, run.first, run.bytes());
+                write_frame(out.to_nodes.entry(*id).or_default(), frame::BATCH_KIND, run.first, run.bytes());
                 (share, node.sent, node.last_control_frame) =
                     (share - run.count, node.sent + run.count, None);
                 node.outstanding.insert(run);

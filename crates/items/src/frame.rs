@@ -7,29 +7,29 @@ pub const FRAME_HEADER_BYTES: usize = 13;
 /// The longest frame between dispatcher and node: one item of the largest size, plus what was read with it.
 pub(crate) const INTERNAL_FRAME_BYTES_MAX: usize = 2 * ITEM_BYTES_MAX;
 
-pub const ITEM: u8 = 1;
-pub const ANSWER: u8 = 2;
-pub const FAILED: u8 = 3;
-pub const OPEN: u8 = 4;
-pub const NOTE: u8 = 5;
-pub const GONE: u8 = 6;
+pub const ITEM_KIND: u8 = 1;
+pub const ANSWER_KIND: u8 = 2;
+pub const FAILED_KIND: u8 = 3;
+pub const OPEN_KIND: u8 = 4;
+pub const NOTE_KIND: u8 = 5;
+pub const GONE_KIND: u8 = 6;
 
 // Only from the dispatcher to a node.
-pub(crate) const BATCH: u8 = 0x80;
-pub(crate) const FLUSH: u8 = 0x81;
-pub(crate) const END: u8 = 0x82;
-pub(crate) const RELEASE: u8 = 0x83;
+pub(crate) const BATCH_KIND: u8 = 0x80;
+pub(crate) const FLUSH_KIND: u8 = 0x81;
+pub(crate) const END_KIND: u8 = 0x82;
+pub(crate) const RELEASE_KIND: u8 = 0x83;
 /// The item number in a `FLUSH` that waits for all items.
-pub(crate) const ALL_ITEMS: u64 = u64::MAX;
+pub(crate) const FLUSH_ALL_ITEMS: u64 = u64::MAX;
 // Only from a node to the dispatcher.
-pub(crate) const REQUEST: u8 = 0x90;
-pub(crate) const ANSWERS: u8 = 0x91;
-pub(crate) const SET_ASIDE: u8 = 0x92;
-pub(crate) const STARTED: u8 = 0x93;
-pub(crate) const FAULT: u8 = 0x94;
-pub(crate) const MISCOUNT: u8 = 0x95;
-pub(crate) const ENDED: u8 = 0x96;
-pub(crate) const RETURN: u8 = 0x97;
+pub(crate) const REQUEST_KIND: u8 = 0x90;
+pub(crate) const ANSWERS_KIND: u8 = 0x91;
+pub(crate) const SET_ASIDE_KIND: u8 = 0x92;
+pub(crate) const STARTED_KIND: u8 = 0x93;
+pub(crate) const FAULT_KIND: u8 = 0x94;
+pub(crate) const MISCOUNT_KIND: u8 = 0x95;
+pub(crate) const ENDED_KIND: u8 = 0x96;
+pub(crate) const RETURN_KIND: u8 = 0x97;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ItemFrame<'a> {

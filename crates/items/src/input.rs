@@ -1,7 +1,7 @@
 //! Parses dcrun's input into batches of items.
 
 use crate::batch::{ItemBatch, measure_items};
-use crate::frame::{ITEM, ItemByteQueue, ItemFrame, ItemProtocolError, NOTE, OPEN};
+use crate::frame::{ITEM_KIND, ItemByteQueue, ItemFrame, ItemProtocolError, NOTE_KIND, OPEN_KIND};
 use crate::{ITEM_BYTES_MAX, ItemFormat};
 
 #[derive(Debug)]
@@ -44,7 +44,7 @@ impl ItemInputParser {
 
     /// The number of the next item.
     #[must_use]
-    pub fn position(&self) -> u64 {
+    pub fn next_item_number(&self) -> u64 {
         self.next
     }
 
@@ -58,7 +58,7 @@ impl ItemInputParser {
             ItemFormat::Frames => self.buffer.front().len(),
         };
         let (count, length) =
-            measure_items(self.format, &self.buffer.front()[..whole], ITEM, self.next, count_max);
+            measure_items(self.format, &self.buffer.front()[..whole], ITEM_KIND, self.next, count_max);
         if count > 0 {
             let run = ItemBatch::new(self.format, self.next, count, self.buffer.take(length));
             self.next += count;
@@ -72,9 +72,9 @@ impl ItemInputParser {
             };
         };
         let piece = match frame.kind {
-            ITEM => return Err(ItemProtocolError::Number { found: frame.number, wanted: self.next }),
-            OPEN if self.next == 0 && !self.is_open => ItemInputChunk::Open,
-            NOTE if self.is_open => {
+            ITEM_KIND => return Err(ItemProtocolError::Number { found: frame.number, wanted: self.next }),
+            OPEN_KIND if self.next == 0 && !self.is_open => ItemInputChunk::Open,
+            NOTE_KIND if self.is_open => {
                 ItemInputChunk::Note { process: frame.number, bytes: frame.bytes.to_vec() }
             }
             kind => return Err(ItemProtocolError::Kind(kind)),

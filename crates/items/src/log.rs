@@ -4,14 +4,14 @@ use crate::batch::ItemBatch;
 use std::collections::BTreeMap;
 pub use xxhash_rust::xxh3::Xxh3Default as Hasher;
 
-const MAGIC: &[u8; 8] = b"dcitems1";
+const ANSWER_LOG_MAGIC: &[u8; 8] = b"dcitems1";
 pub const SEGMENT_HEADER_BYTES: usize = 24;
 pub const RECORD_HEADER_BYTES: usize = 32;
 
 /// Encodes the header of a segment of this job's answer log.
 #[must_use]
 pub fn segment_header(job: [u8; 16]) -> Vec<u8> {
-    [&MAGIC[..], &job].concat()
+    [&ANSWER_LOG_MAGIC[..], &job].concat()
 }
 
 /// Appends to `out` an answer log record that holds the answers to `items`.

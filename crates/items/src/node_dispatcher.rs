@@ -148,7 +148,7 @@ impl NodeDispatcher {
                 let mut inbox = std::mem::take(&mut self.inbox);
                 inbox.push(bytes);
                 if self.on_dispatcher_frames(&mut inbox, out).is_none() {
-                    self.fail(frame::FAULT, DC_ERROR_STATUS, "dcrun sent an invalid message", out);
+                    self.fail(frame::FAULT_KIND, DC_ERROR_STATUS, "dcrun sent an invalid message", out);
                 }
                 self.inbox = inbox;
             }
@@ -160,14 +160,14 @@ impl NodeDispatcher {
                     _ => {}
                 }
             }
-            NodeDispatcherEvent::Output(id, bytes) => self.on_output(now_ns, id, bytes, out),
+            NodeDispatcherEvent::Output(id, bytes) => self.on_worker_output(now_ns, id, bytes, out),
             NodeDispatcherEvent::Drained { worker, last_poll_ns } => {
                 self.workers_buffer_output = true;
                 self.workers.entry(worker).and_modify(|worker| worker.on_drained(now_ns, last_poll_ns));
             }
-            NodeDispatcherEvent::Ended(id, end) => self.on_ended(now_ns, id, &end, out),
+            NodeDispatcherEvent::Ended(id, end) => self.on_worker_ended(now_ns, id, &end, out),
             NodeDispatcherEvent::Left(id) => drop(self.workers.remove(&id)),
-            NodeDispatcherEvent::Broken(why) => self.fail(frame::FAULT, DC_ERROR_STATUS, why, out),
+            NodeDispatcherEvent::Broken(why) => self.fail(frame::FAULT_KIND, DC_ERROR_STATUS, why, out),
             NodeDispatcherEvent::Dispatch => self.dispatch(now_ns, out),
         }
     }
@@ -182,7 +182,7 @@ impl NodeDispatcher {
             return None;
         }
         let (is_eager, from_ns) = (
-            self.workers_buffer_output && worker.has_answered && worker.is_quick(),
+            self.workers_buffer_output && worker.has_answered && worker.has_quick_items(),
             last_poll_ns.max(load_changed_ns),
         );
         let (silent_ns, expected_ns) =
@@ -218,14 +218,14 @@ impl NodeDispatcher {
             if self.format == ItemFormat::Lines { "line to standard output" } else { "ANSWER" }
         );
         // Frames have numbers: the answers so far are right.
-        let kind = if self.format == ItemFormat::Lines { frame::MISCOUNT } else { frame::FAULT };
+        let kind = if self.format == ItemFormat::Lines { frame::MISCOUNT_KIND } else { frame::FAULT_KIND };
         self.fail(kind, DC_ERROR_STATUS, &text, out);
     }
 
     fn start_worker(&mut self, id: u32, out: &mut NodeDispatcherActions) {
         self.workers.entry(id).and_modify(|worker| worker.state = ItemWorkerState::Open);
         out.orders.push((id, ItemWorkerOrder::Start));
-        write_frame(&mut out.to_dispatcher, frame::STARTED, id.into(), &[]);
+        write_frame(&mut out.to_dispatcher, frame::STARTED_KIND, id.into(), &[]);
     }
 
     fn on_dispatcher_frames(
@@ -235,12 +235,12 @@ impl NodeDispatcher {
     ) -> Option<()> {
         while let Some(frame) = ItemFrame::parse_first(inbox.front(), INTERNAL_FRAME_BYTES_MAX).ok()? {
             match frame.kind {
-                frame::BATCH => {
-                    let run = ItemBatch::parse(self.format, frame::ITEM, frame.number, frame.bytes)?;
+                frame::BATCH_KIND => {
+                    let run = ItemBatch::parse(self.format, frame::ITEM_KIND, frame.number, frame.bytes)?;
                     (self.received, self.awaited_item) = (self.received + run.count, None);
                     self.queue.insert(run);
                 }
-                frame::NOTE => {
+                frame::NOTE_KIND => {
                     let id = u32::try_from(frame.number).ok()?;
                     if let Some(worker) =
                         self.workers.get_mut(&id).filter(|it| it.state == ItemWorkerState::Open)
@@ -249,10 +249,10 @@ impl NodeDispatcher {
                         out.orders.push((id, ItemWorkerOrder::Note(inbox.front()[..frame.size()].to_vec())));
                     }
                 }
-                frame::OPEN => self.has_caller = true,
-                frame::FLUSH => self.awaited_item = Some(frame.number),
-                frame::END => self.phase = NodeDispatcherPhase::Ending,
-                frame::RELEASE => {
+                frame::OPEN_KIND => self.has_caller = true,
+                frame::FLUSH_KIND => self.awaited_item = Some(frame.number),
+                frame::END_KIND => self.phase = NodeDispatcherPhase::Ending,
+                frame::RELEASE_KIND => {
                     self.phase = NodeDispatcherPhase::Released;
                     out.orders.extend(self.workers.keys().map(|id| (*id, ItemWorkerOrder::Release)));
                 }
@@ -263,7 +263,7 @@ impl NodeDispatcher {
         Some(())
     }
 
-    fn on_output(&mut self, now_ns: u64, id: u32, bytes: &[u8], out: &mut NodeDispatcherActions) {
+    fn on_worker_output(&mut self, now_ns: u64, id: u32, bytes: &[u8], out: &mut NodeDispatcherActions) {
         let Some(worker) = self.workers.get_mut(&id) else { return };
         let mut output = std::mem::take(&mut worker.process.output);
         output.push(bytes);
@@ -284,17 +284,17 @@ impl NodeDispatcher {
             }
             Err(WorkerOutputError::Malformed(error)) => format!("the output of worker {id} {error}"),
         };
-        self.fail(frame::FAULT, DC_ERROR_STATUS, &text, out);
+        self.fail(frame::FAULT_KIND, DC_ERROR_STATUS, &text, out);
     }
 
-    fn on_ended(&mut self, now_ns: u64, id: u32, end: &ItemWorkerExit, out: &mut NodeDispatcherActions) {
+    fn on_worker_ended(&mut self, now_ns: u64, id: u32, end: &ItemWorkerExit, out: &mut NodeDispatcherActions) {
         let has_rest = self.workers.get(&id).is_some_and(|it| !it.process.output.front().is_empty());
         match self.format {
             _ if end.status != 0 || !has_rest => {}
-            ItemFormat::Lines => self.on_output(now_ns, id, b"\n", out),
+            ItemFormat::Lines => self.on_worker_output(now_ns, id, b"\n", out),
             ItemFormat::Frames => {
                 let text = format!("the output of worker {id} {}", ItemProtocolError::Truncated);
-                self.fail(frame::FAULT, DC_ERROR_STATUS, &text, out);
+                self.fail(frame::FAULT_KIND, DC_ERROR_STATUS, &text, out);
             }
         }
         let is_over = matches!(self.phase, NodeDispatcherPhase::Failed | NodeDispatcherPhase::Released);
@@ -309,7 +309,7 @@ impl NodeDispatcher {
         if is_early_death && (!end.is_signal || worker.early_deaths >= EARLY_DEATHS_MAX) {
             let text = format!("worker {id} ended before it read an item: {}", end.text);
             return self.fail(
-                frame::FAULT,
+                frame::FAULT_KIND,
                 if end.status == 0 { DC_ERROR_STATUS } else { end.status },
                 &text,
                 out,
@@ -322,14 +322,14 @@ impl NodeDispatcher {
         }
         if was_closed && process.outstanding_count() == 0 && has_read && end.status != 0 && !end.is_signal {
             let text = format!("worker {id} failed after its last answer: {}", end.text);
-            return self.fail(frame::FAULT, end.status, &text, out);
+            return self.fail(frame::FAULT_KIND, end.status, &text, out);
         }
         let is_death = end.rank == WorkerRankOutcome::Alive
             && (process.outstanding_count() > 0
                 || end.status != 0 && !(was_closed && process.sent_count == 0));
         write_frame(
             &mut out.to_dispatcher,
-            frame::GONE,
+            frame::GONE_KIND,
             id.into(),
             &[&[is_death.into()], end.text.as_bytes()].concat(),
         );
@@ -361,7 +361,7 @@ impl NodeDispatcher {
                 let deaths = self.deaths.remove(&run.first).unwrap_or(0) + 1;
                 if deaths >= self.deaths_max {
                     let why = [&[end.status], end.text.as_bytes()].concat();
-                    write_frame(&mut out.to_dispatcher, frame::SET_ASIDE, run.first, &why);
+                    write_frame(&mut out.to_dispatcher, frame::SET_ASIDE_KIND, run.first, &why);
                     continue;
                 }
                 self.deaths.insert(run.first, deaths);
@@ -375,30 +375,30 @@ impl NodeDispatcher {
         if self.phase == NodeDispatcherPhase::Dispatching {
             // Only the end of its input makes a worker flush its buffered output.
             let holds = |process: &ItemWorkerProcess| process.load == 0 && process.outstanding_count() > 0;
-            self.close_inputs(|it| holds(it) && (it.has_suspects || it.has_buffered_too_long(now_ns)), out);
+            self.close_worker_inputs(|it| holds(it) && (it.has_suspects || it.has_buffered_too_long(now_ns)), out);
             self.restart_workers(out);
-            self.try_suspects(now_ns, out);
-            self.distribute_queue(now_ns, out);
+            self.retry_suspect_items(now_ns, out);
+            self.distribute_queued_items(now_ns, out);
             if let Some(item) = self.awaited_item.filter(|_| self.queue.count == 0) {
-                self.close_inputs(
-                    |it| holds(it) && (item == frame::ALL_ITEMS || it.is_outstanding(item)),
+                self.close_worker_inputs(
+                    |it| holds(it) && (item == frame::FLUSH_ALL_ITEMS || it.is_outstanding(item)),
                     out,
                 );
             }
             self.request_items(now_ns, out);
         }
         if self.phase == NodeDispatcherPhase::Ending {
-            self.close_inputs(|_| true, out);
+            self.close_worker_inputs(|_| true, out);
         }
         if self.phase == NodeDispatcherPhase::Ending
             && self.workers.values().all(|it| it.state == ItemWorkerState::Stopped)
         {
             self.phase = NodeDispatcherPhase::Ended;
-            write_frame(&mut out.to_dispatcher, frame::ENDED, 0, &[]);
+            write_frame(&mut out.to_dispatcher, frame::ENDED_KIND, 0, &[]);
         }
     }
 
-    fn close_inputs(&mut self, is_due: impl Fn(&ItemWorkerProcess) -> bool, out: &mut NodeDispatcherActions) {
+    fn close_worker_inputs(&mut self, is_due: impl Fn(&ItemWorkerProcess) -> bool, out: &mut NodeDispatcherActions) {
         for (id, worker) in
             self.workers.iter_mut().filter(|(_, it)| it.state == ItemWorkerState::Open && is_due(&it.process))
         {
@@ -421,7 +421,7 @@ impl NodeDispatcher {
 
     /// Gives items that are suspected of killing a worker to idle workers. Frames are tried one at a time. If each
     /// trial may cost a restart, suspects are bisected.
-    fn try_suspects(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
+    fn retry_suspect_items(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
         let is_free = |worker: &ItemWorker| {
             worker.state == ItemWorkerState::Open && worker.process.outstanding_count() == 0
         };
@@ -441,7 +441,7 @@ impl NodeDispatcher {
         }
     }
 
-    fn distribute_queue(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
+    fn distribute_queued_items(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
         self.distribute_with_capacity(now_ns, |worker| worker.free_capacity(now_ns), out);
         // An item queued here behind a slow one could not move to an idle node. A calling program's worker can return
         // it.
@@ -478,7 +478,7 @@ impl NodeDispatcher {
     }
 
     fn request_items(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
-        let demand: u64 = self.workers.values().map(|worker| worker.demand(now_ns)).sum();
+        let demand: u64 = self.workers.values().map(|worker| worker.item_demand(now_ns)).sum();
         let total = self.received + demand.saturating_sub(self.queue.count);
         // Request more in large steps, unless the dispatcher has sent all that was requested.
         let is_due = |asked: u64| {
@@ -487,11 +487,11 @@ impl NodeDispatcher {
         };
         if self.requested_total.is_none_or(is_due) {
             self.requested_total = Some(total);
-            write_frame(&mut out.to_dispatcher, frame::REQUEST, total, &[]);
+            write_frame(&mut out.to_dispatcher, frame::REQUEST_KIND, total, &[]);
         }
         // All workers are stuck on slow items: return the queue, since another node may be idle.
         while let Some(run) = self.queue.take(if demand == 0 { u64::MAX } else { 0 }) {
-            write_frame(&mut out.to_dispatcher, frame::RETURN, run.first, &run.count.to_le_bytes());
+            write_frame(&mut out.to_dispatcher, frame::RETURN_KIND, run.first, &run.count.to_le_bytes());
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 /// Per worker, this many bytes of answers may wait for an earlier answer, or this many batches if answers are large.
-const BYTES_PER_WORKER: usize = 1 << 20;
-const BATCHES_PER_WORKER: usize = 16;
+const REORDER_BYTES_PER_WORKER: usize = 1 << 20;
+const REORDER_BATCHES_PER_WORKER: usize = 16;
 /// The memory overhead of holding a batch, in bytes.
 const BATCH_OVERHEAD_BYTES: usize = 96;
 
@@ -37,7 +37,7 @@ impl AnswerReorderBuffer {
 
     pub fn is_full(&self, workers: usize, bytes_max: usize) -> bool {
         self.bytes >= bytes_max
-            || (self.bytes >= BYTES_PER_WORKER * workers
-                && self.waiting.len() >= BATCHES_PER_WORKER * workers)
+            || (self.bytes >= REORDER_BYTES_PER_WORKER * workers
+                && self.waiting.len() >= REORDER_BATCHES_PER_WORKER * workers)
     }
 }

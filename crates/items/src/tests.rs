@@ -164,7 +164,7 @@ impl FakeItemWorker {
         loop {
             if let Some((item, done_ns)) = self.work.take_if(|(_, done_ns)| *done_ns <= now_ns) {
                 self.written
-                    .extend(encode_item(case.format, frame::ANSWER, item).repeat((case.copies)(item)));
+                    .extend(encode_item(case.format, frame::ANSWER_KIND, item).repeat((case.copies)(item)));
                 free_ns = done_ns;
             }
             if self.work.is_some() {
@@ -201,7 +201,7 @@ fn simulate(case: &ItemScenario, seed: u64) -> ItemScenarioResult {
     let (mut random, mut out, mut result) =
         (LcgRng(seed), dispatcher::ItemDispatcherActions::default(), ItemScenarioResult::default());
     let (mut input, mut nodes) = (ItemInputParser::new(format), BTreeMap::new());
-    let all: Vec<u8> = (0..case.items).flat_map(|item| encode_item(format, frame::ITEM, item)).collect();
+    let all: Vec<u8> = (0..case.items).flat_map(|item| encode_item(format, frame::ITEM_KIND, item)).collect();
     let mut reads = all.chunks(1000);
     for now_ns in (1..1_000_000).map(|tick| tick * TICK_NS) {
         while dispatcher.needs_input() {
@@ -416,13 +416,13 @@ fn malformed_item_input_is_rejected() {
         }
     };
     let of = |kind, number| encode_item(ItemFormat::Frames, kind, number);
-    let item = of(frame::ITEM, 0);
+    let item = of(frame::ITEM_KIND, 0);
     for (bytes, wanted) in [
-        ([&of(frame::OPEN, 0)[..], &item, &of(frame::NOTE, 1)].concat(), None),
+        ([&of(frame::OPEN_KIND, 0)[..], &item, &of(frame::NOTE_KIND, 1)].concat(), None),
         (item.repeat(2), Some(ItemProtocolError::Number { found: 0, wanted: 1 })),
         (item[..5].to_vec(), Some(ItemProtocolError::Truncated)),
-        (of(frame::NOTE, 1), Some(ItemProtocolError::Kind(frame::NOTE))),
-        ([&item[..], &of(frame::OPEN, 0)].concat(), Some(ItemProtocolError::Kind(frame::OPEN))),
+        (of(frame::NOTE_KIND, 1), Some(ItemProtocolError::Kind(frame::NOTE_KIND))),
+        ([&item[..], &of(frame::OPEN_KIND, 0)].concat(), Some(ItemProtocolError::Kind(frame::OPEN_KIND))),
         (b"some text, not frames\n".to_vec(), Some(ItemProtocolError::LongFrame(0x656d_6f73))),
     ] {
         assert_eq!(first_error(ItemFormat::Frames, &bytes), wanted);

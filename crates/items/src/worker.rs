@@ -7,14 +7,14 @@ use std::collections::VecDeque;
 /// How much work a worker is given in advance, in ns: enough to hide dispatch latency, too little to matter at the
 /// job's end.
 const PREFETCH_NS: u64 = 4_000_000;
-const WINDOW_MAX: u64 = 1 << 16;
+const WINDOW_ITEMS_MAX: u64 = 1 << 16;
 /// The time below which an item counts as quick, in ns. Slower items are not prefetched for a worker that is still
 /// busy.
 pub(crate) const QUICK_ITEM_NS: u64 = 50_000_000;
 /// How long a worker may buffer its answers, in ns; or [`HOLD_STARTUP_FACTOR`] times its start-up time if that is
 /// longer.
-const HOLD_NS: u64 = 2_000_000_000;
-const HOLD_STARTUP_FACTOR: u64 = 20;
+const ANSWER_BUFFERING_NS: u64 = 2_000_000_000;
+const BUFFERING_STARTUP_FACTOR: u64 = 20;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ItemWorkerState {
@@ -110,7 +110,7 @@ impl ItemWorkerProcess {
     pub fn has_buffered_too_long(&self, now_ns: u64) -> bool {
         let [first_ns, second_ns] = self.first_ns.map(Option::unwrap_or_default);
         now_ns.saturating_sub(self.holding_since_ns)
-            > HOLD_NS.max(HOLD_STARTUP_FACTOR * first_ns.saturating_sub(second_ns))
+            > ANSWER_BUFFERING_NS.max(BUFFERING_STARTUP_FACTOR * first_ns.saturating_sub(second_ns))
     }
 
     pub fn into_outstanding(self) -> VecDeque<ItemBatch> {
@@ -138,7 +138,7 @@ impl ItemWorker {
         let Some(item_ns) = now_ns.saturating_sub(process.load_changed_ns).checked_div(finished) else {
             return;
         };
-        self.window = (PREFETCH_NS / item_ns.max(1)).clamp(1, (self.window + finished).min(WINDOW_MAX));
+        self.window = (PREFETCH_NS / item_ns.max(1)).clamp(1, (self.window + finished).min(WINDOW_ITEMS_MAX));
         process.first_ns.iter_mut().filter(|it| it.is_none()).take(1).for_each(|it| *it = Some(item_ns));
         (self.item_ns, process.load, process.load_changed_ns) = (Some(item_ns), left, now_ns);
     }
@@ -149,7 +149,7 @@ impl ItemWorker {
         self.record_progress(now_ns.min(last_poll_ns.max(self.process.load_changed_ns) + PREFETCH_NS / 4), 0);
     }
 
-    pub fn is_quick(&self) -> bool {
+    pub fn has_quick_items(&self) -> bool {
         self.item_ns.is_some_and(|item_ns| item_ns < QUICK_ITEM_NS)
     }
 
@@ -163,9 +163,9 @@ impl ItemWorker {
     }
 
     /// How many items the node should hold for this worker: its free capacity plus the next refill.
-    pub fn demand(&self, now_ns: u64) -> u64 {
+    pub fn item_demand(&self, now_ns: u64) -> u64 {
         let is_stuck =
             self.process.load > 0 && now_ns.saturating_sub(self.process.load_changed_ns) > QUICK_ITEM_NS;
-        self.free_capacity(now_ns) + if self.is_quick() && !is_stuck { self.window } else { 0 }
+        self.free_capacity(now_ns) + if self.has_quick_items() && !is_stuck { self.window } else { 0 }
     }
 }

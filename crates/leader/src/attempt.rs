@@ -48,7 +48,7 @@ pub struct SchedulerDialAttempt<'a> {
 
 impl<'a> SchedulerDialAttempt<'a> {
     pub fn new(place: &'a ServiceEndpoint, is_one_of_several: bool) -> Self {
-        let addresses = if let ServiceEndpoint::Tcp(at) = place { at.addresses() } else { Vec::new() };
+        let addresses = if let ServiceEndpoint::Tcp(at) = place { at.socket_addresses() } else { Vec::new() };
         Self {
             place,
             failure: None,
@@ -67,7 +67,7 @@ impl<'a> SchedulerDialAttempt<'a> {
         !matches!(self.state, DialAttemptState::Finished)
     }
 
-    pub fn descriptor(&self) -> Option<PollFd<'_>> {
+    pub fn poll_fd(&self) -> Option<PollFd<'_>> {
         match &self.state {
             DialAttemptState::LookingUp(_, done) => Some(PollFd::new(done.as_fd(), PollFlags::POLLIN)),
             DialAttemptState::Connecting(stream, _) => Some(PollFd::new(stream.as_fd(), PollFlags::POLLOUT)),
@@ -91,7 +91,7 @@ impl<'a> SchedulerDialAttempt<'a> {
 
     /// Advances the dialling of this address without blocking. Returns the connection once the scheduler has completed
     /// its handshake.
-    pub fn advance(
+    pub fn advance_dialling(
         &mut self,
         search: &LeaderSearch<'_>,
         tls: Option<&impl TlsSessionFactory>,
@@ -131,11 +131,11 @@ impl<'a> SchedulerDialAttempt<'a> {
             (DialAttemptState::Due(_), ServiceEndpoint::Tcp(at), _)
                 if self.addresses.is_empty() && self.is_one_of_several =>
             {
-                look_up_in_background(at.clone())?
+                resolve_host_in_background(at.clone())?
             }
             (DialAttemptState::Due(_), ServiceEndpoint::Tcp(at), _) => {
                 if self.addresses.is_empty() {
-                    self.addresses = look_up(at)?;
+                    self.addresses = resolve_host(at)?;
                 }
                 self.connect(search.timeout)?
             }
@@ -212,15 +212,15 @@ impl<'a> SchedulerDialAttempt<'a> {
     }
 }
 
-fn look_up(at: &HostPort) -> DnsLookupResult {
+fn resolve_host(at: &HostPort) -> DnsLookupResult {
     Ok((at.host.as_str(), at.port).to_socket_addrs()?.collect())
 }
 
-fn look_up_in_background(at: HostPort) -> io::Result<DialAttemptState> {
+fn resolve_host_in_background(at: HostPort) -> io::Result<DialAttemptState> {
     let ((sender, answer), (done, other_end)) = (channel(), UnixStream::pair()?);
     spawn_without_signals("look up", move || {
         // The search may have ended meanwhile.
-        let _ = sender.send(look_up(&at));
+        let _ = sender.send(resolve_host(&at));
         drop(other_end);
     })?;
     Ok(DialAttemptState::LookingUp(answer, done))

@@ -29,7 +29,7 @@ pub const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(15);
 pub const LEADER_SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long the scheduler's Unix socket, which needs no key, is tried before the TCP addresses are dialled too.
-const HEAD_START: Duration = Duration::from_millis(50);
+const UNIX_SOCKET_HEAD_START: Duration = Duration::from_millis(50);
 /// The longest wait between two checks of [`LeaderSearch::is_stopped`].
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The Unix user that dc's daemons run as in a system-wide installation.
@@ -152,10 +152,10 @@ impl<'a> LeaderSearch<'a> {
                     tls = tls.or_else(|| keys.take().map(|keys| keys()));
                 }
                 let usable = tls.as_ref().and_then(|tls| tls.as_ref().ok());
-                if let Some(conn) = attempt.advance(self, usable) {
+                if let Some(conn) = attempt.advance_dialling(self, usable) {
                     return Ok(LeaderConnection { conn, place: attempt.place.clone() });
                 }
-                let has_head_start = !attempt.is_tcp() && started.elapsed() < HEAD_START;
+                let has_head_start = !attempt.is_tcp() && started.elapsed() < UNIX_SOCKET_HEAD_START;
                 if attempt.failure.is_none() && attempt.is_busy() && (!is_several || has_head_start) {
                     break;
                 }
@@ -167,7 +167,7 @@ impl<'a> LeaderSearch<'a> {
             let is_over = match is_several {
                 true => {
                     started.elapsed() >= self.search_timeout
-                        || has_no_tls && !attempts.iter().any(may_lead_here)
+                        || has_no_tls && !attempts.iter().any(is_possible_local_leader)
                 }
                 false => !attempts.iter().any(SchedulerDialAttempt::is_busy),
             };
@@ -175,14 +175,14 @@ impl<'a> LeaderSearch<'a> {
                 return Err(to_search_error(attempts, is_several, tls.and_then(Result::err)));
             }
             let longest =
-                if is_several && started_count < attempts.len() { HEAD_START } else { STOP_POLL_INTERVAL };
+                if is_several && started_count < attempts.len() { UNIX_SOCKET_HEAD_START } else { STOP_POLL_INTERVAL };
             let waiting = attempts.iter().take(started_count);
             let timeout =
                 waiting.clone().filter_map(SchedulerDialAttempt::timeout).fold(longest, Duration::min);
             let timeout = u16::try_from(timeout.as_micros().div_ceil(1000)).unwrap_or(u16::MAX);
             // Errors such as EINTR are ignored: the next turn checks what has come.
             let _ = poll(
-                &mut waiting.filter_map(SchedulerDialAttempt::descriptor).collect::<Vec<_>>(),
+                &mut waiting.filter_map(SchedulerDialAttempt::poll_fd).collect::<Vec<_>>(),
                 PollTimeout::from(timeout),
             );
         }
@@ -190,7 +190,7 @@ impl<'a> LeaderSearch<'a> {
 }
 
 /// Whether this dial attempt is at the Unix socket of a local scheduler that may become the leader soon.
-fn may_lead_here(attempt: &SchedulerDialAttempt<'_>) -> bool {
+fn is_possible_local_leader(attempt: &SchedulerDialAttempt<'_>) -> bool {
     !attempt.is_tcp()
         && match &attempt.failure {
             Some(SchedulerDialError::Local(LocalSocketError::NotListening(path))) => path.exists(),

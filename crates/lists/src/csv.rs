@@ -56,7 +56,7 @@ pub(super) fn parse_csv(text: &[u8], options: &SubtaskListOptions) -> Result<Sub
         }
         table.add_row(line, ListRow { values: &values, args: None }).map_err(at(line))?;
     }
-    let note = decimals.check()?;
+    let note = decimals.check_ambiguous_numbers()?;
     let mut list = table.finish()?;
     list.notes.extend(note);
     Ok(list)

@@ -32,7 +32,7 @@ impl DecimalMarkTracker {
 
     /// Rejects an ambiguous number such as 40.310 in a table with decimal commas. Returns a warning if no other number
     /// shows which decimal mark the table uses.
-    pub fn check(self) -> Result<Option<String>, SubtaskListError> {
+    pub fn check_ambiguous_numbers(self) -> Result<Option<String>, SubtaskListError> {
         let Some((line, value)) = self.first_ambiguous else { return Ok(None) };
         if self.has_comma {
             return Err(SubtaskListError::InvalidLine {

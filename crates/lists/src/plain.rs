@@ -33,7 +33,7 @@ pub(super) fn parse_plain(
         {
             continue;
         }
-        if let Some(subtask) = subtask(row, options, allow_empty_fields).map_err(at)? {
+        if let Some(subtask) = parse_subtask_line(row, options, allow_empty_fields).map_err(at)? {
             table.push(line, subtask).map_err(at)?;
         }
     }
@@ -71,7 +71,7 @@ fn has_empty_tab_fields(text: &[u8]) -> bool {
 }
 
 /// Parses the subtask on a line, if there is one. With `allow_empty_fields`, two tabs enclose an empty field.
-fn subtask(
+fn parse_subtask_line(
     text: &[u8],
     options: &SubtaskListOptions,
     allow_empty_fields: bool,

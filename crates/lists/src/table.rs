@@ -6,7 +6,7 @@ use super::{
     ListLineError, SubtaskList, SubtaskListError, SubtaskListOptions, escape_for_message, parse_label,
 };
 use dc_model::Subtask;
-use dc_model::args::VARIABLE_MARK;
+use dc_model::args::VARIABLE_ENTRY_PREFIX;
 use dc_model::syntax::size;
 use std::collections::BTreeSet;
 
@@ -142,7 +142,7 @@ impl<'a> SubtaskListBuilder<'a> {
             return Err(ListLineError::NulByte { column: 1 });
         }
         let letter = |byte: &u8| if byte.is_ascii_alphanumeric() { byte.to_ascii_uppercase() } else { b'_' };
-        let mut variable = vec![VARIABLE_MARK];
+        let mut variable = vec![VARIABLE_ENTRY_PREFIX];
         variable.extend(b"DC_PARAM_");
         variable.extend(name.iter().map(letter));
         variable.push(b'=');

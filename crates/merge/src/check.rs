@@ -1,6 +1,6 @@
 //! Checks a merged grid whose kernel wrote each cell's own index: exact, cell by cell.
 
-use crate::fill::{FillValue, FillValueError, fill_bytes};
+use crate::fill::{FillValue, FillValueError, encode_fill_value};
 use crate::npy::{NpyError, NpyReader};
 use crate::{Dtype, value};
 use dc_domain::Domain;
@@ -40,7 +40,7 @@ pub struct IndexCheckReport {
 ///
 /// # Errors
 /// How many cells are wrong, and the first of them; or what is wrong with the grid as a whole.
-pub fn check_index(
+pub fn check_index_grid(
     grid: impl Read,
     domain: &Domain,
     fill: Option<&FillValue>,
@@ -51,7 +51,7 @@ pub fn check_index(
     if (grid.nx(), grid.ny()) != (nx.into(), ny.into()) {
         return Err(IndexCheckError::Shape { nx: grid.nx(), ny: grid.ny(), domain_nx: nx, domain_ny: ny });
     }
-    let fill = fill_bytes(fill, dtype)?;
+    let fill = encode_fill_value(fill, dtype)?;
     let last = i128::from(nx) * i128::from(ny) - 1;
     if !value::can_represent_all_up_to(dtype, last) {
         return Err(IndexCheckError::Type(dtype));
@@ -67,7 +67,7 @@ pub fn check_index(
         {
             let index = i128::from(y) * i128::from(nx) + i128::from(x);
             let (right, count) = if effective {
-                (value::encode_exact(dtype, index) == Some(value::padded(found)), &mut report.effective)
+                (value::encode_exact(dtype, index) == Some(value::pad_to_eight_bytes(found)), &mut report.effective)
             } else {
                 // Any NaN matches, whatever its bits.
                 let nan = nan_fill && value::to_f64(dtype, found).is_nan();

@@ -6,7 +6,7 @@ use dc_sys::files::AtomicFile;
 use std::io::{ErrorKind, Read};
 use std::path::Path;
 
-const CHUNK_BYTES: usize = 256 << 10;
+const COPY_CHUNK_BYTES: usize = 256 << 10;
 
 /// Concatenates the payloads of all subtasks' results into the file `target`, and returns its length in bytes. Their
 /// type and layout do not matter.
@@ -46,7 +46,7 @@ pub(crate) fn copy_chunks<E>(
     failed: impl Fn(std::io::Error) -> E,
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<u64, E> {
-    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut chunk = vec![0; COPY_CHUNK_BYTES];
     let mut total_bytes = 0;
     loop {
         let n = match input.read(&mut chunk) {

@@ -35,13 +35,13 @@ impl ResultContent {
     }
 
     /// Iterates over the values of one cell, yielding each value's byte offset in the cell and its variable.
-    pub(crate) fn columns(&self) -> impl Iterator<Item = (usize, &ResultVariable)> {
+    pub(crate) fn value_offsets(&self) -> impl Iterator<Item = (usize, &ResultVariable)> {
         let each = self.variables().iter().flat_map(|it| std::iter::repeat_n(it, it.values as usize));
         each.scan(0, |at, it| Some((std::mem::replace(at, *at + it.dtype.bytes()), it)))
     }
 
     /// Describes the result's variables as text. Results with the same description can be merged.
-    pub(crate) fn signature(&self) -> String {
+    pub(crate) fn variables_signature(&self) -> String {
         let one = |it: &ResultVariable| {
             let name = it.name.as_deref().filter(|_| self.variables().len() > 1).unwrap_or_default();
             format!("{name} ({} of {})", it.values, it.dtype)
@@ -58,7 +58,7 @@ impl ResultContent {
         first: &Self,
     ) -> Result<u64, MergeError> {
         let (subtask, layout) = (self.subtask_label.clone(), self.description.layout);
-        if self.signature() != first.signature() {
+        if self.variables_signature() != first.variables_signature() {
             let other = first.subtask_label.clone();
             return Err(match (self.variables(), first.variables()) {
                 ([own], [its]) if own.values != its.values => MergeError::ValuesPerCell {
@@ -75,13 +75,13 @@ impl ResultContent {
                 },
                 _ => MergeError::VariableMismatch {
                     subtask,
-                    own: self.signature(),
+                    own: self.variables_signature(),
                     first: other,
-                    its: first.signature(),
+                    its: first.variables_signature(),
                 },
             });
         }
-        let effective = domain.effective_in(block);
+        let effective = domain.effective_cells_in(block);
         let cells = if layout == Layout::Block { block.area() } else { effective };
         // A product that saturates equals no length.
         let need_bytes = cells.saturating_mul(self.description.cell_bytes());

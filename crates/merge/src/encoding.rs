@@ -1,7 +1,7 @@
 //! The file formats of a grid: numpy's array, raw values, a PGM image or NetCDF; and how each encodes values.
 
 use crate::content::ResultContent;
-use crate::fill::{FillValue, fill_bytes};
+use crate::fill::{FillValue, encode_fill_value};
 use crate::{Dtype, FillValueError, NetCdfOutput, npy, value};
 
 /// The file format of a grid.
@@ -27,8 +27,8 @@ pub struct ImageScale {
 }
 
 /// The gray value of cells without a finite value in a scaled image.
-const GRAY_NONE: u16 = 0;
-const GRAY_MAX: u16 = u16::MAX;
+const NO_VALUE_GRAY_LEVEL: u16 = 0;
+const GRAY_LEVEL_MAX: u16 = u16::MAX;
 
 /// How the values of a merged grid are encoded in its output file.
 #[derive(Clone, PartialEq, Debug)]
@@ -61,7 +61,7 @@ impl GridEncoding {
     ) -> Result<Option<Self>, FillValueError> {
         let shape = cells.iter().copied().chain((values != 1).then_some(values.into())).collect();
         let values = values as usize;
-        let fill = fill_bytes(fill, dtype)?.repeat(values);
+        let fill = encode_fill_value(fill, dtype)?.repeat(values);
         let header = match format {
             GridFormat::Npy => npy::encode(&npy::NpyArrayHeader { dtype, shape }).ok(),
             _ => Some(Vec::new()),
@@ -86,7 +86,7 @@ impl GridEncoding {
         let gray = if dtype == Dtype::U1 { Dtype::U1 } else { Dtype::U2 };
         let zero: FillValue = "0".parse()?;
         let fill = match scale {
-            Some(_) => GRAY_NONE.to_be_bytes().to_vec(),
+            Some(_) => NO_VALUE_GRAY_LEVEL.to_be_bytes().to_vec(),
             None => {
                 let mut bytes = fill.unwrap_or(&zero).encode(gray)?;
                 bytes.reverse();
@@ -94,13 +94,13 @@ impl GridEncoding {
             }
         };
         let (maxval, conversion) = match (scale, gray) {
-            (Some(scale), _) => (GRAY_MAX, ValueConversion::Scaled(scale)),
+            (Some(scale), _) => (GRAY_LEVEL_MAX, ValueConversion::Scaled(scale)),
             (None, Dtype::U1) => (u8::MAX.into(), ValueConversion::AsIs),
-            (None, _) => (GRAY_MAX, ValueConversion::Gray),
+            (None, _) => (GRAY_LEVEL_MAX, ValueConversion::Gray),
         };
         let comment = scale.map_or_else(String::new, |ImageScale { min, max }| {
             format!(
-                "# {dtype}: 1 is {min:e}, {GRAY_MAX} is {max:e}, linear between; {GRAY_NONE} is no value\n"
+                "# {dtype}: 1 is {min:e}, {GRAY_LEVEL_MAX} is {max:e}, linear between; {NO_VALUE_GRAY_LEVEL} is no value\n"
             )
         });
         let header = format!("P5\n{comment}{nx} {ny}\n{maxval}\n").into_bytes();
@@ -115,9 +115,9 @@ impl GridEncoding {
         content: &ResultContent,
         out: &mut Vec<u8>,
     ) -> Result<(), (usize, f64)> {
-        let fill = &self.fill[..self.fill.len() / content.columns().count()];
+        let fill = &self.fill[..self.fill.len() / content.value_offsets().count()];
         for (nth, cell) in cells.chunks_exact(content.description.cell_bytes() as usize).enumerate() {
-            for (value, (_, variable)) in cell.chunks_exact(self.dtype.bytes()).zip(content.columns()) {
+            for (value, (_, variable)) in cell.chunks_exact(self.dtype.bytes()).zip(content.value_offsets()) {
                 match variable.missing.as_deref() == Some(value) {
                     true => out.extend_from_slice(fill),
                     false => self.encode_values(value, out).map_err(|(_, real)| (nth, real))?,
@@ -141,7 +141,7 @@ impl GridEncoding {
             let gray = match self.conversion {
                 ValueConversion::Scaled(scale) => scale_to_gray(real, scale),
                 // No integer is rounded into the range of 16 bits: those beyond 2^53 are far away from it.
-                _ if (0.0..=f64::from(GRAY_MAX)).contains(&real) => real as u16,
+                _ if (0.0..=f64::from(GRAY_LEVEL_MAX)).contains(&real) => real as u16,
                 _ => return Err((at, real)),
             };
             out.extend_from_slice(&gray.to_be_bytes());
@@ -152,12 +152,12 @@ impl GridEncoding {
 
 fn scale_to_gray(real: f64, ImageScale { min, max }: ImageScale) -> u16 {
     if !real.is_finite() {
-        return GRAY_NONE;
+        return NO_VALUE_GRAY_LEVEL;
     }
     // Halved first: the difference of two doubles may overflow.
     let (span, above) = (max / 2.0 - min / 2.0, real / 2.0 - min / 2.0);
     let share = if span > 0.0 { (above / span).clamp(0.0, 1.0) } else { 0.0 };
-    1 + (share * f64::from(GRAY_MAX - 1)).round() as u16
+    1 + (share * f64::from(GRAY_LEVEL_MAX - 1)).round() as u16
 }
 
 #[cfg(test)]

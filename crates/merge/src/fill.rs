@@ -69,7 +69,7 @@ impl FillValue {
 ///
 /// # Errors
 /// When the value does not fit, or there is none and the dtype has no NaN.
-pub(crate) fn fill_bytes(fill: Option<&FillValue>, dtype: Dtype) -> Result<Vec<u8>, FillValueError> {
+pub(crate) fn encode_fill_value(fill: Option<&FillValue>, dtype: Dtype) -> Result<Vec<u8>, FillValueError> {
     match (fill, dtype) {
         (Some(fill), _) => fill.encode(dtype),
         (None, Dtype::F4) => Ok(f32::NAN.to_le_bytes().to_vec()),
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     fn bytes(text: &str, dtype: Dtype) -> Result<Vec<u8>, FillValueError> {
-        fill_bytes(Some(&text.parse()?), dtype)
+        encode_fill_value(Some(&text.parse()?), dtype)
     }
 
     #[test]
@@ -115,14 +115,14 @@ mod tests {
                 "{text:?}"
             );
         }
-        assert_eq!(fill_bytes(None, Dtype::U4), Err(FillValueError::Needed(Dtype::U4)));
+        assert_eq!(encode_fill_value(None, Dtype::U4), Err(FillValueError::Needed(Dtype::U4)));
         let line = FillValueError::NotANumber("\x1b[2J\n".to_owned()).to_string();
         assert!(!line.contains(|c: char| c.is_control()), "{line:?}");
     }
 
     #[test]
     fn float_fill_defaults_to_nan() {
-        assert_eq!(fill_bytes(None, Dtype::F8), Ok(f64::NAN.to_le_bytes().to_vec()));
-        assert_eq!(fill_bytes(None, Dtype::F4), Ok(f32::NAN.to_le_bytes().to_vec()));
+        assert_eq!(encode_fill_value(None, Dtype::F8), Ok(f64::NAN.to_le_bytes().to_vec()));
+        assert_eq!(encode_fill_value(None, Dtype::F4), Ok(f32::NAN.to_le_bytes().to_vec()));
     }
 }

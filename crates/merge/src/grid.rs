@@ -72,7 +72,7 @@ pub fn merge_grid_into(
     let first = ResultContent::try_new(first, &first.open_result(results)?)?;
     first.check_compatible(checked_block(&parts[0], domain)?, domain, &first)?;
     let inputs = GridInputs { domain, results, parts: &parts, first: &first };
-    let (dtype, values) = (first.variables()[0].dtype, first.columns().count() as u32);
+    let (dtype, values) = (first.variables()[0].dtype, first.value_offsets().count() as u32);
     let (mut scale, mut renamed) = (None, Vec::new());
     let (out, found) = if let GridFormat::NetCdf(netcdf) = format {
         let (mut out, mut planes) =
@@ -82,12 +82,12 @@ pub fn merge_grid_into(
         (out, found)
     } else {
         if first.variables().iter().any(|variable| variable.dtype != dtype) {
-            return Err(MergeError::SeveralTypes { variables: first.signature() });
+            return Err(MergeError::SeveralTypes { variables: first.variables_signature() });
         }
         if matches!(format, GridFormat::Pgm) && dtype.is_float() && values == 1 {
             scale = Some(inputs.value_range()?);
         }
-        let form = encoding(domain, format, (dtype, values), fill, scale)?;
+        let form = choose_grid_encoding(domain, format, (dtype, values), fill, scale)?;
         let data_bytes = domain.full_block().area().checked_mul(form.cell_bytes as u64);
         let file_bytes = data_bytes.and_then(|bytes| bytes.checked_add(form.header.len() as u64));
         let (mut out, mut encoded) =
@@ -142,7 +142,7 @@ impl GridInputs<'_> {
     fn for_each_value(&self, mut each: impl FnMut(Dtype, f64)) -> Result<(), MergeError> {
         let all = self.for_each_row(|_, content, (_, runs, bytes)| {
             let cell_bytes = content.description.cell_bytes() as usize;
-            for (at, variable) in content.columns() {
+            for (at, variable) in content.value_offsets() {
                 let cells = runs.iter().flat_map(|(_, cells)| bytes[cells.clone()].chunks_exact(cell_bytes));
                 let values = cells.map(|cell| &cell[at..at + variable.dtype.bytes()]);
                 for value in values.filter(|value| variable.missing.as_deref() != Some(value)) {
@@ -175,7 +175,7 @@ impl GridInputs<'_> {
     }
 }
 
-fn encoding(
+fn choose_grid_encoding(
     domain: &Domain,
     format: GridFormat<'_>,
     (dtype, values): (Dtype, u32),

@@ -4,7 +4,7 @@ use crate::MergeError;
 use dc_domain::Domain;
 use dc_sys::files::AtomicFile;
 
-const PIECE_BYTES: usize = 1 << 20;
+const FILL_CHUNK_BYTES: usize = 1 << 20;
 
 pub(crate) struct GridFileWriter<'a> {
     file: AtomicFile,
@@ -45,7 +45,7 @@ impl<'a> GridFileWriter<'a> {
 
     /// Appends the pattern `values` to the file repeatedly, `bytes` bytes in total.
     pub(crate) fn append_repeated(&mut self, values: &[u8], bytes: u64) -> Result<(), MergeError> {
-        let piece = values.repeat((PIECE_BYTES.min(bytes as usize) / values.len().max(1)).max(1));
+        let piece = values.repeat((FILL_CHUNK_BYTES.min(bytes as usize) / values.len().max(1)).max(1));
         let mut ends = (0..bytes).step_by(piece.len().max(1)).map(|at| (bytes - at).min(piece.len() as u64));
         ends.try_for_each(|end| self.append(&piece[..end as usize]))
     }

@@ -4,7 +4,7 @@ use super::*;
 use crate::Layout;
 use crate::npy::NpyReader;
 use crate::test_spool::TestSpool;
-use crate::{IndexCheckError, check_index};
+use crate::{IndexCheckError, check_index_grid};
 use proptest::prelude::*;
 use std::fs;
 
@@ -51,7 +51,7 @@ fn npy_grid_matches_golden_bytes() {
     ];
     let fill = "-1".parse().unwrap();
     let report =
-        merge_grid(&spool.target(), GridFormat::Npy, &domain, parts, &spool.results, Some(&fill)).unwrap();
+        merge_grid(&spool.merged_file_path(), GridFormat::Npy, &domain, parts, &spool.results, Some(&fill)).unwrap();
     assert_eq!(
         report,
         GridMergeReport {
@@ -69,7 +69,7 @@ fn npy_grid_matches_golden_bytes() {
     want.resize(127, b' ');
     want.push(b'\n');
     want.extend_from_slice(&[1, 0, 0xff, 0xff, 0xfe, 0xff, 2, 0, 3, 0, 0xff, 0xff]);
-    assert_eq!(fs::read(spool.target()).unwrap(), want);
+    assert_eq!(fs::read(spool.merged_file_path()).unwrap(), want);
     assert_eq!(spool.output_file_names(), ["merged"]);
 }
 
@@ -79,19 +79,19 @@ fn grid_error_names_subtask_and_keeps_target() {
     let blocks = [block(0, 0, 2, 2), block(3, 0, 4, 2)];
     let case = |change: fn(&TestSpool, &mut Vec<MergePart>), words: &str| {
         let spool = TestSpool::new();
-        fs::write(spool.target(), "old").unwrap();
+        fs::write(spool.merged_file_path(), "old").unwrap();
         let add = |(i, b): (u32, GridBlock)| {
             let bytes = values(&domain, b, Layout::Effective, |x, y| f64::from(index(4, x, y)));
             spool.add_result(i, Some(b), EFFECTIVE, &bytes)
         };
         let mut parts = (0..).zip(blocks).map(add).collect();
         change(&spool, &mut parts);
-        let error = merge_grid(&spool.target(), GridFormat::Npy, &domain, parts, &spool.results, None)
+        let error = merge_grid(&spool.merged_file_path(), GridFormat::Npy, &domain, parts, &spool.results, None)
             .unwrap_err()
             .to_string();
         assert!(error.contains(words), "{error:?} for {words:?}");
         assert!(!error.contains(char::is_control), "{error:?}");
-        assert_eq!(fs::read(spool.target()).unwrap(), b"old");
+        assert_eq!(fs::read(spool.merged_file_path()).unwrap(), b"old");
         assert_eq!(spool.output_file_names(), ["merged"], "{words}");
     };
     case(|_, parts| parts[1].committed = None, "subtask 1 left no result");
@@ -110,8 +110,8 @@ fn grid_error_names_subtask_and_keeps_target() {
         },
         "subtask 0 has 24 bytes where its block needs 32 (4 values of f8, layout block)",
     );
-    case(|spool, _| spool.damage(0), "the result of subtask 0 cannot be used");
-    case(|spool, _| spool.damage(1), "the result of subtask 1 cannot be used");
+    case(|spool, _| spool.damage_result(0), "the result of subtask 0 cannot be used");
+    case(|spool, _| spool.damage_result(1), "the result of subtask 1 cannot be used");
     case(
         |spool, parts| {
             parts[0] = spool.add_result(0, parts[0].block, (Dtype::U1, Layout::Bytes, 1), &[0; 24])
@@ -159,15 +159,15 @@ fn values_of_one_cell_are_contiguous() {
     let values = [1, 0, 11, 0, 255, 255, 255, 255, 4, 0, 14, 0, 2, 0, 12, 0, 3, 0, 13, 0, 255, 255, 255, 255];
     let spool = TestSpool::new();
     let report =
-        merge_grid(&spool.target(), GridFormat::Raw, &domain, parts(&spool), &spool.results, Some(&fill));
+        merge_grid(&spool.merged_file_path(), GridFormat::Raw, &domain, parts(&spool), &spool.results, Some(&fill));
     assert_eq!(report.unwrap().values_per_cell, 2);
-    assert_eq!(fs::read(spool.target()).unwrap(), values);
-    merge_grid(&spool.target(), GridFormat::Npy, &domain, parts(&spool), &spool.results, Some(&fill))
+    assert_eq!(fs::read(spool.merged_file_path()).unwrap(), values);
+    merge_grid(&spool.merged_file_path(), GridFormat::Npy, &domain, parts(&spool), &spool.results, Some(&fill))
         .unwrap();
-    let npy = fs::read(spool.target()).unwrap();
+    let npy = fs::read(spool.merged_file_path()).unwrap();
     assert!(npy[10..].starts_with(b"{'descr': '<i2', 'fortran_order': False, 'shape': (2, 3, 2), }"));
     assert_eq!(npy[128..], values);
-    let error = merge_grid(&spool.target(), GridFormat::Pgm, &domain, parts(&spool), &spool.results, None)
+    let error = merge_grid(&spool.merged_file_path(), GridFormat::Pgm, &domain, parts(&spool), &spool.results, None)
         .unwrap_err();
     assert!(error.to_string().starts_with("the results have 2 values per cell, an image takes 1"), "{error}");
 }
@@ -178,27 +178,27 @@ fn pgm_keeps_integers_and_scales_floats() {
     let put = |spool: &TestSpool, dtype, bytes: &[u8], fill: Option<&str>| {
         let part = spool.add_result(0, Some(domain.full_block()), (dtype, Layout::Effective, 1), bytes);
         let fill = fill.map(|text| text.parse().unwrap());
-        merge_grid(&spool.target(), GridFormat::Pgm, &domain, [part], &spool.results, fill.as_ref())
+        merge_grid(&spool.merged_file_path(), GridFormat::Pgm, &domain, [part], &spool.results, fill.as_ref())
     };
     let spool = TestSpool::new();
     put(&spool, Dtype::U1, &[7, 255], None).unwrap();
-    assert_eq!(fs::read(spool.target()).unwrap(), b"P5\n3 1\n255\n\x07\x00\xff");
+    assert_eq!(fs::read(spool.merged_file_path()).unwrap(), b"P5\n3 1\n255\n\x07\x00\xff");
     put(&spool, Dtype::I8, &[1, 2, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0], Some("65535")).unwrap();
-    assert_eq!(fs::read(spool.target()).unwrap(), b"P5\n3 1\n65535\n\x02\x01\xff\xff\x00\x03");
+    assert_eq!(fs::read(spool.merged_file_path()).unwrap(), b"P5\n3 1\n65535\n\x02\x01\xff\xff\x00\x03");
     let floats: Vec<u8> = [-4.0f32, 4.0].iter().flat_map(|v| v.to_le_bytes()).collect();
     let report = put(&spool, Dtype::F4, &floats, None).unwrap();
     assert_eq!(report.scale, Some(ImageScale { min: -4.0, max: 4.0 }));
-    let image = fs::read(spool.target()).unwrap();
+    let image = fs::read(spool.merged_file_path()).unwrap();
     assert!(
         image.starts_with(b"P5\n# f4: 1 is -4e0, 65535 is 4e0, linear between; 0 is no value\n3 1\n65535\n")
     );
     assert!(image.ends_with(&[0, 1, 0, 0, 0xff, 0xff]));
     let as_domain = Domain::read(&image).unwrap();
     assert_eq!((as_domain.effective_cells(), as_domain.weight(2, 0)), (2, 65_535), "it can be read as one");
-    let before = fs::read(spool.target()).unwrap();
+    let before = fs::read(spool.merged_file_path()).unwrap();
     let error = put(&spool, Dtype::I2, &[0, 0, 0xff, 0xff], None).unwrap_err().to_string();
     assert!(error.starts_with("the result of subtask 0 is -1 in cell 2, 0; an image holds"), "{error}");
-    assert_eq!(fs::read(spool.target()).unwrap(), before);
+    assert_eq!(fs::read(spool.merged_file_path()).unwrap(), before);
 }
 
 #[test]
@@ -208,16 +208,16 @@ fn index_check_detects_any_wrong_cell() {
     let whole = domain.full_block();
     let payload = values(&domain, whole, Layout::Block, |x, y| f64::from(index(4, x, y)));
     let part = spool.add_result(0, Some(whole), (Dtype::F8, Layout::Block, 1), &payload);
-    merge_grid(&spool.target(), GridFormat::Npy, &domain, [part], &spool.results, None).unwrap();
-    let bytes = fs::read(spool.target()).unwrap();
-    let report = check_index(&bytes[..], &domain, None).unwrap();
+    merge_grid(&spool.merged_file_path(), GridFormat::Npy, &domain, [part], &spool.results, None).unwrap();
+    let bytes = fs::read(spool.merged_file_path()).unwrap();
+    let report = check_index_grid(&bytes[..], &domain, None).unwrap();
     assert_eq!((report.effective, report.filled), (9, 3));
     for cell in 0..12 {
         for bit in [0, 62] {
             let mut wrong = bytes.clone();
             wrong[128 + cell * 8 + bit / 8] ^= 1 << (bit % 8);
             let nan = f64::from_le_bytes(wrong[128 + cell * 8..][..8].try_into().unwrap()).is_nan();
-            match check_index(&wrong[..], &domain, None) {
+            match check_index_grid(&wrong[..], &domain, None) {
                 Ok(_) => assert!(nan && !domain.is_effective(cell as u32 % 4, cell as u32 / 4)),
                 Err(IndexCheckError::Wrong { count: 1, x, y, .. }) => assert_eq!(index(4, x, y), cell as u32),
                 Err(other) => panic!("{other}"),
@@ -226,16 +226,16 @@ fn index_check_detects_any_wrong_cell() {
     }
     let fill = "-1".parse().unwrap();
     assert!(matches!(
-        check_index(&bytes[..], &domain, Some(&fill)),
+        check_index_grid(&bytes[..], &domain, Some(&fill)),
         Err(IndexCheckError::Wrong { count: 3, .. })
     ));
-    assert!(matches!(check_index(&bytes[..bytes.len() - 1], &domain, None), Err(IndexCheckError::Npy(_))));
+    assert!(matches!(check_index_grid(&bytes[..bytes.len() - 1], &domain, None), Err(IndexCheckError::Npy(_))));
     assert!(matches!(
-        check_index(&[&bytes[..], &[0]].concat()[..], &domain, None),
+        check_index_grid(&[&bytes[..], &[0]].concat()[..], &domain, None),
         Err(IndexCheckError::Npy(_))
     ));
     let other = Domain::from_mask(3, 4, |_, _| true).unwrap();
-    assert!(matches!(check_index(&bytes[..], &other, None), Err(IndexCheckError::Shape { .. })));
+    assert!(matches!(check_index_grid(&bytes[..], &other, None), Err(IndexCheckError::Shape { .. })));
 }
 
 /// A random mask, and a partition of its grid into blocks by random cuts; blocks without effective cells are dropped.
@@ -266,7 +266,7 @@ fn masks_and_blocks() -> impl Strategy<Value = (Domain, Vec<GridBlock>)> {
                 blocks.extend([GridBlock { y1: cut, ..b }, GridBlock { y0: cut, ..b }]);
             }
         }
-        blocks.retain(|b| domain.effective_in(*b) > 0);
+        blocks.retain(|b| domain.effective_cells_in(*b) > 0);
         (domain, blocks)
     })
 }
@@ -285,14 +285,14 @@ proptest! {
         let report = merge_grid_into(spool.new_target_file(), GridFormat::Npy, &domain, parts, &spool.results, None, true).unwrap();
         prop_assert_eq!(report.effective, domain.effective_cells());
 
-        let read = NpyReader::try_new(fs::File::open(spool.target()).unwrap()).unwrap();
+        let read = NpyReader::try_new(fs::File::open(spool.merged_file_path()).unwrap()).unwrap();
         prop_assert_eq!((read.nx(), read.ny(), read.dtype()), (nx.into(), domain.ny().into(), Dtype::F8));
         let found: Vec<u64> = read.read_all().unwrap().iter().map(|v| v.to_bits()).collect();
         let want: Vec<u64> = (0..domain.ny()).flat_map(|y| (0..nx).map(move |x| (x, y)))
             .map(|(x, y)| if domain.is_effective(x, y) { f64::from(index(nx, x, y)) } else { LAND }.to_bits())
             .collect();
         prop_assert_eq!(found, want);
-        let checked = check_index(fs::File::open(spool.target()).unwrap(), &domain, None).unwrap();
+        let checked = check_index_grid(fs::File::open(spool.merged_file_path()).unwrap(), &domain, None).unwrap();
         prop_assert_eq!(checked.effective, domain.effective_cells());
     }
 }

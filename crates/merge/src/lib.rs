@@ -24,15 +24,15 @@ mod walk;
 
 pub use dc_spool::result::{Dtype, Layout};
 
-pub use check::{IndexCheckError, IndexCheckReport, check_index};
+pub use check::{IndexCheckError, IndexCheckReport, check_index_grid};
 pub use concat::{concat, concat_into};
 pub use encoding::{GridFormat, ImageScale};
 pub use error::MergeError;
 pub use fill::{FillValue, FillValueError};
 pub use grid::{GridMergeReport, merge_grid, merge_grid_into, merge_partial_grid};
-pub use listing::{LISTING_HEADER, ResultListing, ResultStreamError, list_results, stream_results};
+pub use listing::{RESULT_LISTING_HEADER, ResultListing, ResultStreamError, list_results, stream_results};
 pub use netcdf::NetCdfOutput;
 pub use part::MergePart;
 pub use reduce::{ReductionOp, ReductionReport, reduce};
-pub use table::{SubtaskTableRow, TableSheet, stream_table, table};
+pub use table::{SubtaskTableRow, TableMergeInput, stream_table, table};
 pub use unusable::unusable_results;

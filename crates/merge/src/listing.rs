@@ -10,7 +10,7 @@ use std::fmt::Write as _;
 use std::io;
 
 /// The header line of the listing of a job's results: the column names, separated by tabs.
-pub const LISTING_HEADER: &str =
+pub const RESULT_LISTING_HEADER: &str =
     "subtask\tname\tfile\toffset\tbytes\tdtype\tlayout\tvalues_per_cell\tcount\tblock";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -29,7 +29,7 @@ pub struct ResultListing {
 /// # Errors
 /// The first result that is missing, damaged or not the one that was committed.
 pub fn list_results(parts: &[MergePart], results: &ResultStore) -> Result<ResultListing, MergeError> {
-    let mut all = ResultListing { text: format!("{LISTING_HEADER}\n"), results: 0, bytes: 0 };
+    let mut all = ResultListing { text: format!("{RESULT_LISTING_HEADER}\n"), results: 0, bytes: 0 };
     for part in parts {
         let reader = part.open_result(results)?;
         reader.verify().map_err(|e| part.read_error(io::Error::other(e)))?;
@@ -109,7 +109,7 @@ mod tests {
         let listing = list_results(&parts, &spool.results).unwrap();
         assert_eq!((listing.results, listing.bytes), (2, 19));
         let lines: Vec<Vec<&str>> = listing.text.lines().map(|line| line.split('\t').collect()).collect();
-        assert_eq!(lines[0].join("\t"), LISTING_HEADER);
+        assert_eq!(lines[0].join("\t"), RESULT_LISTING_HEADER);
         assert_eq!(lines[1][..2], ["3", "-"]);
         assert_eq!(lines[1][4..], ["16", "i2", "block", "2", "8", "0 1 2 3"]);
         assert_eq!(lines[2][1], "north");
@@ -126,7 +126,7 @@ mod tests {
     fn damaged_result_fails_listing_and_stream() {
         let spool = TestSpool::new();
         let parts = two_results(&spool);
-        spool.damage(7);
+        spool.damage_result(7);
         let error = list_results(&parts, &spool.results).unwrap_err().to_string();
         assert!(error.contains("subtask 7 (north) cannot be used"), "{error}");
         let mut out = Vec::new();

@@ -2,7 +2,7 @@
 //! last, and types are those of CDF-1 where these hold every value: GDAL reads nothing else.
 
 use crate::content::ResultContent;
-use crate::fill::{FillValue, fill_bytes};
+use crate::fill::{FillValue, encode_fill_value};
 use crate::grid_file::GridFileWriter;
 use crate::walk::CellRun;
 use crate::{Dtype, MergeError, value};
@@ -13,7 +13,7 @@ use dc_sys::files::AtomicFile;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-const PIECE_BYTES: u64 = 1 << 20;
+const COPY_CHUNK_BYTES: u64 = 1 << 20;
 /// The name of a NetCDF output variable that neither the user nor the kernel names.
 const DEFAULT_VARIABLE_NAME: &str = "result";
 /// The name of the NetCDF axis along a cell's several values, if the kernel names none.
@@ -61,7 +61,7 @@ impl NetCdfOutput {
 
     /// Parses the user's variable names, `NAME[UNITS],NAME[UNITS]…`, in which units may be left out.
     #[must_use]
-    pub fn names(mut text: &str) -> Option<Vec<NameAndUnits>> {
+    pub fn parse_variable_names(mut text: &str) -> Option<Vec<NameAndUnits>> {
         let mut names: Vec<NameAndUnits> = Vec::new();
         loop {
             let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
@@ -85,7 +85,7 @@ impl NetCdfOutput {
 
     /// Returns the result's variables, renamed as the user asked. If several names are given for a single variable, its
     /// values are divided among them.
-    fn variables(&self, content: &ResultContent) -> Result<Vec<ResultVariable>, MergeError> {
+    fn named_variables(&self, content: &ResultContent) -> Result<Vec<ResultVariable>, MergeError> {
         let count = self.names.len();
         let mut all = match content.variables() {
             all if count == 0 || count == all.len() => all.to_vec(),
@@ -96,7 +96,7 @@ impl NetCdfOutput {
                     count
                 ]
             }
-            _ => return Err(MergeError::Names { count, variables: content.signature() }),
+            _ => return Err(MergeError::Names { count, variables: content.variables_signature() }),
         };
         for (variable, (name, units)) in all.iter_mut().zip(&self.names) {
             variable.name = Some(name.clone());
@@ -121,7 +121,7 @@ impl NetCdfOutput {
             .map(|it| frame.add_axis(&it.name, it.length.into(), &it.values, it.attributes.clone()))
             .collect();
         let mut unnamed = BTreeMap::new();
-        for variable in self.variables(content)? {
+        for variable in self.named_variables(content)? {
             let own =
                 match variable.values {
                     values if values > 1 && variable.axes.is_empty() => {
@@ -131,10 +131,10 @@ impl NetCdfOutput {
                     }
                     _ => variable.axes.iter().map(|axis| axes[*axis]).collect(),
                 };
-            let stored = stored_type(variable.dtype, are_exact);
+            let stored = netcdf_storage_type(variable.dtype, are_exact);
             let default =
-                stored.netcdf_type().default_fill().map(|fill| fill.to_string().parse()).transpose()?;
-            let mut fill = fill_bytes(fill.or(default.as_ref()), stored)?;
+                stored.netcdf_type().default_fill_value().map(|fill| fill.to_string().parse()).transpose()?;
+            let mut fill = encode_fill_value(fill.or(default.as_ref()), stored)?;
             fill.reverse();
             let name = variable.name.as_deref().unwrap_or(DEFAULT_VARIABLE_NAME);
             let field = netcdf::NetCdfVariable::new(name, stored.netcdf_type(), own, variable.attributes);
@@ -150,7 +150,7 @@ impl NetCdfOutput {
             Some(file_bytes),
             content.description.cell_bytes() as usize,
         )?;
-        self.write(&frame, &mut out)?;
+        self.write_header_and_variables(&frame, &mut out)?;
         let mut planes = Vec::new();
         for (nth, values, stored, fill) in fields {
             let (begin, bytes) =
@@ -165,7 +165,7 @@ impl NetCdfOutput {
     }
 
     /// Appends the header, and the values of all variables, each padded to 4 bytes.
-    fn write(&self, frame: &NetCdfOutputLayout, out: &mut GridFileWriter<'_>) -> Result<(), MergeError> {
+    fn write_header_and_variables(&self, frame: &NetCdfOutputLayout, out: &mut GridFileWriter<'_>) -> Result<(), MergeError> {
         out.append(&frame.header.encode())?;
         for (variable, source) in frame.header.variables.iter().zip(&frame.sources) {
             let bytes = frame.header.value_bytes(variable);
@@ -197,8 +197,8 @@ impl NetCdfOutput {
         out: &mut GridFileWriter<'_>,
     ) -> Result<(), MergeError> {
         let mut source = self.source.borrow_mut();
-        for at in (0..bytes).step_by(PIECE_BYTES as usize) {
-            let mut piece = vec![0; (bytes - at).min(PIECE_BYTES) as usize];
+        for at in (0..bytes).step_by(COPY_CHUNK_BYTES as usize) {
+            let mut piece = vec![0; (bytes - at).min(COPY_CHUNK_BYTES) as usize];
             let read = source.iter_mut().try_for_each(|it| it.read_at(begin.saturating_add(at), &mut piece));
             read.map_err(MergeError::Coordinates)?;
             if let Some(kind) = converted {
@@ -223,7 +223,7 @@ impl NetCdfPlaneWriter {
     ) -> Result<(), MergeError> {
         let Some(first) = runs.first().map(|(run, _)| run.start) else { return Ok(()) };
         let (row, cell_bytes) = (&mut self.row, content.description.cell_bytes() as usize);
-        for (plane, (at, variable)) in self.planes.iter().zip(content.columns()) {
+        for (plane, (at, variable)) in self.planes.iter().zip(content.value_offsets()) {
             let (dtype, mut x) = (variable.dtype, first);
             row.clear();
             for (run, cells) in runs {
@@ -251,7 +251,7 @@ impl NetCdfPlaneWriter {
 }
 
 /// The type in which values of `dtype` are stored in the file.
-fn stored_type(dtype: Dtype, are_exact: bool) -> Dtype {
+fn netcdf_storage_type(dtype: Dtype, are_exact: bool) -> Dtype {
     match dtype {
         Dtype::U1 => Dtype::I2,
         Dtype::U2 => Dtype::I4,

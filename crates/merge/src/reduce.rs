@@ -15,8 +15,8 @@ use std::path::Path;
 
 /// The most array elements that a reduction combines at a time, each in 16 bytes. Larger arrays are read in several
 /// passes.
-const BLOCK_VALUES: u64 = 8 << 20;
-const READ_BYTES: usize = 256 << 10;
+const ELEMENTS_PER_PASS_MAX: u64 = 8 << 20;
+const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// How the elements of results are combined.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -61,7 +61,7 @@ pub fn reduce(
     parts: &[MergePart],
     results: &ResultStore,
 ) -> Result<ReductionReport, MergeError> {
-    reduce_into(AtomicFile::for_target(target)?, how, is_raw, parts, results, BLOCK_VALUES)
+    reduce_into(AtomicFile::for_target(target)?, how, is_raw, parts, results, ELEMENTS_PER_PASS_MAX)
 }
 
 /// Like [`reduce`], into a file that the caller has created, with at most `block_values` elements at a time.
@@ -121,7 +121,7 @@ fn add_first_block(
     checksums: &mut VecDeque<u32>,
 ) -> Result<(), MergeError> {
     let unusable = |error| part.read_error(error);
-    let mut payload = BufReader::with_capacity(READ_BYTES, reader.payload());
+    let mut payload = BufReader::with_capacity(READ_BUFFER_BYTES, reader.payload());
     let data_at = ResultArray::from_result(part, reader)?.data_offset;
     io::copy(&mut payload.by_ref().take(data_at), &mut io::sink()).map_err(unusable)?;
     fold.add(part, &mut payload)?;

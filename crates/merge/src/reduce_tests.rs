@@ -23,8 +23,8 @@ fn reduce_raw(
     let spool = TestSpool::new();
     let parts: Vec<MergePart> =
         (0..).zip(payloads).map(|(i, bytes)| spool.add_result(i, None, kind, bytes)).collect();
-    let report = reduce(&spool.target(), how, true, &parts, &spool.results).map_err(|e| e.to_string())?;
-    Ok((report.dtype, fs::read(spool.target()).unwrap()))
+    let report = reduce(&spool.merged_file_path(), how, true, &parts, &spool.results).map_err(|e| e.to_string())?;
+    Ok((report.dtype, fs::read(spool.merged_file_path()).unwrap()))
 }
 
 fn reduce_floats(how: ReductionOp, arrays: &[&[f64]]) -> Vec<f64> {
@@ -94,13 +94,13 @@ fn numpy_files_keep_their_shape() {
     let parts = [[1.0, 2.0, 3.0, 4.0], [0.5; 4]].map(|values| file(&values));
     let parts: Vec<MergePart> =
         (0..).zip(parts).map(|(i, bytes)| spool.add_result(i, None, BYTES, &bytes)).collect();
-    let report = reduce(&spool.target(), ReductionOp::Sum, false, &parts, &spool.results).unwrap();
+    let report = reduce(&spool.merged_file_path(), ReductionOp::Sum, false, &parts, &spool.results).unwrap();
     assert_eq!(report, ReductionReport { dtype: Dtype::F8, shape: vec![2, 1, 2] });
-    assert_eq!(fs::read(spool.target()).unwrap(), file(&[1.5, 2.5, 3.5, 4.5]));
+    assert_eq!(fs::read(spool.merged_file_path()).unwrap(), file(&[1.5, 2.5, 3.5, 4.5]));
     assert_eq!(spool.output_file_names(), ["merged"]);
     // Several values per cell form an extra axis.
     let typed = spool.add_result(0, None, (Dtype::F8, Layout::Effective, 2), &f8(&[1.0; 6]));
-    let report = reduce(&spool.target(), ReductionOp::Sum, false, &[typed], &spool.results).unwrap();
+    let report = reduce(&spool.merged_file_path(), ReductionOp::Sum, false, &[typed], &spool.results).unwrap();
     assert_eq!(report.shape, [3, 2]);
 }
 
@@ -108,15 +108,15 @@ fn numpy_files_keep_their_shape() {
 fn reduce_error_names_subtask_and_keeps_target() {
     let case = |kind, payload: &[u8], words: &str| {
         let spool = TestSpool::new();
-        fs::write(spool.target(), "old").unwrap();
+        fs::write(spool.merged_file_path(), "old").unwrap();
         let parts = [spool.add_result(0, None, F8, &[0; 24]), spool.add_result(7, None, kind, payload)];
         if words.contains("cannot be used") {
-            spool.damage(7);
+            spool.damage_result(7);
         }
-        let merged = reduce(&spool.target(), ReductionOp::Sum, false, &parts, &spool.results);
+        let merged = reduce(&spool.merged_file_path(), ReductionOp::Sum, false, &parts, &spool.results);
         let error = merged.unwrap_err().to_string();
         assert!(error.contains("subtask 7") && error.contains(words), "{error:?} for {words:?}");
-        assert_eq!(fs::read(spool.target()).unwrap(), b"old");
+        assert_eq!(fs::read(spool.merged_file_path()).unwrap(), b"old");
         assert_eq!(spool.output_file_names(), ["merged"]);
     };
     case(F8, &[0; 16], "is f8 of shape (2,), that of subtask 0 is f8 of shape (3,)");
@@ -157,8 +157,8 @@ proptest! {
         let parts: Vec<MergePart> = (0..).zip(&arrays).map(|(i, values)| spool.add_result(i, None, F8, &f8(values))).collect();
         let merge = |block| {
             reduce_into(spool.new_target_file(), ALL[how], false, &parts, &spool.results, block).unwrap();
-            fs::read(spool.target()).unwrap()
+            fs::read(spool.merged_file_path()).unwrap()
         };
-        prop_assert_eq!(merge(block), merge(BLOCK_VALUES));
+        prop_assert_eq!(merge(block), merge(ELEMENTS_PER_PASS_MAX));
     }
 }

@@ -3,7 +3,7 @@
 mod cell;
 
 use crate::{MergeError, MergePart, ResultStreamError};
-use cell::{append_csv_row, escape_formula, result_fields, text};
+use cell::{append_csv_row, escape_formula, result_fields, read_result_as_text};
 use dc_model::SubtaskArgs;
 use dc_spool::result::ResultStore;
 use dc_sys::files::AtomicFile;
@@ -15,11 +15,11 @@ use std::path::Path;
 /// The maximum number of table columns that the results may name; even an empty cell takes a byte in every row.
 const RESULT_COLUMNS_MAX: usize = 1000;
 /// The table's rows are buffered, and written in chunks of at least this length.
-const PIECE_BYTES: usize = 256 << 10;
+const WRITE_CHUNK_BYTES: usize = 256 << 10;
 
 /// The input of a table merge: the names of the parameter columns, and a row for each subtask.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct TableSheet {
+pub struct TableMergeInput {
     /// Names of the columns before the results.
     pub columns: Vec<Vec<u8>>,
     pub rows: Vec<SubtaskTableRow>,
@@ -42,7 +42,7 @@ pub struct SubtaskTableRow {
 /// When a result is missing, not what was committed, or no text, or writing fails; the target is then unchanged.
 pub fn table(
     target: &Path,
-    sheet: &TableSheet,
+    sheet: &TableMergeInput,
     separator: u8,
     is_whole: bool,
     results: &ResultStore,
@@ -56,7 +56,7 @@ pub fn table(
 /// Like [`table`], but writes to a stream, after every result is verified.
 pub fn stream_table(
     out: &mut dyn Write,
-    sheet: &TableSheet,
+    sheet: &TableMergeInput,
     separator: u8,
     is_whole: bool,
     results: &ResultStore,
@@ -71,7 +71,7 @@ fn write_table_into(mut file: AtomicFile, table: &ResultTableWriter<'_>) -> Resu
 }
 
 struct ResultTableWriter<'a> {
-    sheet: &'a TableSheet,
+    sheet: &'a TableMergeInput,
     separator: u8,
     is_whole: bool,
     results: &'a ResultStore,
@@ -112,7 +112,7 @@ impl ResultTableWriter<'_> {
         if row.failed.is_some() || (row.part.committed.is_none() && !self.is_whole) {
             return Ok(None);
         }
-        text(&row.part, &row.part.open_result(self.results)?).map(Some)
+        read_result_as_text(&row.part, &row.part.open_result(self.results)?).map(Some)
     }
 
     /// Writes the header and all rows.
@@ -121,9 +121,9 @@ impl ResultTableWriter<'_> {
         columns: &ResultColumns,
         mut take: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let mut piece = Vec::with_capacity(PIECE_BYTES);
+        let mut piece = Vec::with_capacity(WRITE_CHUNK_BYTES);
         let names = self.sheet.columns.iter().chain(&columns.names).map(Vec::as_slice);
-        let names = make_unique(names.chain([&b"status"[..]]));
+        let names = make_column_names_unique(names.chain([&b"status"[..]]));
         append_csv_row(&mut piece, self.separator, names.iter().map(Vec::as_slice));
         for row in &self.sheet.rows {
             let text = self.result_text(row)?;
@@ -145,7 +145,7 @@ impl ResultTableWriter<'_> {
                 self.separator,
                 row.values.iter().chain(cells).chain([status.as_bytes()]),
             );
-            if piece.len() >= PIECE_BYTES {
+            if piece.len() >= WRITE_CHUNK_BYTES {
                 take(&piece)?;
                 piece.clear();
             }
@@ -155,7 +155,7 @@ impl ResultTableWriter<'_> {
 }
 
 /// Makes column names unique: a name that is already taken gets a number, from `_2` on.
-fn make_unique<'a>(names: impl Iterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
+fn make_column_names_unique<'a>(names: impl Iterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
     let mut taken = HashSet::new();
     let mut all = Vec::new();
     for name in names {

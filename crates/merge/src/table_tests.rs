@@ -9,22 +9,22 @@ use std::fs;
 const TEXT: (Dtype, Layout, u32) = (Dtype::U1, Layout::Bytes, 1);
 
 /// A sheet with one column, `eta`, and a row for each part.
-fn sheet(rows: impl IntoIterator<Item = (&'static str, MergePart)>) -> TableSheet {
+fn sheet(rows: impl IntoIterator<Item = (&'static str, MergePart)>) -> TableMergeInput {
     let row = |(value, part): (&str, MergePart)| SubtaskTableRow {
         part,
         values: [value].into_iter().collect(),
         failed: None,
     };
-    TableSheet { columns: vec![b"eta".to_vec()], rows: rows.into_iter().map(row).collect() }
+    TableMergeInput { columns: vec![b"eta".to_vec()], rows: rows.into_iter().map(row).collect() }
 }
 
 /// The merged file for these results.
 fn merged_csv(texts: &[&str]) -> String {
     let spool = TestSpool::new();
     let parts = (0..).zip(texts).map(|(i, text)| ("1", spool.add_result(i, None, TEXT, text.as_bytes())));
-    table(&spool.target(), &sheet(parts), b',', true, &spool.results).unwrap();
+    table(&spool.merged_file_path(), &sheet(parts), b',', true, &spool.results).unwrap();
     assert_eq!(spool.output_file_names(), ["merged"]);
-    fs::read_to_string(spool.target()).unwrap()
+    fs::read_to_string(spool.merged_file_path()).unwrap()
 }
 
 #[test]
@@ -60,8 +60,8 @@ fn typed_results_are_written_as_numbers() {
         ("b", spool.add_result(1, None, (Dtype::U8, Layout::Effective, 1), &[0xff; 8])),
         ("c", spool.add_result(2, None, (Dtype::I1, Layout::Block, 1), &[0xff])),
     ];
-    table(&spool.target(), &sheet(parts), b'\t', true, &spool.results).unwrap();
-    let text = fs::read_to_string(spool.target()).unwrap();
+    table(&spool.merged_file_path(), &sheet(parts), b'\t', true, &spool.results).unwrap();
+    let text = fs::read_to_string(spool.merged_file_path()).unwrap();
     assert_eq!(text, "eta\tresult\tstatus\na\t0.1 1e30\tdone\nb\t18446744073709551615\tdone\nc\t-1\tdone\n");
 }
 
@@ -71,29 +71,29 @@ fn failed_subtasks_have_a_row_too() {
     let mut sheet = sheet((0..3).map(|i| ("1", spool.add_result(i, None, TEXT, b"5"))));
     sheet.rows[1].failed = Some("exit status 3".into());
     sheet.rows[2].part.committed = None;
-    table(&spool.target(), &sheet, b',', false, &spool.results).unwrap();
-    let text = fs::read_to_string(spool.target()).unwrap();
+    table(&spool.merged_file_path(), &sheet, b',', false, &spool.results).unwrap();
+    let text = fs::read_to_string(spool.merged_file_path()).unwrap();
     assert_eq!(text, "eta,result,status\n1,5,done\n1,,exit status 3\n1,,no result\n");
-    let error = table(&spool.target(), &sheet, b',', true, &spool.results).unwrap_err().to_string();
+    let error = table(&spool.merged_file_path(), &sheet, b',', true, &spool.results).unwrap_err().to_string();
     assert!(error.starts_with("subtask 2 left no result"), "{error}");
 }
 
 #[test]
 fn table_error_names_subtask_and_keeps_target() {
-    let case = |change: fn(&TestSpool, &mut TableSheet), words: &str| {
+    let case = |change: fn(&TestSpool, &mut TableMergeInput), words: &str| {
         let spool = TestSpool::new();
-        fs::write(spool.target(), "old").unwrap();
+        fs::write(spool.merged_file_path(), "old").unwrap();
         let mut sheet = sheet((0..3).map(|i| ("1", spool.add_result(i, None, TEXT, b"x=5"))));
         change(&spool, &mut sheet);
-        let error = table(&spool.target(), &sheet, b',', true, &spool.results).unwrap_err().to_string();
+        let error = table(&spool.merged_file_path(), &sheet, b',', true, &spool.results).unwrap_err().to_string();
         assert!(error.contains("subtask 2") && error.contains(words), "{error:?} for {words:?}");
-        assert_eq!(fs::read(spool.target()).unwrap(), b"old");
+        assert_eq!(fs::read(spool.merged_file_path()).unwrap(), b"old");
         assert_eq!(spool.output_file_names(), ["merged"]);
         let mut out = Vec::new();
         assert!(stream_table(&mut out, &sheet, b',', true, &spool.results).is_err());
         assert_eq!(out, b"", "found before anything is written");
     };
-    case(|spool, _| spool.damage(2), "cannot be used");
+    case(|spool, _| spool.damage_result(2), "cannot be used");
     case(|spool, sheet| sheet.rows[2].part = spool.add_result(2, None, TEXT, b"a\0b"), "not text");
     case(
         |spool, sheet| sheet.rows[2].part = spool.add_result(2, None, TEXT, &[b'x'; (1 << 20) + 1]),
@@ -139,7 +139,7 @@ proptest! {
             values: [value].into_iter().collect(),
             failed: None,
         };
-        let sheet = TableSheet { columns: vec![b"#eta".to_vec()], rows: (0..).zip(&rows).map(row).collect() };
+        let sheet = TableMergeInput { columns: vec![b"#eta".to_vec()], rows: (0..).zip(&rows).map(row).collect() };
         let separator = if tabs { b'\t' } else { b',' };
         let mut out = Vec::new();
         stream_table(&mut out, &sheet, separator, true, &spool.results).unwrap();

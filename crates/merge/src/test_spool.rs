@@ -24,7 +24,7 @@ impl DiskIo for NoSyncDisk {
     }
 }
 
-pub(crate) const ATTEMPT: Attempt = Attempt(2);
+pub(crate) const RESULT_ATTEMPT: Attempt = Attempt(2);
 
 /// A spool and, beside it, a directory for the merged file.
 #[derive(Debug)]
@@ -54,11 +54,11 @@ impl TestSpool {
         payload: &[u8],
     ) -> MergePart {
         let subtask = SubtaskId(subtask);
-        let mut writer = self.results.writer(subtask, ATTEMPT, dtype, layout, values_per_cell).unwrap();
+        let mut writer = self.results.writer(subtask, RESULT_ATTEMPT, dtype, layout, values_per_cell).unwrap();
         writer.append(payload).unwrap();
         writer.finish().unwrap();
-        let meta = self.results.meta(subtask, ATTEMPT).unwrap().unwrap();
-        MergePart { subtask, name: None, block, committed: Some((ATTEMPT, meta)) }
+        let meta = self.results.meta(subtask, RESULT_ATTEMPT).unwrap().unwrap();
+        MergePart { subtask, name: None, block, committed: Some((RESULT_ATTEMPT, meta)) }
     }
 
     /// Opens this spool's results through another disk.
@@ -71,23 +71,23 @@ impl TestSpool {
             .path()
             .join("spool")
             .join(layout::RESULT_DIR)
-            .join(layout::result(SubtaskId(subtask), ATTEMPT))
+            .join(layout::result(SubtaskId(subtask), RESULT_ATTEMPT))
     }
 
     /// Flips a bit of the last byte of a result's file: its payload.
-    pub(crate) fn damage(&self, subtask: u32) {
+    pub(crate) fn damage_result(&self, subtask: u32) {
         let path = self.result_path(subtask);
         let mut bytes = std::fs::read(&path).unwrap();
         *bytes.last_mut().unwrap() ^= 1;
         std::fs::write(&path, bytes).unwrap();
     }
 
-    pub(crate) fn target(&self) -> PathBuf {
+    pub(crate) fn merged_file_path(&self) -> PathBuf {
         self.root.path().join("out/merged")
     }
 
     pub(crate) fn new_target_file(&self) -> AtomicFile {
-        AtomicFile::for_target_on(Arc::new(NoSyncDisk), &self.target()).unwrap()
+        AtomicFile::for_target_on(Arc::new(NoSyncDisk), &self.merged_file_path()).unwrap()
     }
 
     /// Names in the directory of the merged file.
@@ -112,12 +112,12 @@ pub(crate) fn fail_every_read(
             for n in 0.. {
                 let (spool, parts) = make();
                 merge(spool.new_target_file(), &parts, &spool.results).unwrap();
-                let expected = std::fs::read(spool.target()).unwrap();
-                std::fs::write(spool.target(), "old").unwrap();
+                let expected = std::fs::read(spool.merged_file_path()).unwrap();
+                std::fs::write(spool.merged_file_path(), "old").unwrap();
                 let disk = Arc::new(FailingDisk::failing_reads(n, fault, persistent));
                 let merged = spool.results_on(disk.clone()).map_err(MergeError::from);
                 let merged = merged.and_then(|results| merge(spool.new_target_file(), &parts, &results));
-                let left = std::fs::read(spool.target()).unwrap();
+                let left = std::fs::read(spool.merged_file_path()).unwrap();
                 assert_eq!(spool.output_file_names(), ["merged"], "call {n}, {fault:?}");
                 match &merged {
                     Ok(()) => assert_eq!(left, expected, "call {n}, {fault:?}"),

@@ -51,7 +51,7 @@ fn most_common_content(found: &[ResultHealth]) -> Option<&ResultContent> {
     let mut kinds: Vec<(String, usize, &ResultContent)> = Vec::new();
     for health in found {
         let ResultHealth::Grid(content) = health else { continue };
-        let kind = content.signature();
+        let kind = content.variables_signature();
         match kinds.iter_mut().find(|(known, _, _)| *known == kind) {
             Some((_, count, _)) => *count += 1,
             None => kinds.push((kind, 1, content)),
@@ -81,7 +81,7 @@ mod tests {
             spool.add_result(5, at(5), f8, &[0; 16]),
             spool.add_result(6, at(6), (Dtype::U1, Layout::Bytes, 1), &[0; 16]),
         ];
-        spool.damage(4);
+        spool.damage_result(4);
         parts[5].committed = None;
         let domain = Domain::from_mask(7, 2, |_, _| true).unwrap();
         let ids =

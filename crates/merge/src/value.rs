@@ -3,19 +3,19 @@
 use crate::Dtype;
 
 /// NumPy's type string, such as `<f8`; a type of one byte has no byte order.
-pub(crate) fn descr(dtype: Dtype) -> String {
+pub(crate) fn numpy_type_string(dtype: Dtype) -> String {
     format!("{}{dtype}", if dtype.bytes() == 1 { '|' } else { '<' })
 }
 
 /// The dtype of a NumPy type string; `None` for types that results never have (big-endian, complex, text …).
-pub(crate) fn from_descr(text: &str) -> Option<Dtype> {
-    Dtype::ALL.into_iter().find(|dtype| descr(*dtype) == text)
+pub(crate) fn parse_numpy_type_string(text: &str) -> Option<Dtype> {
+    Dtype::ALL.into_iter().find(|dtype| numpy_type_string(*dtype) == text)
 }
 
 /// The f64 nearest to a value; `bytes` is the encoded value, and missing bytes count as 0.
 #[must_use]
 pub fn to_f64(dtype: Dtype, bytes: &[u8]) -> f64 {
-    let bits = u64::from_le_bytes(padded(bytes));
+    let bits = u64::from_le_bytes(pad_to_eight_bytes(bytes));
     match dtype {
         Dtype::U1 | Dtype::U2 | Dtype::U4 | Dtype::U8 => bits as f64,
         Dtype::I1 => f64::from(bits as u8 as i8),
@@ -28,8 +28,8 @@ pub fn to_f64(dtype: Dtype, bytes: &[u8]) -> f64 {
 }
 
 /// Formats a value as text that parses back to the same value.
-pub(crate) fn text(dtype: Dtype, bytes: &[u8]) -> String {
-    let bits = u64::from_le_bytes(padded(bytes));
+pub(crate) fn format_value(dtype: Dtype, bytes: &[u8]) -> String {
+    let bits = u64::from_le_bytes(pad_to_eight_bytes(bytes));
     match dtype {
         Dtype::U8 => bits.to_string(),
         Dtype::I8 => (bits as i64).to_string(),
@@ -52,23 +52,23 @@ pub(crate) fn encode_exact(dtype: Dtype, number: i128) -> Option<PaddedValue> {
     match dtype {
         Dtype::F4 => {
             let near = number as f32;
-            (near.is_finite() && near as i128 == number).then(|| padded(&near.to_le_bytes()))
+            (near.is_finite() && near as i128 == number).then(|| pad_to_eight_bytes(&near.to_le_bytes()))
         }
         Dtype::F8 => {
             let near = number as f64;
             (near as i128 == number).then(|| near.to_le_bytes())
         }
         Dtype::U1 | Dtype::U2 | Dtype::U4 | Dtype::U8 => {
-            (0..1 << bits).contains(&number).then(|| padded(&low[..dtype.bytes()]))
+            (0..1 << bits).contains(&number).then(|| pad_to_eight_bytes(&low[..dtype.bytes()]))
         }
         Dtype::I1 | Dtype::I2 | Dtype::I4 | Dtype::I8 => {
             let half = 1i128 << (bits - 1);
-            (-half..half).contains(&number).then(|| padded(&low[..dtype.bytes()]))
+            (-half..half).contains(&number).then(|| pad_to_eight_bytes(&low[..dtype.bytes()]))
         }
     }
 }
 
-pub(crate) fn padded(bytes: &[u8]) -> PaddedValue {
+pub(crate) fn pad_to_eight_bytes(bytes: &[u8]) -> PaddedValue {
     let mut all = [0; 8];
     for (to, from) in all.iter_mut().zip(bytes) {
         *to = *from;
@@ -92,13 +92,13 @@ mod tests {
 
     #[test]
     fn numpy_type_strings_round_trip() {
-        assert_eq!(descr(Dtype::U1), "|u1");
-        assert_eq!(descr(Dtype::F8), "<f8");
+        assert_eq!(numpy_type_string(Dtype::U1), "|u1");
+        assert_eq!(numpy_type_string(Dtype::F8), "<f8");
         for dtype in Dtype::ALL {
-            assert_eq!(from_descr(&descr(dtype)), Some(dtype));
+            assert_eq!(parse_numpy_type_string(&numpy_type_string(dtype)), Some(dtype));
         }
         for other in [">f8", "f8", "<c16", "|b1", "<u1", "=f8", ""] {
-            assert_eq!(from_descr(other), None, "{other}");
+            assert_eq!(parse_numpy_type_string(other), None, "{other}");
         }
     }
 
@@ -122,7 +122,7 @@ mod tests {
         assert_eq!(encode_exact(Dtype::U1, 256), None);
         assert_eq!(encode_exact(Dtype::U1, -1), None);
         assert_eq!(encode_exact(Dtype::I1, -128), Some([0x80, 0, 0, 0, 0, 0, 0, 0]));
-        assert_eq!(encode_exact(Dtype::F4, 1 << 24), Some(padded(&16_777_216f32.to_le_bytes())));
+        assert_eq!(encode_exact(Dtype::F4, 1 << 24), Some(pad_to_eight_bytes(&16_777_216f32.to_le_bytes())));
         assert_eq!(encode_exact(Dtype::F4, (1 << 24) + 1), None);
         assert_eq!(encode_exact(Dtype::F8, (1 << 53) + 1), None);
         assert_eq!(encode_exact(Dtype::I8, i128::from(i64::MAX)), Some(i64::MAX.to_le_bytes()));

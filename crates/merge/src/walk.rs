@@ -7,7 +7,7 @@ use dc_spool::result::{ResultDescription, ResultReader};
 use std::io::{BufReader, Read};
 use std::ops::Range;
 
-const READ_BYTES: usize = 256 << 10;
+const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// A run of adjacent effective cells in a row: their columns, and the range of their values among the row's bytes.
 pub(crate) type CellRun = (Range<u32>, Range<usize>);
@@ -31,13 +31,13 @@ impl ResultRowReader {
         mut each: impl FnMut(u32, &[CellRun], &[u8]) -> Result<(), MergeError>,
     ) -> Result<(), MergeError> {
         let cell_bytes = description.cell_bytes() as usize;
-        let mut payload = BufReader::with_capacity(READ_BYTES, reader.payload());
+        let mut payload = BufReader::with_capacity(READ_BUFFER_BYTES, reader.payload());
         self.read.resize(description.len_bytes as usize, 0);
         payload.read_exact(&mut self.read).map_err(|e| part.read_error(e))?;
         for y in block.y0..block.y1 {
             self.runs.clear();
             let mut cells = 0;
-            for run in domain.row_runs(y, block.x0..block.x1) {
+            for run in domain.effective_runs_in_row(y, block.x0..block.x1) {
                 let from = match description.layout {
                     Layout::Block => (run.start - block.x0) as usize,
                     _ => cells,

@@ -3,11 +3,11 @@
 
 /// The first byte of an entry that is not an argument but a variable of the subtask's environment,
 /// `NAME=value`. It is unambiguous, because arguments cannot contain a zero byte.
-pub const VARIABLE_MARK: u8 = 0;
+pub const VARIABLE_ENTRY_PREFIX: u8 = 0;
 
 /// Prefix of an entry that overrides the job's program for one subtask. The program's number within the MPI job and its
 /// path follow. The subtask's arguments then start at argv\[0\].
-const PROGRAM_MARK: [u8; 2] = [VARIABLE_MARK, 0];
+const PROGRAM_ENTRY_PREFIX: [u8; 2] = [VARIABLE_ENTRY_PREFIX, 0];
 
 /// One decoded entry of [`SubtaskArgs`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,10 +23,10 @@ pub enum SubtaskArgEntry<'a> {
 
 impl<'a> From<&'a [u8]> for SubtaskArgEntry<'a> {
     fn from(entry: &'a [u8]) -> Self {
-        let program = entry.strip_prefix(&PROGRAM_MARK).and_then(<[u8]>::split_first_chunk);
+        let program = entry.strip_prefix(&PROGRAM_ENTRY_PREFIX).and_then(<[u8]>::split_first_chunk);
         match (program, entry) {
             (Some((number, path)), _) => Self::Program { number: u32::from_le_bytes(*number), path },
-            (None, [VARIABLE_MARK, variable @ ..]) => Self::Variable(variable),
+            (None, [VARIABLE_ENTRY_PREFIX, variable @ ..]) => Self::Variable(variable),
             _ => Self::Argument(entry),
         }
     }
@@ -35,7 +35,7 @@ impl<'a> From<&'a [u8]> for SubtaskArgEntry<'a> {
 /// Encodes an entry that selects the subtask's program.
 #[must_use]
 pub fn encode_program_entry(number: u32, path: &[u8]) -> Vec<u8> {
-    [&PROGRAM_MARK[..], &number.to_le_bytes(), path].concat()
+    [&PROGRAM_ENTRY_PREFIX[..], &number.to_le_bytes(), path].concat()
 }
 
 /// Returns which program of an MPI job a subtask's argument entries select: its number, and its path if that differs
@@ -51,14 +51,14 @@ pub fn program<'a>(entries: impl IntoIterator<Item = &'a [u8]>) -> (u32, Option<
 /// Encodes an entry of a subtask's arguments that sets an environment variable.
 #[must_use]
 pub fn encode_variable_entry(name: &str, value: &str) -> Vec<u8> {
-    [&[VARIABLE_MARK], name.as_bytes(), b"=", value.as_bytes()].concat()
+    [&[VARIABLE_ENTRY_PREFIX], name.as_bytes(), b"=", value.as_bytes()].concat()
 }
 
 /// Returns the value that a subtask's argument entries assign to the environment variable `name`.
 #[must_use]
-pub fn variable<'a>(entries: &'a [Vec<u8>], name: &str) -> Option<&'a str> {
+pub fn variable_value<'a>(entries: &'a [Vec<u8>], name: &str) -> Option<&'a str> {
     let value = |entry: &'a Vec<u8>| {
-        entry.strip_prefix(&[VARIABLE_MARK])?.strip_prefix(name.as_bytes())?.strip_prefix(b"=")
+        entry.strip_prefix(&[VARIABLE_ENTRY_PREFIX])?.strip_prefix(name.as_bytes())?.strip_prefix(b"=")
     };
     std::str::from_utf8(entries.iter().find_map(value)?).ok()
 }

@@ -4,13 +4,13 @@ use crate::GridBlock;
 
 /// The weight of one timing observation. Weights are counted in units of 1/4096, so that old observations can be given
 /// less weight without loss of precision.
-pub const WEIGHT_ONE: u64 = 1 << 12;
+pub const OBSERVATION_WEIGHT: u64 = 1 << 12;
 /// Maximum total weight of a [`CostSums`], in observations; above it, all its sums are halved.
 pub const OBSERVATIONS_MAX: u64 = 1024;
 /// Maximum width of the cell count of a timing observation, in bits.
-pub const CELLS_BITS: u32 = 28;
+pub const CELL_COUNT_BITS: u32 = 28;
 /// Maximum width of a measured time, in bits. 2^52 ns are 52 days; longer times are clamped.
-pub const NS_BITS: u32 = 52;
+pub const TIME_NS_BITS: u32 = 52;
 
 /// Weighted sums from which a kernel's cost is estimated, over observations of x cells (in units of 2^shift) that took
 /// y nanoseconds. Two values with equal shifts are added field by field.
@@ -33,22 +33,22 @@ impl CostSums {
     pub fn is_plausible(&self) -> bool {
         let weight = u128::from(self.weight);
         let fits = |sum: u128, bits: u32| sum <= weight << bits;
-        self.shift <= u64::BITS - CELLS_BITS
-            && self.weight <= OBSERVATIONS_MAX * WEIGHT_ONE
-            && fits(self.x, CELLS_BITS)
-            && fits(self.y, NS_BITS)
-            && fits(self.xx, 2 * CELLS_BITS)
-            && fits(self.xy, CELLS_BITS + NS_BITS)
+        self.shift <= u64::BITS - CELL_COUNT_BITS
+            && self.weight <= OBSERVATIONS_MAX * OBSERVATION_WEIGHT
+            && fits(self.x, CELL_COUNT_BITS)
+            && fits(self.y, TIME_NS_BITS)
+            && fits(self.xx, 2 * CELL_COUNT_BITS)
+            && fits(self.xy, CELL_COUNT_BITS + TIME_NS_BITS)
     }
 
     #[must_use]
     pub fn observations(&self) -> u64 {
-        (self.weight + WEIGHT_ONE / 2) / WEIGHT_ONE
+        (self.weight + OBSERVATION_WEIGHT / 2) / OBSERVATION_WEIGHT
     }
 
     /// Scales the sums down to the weight of at most this many observations.
     pub fn cap_weight(&mut self, observations: u64) {
-        let max = observations.min(OBSERVATIONS_MAX) * WEIGHT_ONE;
+        let max = observations.min(OBSERVATIONS_MAX) * OBSERVATION_WEIGHT;
         if self.weight <= max {
             return;
         }
@@ -61,7 +61,7 @@ impl CostSums {
     }
 
     /// Rescales the sums to count cells in units of 2^shift, if that is coarser than the current unit.
-    pub fn coarsen(&mut self, shift: u32) {
+    pub fn coarsen_cell_unit(&mut self, shift: u32) {
         let more = shift.saturating_sub(self.shift).min(u64::BITS - 1);
         self.shift += more;
         self.x >>= more;
@@ -71,14 +71,14 @@ impl CostSums {
 
     /// Adds other sums to these. Above [`OBSERVATIONS_MAX`] all observations lose weight.
     pub fn add(&mut self, mut other: Self) {
-        self.coarsen(other.shift);
-        other.coarsen(self.shift);
+        self.coarsen_cell_unit(other.shift);
+        other.coarsen_cell_unit(self.shift);
         self.weight += other.weight;
         self.x += other.x;
         self.y += other.y;
         self.xx += other.xx;
         self.xy += other.xy;
-        if self.weight > OBSERVATIONS_MAX * WEIGHT_ONE {
+        if self.weight > OBSERVATIONS_MAX * OBSERVATION_WEIGHT {
             self.weight /= 2;
             for sum in [&mut self.x, &mut self.y, &mut self.xx, &mut self.xy] {
                 *sum /= 2;
@@ -162,8 +162,8 @@ mod tests {
     use super::*;
 
     fn single_observation(cells: u64, ns: u64) -> CostSums {
-        let (w, x, y) = (u128::from(WEIGHT_ONE), u128::from(cells), u128::from(ns));
-        CostSums { shift: 0, weight: WEIGHT_ONE, x: w * x, y: w * y, xx: w * x * x, xy: w * x * y }
+        let (w, x, y) = (u128::from(OBSERVATION_WEIGHT), u128::from(cells), u128::from(ns));
+        CostSums { shift: 0, weight: OBSERVATION_WEIGHT, x: w * x, y: w * y, xx: w * x * x, xy: w * x * y }
     }
 
     #[test]
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn sums_stay_within_bounds() {
         let mut sums = CostSums::default();
-        let largest = single_observation((1 << CELLS_BITS) - 1, 1 << NS_BITS);
+        let largest = single_observation((1 << CELL_COUNT_BITS) - 1, 1 << TIME_NS_BITS);
         (0..5000).for_each(|_| sums.add(largest));
         assert!(sums.is_plausible());
         assert!(!CostSums { weight: u64::MAX, ..sums }.is_plausible());

@@ -74,7 +74,7 @@ pub fn count_with_noun(n: u64, one: &'static str, many: &'static str) -> String 
 }
 
 /// Returns a size in the first binary unit in which it is below `limit`, and that unit's letter.
-fn scaled(bytes: u64, limit: f64) -> (f64, char) {
+fn scale_to_binary_unit(bytes: u64, limit: f64) -> (f64, char) {
     let mut scaled = (bytes as f64 / 1024.0, 'K');
     for unit in ['M', 'G', 'T', 'P'] {
         if scaled.0 >= limit {
@@ -87,7 +87,7 @@ fn scaled(bytes: u64, limit: f64) -> (f64, char) {
 /// An amount of memory: `64 GiB`, `1.5 TiB`; rounded.
 #[must_use]
 pub fn format_memory(bytes: u64) -> String {
-    let (size, unit) = scaled(bytes, 1024.0);
+    let (size, unit) = scale_to_binary_unit(bytes, 1024.0);
     let digits = usize::from(size < 10.0 && size.fract() > 0.05);
     format!("{size:.digits$} {unit}iB")
 }
@@ -95,14 +95,14 @@ pub fn format_memory(bytes: u64) -> String {
 /// An amount of memory for a table's column, in the units of `--mem`: `62.7G`.
 #[must_use]
 pub fn format_short_memory(bytes: u64) -> String {
-    let (size, unit) = scaled(bytes, 1000.0);
+    let (size, unit) = scale_to_binary_unit(bytes, 1000.0);
     format!("{size:.1}{unit}")
 }
 
 /// The size of a file: `512 B`, `1.5 KiB`.
 #[must_use]
 pub fn format_file_size(bytes: u64) -> String {
-    let (size, unit) = scaled(bytes, 1024.0);
+    let (size, unit) = scale_to_binary_unit(bytes, 1024.0);
     if bytes < 1024 { format!("{bytes} B") } else { format!("{size:.1} {unit}iB") }
 }
 

@@ -162,7 +162,7 @@ impl Outcome {
 }
 
 /// Advice for the user on a launch that failed with `errno`, if there is any. Errnos are Linux's.
-fn advice_for(stage: LaunchStage, errno: i32) -> Option<&'static str> {
+fn launch_failure_advice(stage: LaunchStage, errno: i32) -> Option<&'static str> {
     const EAGAIN: i32 = 11;
     const EMFILE: i32 = 24;
     const EFBIG: i32 = 27;
@@ -199,7 +199,7 @@ impl fmt::Display for Outcome {
             }
             Self::NotLaunched { stage, errno } => {
                 write!(f, "cannot {}: {}", stage.text(), std::io::Error::from_raw_os_error(*errno))?;
-                advice_for(*stage, *errno).map_or(Ok(()), |advice| write!(f, "; {advice}"))
+                launch_failure_advice(*stage, *errno).map_or(Ok(()), |advice| write!(f, "; {advice}"))
             }
         }
     }

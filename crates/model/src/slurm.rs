@@ -40,7 +40,7 @@ pub fn split_job_id(id: u64) -> (u64, Option<u32>) {
 }
 
 /// Formats a count for each node in Slurm's syntax, such as `2(x3),1`.
-pub fn format_counts(of_nodes: impl IntoIterator<Item = u32>) -> String {
+pub fn format_per_node_counts(of_nodes: impl IntoIterator<Item = u32>) -> String {
     let of_nodes: Vec<u32> = of_nodes.into_iter().collect();
     let run = |same: &[u32]| match same.len() {
         1 => same[0].to_string(),
@@ -51,7 +51,7 @@ pub fn format_counts(of_nodes: impl IntoIterator<Item = u32>) -> String {
 
 /// Parses the output of [`format_counts`] for at most `nodes_max` nodes.
 #[must_use]
-pub fn parse_counts(text: &str, nodes_max: usize) -> Option<Vec<u32>> {
+pub fn parse_per_node_counts(text: &str, nodes_max: usize) -> Option<Vec<u32>> {
     let mut all = Vec::new();
     for run in text.split(',') {
         let (count, nodes) = run.strip_suffix(')').and_then(|run| run.split_once("(x")).unwrap_or((run, "1"));
@@ -107,12 +107,12 @@ mod tests {
     #[test]
     fn equal_node_counts_are_compressed() {
         assert_eq!(
-            [format_counts([4]), format_counts([2, 2, 2, 1]), format_counts([1, 2, 1])],
+            [format_per_node_counts([4]), format_per_node_counts([2, 2, 2, 1]), format_per_node_counts([1, 2, 1])],
             ["4", "2(x3),1", "1,2,1"]
         );
-        assert_eq!(parse_counts("2(x3),1", 4), Some(vec![2, 2, 2, 1]));
+        assert_eq!(parse_per_node_counts("2(x3),1", 4), Some(vec![2, 2, 2, 1]));
         assert_eq!(
-            [parse_counts("2(x3),1", 3), parse_counts("", 3), parse_counts("2(x", 3)],
+            [parse_per_node_counts("2(x3),1", 3), parse_per_node_counts("", 3), parse_per_node_counts("2(x", 3)],
             [None, None, None]
         );
     }

@@ -72,12 +72,12 @@ layouts! { StoredFormat;
 
 /// Flag in an accounting entry's stored `id`: the fields that were added after the first release follow the original
 /// ones.
-const HAS_ADDED_FIELDS: u64 = 1 << 63;
+const ADDED_FIELDS_FLAG: u64 = 1 << 63;
 
 layout!(StoredFormat: AccountingEntry, 8 * AccountingEntry::ORIGINAL_FIELD_COUNTS.0 + 4 * AccountingEntry::ORIGINAL_FIELD_COUNTS.1,
 |entry, w| {
     if entry.has_added_fields() {
-        AccountingEntry { id: entry.id | HAS_ADDED_FIELDS, ..entry.clone() }.put_original_fields(w);
+        AccountingEntry { id: entry.id | ADDED_FIELDS_FLAG, ..entry.clone() }.put_original_fields(w);
         entry.put_added_fields(w);
     } else {
         entry.put_original_fields(w);
@@ -85,8 +85,8 @@ layout!(StoredFormat: AccountingEntry, 8 * AccountingEntry::ORIGINAL_FIELD_COUNT
 },
 |r| {
     let mut entry = AccountingEntry::get_original_fields(r)?;
-    if entry.id & HAS_ADDED_FIELDS != 0 {
-        entry.id ^= HAS_ADDED_FIELDS;
+    if entry.id & ADDED_FIELDS_FLAG != 0 {
+        entry.id ^= ADDED_FIELDS_FLAG;
         entry.get_added_fields(r)?;
     }
     Ok(entry)

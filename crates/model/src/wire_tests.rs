@@ -216,7 +216,7 @@ fn decode_single_frame(bytes: &[u8]) -> (u8, Vec<u8>) {
     }
     let (kind, body) = buffer.next_frame().unwrap().unwrap();
     let got = (kind, body.to_vec());
-    assert!(!buffer.is_partial());
+    assert!(!buffer.has_partial_frame());
     got
 }
 

@@ -7,16 +7,16 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Instant;
 
-const KIND: u8 = 1;
+const FRAME_KIND: u8 = 1;
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 fn settings() -> LinkSettings {
     let from = FrameSenderSet::new(&[FrameSender::Node, FrameSender::Scheduler, FrameSender::Local]);
-    let rules = FrameRules::new(&[FrameRule { kind: KIND, from, body_bytes_max: BODY_BYTES_MAX }]).unwrap();
+    let rules = FrameRules::new(&[FrameRule { kind: FRAME_KIND, from, body_bytes_max: BODY_BYTES_MAX }]).unwrap();
     LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(rules))
 }
 
-fn tls() -> (LinkSession, LinkSession) {
+fn tls_session_pair() -> (LinkSession, LinkSession) {
     let (a, b) = (KeyPair::generate().unwrap(), KeyPair::generate().unwrap());
     let mut peers = TrustedPeers::new(ClusterId::random().unwrap());
     for (pair, role) in [(&a, PeerRole::Node), (&b, PeerRole::Scheduler)] {
@@ -33,13 +33,13 @@ fn tls() -> (LinkSession, LinkSession) {
     )
 }
 
-fn plain() -> (LinkSession, LinkSession) {
+fn plain_session_pair() -> (LinkSession, LinkSession) {
     let nobody = UnixPeerCredentials { uid: 0, gid: 0, pid: 0 };
     (LinkSession::local(nobody, settings(), 0), LinkSession::local(nobody, settings(), 0))
 }
 
 /// Sends `frames` frames with `bytes` each from one thread to another; returns the seconds it took.
-fn run(sessions: (LinkSession, LinkSession), bytes: usize, frames: usize) -> f64 {
+fn time_transfer(sessions: (LinkSession, LinkSession), bytes: usize, frames: usize) -> f64 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let near = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (far, _) = listener.accept().unwrap();
@@ -69,7 +69,7 @@ fn run(sessions: (LinkSession, LinkSession), bytes: usize, frames: usize) -> f64
     let body = vec![7; bytes];
     let started = Instant::now();
     for _ in 0..frames {
-        a.send(KIND, &body).unwrap();
+        a.send(FRAME_KIND, &body).unwrap();
         if a.queued_bytes() > 256 << 10 {
             a.on_writable(&mut near, 0).unwrap();
         }
@@ -85,13 +85,13 @@ fn main() {
         "bytes", "frames", "TLS frames/s", "MB/s", "plain frames/s", "MB/s"
     );
     for (bytes, frames) in [(64, 1_000_000), (4 << 10, 200_000), (64 << 10, 20_000), (1 << 20, 1_000)] {
-        let seconds = [run(tls(), bytes, frames), run(plain(), bytes, frames)];
+        let seconds = [time_transfer(tls_session_pair(), bytes, frames), time_transfer(plain_session_pair(), bytes, frames)];
         let [t, p] = seconds.map(|s| (frames as f64 / s, (bytes * frames) as f64 / s / 1e6));
         println!("{bytes:>10} {frames:>8} {:>14.0} {:>10.0} {:>14.0} {:>10.0}", t.0, t.1, p.0, p.1);
     }
     let (started, rounds) = (Instant::now(), 500);
     for _ in 0..rounds {
-        let (mut a, mut b) = tls();
+        let (mut a, mut b) = tls_session_pair();
         while !(a.is_up() && b.is_up()) {
             let mut bytes = Vec::new();
             a.on_writable(&mut bytes, 0).unwrap();

@@ -4,7 +4,7 @@
 const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
 
 /// The number of base 32 letters that encode `bytes` bytes.
-pub(crate) const fn letters(bytes: usize) -> usize {
+pub(crate) const fn encoded_len(bytes: usize) -> usize {
     (bytes * 8).div_ceil(5)
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn encode_into(bytes: &[u8], out: &mut String) {
 /// Decodes base 32 text into exactly `N` bytes; `None` for another length, an invalid letter, or bits left over that
 /// are not 0.
 pub(crate) fn decode<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
-    if text.len() != letters(N) {
+    if text.len() != encoded_len(N) {
         return None;
     }
     let mut out = [0; N];

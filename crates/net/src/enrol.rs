@@ -44,7 +44,7 @@ pub fn make_dirs(path: &Path) -> Result<(), FileError> {
 /// If root works on another user's state, switches to that user permanently: the user's daemon could neither
 /// read nor replace files owned by root. Call it while the process has a single thread. If `path` does not
 /// exist, the nearest existing directory above it determines the user.
-pub fn become_owner(path: &Path) -> Result<(), FileError> {
+pub fn switch_to_owner_of(path: &Path) -> Result<(), FileError> {
     if !geteuid().is_root() {
         return Ok(());
     }
@@ -146,7 +146,7 @@ pub fn trust_scheduler(path: &Path, cluster: ClusterId, scheduler: KeyFingerprin
 
 /// Creates the files of a new cluster's scheduler: its key, and the peers file with its own line. Existing
 /// files are kept, so that an interrupted run can be repeated.
-pub fn found(
+pub fn create_cluster_files(
     cluster: ClusterId,
     name: &PeerName,
     key: &Path,
@@ -172,7 +172,7 @@ pub struct SingleUserKeyPaths {
 impl SingleUserKeyPaths {
     /// Creates the keys of a scheduler, of nodes and of a client, and one peers file that lists them all,
     /// below a directory of mode 0700. Existing keys and lines are kept.
-    pub fn make(
+    pub fn create_keys(
         dir: &Path,
         cluster: ClusterId,
         scheduler: &PeerName,
@@ -185,7 +185,7 @@ impl SingleUserKeyPaths {
             client: dir.join("client").join("key"),
             peers: dir.join("peers"),
         };
-        let (_, mut peers) = found(cluster, scheduler, &this.scheduler, &this.peers)?;
+        let (_, mut peers) = create_cluster_files(cluster, scheduler, &this.scheduler, &this.peers)?;
         trust_if_absent(
             &mut peers,
             PeerRole::Client,
@@ -214,16 +214,16 @@ mod tests {
         let dir = tmp.path().join("a/b");
         let cluster = ClusterId([7; 16]);
         let nodes = [name("n1"), name("n2")];
-        let made = SingleUserKeyPaths::make(&dir, cluster, &name("s"), &nodes[..1], &name("ann")).unwrap();
+        let made = SingleUserKeyPaths::create_keys(&dir, cluster, &name("s"), &nodes[..1], &name("ann")).unwrap();
         assert_eq!(std::fs::metadata(&dir).unwrap().permissions().mode() & 0o777, 0o700);
         let first = std::fs::read_to_string(&made.peers).unwrap();
         assert_eq!(first.lines().count(), 4, "{first}");
         assert_eq!(
-            SingleUserKeyPaths::make(&dir, cluster, &name("s"), &nodes[..1], &name("ann")).unwrap(),
+            SingleUserKeyPaths::create_keys(&dir, cluster, &name("s"), &nodes[..1], &name("ann")).unwrap(),
             made
         );
         assert_eq!(std::fs::read_to_string(&made.peers).unwrap(), first, "and nothing is written twice");
-        let more = SingleUserKeyPaths::make(&dir, cluster, &name("s"), &nodes, &name("ann")).unwrap();
+        let more = SingleUserKeyPaths::create_keys(&dir, cluster, &name("s"), &nodes, &name("ann")).unwrap();
         let peers = PeersFile::open(&more.peers).unwrap().peers();
         for (path, role) in [
             (&more.scheduler, PeerRole::Scheduler),
@@ -244,8 +244,8 @@ mod tests {
         let error = open_or_create_peers(&path, other).unwrap_err();
         assert!(matches!(error, EnrolError::Cluster { .. }), "{error}");
         let (key, names) = (tmp.path().join("key"), [name("s"), name("t")]);
-        found(one, &names[0], &key, &path).unwrap();
-        let error = found(one, &names[1], &key, &path).unwrap_err();
+        create_cluster_files(one, &names[0], &key, &path).unwrap();
+        let error = create_cluster_files(one, &names[1], &key, &path).unwrap_err();
         assert!(matches!(error, EnrolError::Peers(PeersFileError::KeyTaken { .. })), "{error}");
         assert!(make_dirs(&key.join("below")).is_err(), "a file is no directory");
     }

@@ -13,8 +13,8 @@ pub struct KeyFingerprint(pub [u8; 32]);
 #[error("not a fingerprint: it is `dc:` and 13 groups of 4 letters a-z or digits 2-7, joined by `-`")]
 pub struct BadFingerprint;
 
-const PREFIX: &str = "dc:";
-const GROUP_LETTERS: usize = 4;
+const FINGERPRINT_PREFIX: &str = "dc:";
+const LETTERS_PER_GROUP: usize = 4;
 
 impl KeyFingerprint {
     /// The fingerprint of a public key's DER form.
@@ -25,15 +25,15 @@ impl KeyFingerprint {
 
     /// Parses exactly the output of [`fmt::Display`]: no other case, no missing group, no space.
     pub fn parse(text: &str) -> Result<Self, BadFingerprint> {
-        let rest = text.strip_prefix(PREFIX).ok_or(BadFingerprint)?.as_bytes();
-        let letters = base32::letters(32);
-        if rest.len() != letters + letters / GROUP_LETTERS - 1 {
+        let rest = text.strip_prefix(FINGERPRINT_PREFIX).ok_or(BadFingerprint)?.as_bytes();
+        let letters = base32::encoded_len(32);
+        if rest.len() != letters + letters / LETTERS_PER_GROUP - 1 {
             return Err(BadFingerprint);
         }
         let mut plain = Vec::with_capacity(letters);
-        for (i, group) in rest.chunks(GROUP_LETTERS + 1).enumerate() {
-            let (word, dash) = group.split_at_checked(GROUP_LETTERS).ok_or(BadFingerprint)?;
-            let last = i + 1 == letters / GROUP_LETTERS;
+        for (i, group) in rest.chunks(LETTERS_PER_GROUP + 1).enumerate() {
+            let (word, dash) = group.split_at_checked(LETTERS_PER_GROUP).ok_or(BadFingerprint)?;
+            let last = i + 1 == letters / LETTERS_PER_GROUP;
             if dash != (if last { &b""[..] } else { b"-" }) {
                 return Err(BadFingerprint);
             }
@@ -47,9 +47,9 @@ impl fmt::Display for KeyFingerprint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut text = String::new();
         base32::encode_into(&self.0, &mut text);
-        f.write_str(PREFIX)?;
+        f.write_str(FINGERPRINT_PREFIX)?;
         for (i, letter) in text.chars().enumerate() {
-            if i > 0 && i % GROUP_LETTERS == 0 {
+            if i > 0 && i % LETTERS_PER_GROUP == 0 {
                 f.write_str("-")?;
             }
             write!(f, "{letter}")?;

@@ -145,12 +145,12 @@ impl FrameRules {
         if !from.contains(party) {
             return Err(FrameError::FrameSender { kind, party });
         }
-        cap(kind, body_bytes, bytes_max)
+        check_body_length(kind, body_bytes, bytes_max)
     }
 }
 
 /// Checks a body's length against the limit of its kind.
-pub(crate) fn cap(kind: u8, bytes: u32, bytes_max: u32) -> Result<(), FrameError> {
+pub(crate) fn check_body_length(kind: u8, bytes: u32, bytes_max: u32) -> Result<(), FrameError> {
     if bytes > bytes_max { Err(FrameError::TooLong { kind, bytes, bytes_max }) } else { Ok(()) }
 }
 

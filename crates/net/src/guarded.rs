@@ -125,7 +125,7 @@ impl GuardedFile {
 
     /// Identifies the file's current version: device, inode, change time and length. `None` if it does not
     /// exist.
-    pub(crate) fn stamp(&self) -> Result<Option<FileVersionStamp>, UntrustedFileError> {
+    pub(crate) fn version_stamp(&self) -> Result<Option<FileVersionStamp>, UntrustedFileError> {
         match self.dir.open_file(&self.name) {
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(error.into()),

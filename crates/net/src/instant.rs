@@ -6,7 +6,7 @@ use jiff::civil::DateTime;
 use std::fmt;
 
 /// The Unix epoch as a civil time. Not a jiff timestamp, because those end a day before the year 9999 does.
-const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+const UNIX_EPOCH_CIVIL: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 /// The end of the year 9999, the last with four digits.
 const END_OF_YEAR_9999_S: u64 = 253_402_300_799;
 
@@ -24,7 +24,7 @@ impl UnixSeconds {
 
     /// Adds seconds; limited to the end of the year 9999.
     #[must_use]
-    pub fn plus_s(self, seconds: u64) -> Self {
+    pub fn plus_seconds(self, seconds: u64) -> Self {
         Self(self.0.saturating_add(seconds).min(END_OF_YEAR_9999_S))
     }
 
@@ -32,7 +32,7 @@ impl UnixSeconds {
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let time: DateTime = text.strip_suffix('Z')?.parse().ok()?;
-        let at = Self(time.duration_since(EPOCH).as_secs().try_into().ok()?);
+        let at = Self(time.duration_since(UNIX_EPOCH_CIVIL).as_secs().try_into().ok()?);
         (at.to_string() == text).then_some(at)
     }
 }
@@ -42,7 +42,7 @@ impl fmt::Display for UnixSeconds {
         write!(
             f,
             "{}Z",
-            EPOCH.saturating_add(SignedDuration::from_secs(self.0.min(END_OF_YEAR_9999_S) as i64))
+            UNIX_EPOCH_CIVIL.saturating_add(SignedDuration::from_secs(self.0.min(END_OF_YEAR_9999_S) as i64))
         )
     }
 }
@@ -84,6 +84,6 @@ mod tests {
         ] {
             assert_eq!(UnixSeconds::parse(bad), None, "{bad}");
         }
-        assert_eq!(UnixSeconds(u64::MAX).plus_s(1).to_string(), "9999-12-31T23:59:59Z");
+        assert_eq!(UnixSeconds(u64::MAX).plus_seconds(1).to_string(), "9999-12-31T23:59:59Z");
     }
 }

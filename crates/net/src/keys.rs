@@ -16,7 +16,7 @@ use thiserror::Error;
 use zeroize::Zeroizing;
 
 const KEY_FILE_PREFIX: &str = "dc-secret-key 1 ";
-const FILE_BYTES_MAX: u64 = 256;
+const KEY_FILE_BYTES_MAX: u64 = 256;
 
 /// The prefix of a public Ed25519 key in DER (RFC 8410), before its 32 bytes.
 const SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
@@ -68,7 +68,7 @@ impl KeyPair {
     pub fn read(path: &Path) -> Result<Self, KeyFileError> {
         let file = GuardedFile::open_parent(path)?;
         let bytes = file
-            .read(FileSecrecy::Secret, FILE_BYTES_MAX)?
+            .read(FileSecrecy::Secret, KEY_FILE_BYTES_MAX)?
             .ok_or_else(|| KeyFileError::Missing(path.to_owned()))?;
         let bytes = Zeroizing::new(bytes);
         let seed = bytes.strip_prefix(KEY_FILE_PREFIX.as_bytes()).and_then(|rest| rest.strip_suffix(b"\n"));
@@ -88,7 +88,7 @@ impl KeyPair {
     #[must_use]
     pub fn secret_line(&self) -> Zeroizing<String> {
         // Allocated in full, so that growing leaves no copy of the secret in memory.
-        let mut text = Zeroizing::new(String::with_capacity(FILE_BYTES_MAX as usize));
+        let mut text = Zeroizing::new(String::with_capacity(KEY_FILE_BYTES_MAX as usize));
         text.push_str(KEY_FILE_PREFIX);
         base32::encode_into(&*self.seed, &mut text);
         text.push('\n');
@@ -116,7 +116,7 @@ impl KeyPair {
     }
 
     /// The public key, 32 bytes.
-    pub(crate) fn public(&self) -> [u8; 32] {
+    pub(crate) fn public_key(&self) -> [u8; 32] {
         let mut out = [0; 32];
         out.copy_from_slice(&self.pair.public_key().as_ref()[..32]);
         out
@@ -124,7 +124,7 @@ impl KeyPair {
 
     /// The public key in DER (SubjectPublicKeyInfo).
     pub(crate) fn spki(&self) -> [u8; SPKI_BYTES] {
-        spki(&self.public())
+        spki(&self.public_key())
     }
 
     /// The secret key in DER (PKCS #8), for the TLS library, which wipes its copy.

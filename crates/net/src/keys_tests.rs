@@ -15,11 +15,11 @@ fn public_key_matches_rfc_8032_vector() {
     let seed = hex("9d61b19deffd5a60ba844af492ec2cc44449c5697b326919703bac031cae7f60");
     let public = hex("d75a980182b10ab7d54bfed3c964073a0ee172f3daa62325af021a68f707511a");
     let pair = KeyPair::from_seed(Zeroizing::new(seed.try_into().unwrap())).unwrap();
-    assert_eq!(pair.public().to_vec(), public);
+    assert_eq!(pair.public_key().to_vec(), public);
     assert!(is_ed25519_spki(&pair.spki()));
     let signature = pair.sign(b"x");
-    assert!(is_valid_signature(&pair.public(), b"x", &signature));
-    assert!(!is_valid_signature(&pair.public(), b"y", &signature));
+    assert!(is_valid_signature(&pair.public_key(), b"x", &signature));
+    assert!(!is_valid_signature(&pair.public_key(), b"y", &signature));
     assert!(!format!("{pair:?}").contains("9d61"), "never shown");
 }
 

@@ -41,7 +41,7 @@ mod tls;
 pub use conn::{AcceptError, LinkConn, StreamSocket, TlsAcceptor, connect_tcp};
 pub use digest::Sha256;
 pub use enrol::{
-    EnrolError, SingleUserKeyPaths, become_owner, check_peers_file_cluster, found, make_dirs,
+    EnrolError, SingleUserKeyPaths, switch_to_owner_of, check_peers_file_cluster, create_cluster_files, make_dirs,
     open_or_create_peers, read_or_create_key, trust_if_absent, trust_scheduler,
 };
 pub use fingerprint::{BadFingerprint, KeyFingerprint};
@@ -62,7 +62,7 @@ pub use local::{
     dial_local,
 };
 pub use names::{ClusterId, InvalidPeerName, NAME_BYTES_MAX, PeerName, PeerRole, RandomSourceError};
-pub use peers::{KeyRejection, PEERS_BYTES_MAX, PeersFile, PeersFileError, TrustedPeer, TrustedPeers};
+pub use peers::{KeyRejection, PEERS_FILE_BYTES_MAX, PeersFile, PeersFileError, TrustedPeer, TrustedPeers};
 pub use peers_change::PeersChange;
 pub use session::{
     FrameSendError, LinkError, LinkEvent, LinkSession, LinkSettings, NotLeaderReason, PeerIdentity,

@@ -63,7 +63,7 @@ impl LocalSocketPolicy {
 
     /// The file mode of the socket: 0600 if only this process's user may connect, so that the kernel already keeps the
     /// others out.
-    fn mode(&self) -> Mode {
+    fn socket_mode(&self) -> Mode {
         match self {
             Self::Own => Mode::from_bits_truncate(0o600),
             Self::Listed(_) | Self::Everyone => Mode::from_bits_truncate(0o666),
@@ -134,7 +134,7 @@ impl LocalListener {
         match lstat(&path) {
             Err(Errno::ENOENT) => {}
             Err(errno) => return Err(os(errno)),
-            Ok(stat) if kind(stat.st_mode) == SFlag::S_IFSOCK => {}
+            Ok(stat) if file_type_of(stat.st_mode) == SFlag::S_IFSOCK => {}
             Ok(_) => return Err(LocalSocketError::NotSocket(path)),
         }
         let fresh = path.with_file_name(format!("{name}{TEMP_SUFFIX}"));
@@ -152,7 +152,7 @@ impl LocalListener {
         }
         bind(fd.as_raw_fd(), &UnixAddr::new(&fresh).map_err(os)?).map_err(os)?;
         // The mode is set before the socket listens, so that no forbidden user can connect in between.
-        fchmodat(&dir, &*format!("{name}{TEMP_SUFFIX}"), policy.mode(), FchmodatFlags::FollowSymlink)
+        fchmodat(&dir, &*format!("{name}{TEMP_SUFFIX}"), policy.socket_mode(), FchmodatFlags::FollowSymlink)
             .map_err(os)?;
         listen(&fd, Backlog::new(LISTEN_BACKLOG).map_err(os)?).map_err(os)?;
         let stat = lstat(&fresh).map_err(os)?;
@@ -174,11 +174,11 @@ impl LocalListener {
                 Err(error) => match error.kind() {
                     std::io::ErrorKind::Interrupted | std::io::ErrorKind::ConnectionAborted => continue,
                     std::io::ErrorKind::WouldBlock => return Ok(None),
-                    _ => return Err(os(from_io(&error))),
+                    _ => return Err(os(errno_of(&error))),
                 },
             };
-            stream.set_nonblocking(true).map_err(|error| os(from_io(&error)))?;
-            let credentials = credentials(&stream).map_err(os)?;
+            stream.set_nonblocking(true).map_err(|error| os(errno_of(&error)))?;
+            let credentials = peer_credentials(&stream).map_err(os)?;
             if !self.policy.allows(credentials.uid) {
                 let (uid, pid) = (credentials.uid, credentials.pid);
                 return Err(LocalSocketError::User { path: self.path.clone(), uid, pid });
@@ -233,7 +233,7 @@ pub fn dial_local(
         }
     }
     let stream = UnixStream::from(fd);
-    let credentials = credentials(&stream).map_err(os)?;
+    let credentials = peer_credentials(&stream).map_err(os)?;
     if !policy.allows(credentials.uid) {
         let (uid, pid) = (credentials.uid, credentials.pid);
         return Err(LocalSocketError::User { path: path.to_owned(), uid, pid });
@@ -241,16 +241,16 @@ pub fn dial_local(
     Ok((stream, credentials))
 }
 
-fn credentials(stream: &UnixStream) -> Result<UnixPeerCredentials, Errno> {
+fn peer_credentials(stream: &UnixStream) -> Result<UnixPeerCredentials, Errno> {
     let found = getsockopt(stream, PeerCredentials)?;
     Ok(UnixPeerCredentials { uid: found.uid(), gid: found.gid(), pid: found.pid() })
 }
 
-fn from_io(error: &std::io::Error) -> Errno {
+fn errno_of(error: &std::io::Error) -> Errno {
     error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
 }
 
-fn kind(mode: u32) -> SFlag {
+fn file_type_of(mode: u32) -> SFlag {
     SFlag::from_bits_truncate(mode) & SFlag::S_IFMT
 }
 
@@ -271,12 +271,12 @@ fn open_checked_dir(path: &Path) -> Result<(OpenDir, PathBuf), LocalSocketError>
     };
     let failed = |path: &Path, errno| UntrustedFileError::File(FileError::os(FileOp::Open, path, errno));
     let stat = lstat(parent).map_err(|errno| failed(parent, errno))?;
-    if kind(stat.st_mode) == SFlag::S_IFLNK {
+    if file_type_of(stat.st_mode) == SFlag::S_IFLNK {
         return Err(LocalSocketError::Symlink(parent.to_owned()));
     }
     // Symbolic links above the directory are resolved once; the resulting path is the one that is checked and
     // used.
-    let real = std::fs::canonicalize(parent).map_err(|error| failed(parent, from_io(&error)))?;
+    let real = std::fs::canonicalize(parent).map_err(|error| failed(parent, errno_of(&error)))?;
     for above in real.ancestors().skip(1) {
         let stat = lstat(above).map_err(|errno| failed(above, errno))?;
         check_owner(above, stat.st_uid)?;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use thiserror::Error;
 
 /// The longest peers file that is read, in bytes: some 30,000 entries.
-pub const PEERS_BYTES_MAX: u64 = 4 << 20;
+pub const PEERS_FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// A member of the cluster, identified by its key. Built from a line of the peers file, never from what the other side
 /// claims.
@@ -180,7 +180,7 @@ impl TrustedPeers {
 
     /// Decides whether a key is accepted: it must be listed, in one of the wanted roles, and not expired. No
     /// other code decides this.
-    pub fn check(
+    pub fn check_key(
         &self,
         fingerprint: KeyFingerprint,
         expected: &[PeerRole],
@@ -271,8 +271,8 @@ impl PeersFile {
     pub fn open(path: &Path) -> Result<Self, PeersFileError> {
         let file = GuardedFile::open_parent(path)?;
         // Taken before reading, so that a change in between causes another reload and is never missed.
-        let stamp = file.stamp()?;
-        let (_, peers) = load(&file)?;
+        let stamp = file.version_stamp()?;
+        let (_, peers) = read_peers_file(&file)?;
         Ok(Self { file, stamp, peers: Arc::new(peers) })
     }
 
@@ -285,11 +285,11 @@ impl PeersFile {
     /// Reads the file again if it was replaced, and returns whether its contents have changed. If so, recheck the open
     /// sessions (`LinkSession::recheck`). After an error the old contents stay in force.
     pub fn reload_if_changed(&mut self) -> Result<bool, PeersFileError> {
-        let stamp = self.file.stamp()?;
+        let stamp = self.file.version_stamp()?;
         if stamp.is_some() && stamp == self.stamp {
             return Ok(false);
         }
-        let (_, peers) = load(&self.file)?;
+        let (_, peers) = read_peers_file(&self.file)?;
         self.stamp = stamp;
         let changed = peers != *self.peers;
         self.peers = Arc::new(peers);
@@ -320,7 +320,7 @@ impl PeersFile {
             let peer = peers.by_key.remove(&fingerprint).ok_or_else(missing)?;
             let key = fingerprint.to_string();
             let has = |line: &str| {
-                crate::text::words(line.trim_end_matches('\n')).get(2).is_some_and(|word| word.text == key)
+                crate::text::split_words(line.trim_end_matches('\n')).get(2).is_some_and(|word| word.text == key)
             };
             *text = text.split_inclusive('\n').filter(|line| !has(line)).collect();
             Ok(peer)
@@ -333,12 +333,12 @@ impl PeersFile {
     ) -> Result<T, PeersFileError> {
         let _lock = self.file.lock()?;
         // Another process may have changed the file since it was last read.
-        let (mut text, mut peers) = load(&self.file)?;
+        let (mut text, mut peers) = read_peers_file(&self.file)?;
         let out = change(&mut text, &mut peers, &self.file.path())?;
-        if text.len() as u64 > PEERS_BYTES_MAX {
+        if text.len() as u64 > PEERS_FILE_BYTES_MAX {
             let reason = dc_sys::files::FileErrorCause::TooLarge {
                 bytes: text.len() as u64,
-                bytes_max: PEERS_BYTES_MAX,
+                bytes_max: PEERS_FILE_BYTES_MAX,
             };
             let (op, path) = (dc_sys::files::FileOp::Write, self.file.path());
             return Err(UntrustedFileError::File(dc_sys::files::FileError { op, path, reason }).into());
@@ -352,16 +352,16 @@ impl PeersFile {
             return Err(PeersFileError::NotFound { path: self.file.path(), what });
         }
         self.file.replace(0o644, text.as_bytes())?;
-        self.stamp = self.file.stamp()?;
+        self.stamp = self.file.version_stamp()?;
         self.peers = Arc::new(peers);
         Ok(out)
     }
 }
 
-fn load(file: &GuardedFile) -> Result<(String, TrustedPeers), PeersFileError> {
+fn read_peers_file(file: &GuardedFile) -> Result<(String, TrustedPeers), PeersFileError> {
     let path = file.path();
     let bytes = file
-        .read(FileSecrecy::Public, PEERS_BYTES_MAX)?
+        .read(FileSecrecy::Public, PEERS_FILE_BYTES_MAX)?
         .ok_or_else(|| PeersFileError::Missing(path.clone()))?;
     let peers = TrustedPeers::parse(&path, &bytes)?;
     // The parser has accepted it, so it is valid text.

@@ -3,7 +3,7 @@
 use crate::fingerprint::{KeyFingerprint, sha256};
 use crate::names::PeerRole;
 use crate::peers::{TrustedPeer, TrustedPeers, parse_peer_line};
-use crate::text::words;
+use crate::text::split_words;
 
 /// The difference between two sets of peers. A changed line is in both lists.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -45,7 +45,7 @@ impl TrustedPeers {
             new.by_key.remove(&KeyFingerprint::parse(text).map_err(|error| error.to_string())?);
         }
         for line in &change.lines {
-            let peer = parse_peer_line(&words(line)).map_err(|(_, what)| what)?;
+            let peer = parse_peer_line(&split_words(line)).map_err(|(_, what)| what)?;
             new.by_key.insert(peer.fingerprint, peer);
         }
         Ok(new)

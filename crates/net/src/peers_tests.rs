@@ -72,18 +72,18 @@ fn key_must_be_listed_in_its_role_and_unexpired() {
     let now = UnixSeconds(999);
     for (n, role) in [(1, PeerRole::Node), (2, PeerRole::Scheduler), (3, PeerRole::Client)] {
         for wanted in PeerRole::ALL {
-            let found = peers.check(key(n), &[wanted], now);
+            let found = peers.check_key(key(n), &[wanted], now);
             if wanted == role {
                 assert_eq!(found.unwrap().fingerprint, key(n));
             } else {
                 assert!(matches!(found, Err(KeyRejection::Role { role: has, .. }) if has == role));
             }
         }
-        peers.check(key(n), &PeerRole::ALL, now).unwrap();
-        assert!(peers.check(key(n), &[], now).is_err());
+        peers.check_key(key(n), &PeerRole::ALL, now).unwrap();
+        assert!(peers.check_key(key(n), &[], now).is_err());
     }
-    assert!(matches!(peers.check(key(2), &PeerRole::ALL, end), Err(KeyRejection::Expired { .. })));
-    assert_eq!(peers.check(key(9), &PeerRole::ALL, now), Err(KeyRejection::Unknown(key(9))));
+    assert!(matches!(peers.check_key(key(2), &PeerRole::ALL, end), Err(KeyRejection::Expired { .. })));
+    assert_eq!(peers.check_key(key(9), &PeerRole::ALL, now), Err(KeyRejection::Unknown(key(9))));
 }
 
 #[test]

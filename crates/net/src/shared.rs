@@ -1,7 +1,7 @@
 //! The peers file or the file of tokens as text, for copying it between the schedulers of a fail-over.
 
 use crate::guarded::{FileSecrecy, FileVersionStamp, GuardedFile, UntrustedFileError};
-use crate::peers::{PEERS_BYTES_MAX, TrustedPeers};
+use crate::peers::{PEERS_FILE_BYTES_MAX, TrustedPeers};
 use std::path::Path;
 
 #[derive(Debug)]
@@ -23,14 +23,14 @@ impl ReplicatedTextFile {
 
     /// Reads the text, which is empty if the file is missing.
     fn read(&self) -> Result<String, UntrustedFileError> {
-        let bytes = self.file.read(self.secrecy, PEERS_BYTES_MAX)?.unwrap_or_default();
+        let bytes = self.file.read(self.secrecy, PEERS_FILE_BYTES_MAX)?.unwrap_or_default();
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
     /// Returns the file's text if it was replaced since the last call. A peers file that does not parse is not
     /// returned; the scheduler reports it.
     pub fn read_if_changed(&mut self) -> Option<String> {
-        let stamp = self.file.stamp().ok().filter(|stamp| Some(*stamp) != self.stamp)?;
+        let stamp = self.file.version_stamp().ok().filter(|stamp| Some(*stamp) != self.stamp)?;
         let text = self.read().ok()?;
         self.stamp = Some(stamp);
         let is_valid = self.secrecy == FileSecrecy::Secret

@@ -27,7 +27,7 @@ pub(crate) struct ParsedWord<'a> {
 pub(crate) type ColumnError = (usize, String);
 
 /// Splits a line into its words; a comment line has none.
-pub(crate) fn words(line: &str) -> Vec<ParsedWord<'_>> {
+pub(crate) fn split_words(line: &str) -> Vec<ParsedWord<'_>> {
     if line.trim_start_matches(' ').starts_with('#') {
         return Vec::new();
     }
@@ -67,7 +67,7 @@ pub(crate) fn for_each_line(
             let what = "a control character (a tab or the end of a DOS line, perhaps): use blanks and plain line ends";
             return Err(wrong(number, (at + 1, what.to_owned())));
         }
-        each(number, &words(text)).map_err(|what| wrong(number, what))?;
+        each(number, &split_words(text)).map_err(|what| wrong(number, what))?;
         if lines.clone().next().is_none() && !line.is_empty() {
             let what = "the last line has no newline: the file may be truncated";
             return Err(wrong(number, (line.len() + 1, what.to_owned())));

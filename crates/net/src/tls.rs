@@ -57,13 +57,13 @@ impl KeyAdmission {
     /// Accepts only this key, in this role, whatever the peers file says: for a peer whose key was given by the
     /// scheduler or a join token.
     #[must_use]
-    pub fn only(role: PeerRole, fingerprint: KeyFingerprint) -> Self {
+    pub fn only_key(role: PeerRole, fingerprint: KeyFingerprint) -> Self {
         Self { keys: AdmittedKeys::Only(role, fingerprint), allows_joiners: false }
     }
 
     /// Accepts any key, and treats it as having this role: for connecting to a relay, which needs no trust.
     #[must_use]
-    pub fn any(role: PeerRole) -> Self {
+    pub fn any_key(role: PeerRole) -> Self {
         Self { keys: AdmittedKeys::Any(role), allows_joiners: false }
     }
 
@@ -77,7 +77,7 @@ impl KeyAdmission {
 
     /// Decides whether the peer's key `found` is accepted. The only input from the other side is the key that it
     /// proves.
-    fn decide(
+    fn decide_on_key(
         &self,
         own: KeyFingerprint,
         found: KeyFingerprint,
@@ -103,7 +103,7 @@ impl KeyAdmission {
                 }));
             }
         };
-        match peers.check(found, roles, now) {
+        match peers.check_key(found, roles, now) {
             Ok(peer) => Ok(AuthenticatedKey::Peer(peer.clone())),
             Err(KeyRejection::Unknown(_)) if self.allows_joiners => Ok(AuthenticatedKey::Joiner(found)),
             Err(refused) => Err(refused),
@@ -214,7 +214,7 @@ struct PinnedKeyVerifier {
 impl PinnedKeyVerifier {
     fn verify(&self, key: &CertificateDer<'_>, more: &[CertificateDer<'_>]) -> Result<(), Error> {
         let found = if more.is_empty() && is_ed25519_spki(key) {
-            self.admission.decide(self.own, KeyFingerprint::from_spki(key), self.now)
+            self.admission.decide_on_key(self.own, KeyFingerprint::from_spki(key), self.now)
         } else {
             Err(KeyRejection::UnsupportedKeyType)
         };

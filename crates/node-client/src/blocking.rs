@@ -12,7 +12,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use thiserror::Error;
 
 /// Limit of frames received while sending: no correct peer sends that many without waiting for an answer.
-const READ_AHEAD_MAX: usize = 64;
+const READ_AHEAD_FRAMES_MAX: usize = 64;
 /// The frame kinds of keepalives from the dialling and from the accepting side; the same as on connections for a job's
 /// streams.
 pub(crate) const KEEP_ALIVE_KINDS: [u8; 2] = [0x8f, 0x9f];
@@ -197,7 +197,7 @@ impl<'a> BlockingConn<'a> {
 
     /// This connection's descriptor and poll events, to wait for while another connection is polled.
     #[must_use]
-    pub fn awaited(&self) -> AwaitedFd<'_> {
+    pub fn poll_interest(&self) -> AwaitedFd<'_> {
         let mut flags = PollFlags::empty();
         flags.set(PollFlags::POLLIN, self.conn.want_read());
         flags.set(PollFlags::POLLOUT, self.conn.want_write());
@@ -205,7 +205,7 @@ impl<'a> BlockingConn<'a> {
     }
 
     /// The newest protocol version of the other side.
-    pub fn their_version(&mut self) -> u16 {
+    pub fn peer_protocol_version(&mut self) -> u16 {
         self.conn.session().peer_versions().map_or(0, |theirs| theirs.newest)
     }
 
@@ -231,8 +231,8 @@ impl<'a> BlockingConn<'a> {
     }
 
     fn take_events(&mut self) -> Result<(), BlockingConnError> {
-        while self.received_ahead.len() < READ_AHEAD_MAX && self.handle_next_event()? {}
-        if self.received_ahead.len() >= READ_AHEAD_MAX {
+        while self.received_ahead.len() < READ_AHEAD_FRAMES_MAX && self.handle_next_event()? {}
+        if self.received_ahead.len() >= READ_AHEAD_FRAMES_MAX {
             return Err(BlockingConnError::Refused("it sends without waiting for answers".to_owned()));
         }
         Ok(())
@@ -287,7 +287,7 @@ impl<'a> BlockingConn<'a> {
         let at = deadline.into_iter().flatten().min().unwrap_or(until_ns);
         let ms = at.saturating_sub(now).div_ceil(1_000_000).min(KEEP_ALIVE_INTERVAL_NS / 1_000_000);
         let (ready, others) = {
-            let all = self.awaited().into_iter().chain(others.into_iter().flatten());
+            let all = self.poll_interest().into_iter().chain(others.into_iter().flatten());
             let mut fds: Vec<_> = all.map(|(fd, flags)| PollFd::new(fd, flags)).collect();
             let count = poll(&mut fds, PollTimeout::try_from(ms).unwrap_or(PollTimeout::MAX)).unwrap_or(0);
             let mut events = fds.iter().map(|fd| fd.revents().filter(|_| count > 0));

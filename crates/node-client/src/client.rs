@@ -8,7 +8,7 @@ use crate::dial::{NodeDialError, dial_with_kinds};
 use crate::relay::{NodeUnreachableError, RelayDialer};
 use crate::{KEEP_ALIVE_INTERVAL_NS, clock};
 use dc_model::JobUuid;
-use dc_model::cluster::peer::{FromPeer, StreamEnd, TO_PEER, ToPeer};
+use dc_model::cluster::peer::{FromPeer, StreamEnd, TO_PEER_KINDS, ToPeer};
 use dc_model::codec::DecodeError;
 use dc_model::wire::{FromStarter, OutputFrame, OutputPosition, ToStarter};
 use dc_net::{
@@ -129,7 +129,7 @@ impl JobStreamClient {
         job: JobUuid,
         consumed_until: Option<OutputPosition>,
     ) -> Result<Self, JobStreamError> {
-        let conn = dial_with_kinds(node, TO_PEER)?;
+        let conn = dial_with_kinds(node, TO_PEER_KINDS)?;
         let now = clock::boottime_ns();
         let acknowledged = consumed_until;
         Ok(Self {
@@ -157,14 +157,14 @@ impl JobStreamClient {
 
     /// Notifies the node that the job has ended everywhere. [`JobStreamEvent::Exhausted`] follows once it has no more
     /// output.
-    pub fn job_ended(&mut self) -> Result<(), JobStreamError> {
+    pub fn notify_job_ended(&mut self) -> Result<(), JobStreamError> {
         let is_first = !std::mem::replace(&mut self.job_ended, true);
         if is_first && self.is_up { self.send_message(&FromPeer::JobEnded) } else { Ok(()) }
     }
 
     /// Whether this error means that the node accepts connections but answers slowly.
     #[must_use]
-    pub fn is_slow(&self, error: &JobStreamError) -> bool {
+    pub fn is_slow_node_error(&self, error: &JobStreamError) -> bool {
         let is_connected = || getpeername::<SockaddrStorage>(self.conn.as_fd().as_raw_fd()).is_ok();
         match error {
             JobStreamError::Link(LinkError::HandshakeTimeout) => is_connected(),

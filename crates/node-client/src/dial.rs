@@ -4,8 +4,8 @@ use crate::client::NodeDialTarget;
 use crate::relay::NodeUnreachableError;
 use crate::{PEER_PORT_SERVERS, clock, peer_port_settings};
 use dc_model::cluster::MessageKindSpec;
-use dc_model::cluster::data::TO_DATA;
-use dc_model::cluster::peer::TO_PEER;
+use dc_model::cluster::data::DATA_REPLY_KINDS;
+use dc_model::cluster::peer::TO_PEER_KINDS;
 use dc_net::{
     FrameRuleError, KeyAdmission, LinkConn, LinkError, LinkSession, LocalSocketError, LocalSocketPolicy,
     PeerRole, StreamSocket, UnixSeconds, connect_tcp, dial_local,
@@ -33,7 +33,7 @@ pub enum NodeDialError {
 
 /// Starts connecting to a node's peer port; blocks only if a relay is used.
 pub fn dial(node: &NodeDialTarget) -> Result<LinkConn, NodeDialError> {
-    let kinds: Vec<MessageKindSpec> = TO_PEER.iter().chain(TO_DATA).copied().collect();
+    let kinds: Vec<MessageKindSpec> = TO_PEER_KINDS.iter().chain(DATA_REPLY_KINDS).copied().collect();
     dial_with_kinds(node, &kinds)
 }
 
@@ -46,12 +46,12 @@ pub(crate) fn dial_with_kinds(
     let now = clock::boottime_ns();
     Ok(match node {
         NodeDialTarget::Relayed { to, by, endpoint, key } => {
-            let socket = by.socket(to)?;
+            let socket = by.connect_to_node(to)?;
             // The handshake timeout starts only once the relay is connected.
             let now = clock::boottime_ns();
             let session = LinkSession::dial(
                 endpoint,
-                KeyAdmission::only(PeerRole::Node, *key),
+                KeyAdmission::only_key(PeerRole::Node, *key),
                 settings,
                 now,
                 UnixSeconds::now(),
@@ -61,7 +61,7 @@ pub(crate) fn dial_with_kinds(
         NodeDialTarget::Tls { to, endpoint, key } => {
             let session = LinkSession::dial(
                 endpoint,
-                KeyAdmission::only(PeerRole::Node, *key),
+                KeyAdmission::only_key(PeerRole::Node, *key),
                 settings,
                 now,
                 UnixSeconds::now(),

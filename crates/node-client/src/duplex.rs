@@ -12,7 +12,7 @@ use std::os::fd::AsFd;
 
 const PIECE_BYTES: usize = 64 << 10;
 /// Bytes counted against the flow-control window for each chunk, besides its data.
-const OVERHEAD_BYTES: usize = 16;
+const PIECE_OVERHEAD_BYTES: usize = 16;
 /// How many bytes each `Written` message acknowledges.
 const ACK_STEP_BYTES: usize = 32 << 10;
 /// The flow-control window, in bytes. With one more chunk it stays below half of a connection's send queue.
@@ -49,7 +49,7 @@ impl DuplexByteStream {
     }
 
     #[must_use]
-    pub fn interest(&self) -> PollFd<'_> {
+    pub fn poll_interest(&self) -> PollFd<'_> {
         let mut flags = PollFlags::POLLIN;
         flags.set(PollFlags::POLLOUT, self.conn.want_write());
         PollFd::new(self.conn.as_fd(), flags)
@@ -68,7 +68,7 @@ impl DuplexByteStream {
                 self.in_flight_bytes = self.in_flight_bytes.saturating_sub(ACK_STEP_BYTES);
                 continue;
             };
-            self.unacknowledged_bytes += piece.len() + OVERHEAD_BYTES;
+            self.unacknowledged_bytes += piece.len() + PIECE_OVERHEAD_BYTES;
             take(&piece);
         }
         Ok(())
@@ -98,7 +98,7 @@ impl DuplexByteStream {
             let rest = &self.unsent[self.sent_to..];
             let piece = rest[..rest.len().min(PIECE_BYTES)].to_vec();
             self.sent_to += piece.len();
-            self.in_flight_bytes += piece.len() + OVERHEAD_BYTES;
+            self.in_flight_bytes += piece.len() + PIECE_OVERHEAD_BYTES;
             self.send_frame(
                 if self.is_dialler {
                     DataRequest::Chunk(piece).kind_and_body()

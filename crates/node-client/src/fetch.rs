@@ -5,7 +5,7 @@
 use crate::blocking::{BlockingConn, BlockingConnError};
 use crate::client::NodeDialTarget;
 use crate::dial::{NodeDialError, dial};
-use dc_model::cluster::data::{DataReply, DataRequest, RESULTS_MAX, ResultRequest};
+use dc_model::cluster::data::{DataReply, DataRequest, FETCH_RESULTS_MAX, ResultRequest};
 use dc_model::codec::DecodeError;
 use dc_model::syntax::escape::escape_controls;
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
@@ -17,9 +17,9 @@ use std::time::{Duration, Instant};
 use thiserror::Error;
 
 /// Limit of nodes from which results are fetched at the same time.
-pub const CONNECTIONS_MAX: usize = 16;
+pub const FETCH_CONNECTIONS_MAX: usize = 16;
 /// Amount of results requested at once, in bytes: enough to hide a round trip, little enough to repeat.
-const BATCH_BYTES: u64 = 64 << 20;
+const FETCH_BATCH_BYTES: u64 = 64 << 20;
 /// First and longest delay before a node is dialled again.
 const RETRY_DELAYS: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(2)];
 const REPLY_TIMEOUT_NS: u64 = 60_000_000_000;
@@ -77,7 +77,7 @@ pub fn fetch_results(
     for one in wanted {
         by_node.entry(one.node).or_default().push_back(*one);
     }
-    let threads = by_node.len().min(CONNECTIONS_MAX);
+    let threads = by_node.len().min(FETCH_CONNECTIONS_MAX);
     let queue = Mutex::new(by_node.into_iter().collect::<VecDeque<_>>());
     let (answers, come) = channel::<ResultFetchReport>();
     let mut failed = None;
@@ -177,7 +177,7 @@ impl NodeResultFetcher<'_> {
         }
     }
 
-    fn report_next(&mut self, outcome: ResultFetchOutcome) {
+    fn report_next_result(&mut self, outcome: ResultFetchOutcome) {
         if let Some(one) = self.wanted.pop_front() {
             // Fails only if the receiver has already stopped with an error.
             let _ = self.answers.send((one, Ok(outcome)));
@@ -186,7 +186,7 @@ impl NodeResultFetcher<'_> {
 
     fn report_all_lost(mut self, why: &str) {
         while !self.wanted.is_empty() {
-            self.report_next(ResultFetchOutcome::Lost(why.to_owned()));
+            self.report_next_result(ResultFetchOutcome::Lost(why.to_owned()));
         }
     }
 
@@ -232,7 +232,7 @@ impl NodeResultFetcher<'_> {
         let mut bytes = 0u64;
         let mut wanted = Vec::new();
         for one in &self.wanted {
-            if wanted.len() == RESULTS_MAX || (bytes > 0 && bytes.saturating_add(one.meta.len) > BATCH_BYTES)
+            if wanted.len() == FETCH_RESULTS_MAX || (bytes > 0 && bytes.saturating_add(one.meta.len) > FETCH_BATCH_BYTES)
             {
                 break;
             }
@@ -261,12 +261,12 @@ impl NodeResultFetcher<'_> {
                 }
                 DataReply::NoResult { index: offset, why } if offset == index => {
                     *partial = None;
-                    self.report_next(ResultFetchOutcome::Lost(escape_controls(&why)));
+                    self.report_next_result(ResultFetchOutcome::Lost(escape_controls(&why)));
                 }
                 DataReply::Refused(why) => {
                     let why = escape_controls(&why);
                     while !self.wanted.is_empty() {
-                        self.report_next(ResultFetchOutcome::Lost(why.clone()));
+                        self.report_next_result(ResultFetchOutcome::Lost(why.clone()));
                     }
                     return Ok(());
                 }
@@ -338,11 +338,11 @@ impl NodeResultFetcher<'_> {
         if writer.meta() == one.meta {
             return match writer.finish_unsynced() {
                 Ok(_) => {
-                    self.report_next(ResultFetchOutcome::Fetched);
+                    self.report_next_result(ResultFetchOutcome::Fetched);
                     Ok(())
                 }
                 Err(ResultWriteError::Format(error)) => {
-                    self.report_next(ResultFetchOutcome::Lost(error.to_string()));
+                    self.report_next_result(ResultFetchOutcome::Lost(error.to_string()));
                     Ok(())
                 }
                 Err(error) => Err(self.local_error(error)),
@@ -351,7 +351,7 @@ impl NodeResultFetcher<'_> {
         let tries = attempts_by_result.entry((one.subtask, one.attempt)).or_default();
         *tries += 1;
         if *tries > 1 {
-            self.report_next(ResultFetchOutcome::Lost("the node's copy is damaged".to_owned()));
+            self.report_next_result(ResultFetchOutcome::Lost("the node's copy is damaged".to_owned()));
             return Ok(());
         }
         // The following results are already requested, so retrying needs a new connection.

@@ -17,7 +17,7 @@ pub struct PipeReadEnd(pub Option<OwnedFd>);
 impl PipeReadEnd {
     /// The descriptor to poll for reading, if `is_free`: no chunk of this stream is in flight.
     #[must_use]
-    pub fn awaited(&self, is_free: bool) -> AwaitedFd<'_> {
+    pub fn poll_interest(&self, is_free: bool) -> AwaitedFd<'_> {
         self.0.as_ref().filter(|_| is_free).map(|fd| (fd.as_fd(), PollFlags::POLLIN))
     }
 
@@ -51,7 +51,7 @@ impl PipeWriteEnd {
     }
 
     /// Sets the next chunk to write; an empty one closes the descriptor.
-    pub fn put(&mut self, piece: Vec<u8>) {
+    pub fn set_next_piece(&mut self, piece: Vec<u8>) {
         if piece.is_empty() {
             self.fd = None;
         }
@@ -59,7 +59,7 @@ impl PipeWriteEnd {
     }
 
     #[must_use]
-    pub fn awaited(&self) -> AwaitedFd<'_> {
+    pub fn poll_interest(&self) -> AwaitedFd<'_> {
         self.fd
             .as_ref()
             .filter(|_| self.written < self.piece.len())

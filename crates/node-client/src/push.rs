@@ -4,7 +4,7 @@
 use crate::blocking::BlockingConn;
 use crate::client::NodeDialTarget;
 use crate::dial::dial;
-use crate::tree::{FileReceiveProgress, ForwardedFile, send_over_connection};
+use crate::tree::{FileReceiveProgress, ForwardedFile, send_file_to_node};
 use dc_model::cluster::data::NodeAddress;
 use dc_net::Sha256;
 use dc_sys::files::{FileError, OpenDir, ReadOnlyFile, RealDisk};
@@ -31,7 +31,7 @@ pub enum BroadcastError {
     NoNodeAccepted(String),
 }
 
-fn open(path: &Path) -> Result<ReadOnlyFile, FileError> {
+fn open_following_links(path: &Path) -> Result<ReadOnlyFile, FileError> {
     let real = std::fs::canonicalize(path)
         .map_err(|error| FileError::io(dc_sys::files::FileOp::Open, path, error))?;
     let (dir, name) = OpenDir::open_parent_on(Arc::new(RealDisk), &real)?;
@@ -42,8 +42,8 @@ fn open(path: &Path) -> Result<ReadOnlyFile, FileError> {
 ///
 /// # Errors
 /// When the file cannot be read, or is not a regular file.
-pub fn content(path: &Path) -> Result<FileContentId, FileError> {
-    let file = open(path)?;
+pub fn hash_file(path: &Path) -> Result<FileContentId, FileError> {
+    let file = open_following_links(path)?;
     let (mut digest, mut at) = (Sha256::default(), 0);
     while at < file.len_bytes() {
         let left = usize::try_from(file.len_bytes() - at).unwrap_or(usize::MAX);
@@ -59,14 +59,14 @@ pub fn content(path: &Path) -> Result<FileContentId, FileError> {
 ///
 /// # Errors
 /// When the file cannot be read, or no node accepts it.
-pub fn broadcast(
+pub fn broadcast_file(
     path: &Path,
     content: FileContentId,
     nodes: &[NodeAddress],
     at: impl Fn(&NodeAddress) -> Option<NodeDialTarget>,
 ) -> Result<Vec<(String, String)>, BroadcastError> {
     let FileContentId { hash, bytes } = content;
-    let (file, uid) = (Arc::new(open(path)?), geteuid().as_raw());
+    let (file, uid) = (Arc::new(open_following_links(path)?), geteuid().as_raw());
     let upload = ForwardedFile { hash, bytes, uid, file, progress: FileReceiveProgress::complete(bytes) };
     let mut failed = Vec::new();
     let mut rest = nodes;
@@ -77,7 +77,7 @@ pub fn broadcast(
             let mut line =
                 BlockingConn::dialled(&mut conn, HANDSHAKE_TIMEOUT_NS).map_err(|error| error.to_string())?;
             let failed =
-                send_over_connection(&mut line, &upload, below).map_err(|error| error.to_string())?;
+                send_file_to_node(&mut line, &upload, below).map_err(|error| error.to_string())?;
             line.close();
             Ok(failed)
         };

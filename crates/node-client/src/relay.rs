@@ -3,7 +3,7 @@
 //! as usual.
 
 use crate::clock;
-use dc_model::cluster::relay::{RELAY_REPLY_KINDS, RelayReply, RelayRequest};
+use dc_model::cluster::relay::{RELAY_REPLY_KINDS, RelayConnectReply, RelayConnectRequest};
 use dc_model::codec::DecodeError;
 use dc_net::{
     FrameRule, FrameRuleError, FrameRules, FrameSendError, FrameSender, FrameSenderSet, KeyAdmission,
@@ -84,12 +84,12 @@ impl RelayDialer {
 
     /// Opens a non-blocking socket to the node at this address: directly if possible, else through the relay.
     /// Blocks until connected.
-    pub fn socket(&self, to: &str) -> Result<TcpStream, NodeUnreachableError> {
+    pub fn connect_to_node(&self, to: &str) -> Result<TcpStream, NodeUnreachableError> {
         let tries_first = self.prefer_relay_until_ns.load(Ordering::Relaxed) > clock::boottime_ns();
         if tries_first && let Ok(socket) = self.connect_via_relay(to) {
             return Ok(socket);
         }
-        let direct = match connect_before(to, clock::boottime_ns().saturating_add(DIRECT_TIMEOUT_NS)) {
+        let direct = match connect_with_deadline(to, clock::boottime_ns().saturating_add(DIRECT_TIMEOUT_NS)) {
             Ok(socket) => {
                 self.prefer_relay_until_ns.store(0, Ordering::Relaxed);
                 return Ok(socket);
@@ -115,7 +115,7 @@ impl RelayDialer {
     /// Opens a non-blocking socket to the node through the relay. Blocks until connected.
     pub fn connect_via_relay(&self, to: &str) -> Result<TcpStream, RelayDialError> {
         let end_ns = clock::boottime_ns().saturating_add(RELAY_TIMEOUT_NS);
-        let socket = connect_before(&self.at, end_ns)?;
+        let socket = connect_with_deadline(&self.at, end_ns)?;
         let from = FrameSenderSet::new(&[FrameSender::Scheduler]);
         let rules: Vec<FrameRule> = RELAY_REPLY_KINDS
             .iter()
@@ -124,15 +124,15 @@ impl RelayDialer {
         let settings = LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&rules)?));
         // Any key is accepted: a relay can neither read the traffic nor change it unnoticed, as the node has
         // to prove its own key.
-        let admission = KeyAdmission::any(PeerRole::Scheduler);
+        let admission = KeyAdmission::any_key(PeerRole::Scheduler);
         let now = clock::boottime_ns();
         let session = LinkSession::dial(&self.endpoint, admission, settings, now, UnixSeconds::now())?;
         let mut conn = LinkConn::new(StreamSocket::Tcp(socket), session);
         loop {
             let answer = match conn.next_event()? {
-                Some(LinkEvent::Frame { kind, body }) => Some(RelayReply::decode(kind, body)?),
+                Some(LinkEvent::Frame { kind, body }) => Some(RelayConnectReply::decode(kind, body)?),
                 Some(LinkEvent::Up(_)) => {
-                    let connect = RelayRequest::Connect { address: to.to_owned() };
+                    let connect = RelayConnectRequest::Connect { address: to.to_owned() };
                     conn.send(connect.kind(), &connect.body())?;
                     continue;
                 }
@@ -141,8 +141,8 @@ impl RelayDialer {
                 None => None,
             };
             match answer {
-                Some(RelayReply::Refused { text }) => return Err(RelayDialError::Refused(text)),
-                Some(RelayReply::Opened) => {
+                Some(RelayConnectReply::Refused { text }) => return Err(RelayDialError::Refused(text)),
+                Some(RelayConnectReply::Opened) => {
                     return match conn.into_plain() {
                         Some((StreamSocket::Tcp(socket), _)) => Ok(socket),
                         _ => Err(LinkError::Lost { partial: true }.into()),
@@ -158,7 +158,7 @@ impl RelayDialer {
             flags.set(PollFlags::POLLIN, conn.want_read());
             flags.set(PollFlags::POLLOUT, conn.want_write());
             let until_ns = conn.deadline_ns().map_or(end_ns, |at| at.min(end_ns));
-            let ready = wait(conn.as_fd(), flags, until_ns);
+            let ready = poll_until(conn.as_fd(), flags, until_ns);
             let now = clock::boottime_ns();
             if ready.intersects(PollFlags::POLLOUT | PollFlags::POLLERR) {
                 conn.on_writable(now)?;
@@ -171,7 +171,7 @@ impl RelayDialer {
     }
 }
 
-fn wait(fd: std::os::fd::BorrowedFd<'_>, flags: PollFlags, until_ns: u64) -> PollFlags {
+fn poll_until(fd: std::os::fd::BorrowedFd<'_>, flags: PollFlags, until_ns: u64) -> PollFlags {
     let ms = until_ns.saturating_sub(clock::boottime_ns()).div_ceil(1_000_000);
     let mut fds = [PollFd::new(fd, flags)];
     // Errors are ignored: the caller checks the time.
@@ -183,12 +183,12 @@ fn wait(fd: std::os::fd::BorrowedFd<'_>, flags: PollFlags, until_ns: u64) -> Pol
 ///
 /// # Errors
 /// The error of the last address, or a timeout.
-pub fn connect_before(to: &str, end_ns: u64) -> io::Result<TcpStream> {
+pub fn connect_with_deadline(to: &str, end_ns: u64) -> io::Result<TcpStream> {
     let mut last = io::Error::other("the name has no address");
     for address in to.to_socket_addrs()? {
         let tried = connect_tcp(address).and_then(|socket| {
             loop {
-                let ready = wait(socket.as_fd(), PollFlags::POLLOUT, end_ns);
+                let ready = poll_until(socket.as_fd(), PollFlags::POLLOUT, end_ns);
                 if !ready.is_empty() {
                     return socket.take_error()?.map_or(Ok(socket), Err);
                 }

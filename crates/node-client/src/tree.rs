@@ -68,7 +68,7 @@ pub struct ForwardedFile {
 }
 
 /// Splits the nodes that are still to get a broadcast file into at most [`FAN_OUT`] branches.
-pub fn branches(below: &[NodeAddress]) -> Vec<Vec<NodeAddress>> {
+pub fn split_into_branches(below: &[NodeAddress]) -> Vec<Vec<NodeAddress>> {
     let len = below.len().div_ceil(FAN_OUT).max(1);
     below.chunks(len).map(<[_]>::to_vec).collect()
 }
@@ -104,14 +104,14 @@ fn send_to_branch_head(
     let at = head.ok_or_else(|| away("its address or key is not known".to_owned()))?;
     let mut conn = dial(&at).map_err(|error| away(error.to_string()))?;
     let mut line = BlockingConn::dialled(&mut conn, HANDSHAKE_TIMEOUT_NS)?;
-    let failed = send_over_connection(&mut line, upload, below)?;
+    let failed = send_file_to_node(&mut line, upload, below)?;
     line.close();
     Ok(failed)
 }
 
 /// Sends a broadcast file to a connected node, which forwards it to the nodes in `below`. Returns the nodes that
 /// failed, with reasons.
-pub fn send_over_connection(
+pub fn send_file_to_node(
     line: &mut BlockingConn<'_>,
     upload: &ForwardedFile,
     below: &[NodeAddress],
@@ -120,7 +120,7 @@ pub fn send_over_connection(
     line.send(&DataRequest::PushFile { hash, bytes, uid, below: below.to_vec() })?;
     match line.receive(HANDSHAKE_TIMEOUT_NS * 6)? {
         DataReply::Length(None) => {}
-        DataReply::Length(Some(_)) => send(line, upload)?,
+        DataReply::Length(Some(_)) => send_file_chunks(line, upload)?,
         DataReply::Refused(why) => return Err(BlockingConnError::Refused(why)),
         _ => return Err(DecodeError::Invalid("answer").into()),
     }
@@ -131,7 +131,7 @@ pub fn send_over_connection(
     }
 }
 
-fn send(line: &mut BlockingConn<'_>, upload: &ForwardedFile) -> Result<(), BlockingConnError> {
+fn send_file_chunks(line: &mut BlockingConn<'_>, upload: &ForwardedFile) -> Result<(), BlockingConnError> {
     let mut at = 0;
     while at < upload.bytes {
         let Some(here) = upload.progress.wait_for_more_than(at) else {
@@ -171,7 +171,7 @@ mod tests {
         for count in 0..20 {
             let nodes: Vec<NodeAddress> =
                 (0..count).map(|i| NodeAddress { name: i.to_string(), ..NodeAddress::default() }).collect();
-            let branches = branches(&nodes);
+            let branches = split_into_branches(&nodes);
             assert!(branches.len() <= FAN_OUT && branches.iter().all(|branch| !branch.is_empty()));
             assert_eq!(branches.concat(), nodes);
         }

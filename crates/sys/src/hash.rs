@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
 /// How many bytes are read at once to hash a file. Small enough to be allocated from the heap: in freshly mapped memory
 /// the first touch of each page waits for other threads that are mapping some.
-pub const CHUNK_BYTES: usize = 64 << 10;
+pub const HASH_CHUNK_BYTES: usize = 64 << 10;
 
 /// XXH3-64 of some bytes, seed 0: for keys of data that is only a hint.
 #[must_use]
@@ -24,7 +24,7 @@ pub fn hash64(bytes: &[u8]) -> u64 {
 ///
 /// # Errors
 /// When the file cannot be read, or is not a regular file.
-pub fn identify(path: &Path) -> Result<FileIdentity, FileError> {
+pub fn identify_file(path: &Path) -> Result<FileIdentity, FileError> {
     // A pipe must not block here.
     let open = OpenOptions::new().read(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path);
     let file = open.map_err(|error| FileError::io(FileOp::Open, path, error))?;
@@ -56,7 +56,7 @@ pub fn hash_chunks<E: From<std::io::Error>>(
     mut take: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(u64, ContentHash), E> {
     let mut hasher = Xxh3::new();
-    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut chunk = vec![0; HASH_CHUNK_BYTES];
     let mut len_bytes = 0;
     loop {
         match file.read(&mut chunk) {
@@ -81,15 +81,15 @@ mod tests {
     fn file_and_its_bytes_have_the_same_identity() {
         let tmp = tempfile::tempdir().unwrap();
         let path = tmp.path().join("kernel");
-        for len in [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, 3 * CHUNK_BYTES + 7] {
+        for len in [0, 1, HASH_CHUNK_BYTES - 1, HASH_CHUNK_BYTES, 3 * HASH_CHUNK_BYTES + 7] {
             let content: Vec<u8> = (0..len).map(|i| (i % 251) as u8).collect();
             std::fs::write(&path, &content).unwrap();
-            let found = identify(&path).unwrap();
+            let found = identify_file(&path).unwrap();
             assert_eq!(found, identify_bytes(&path, &content));
             assert_eq!(found.len_bytes, len as u64);
         }
         let other = identify_bytes(Path::new("x"), b"");
-        assert!(!other.has_same_content(&identify(&path).unwrap()));
+        assert!(!other.has_same_content(&identify_file(&path).unwrap()));
         // The published value for no input, seed 0.
         assert_eq!(other.hash.to_string(), "99aa06d3014798d86001c324468d497f");
     }
@@ -99,8 +99,8 @@ mod tests {
         let tmp = tempfile::tempdir().unwrap();
         let pipe = tmp.path().join("pipe");
         nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
-        assert_eq!(identify(&pipe).unwrap_err().reason, FileErrorCause::NotRegular);
-        assert_eq!(identify(tmp.path()).unwrap_err().reason, FileErrorCause::NotRegular);
-        assert!(identify(&tmp.path().join("none")).unwrap_err().is_not_found());
+        assert_eq!(identify_file(&pipe).unwrap_err().reason, FileErrorCause::NotRegular);
+        assert_eq!(identify_file(tmp.path()).unwrap_err().reason, FileErrorCause::NotRegular);
+        assert!(identify_file(&tmp.path().join("none")).unwrap_err().is_not_found());
     }
 }

@@ -55,7 +55,7 @@ impl LibrarySpec {
         let Self { purpose, name, variable, install, .. } = self;
         let given = std::env::var_os(variable).filter(|file| !file.is_empty()).map(PathBuf::from);
         let files =
-            given.clone().map_or_else(|| candidates(name, self.versions, search_dirs()), |file| vec![file]);
+            given.clone().map_or_else(|| candidate_library_files(name, self.versions, library_search_dirs()), |file| vec![file]);
         let mut refusal = None;
         for file in files {
             match self.open_with_dependency(&file) {
@@ -95,7 +95,7 @@ impl LibrarySpec {
         };
         let own = file.parent().filter(|dir| !dir.as_os_str().is_empty());
         let near = own.into_iter().flat_map(|dir| [dir.to_owned()].into_iter().chain(sibling_lib_dirs(dir)));
-        let files = candidates(dependency.name, dependency.versions, near.chain(search_dirs()).collect());
+        let files = candidate_library_files(dependency.name, dependency.versions, near.chain(library_search_dirs()).collect());
         if files.iter().any(|file| open(file, libc::RTLD_GLOBAL).is_ok()) {
             return open(file, libc::RTLD_LOCAL);
         }
@@ -110,13 +110,13 @@ fn sibling_lib_dirs(dir: &Path) -> [PathBuf; 2] {
 
 /// Returns the directories in which libraries are searched. The first is the empty path, which stands for the system's
 /// search path.
-fn search_dirs() -> Vec<PathBuf> {
+fn library_search_dirs() -> Vec<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let bins = std::env::split_paths(&path).filter(|dir| dir.is_absolute() && dir.ends_with("bin"));
     [PathBuf::new()].into_iter().chain(bins.flat_map(|bin| sibling_lib_dirs(&bin))).collect()
 }
 
-fn candidates(name: &str, versions: &[u32], search_dirs: Vec<PathBuf>) -> Vec<PathBuf> {
+fn candidate_library_files(name: &str, versions: &[u32], search_dirs: Vec<PathBuf>) -> Vec<PathBuf> {
     let versions = versions.iter().map(|version| format!("{name}.so.{version}"));
     let names: Vec<String> = versions.chain([format!("{name}.so")]).collect();
     search_dirs.iter().flat_map(|dir| names.iter().map(|name| dir.join(name))).collect()

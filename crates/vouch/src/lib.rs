@@ -33,8 +33,8 @@ const CONNECTIONS_PER_USER_MAX: usize = 4;
 /// ns.
 const CLIENT_TIMEOUT_NS: u64 = 5_000_000_000;
 /// Size limit of an enrolment request's body, in bytes; a request is 200 bytes long.
-const BODY_BYTES_MAX: usize = 256;
-const STACK_BYTES: usize = 512 << 10;
+const ENROL_REQUEST_BYTES_MAX: usize = 256;
+const HANDLER_STACK_BYTES: usize = 512 << 10;
 
 pub struct EnrolmentProxy {
     listener: LocalListener,
@@ -53,7 +53,7 @@ impl EnrolmentProxy {
         let rules = [FrameRule {
             kind: ENROL_KIND,
             from: FrameSenderSet::new(&[FrameSender::Local]),
-            body_bytes_max: BODY_BYTES_MAX,
+            body_bytes_max: ENROL_REQUEST_BYTES_MAX,
         }];
         let rules = FrameRules::new(&rules).map_err(|error| error.to_string())?;
         let settings = LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(rules));
@@ -92,10 +92,10 @@ impl EnrolmentProxy {
             return;
         };
         let scheduler = Arc::clone(&self.scheduler);
-        let thread = std::thread::Builder::new().name("vouch".to_owned()).stack_size(STACK_BYTES);
+        let thread = std::thread::Builder::new().name("vouch".to_owned()).stack_size(HANDLER_STACK_BYTES);
         let spawned = thread.spawn(move || {
             let _permit = permit;
-            if let Err(why) = serve(conn, who, &scheduler) {
+            if let Err(why) = serve_enrolment_request(conn, who, &scheduler) {
                 debug!(uid = who.uid, "a command is not answered: {why}");
             }
         });
@@ -131,7 +131,7 @@ impl Drop for EnrolmentPermit {
 }
 
 /// Serves one client of the enrolment proxy: forwards its request to the scheduler, and sends the reply back.
-fn serve(
+fn serve_enrolment_request(
     mut conn: LinkConn,
     who: UnixPeerCredentials,
     scheduler: &OneShotSchedulerClient,

@@ -2,7 +2,7 @@
 
 use dc_config::{ServiceEndpoint, are_several_schedulers};
 use dc_leader::{LeaderConnection, LeaderSearch, LeaderSearchError, now_ns, tls_as_member};
-use dc_model::cluster::client::TO_CLIENT;
+use dc_model::cluster::client::TO_CLIENT_KINDS;
 use dc_model::cluster::{FromClient, ToClient};
 use dc_net::{
     FrameRule, FrameRules, FrameSender, FrameSenderSet, KeyPair, LinkConn, LinkEvent, LinkSettings,
@@ -24,7 +24,7 @@ pub struct OneShotSchedulerClient {
     pub peers: PathBuf,
 }
 
-fn text(error: impl std::fmt::Display) -> String {
+fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }
 
@@ -44,7 +44,7 @@ impl OneShotSchedulerClient {
         loop {
             let LeaderConnection { conn, place } =
                 self.dial(timeout.saturating_sub(started.elapsed()).max(REQUEST_TIMEOUT / 3))?;
-            match answer(conn, question) {
+            match send_and_await_reply(conn, question) {
                 Err(OneShotRequestError::Lost(_))
                     if are_several_schedulers(&self.addresses) && started.elapsed() < timeout =>
                 {
@@ -60,24 +60,24 @@ impl OneShotSchedulerClient {
 
     fn dial(&self, search_timeout: Duration) -> Result<LeaderConnection, String> {
         let from = FrameSenderSet::new(&[FrameSender::Scheduler, FrameSender::Local]);
-        let rules: Vec<FrameRule> = TO_CLIENT
+        let rules: Vec<FrameRule> = TO_CLIENT_KINDS
             .iter()
             .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
             .collect();
         let settings = LinkSettings::new(
             dc_model::PROTOCOL_VERSIONS,
-            std::sync::Arc::new(FrameRules::new(&rules).map_err(text)?),
+            std::sync::Arc::new(FrameRules::new(&rules).map_err(error_text)?),
         );
         let keys = || {
-            let endpoint = TlsEndpoint::new(&KeyPair::read(&self.key).map_err(text)?).map_err(text)?;
-            Ok(tls_as_member(endpoint, PeersFile::open(&self.peers).map_err(text)?.peers()))
+            let endpoint = TlsEndpoint::new(&KeyPair::read(&self.key).map_err(error_text)?).map_err(error_text)?;
+            Ok(tls_as_member(endpoint, PeersFile::open(&self.peers).map_err(error_text)?.peers()))
         };
         let search = LeaderSearch {
             timeout: REQUEST_TIMEOUT,
             search_timeout,
             ..LeaderSearch::new(&self.addresses, settings)
         };
-        search.run(keys).map_err(|missed: LeaderSearchError<String>| text(missed))
+        search.run(keys).map_err(|missed: LeaderSearchError<String>| error_text(missed))
     }
 }
 
@@ -89,18 +89,18 @@ enum OneShotRequestError {
 
 impl From<dc_net::LinkError> for OneShotRequestError {
     fn from(error: dc_net::LinkError) -> Self {
-        if error.is_transient() { Self::Lost(text(error)) } else { Self::Failed(text(error)) }
+        if error.is_transient() { Self::Lost(error_text(error)) } else { Self::Failed(error_text(error)) }
     }
 }
 
-fn answer(mut conn: LinkConn, question: &FromClient) -> Result<ToClient, OneShotRequestError> {
+fn send_and_await_reply(mut conn: LinkConn, question: &FromClient) -> Result<ToClient, OneShotRequestError> {
     let started = Instant::now();
-    conn.send(question.kind(), &question.body()).map_err(|error| OneShotRequestError::Failed(text(error)))?;
+    conn.send(question.kind(), &question.body()).map_err(|error| OneShotRequestError::Failed(error_text(error)))?;
     loop {
         match conn.next_event()? {
             Some(LinkEvent::Frame { kind, body }) => {
                 let answer =
-                    ToClient::decode(kind, body).map_err(|error| OneShotRequestError::Failed(text(error)))?;
+                    ToClient::decode(kind, body).map_err(|error| OneShotRequestError::Failed(error_text(error)))?;
                 conn.session().close("");
                 let _ = conn.on_writable(now_ns());
                 return Ok(answer);

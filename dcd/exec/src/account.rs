@@ -28,7 +28,7 @@ pub struct JobUserAccount {
 /// # Errors
 /// When `uid` is another user, or the configured caller is unknown.
 pub fn check_caller(config: &DcExecConfig, uid: Uid) -> Result<u32, DcExecRefusal> {
-    let allowed = caller(config)?;
+    let allowed = allowed_caller_uid(config)?;
     if uid.as_raw() != allowed {
         return Err(DcExecRefusal::by_policy(
             Stage::Caller,
@@ -39,7 +39,7 @@ pub fn check_caller(config: &DcExecConfig, uid: Uid) -> Result<u32, DcExecRefusa
 }
 
 /// Looks up the user id of the one user that exec.conf allows to call dc-exec.
-pub fn caller(config: &DcExecConfig) -> Result<u32, DcExecRefusal> {
+pub fn allowed_caller_uid(config: &DcExecConfig) -> Result<u32, DcExecRefusal> {
     match resolve_uid(&config.caller, Stage::Caller)? {
         0 => Err(DcExecRefusal::by_policy(
             Stage::Caller,

@@ -19,9 +19,9 @@ use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// The files of a delegated cgroup that the user must be able to write to create cgroups below it.
-const DELEGATED_FILES: [&str; 3] = ["cgroup.procs", "cgroup.threads", "cgroup.subtree_control"];
+const DELEGATED_CGROUP_FILES: [&str; 3] = ["cgroup.procs", "cgroup.threads", "cgroup.subtree_control"];
 /// Maximum depth of nested cgroups below a job's that are listed or removed.
-const DEPTH_MAX: usize = 32;
+const CGROUP_DEPTH_MAX: usize = 32;
 
 /// The opened parent of all jobs' cgroups in one hierarchy.
 #[derive(Debug)]
@@ -60,7 +60,7 @@ impl JobCgroupParent {
         let refusal = |what: &str| DcExecRefusal::from_errno(Stage::Cgroup, format!("cannot {what} {name}"));
         // A dead starter may have created child cgroups, and a v2 cgroup with children takes no process.
         let is_empty =
-            |group: OwnedFd| text(&group, "cgroup.events").is_ok_and(|text| text.starts_with(b"populated 0"));
+            |group: OwnedFd| read_cgroup_file(&group, "cgroup.events").is_ok_and(|text| text.starts_with(b"populated 0"));
         if self.find(request)?.is_some_and(is_empty) {
             self.remove(request)?;
         }
@@ -76,7 +76,7 @@ impl JobCgroupParent {
         }
         fchmod(&group, Mode::from_bits_truncate(0o755)).map_err(refusal("chmod"))?;
         fchown(&group, Some(user.uid), Some(user.gid)).map_err(refusal("delegate"))?;
-        for file in DELEGATED_FILES {
+        for file in DELEGATED_CGROUP_FILES {
             match open_beneath(group.as_fd(), file, OFlag::O_WRONLY) {
                 Ok(file) => fchown(&file, Some(user.uid), Some(user.gid)).map_err(refusal("delegate"))?,
                 // Some kernels lack some of these files.
@@ -86,7 +86,7 @@ impl JobCgroupParent {
         }
         // A new cpuset of version 1 has no CPUs and no memory.
         for file in ["cpuset.cpus", "cpuset.mems"].into_iter().filter(|_| !self.is_v2) {
-            let copied = text(&self.fd, file)
+            let copied = read_cgroup_file(&self.fd, file)
                 .and_then(|all| write(open_beneath(group.as_fd(), file, OFlag::O_WRONLY)?, &all));
             match copied {
                 Ok(_) | Err(Errno::ENOENT) => {}
@@ -116,7 +116,7 @@ impl JobCgroupParent {
     pub fn remove(&self, request: &DcExecRequest) -> Result<(), DcExecRefusal> {
         let Some(group) = self.find(request)? else { return Ok(()) };
         let name = cgroup_name(request);
-        let all = remove_below(group, 0).and_then(|()| remove_one(self.fd.as_fd(), name.as_str()));
+        let all = remove_child_cgroups(group, 0).and_then(|()| remove_cgroup_dir(self.fd.as_fd(), name.as_str()));
         all.map_err(DcExecRefusal::from_errno(
             Stage::Cgroup,
             format!("cannot remove {name}: what runs in it must end first"),
@@ -125,7 +125,7 @@ impl JobCgroupParent {
 }
 
 /// Lists the processes of a cgroup, and of all cgroups below it.
-pub fn processes(group: &OwnedFd, depth: usize) -> nix::Result<Vec<Pid>> {
+pub fn cgroup_processes(group: &OwnedFd, depth: usize) -> nix::Result<Vec<Pid>> {
     let mut list = String::new();
     // A threaded group lists none, and a group may vanish meanwhile.
     if let Ok(file) = open_beneath(group.as_fd(), "cgroup.procs", OFlag::O_RDONLY) {
@@ -139,8 +139,8 @@ pub fn processes(group: &OwnedFd, depth: usize) -> nix::Result<Vec<Pid>> {
             continue;
         }
         match open_beneath(group.as_fd(), name.as_c_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
-            Ok(_) if depth == DEPTH_MAX => return Err(Errno::ELOOP),
-            Ok(below) => pids.extend(processes(&below, depth + 1)?),
+            Ok(_) if depth == CGROUP_DEPTH_MAX => return Err(Errno::ELOOP),
+            Ok(below) => pids.extend(cgroup_processes(&below, depth + 1)?),
             Err(Errno::ENOTDIR | Errno::ENOENT) => {}
             Err(errno) => return Err(errno),
         }
@@ -149,7 +149,7 @@ pub fn processes(group: &OwnedFd, depth: usize) -> nix::Result<Vec<Pid>> {
 }
 
 /// Reads a short control file of a cgroup.
-fn text(group: &OwnedFd, file: &str) -> nix::Result<Vec<u8>> {
+fn read_cgroup_file(group: &OwnedFd, file: &str) -> nix::Result<Vec<u8>> {
     let mut bytes = vec![0; 1 << 16];
     let count = read(open_beneath(group.as_fd(), file, OFlag::O_RDONLY)?, &mut bytes)?;
     bytes.truncate(count);
@@ -160,8 +160,8 @@ fn cgroup_name(request: &DcExecRequest) -> String {
     format!("dc-{}", request.job_uuid_text())
 }
 
-fn remove_below(group: OwnedFd, depth: usize) -> nix::Result<()> {
-    if depth > DEPTH_MAX {
+fn remove_child_cgroups(group: OwnedFd, depth: usize) -> nix::Result<()> {
+    if depth > CGROUP_DEPTH_MAX {
         return Err(Errno::ELOOP);
     }
     let mut listing = Dir::from_fd(group.try_clone().map_err(|_| Errno::EMFILE)?)?;
@@ -172,8 +172,8 @@ fn remove_below(group: OwnedFd, depth: usize) -> nix::Result<()> {
         }
         match open_beneath(group.as_fd(), name.as_c_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
             Ok(below) => {
-                remove_below(below, depth + 1)?;
-                remove_one(group.as_fd(), name.as_c_str())?;
+                remove_child_cgroups(below, depth + 1)?;
+                remove_cgroup_dir(group.as_fd(), name.as_c_str())?;
             }
             Err(Errno::ENOTDIR | Errno::ENOENT) => {}
             Err(errno) => return Err(errno),
@@ -182,7 +182,7 @@ fn remove_below(group: OwnedFd, depth: usize) -> nix::Result<()> {
     Ok(())
 }
 
-fn remove_one<P: ?Sized + nix::NixPath>(within: BorrowedFd<'_>, name: &P) -> nix::Result<()> {
+fn remove_cgroup_dir<P: ?Sized + nix::NixPath>(within: BorrowedFd<'_>, name: &P) -> nix::Result<()> {
     match unlinkat(within, name, UnlinkatFlags::RemoveDir) {
         Ok(()) | Err(Errno::ENOENT) => Ok(()),
         Err(errno) => Err(errno),

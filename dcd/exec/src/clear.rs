@@ -13,10 +13,10 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 /// Maximum depth to which a job's directory is descended during removal. Deeper directories are moved up first, so that
 /// neither descriptors nor stack run out.
-const DEPTH_MAX: usize = 64;
+const REMOVAL_DEPTH_MAX: usize = 64;
 /// Maximum number of passes to empty a job's directory: several are needed where directories are deep, or the user
 /// keeps making files.
-const PASSES_MAX: u32 = 10_000;
+const REMOVAL_PASSES_MAX: u32 = 10_000;
 
 /// Removes everything in a directory.
 ///
@@ -24,7 +24,7 @@ const PASSES_MAX: u32 = 10_000;
 /// ENOTEMPTY where entries keep reappearing; else the system's error.
 pub fn clear_directory(top: &OwnedFd) -> nix::Result<()> {
     let mut sweep = TreeRemoval { top: top.as_fd(), removed: 0, moved: 0 };
-    for _ in 0..PASSES_MAX {
+    for _ in 0..REMOVAL_PASSES_MAX {
         let before = (sweep.removed, sweep.moved);
         let seen = sweep.remove_entries(sweep.top, 0)?;
         if seen == 0 {
@@ -66,7 +66,7 @@ impl TreeRemoval<'_> {
     }
 
     fn remove_subdirectory(&mut self, within: BorrowedFd<'_>, name: &CStr, depth: usize) -> nix::Result<()> {
-        if depth >= DEPTH_MAX {
+        if depth >= REMOVAL_DEPTH_MAX {
             let up = format!(".dc-remove-{}", self.moved);
             self.moved += 1;
             return ignore_enoent(renameat(within, name, self.top, up.as_str()));

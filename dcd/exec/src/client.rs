@@ -1,6 +1,6 @@
 //! The client side, which dcd links. The privileged program uses nothing of this.
 
-use crate::reply::{self, DcExecReply, DcExecReplyStatus, REPLY_BYTES, TEXT_AT};
+use crate::reply::{self, DcExecReply, DcExecReplyStatus, REPLY_BYTES, REPLY_TEXT_OFFSET};
 use crate::request::{self, DcExecRequest, DcExecVerb, NAME_BYTES_MAX, PROOF_NONE, REQUEST_BYTES};
 use crate::stage::Stage;
 use std::fmt;
@@ -15,8 +15,8 @@ impl DcExecRequest {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(REQUEST_BYTES + NAME_BYTES_MAX);
-        bytes.extend(request::MAGIC);
-        bytes.extend(request::VERSION.to_le_bytes());
+        bytes.extend(request::REQUEST_MAGIC);
+        bytes.extend(request::REQUEST_VERSION.to_le_bytes());
         bytes.extend([self.verb as u8, PROOF_NONE]);
         bytes.extend(self.uid.to_le_bytes());
         bytes.extend(self.signal.to_le_bytes());
@@ -52,9 +52,9 @@ impl DcExecReply {
             _ => return Err(DcExecReplyError),
         };
         let length = u32::from_le_bytes(word(12)) as usize;
-        let (text, rest) = bytes[TEXT_AT..].split_at_checked(length).ok_or(DcExecReplyError)?;
+        let (text, rest) = bytes[REPLY_TEXT_OFFSET..].split_at_checked(length).ok_or(DcExecReplyError)?;
         let is_text = text.iter().all(|byte| (b' '..=b'~').contains(byte));
-        if bytes[..4] != reply::MAGIC[..] || bytes[4..6] != reply::VERSION.to_le_bytes() || !is_text {
+        if bytes[..4] != reply::REPLY_MAGIC[..] || bytes[4..6] != reply::REPLY_VERSION.to_le_bytes() || !is_text {
             return Err(DcExecReplyError);
         }
         if rest.iter().any(|byte| *byte != 0) {

@@ -9,7 +9,7 @@ use std::path::{Component, Path, PathBuf};
 pub const CONFIG_PATH: &str = "/etc/dc/exec.conf";
 pub const CONFIG_BYTES_MAX: usize = 64 << 10;
 /// The default lowest user id that may run jobs: those below are the system's own accounts.
-const UID_MIN: u32 = 1000;
+const DEFAULT_UID_MIN: u32 = 1000;
 
 /// A user or a group as written in exec.conf: by name or by number.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -69,7 +69,7 @@ impl fmt::Display for DcExecConfigError {
 
 impl std::error::Error for DcExecConfigError {}
 
-const KEYS: [&str; 11] = [
+const CONFIG_KEYS: [&str; 11] = [
     "caller",
     "starter",
     "jobs",
@@ -83,7 +83,7 @@ const KEYS: [&str; 11] = [
     "cgroups_v1",
 ];
 
-const LIMITS: [(&str, Resource); 10] = [
+const RLIMIT_CONFIG_KEYS: [(&str, Resource); 10] = [
     ("limit.as", Resource::RLIMIT_AS),
     ("limit.core", Resource::RLIMIT_CORE),
     ("limit.cpu", Resource::RLIMIT_CPU),
@@ -118,7 +118,7 @@ impl DcExecConfig {
             }
             let (key, value) = text.split_once('=').ok_or_else(|| at("not KEY = VALUE".into()))?;
             let (key, value) = (key.trim(), value.trim());
-            if !KEYS.contains(&key) && !LIMITS.iter().any(|(name, _)| *name == key) {
+            if !CONFIG_KEYS.contains(&key) && !RLIMIT_CONFIG_KEYS.iter().any(|(name, _)| *name == key) {
                 return Err(at(format!("key {key:?} is not known")));
             }
             if given.iter().any(|(other, ..)| *other == key) {
@@ -131,7 +131,7 @@ impl DcExecConfig {
         let must = |key: &str| value(key).ok_or_else(|| whole(&format!("{key} is missing")));
         let list = |key: &str| value(key).map(parse_list).transpose();
         let mut limits = Vec::new();
-        for (name, resource) in LIMITS {
+        for (name, resource) in RLIMIT_CONFIG_KEYS {
             if let Some(value) = value(name) {
                 limits.push(StarterResourceLimit { resource, max: parse_limit(value)? });
             }
@@ -140,7 +140,7 @@ impl DcExecConfig {
             caller: parse_name_or_id(must("caller")?)?,
             starter: parse_path(must("starter")?)?,
             jobs: parse_path(must("jobs")?)?,
-            uid_min: value("uid_min").map_or(Ok(UID_MIN), parse_uid_min)?,
+            uid_min: value("uid_min").map_or(Ok(DEFAULT_UID_MIN), parse_uid_min)?,
             allow_users: list("allow_users")?,
             allow_groups: list("allow_groups")?,
             deny_users: list("deny_users")?.unwrap_or_default(),

@@ -17,7 +17,7 @@ const ATTACH_CGROUP_DEVICE: u32 = 6;
 const ALLOW_MULTI: u32 = 2;
 const DEVICE_CHAR: i32 = 2;
 /// The maximum number of BPF programs of one type on a cgroup.
-const PROGRAMS_MAX: usize = 64;
+const BPF_PROGRAMS_MAX: usize = 64;
 
 /// A character device, and whether a job may open it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -62,7 +62,7 @@ pub fn restrict_devices(
                 list.iter().filter(|it| !it.is_allowed).map(|it| (it.major, it.minor)).collect();
             deny_devices(group.as_fd(), &denied)
         } else {
-            list.iter().try_for_each(|access| write_rule(group.as_fd(), *access))
+            list.iter().try_for_each(|access| write_v1_device_rule(group.as_fd(), *access))
         };
         done.map_err(DcExecRefusal::from_errno(Stage::Cgroup, "cannot restrict devices"))?;
     }
@@ -70,7 +70,7 @@ pub fn restrict_devices(
 }
 
 /// Writes a device rule for cgroup v1, where only one hierarchy has these files.
-fn write_rule(
+fn write_v1_device_rule(
     group: BorrowedFd<'_>,
     DeviceAccess { is_allowed, major, minor }: DeviceAccess,
 ) -> nix::Result<()> {
@@ -83,9 +83,9 @@ fn write_rule(
 /// Denies exactly these devices, by major and minor number, to a cgroup of version 2 and all below it. Needs root.
 pub fn deny_devices(group: BorrowedFd<'_>, denied: &[(u32, u32)]) -> nix::Result<()> {
     let (group, code, mut ids) =
-        (group.as_raw_fd() as u32, device_filter_program(denied), [0_u32; PROGRAMS_MAX]);
+        (group.as_raw_fd() as u32, device_filter_program(denied), [0_u32; BPF_PROGRAMS_MAX]);
     let [low, high] = split_address(ids.as_mut_ptr().expose_provenance());
-    let mut query = [group, ATTACH_CGROUP_DEVICE, 0, 0, low, high, PROGRAMS_MAX as u32];
+    let mut query = [group, ATTACH_CGROUP_DEVICE, 0, 0, low, high, BPF_PROGRAMS_MAX as u32];
     bpf(BpfCommand::Query, &mut query)?;
     let ([low, high], [license_low, license_high]) = (
         split_address(code.as_ptr().expose_provenance()),

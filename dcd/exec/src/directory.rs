@@ -15,7 +15,7 @@ use nix::unistd::{fchown, fsync};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 /// How often openat2 is tried when it fails because other processes rename files.
-const TRIES_MAX: u32 = 100;
+const OPEN_TRIES_MAX: u32 = 100;
 
 /// The open directory that contains the directories of all jobs.
 #[derive(Debug)]
@@ -36,7 +36,7 @@ impl JobsRootDir {
     ) -> Result<Option<OwnedFd>, DcExecRefusal> {
         match self.open_job_dir(request)? {
             Some((fd, stat)) if stat.st_uid == user.uid.as_raw() => {
-                check_mode(&stat)?;
+                check_private_dir_mode(&stat)?;
                 Ok(Some(fd))
             }
             Some((_, stat)) if stat.st_uid != 0 => {
@@ -82,7 +82,7 @@ impl JobsRootDir {
                 format!("the owner of {} did not change", request.job_uuid_text()),
             ));
         }
-        check_mode(&stat)?;
+        check_private_dir_mode(&stat)?;
         // Synced here because the user cannot: the entry lies in a directory that is not the user's.
         fsync(&self.0).map_err(refusal("sync"))?;
         Ok(fd)
@@ -103,7 +103,7 @@ impl JobsRootDir {
     }
 }
 
-fn check_mode(stat: &FileStat) -> Result<(), DcExecRefusal> {
+fn check_private_dir_mode(stat: &FileStat) -> Result<(), DcExecRefusal> {
     if stat.st_mode & (libc::S_IFMT | 0o077) != libc::S_IFDIR {
         return Err(DcExecRefusal::by_policy(Stage::Directory, "other users have access to it"));
     }
@@ -122,7 +122,7 @@ pub fn open_beneath<P: ?Sized + NixPath>(
         | ResolveFlag::RESOLVE_NO_XDEV;
     let how = OpenHow::new().flags(flags | OFlag::O_CLOEXEC | OFlag::O_NOFOLLOW).resolve(resolve);
     // The kernel returns EAGAIN when something was renamed meanwhile.
-    let mut tries = (0..TRIES_MAX).map(|_| openat2(directory, name, how));
+    let mut tries = (0..OPEN_TRIES_MAX).map(|_| openat2(directory, name, how));
     match tries.find(|opened| !matches!(opened, Err(Errno::EAGAIN))).unwrap_or(Err(Errno::EAGAIN)) {
         Err(Errno::ENOSYS) => {
             name.with_nix_path(|name| open_by_components(directory, name.to_bytes(), flags))?

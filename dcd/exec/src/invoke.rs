@@ -18,7 +18,7 @@ use std::io::IoSliceMut;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 /// The descriptor number at which dc-exec expects a pidfd.
-const PIDFD: i32 = 3;
+const PIDFD_NUMBER: i32 = 3;
 
 #[derive(Debug)]
 pub enum DcExecOutcome {
@@ -69,7 +69,7 @@ impl DcExecCall {
         let high = |fd: BorrowedFd<'_>| duplicate_above_reserved(fd).map_err(|_| Errno::EMFILE);
         let mut places = vec![(high(input.as_fd())?, 0), (high(its.as_fd())?, 1), (high(stderr)?, 2)];
         if let Some(pidfd) = pidfd {
-            places.push((high(pidfd)?, PIDFD));
+            places.push((high(pidfd)?, PIDFD_NUMBER));
         }
         let mut actions = PosixSpawnFileActions::init()?;
         for (from, to) in &places {
@@ -105,7 +105,7 @@ impl DcExecCall {
             };
             for control in message.cmsgs()? {
                 if let ControlMessageOwned::ScmRights(fds) = control {
-                    self.received_fd = fds.into_iter().map(crate::syscalls::own).next_back();
+                    self.received_fd = fds.into_iter().map(crate::syscalls::own_received_fd).next_back();
                 }
             }
             let count = message.bytes;
@@ -142,7 +142,7 @@ impl DcExecCall {
 fn duplicate_above_reserved(fd: BorrowedFd<'_>) -> std::io::Result<OwnedFd> {
     let mut below = Vec::new();
     let mut copy = fd.try_clone_to_owned()?;
-    while copy.as_raw_fd() <= PIDFD {
+    while copy.as_raw_fd() <= PIDFD_NUMBER {
         let next = copy.try_clone()?;
         below.push(std::mem::replace(&mut copy, next));
     }

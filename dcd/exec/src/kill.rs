@@ -3,7 +3,7 @@
 //! make and name.
 
 use crate::account::JobUserAccount;
-use crate::cgroup::{JobCgroupParent, processes};
+use crate::cgroup::{JobCgroupParent, cgroup_processes};
 use crate::config::DcExecConfig;
 use crate::directory::open_beneath;
 use crate::request::DcExecRequest;
@@ -20,11 +20,11 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
 /// The descriptor number at which the caller may pass a pidfd, or a process's directory in /proc.
-pub const PIDFD: i32 = 3;
+pub const PIDFD_NUMBER: i32 = 3;
 /// How often a cgroup's processes are listed and killed at most, where there is no cgroup.kill. The next constant is
 /// the pause between two passes.
-const PASSES_MAX: u32 = 500;
-const PAUSE: Duration = Duration::from_millis(10);
+const KILL_PASSES_MAX: u32 = 500;
+const KILL_PASS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Sends the request's signal to the process of `pidfd`, as the job's user; SIGKILL also goes to the job's cgroup.
 ///
@@ -43,7 +43,7 @@ pub fn kill(
     };
     if let Some(group) = &group {
         match open_beneath(group.as_fd(), "cgroup.kill", OFlag::O_WRONLY) {
-            Err(Errno::ENOENT) => kill_each(config, user, group)?,
+            Err(Errno::ENOENT) => kill_cgroup_processes(config, user, group)?,
             all => {
                 all.and_then(|all| write(all, b"1"))
                     .map_err(DcExecRefusal::from_errno(Stage::Kill, "cgroup.kill"))?;
@@ -52,7 +52,7 @@ pub fn kill(
     }
     become_user(user, config.no_new_privs)?;
     match pidfd {
-        Some(pidfd) => match signal(pidfd, request.signal) {
+        Some(pidfd) => match signal_by_fd(pidfd, request.signal) {
             // A process that has ended already is a success.
             Ok(()) | Err(Errno::ESRCH) => Ok(()),
             Err(errno) => {
@@ -68,7 +68,7 @@ pub fn kill(
 }
 
 /// Signals a process by its descriptor. Before Linux 5.1 the pid is read from the process's directory in /proc instead.
-fn signal(process: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
+fn signal_by_fd(process: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
     match syscalls::pidfd_signal(process, signal) {
         Err(Errno::ENOSYS) if fstatfs(process)?.filesystem_type() == PROC_SUPER_MAGIC => {
             let mut stat = [0; 16];
@@ -84,9 +84,9 @@ fn signal(process: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
 
 /// Kills a cgroup's processes one by one, for Linux before 5.14. Root lists them and the user kills them, so a reused
 /// pid harms no other user.
-fn kill_each(config: &DcExecConfig, user: &JobUserAccount, group: &OwnedFd) -> Result<(), DcExecRefusal> {
-    for _ in 0..PASSES_MAX {
-        let pids = processes(group, 0)
+fn kill_cgroup_processes(config: &DcExecConfig, user: &JobUserAccount, group: &OwnedFd) -> Result<(), DcExecRefusal> {
+    for _ in 0..KILL_PASSES_MAX {
+        let pids = cgroup_processes(group, 0)
             .map_err(DcExecRefusal::from_errno(Stage::Kill, "cannot list the job's processes"))?;
         if pids.is_empty() {
             return Ok(());
@@ -102,7 +102,7 @@ fn kill_each(config: &DcExecConfig, user: &JobUserAccount, group: &OwnedFd) -> R
         if !matches!(killed, Ok(0)) {
             return Err(DcExecRefusal::by_policy(Stage::Kill, "cannot kill the job's processes as its user"));
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(KILL_PASS_INTERVAL);
     }
     Err(DcExecRefusal::by_policy(Stage::Kill, "processes of the job's control group do not end"))
 }

@@ -14,7 +14,7 @@ use nix::sys::stat::{FileStat, fstat};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 /// The starter's socket in a job's directory.
-const SOCKET: &str = "starter.sock";
+const STARTER_SOCKET_FILE: &str = "starter.sock";
 
 /// Opens a file below the job's directory for reading.
 ///
@@ -52,8 +52,8 @@ pub fn connect_to_starter(
     caller: u32,
 ) -> Result<OwnedFd, DcExecRefusal> {
     let directory = open_job_dir_as_user(config, request, user, caller)?;
-    let refusal = || DcExecRefusal::from_errno(Stage::Connect, SOCKET);
-    let path = open_beneath(directory.as_fd(), SOCKET, OFlag::O_PATH).map_err(refusal())?;
+    let refusal = || DcExecRefusal::from_errno(Stage::Connect, STARTER_SOCKET_FILE);
+    let path = open_beneath(directory.as_fd(), STARTER_SOCKET_FILE, OFlag::O_PATH).map_err(refusal())?;
     if !has_type_and_owner(&fstat(&path).map_err(refusal())?, libc::S_IFSOCK, user) {
         return Err(DcExecRefusal::by_policy(
             Stage::Connect,

@@ -4,12 +4,12 @@ use crate::cgroup::JobCgroupParent;
 use crate::config::{CONFIG_BYTES_MAX, CONFIG_PATH, DcExecConfig};
 use crate::devices::restrict_devices;
 use crate::directory::JobsRootDir;
-use crate::kill::{PIDFD, kill};
+use crate::kill::{PIDFD_NUMBER, kill};
 use crate::remove::remove;
 use crate::reply::{DcExecReply, DcExecReplyStatus};
 use crate::request::{DcExecRequest, DcExecVerb, NAME_BYTES_MAX, REQUEST_BYTES};
 use crate::stage::{DcExecRefusal, Stage};
-use crate::start::{open_starter, set_limits, start, sweep};
+use crate::start::{open_starter, set_limits, start, exec_sweep_helper};
 use crate::trusted::{self, TrustedFileKind, TrustedOwners};
 use crate::{account, pass_fd, syscalls};
 use nix::errno::Errno;
@@ -27,7 +27,7 @@ const USAGE: &str = "usage: dc-exec check | start | kill | remove | open | conne
     output. What is allowed stands in /etc/dc/exec.conf. See dc-exec(8).\n";
 const EXIT_FAILED: u8 = 125;
 /// Time limit for a run of dc-exec, except for the removal of files.
-const TIMEOUT_SECONDS: u32 = 30;
+const REQUEST_TIMEOUT_SECONDS: u32 = 30;
 
 /// The descriptor on which dc-exec replies to dcd: its original standard output, which the starter never gets.
 #[derive(Debug)]
@@ -67,8 +67,8 @@ pub fn main() -> ExitCode {
         _ => "",
     };
     match (word, DcExecVerb::ALL.into_iter().find(|verb| verb.as_str() == word)) {
-        (_, Some(verb)) => serve(verb),
-        ("check", _) => check(),
+        (_, Some(verb)) => serve_request(verb),
+        ("check", _) => check_installation(),
         ("-h" | "--help", _) => print_and_exit(USAGE, ExitCode::SUCCESS),
         ("-V" | "--version", _) => {
             print_and_exit(concat!("dc-exec ", env!("CARGO_PKG_VERSION"), "\n"), ExitCode::SUCCESS)
@@ -95,12 +95,12 @@ enum VerbCompletion {
     AlreadyReplied,
 }
 
-fn serve(verb: DcExecVerb) -> ExitCode {
+fn serve_request(verb: DcExecVerb) -> ExitCode {
     // Before anything is opened: all descriptors open here are the caller's.
     let (first, pidfd) = if verb == DcExecVerb::Kill {
-        (PIDFD as u32 + 1, syscalls::inherited_fd(PIDFD))
+        (PIDFD_NUMBER as u32 + 1, syscalls::inherited_fd(PIDFD_NUMBER))
     } else {
-        (PIDFD as u32, None)
+        (PIDFD_NUMBER as u32, None)
     };
     let closed = syscalls::close_from(first, false);
     let Ok(reply_channel) = std::io::stdout().as_fd().try_clone_to_owned().map(DcExecReplyChannel) else {
@@ -108,7 +108,7 @@ fn serve(verb: DcExecVerb) -> ExitCode {
     };
     let end = closed
         .map_err(DcExecRefusal::from_errno(Stage::Descriptors, "cannot be closed"))
-        .and_then(|()| try_serve(verb, &reply_channel, pidfd));
+        .and_then(|()| try_serve_request(verb, &reply_channel, pidfd));
     let sent = match &end {
         Ok(VerbCompletion::Done) => reply_channel.send(&DcExecReply::from_status(DcExecReplyStatus::Done)),
         Ok(VerbCompletion::PassFd(fd)) => reply_channel.send_fd(fd.as_fd()),
@@ -127,7 +127,7 @@ fn print_refusal(refused: &DcExecRefusal) {
     let _ = std::io::stderr().write_all(line.as_bytes());
 }
 
-fn try_serve(
+fn try_serve_request(
     verb: DcExecVerb,
     reply_channel: &DcExecReplyChannel,
     pidfd: Option<BorrowedFd<'_>>,
@@ -143,7 +143,7 @@ fn try_serve(
             start(&config, &request, &user()?, caller, reply_channel).map(|()| VerbCompletion::Done)
         }
         DcExecVerb::Sweep => {
-            sweep(&config, &request, &user()?, caller, reply_channel).map(|()| VerbCompletion::Done)
+            exec_sweep_helper(&config, &request, &user()?, caller, reply_channel).map(|()| VerbCompletion::Done)
         }
         DcExecVerb::Kill => kill(&config, &request, &user()?, caller, pidfd).map(|()| VerbCompletion::Done),
         DcExecVerb::Remove => {
@@ -179,7 +179,7 @@ fn become_root() -> Result<(), DcExecRefusal> {
     syscalls::reset_signals().map_err(by("signals"))?;
     umask(Mode::from_bits_truncate(0o077));
     chdir("/").map_err(by("/"))?;
-    alarm::set(TIMEOUT_SECONDS);
+    alarm::set(REQUEST_TIMEOUT_SECONDS);
     Ok(())
 }
 
@@ -209,8 +209,8 @@ fn read_all(file: File, bytes_max: usize, stage: Stage) -> Result<Vec<u8>, DcExe
 }
 
 /// Runs `dc-exec check`, which verifies everything about the installation that can be checked without a request.
-fn check() -> ExitCode {
-    match try_check() {
+fn check_installation() -> ExitCode {
+    match try_check_installation() {
         Ok(text) => print_and_exit(&text, ExitCode::SUCCESS),
         Err(refused) => {
             print_refusal(&refused);
@@ -219,7 +219,7 @@ fn check() -> ExitCode {
     }
 }
 
-fn try_check() -> Result<String, DcExecRefusal> {
+fn try_check_installation() -> Result<String, DcExecRefusal> {
     let uid = getuid();
     syscalls::close_from(3, false)
         .map_err(DcExecRefusal::from_errno(Stage::Descriptors, "cannot be closed"))?;
@@ -227,7 +227,7 @@ fn try_check() -> Result<String, DcExecRefusal> {
     let config = read_config()?;
     // Root may run the check too; it then verifies that the caller's name is known.
     let caller = match account::check_caller(&config, uid) {
-        Err(_) if uid.is_root() => account::caller(&config)?,
+        Err(_) if uid.is_root() => account::allowed_caller_uid(&config)?,
         other => other?,
     };
     open_starter(&config)?;

@@ -17,9 +17,9 @@ use crate::stage::{DcExecRefusal, Stage};
 use nix::errno::Errno;
 
 pub const REPLY_BYTES: usize = 256;
-pub(crate) const TEXT_AT: usize = 16;
-pub(crate) const MAGIC: &[u8; 4] = b"DCXA";
-pub(crate) const VERSION: u16 = 1;
+pub(crate) const REPLY_TEXT_OFFSET: usize = 16;
+pub(crate) const REPLY_MAGIC: &[u8; 4] = b"DCXA";
+pub(crate) const REPLY_VERSION: u16 = 1;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DcExecReplyStatus {
@@ -42,7 +42,7 @@ pub struct DcExecReply {
 impl From<&DcExecRefusal> for DcExecReply {
     fn from(refused: &DcExecRefusal) -> Self {
         let mut text = refused.printable_line();
-        text.truncate(REPLY_BYTES - TEXT_AT);
+        text.truncate(REPLY_BYTES - REPLY_TEXT_OFFSET);
         Self {
             status: DcExecReplyStatus::Refused(refused.stage),
             errno: refused.errno.map_or(0, |errno: Errno| errno as i32),
@@ -62,17 +62,17 @@ impl DcExecReply {
     #[must_use]
     pub fn encode(&self) -> [u8; REPLY_BYTES] {
         let mut bytes = [0; REPLY_BYTES];
-        bytes[..4].copy_from_slice(MAGIC);
-        bytes[4..6].copy_from_slice(&VERSION.to_le_bytes());
+        bytes[..4].copy_from_slice(REPLY_MAGIC);
+        bytes[4..6].copy_from_slice(&REPLY_VERSION.to_le_bytes());
         (bytes[6], bytes[7]) = match self.status {
             DcExecReplyStatus::Done => (0, 0),
             DcExecReplyStatus::Refused(stage) => (1, stage as u8),
             DcExecReplyStatus::AboutToExec => (2, 0),
         };
         bytes[8..12].copy_from_slice(&self.errno.to_le_bytes());
-        let text = &self.text.as_bytes()[..self.text.len().min(REPLY_BYTES - TEXT_AT)];
+        let text = &self.text.as_bytes()[..self.text.len().min(REPLY_BYTES - REPLY_TEXT_OFFSET)];
         bytes[12..16].copy_from_slice(&(text.len() as u32).to_le_bytes());
-        bytes[TEXT_AT..TEXT_AT + text.len()].copy_from_slice(text);
+        bytes[REPLY_TEXT_OFFSET..REPLY_TEXT_OFFSET + text.len()].copy_from_slice(text);
         bytes
     }
 }

@@ -21,8 +21,8 @@ use std::fmt;
 pub const REQUEST_BYTES: usize = 72;
 pub const NAME_BYTES_MAX: usize = 160;
 const PATH_COMPONENTS_MAX: usize = 4;
-pub(crate) const MAGIC: &[u8; 4] = b"DCXR";
-pub(crate) const VERSION: u16 = 1;
+pub(crate) const REQUEST_MAGIC: &[u8; 4] = b"DCXR";
+pub(crate) const REQUEST_VERSION: u16 = 1;
 /// The code for a request that carries no proof of the user's identity, the only kind supported. The field is reserved
 /// for a MUNGE credential.
 pub(crate) const PROOF_NONE: u8 = 0;
@@ -108,7 +108,7 @@ impl fmt::Display for DcExecRequestError {
             Self::Version(other) => {
                 write!(
                     f,
-                    "of version {other}; this dc-exec knows {VERSION}: install the same version of \
+                    "of version {other}; this dc-exec knows {REQUEST_VERSION}: install the same version of \
                      dcd and dc-exec"
                 )
             }
@@ -128,11 +128,11 @@ impl DcExecRequest {
     pub fn decode(bytes: &[u8]) -> Result<Self, DcExecRequestError> {
         let (head, name) = bytes.split_first_chunk::<REQUEST_BYTES>().ok_or(DcExecRequestError::Length)?;
         let word = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
-        if head[..4] != MAGIC[..] {
+        if head[..4] != REQUEST_MAGIC[..] {
             return Err(DcExecRequestError::Magic);
         }
         let version = u16::from_le_bytes([head[4], head[5]]);
-        if version != VERSION {
+        if version != REQUEST_VERSION {
             return Err(DcExecRequestError::Version(version));
         }
         if name.len() > NAME_BYTES_MAX || name.len() != word(64) as usize {

@@ -22,7 +22,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 
 /// The starter's PATH; a rank has the job's own.
-const PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+const STARTER_PATH_VALUE: &str = "/usr/local/bin:/usr/bin:/bin";
 /// The starter's command-line option that gives the length of its first lease, in milliseconds.
 const FIRST_LEASE_OPTION: &str = "--first-lease-ms";
 /// The file that sets the process's protection from the OOM killer.
@@ -50,7 +50,7 @@ pub fn start(
     ];
     let argv: Vec<_> =
         first.into_iter().map(c_string).take(if request.first_lease_ms == 0 { 3 } else { 5 }).collect();
-    let environment = environment(request, user, directory.as_os_str());
+    let environment = starter_environment(request, user, directory.as_os_str());
     let before = || groups.iter().try_for_each(|groups| groups.enter(request, user));
     become_starter(config, user, reply_channel, &starter, (&argv, &environment), before)
 }
@@ -58,7 +58,7 @@ pub fn start(
 /// Runs the starter's program as the job's user, to inspect the job's directory or to kill what a starter
 /// left: only that user can read the environment by which the job's processes are recognised. Returns `Ok`
 /// where the job has no directory; otherwise does not return on success.
-pub fn sweep(
+pub fn exec_sweep_helper(
     config: &DcExecConfig,
     request: &DcExecRequest,
     user: &JobUserAccount,
@@ -74,7 +74,7 @@ pub fn sweep(
         ["dc-starter".as_ref(), "sweep".as_ref(), directory.as_os_str(), job.as_ref(), "kill".as_ref()];
     let argv: Vec<_> = args.into_iter().map(c_string).take(if request.signal == 0 { 4 } else { 5 }).collect();
     // Without the job's tag: with it, this process would be among those to be killed.
-    let environment = [c_string(OsStr::from_bytes(&[b"PATH=", PATH.as_bytes()].concat()))];
+    let environment = [c_string(OsStr::from_bytes(&[b"PATH=", STARTER_PATH_VALUE.as_bytes()].concat()))];
     // Version 1 cannot kill a group at once: the sweep kills the ranks' groups, which it finds below its own.
     let groups = if request.signal == 0 { Vec::new() } else { JobCgroupParent::open(config, caller)? };
     let before = || groups.iter().filter(|it| !it.is_v2).try_for_each(|groups| groups.enter(request, user));
@@ -141,12 +141,12 @@ pub fn open_starter(config: &DcExecConfig) -> Result<OwnedFd, DcExecRefusal> {
 
 /// The starter's environment, built from scratch. The job's own variables travel to the starter, which sets
 /// them at the last exec.
-fn environment(request: &DcExecRequest, user: &JobUserAccount, directory: &OsStr) -> Vec<CString> {
+fn starter_environment(request: &DcExecRequest, user: &JobUserAccount, directory: &OsStr) -> Vec<CString> {
     let entry = |name: &str, value: &OsStr| {
         c_string(OsStr::from_bytes(&[name.as_bytes(), b"=", value.as_bytes()].concat()))
     };
     vec![
-        entry("PATH", PATH.as_ref()),
+        entry("PATH", STARTER_PATH_VALUE.as_ref()),
         entry("HOME", user.home.as_os_str()),
         entry("USER", user.name.as_ref()),
         entry("LOGNAME", user.name.as_ref()),

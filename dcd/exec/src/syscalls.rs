@@ -55,14 +55,14 @@ pub fn close_from(first: u32, at_exec: bool) -> nix::Result<()> {
         unsafe { libc::syscall(libc::SYS_close_range, c_ulong::from(first), c_ulong::from(u32::MAX), flags) };
     match Errno::result(closed) {
         // The call came with Linux 5.9, and its flag with 5.11.
-        Err(Errno::ENOSYS | Errno::EINVAL) => close_listed(first, at_exec),
+        Err(Errno::ENOSYS | Errno::EINVAL) => close_fds_listed_in_proc(first, at_exec),
         closed => closed.map(drop),
     }
 }
 
 /// The fallback for close_range, by /proc/self/fd. Fails unless the kernel itself lists the descriptors: no limit on
 /// their numbers can be trusted.
-fn close_listed(first: u32, at_exec: bool) -> nix::Result<()> {
+fn close_fds_listed_in_proc(first: u32, at_exec: bool) -> nix::Result<()> {
     let mut listing = Dir::open("/proc/self/fd", OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty())?;
     if fstatfs(&listing)?.filesystem_type() != PROC_SUPER_MAGIC {
         return Err(Errno::ENOSYS);
@@ -107,7 +107,7 @@ pub(crate) fn bpf(command: BpfCommand, fields: &mut [u32]) -> nix::Result<c_long
 
 /// Like [`bpf`], for a command that returns a descriptor.
 pub(crate) fn bpf_fd(command: BpfCommand, fields: &mut [u32]) -> nix::Result<OwnedFd> {
-    bpf(command, fields).map(|fd| own(fd as c_int))
+    bpf(command, fields).map(|fd| own_received_fd(fd as c_int))
 }
 
 /// Forks a child that runs `work` and exits with its result; returns its exit status, -1 after a signal.
@@ -188,7 +188,7 @@ pub fn inherited_fd(number: c_int) -> Option<BorrowedFd<'static>> {
 
 /// Takes ownership of a descriptor that has just been received.
 #[must_use]
-pub fn own(fd: c_int) -> OwnedFd {
+pub fn own_received_fd(fd: c_int) -> OwnedFd {
     // SAFETY: the kernel made it for this process, and nothing else uses its number.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }

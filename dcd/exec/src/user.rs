@@ -16,7 +16,7 @@ pub fn become_user(user: &JobUserAccount, no_new_privs: bool) -> Result<(), DcEx
         .map_err(DcExecRefusal::from_errno(Stage::Groups, format!("{} groups", user.groups.len())))?;
     setresgid(gid, gid, gid).map_err(DcExecRefusal::from_errno(Stage::Gid, format!("gid {gid}")))?;
     setresuid(uid, uid, uid).map_err(DcExecRefusal::from_errno(Stage::Uid, format!("uid {uid}")))?;
-    verify_dropped(user)?;
+    verify_root_dropped(user)?;
     syscalls::clear_capabilities()
         .map_err(DcExecRefusal::from_errno(Stage::Capabilities, "cannot be dropped"))?;
     if !syscalls::has_no_capabilities()
@@ -38,7 +38,7 @@ pub fn become_user(user: &JobUserAccount, no_new_privs: bool) -> Result<(), DcEx
 
 /// Verifies with the kernel that this process has only the user's IDs and groups, whatever the calls that set them
 /// returned.
-fn verify_dropped(user: &JobUserAccount) -> Result<(), DcExecRefusal> {
+fn verify_root_dropped(user: &JobUserAccount) -> Result<(), DcExecRefusal> {
     let by = |what: &str| DcExecRefusal::from_errno(Stage::Verify, what.to_owned());
     let uids = getresuid().map_err(by("getresuid"))?;
     if [uids.real, uids.effective, uids.saved] != [user.uid; 3] {
@@ -48,7 +48,7 @@ fn verify_dropped(user: &JobUserAccount) -> Result<(), DcExecRefusal> {
     if [gids.real, gids.effective, gids.saved] != [user.gid; 3] {
         return Err(DcExecRefusal::by_policy(Stage::Verify, "a group id is not the user's"));
     }
-    if sorted(&getgroups().map_err(by("getgroups"))?) != sorted(&user.groups) {
+    if sorted_gids(&getgroups().map_err(by("getgroups"))?) != sorted_gids(&user.groups) {
         return Err(DcExecRefusal::by_policy(Stage::Verify, "the groups are not the user's"));
     }
     if setuid(Uid::from_raw(0)).is_ok() {
@@ -57,7 +57,7 @@ fn verify_dropped(user: &JobUserAccount) -> Result<(), DcExecRefusal> {
     Ok(())
 }
 
-fn sorted(groups: &[Gid]) -> Vec<u32> {
+fn sorted_gids(groups: &[Gid]) -> Vec<u32> {
     let mut numbers: Vec<_> = groups.iter().map(|gid| gid.as_raw()).collect();
     numbers.sort_unstable();
     numbers.dedup();

@@ -11,7 +11,7 @@ use std::path::PathBuf;
 /// lists them.
 pub fn run(args: &NodeArgs, named: Option<PathBuf>, out: &mut dyn Write) -> Result<u8, CliError> {
     let args = NodeArgs { config: named, ..args.clone() };
-    let config = args.load()?;
+    let config = args.load_site_config()?;
     let node = args.node_config(&config)?;
     match &config.file {
         Some(path) => writeln!(out, "# {} is good", escaped(path))?,

@@ -2,7 +2,7 @@
 
 use super::CliError;
 use super::node::NodeArgs;
-use super::topology::source;
+use super::topology::prepare_topology_source;
 use dc_host::abilities::HostCapabilities;
 use dc_model::cluster::node::KillMode;
 use dc_model::exit;
@@ -24,9 +24,9 @@ pub struct DcdDoctorArgs {
 
 /// Runs the checks and prints the findings. Must be called while the process has only one thread.
 pub fn run(args: &DcdDoctorArgs, out: &mut dyn Write) -> Result<u8, CliError> {
-    let node = args.node.node_config(&args.node.load()?)?;
-    dc_net::become_owner(&node.state)?;
-    let source = source(&node.topology);
+    let node = args.node.node_config(&args.node.load_site_config()?)?;
+    dc_net::switch_to_owner_of(&node.state)?;
+    let source = prepare_topology_source(&node.topology);
     let path = std::env::var_os("PATH");
     let facts = doctor::probe(&node, &source, path.as_deref());
     let findings = doctor::run_checks(&facts);

@@ -13,7 +13,7 @@ pub struct DcdEphemeralArgs {
 
 pub(super) fn run(args: &DcdEphemeralArgs) -> Result<u8, CliError> {
     if std::env::var_os("DC_LOG").is_some() {
-        log::start();
+        log::init_logging();
     }
     Ok(if dcd::daemon::ephemeral::run(args.from.as_deref()) { exit::OK } else { exit::DC_ERROR })
 }

@@ -42,8 +42,8 @@ struct JoinCredential {
 
 /// Joins the cluster, and writes the peers file.
 pub fn run(args: &DcdJoinArgs, out: &mut dyn Write) -> Result<u8, CliError> {
-    let credential = read_token(&args.token)?;
-    let member = args.member.member()?;
+    let credential = read_join_credential(&args.token)?;
+    let member = args.member.resolve_member()?;
     let addresses = scheduler_addresses(args, &member)?;
     let key = read_or_create_key(&member.key)?;
     let endpoint = TlsEndpoint::new(&key)
@@ -59,7 +59,7 @@ pub fn run(args: &DcdJoinArgs, out: &mut dyn Write) -> Result<u8, CliError> {
         let token = JoinToken::parse(&token.reveal()).map_err(|_| LinkError::NoJoin)?;
         LinkSession::join(&endpoint, token, member.name.clone(), settings, now_ns, UnixSeconds::now())
     };
-    let settings = settings(are_several_schedulers(&addresses))?;
+    let settings = join_link_settings(are_several_schedulers(&addresses))?;
     let ask = || match LeaderSearch::new(&addresses, settings.clone()).run(|| Ok::<_, Infallible>(&session)) {
         Ok(LeaderConnection { conn, place }) => {
             await_join_reply(conn).map_err(|error| (place.to_string(), JoinFailure::Link(error)))
@@ -127,7 +127,7 @@ fn scheduler_addresses(args: &DcdJoinArgs, member: &JoiningMember) -> Result<Vec
     Ok(scheduler_addresses)
 }
 
-fn read_token(text: &str) -> Result<JoinCredential, CliError> {
+fn read_join_credential(text: &str) -> Result<JoinCredential, CliError> {
     let mut line = text.to_owned();
     if text == "-" {
         line.clear();
@@ -166,7 +166,7 @@ impl JoinFailure {
     }
 }
 
-fn settings(has_successor: bool) -> Result<LinkSettings, CliError> {
+fn join_link_settings(has_successor: bool) -> Result<LinkSettings, CliError> {
     let rules = FrameRules::new(&[]).map_err(|error| CliError::message(error.to_string()))?;
     let defaults = LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(rules));
     // A leader that falls silent after its handshake is soon replaced.

@@ -22,7 +22,7 @@ pub fn run(args: &DcdKeygenArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let (path, member) = match &args.key {
         Some(path) => (path.clone(), None),
         None => {
-            let member = args.member.member()?;
+            let member = args.member.resolve_member()?;
             (member.key.clone(), Some(member))
         }
     };

@@ -5,7 +5,7 @@ use tracing_subscriber::EnvFilter;
 /// The environment variable with the log filter, such as `debug`; default `info`.
 const LOG_FILTER_VARIABLE: &str = "DC_LOG";
 
-pub fn start() {
+pub fn init_logging() {
     let filter = std::env::var_os(LOG_FILTER_VARIABLE).map(|filter| filter.to_string_lossy().into_owned());
     let filter = EnvFilter::try_new(filter.as_deref().unwrap_or("info"));
     let filter = filter.unwrap_or_else(|_| EnvFilter::new("trace"));

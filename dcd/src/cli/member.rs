@@ -34,8 +34,8 @@ pub struct JoiningMember {
 impl MemberArgs {
     /// Determines who joins the cluster (node, user or submit host) and where its key files are. If run as root, the
     /// process continues as the user who owns those files.
-    pub fn member(&self) -> Result<JoiningMember, CliError> {
-        let config = self.node.load()?;
+    pub fn resolve_member(&self) -> Result<JoiningMember, CliError> {
+        let config = self.node.load_site_config()?;
         let member = match (self.client, self.submit) {
             (true, _) => self.client_member(config)?,
             (_, true) => JoiningMember {
@@ -46,7 +46,7 @@ impl MemberArgs {
                 peers: config.submit.peers,
             },
             _ => {
-                let node = config.node(&self.node.node_name()?, &host_name())?;
+                let node = config.node_settings(&self.node.node_name()?, &host_name())?;
                 let schedulers = node.schedulers;
                 JoiningMember {
                     role: PeerRole::Node,
@@ -57,7 +57,7 @@ impl MemberArgs {
                 }
             }
         };
-        dc_net::become_owner(&member.key)?;
+        dc_net::switch_to_owner_of(&member.key)?;
         Ok(member)
     }
 

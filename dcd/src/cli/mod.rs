@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// The program's name, as it appears in error messages.
-const NAME: &str = "dcd";
+const PROGRAM_NAME: &str = "dcd";
 
 #[derive(Parser, Debug)]
 #[command(
@@ -70,7 +70,7 @@ enum DcdCommand {
 /// # Errors
 /// The exit status; all messages were already printed.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<DcdCli, ExitCode> {
-    dc_cli::parse_args(NAME, args)
+    dc_cli::parse_args(PROGRAM_NAME, args)
 }
 
 /// Runs the chosen dcd subcommand and returns the exit status. Call it while the process has only one thread.
@@ -89,10 +89,10 @@ pub fn run(cli: DcdCli) -> ExitCode {
             None => run::run(&cli.node),
         },
     };
-    dc_cli::finish_command(NAME, &mut out, ended)
+    dc_cli::finish_command(PROGRAM_NAME, &mut out, ended)
 }
 
 /// Prints a line to standard error.
 fn print_message(line: &str) {
-    dc_cli::print_error_line(NAME, line);
+    dc_cli::print_error_line(PROGRAM_NAME, line);
 }

@@ -19,13 +19,13 @@ pub struct NodeArgs {
 
 impl NodeArgs {
     /// Reads the whole of dc.toml, from `--config` or the default places.
-    pub fn load(&self) -> Result<SiteConfig, CliError> {
+    pub fn load_site_config(&self) -> Result<SiteConfig, CliError> {
         load(self.config.as_deref())
     }
 
     /// This node's part of the configuration.
     pub fn node_config(&self, config: &SiteConfig) -> Result<NodeConfigSettings, CliError> {
-        Ok(config.node(&self.node_name()?, &host_name())?)
+        Ok(config.node_settings(&self.node_name()?, &host_name())?)
     }
 
     pub fn node_name(&self) -> Result<PeerName, CliError> {

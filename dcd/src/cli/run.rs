@@ -14,18 +14,18 @@ pub struct DcdRunArgs {
 
 /// Runs the daemon until a signal stops it.
 pub(super) fn run(args: &NodeArgs) -> Result<u8, CliError> {
-    let config = args.load()?;
+    let config = args.load_site_config()?;
     let node = args.node_config(&config)?;
-    dc_net::become_owner(&node.state)?;
+    dc_net::switch_to_owner_of(&node.state)?;
     HostCapabilities::detect().choose_kill_mode(node.kill).map_err(CliError::message)?;
-    let source = topology::source(&node.topology);
-    let found = topology::discover_usable(&source, node.cpus.as_ref())?;
+    let source = topology::prepare_topology_source(&node.topology);
+    let found = topology::discover_usable_cores(&source, node.cpus.as_ref())?;
     let settings =
         NodeSettings::from_config(&node, !source.is_local_machine()).with_checkpoints(&config.checkpoints);
-    log::start();
+    log::init_logging();
     let again = args.clone();
     let read = move || {
-        let config = again.load().and_then(|config| again.node_config(&config));
+        let config = again.load_site_config().and_then(|config| again.node_config(&config));
         config.map_err(|failed| failed.to_string().replace('\n', "; "))
     };
     match NodeDaemon::start(settings, found)?.with_reload(node, read).serve() {

@@ -32,12 +32,12 @@ pub fn run(args: &NodeArgs, typed: Option<&str>, is_json: bool, out: &mut dyn Wr
             }
         }
         None => {
-            let node = args.node_config(&args.load()?)?;
+            let node = args.node_config(&args.load_site_config()?)?;
             cpus = node.cpus;
-            source(&node.topology)
+            prepare_topology_source(&node.topology)
         }
     };
-    let discovered = discover_usable(&source, cpus.as_ref())?;
+    let discovered = discover_usable_cores(&source, cpus.as_ref())?;
     if is_json {
         writeln!(out, "{}", topology_json(&discovered))?;
         return Ok(exit::OK);
@@ -52,7 +52,7 @@ pub fn run(args: &NodeArgs, typed: Option<&str>, is_json: bool, out: &mut dyn Wr
 
 /// Selects where the hardware topology comes from: this host, or the synthetic machine that dc.toml describes. Must be
 /// called while the process has only one thread.
-pub fn source(topology: &TopologySetting) -> TopologySource {
+pub fn prepare_topology_source(topology: &TopologySetting) -> TopologySource {
     match topology {
         TopologySetting::Auto => prepare_hwloc_environment(),
         TopologySetting::Synthetic(line) => prepare_synthetic_topology(line, "topology of dc.toml"),
@@ -60,7 +60,7 @@ pub fn source(topology: &TopologySetting) -> TopologySource {
 }
 
 /// Discovers the cores for jobs, restricted to `cpus` if dc.toml names any.
-pub fn discover_usable(
+pub fn discover_usable_cores(
     source: &TopologySource,
     cpus: Option<&CpuSet>,
 ) -> Result<DiscoveredTopology, TopologyError> {

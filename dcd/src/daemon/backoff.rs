@@ -2,7 +2,7 @@
 //! that a thousand nodes do not reconnect at the same moment.
 
 /// Delay before the first redial of the scheduler, in ns.
-pub const FIRST_DELAY_NS: u64 = 100_000_000;
+pub const FIRST_REDIAL_DELAY_NS: u64 = 100_000_000;
 
 /// Exponential backoff with jitter for redialling one connection.
 #[derive(Clone, Debug)]
@@ -18,8 +18,8 @@ impl RedialBackoff {
     #[must_use]
     pub fn new(seed: u64, longest_ns: u64) -> Self {
         Self {
-            next_ns: FIRST_DELAY_NS,
-            longest_ns: longest_ns.max(FIRST_DELAY_NS),
+            next_ns: FIRST_REDIAL_DELAY_NS,
+            longest_ns: longest_ns.max(FIRST_REDIAL_DELAY_NS),
             lease_ns: u64::MAX,
             random: seed,
         }
@@ -28,7 +28,7 @@ impl RedialBackoff {
     /// Returns the delay before the next redial, in ns, and doubles the bound for the one after.
     pub fn next_delay_ns(&mut self) -> u64 {
         // A long delay would let the lease end, and ranks die, although the scheduler is back.
-        let upper_bound = self.next_ns.min(self.lease_ns / 10).max(FIRST_DELAY_NS);
+        let upper_bound = self.next_ns.min(self.lease_ns / 10).max(FIRST_REDIAL_DELAY_NS);
         self.next_ns = upper_bound.saturating_mul(2).min(self.longest_ns);
         // splitmix64: good enough to spread nodes.
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -40,7 +40,7 @@ impl RedialBackoff {
     }
 
     pub fn set_longest_ns(&mut self, longest_ns: u64) {
-        self.longest_ns = longest_ns.max(FIRST_DELAY_NS);
+        self.longest_ns = longest_ns.max(FIRST_REDIAL_DELAY_NS);
         self.next_ns = self.next_ns.min(self.longest_ns);
     }
 
@@ -50,7 +50,7 @@ impl RedialBackoff {
 
     /// Resets the redial delay to the shortest, after a successful connection.
     pub fn on_success(&mut self) {
-        self.next_ns = FIRST_DELAY_NS;
+        self.next_ns = FIRST_REDIAL_DELAY_NS;
     }
 }
 
@@ -63,16 +63,16 @@ mod tests {
     #[test]
     fn delays_grow_to_a_bound_and_reset_on_success() {
         let mut backoff = RedialBackoff::new(7, LONGEST_NS);
-        let mut upper_bound = FIRST_DELAY_NS;
+        let mut upper_bound = FIRST_REDIAL_DELAY_NS;
         for _ in 0..20 {
             let wait = backoff.next_delay_ns();
             assert!(wait >= upper_bound / 2 && wait < upper_bound, "{wait} of {upper_bound}");
             upper_bound = (upper_bound * 2).min(LONGEST_NS);
         }
         backoff.on_success();
-        assert!(backoff.next_delay_ns() < FIRST_DELAY_NS);
-        backoff.set_lease_ns(60 * FIRST_DELAY_NS);
-        assert!((0..20).all(|_| backoff.next_delay_ns() < 6 * FIRST_DELAY_NS));
+        assert!(backoff.next_delay_ns() < FIRST_REDIAL_DELAY_NS);
+        backoff.set_lease_ns(60 * FIRST_REDIAL_DELAY_NS);
+        assert!((0..20).all(|_| backoff.next_delay_ns() < 6 * FIRST_REDIAL_DELAY_NS));
     }
 
     #[test]

@@ -35,7 +35,7 @@ impl NodeDaemon {
                 match ending {
                     NodeDaemonExit::Signalled(signal @ Signal::SIGUSR1) => {
                         info!(%signal, jobs, "dcd exits and kills all jobs on this node");
-                        self.kill_all();
+                        self.kill_all_jobs();
                     }
                     NodeDaemonExit::Signalled(signal) => {
                         info!(%signal, jobs, "dcd exits; starters and their ranks keep running, and the next dcd takes them over");
@@ -51,7 +51,7 @@ impl NodeDaemon {
 
     pub(super) fn run_once(&mut self) -> Option<NodeDaemonExit> {
         self.on_time(clock::boottime_ns());
-        let ready = match self.wait() {
+        let ready = match self.wait_for_events() {
             Ok(ready) => ready,
             Err(errno) => return Some(NodeDaemonExit::PollFailed(errno)),
         };
@@ -72,12 +72,12 @@ impl NodeDaemon {
         ending
     }
 
-    fn wait(&mut self) -> Result<Vec<(NodePollSource, PollFlags)>, Errno> {
+    fn wait_for_events(&mut self) -> Result<Vec<(NodePollSource, PollFlags)>, Errno> {
         let is_congested = self.system.uplink.is_congested();
         let deadlines = [
             self.system.uplink.deadline_ns(),
             self.agent.deadline_ns(&self.system),
-            self.system.health_due_ns(),
+            self.system.health_check_due_ns(),
         ];
         let deadline = deadlines.into_iter().flatten().min();
         let mut who = vec![NodePollSource::Signals, NodePollSource::WorkerPool];
@@ -89,7 +89,7 @@ impl NodeDaemon {
             who.push(NodePollSource::Uplink);
             fds.push(PollFd::new(fd, flags));
         }
-        for (uuid, control) in self.agent.channels() {
+        for (uuid, control) in self.agent.starter_channels() {
             let mut flags = PollFlags::empty();
             flags.set(PollFlags::POLLIN, control.want_read() && !is_congested);
             flags.set(PollFlags::POLLOUT, control.want_write());
@@ -106,7 +106,7 @@ impl NodeDaemon {
     }
 
     /// Kills all starters and their ranks.
-    pub(super) fn kill_all(&self) {
+    pub(super) fn kill_all_jobs(&self) {
         for (uuid, job) in &self.agent.jobs {
             if let Err(error) = job.job_dir().clean_up(true) {
                 warn!(job = %uuid, "cannot kill the job's processes: {error}");
@@ -116,15 +116,15 @@ impl NodeDaemon {
 
     fn on_starter_ready(&mut self, uuid: JobUuid, flags: PollFlags, now: u64) {
         let Some(job) = self.agent.jobs.get_mut(&uuid) else { return };
-        let Some(control) = job.control_mut() else { return };
+        let Some(control) = job.starter_channel_mut() else { return };
         if flags.contains(PollFlags::POLLOUT) {
             control.on_writable();
         }
         if flags.intersects(PollFlags::POLLIN | PollFlags::POLLHUP | PollFlags::POLLERR) {
             control.on_readable();
-            control.take_progress().into_iter().for_each(|file| job.set_progress_file(file));
+            control.take_progress_memfd().into_iter().for_each(|file| job.set_progress_file(file));
         }
-        self.agent.on_received(&mut self.system, uuid, now);
+        self.agent.on_starter_messages(&mut self.system, uuid, now);
     }
 
     pub(super) fn on_uplink_events(&mut self, events: Vec<UplinkEvent>, now: u64) {
@@ -135,7 +135,7 @@ impl NodeDaemon {
                     debug!(%who, "connected to dcsched");
                     agent.on_link_up(now);
                     let mut register =
-                        system.facts.registration(&system.settings, &system.address, &system.state);
+                        system.facts.registration_message(&system.settings, &system.address, &system.state);
                     register.keys_digest =
                         system.identities.as_ref().map(|own| own.trust.digest()).unwrap_or_default();
                     agent.send(system, &FromNode::Register(Box::new(register)), now);
@@ -154,7 +154,7 @@ impl NodeDaemon {
         let mut events = Vec::new();
         let NodeSystem { uplink, identities, state, workers, .. } = &mut self.system;
         if let Some(search) = uplink.on_time(identities.as_ref(), state.epoch_seen(), now, &mut events) {
-            workers.start_long(move || WorkerMessage::SchedulerSearched(Box::new(search.run())));
+            workers.start_on_own_thread(move || WorkerMessage::SchedulerSearched(Box::new(search.run())));
         }
         self.on_uplink_events(events, now);
         self.system.maybe_check_health(now);
@@ -189,16 +189,16 @@ impl NodeDaemon {
                 WorkerMessage::SetCopied { job, part } => {
                     self.agent.report(&mut self.system, job, &dc_model::wire::FromStarter::Fence(part), now);
                 }
-                WorkerMessage::Notice { job, text } => self.agent.notify(&mut self.system, job, text, now),
+                WorkerMessage::Notice { job, text } => self.agent.notify_job_user(&mut self.system, job, text, now),
                 WorkerMessage::StarterConnected { job, reached } => {
                     let host = &self.system.facts.inventory.host;
                     let gate =
                         self.agent.jobs.get(&job).and_then(|job| job.job_dir().gpu_access_controller(host));
-                    let reached = reached.map(|socket| system::control(socket).with_gpu_access(gate));
+                    let reached = reached.map(|socket| system::starter_control_client(socket).with_gpu_access(gate));
                     self.agent.on_starter_connected(&mut self.system, job, reached, now);
                 }
                 WorkerMessage::EphemeralEvent => {}
-                WorkerMessage::FromPeerPort(ask) => self.on_port_event(ask),
+                WorkerMessage::FromPeerPort(ask) => self.on_peer_port_event(ask),
                 WorkerMessage::HookEnded(purpose, ended) => self.on_hook_ended(purpose, ended, now),
                 WorkerMessage::SchedulerSearched(searched) => {
                     let mut events = Vec::new();

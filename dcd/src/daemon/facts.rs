@@ -44,7 +44,7 @@ impl NodeHostFacts {
             incarnation: NodeIncarnation {
                 boot_id: boot_id()?,
                 start_count: state.start_count(),
-                state_dir_id: state.home_id(),
+                state_dir_id: state.state_dir_id(),
             },
             abilities: HostCapabilities::detect(),
         })
@@ -64,7 +64,7 @@ impl NodeHostFacts {
 
     /// Builds this node's registration message, the first message that it sends to a scheduler.
     #[must_use]
-    pub fn registration(
+    pub fn registration_message(
         &self,
         settings: &NodeSettings,
         address: &str,
@@ -82,7 +82,7 @@ impl NodeHostFacts {
             incarnation: self.incarnation,
             up_ns: boottime_ns(),
             epoch_seen: state.epoch_seen(),
-            position: state.position(),
+            position: state.journal_position(),
             address: address.to_owned(),
             total_threads: number(threads + hidden),
             // hwloc does not say which cores the hidden hardware threads belong to.
@@ -101,7 +101,7 @@ impl NodeHostFacts {
                 scripts: enforced.scripts,
             },
             devices: self.inventory.devices.clone(),
-            load_centi: load_centi(),
+            load_centi: load_average_hundredths(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             keys_digest: [0; 32],
         }
@@ -129,11 +129,11 @@ pub fn parse_uuid(text: &str) -> Option<[u8; 16]> {
 
 /// The load average over a minute, in hundredths.
 #[must_use]
-pub fn load_centi() -> u32 {
-    fs::read_to_string("/proc/loadavg").ok().and_then(|text| parse_load(&text)).unwrap_or(0)
+pub fn load_average_hundredths() -> u32 {
+    fs::read_to_string("/proc/loadavg").ok().and_then(|text| parse_loadavg(&text)).unwrap_or(0)
 }
 
-fn parse_load(text: &str) -> Option<u32> {
+fn parse_loadavg(text: &str) -> Option<u32> {
     let (whole, part) = text.split_whitespace().next()?.split_once('.')?;
     let part: u32 = format!("{part:0<2}").get(..2)?.parse().ok()?;
     whole.parse::<u32>().ok()?.checked_mul(100)?.checked_add(part)
@@ -142,18 +142,18 @@ fn parse_load(text: &str) -> Option<u32> {
 /// Memory available without swapping, in bytes.
 #[must_use]
 pub fn memory_free_bytes() -> u64 {
-    fs::read_to_string("/proc/meminfo").ok().and_then(|text| parse_available(&text)).unwrap_or(0)
+    fs::read_to_string("/proc/meminfo").ok().and_then(|text| parse_mem_available(&text)).unwrap_or(0)
 }
 
-fn parse_available(text: &str) -> Option<u64> {
+fn parse_mem_available(text: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix("MemAvailable:"))?;
     line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
 /// Starts sampling how full a directory's disk is, in percent.
-pub fn watch_disk(dir: std::path::PathBuf) -> dc_sys::files::BackgroundSampler<u8> {
+pub fn start_disk_usage_sampler(dir: std::path::PathBuf) -> dc_sys::files::BackgroundSampler<u8> {
     const INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
-    dc_sys::files::BackgroundSampler::start(INTERVAL, move || dc_sys::files::used_percent(&dir))
+    dc_sys::files::BackgroundSampler::start(INTERVAL, move || dc_sys::files::disk_used_percent(&dir))
 }
 
 #[cfg(test)]
@@ -166,11 +166,11 @@ mod tests {
         assert_eq!((id[0], id[1], id[15]), (0, 0x11, 0xff));
         assert_eq!(parse_uuid("0011"), None);
         assert_eq!(parse_uuid("zz112233-4455-6677-8899-aabbccddeeff"), None);
-        assert_eq!(parse_load("12.34 0.1 0.2 1/2 3\n"), Some(1234));
-        assert_eq!(parse_load("0.5"), Some(50));
-        assert_eq!(parse_load("x"), None);
-        assert_eq!(parse_available("MemTotal: 9 kB\nMemAvailable:   12 kB\n"), Some(12 * 1024));
-        assert_eq!(parse_available("MemAvailable: 99999999999999999999 kB\n"), None);
+        assert_eq!(parse_loadavg("12.34 0.1 0.2 1/2 3\n"), Some(1234));
+        assert_eq!(parse_loadavg("0.5"), Some(50));
+        assert_eq!(parse_loadavg("x"), None);
+        assert_eq!(parse_mem_available("MemTotal: 9 kB\nMemAvailable:   12 kB\n"), Some(12 * 1024));
+        assert_eq!(parse_mem_available("MemAvailable: 99999999999999999999 kB\n"), None);
         boot_id().unwrap();
         assert!(memory_free_bytes() > 0);
     }

@@ -17,9 +17,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const HOOK_PATH_ENV: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// How many trailing bytes of a hook's output are kept.
-const TAIL_BYTES: usize = 300;
+const OUTPUT_TAIL_BYTES: usize = 300;
 
 #[derive(Debug)]
 pub struct HookCommand {
@@ -36,7 +36,7 @@ impl HookCommand {
     /// How the hook failed, with the last line of its output.
     pub fn run(&self) -> Result<(), String> {
         let mut tail = Vec::new();
-        let how = match self.supervise(&mut tail) {
+        let how = match self.launch_and_wait(&mut tail) {
             Ok(Some(ProcessTermination::Exited(0))) => return Ok(()),
             Ok(Some(ProcessTermination::Exited(status))) => format!("exit status {status}"),
             Ok(Some(ProcessTermination::Signalled(signal))) => format!("killed by signal {signal}"),
@@ -49,10 +49,10 @@ impl HookCommand {
     }
 
     /// Launches the hook and waits for it. Returns `None` on timeout.
-    fn supervise(&self, tail: &mut Vec<u8>) -> io::Result<Option<ProcessTermination>> {
+    fn launch_and_wait(&self, tail: &mut Vec<u8>) -> io::Result<Option<ProcessTermination>> {
         let (mut output, input) = io::pipe()?;
         let argv = [CString::new(self.program.as_os_str().as_bytes())?];
-        let env = self.env.iter().map(String::as_str).chain([PATH]).map(CString::new);
+        let env = self.env.iter().map(String::as_str).chain([HOOK_PATH_ENV]).map(CString::new);
         let null = File::open("/dev/null")?;
         let launched = ProcessLauncher::new()?.launch(&ProcessLaunchPlan {
             program: &argv[0],
@@ -92,7 +92,7 @@ impl HookCommand {
             let _ = poll(&mut fds, PollTimeout::try_from(left).unwrap_or(PollTimeout::MAX));
             let [has_ended, has_output] = fds.map(|fd| fd.any() == Some(true));
             if has_output {
-                read_tail(output, tail)?;
+                read_output_tail(output, tail)?;
             }
             if has_ended {
                 return Ok(reap(WaitTarget::Pid(pid))?.map(|(_, end)| end));
@@ -104,10 +104,10 @@ impl HookCommand {
 
 /// Reads all that waits in a hook's output pipe, whose capacity depends on the host's page size, and keeps only the
 /// last bytes in `tail`.
-fn read_tail(output: &mut PipeReader, tail: &mut Vec<u8>) -> io::Result<()> {
+fn read_output_tail(output: &mut PipeReader, tail: &mut Vec<u8>) -> io::Result<()> {
     let waiting = bytes_readable(&*output)?;
     output.take(waiting as u64).read_to_end(tail)?;
-    tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+    tail.drain(..tail.len().saturating_sub(OUTPUT_TAIL_BYTES));
     Ok(())
 }
 
@@ -124,7 +124,7 @@ mod tests {
         fcntl(&input, FcntlArg::F_SETPIPE_SZ(1 << 20)).unwrap();
         input.write_all(("early\n".repeat(100_000) + "last\n").as_bytes()).unwrap();
         let mut tail = Vec::new();
-        read_tail(&mut output, &mut tail).unwrap();
-        assert!(tail.len() == TAIL_BYTES && tail.ends_with(b"early\nlast\n"));
+        read_output_tail(&mut output, &mut tail).unwrap();
+        assert!(tail.len() == OUTPUT_TAIL_BYTES && tail.ends_with(b"early\nlast\n"));
     }
 }

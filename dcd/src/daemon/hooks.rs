@@ -32,7 +32,7 @@ pub struct HookState {
 }
 
 impl HookState {
-    pub fn awaits_first_check(&self) -> bool {
+    pub fn awaits_first_health_check(&self) -> bool {
         self.is_checking && self.checked_ns.is_none()
     }
 
@@ -57,7 +57,7 @@ impl NodeDaemon {
     pub(super) fn on_hook_ended(&mut self, kind: HookKind, ended: Result<(), String>, now: u64) {
         if let Err(reason) = &ended {
             warn!("{reason}");
-            self.agent.on_unfit(&mut self.system, reason.clone(), now);
+            self.agent.request_drain(&mut self.system, reason.clone(), now);
         }
         match (kind, ended) {
             (HookKind::Prolog(_), Ok(())) => {}
@@ -76,7 +76,7 @@ impl NodeDaemon {
 }
 
 impl NodeSystem {
-    fn hook(&self, name: String, program: Option<&PathBuf>) -> Option<HookCommand> {
+    fn hook_command(&self, name: String, program: Option<&PathBuf>) -> Option<HookCommand> {
         Some(HookCommand {
             name,
             program: program?.clone(),
@@ -86,23 +86,23 @@ impl NodeSystem {
     }
 
     /// Runs the job's prolog on a worker thread, and then calls `open` if the prolog succeeded.
-    pub(super) fn after_prolog(
+    pub(super) fn run_prolog_then_open(
         &self,
         job: JobUuid,
         id: u64,
         uid: u32,
         open: impl FnOnce() -> WorkerMessage + Send + 'static,
     ) {
-        let prolog = self.hook(format!("prolog of job {id}"), self.settings.hooks.prolog.as_ref());
+        let prolog = self.hook_command(format!("prolog of job {id}"), self.settings.hooks.prolog.as_ref());
         let state = self.settings.hooks.epilog.is_some().then(|| self.state.path().to_owned());
         if prolog.is_none() && state.is_none() {
             return self.workers.start(open);
         }
-        self.workers.start_long(move || {
+        self.workers.start_on_own_thread(move || {
             let env = job_variables(id, uid);
             let recorded = state.map_or(Ok(()), |state| record_pending_epilog(&state, job, &env));
             let recorded = recorded.map_err(|error| format!("epilog of job {id}: {error}"));
-            match recorded.and_then(|()| prolog.map_or(Ok(()), |prolog| run_with(prolog, &env))) {
+            match recorded.and_then(|()| prolog.map_or(Ok(()), |prolog| run_hook_with_job_variables(prolog, &env))) {
                 Ok(()) => open(),
                 failed => WorkerMessage::HookEnded(HookKind::Prolog(job), failed),
             }
@@ -111,7 +111,7 @@ impl NodeSystem {
 
     /// Runs the epilog, once no process of the job is left on this node.
     pub(super) fn run_epilog(&mut self, job: JobUuid) {
-        let Some(mut epilog) = self.hook("epilog of job ".to_owned(), self.settings.hooks.epilog.as_ref())
+        let Some(mut epilog) = self.hook_command("epilog of job ".to_owned(), self.settings.hooks.epilog.as_ref())
         else {
             return;
         };
@@ -119,28 +119,28 @@ impl NodeSystem {
             return;
         }
         let marker_file = self.state.path().join(EPILOGS_DIR).join(job.to_string());
-        self.workers.start_long(move || {
+        self.workers.start_on_own_thread(move || {
             let ended = fs::read_to_string(&marker_file).map_or(Ok(()), |env| {
                 epilog.name.extend(env.lines().find_map(|line| line.strip_prefix("DC_JOB_ID=")));
-                run_with(epilog, &env)
+                run_hook_with_job_variables(epilog, &env)
             });
             let _ = fs::remove_file(marker_file);
             WorkerMessage::HookEnded(HookKind::Epilog(job), ended)
         });
     }
 
-    pub(super) fn health_due_ns(&self) -> Option<u64> {
+    pub(super) fn health_check_due_ns(&self) -> Option<u64> {
         let hooks = &self.settings.hooks;
         let due = self.hooks.checked_ns.map_or(0, |last| last + hooks.health_interval_ms * 1_000_000);
         (hooks.health.is_some() && !self.hooks.is_checking).then_some(due)
     }
 
     pub(super) fn maybe_check_health(&mut self, now: u64) {
-        if self.health_due_ns().is_some_and(|due| due <= now)
-            && let Some(check) = self.hook("health check".to_owned(), self.settings.hooks.health.as_ref())
+        if self.health_check_due_ns().is_some_and(|due| due <= now)
+            && let Some(check) = self.hook_command("health check".to_owned(), self.settings.hooks.health.as_ref())
         {
             self.hooks.is_checking = true;
-            self.workers.start_long(move || WorkerMessage::HookEnded(HookKind::Health, check.run()));
+            self.workers.start_on_own_thread(move || WorkerMessage::HookEnded(HookKind::Health, check.run()));
         }
     }
 }
@@ -152,7 +152,7 @@ fn job_variables(id: u64, uid: u32) -> String {
     format!("DC_JOB_ID={id}\nDC_JOB_UID={uid}\nDC_JOB_USER={user}\n")
 }
 
-fn run_with(mut hook: HookCommand, job_variables: &str) -> Result<(), String> {
+fn run_hook_with_job_variables(mut hook: HookCommand, job_variables: &str) -> Result<(), String> {
     hook.env.extend(job_variables.lines().map(str::to_owned));
     hook.run()
 }

@@ -17,10 +17,10 @@ use std::time::Duration;
 
 /// Name of the file in a job's directory that holds the sequence number of the last starter started there.
 pub const STARTER_NUMBER_FILE: &str = "starter";
-const NUMBER_BYTES_MAX: u64 = 64;
+const NUMBER_FILE_BYTES_MAX: u64 = 64;
 /// How long a new starter waits for its first lease before it exits. It gets none if its dcd died, and the next dcd
 /// scanned for starters before this one listened.
-const FIRST_LEASE: Duration = Duration::from_secs(30);
+const FIRST_LEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Lowest expected speed of copying a job's files to its starter: extends the time until the first lease.
 const FILE_BYTES_PER_SECOND: u64 = 16 << 20;
 
@@ -60,7 +60,7 @@ pub struct JobOpenParams {
 
 /// Creates the job's directory with its record, and starts a starter there. Returns the number of the job's
 /// starter. On failure nothing is left that was not there before.
-pub fn open(
+pub fn open_job(
     params: &JobOpenParams,
     files: &JobBroadcastFiles,
     on_record: impl FnOnce(&JobRecord),
@@ -89,7 +89,7 @@ pub fn open(
     let started = files.install(&params.job_dir).and_then(|()| ensure_starter(params));
     if started.is_err() && fresh {
         // The first error is the one reported.
-        let _ = remove(params.job_dir.dir());
+        let _ = remove_job_dir(params.job_dir.dir());
     }
     Ok(started?)
 }
@@ -103,8 +103,8 @@ fn create_job_dir(params: &JobOpenParams, record: &JobRecord) -> Result<bool, St
             Ok(_) => return Err(format!("{} has another job's record", escaped(path))),
             Err(job::JobRecordError::NoJob { .. }) => {
                 // Left by an interrupted removal.
-                client::clean_up(params.job_dir.job(), path).map_err(|error| error.to_string())?;
-                remove(path)?;
+                client::clean_up_dead_starter(params.job_dir.job(), path).map_err(|error| error.to_string())?;
+                remove_job_dir(path)?;
             }
             Err(error) => return Err(error.to_string()),
         }
@@ -123,7 +123,7 @@ fn create_shared_dir(dir: &Path) -> Result<(), FileError> {
 
 /// Removes the job's directory on the shared file system when the job is forgotten. All nodes of the job try;
 /// one may remove what another could not.
-pub fn remove_shared(shared: &Path, job: JobUuid) {
+pub fn remove_shared_job_dir(shared: &Path, job: JobUuid) {
     let dir = shared.join(job.to_string());
     if dir.is_dir() {
         let _ = Spool::remove_at(&dir, &[]);
@@ -133,17 +133,17 @@ pub fn remove_shared(shared: &Path, job: JobUuid) {
 fn ensure_starter(params: &JobOpenParams) -> Result<u64, String> {
     let (job, path) = (params.job_dir.job(), params.job_dir.dir());
     let describe = |error: std::io::Error| format!("{}: {error}", escaped(path));
-    match client::liveness(path).map_err(describe)? {
+    match client::starter_liveness(path).map_err(describe)? {
         StarterLiveness::Alive => {
             return save_starter_number(
                 params,
-                number(&params.job_dir, &params.numbers_dir).unwrap_or(params.number),
+                read_starter_number(&params.job_dir, &params.numbers_dir).unwrap_or(params.number),
             );
         }
-        StarterLiveness::Dead => drop(client::clean_up(job, path).map_err(describe)?),
+        StarterLiveness::Dead => drop(client::clean_up_dead_starter(job, path).map_err(describe)?),
         StarterLiveness::Absent => {}
     }
-    let starting = client::start_with(&params.exe, job, path, FIRST_LEASE, params.binds);
+    let starting = client::start_with_binding_choice(&params.exe, job, path, FIRST_LEASE_TIMEOUT, params.binds);
     accept_rival_starter(params, starting.and_then(client::PendingStarter::wait))
         .map_err(|error| error.to_string())?;
     save_starter_number(params, params.number)
@@ -180,13 +180,13 @@ fn ensure_other_users_starter(
             StarterLiveness::Alive => {
                 return Ok(save_starter_number(
                     params,
-                    number(&params.job_dir, &params.numbers_dir).unwrap_or(params.number),
+                    read_starter_number(&params.job_dir, &params.numbers_dir).unwrap_or(params.number),
                 )?);
             }
             StarterLiveness::Dead | StarterLiveness::Absent => {}
         }
     }
-    let first_lease = FIRST_LEASE + Duration::from_secs(bytes / FILE_BYTES_PER_SECOND);
+    let first_lease = FIRST_LEASE_TIMEOUT + Duration::from_secs(bytes / FILE_BYTES_PER_SECOND);
     let begun = match params
         .job_dir
         .start_as_user(first_lease)
@@ -210,7 +210,7 @@ fn ensure_other_users_starter(
 /// Saves the number of a running starter, before it gets any order, and returns it. The file is not synced: a crash of
 /// the host that loses it also ends the starter.
 fn save_starter_number(params: &JobOpenParams, number: u64) -> Result<u64, String> {
-    let (dir, name) = number_file(&params.job_dir, &params.numbers_dir);
+    let (dir, name) = starter_number_file(&params.job_dir, &params.numbers_dir);
     let dir = OpenDir::open(dir).map_err(|error| error.to_string())?;
     let mut file = dir.new_file(layout::FILE_MODE).map_err(|error| error.to_string())?;
     writeln!(file, "{number}").map_err(|error| format!("{}: {error}", escaped(dir.path())))?;
@@ -218,7 +218,7 @@ fn save_starter_number(params: &JobOpenParams, number: u64) -> Result<u64, Strin
 }
 
 /// Returns the directory and name of the file that holds the sequence number of a job's starter.
-fn number_file<'a>(job_dir: &'a NodeJobDir, numbers_dir: &'a Path) -> (&'a Path, String) {
+fn starter_number_file<'a>(job_dir: &'a NodeJobDir, numbers_dir: &'a Path) -> (&'a Path, String) {
     match job_dir.belongs_to_other_user() {
         true => (numbers_dir, job_dir.job().to_string()),
         false => (job_dir.dir(), STARTER_NUMBER_FILE.to_owned()),
@@ -227,14 +227,14 @@ fn number_file<'a>(job_dir: &'a NodeJobDir, numbers_dir: &'a Path) -> (&'a Path,
 
 /// Reads the sequence number of the last starter started for a job.
 #[must_use]
-pub fn number(job_dir: &NodeJobDir, numbers_dir: &Path) -> Option<u64> {
-    let (dir, name) = number_file(job_dir, numbers_dir);
-    let bytes = OpenDir::open(dir).ok()?.read(name.as_str(), NUMBER_BYTES_MAX).ok()?;
+pub fn read_starter_number(job_dir: &NodeJobDir, numbers_dir: &Path) -> Option<u64> {
+    let (dir, name) = starter_number_file(job_dir, numbers_dir);
+    let bytes = OpenDir::open(dir).ok()?.read(name.as_str(), NUMBER_FILE_BYTES_MAX).ok()?;
     std::str::from_utf8(&bytes).ok()?.strip_suffix('\n')?.parse().ok()
 }
 
 /// Removes starter-number files of jobs without a directory, which remain if dcd was killed between the two removals.
-pub fn sweep_numbers_dir(numbers_dir: &Path, jobs: &Path) {
+pub fn remove_stale_starter_numbers(numbers_dir: &Path, jobs: &Path) {
     for entry in std::fs::read_dir(numbers_dir).into_iter().flatten().flatten() {
         if std::fs::symlink_metadata(jobs.join(entry.file_name()).with_extension(""))
             .is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound)
@@ -249,7 +249,7 @@ pub fn sweep_numbers_dir(numbers_dir: &Path, jobs: &Path) {
 ///
 /// # Errors
 /// A message for the log; the caller retries later.
-pub fn clean_up(params: &StarterCleanup, numbers_dir: &Path) -> Result<Vec<PathBuf>, String> {
+pub fn clean_up_after_starter(params: &StarterCleanup, numbers_dir: &Path) -> Result<Vec<PathBuf>, String> {
     let path = params.job_dir.dir();
     let exists =
         || !std::fs::symlink_metadata(path).is_err_and(|error| error.kind() == std::io::ErrorKind::NotFound);
@@ -272,7 +272,7 @@ pub fn clean_up(params: &StarterCleanup, numbers_dir: &Path) -> Result<Vec<PathB
         return Ok(Vec::new());
     }
     match params.job_dir.remove_as_user() {
-        None if exists() => remove(path),
+        None if exists() => remove_job_dir(path),
         None => Ok(Vec::new()),
         Some(removed) => {
             removed.map_err(|error| error.to_string())?;
@@ -282,8 +282,8 @@ pub fn clean_up(params: &StarterCleanup, numbers_dir: &Path) -> Result<Vec<PathB
     }
 }
 
-fn remove(dir: &Path) -> Result<Vec<PathBuf>, String> {
-    let also = [STARTER_NUMBER_FILE, client::SOCKET_FILE, client::LOCK_FILE, client::saved_ends::ENDS_FILE];
+fn remove_job_dir(dir: &Path) -> Result<Vec<PathBuf>, String> {
+    let also = [STARTER_NUMBER_FILE, client::SOCKET_FILE, client::LOCK_FILE, client::saved_ends::END_REPORTS_FILE];
     Spool::remove_at(dir, &also).map(|removed| removed.foreign_files).map_err(|error| error.to_string())
 }
 

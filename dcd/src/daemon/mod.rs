@@ -146,7 +146,7 @@ impl NodeDaemon {
             Some(path) => path.clone(),
             None => dc_starter::spawn::find_starter()?,
         };
-        let exec = configured_exec(&settings)?;
+        let exec = configured_dc_exec_client(&settings)?;
         let state = NodeStateDir::open_and_lock(&settings.state_dir, &settings.jobs_dir)?;
         let is_local = settings.schedulers.iter().all(|place| place.tcp().is_none());
         let identities = match is_local && settings.peer.is_none() {
@@ -178,10 +178,10 @@ impl NodeDaemon {
             identities.as_ref(),
             workers.sender(),
         );
-        let vouch_variable = vouch::start(&settings, state.path());
+        let vouch_variable = vouch::start_enrolment_proxy(&settings, state.path());
         let close_wait_ns = u64::try_from(settings.close_wait.as_nanos()).unwrap_or(u64::MAX);
         let agent = NodeAgent::new(state.start_count(), facts.allowed_cpus(), close_wait_ns);
-        let spool_percent = facts::watch_disk(state.jobs_dir().to_owned());
+        let spool_percent = facts::start_disk_usage_sampler(state.jobs_dir().to_owned());
         let mut system = NodeSystem {
             settings,
             state,
@@ -200,7 +200,7 @@ impl NodeDaemon {
             spool_percent,
             ephemeral_host: None,
         };
-        system.address = system.open_port()?;
+        system.address = system.open_peer_port()?;
         let mut daemon = Self { agent, system, reloadable_config: None, signals };
         daemon.recover_starters()?;
         daemon.run_missed_epilogs();
@@ -210,18 +210,18 @@ impl NodeDaemon {
     fn recover_starters(&mut self) -> Result<(), NodeDaemonError> {
         let Self { agent, system, .. } = self;
         let found =
-            client::find_starters_with(system.state.jobs_dir(), system.exec.as_ref()).map_err(|source| {
+            client::find_starters_with_dc_exec(system.state.jobs_dir(), system.exec.as_ref()).map_err(|source| {
                 NodeDaemonError::Jobs { path: job_setup::escaped(system.state.jobs_dir()), source }
             })?;
-        job_setup::sweep_numbers_dir(&system.state.numbers_dir(), system.state.jobs_dir());
+        job_setup::remove_stale_starter_numbers(&system.state.starter_numbers_dir(), system.state.jobs_dir());
         let now = clock::boottime_ns();
         for client::DiscoveredJobDir { job, job_dir, liveness } in found {
-            system.copies.on_inherited(&job_dir, liveness == StarterLiveness::Alive);
+            system.copies.on_job_inherited(&job_dir, liveness == StarterLiveness::Alive);
             let starter = match liveness {
                 StarterLiveness::Absent => {
                     system.remove_reader_marker(job);
                     let ends = client::saved_ends::load(&job_dir);
-                    let has_number = job_setup::number(&job_dir, &system.state.numbers_dir()).is_some();
+                    let has_number = job_setup::read_starter_number(&job_dir, &system.state.starter_numbers_dir()).is_some();
                     if has_number || !ends.is_empty() {
                         InheritedStarter::Absent(ends)
                     } else {
@@ -229,7 +229,7 @@ impl NodeDaemon {
                     }
                 }
                 StarterLiveness::Alive => InheritedStarter::Alive {
-                    number: job_setup::number(&job_dir, &system.state.numbers_dir()),
+                    number: job_setup::read_starter_number(&job_dir, &system.state.starter_numbers_dir()),
                     had_reader: system.reader_marker_path(job).exists(),
                 },
                 StarterLiveness::Dead => InheritedStarter::Dead,
@@ -242,7 +242,7 @@ impl NodeDaemon {
 
 /// Returns a client for the privileged helper dc-exec, if dc.toml names one. Not allowed with a synthetic topology,
 /// which is for one user's experiments.
-fn configured_exec(settings: &NodeSettings) -> Result<Option<DcExecClient>, NodeDaemonError> {
+fn configured_dc_exec_client(settings: &NodeSettings) -> Result<Option<DcExecClient>, NodeDaemonError> {
     let Some(path) = &settings.exec else { return Ok(None) };
     if settings.synthetic {
         return Err(NodeDaemonError::Exec("node.exec cannot be combined with a synthetic node.topology"));

@@ -97,7 +97,7 @@ impl NodeSettings {
     #[must_use]
     pub fn from_config(node: &NodeConfigSettings, is_synthetic: bool) -> Self {
         let peer = PeerPortSettings {
-            listen: node.listen.addresses(),
+            listen: node.listen.socket_addresses(),
             advertised_host: node.advertised_host.clone(),
             advertised_port: node.advertised_port,
         };

@@ -13,15 +13,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
-const HOME_FILE: &str = "home";
+const STATE_DIR_ID_FILE: &str = "home";
 const START_COUNT_FILE: &str = "start";
 const EPOCH_FILE: &str = "epoch";
-const POSITION_FILE: &str = "position";
+const JOURNAL_POSITION_FILE: &str = "position";
 const STARTER_NUMBERS_DIR: &str = "starters";
 /// Size limit of a file that holds a number.
-const NUMBER_BYTES_MAX: u64 = 64;
+const NUMBER_FILE_BYTES_MAX: u64 = 64;
 /// The kernel's file that returns a new random UUID at each read.
-const RANDOM_UUID: &str = "/proc/sys/kernel/random/uuid";
+const RANDOM_UUID_PATH: &str = "/proc/sys/kernel/random/uuid";
 
 /// Why the state directory cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -48,14 +48,14 @@ fn by(pid: Option<u32>) -> String {
 }
 
 /// Locks the state directory. Retries for a second: a child of a killed dcd may hold the lock until its exec.
-fn take_lock(dir: &OpenDir) -> Result<JobLock, NodeStateDirError> {
-    const WAIT_MAX: Duration = Duration::from_secs(1);
-    const PAUSE: Duration = Duration::from_millis(10);
+fn lock_state_dir(dir: &OpenDir) -> Result<JobLock, NodeStateDirError> {
+    const LOCK_WAIT_MAX: Duration = Duration::from_secs(1);
+    const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
     let started = Instant::now();
     loop {
         match JobLock::acquire(dir) {
             Ok(lock) => return Ok(lock),
-            Err(JobLockError::Held { .. }) if started.elapsed() < WAIT_MAX => std::thread::sleep(PAUSE),
+            Err(JobLockError::Held { .. }) if started.elapsed() < LOCK_WAIT_MAX => std::thread::sleep(LOCK_RETRY_INTERVAL),
             Err(JobLockError::Held { dir, pid }) => return Err(NodeStateDirError::InUse { dir, pid }),
             Err(JobLockError::File(error)) => return Err(error.into()),
         }
@@ -81,7 +81,7 @@ impl NodeStateDir {
         Spool::make_parents(&path.join(STARTER_NUMBERS_DIR).join(START_COUNT_FILE))?;
         let path = std::fs::canonicalize(path).map_err(|error| FileError::io(FileOp::Open, path, error))?;
         let dir = OpenDir::open(&path)?;
-        let lock = take_lock(&dir)?;
+        let lock = lock_state_dir(&dir)?;
         dir.remove_temp_files()?;
         let jobs_dir =
             std::fs::canonicalize(jobs_dir).map_err(|error| FileError::io(FileOp::Open, jobs_dir, error))?;
@@ -90,7 +90,7 @@ impl NodeStateDir {
         let no_number =
             || NodeStateDirError::NoNumber { path: dir.path_of(EPOCH_FILE), dir: dir.path().to_owned() };
         let epoch_seen = u32::try_from(epoch).map_err(|_| no_number())?;
-        let home_id = load_or_create_home_id(&dir)?;
+        let home_id = load_or_create_state_dir_id(&dir)?;
         let state = Self { dir, jobs_dir, home_id, start_count, epoch_seen, _lock: lock };
         // Written before the number is used: if a power cut took it back, it would be used twice.
         state.write_number(START_COUNT_FILE, start_count)?;
@@ -99,7 +99,7 @@ impl NodeStateDir {
 
     /// The random ID by which a scheduler distinguishes this state directory from others.
     #[must_use]
-    pub fn home_id(&self) -> [u8; 16] {
+    pub fn state_dir_id(&self) -> [u8; 16] {
         self.home_id
     }
 
@@ -129,20 +129,20 @@ impl NodeStateDir {
 
     /// Reads the last saved position in the scheduler's journal.
     #[must_use]
-    pub fn position(&self) -> Option<SchedulerPosition> {
+    pub fn journal_position(&self) -> Option<SchedulerPosition> {
         SchedulerPosition::decode(&mut ByteReader::new(
-            &self.dir.read(POSITION_FILE, size_of::<SchedulerPosition>() as u64).ok()?,
+            &self.dir.read(JOURNAL_POSITION_FILE, size_of::<SchedulerPosition>() as u64).ok()?,
         ))
         .ok()
     }
 
     /// Saves the position that the scheduler's journal has reached. Not synced: losing it only weakens the check for a
     /// scheduler that runs on an old copy of its state.
-    pub fn record_position(&self, position: SchedulerPosition) -> Result<(), FileError> {
+    pub fn record_journal_position(&self, position: SchedulerPosition) -> Result<(), FileError> {
         let (mut file, mut w) = (self.dir.new_file(dc_spool::layout::FILE_MODE)?, ByteWriter::new());
         position.encode(&mut w);
         file.append(&w.bytes)?;
-        file.commit_unsynced(POSITION_FILE)
+        file.commit_unsynced(JOURNAL_POSITION_FILE)
     }
 
     /// The absolute path of the state directory.
@@ -159,7 +159,7 @@ impl NodeStateDir {
 
     /// The directory with the sequence numbers of other users' starters, one file for each job.
     #[must_use]
-    pub fn numbers_dir(&self) -> PathBuf {
+    pub fn starter_numbers_dir(&self) -> PathBuf {
         self.path().join(STARTER_NUMBERS_DIR)
     }
 
@@ -175,28 +175,28 @@ impl NodeStateDir {
 
 /// Reads or creates the state directory's random ID. It is stored with the directory's inode number, so a copied
 /// directory gets an ID of its own.
-fn load_or_create_home_id(dir: &OpenDir) -> Result<[u8; 16], FileError> {
+fn load_or_create_state_dir_id(dir: &OpenDir) -> Result<[u8; 16], FileError> {
     let path = dir.path();
     let inode = std::fs::metadata(path).map_err(|error| FileError::io(FileOp::Open, path, error))?.ino();
-    let known = dir.read(HOME_FILE, NUMBER_BYTES_MAX).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let known = dir.read(STATE_DIR_ID_FILE, NUMBER_FILE_BYTES_MAX).ok().and_then(|bytes| String::from_utf8(bytes).ok());
     let known = known.as_deref().and_then(|text| text.trim_end().split_once(' '));
     if let Some(home) =
         known.filter(|(_, of)| *of == inode.to_string()).and_then(|(home, _)| parse_uuid(home))
     {
         return Ok(home);
     }
-    let random = Path::new(RANDOM_UUID);
+    let random = Path::new(RANDOM_UUID_PATH);
     let text = std::fs::read_to_string(random).map_err(|error| FileError::io(FileOp::Read, random, error))?;
     let no_number = || FileError::io(FileOp::Read, random, std::io::ErrorKind::InvalidData.into());
     let home = parse_uuid(&text).ok_or_else(no_number)?;
-    dir.replace(HOME_FILE, |file| writeln!(file, "{} {inode}", text.trim_end()))?;
+    dir.replace(STATE_DIR_ID_FILE, |file| writeln!(file, "{} {inode}", text.trim_end()))?;
     Ok(home)
 }
 
 /// Reads the number in a file; `None` if the file does not exist.
 fn read_number(dir: &OpenDir, name: &str) -> Result<Option<u64>, NodeStateDirError> {
     let no_number = || NodeStateDirError::NoNumber { path: dir.path_of(name), dir: dir.path().to_owned() };
-    let bytes = match dir.read(name, NUMBER_BYTES_MAX) {
+    let bytes = match dir.read(name, NUMBER_FILE_BYTES_MAX) {
         Ok(bytes) => bytes,
         Err(error) if error.is_not_found() => return Ok(None),
         Err(FileError { reason: FileErrorCause::TooLarge { .. }, .. }) => return Err(no_number()),
@@ -240,15 +240,15 @@ mod tests {
         let tmp = tempfile::tempdir().unwrap();
         let take = |name: &str| {
             let path = tmp.path().join(name);
-            NodeStateDir::open_and_lock(&path, &path.join("jobs")).unwrap().home_id()
+            NodeStateDir::open_and_lock(&path, &path.join("jobs")).unwrap().state_dir_id()
         };
         let first = take("a");
         assert_eq!(take("a"), first);
         std::fs::create_dir(tmp.path().join("b")).unwrap();
-        std::fs::copy(tmp.path().join("a").join(HOME_FILE), tmp.path().join("b").join(HOME_FILE)).unwrap();
+        std::fs::copy(tmp.path().join("a").join(STATE_DIR_ID_FILE), tmp.path().join("b").join(STATE_DIR_ID_FILE)).unwrap();
         let copy = take("b");
         assert!(copy != first && take("b") == copy && take("a") == first);
-        std::fs::write(tmp.path().join("a").join(HOME_FILE), "no number").unwrap();
+        std::fs::write(tmp.path().join("a").join(STATE_DIR_ID_FILE), "no number").unwrap();
         assert!(![first, copy].contains(&take("a")));
     }
 

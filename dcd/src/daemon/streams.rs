@@ -20,7 +20,7 @@ use std::path::PathBuf;
 use tracing::warn;
 
 /// Name of the Unix socket in the state directory that serves as the peer port if the node has no key.
-const SOCKET: &str = "peer.sock";
+const PEER_SOCKET_FILE: &str = "peer.sock";
 
 /// The client commands attached to each job's standard streams. The last one to attach gets the streams; the others
 /// wait until it disconnects.
@@ -42,7 +42,7 @@ impl AttachedCommands {
 }
 
 impl NodeDaemon {
-    pub(super) fn on_port_event(&mut self, event: PeerPortEvent) {
+    pub(super) fn on_peer_port_event(&mut self, event: PeerPortEvent) {
         match event {
             PeerPortEvent::Attach { job, number, to } => {
                 let attached = self.system.streams.0.entry(job).or_default();
@@ -60,7 +60,7 @@ impl NodeDaemon {
                 let had_streams = attached.last().is_some_and(|(last, _)| *last == number);
                 attached.retain(|(of, _)| *of != number);
                 if let Some(job) = self.agent.jobs.get_mut(&job) {
-                    job.on_reader_gone(clock::boottime_ns());
+                    job.on_client_detached(clock::boottime_ns());
                 }
                 match attached.last() {
                     None => drop(self.system.streams.0.remove(&job)),
@@ -90,7 +90,7 @@ impl NodeDaemon {
 impl NodeSystem {
     /// Path of the marker file that shows the next dcd that a command has attached to the job.
     pub(super) fn reader_marker_path(&self, job: JobUuid) -> PathBuf {
-        self.state.numbers_dir().join(format!("{job}.read"))
+        self.state.starter_numbers_dir().join(format!("{job}.read"))
     }
 
     /// Creates the marker file that says a client command has attached to the job. Without it, the next dcd only keeps
@@ -104,20 +104,20 @@ impl NodeSystem {
     }
 
     /// Opens the peer port and returns its address for others; empty if there is none.
-    pub(super) fn open_port(&self) -> Result<String, PeerPortError> {
+    pub(super) fn open_peer_port(&self) -> Result<String, PeerPortError> {
         let answers = self.workers.sender();
         let serving = PeerPortContext {
             jobs: self.state.jobs_dir().to_owned(),
             exec: self.exec.clone(),
             shared: self.shared_dir(),
             copies: self.copy_store(),
-            blobs: self.blobs(),
+            blobs: self.blob_store(),
             known_nodes: self.copies.known_nodes().clone(),
             receipts: Default::default(),
             events: PeerPortEventSender::new(move |event| answers.send(WorkerMessage::FromPeerPort(event))),
         };
         let (Some(peer), Some(identities)) = (&self.settings.peer, &self.identities) else {
-            let path = self.state.path().join(SOCKET);
+            let path = self.state.path().join(PEER_SOCKET_FILE);
             // With dc-exec everyone may connect: access is checked for each job.
             let policy =
                 if self.exec.is_some() { LocalSocketPolicy::Everyone } else { LocalSocketPolicy::Own };

@@ -45,7 +45,7 @@ impl StarterChannel for StarterControlClient {
 
 /// Wraps a socket as a control connection to a starter, on which the starter repeats every report that dcsched has not
 /// acknowledged.
-pub fn control(socket: std::os::fd::OwnedFd) -> StarterControlClient {
+pub fn starter_control_client(socket: std::os::fd::OwnedFd) -> StarterControlClient {
     StarterControlClient::from_socket(socket, None)
 }
 
@@ -75,7 +75,7 @@ impl AgentHost for NodeSystem {
         Ok(())
     }
 
-    fn prepare(
+    fn prepare_job(
         &mut self,
         id: u64,
         uid: u32,
@@ -111,7 +111,7 @@ impl AgentHost for NodeSystem {
             let spool = self.shared_dir().map_or(dir, |shared| shared.join(uuid.to_string()));
             hello.spool = spool.as_os_str().as_bytes().to_vec();
         }
-        let files = job_files::localize_paths(hello, &self.state.job_dir(uuid));
+        let files = job_files::localize_broadcast_paths(hello, &self.state.job_dir(uuid));
         Ok(PreparedNodeJob { id, uid, record, own_spool, files })
     }
 
@@ -124,7 +124,7 @@ impl AgentHost for NodeSystem {
         let job_dir = NodeJobDir::new(uuid, self.state.job_dir(uuid), by);
         let opening = job_setup::JobOpenParams {
             job_dir: job_dir.clone(),
-            numbers_dir: self.state.numbers_dir(),
+            numbers_dir: self.state.starter_numbers_dir(),
             record: open.record,
             number,
             exe,
@@ -134,13 +134,13 @@ impl AgentHost for NodeSystem {
         };
         // A job's own directory is shared by all nodes, and needs no copies.
         let copies = opening.own_spool.is_none().then(|| self.copies.clone());
-        copies.iter().for_each(|copies| copies.on_opening(&job_dir));
+        copies.iter().for_each(|copies| copies.on_job_opening(&job_dir));
         let files = self.broadcast_files(open.files, open.uid);
-        self.after_prolog(uuid, open.id, open.uid, move || {
-            let on_record = |record: &_| copies.iter().for_each(|copies| copies.on_record(record));
-            let opened = job_setup::open(&opening, &files, on_record);
+        self.run_prolog_then_open(uuid, open.id, open.uid, move || {
+            let on_record = |record: &_| copies.iter().for_each(|copies| copies.on_job_record(record));
+            let opened = job_setup::open_job(&opening, &files, on_record);
             if let (Ok(_), Some(copies)) = (&opened, &copies) {
-                copies.on_starter(&opening.job_dir);
+                copies.on_starter_running(&opening.job_dir);
             }
             WorkerMessage::Opened { job: uuid, opened }
         });
@@ -156,7 +156,7 @@ impl AgentHost for NodeSystem {
         job_dir: NodeJobDir,
     ) -> Option<Result<StarterControlClient, StarterConnectError>> {
         if !job_dir.belongs_to_other_user() {
-            return Some(job_dir.connect().map(control));
+            return Some(job_dir.connect().map(starter_control_client));
         }
         self.workers.start(move || WorkerMessage::StarterConnected {
             job: job_dir.job(),
@@ -165,17 +165,17 @@ impl AgentHost for NodeSystem {
         None
     }
 
-    fn is_alive(&self, job_dir: &NodeJobDir) -> bool {
-        client::liveness(job_dir.dir()).is_ok_and(|life| life == StarterLiveness::Alive)
+    fn is_starter_alive(&self, job_dir: &NodeJobDir) -> bool {
+        client::starter_liveness(job_dir.dir()).is_ok_and(|life| life == StarterLiveness::Alive)
     }
 
     fn clean_up(&mut self, cleanup: StarterCleanup) {
-        let (numbers_dir, shared) = (self.state.numbers_dir(), self.shared_dir());
+        let (numbers_dir, shared) = (self.state.starter_numbers_dir(), self.shared_dir());
         self.workers.start(move || {
             let (job, did_remove) = (cleanup.job_dir.job(), cleanup.remove);
-            let cleaned = job_setup::clean_up(&cleanup, &numbers_dir);
+            let cleaned = job_setup::clean_up_after_starter(&cleanup, &numbers_dir);
             if let (Some(shared), true, true) = (shared, did_remove, cleaned.is_ok()) {
-                job_setup::remove_shared(&shared, job);
+                job_setup::remove_shared_job_dir(&shared, job);
             }
             let ends = if did_remove { Vec::new() } else { client::saved_ends::load(&cleanup.job_dir) };
             WorkerMessage::CleanedUp { job, did_remove, cleaned, ends }
@@ -186,8 +186,8 @@ impl AgentHost for NodeSystem {
         self.uplink.is_congested()
     }
 
-    fn load(&self) -> (u32, u64) {
-        (facts::load_centi(), facts::memory_free_bytes())
+    fn load_and_free_memory(&self) -> (u32, u64) {
+        (facts::load_average_hundredths(), facts::memory_free_bytes())
     }
 
     fn spool_percent(&self) -> u8 {
@@ -198,17 +198,17 @@ impl AgentHost for NodeSystem {
         std::time::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
     }
 
-    fn store(&mut self, message: ToNode) -> Result<(), String> {
+    fn store_announcement(&mut self, message: ToNode) -> Result<(), String> {
         match (message, &self.identities) {
             (ToNode::Position(position), _) => {
-                if let Err(error) = self.state.record_position(position) {
+                if let Err(error) = self.state.record_journal_position(position) {
                     debug!("{error}");
                 }
             }
             (ToNode::FetchCheckpoints { job }, _) => drop(self.deferred_launches.resumed.insert(job)),
             (ToNode::Peers { mut nodes }, _) => {
                 if let Some(guest) = &mut self.ephemeral_host {
-                    nodes.iter_mut().for_each(|node| guest.route(node));
+                    nodes.iter_mut().for_each(|node| guest.rewrite_loopback_address(node));
                 }
                 self.copies.set_peers(nodes);
             }
@@ -221,20 +221,20 @@ impl AgentHost for NodeSystem {
         Ok(())
     }
 
-    fn admit(&mut self, job: JobUuid, orders: Vec<ToStarter>) -> Option<Vec<ToStarter>> {
+    fn admit_orders(&mut self, job: JobUuid, orders: Vec<ToStarter>) -> Option<Vec<ToStarter>> {
         self.await_checkpoints(job, orders)
     }
 
-    fn drop_orders(&mut self) {
+    fn drop_held_orders(&mut self) {
         self.deferred_launches.clear();
     }
 
-    fn on_ended(&mut self, job: JobUuid, report: &FromStarter) {
+    fn on_attempt_ended(&mut self, job: JobUuid, report: &FromStarter) {
         self.record_attempt_end(job, report);
     }
 
     fn await_copies(&mut self, job: JobUuid, part: MpiFence) {
-        if let Some(part) = self.copies.on_set_part(job, part) {
+        if let Some(part) = self.copies.on_safe_set_fence_part(job, part) {
             self.workers.start(move || WorkerMessage::SetCopied { job, part });
         }
     }
@@ -244,7 +244,7 @@ impl AgentHost for NodeSystem {
         self.copies.on_closed(job, remove);
     }
 
-    fn on_gone(&mut self, job: JobUuid) {
+    fn on_job_gone(&mut self, job: JobUuid) {
         self.remove_reader_marker(job);
         self.run_epilog(job);
     }
@@ -254,7 +254,7 @@ impl AgentHost for NodeSystem {
     }
 
     fn awaits_health_check(&self) -> bool {
-        self.hooks.awaits_first_check()
+        self.hooks.awaits_first_health_check()
     }
 
     fn is_attached(&self, job: JobUuid) -> bool {

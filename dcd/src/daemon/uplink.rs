@@ -7,7 +7,7 @@ use super::settings::NodeSettings;
 use crate::data::TrustedKeys;
 use dc_config::{ServiceEndpoint, are_several_schedulers};
 use dc_leader::{LEADER_SILENCE_TIMEOUT, LeaderConnection, tls_as_member};
-use dc_model::cluster::node::{FromNode, TO_NODE, ToNode};
+use dc_model::cluster::node::{FromNode, TO_NODE_KINDS, ToNode};
 use dc_net::{
     FrameRule, FrameRules, FrameSender, FrameSenderSet, KeyFileError, KeyPair, LinkConn, LinkEvent,
     LocalSocketPolicy, PeerIdentity, PeersFile, PeersFileError, TlsEndpoint, TrustedPeers, UnixSeconds,
@@ -23,11 +23,11 @@ use thiserror::Error;
 /// Size limit of the send queue to dcsched, in bytes: twice the longest message.
 const OUTBOX_BYTES_MAX: usize = 32 << 20;
 /// Idle timeout until dcsched has announced the length of a lease, in ns.
-const IDLE_NS: u64 = 60_000_000_000;
+const INITIAL_IDLE_TIMEOUT_NS: u64 = 60_000_000_000;
 /// How long one search for the leader among several schedulers lasts; then the reason for its failure is logged.
-const SEARCH_DURATION: Duration = Duration::from_secs(6);
+const LEADER_SEARCH_TIMEOUT: Duration = Duration::from_secs(6);
 /// The longest delay between two searches for the leader, if there are several schedulers.
-const RETRY_MAX: Duration = Duration::from_secs(1);
+const SEARCH_RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Why dcd cannot set up its connection to dcsched.
 #[derive(Debug, Error)]
@@ -129,7 +129,7 @@ impl UplinkSearch {
         let search = dc_leader::LeaderSearch {
             policy: || LocalSocketPolicy::Own,
             clock: clock::boottime_ns,
-            search_timeout: SEARCH_DURATION,
+            search_timeout: LEADER_SEARCH_TIMEOUT,
             excluded_address: except.as_ref(),
             epoch_min,
             is_stopped: &|| stop.load(Ordering::Relaxed),
@@ -141,14 +141,14 @@ impl UplinkSearch {
     }
 }
 
-fn ns(time: Duration) -> u64 {
+fn duration_to_ns(time: Duration) -> u64 {
     u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 impl SchedulerUplink {
     pub fn new(settings: &NodeSettings, seed: u64) -> Result<Self, UplinkError> {
         let from = FrameSenderSet::new(&[FrameSender::Scheduler, FrameSender::Local]);
-        let rules: Vec<FrameRule> = TO_NODE
+        let rules: Vec<FrameRule> = TO_NODE_KINDS
             .iter()
             .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
             .collect();
@@ -159,7 +159,7 @@ impl SchedulerUplink {
             next_search_ns: 0,
             backoff: RedialBackoff::new(seed, u64::MAX),
             rules: Arc::new(FrameRules::new(&rules)?),
-            idle_ns: IDLE_NS,
+            idle_ns: INITIAL_IDLE_TIMEOUT_NS,
         };
         uplink.set_retry_max(settings.retry_max);
         Ok(uplink)
@@ -168,13 +168,13 @@ impl SchedulerUplink {
     /// Adapts the redial delay, and the idle timeout of later connections, to the length of the lease.
     pub fn set_lease_ns(&mut self, lease_ns: u64) {
         self.backoff.set_lease_ns(lease_ns);
-        self.idle_ns = lease_ns.clamp(1_000_000_000, IDLE_NS);
+        self.idle_ns = lease_ns.clamp(1_000_000_000, INITIAL_IDLE_TIMEOUT_NS);
     }
 
     /// Sets the longest delay before redialling.
     pub fn set_retry_max(&mut self, longest: Duration) {
-        self.backoff.set_longest_ns(ns(if are_several_schedulers(&self.places) {
-            longest.min(RETRY_MAX)
+        self.backoff.set_longest_ns(duration_to_ns(if are_several_schedulers(&self.places) {
+            longest.min(SEARCH_RETRY_DELAY_MAX)
         } else {
             longest
         }));
@@ -208,7 +208,7 @@ impl SchedulerUplink {
             _ if self.search.is_some() => None,
             None => Some(self.next_search_ns),
             Some(it) if are_several_schedulers(&self.places) => {
-                Some((it.unanswered_since_ns? + ns(LEADER_SILENCE_TIMEOUT)).max(self.next_search_ns))
+                Some((it.unanswered_since_ns? + duration_to_ns(LEADER_SILENCE_TIMEOUT)).max(self.next_search_ns))
             }
             Some(_) => None,
         }
@@ -236,7 +236,7 @@ impl SchedulerUplink {
         let newer = self.connected.as_mut().map_or(0, |it| it.conn.session().peer_epoch().saturating_add(1));
         Some(UplinkSearch {
             places: self.places.clone(),
-            settings: self.settings(),
+            settings: self.link_settings(),
             keys: identities.map(|own| (own.endpoint.clone(), own.peers.peers())),
             except: self.connected.as_ref().map(|it| it.place.clone()),
             epoch_min: epoch_seen.max(newer),
@@ -273,7 +273,7 @@ impl SchedulerUplink {
         }
     }
 
-    fn settings(&self) -> dc_net::LinkSettings {
+    fn link_settings(&self) -> dc_net::LinkSettings {
         let mut settings = dc_net::LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::clone(&self.rules));
         settings.outbox_bytes_max = OUTBOX_BYTES_MAX;
         settings.idle_timeout_ns = self.idle_ns;
@@ -282,7 +282,7 @@ impl SchedulerUplink {
 
     /// Drops the connection; redials after a delay.
     pub fn close(&mut self, now_ns: u64) {
-        stop(&mut self.search);
+        cancel_search(&mut self.search);
         self.connected = None;
         self.next_search_ns = now_ns.saturating_add(self.backoff.next_delay_ns());
     }
@@ -301,12 +301,12 @@ impl SchedulerUplink {
     }
 
     pub fn on_ready(&mut self, flags: PollFlags, now_ns: u64, events: &mut Vec<UplinkEvent>) {
-        if let Err(why) = self.try_ready(flags, now_ns, events) {
+        if let Err(why) = self.handle_ready_socket(flags, now_ns, events) {
             self.disconnect(why, now_ns, events);
         }
     }
 
-    fn try_ready(
+    fn handle_ready_socket(
         &mut self,
         flags: PollFlags,
         now_ns: u64,
@@ -328,7 +328,7 @@ impl SchedulerUplink {
                 Some(LinkEvent::Up(identity)) => events.push(UplinkEvent::Up(describe_identity(identity))),
                 Some(LinkEvent::Frame { kind, body }) => {
                     *unanswered_since_ns = None;
-                    stop(&mut self.search);
+                    cancel_search(&mut self.search);
                     let message = ToNode::decode(kind, body)
                         .map_err(|error| format!("it sent a message that {error}"))?;
                     events.push(UplinkEvent::Message(message));
@@ -377,7 +377,7 @@ impl SchedulerUplink {
     }
 }
 
-fn stop(search: &mut Option<Arc<AtomicBool>>) {
+fn cancel_search(search: &mut Option<Arc<AtomicBool>>) {
     if let Some(stop) = search.take() {
         stop.store(true, Ordering::Relaxed);
     }

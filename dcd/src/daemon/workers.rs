@@ -58,7 +58,7 @@ struct PoolShared<T> {
 }
 
 impl<T> PoolShared<T> {
-    fn waiting(&self) -> MutexGuard<'_, PoolQueue<T>> {
+    fn lock_queue(&self) -> MutexGuard<'_, PoolQueue<T>> {
         // Tasks run without the lock, so a panic cannot leave the queue inconsistent.
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -98,7 +98,7 @@ impl<T: Send + 'static> BlockingPool<T> {
 
     /// Runs `task` on a worker thread; [`BlockingPool::next`] returns its result.
     pub fn start(&self, task: impl FnOnce() -> T + Send + 'static) {
-        let mut waiting = self.shared.waiting();
+        let mut waiting = self.shared.lock_queue();
         waiting.tasks.push_back(PoolTask(Box::new(task)));
         if waiting.idle >= waiting.tasks.len() || waiting.threads >= THREADS_MAX {
             self.shared.task_added.notify_one();
@@ -121,7 +121,7 @@ impl<T: Send + 'static> BlockingPool<T> {
     }
 
     /// Like [`BlockingPool::start`], for a task that may take minutes: it gets a thread outside of the pool.
-    pub fn start_long(&self, task: impl FnOnce() -> T + Send + 'static) {
+    pub fn start_on_own_thread(&self, task: impl FnOnce() -> T + Send + 'static) {
         let (give, take) = channel::<PoolTaskFn<T>>();
         let sender = self.sender();
         let run = move || take.into_iter().for_each(|task| sender.send(task()));
@@ -146,7 +146,7 @@ impl<T: Send + 'static> BlockingPool<T> {
 fn run_worker<T>(shared: &PoolShared<T>, sender: &PoolResultSender<T>) {
     loop {
         let task = {
-            let mut waiting = shared.waiting();
+            let mut waiting = shared.lock_queue();
             loop {
                 if let Some(task) = waiting.tasks.pop_front() {
                     break task;

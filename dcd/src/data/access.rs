@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// The uid of the user behind a connection; `None` for a node, and for a key without an owner.
-fn user_of(who: &PeerIdentity) -> Option<u32> {
+fn uid_of_peer(who: &PeerIdentity) -> Option<u32> {
     match who {
         PeerIdentity::Local(who) => Some(who.uid),
         PeerIdentity::Peer(peer) if peer.role == PeerRole::Client => {
@@ -29,7 +29,7 @@ pub(super) fn may_access_job(who: &PeerIdentity, dir: &Path, is_multi_user: bool
 pub(super) fn may_access_files_of(who: &PeerIdentity, owner: u32, is_multi_user: bool) -> bool {
     match who {
         PeerIdentity::Peer(_) if !is_multi_user => true,
-        _ => user_of(who).is_some_and(|uid| uid == owner || uid == 0),
+        _ => uid_of_peer(who).is_some_and(|uid| uid == owner || uid == 0),
     }
 }
 
@@ -41,7 +41,7 @@ pub(super) fn may_open_exec_session(
     is_multi_user: bool,
     runs_command: bool,
 ) -> bool {
-    let is_owner = || std::fs::symlink_metadata(dir).is_ok_and(|stat| Some(stat.uid()) == user_of(who));
+    let is_owner = || std::fs::symlink_metadata(dir).is_ok_and(|stat| Some(stat.uid()) == uid_of_peer(who));
     match who {
         PeerIdentity::Peer(peer) if peer.role != PeerRole::Client => false,
         PeerIdentity::Peer(_) if !is_multi_user => true,
@@ -53,7 +53,7 @@ pub(super) fn may_open_exec_session(
 /// Determines the uid that owns a broadcast file being sent or requested. `claimed_uid`, the owner named by the peer,
 /// is trusted from nodes, and from everyone if all jobs belong to one user.
 pub(super) fn owner_of_file(who: &PeerIdentity, claimed_uid: u32, is_multi_user: bool) -> Option<u32> {
-    if is_node(who) || !is_multi_user { Some(claimed_uid) } else { user_of(who) }
+    if is_node(who) || !is_multi_user { Some(claimed_uid) } else { uid_of_peer(who) }
 }
 
 /// Whether the peer is another node's dcd. On the same host: any process that can read all of this dcd's

@@ -8,9 +8,9 @@ use dc_model::wire::StarterConnectionKind;
 use dc_net::PeerIdentity;
 use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_starter::client::NodeJobDir;
-use dc_starter::transfer::{CONNECT_TIMEOUT_NS, open};
+use dc_starter::transfer::{CONNECT_TIMEOUT_NS, open_starter_connection};
 
-pub(super) fn serve(
+pub(super) fn serve_exec_session(
     client: &mut BlockingConn<'_>,
     who: &PeerIdentity,
     job: JobUuid,
@@ -29,7 +29,7 @@ pub(super) fn serve(
     ) {
         return client.send(&DataReply::Refused("the job belongs to another user".to_owned()));
     }
-    let why = match open(&dir, StarterConnectionKind::ExecSession) {
+    let why = match open_starter_connection(&dir, StarterConnectionKind::ExecSession) {
         Err(error) => format!("the job's starter does not answer: {error}"),
         Ok(mut conn) => match BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS) {
             Err(error) => {
@@ -37,7 +37,7 @@ pub(super) fn serve(
             }
             Ok(mut starter) => {
                 starter.send(request)?;
-                forward(client, &mut starter)?;
+                forward_both_ways(client, &mut starter)?;
                 dc_starter::exec_session::JOB_ENDED_MESSAGE.to_owned()
             }
         },
@@ -51,7 +51,7 @@ pub(super) fn serve(
 
 /// Forwards an exec session's messages between client and starter until the starter's side ends. Only errors of the
 /// client's connection are returned.
-fn forward(client: &mut BlockingConn<'_>, starter: &mut BlockingConn<'_>) -> Result<(), BlockingConnError> {
+fn forward_both_ways(client: &mut BlockingConn<'_>, starter: &mut BlockingConn<'_>) -> Result<(), BlockingConnError> {
     while starter.poll([], 0).is_ok() {
         loop {
             match starter.try_receive::<DataReply>() {
@@ -65,7 +65,7 @@ fn forward(client: &mut BlockingConn<'_>, starter: &mut BlockingConn<'_>) -> Res
                 return Ok(());
             }
         }
-        client.poll([starter.awaited()], u64::MAX)?;
+        client.poll([starter.poll_interest()], u64::MAX)?;
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 /// How long to wait for dcsched to announce an unknown node: a client may hear of a new node slightly earlier than this
 /// node does.
-const ANNOUNCE_WAIT: Duration = Duration::from_secs(1);
+const NODE_ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The other nodes of the cluster, shared by everything that dials them.
 #[derive(Clone, Debug)]
@@ -59,7 +59,7 @@ impl KnownNodes {
     }
 
     /// All other nodes, in a ring sorted by name that starts after this node.
-    pub fn ring(&self) -> Vec<NodeAddress> {
+    pub fn other_nodes_in_ring_order(&self) -> Vec<NodeAddress> {
         let (before, after): (Vec<_>, Vec<_>) = self
             .nodes()
             .iter()
@@ -72,7 +72,7 @@ impl KnownNodes {
     /// Looks up a node by name, waiting briefly for dcsched to announce it.
     fn await_announced(&self, name: &str) -> Option<NodeAddress> {
         let is_missing = |nodes: &mut Vec<NodeAddress>| !nodes.iter().any(|node| node.name == name);
-        let waited = self.0.updated.wait_timeout_while(self.nodes(), ANNOUNCE_WAIT, is_missing);
+        let waited = self.0.updated.wait_timeout_while(self.nodes(), NODE_ANNOUNCE_TIMEOUT, is_missing);
         let (nodes, _) = waited.unwrap_or_else(PoisonError::into_inner);
         nodes.iter().find(|node| node.name == name).cloned()
     }
@@ -86,7 +86,7 @@ impl KnownNodes {
         }
         let (endpoint, trust) = self.0.tls.as_ref()?;
         let key = KeyFingerprint::parse(&node.fingerprint).ok()?;
-        trust.peers().check(key, &[PeerRole::Node], UnixSeconds::now()).ok()?;
+        trust.peers().check_key(key, &[PeerRole::Node], UnixSeconds::now()).ok()?;
         let to = node.address.to_socket_addrs().ok()?.next()?;
         Some(NodeDialTarget::Tls { to, endpoint: endpoint.clone(), key })
     }

@@ -1,11 +1,11 @@
 //! The listener: one thread accepts connections, waits for each to authenticate, and then gives it a thread
 //! of its own. No message is decoded before that.
 
-use super::serve::{PeerPortContext, serve};
+use super::serve::{PeerPortContext, serve_peer_connection};
 use super::trust::TrustedKeys;
 use dc_model::cluster::MessageKindSpec;
-use dc_model::cluster::data::FROM_DATA;
-use dc_model::cluster::peer::FROM_PEER;
+use dc_model::cluster::data::DATA_REQUEST_KINDS;
+use dc_model::cluster::peer::FROM_PEER_KINDS;
 use dc_net::{
     AcceptError, ConnectionLimiter, ConnectionLimits, FrameRuleError, KeyAdmission, LinkConn, LinkError,
     LinkEvent, LinkSession, LinkSettings, LocalListener, LocalSocketError, LocalSocketPolicy, PeerIdentity,
@@ -29,10 +29,10 @@ const CONNECTIONS_MAX: usize = 512;
 const RECHECK_INTERVAL_MS: u16 = 1000;
 /// How long a connection with an unknown key is held open, in ns: a client can reach the node sooner than the
 /// scheduler's message with its new key. Shorter than the handshake's timeout.
-const KEY_WAIT_NS: u64 = 3_000_000_000;
+const UNKNOWN_KEY_WAIT_NS: u64 = 3_000_000_000;
 /// How often to check whether the unknown key of a waiting connection has become trusted, in ms.
 const KEY_POLL_INTERVAL_MS: u16 = 10;
-const ROLES: &[PeerRole] = &[PeerRole::Client, PeerRole::Submit, PeerRole::Node];
+const ACCEPTED_PEER_ROLES: &[PeerRole] = &[PeerRole::Client, PeerRole::Submit, PeerRole::Node];
 
 /// Why the node's peer port cannot be opened.
 #[derive(Debug, Error)]
@@ -73,7 +73,7 @@ pub struct RunningPeerPort {
 impl RunningPeerPort {
     /// Starts listening and serving, in threads of its own.
     pub fn open(listen: PeerPortAddress, serving: PeerPortContext) -> Result<Self, PeerPortError> {
-        let kinds: Vec<MessageKindSpec> = FROM_PEER.iter().chain(FROM_DATA).copied().collect();
+        let kinds: Vec<MessageKindSpec> = FROM_PEER_KINDS.iter().chain(DATA_REQUEST_KINDS).copied().collect();
         let settings = peer_port_settings(PEER_PORT_CLIENTS, &kinds)?;
         let (listener, address) = match listen {
             PeerPortAddress::Tls { at: address, endpoint, trust } => {
@@ -189,7 +189,7 @@ impl PeerAcceptLoop {
     fn accept(&mut self, now: u64) {
         match &mut self.listener {
             PeerPortListener::Tls { acceptor, endpoint, trust } => {
-                let admission = KeyAdmission::from_peers(trust.peers(), ROLES).or_joiners(true);
+                let admission = KeyAdmission::from_peers(trust.peers(), ACCEPTED_PEER_ROLES).or_joiners(true);
                 match acceptor.accept(endpoint, &admission, &self.settings, now, UnixSeconds::now()) {
                     Ok(Some((conn, _))) => self.unauthenticated.push(UnauthenticatedPeer::new(conn, now)),
                     Ok(None) => {}
@@ -231,7 +231,7 @@ impl PeerAcceptLoop {
         let served = self.listener.trust().and_then(|trust| trust.register_connection(&mut conn));
         let spawned = std::thread::Builder::new().name("peer".to_owned()).spawn(move || {
             let _held = (count, served);
-            serve(conn, &serving);
+            serve_peer_connection(conn, &serving);
         });
         if let Err(error) = spawned {
             warn!("a connection is dropped: no thread for it: {error}");
@@ -273,12 +273,12 @@ impl UnauthenticatedPeer {
         }
         if let (Some(&PeerIdentity::Joiner(key)), Some(trust)) = (conn.session().identity(), trust) {
             let (peers, today) = (trust.peers(), UnixSeconds::now());
-            let is_early = now < self.accepted_ns.saturating_add(KEY_WAIT_NS);
-            self.is_held = is_early && peers.check(key, ROLES, today).is_err();
+            let is_early = now < self.accepted_ns.saturating_add(UNKNOWN_KEY_WAIT_NS);
+            self.is_held = is_early && peers.check_key(key, ACCEPTED_PEER_ROLES, today).is_err();
             if self.is_held {
                 return Ok(false);
             }
-            conn.admit_joiner(&peers, ROLES, today, now)?;
+            conn.admit_joiner(&peers, ACCEPTED_PEER_ROLES, today, now)?;
         }
         // Takes only the first event: later frames are left for the connection's thread.
         Ok(matches!(conn.next_event()?, Some(LinkEvent::Up(_))))

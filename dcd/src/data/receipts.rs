@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Limit of output receipts (records of fully fetched streams) that a node keeps: 10 MiB in all.
-const RECEIPTS_MAX: usize = 1 << 18;
+const OUTPUT_RECEIPTS_MAX: usize = 1 << 18;
 
 #[derive(Debug)]
 struct OutputReceipt {
@@ -29,7 +29,7 @@ impl OutputReceipts {
 
     pub(super) fn add(&self, job: JobUuid, connection: u64, end: StreamEnd) {
         let mut receipts = self.lock();
-        if receipts.len() == RECEIPTS_MAX {
+        if receipts.len() == OUTPUT_RECEIPTS_MAX {
             receipts.pop_front();
         }
         receipts.push_back(OutputReceipt { job, connection, end });

@@ -4,7 +4,7 @@ use super::access::{is_node, may_access_files_of, may_access_job, owner_of_file}
 use super::copies::{CopyStore, ResultOwner, StoredCopy};
 use super::serve::{PeerConnectionEnd, PeerPortContext};
 use super::{broadcast, exec_session, results};
-use dc_model::cluster::data::{DataReply, DataRequest, FROM_DATA};
+use dc_model::cluster::data::{DataReply, DataRequest, DATA_REQUEST_KINDS};
 use dc_model::codec::DecodeError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_net::{LinkConn, PeerIdentity};
@@ -21,14 +21,14 @@ const REQUEST_TIMEOUT_NS: u64 = 600_000_000_000;
 
 /// How many checkpoints of a subtask are kept as copies for another node, besides those that a gang protects from
 /// pruning.
-const COPIES_RETAINED: usize = 2;
+const CHECKPOINT_COPIES_RETAINED: usize = 2;
 
 /// Whether this message kind belongs to data transfers.
 pub(super) fn is_data_request(kind: u8) -> bool {
-    FROM_DATA.iter().any(|row| row.0 == kind)
+    DATA_REQUEST_KINDS.iter().any(|row| row.0 == kind)
 }
 
-pub(super) fn serve(
+pub(super) fn serve_data_requests(
     conn: &mut LinkConn,
     who: &PeerIdentity,
     first: (u8, Vec<u8>),
@@ -70,7 +70,7 @@ fn handle_request(
             if job_dirs.is_empty() {
                 return channel.send(&DataReply::Refused("the job is not on this node".to_owned()));
             }
-            results::serve(channel, &job_dirs, job, &results)
+            results::send_results(channel, &job_dirs, job, &results)
         }
         DataRequest::PutCopy { .. }
         | DataRequest::PutResult { .. }
@@ -83,7 +83,7 @@ fn handle_request(
         }
         DataRequest::PutCopy { job, subtask, restart, bytes, from, retained, is_forwarded } => {
             if !retained.is_empty()
-                && let Err(error) = serving.copies.hold(job, subtask, retained, is_forwarded)
+                && let Err(error) = serving.copies.hold_checkpoints(job, subtask, retained, is_forwarded)
             {
                 return channel.send(&DataReply::Refused(error.to_string()));
             }
@@ -125,13 +125,13 @@ fn handle_request(
             )
         }
         DataRequest::GetFile { hash, uid } => {
-            broadcast::send(channel, &serving.blobs.for_user(file_owner(who, uid, serving)?), &hash)
+            broadcast::send_broadcast_file(channel, &serving.blobs.for_user(file_owner(who, uid, serving)?), &hash)
         }
         DataRequest::PutFile { .. } | DataRequest::WatchCopies { .. } => {
             Err(BlockingConnError::Refused("only a starter accepts this request".to_owned()))
         }
         DataRequest::Stacks { job } | DataRequest::Run { job, .. } | DataRequest::Items { job, .. } => {
-            exec_session::serve(channel, who, job, &message, serving)
+            exec_session::serve_exec_session(channel, who, job, &message, serving)
         }
         DataRequest::Chunk(_) | DataRequest::Signal(_) | DataRequest::Written => {
             Err(DecodeError::Invalid("data chunk outside a transfer").into())
@@ -194,9 +194,9 @@ fn store_checkpoint_copy(
     }
     match store.receive_checkpoint(job, subtask, restart, bytes) {
         Ok((copies, incoming)) => {
-            handlers::store(channel, incoming, bytes)?;
+            handlers::receive_checkpoint(channel, incoming, bytes)?;
             // Damaged checkpoints are not counted, so at least this many valid ones stay.
-            let _ = copies.prune(subtask, COPIES_RETAINED, false);
+            let _ = copies.prune(subtask, CHECKPOINT_COPIES_RETAINED, false);
             Ok(())
         }
         Err(error) => {

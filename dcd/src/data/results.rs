@@ -12,7 +12,7 @@ use std::io;
 use std::path::Path;
 
 /// Sends the requested subtask results to the client, one after another.
-pub(super) fn serve(
+pub(super) fn send_results(
     channel: &mut BlockingConn<'_>,
     job_dirs: &[NodeJobDir],
     job: JobUuid,

@@ -50,7 +50,7 @@ pub(super) enum PeerConnectionEnd {
 }
 
 /// Serves one authenticated connection to the peer port until it ends: the main function of its thread.
-pub(super) fn serve(mut conn: LinkConn, serving: &PeerPortContext) {
+pub(super) fn serve_peer_connection(mut conn: LinkConn, serving: &PeerPortContext) {
     let end = match try_serve(&mut conn, serving) {
         Ok(()) => return,
         Err(end) => end,
@@ -85,12 +85,12 @@ fn try_serve(conn: &mut LinkConn, serving: &PeerPortContext) -> Result<(), PeerC
     loop {
         if let Some((kind, body)) = next_frame(conn)? {
             if requests::is_data_request(kind) {
-                return requests::serve(conn, &who, (kind, body), serving);
+                return requests::serve_data_requests(conn, &who, (kind, body), serving);
             }
             return match FromPeer::decode(kind, &body)? {
                 FromPeer::Attach { job, received } => {
                     let dir = serving.jobs.join(job.to_string());
-                    stream::serve(conn, AttachRequest { job, dir, have: received, who }, serving)
+                    stream::serve_job_streams(conn, AttachRequest { job, dir, have: received, who }, serving)
                 }
                 FromPeer::KeepAlive => continue,
                 FromPeer::AckOutput { .. } | FromPeer::Input(_) | FromPeer::JobEnded => {
@@ -98,7 +98,7 @@ fn try_serve(conn: &mut LinkConn, serving: &PeerPortContext) -> Result<(), PeerC
                 }
             };
         }
-        wait(conn, &mut [], None)?;
+        wait_and_do_io(conn, &mut [], None)?;
     }
 }
 
@@ -128,7 +128,7 @@ pub(super) fn next_message(conn: &mut LinkConn) -> Result<Option<FromPeer>, Peer
 
 /// Waits until the connection or one of `others` is ready, or until `until_ns`; then does the connection's
 /// I/O.
-pub(super) fn wait(
+pub(super) fn wait_and_do_io(
     conn: &mut LinkConn,
     others: &mut [(BorrowedFd<'_>, PollFlags)],
     until_ns: Option<u64>,

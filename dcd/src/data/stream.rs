@@ -6,7 +6,7 @@
 use super::access::may_access_job;
 use super::events::PeerPortEvent;
 use super::receipts::OutputReceipts;
-use super::serve::{PeerConnectionEnd, PeerPortContext, next_message, wait};
+use super::serve::{PeerConnectionEnd, PeerPortContext, next_message, wait_and_do_io};
 use dc_model::cluster::peer::{FETCHED_STREAMS_MAX, FromPeer, StreamEnd, ToPeer};
 use dc_model::wire::{FromStarter, OutputPosition, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
@@ -88,7 +88,7 @@ struct JobStreamSession<'a> {
     unsent_receipts: Option<Vec<StreamEnd>>,
 }
 
-pub(super) fn serve(
+pub(super) fn serve_job_streams(
     conn: &mut LinkConn,
     request: AttachRequest,
     serving: &PeerPortContext,
@@ -333,7 +333,7 @@ impl JobStreamSession<'_> {
                 others.push((output.as_fd(), flags));
             }
         }
-        wait(self.conn, &mut others, Some(until))?;
+        wait_and_do_io(self.conn, &mut others, Some(until))?;
         let flags = others.get(1).map_or(PollFlags::empty(), |(_, flags)| *flags);
         if let Some(output) = &mut self.output {
             if flags.contains(PollFlags::POLLOUT) {

@@ -2,7 +2,7 @@
 
 use super::*;
 use dc_config::KillSetting;
-use dc_host::abilities::{CPUSET, CgroupProbe, CgroupV1Probe, CgroupV2Probe, FREEZER, MEMORY, PIDS};
+use dc_host::abilities::{CPUSET_CONTROLLER, CgroupProbe, CgroupV1Probe, CgroupV2Probe, FREEZER_CONTROLLER, MEMORY_CONTROLLER, PIDS_CONTROLLER};
 use dc_model::CpuSet;
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ fn healthy_host() -> DoctorHostFacts {
         dir: PathBuf::from("/sys/fs/cgroup/dc"),
         can_create: true,
         has_kill: true,
-        controllers: words(&[MEMORY, PIDS, CPUSET]),
+        controllers: words(&[MEMORY_CONTROLLER, PIDS_CONTROLLER, CPUSET_CONTROLLER]),
         subtree_controllers: words(&[]),
         can_enable_controllers: true,
     };
@@ -101,13 +101,13 @@ fn missing_requirements_are_bad_and_other_problems_weak() {
             f.groups.v2.as_mut().unwrap().has_kill = false;
         }),
         ("memory", FindingLevel::Weak, "not delegated", |f| {
-            f.groups.v2.as_mut().unwrap().controllers.remove(MEMORY);
+            f.groups.v2.as_mut().unwrap().controllers.remove(MEMORY_CONTROLLER);
         }),
         ("pids", FindingLevel::Weak, "not delegated", |f| {
-            f.groups.v2.as_mut().unwrap().controllers.remove(PIDS);
+            f.groups.v2.as_mut().unwrap().controllers.remove(PIDS_CONTROLLER);
         }),
         ("cpuset", FindingLevel::Weak, "not delegated", |f| {
-            f.groups.v2.as_mut().unwrap().controllers.remove(CPUSET);
+            f.groups.v2.as_mut().unwrap().controllers.remove(CPUSET_CONTROLLER);
         }),
         ("namespaces", FindingLevel::Weak, "user.max_user_namespaces", |f| {
             f.namespaces = NamespaceSupport::Forbidden("user.max_user_namespaces");
@@ -184,7 +184,7 @@ fn hosts_without_cgroup_v2_are_still_fit() {
             .collect::<Vec<_>>()
     };
     // Version 1, as root.
-    let first = of(None, [MEMORY, PIDS, CPUSET, FREEZER].map(|name| v1(name, true)).to_vec());
+    let first = of(None, [MEMORY_CONTROLLER, PIDS_CONTROLLER, CPUSET_CONTROLLER, FREEZER_CONTROLLER].map(|name| v1(name, true)).to_vec());
     assert!(first[0].1.starts_with("cgroup1") && first[0].2.contains("version 2"), "{first:?}");
     assert!(
         first[1..]
@@ -192,14 +192,14 @@ fn hosts_without_cgroup_v2_are_still_fit() {
             .all(|(level, message, _)| *level == FindingLevel::Good && message.contains("version 1"))
     );
     // Version 1, as a normal user.
-    let user = of(None, [MEMORY, PIDS, CPUSET, FREEZER].map(|name| v1(name, false)).to_vec());
+    let user = of(None, [MEMORY_CONTROLLER, PIDS_CONTROLLER, CPUSET_CONTROLLER, FREEZER_CONTROLLER].map(|name| v1(name, false)).to_vec());
     assert!(
         user[0].1.contains("cannot create freezer cgroups") && user[1].2.contains("group of memory"),
         "{user:?}"
     );
     // Hybrid: version 2 for killing, version 1 for limits.
     let empty = CgroupV2Probe { controllers: Default::default(), ..healthy_host().groups.v2.unwrap() };
-    let hybrid = of(Some(empty), vec![v1(MEMORY, true)]);
+    let hybrid = of(Some(empty), vec![v1(MEMORY_CONTROLLER, true)]);
     assert!(hybrid[0].1.starts_with("cgroup2") && hybrid[1].1.contains("version 1"), "{hybrid:?}");
     assert!(hybrid[2].1.contains("pids is not delegated"), "{hybrid:?}");
     // A user session whose group belongs to root.
@@ -223,7 +223,7 @@ fn probing_this_host_leaves_no_files() {
     let tmp = tempfile::tempdir().unwrap();
     let process_env = dc_config::UserDirs { state_home: Some(tmp.path().to_owned()), ..Default::default() };
     let config = dc_config::SiteConfig::default_for(&process_env);
-    let node = config.node(&dc_net::PeerName::parse("n1").unwrap(), "localhost").unwrap();
+    let node = config.node_settings(&dc_net::PeerName::parse("n1").unwrap(), "localhost").unwrap();
     let facts = probe(&node, &dc_host::topology::TopologySource::from_environment(), None);
     assert_eq!((facts.spool.write_test.clone(), facts.key.clone()), (Ok(()), Ok(None)));
     assert!(facts.launchers.is_empty() && facts.processes > 0 && facts.spool.space.is_some());

@@ -5,7 +5,7 @@ use dc_model::format::format_memory;
 use dc_sys::files::escaped;
 
 /// Free space in the spool below which `dcd doctor` warns, in bytes: results and checkpoints need room.
-const SPOOL_FREE_BYTES: u64 = 1 << 30;
+const SPOOL_FREE_BYTES_MIN: u64 = 1 << 30;
 
 pub(super) fn check_spool(facts: &DoctorHostFacts) -> DoctorFinding {
     const CHECK: &str = "spool";
@@ -36,7 +36,7 @@ pub(super) fn check_spool(facts: &DoctorHostFacts) -> DoctorFinding {
         format_memory(space.free_bytes),
         format_memory(space.total_bytes)
     );
-    if space.free_bytes < SPOOL_FREE_BYTES {
+    if space.free_bytes < SPOOL_FREE_BYTES_MIN {
         return DoctorFinding::weak(
             CHECK,
             message,

@@ -1,7 +1,7 @@
 //! Checks of kernel features: killing, limits, namespaces, system calls, clocks.
 
 use super::{DoctorFinding, DoctorHostFacts, NamespaceSupport};
-use dc_host::abilities::{CPUSET, FREEZER, HostCapabilities, MEMORY, PIDS};
+use dc_host::abilities::{CPUSET_CONTROLLER, FREEZER_CONTROLLER, HostCapabilities, MEMORY_CONTROLLER, PIDS_CONTROLLER};
 use dc_model::cluster::node::KillMode;
 
 /// The remedy for a user who has no control group of their own.
@@ -38,7 +38,7 @@ pub(super) fn check_kill_mode(facts: &DoctorHostFacts) -> DoctorFinding {
         KillMode::Subreaper => {
             let (why, remedy) = match v2 {
                 Some(_) => ("this user cannot create child cgroups", DELEGATE_REMEDY),
-                None if facts.groups.v1.iter().any(|v1| v1.controller == FREEZER) => (
+                None if facts.groups.v1.iter().any(|v1| v1.controller == FREEZER_CONTROLLER) => (
                     "this user cannot create freezer cgroups",
                     "have root give a group of each controller to this user",
                 ),
@@ -59,17 +59,17 @@ pub(super) fn check_memory_limit(facts: &DoctorHostFacts) -> DoctorFinding {
     check_controller(
         facts,
         "memory",
-        MEMORY,
+        MEMORY_CONTROLLER,
         "a rank over its --mem is not stopped, and out of memory may hit any process of the host",
     )
 }
 
 pub(super) fn check_pids_limit(facts: &DoctorHostFacts) -> DoctorFinding {
-    check_controller(facts, "pids", PIDS, "a rank that forks without end is limited only by ulimit -u")
+    check_controller(facts, "pids", PIDS_CONTROLLER, "a rank that forks without end is limited only by ulimit -u")
 }
 
 pub(super) fn check_cpuset_limit(facts: &DoctorHostFacts) -> DoctorFinding {
-    check_controller(facts, "cpuset", CPUSET, "ranks are bound by their affinity, which they could change")
+    check_controller(facts, "cpuset", CPUSET_CONTROLLER, "ranks are bound by their affinity, which they could change")
 }
 
 fn check_controller(

@@ -64,7 +64,7 @@ impl DoctorFinding {
 type DoctorCheckFn = fn(&DoctorHostFacts) -> DoctorFinding;
 
 /// All checks of `dcd doctor`, in the order of its report.
-const CHECKS: [DoctorCheckFn; 18] = [
+const DOCTOR_CHECKS: [DoctorCheckFn; 18] = [
     kernel::check_kill_mode,
     kernel::check_memory_limit,
     kernel::check_pids_limit,
@@ -87,7 +87,7 @@ const CHECKS: [DoctorCheckFn; 18] = [
 
 #[must_use]
 pub fn run_checks(facts: &DoctorHostFacts) -> Vec<DoctorFinding> {
-    CHECKS.iter().map(|check| check(facts)).collect()
+    DOCTOR_CHECKS.iter().map(|check| check(facts)).collect()
 }
 
 /// Whether the host meets all requirements for a node: no finding is bad.

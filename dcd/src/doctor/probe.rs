@@ -20,7 +20,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 /// Programs that start MPI jobs.
-const LAUNCHERS: [&str; 5] = ["mpirun.openmpi", "mpirun.mpich", "mpiexec.hydra", "mpirun", "mpiexec"];
+const MPI_LAUNCHERS: [&str; 5] = ["mpirun.openmpi", "mpirun.mpich", "mpiexec.hydra", "mpirun", "mpiexec"];
 
 /// Collects all facts for a node with this configuration. `source` selects the machine whose cores are read.
 #[must_use]
@@ -32,26 +32,26 @@ pub fn probe(node: &NodeConfigSettings, source: &TopologySource, path: Option<&O
             .map_or_else(|_| String::new(), |name| name.release().to_string_lossy().into_owned()),
         groups: abilities::probe_cgroups(),
         kill: node.kill,
-        namespaces: namespaces(uid),
+        namespaces: probe_namespace_support(uid),
         has_pidfd: pidfd_open(Pid::this()).is_ok(),
         has_clone3: syscalls::has_clone3(),
         has_boottime: TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC).is_ok(),
         files_max: getrlimit(Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft),
         processes_max: processes_max(uid),
         processes: count_user_threads(uid),
-        shm: shm(),
+        shm: probe_dev_shm(),
         overcommit: read_number("/proc/sys/vm/overcommit_memory"),
-        spool: probe_disk::probe(&node.spool, node.exec.as_deref()),
+        spool: probe_disk::probe_spool_disk(&node.spool, node.exec.as_deref()),
         state: fs::metadata(&node.state).ok().map(|metadata| DirOwnership {
             is_dir: metadata.is_dir(),
             uid: metadata.uid(),
             mode: metadata.mode() & 0o7777,
         }),
         state_path: node.state.clone(),
-        key: key(&node.key),
-        port: port(node),
-        launchers: launchers(path),
-        cores: cores(source, node.cpus.as_ref()),
+        key: probe_node_key(&node.key),
+        port: probe_peer_port(node),
+        launchers: find_mpi_launchers(path),
+        cores: probe_cores(source, node.cpus.as_ref()),
     }
 }
 
@@ -63,7 +63,7 @@ fn read_number(path: &str) -> Option<u32> {
 type NamespaceSysctl = (&'static str, &'static str, fn(u32) -> bool);
 
 /// Checks the kernel settings that forbid namespaces; those for unprivileged users do not apply to root.
-fn namespaces(uid: u32) -> NamespaceSupport {
+fn probe_namespace_support(uid: u32) -> NamespaceSupport {
     let settings: [NamespaceSysctl; 4] = [
         ("user.max_user_namespaces", "/proc/sys/user/max_user_namespaces", |n| n == 0),
         ("user.max_pid_namespaces", "/proc/sys/user/max_pid_namespaces", |n| n == 0),
@@ -97,16 +97,16 @@ fn count_user_threads(uid: u32) -> u64 {
     threads
 }
 
-fn shm() -> Result<super::FileSystemSpace, String> {
+fn probe_dev_shm() -> Result<super::FileSystemSpace, String> {
     let path = Path::new("/dev/shm");
     let metadata = fs::metadata(path).map_err(|error| error.to_string())?;
     if !metadata.is_dir() {
         return Err("is not a directory".to_owned());
     }
-    probe_disk::space(path).ok_or_else(|| "its free space cannot be read".to_owned())
+    probe_disk::file_system_space(path).ok_or_else(|| "its free space cannot be read".to_owned())
 }
 
-fn key(path: &Path) -> Result<Option<String>, String> {
+fn probe_node_key(path: &Path) -> Result<Option<String>, String> {
     // Reading a key whose directory is missing would be an error.
     if !path.exists() {
         return Ok(None);
@@ -118,9 +118,9 @@ fn key(path: &Path) -> Result<Option<String>, String> {
     }
 }
 
-fn port(node: &NodeConfigSettings) -> PortAvailability {
+fn probe_peer_port(node: &NodeConfigSettings) -> PortAvailability {
     let location = node.listen.to_string();
-    let mut addresses = node.listen.addresses();
+    let mut addresses = node.listen.socket_addresses();
     if addresses.is_empty() {
         match (node.listen.host.as_str(), node.listen.port).to_socket_addrs() {
             Ok(found) => addresses = found.collect(),
@@ -144,11 +144,11 @@ fn port(node: &NodeConfigSettings) -> PortAvailability {
 
 /// Searches `path` for the known MPI launchers, in the order of their list; a program with several names is listed
 /// once.
-fn launchers(path: Option<&OsStr>) -> Vec<PathBuf> {
+fn find_mpi_launchers(path: Option<&OsStr>) -> Vec<PathBuf> {
     let dirs: Vec<PathBuf> = path.map(|path| std::env::split_paths(path).collect()).unwrap_or_default();
     let mut seen = Vec::new();
     let mut out = Vec::new();
-    for name in LAUNCHERS {
+    for name in MPI_LAUNCHERS {
         let is_program = |file: &PathBuf| {
             fs::metadata(file)
                 .is_ok_and(|metadata| metadata.is_file() && metadata.permissions().mode() & 0o111 != 0)
@@ -163,7 +163,7 @@ fn launchers(path: Option<&OsStr>) -> Vec<PathBuf> {
     out
 }
 
-fn cores(source: &TopologySource, cpus: Option<&CpuSet>) -> Result<CoreFacts, String> {
+fn probe_cores(source: &TopologySource, cpus: Option<&CpuSet>) -> Result<CoreFacts, String> {
     let found = discover_topology(source).and_then(|found| match cpus {
         Some(cpus) => found.restricted_to(cpus),
         None => Ok(found),

@@ -30,7 +30,7 @@ const FILE_SYSTEMS: [(u32, &str, bool, bool); 18] = [
 ];
 
 /// Examines the file system of the spool directory, or of its nearest existing parent.
-pub(super) fn probe(path: &Path, exec: Option<&Path>) -> SpoolDiskFacts {
+pub(super) fn probe_spool_disk(path: &Path, exec: Option<&Path>) -> SpoolDiskFacts {
     let probed_dir = path.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("/")).to_owned();
     let number = statfs(&probed_dir).ok().map(|stat| stat.filesystem_type().0 as u32);
     let known = number.and_then(|number| FILE_SYSTEMS.iter().find(|kind| kind.0 == number));
@@ -44,7 +44,7 @@ pub(super) fn probe(path: &Path, exec: Option<&Path>) -> SpoolDiskFacts {
         kind,
         is_network: known.is_some_and(|kind| kind.2),
         is_memory: known.is_some_and(|kind| kind.3),
-        space: space(&probed_dir),
+        space: file_system_space(&probed_dir),
         write_test: exec.map_or_else(|| test_durable_write(&probed_dir), run_exec_check),
         exec: exec.map(Path::to_owned),
         probed_dir,
@@ -52,7 +52,7 @@ pub(super) fn probe(path: &Path, exec: Option<&Path>) -> SpoolDiskFacts {
 }
 
 /// Size and free space of a file system.
-pub(super) fn space(path: &Path) -> Option<FileSystemSpace> {
+pub(super) fn file_system_space(path: &Path) -> Option<FileSystemSpace> {
     let stat = statvfs(path).ok()?;
     let bytes = |blocks: u64| blocks.saturating_mul(stat.fragment_size());
     Some(FileSystemSpace { total_bytes: bytes(stat.blocks()), free_bytes: bytes(stat.blocks_available()) })

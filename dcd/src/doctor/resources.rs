@@ -4,7 +4,7 @@ use super::{DoctorFinding, DoctorHostFacts};
 use dc_model::format::{count_with_noun, format_count, format_memory};
 
 /// How many open files a starter needs at most, besides those for its ranks.
-const STARTER_FILES: u64 = 64;
+const STARTER_OPEN_FILES: u64 = 64;
 /// How many open files a starter needs for each rank: for its streams, its process and its progress.
 const FILES_PER_RANK: u64 = 8;
 /// Threads of dcd and the starter together, at most.
@@ -13,13 +13,13 @@ const DAEMON_THREADS: u64 = 32;
 const SHM_BYTES_PER_RANK: u64 = 16 << 20;
 
 /// Number of ranks that can run at once: one for each hardware thread.
-fn ranks(facts: &DoctorHostFacts) -> u64 {
+fn concurrent_ranks_max(facts: &DoctorHostFacts) -> u64 {
     facts.cores.as_ref().map_or(1, |cores| u64::from(cores.threads.max(1)))
 }
 
 pub(super) fn check_open_files(facts: &DoctorHostFacts) -> DoctorFinding {
     const CHECK: &str = "open files";
-    let (ranks, most) = (ranks(facts), facts.files_max.saturating_sub(STARTER_FILES) / FILES_PER_RANK);
+    let (ranks, most) = (concurrent_ranks_max(facts), facts.files_max.saturating_sub(STARTER_OPEN_FILES) / FILES_PER_RANK);
     let enough_for = format!(
         "{} descriptors are enough for {}",
         format_count(facts.files_max),
@@ -31,7 +31,7 @@ pub(super) fn check_open_files(facts: &DoctorHostFacts) -> DoctorFinding {
     if most >= ranks {
         return DoctorFinding::good(CHECK, enough_for);
     }
-    let wanted = STARTER_FILES + ranks * FILES_PER_RANK;
+    let wanted = STARTER_OPEN_FILES + ranks * FILES_PER_RANK;
     let message = format!("{enough_for}, and {ranks} could run");
     DoctorFinding::bad(
         CHECK,
@@ -45,7 +45,7 @@ pub(super) fn check_processes(facts: &DoctorHostFacts) -> DoctorFinding {
     let Some(most) = facts.processes_max else {
         return DoctorFinding::good(CHECK, "without a limit for this user");
     };
-    let (ranks, left) = (ranks(facts), most.saturating_sub(facts.processes + DAEMON_THREADS));
+    let (ranks, left) = (concurrent_ranks_max(facts), most.saturating_sub(facts.processes + DAEMON_THREADS));
     let has = format!("this user may have {} and has {}", format_count(most), format_count(facts.processes));
     if left >= ranks {
         return DoctorFinding::good(
@@ -72,12 +72,12 @@ pub(super) fn check_shared_memory(facts: &DoctorHostFacts) -> DoctorFinding {
             format!("/dev/shm: {why}; MPIs fall back to slower ways, or fail"),
             remedy,
         ),
-        Ok(space) if space.free_bytes < ranks(facts) * SHM_BYTES_PER_RANK => {
+        Ok(space) if space.free_bytes < concurrent_ranks_max(facts) * SHM_BYTES_PER_RANK => {
             let message = format!(
                 "/dev/shm has {} free of {}: little for MPI programs of {}",
                 format_memory(space.free_bytes),
                 format_memory(space.total_bytes),
-                count_with_noun(ranks(facts), "rank", "ranks")
+                count_with_noun(concurrent_ranks_max(facts), "rank", "ranks")
             );
             DoctorFinding::weak(CHECK, message, remedy)
         }

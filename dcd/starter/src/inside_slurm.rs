@@ -86,7 +86,7 @@ impl Starter {
             // One read is enough: all children are reaped, however many signals are pending.
             let signal = self.signals.read_signal().ok().flatten();
             if signal.is_some_and(|info| info.ssi_signo as i32 == SIGTERM) && self.record_sigterm() {
-                self.stop_all(SIGTERM as u8);
+                self.stop_all_attempts(SIGTERM as u8);
             }
             return;
         }

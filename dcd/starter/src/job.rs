@@ -86,11 +86,11 @@ impl StarterJob {
         // The processes of a dead starter are searched for by that starter's own directory.
         let own =
             hello.placement.as_ref().and_then(|_| std::env::var_os(tag::SPOOL_VARIABLE)).map(PathBuf::from);
-        env.set_shared(tag::NODE_SPOOL_VARIABLE, own.filter(|own| *own != spool).as_deref());
-        let modules = std::env::current_exe().ok().and_then(|program| python_path::module_dir(&program));
+        env.set_shared_path_var(tag::NODE_SPOOL_VARIABLE, own.filter(|own| *own != spool).as_deref());
+        let modules = std::env::current_exe().ok().and_then(|program| python_path::dcspool_module_dir(&program));
         modules.iter().for_each(|modules| env.add_python_path(modules));
         if hello.host.is_script || hello.options.mpi.is_step() {
-            match crate::launch::slurm_commands::commands_dir(&spool) {
+            match crate::launch::slurm_commands::slurm_commands_dir(&spool) {
                 Ok(directory) => env.add_slurm_commands(&directory),
                 Err(error) => {
                     missing.push(format!("srun and Slurm's other commands are not on PATH: {error}"))
@@ -98,7 +98,7 @@ impl StarterJob {
             }
         }
         if hello.options.mpi_time {
-            missing.extend(env.add_mpi_time().err());
+            missing.extend(env.preload_mpi_time_library().err());
         }
         let rank_nofile_limits = raise_nofile_limit(hello.ranks, &hello.streams, false);
         let (program, argv) = super::items::rank_command(hello)?;
@@ -176,13 +176,13 @@ impl StarterJob {
         }
     }
 
-    pub fn start_agreement(&mut self, agreement: SafeSetAgreement) {
+    pub fn start_checkpoint_agreement(&mut self, agreement: SafeSetAgreement) {
         self.agreement = self.needs_agreement.then_some(agreement);
     }
 
     /// Stops pruning until the next gang has chosen its checkpoint set: any set may be the only one that all nodes
     /// have.
-    pub fn end_agreement(&mut self) {
+    pub fn end_checkpoint_agreement(&mut self) {
         if self.agreement.take().is_some() {
             self.pruner.stop();
         }

@@ -146,7 +146,7 @@ struct Starter {
 fn serve_dcrun() -> ExitCode {
     match Starter::from_inherited_fds() {
         Ok(starter) => {
-            starter.serve();
+            starter.run_event_loop_in_thread();
             ExitCode::SUCCESS
         }
         Err(e) => {
@@ -217,7 +217,7 @@ impl Starter {
 
     /// Runs the event loop in a thread of its own, which is the parent of everything it launches. Orphans are
     /// reparented to the process's first thread, so that its list of children contains only them.
-    fn serve(self) {
+    fn run_event_loop_in_thread(self) {
         std::thread::scope(|scope| scope.spawn(move || self.run_event_loop()).join())
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
     }
@@ -230,7 +230,7 @@ impl Starter {
                 Err(ClientGone) => break StarterExitReason::Closed,
             }
         };
-        let is_all_gone = self.kill_all();
+        let is_all_gone = self.kill_all_processes();
         self.confinement.take().into_iter().for_each(|confinement| confinement.groups.remove());
         match ending {
             StarterExitReason::Finished => {
@@ -258,10 +258,10 @@ impl Starter {
 
     /// One iteration of the event loop: waits for events and handles them.
     fn run_iteration(&mut self) -> Result<Option<StarterExitReason>, ClientGone> {
-        let more = match self.on_messages() {
-            Ok(MessageProgress::Exit(ending)) => return Ok(Some(ending)),
-            Ok(MessageProgress::All) => false,
-            Ok(MessageProgress::Partial) => true,
+        let more = match self.on_control_messages() {
+            Ok(MessageBatchOutcome::Exit(ending)) => return Ok(Some(ending)),
+            Ok(MessageBatchOutcome::All) => false,
+            Ok(MessageBatchOutcome::Partial) => true,
             Err(ClientGone) => {
                 self.on_control_link_event(control::connection::ControlLinkEvent::Refused);
                 false
@@ -290,7 +290,7 @@ impl Starter {
             && self.drains.is_empty()
             && self.gang.is_none()
             && self.admission.pending_launches().next().is_none();
-        let is_output_done = self.output.is_empty() || self.is_abandoned();
+        let is_output_done = self.output.is_empty() || self.is_output_abandoned();
         if self.has_received_bye && all_over && is_output_done && self.control.is_all_acknowledged() {
             return Ok(Some(StarterExitReason::Finished));
         }
@@ -306,10 +306,10 @@ impl Starter {
             self.output.batching().time_until_due(now),
             (!self.awaiting_exec.is_empty() && !self.is_frozen).then_some(EXEC_POLL_INTERVAL),
             self.reap_at.map(|at| at.saturating_duration_since(now)),
-            self.is_cut_off().then_some(serve::SOCKET_CHECK_INTERVAL),
+            self.has_no_lease_or_client().then_some(serve::SOCKET_CHECK_INTERVAL),
         ];
         let timeout = if more { Some(Duration::ZERO) } else { waits.into_iter().flatten().min() };
-        let ready = self.wait(timeout)?;
+        let ready = self.poll_descriptors(timeout)?;
         if ready.output {
             self.output.receive();
         } else if ready.reader_gone {
@@ -326,7 +326,7 @@ impl Starter {
             self.on_timer(timer, now);
         }
         if ready.gang {
-            self.on_gang_ready();
+            self.on_gang_sockets_readable();
         }
         if ready.persistent_workers {
             self.on_workers_ready();
@@ -347,7 +347,7 @@ impl Starter {
 
     /// Waits in poll(2) for any of the starter's descriptors. A timeout of zero means that received control messages
     /// are still unhandled: then no more are read from the socket.
-    fn wait<'a>(&'a self, timeout: Option<Duration>) -> Result<ReadyDescriptors, ClientGone> {
+    fn poll_descriptors<'a>(&'a self, timeout: Option<Duration>) -> Result<ReadyDescriptors, ClientGone> {
         let readable = PollFlags::POLLIN;
         let mut control = PollFlags::empty();
         // poll(2) reports a hangup whatever events are requested.
@@ -406,7 +406,7 @@ impl Starter {
 /// Whether one iteration of the event loop handled all received control messages, some of them, or one that ends the
 /// starter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum MessageProgress {
+enum MessageBatchOutcome {
     All,
     /// The limit for one loop iteration was reached; more messages may be pending.
     Partial,

@@ -17,7 +17,7 @@ const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 impl Starter {
     /// Kills all ranks and their descendants. Returns whether no process of the job is left: one that is stuck in the
     /// kernel (on a disk that hangs) has its SIGKILL pending.
-    pub(super) fn kill_all(&mut self) -> bool {
+    pub(super) fn kill_all_processes(&mut self) -> bool {
         // Process groups are killed first: they contain most processes.
         for process in
             self.table.values().filter_map(|entry| entry.process.filter(|_| entry.report.is_none()))
@@ -69,7 +69,7 @@ impl Starter {
             let all_sent = self.streams.is_empty()
                 && !self.output.has_unsent_bytes()
                 && !self.control.has_unsent_bytes();
-            if all_sent || left.is_zero() || self.wait(Some(left)).is_err() {
+            if all_sent || left.is_zero() || self.poll_descriptors(Some(left)).is_err() {
                 return;
             }
         }

@@ -78,7 +78,7 @@ impl StarterProcess {
             (move_above_reserved_fds(child_output.into())?, OUTPUT_FD),
             (move_above_reserved_fds(child_progress)?, PROGRESS_FD),
         ];
-        let pid = try_spawn(exe, &sources, job).map_err(|errno| StarterSpawnError::Exec {
+        let pid = posix_spawn_starter(exe, &sources, job).map_err(|errno| StarterSpawnError::Exec {
             path: exe.to_string_lossy().escape_debug().to_string(),
             source: errno.into(),
         })?;
@@ -114,7 +114,7 @@ fn move_above_reserved_fds(fd: OwnedFd) -> Result<OwnedFd, StarterSpawnError> {
     Ok(fd)
 }
 
-fn try_spawn(exe: &Path, sources: &[(OwnedFd, i32)], job: JobUuid) -> nix::Result<Pid> {
+fn posix_spawn_starter(exe: &Path, sources: &[(OwnedFd, i32)], job: JobUuid) -> nix::Result<Pid> {
     let mut actions = PosixSpawnFileActions::init()?;
     actions.add_open(
         libc::STDIN_FILENO,
@@ -163,7 +163,7 @@ pub(crate) fn spawn_serving_starter(
     actions.add_open(libc::STDIN_FILENO, c"/dev/null", read_only, nix::sys::stat::Mode::empty())?;
     // Needs a different number: dup2 onto the same descriptor would leave it close-on-exec.
     let output =
-        move_above_reserved_fds(output.try_clone().map_err(errno)?).map_err(|_| nix::errno::Errno::EMFILE)?;
+        move_above_reserved_fds(output.try_clone().map_err(errno_from_io_error)?).map_err(|_| nix::errno::Errno::EMFILE)?;
     actions.add_dup2(output.as_raw_fd(), libc::STDOUT_FILENO)?;
     actions.add_dup2(output.as_raw_fd(), libc::STDERR_FILENO)?;
     let first_lease_ms = first_lease.as_millis().to_string();
@@ -180,7 +180,7 @@ pub(crate) fn spawn_serving_starter(
     posix_spawn(exe, &actions, &spawn_attributes()?, &args, &tagged_environment(job, Some(dir)))
 }
 
-fn errno(error: io::Error) -> nix::errno::Errno {
+fn errno_from_io_error(error: io::Error) -> nix::errno::Errno {
     nix::errno::Errno::from_raw(error.raw_os_error().unwrap_or(libc::EIO))
 }
 

@@ -7,7 +7,7 @@ use dc_model::cluster::files::{JobFile, hash_to_hex};
 use dc_model::cluster::node::{FromNode, ToNode};
 use dc_model::wire::ToStarter;
 use dc_node_client::client::NodeDialTarget;
-use dc_node_client::push::{BroadcastError, FileContentId, broadcast, content};
+use dc_node_client::push::{BroadcastError, FileContentId, broadcast_file, hash_file};
 use std::path::{Path, PathBuf};
 
 struct BroadcastCluster {
@@ -64,14 +64,14 @@ fn broadcast_reaches_all_live_nodes() {
     let test_cluster = BroadcastCluster::new(6);
     let bytes: Vec<u8> = (0..3_000_000u32).map(|i| (i.wrapping_mul(2_654_435_761) >> 11) as u8).collect();
     let path = test_cluster.file("data", &bytes);
-    let what = content(&path).unwrap();
+    let what = hash_file(&path).unwrap();
     // Dead nodes at the root, at the head of a branch and at a leaf.
     let mut nodes = vec![dead_node("d0"), test_cluster.addresses[0].clone(), dead_node("d1")];
     nodes.extend(test_cluster.addresses[1..].iter().cloned());
     nodes.push(dead_node("d2"));
     for _ in 0..2 {
         let mut failed: Vec<String> =
-            broadcast(&path, what, &nodes, at).unwrap().into_iter().map(|(name, _)| name).collect();
+            broadcast_file(&path, what, &nodes, at).unwrap().into_iter().map(|(name, _)| name).collect();
         failed.sort();
         assert_eq!(failed, ["d0", "d1", "d2"]);
         for node in 0..6 {
@@ -80,7 +80,7 @@ fn broadcast_reaches_all_live_nodes() {
     }
     let left = std::fs::read_dir(test_cluster.nodes[0].state.join("blobs")).unwrap().count();
     assert_eq!(left, 1, "nothing unfinished is left");
-    let nobody = broadcast(&path, what, &[dead_node("d0")], at);
+    let nobody = broadcast_file(&path, what, &[dead_node("d0")], at);
     assert!(matches!(nobody, Err(BroadcastError::NoNodeAccepted(why)) if why.contains("d0")));
 }
 
@@ -88,9 +88,9 @@ fn broadcast_reaches_all_live_nodes() {
 fn file_with_wrong_checksum_is_not_stored() {
     let test_cluster = BroadcastCluster::new(3);
     let path = test_cluster.file("data", b"the right bytes");
-    let what = content(&path).unwrap();
+    let what = hash_file(&path).unwrap();
     std::fs::write(&path, b"the wrong bytes").unwrap();
-    let refused = broadcast(&path, what, &test_cluster.addresses, at);
+    let refused = broadcast_file(&path, what, &test_cluster.addresses, at);
     assert!(
         matches!(refused, Err(BroadcastError::NoNodeAccepted(why)) if why.contains("the received file has the wrong checksum"))
     );
@@ -99,7 +99,7 @@ fn file_with_wrong_checksum_is_not_stored() {
     }
     // Larger than a node's cache.
     let huge = FileContentId { bytes: u64::MAX, ..what };
-    let refused = broadcast(&path, huge, &test_cluster.addresses[..1], at);
+    let refused = broadcast_file(&path, huge, &test_cluster.addresses[..1], at);
     assert!(
         matches!(refused, Err(BroadcastError::NoNodeAccepted(why)) if why.contains("over this node's limit"))
     );
@@ -123,10 +123,10 @@ fn node_fetches_missing_job_files_from_a_peer() {
     let data = test_cluster.file("data", b"42");
     // The kernel is broadcast too: a shell under another name.
     let kernel = test_cluster.file("kernel", &std::fs::read("/bin/sh").unwrap());
-    let (data, program) = (content(&data).unwrap(), content(&kernel).unwrap());
+    let (data, program) = (hash_file(&data).unwrap(), hash_file(&kernel).unwrap());
     // Sent to one node only; the other fetches the files from it.
-    broadcast(&test_cluster.tmp.path().join("data"), data, &test_cluster.addresses[..1], at).unwrap();
-    broadcast(&kernel, program, &test_cluster.addresses[..1], at).unwrap();
+    broadcast_file(&test_cluster.tmp.path().join("data"), data, &test_cluster.addresses[..1], at).unwrap();
+    broadcast_file(&kernel, program, &test_cluster.addresses[..1], at).unwrap();
     let files = [
         JobFile { hash: data.hash, is_kernel: false, name: "data".into() },
         JobFile { hash: program.hash, is_kernel: true, name: "kernel".into() },

@@ -70,7 +70,7 @@ fn result(spool: &Path, job: JobUuid, attempt: u32) -> Vec<u8> {
 fn copy_of(node: &DcdProcess, job: JobUuid, step: u64) -> PathBuf {
     let at = Restart { attempt: Attempt(1), step };
     let dir = node.state.join("copies").join(job.to_string());
-    dir.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(SubtaskId(0))).join(layout::checkpoint(at))
+    dir.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir_name(SubtaskId(0))).join(layout::checkpoint(at))
 }
 
 /// Kills what dies with a host: dcd and the job's starter.

@@ -2,7 +2,7 @@
 
 use dc_net::{
     ClusterId, ConnectionLimiter, ConnectionLimits, FrameRules, KeyAdmission, KeyPair, LinkConn, LinkEvent,
-    LinkSettings, PeerName, PeerRole, PeersFile, TlsAcceptor, TlsEndpoint, TokensFile, UnixSeconds, found,
+    LinkSettings, PeerName, PeerRole, PeersFile, TlsAcceptor, TlsEndpoint, TokensFile, UnixSeconds, create_cluster_files,
 };
 use dc_test_support::text;
 use dc_test_support::wait::DEADLINE;
@@ -23,7 +23,7 @@ struct FakeJoinScheduler {
 impl FakeJoinScheduler {
     fn new() -> Self {
         let this = Self { tmp: tempfile::tempdir().unwrap() };
-        found(ClusterId([5; 16]), &PeerName::parse("s").unwrap(), &this.at("s/key"), &this.at("s/peers"))
+        create_cluster_files(ClusterId([5; 16]), &PeerName::parse("s").unwrap(), &this.at("s/key"), &this.at("s/peers"))
             .unwrap();
         this
     }
@@ -47,7 +47,7 @@ impl FakeJoinScheduler {
     fn token(&self, role: PeerRole) -> String {
         let now = UnixSeconds::now();
         let token =
-            self.tokens().issue_token(self.key().fingerprint(), role, None, now.plus_s(600), None, now);
+            self.tokens().issue_token(self.key().fingerprint(), role, None, now.plus_seconds(600), None, now);
         token.unwrap().reveal().to_string()
     }
 

@@ -1,8 +1,8 @@
 //! Results fetched from a node: whole, many, damaged, missing, from nodes that are unreachable or malicious.
 
 use crate::cluster::*;
-use dc_model::cluster::data::{CHUNK_BYTES_MAX, DataReply, DataRequest, FROM_DATA, ResultRequest};
-use dc_model::cluster::peer::FROM_PEER;
+use dc_model::cluster::data::{CHUNK_BYTES_MAX, DataReply, DataRequest, DATA_REQUEST_KINDS, ResultRequest};
+use dc_model::cluster::peer::FROM_PEER_KINDS;
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
 use dc_net::{
     FrameSender, KeyPair, LinkConn, LinkEvent, LinkSession, LocalListener, LocalSocketPolicy, StreamSocket,
@@ -196,7 +196,7 @@ impl FakeResultNode {
                     }
                 };
                 let settings =
-                    dc_test_support::link::settings(&[FrameSender::Local], &[FROM_DATA, FROM_PEER]);
+                    dc_test_support::link::settings(&[FrameSender::Local], &[DATA_REQUEST_KINDS, FROM_PEER_KINDS]);
                 let mut conn =
                     LinkConn::new(StreamSocket::Unix(stream), LinkSession::local(who, settings, 1));
                 serve(&mut conn, |wanted| answer(number, wanted));

@@ -75,7 +75,7 @@ fn output_is_served_over_tls_to_a_trusted_key() {
     stream.wait(Duration::from_millis(50)).unwrap();
     session.close(job.uuid, true);
     assert!(started_at.elapsed() < Duration::from_secs(8), "it did not wait for output to be taken");
-    stream.job_ended().unwrap();
+    stream.notify_job_ended().unwrap();
     assert_eq!(stream.wait(DEADLINE).unwrap(), Some(JobStreamEvent::Exhausted));
 }
 
@@ -278,7 +278,7 @@ fn absent_job_is_reported_only_after_its_end() {
     session.open(&job);
     assert!(matches!(stream.wait(DEADLINE).unwrap(), Some(JobStreamEvent::OutputStart(_))));
     let mut other = JobStreamClient::dial(&local(&register.address), unique_job_uuid(), None).unwrap();
-    other.job_ended().unwrap();
+    other.notify_job_ended().unwrap();
     assert_eq!(other.wait(DEADLINE).unwrap(), Some(JobStreamEvent::Exhausted));
 }
 

@@ -184,7 +184,7 @@ fn watchdog_kills_ranks_when_the_event_loop_hangs() {
     holds_within(LEASE + KILL_SLACK, "all of them to be dead", || {
         !pids.iter().any(|pid| process::is_alive(*pid))
     });
-    assert_eq!(client::liveness(&job.dir).unwrap(), StarterLiveness::Alive);
+    assert_eq!(client::starter_liveness(&job.dir).unwrap(), StarterLiveness::Alive);
     ptrace::detach(loop_thread, None).unwrap();
     // The event loop continues, and reports the ends of the killed ranks.
     for subtask in 0..5 {

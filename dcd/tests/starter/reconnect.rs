@@ -357,8 +357,8 @@ fn sigkill_of_the_leader_loses_no_output_or_status() {
         assert_eq!(logged.ended[&subtask], [subtask % 7], "subtask {subtask} ends once, and as it did");
         assert_eq!(String::from_utf8_lossy(&logged.texts[&subtask]), expected(subtask), "subtask {subtask}");
     }
-    proc::until("the starter's end", || client::liveness(&dir).unwrap() == StarterLiveness::Absent);
-    assert_eq!(client::clean_up(uuid, &dir).unwrap(), 0, "nothing was left");
+    proc::until("the starter's end", || client::starter_liveness(&dir).unwrap() == StarterLiveness::Absent);
+    assert_eq!(client::clean_up_dead_starter(uuid, &dir).unwrap(), 0, "nothing was left");
 }
 
 /// The attempt's cores may have gone to later attempts, and a scheduler cannot adopt them all.

@@ -241,14 +241,14 @@ fn a_killed_starter_is_noticed_and_cleaned_up() {
     job.kill_starter();
     assert_eq!(job.wait_for_disconnect(), StarterDisconnect::Ended);
     proc::until("the rank's end", || !process::is_alive(rank));
-    assert_eq!(client::liveness(&job.dir).unwrap(), StarterLiveness::Dead);
+    assert_eq!(client::starter_liveness(&job.dir).unwrap(), StarterLiveness::Dead);
     assert!(matches!(StarterControlClient::connect(&job.dir, None), Err(StarterConnectError::Dead { .. })));
     let found = client::find_starters(&job.top.path().join("jobs")).unwrap();
     assert_eq!(found.len(), 1);
     assert_eq!((found[0].job, found[0].liveness), (job.uuid, StarterLiveness::Dead));
-    assert_eq!(client::clean_up(job.uuid, &job.dir).unwrap(), 1);
+    assert_eq!(client::clean_up_dead_starter(job.uuid, &job.dir).unwrap(), 1);
     assert!(!process::is_alive(escaped));
-    assert_eq!(client::liveness(&job.dir).unwrap(), StarterLiveness::Absent);
+    assert_eq!(client::starter_liveness(&job.dir).unwrap(), StarterLiveness::Absent);
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn ranks_with_a_shared_directory_are_cleaned_up_too() {
     job.kill_starter();
     assert_eq!(job.wait_for_disconnect(), StarterDisconnect::Ended);
     proc::until("the rank's end", || !process::is_alive(rank));
-    assert_eq!(client::clean_up(job.uuid, &job.dir).unwrap(), 1);
+    assert_eq!(client::clean_up_dead_starter(job.uuid, &job.dir).unwrap(), 1);
     assert!(!process::is_alive(escaped));
 }
 
@@ -279,13 +279,13 @@ fn living_starters_are_found_and_left_alone() {
     let rank = job.wait_for_start(0);
     let found = client::find_starters(&job.top.path().join("jobs")).unwrap();
     assert_eq!((found[0].job, found[0].liveness), (job.uuid, StarterLiveness::Alive));
-    assert_eq!(client::clean_up(job.uuid, &job.dir).unwrap(), 0);
+    assert_eq!(client::clean_up_dead_starter(job.uuid, &job.dir).unwrap(), 0);
     assert!(process::is_alive(rank) && process::is_alive(job.pid));
     // There is only one starter.
     let second = client::start(Path::new(STARTER_EXE), job.uuid, &job.dir, LONG_LEASE).unwrap().wait();
     assert!(second.unwrap_err().to_string().contains("has a starter already"));
     assert!(process::is_alive(rank));
-    assert_eq!(client::liveness(&job.dir).unwrap(), StarterLiveness::Alive);
+    assert_eq!(client::starter_liveness(&job.dir).unwrap(), StarterLiveness::Alive);
 }
 
 #[test]
@@ -298,7 +298,7 @@ fn a_directory_that_others_may_enter_is_not_served() {
     assert!(error.to_string().contains("mode 0700"), "{error}");
     let error = client::start(Path::new("/nowhere/dc-starter"), uuid, &dir, LONG_LEASE).unwrap_err();
     assert!(error.to_string().contains("DC_STARTER"), "{error}");
-    assert_eq!(client::liveness(&dir).unwrap(), StarterLiveness::Absent);
+    assert_eq!(client::starter_liveness(&dir).unwrap(), StarterLiveness::Absent);
 }
 
 #[test]
@@ -310,7 +310,7 @@ fn a_long_path_is_served_too() {
     client::start(Path::new(STARTER_EXE), uuid, &dir, LONG_LEASE).unwrap().wait().unwrap();
     let mut control = StarterControlClient::connect(&dir, None).unwrap();
     control.send(&ToStarter::Close);
-    proc::until("its end", || client::liveness(&dir).unwrap() == StarterLiveness::Absent);
+    proc::until("its end", || client::starter_liveness(&dir).unwrap() == StarterLiveness::Absent);
 }
 
 /// A connection made by another process, as dc-exec makes it for dcd.
@@ -339,7 +339,7 @@ fn a_connection_may_be_handed_over() {
         }
     }
     assert_eq!(seqs[0], 1);
-    assert!(control.take_progress().is_some(), "the file in which ranks say how far they are");
+    assert!(control.take_progress_memfd().is_some(), "the file in which ranks say how far they are");
 }
 
 /// A gang is launched by one command: repeating it changes nothing, and a newer one replaces it.

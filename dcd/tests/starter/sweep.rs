@@ -95,9 +95,9 @@ fn cleanup_searches_only_after_a_starter_crash() {
     left.arg("600").env("DC_JOB_UUID", job.to_string()).env("DC_SPOOL", dir.path());
     let mut left = left.spawn().unwrap();
     // Without a lock file the starter ended regularly: no processes are searched for.
-    assert_eq!(dc_starter::client::clean_up(job, dir.path()).unwrap(), 0);
+    assert_eq!(dc_starter::client::clean_up_dead_starter(job, dir.path()).unwrap(), 0);
     assert!(left.try_wait().unwrap().is_none());
     std::fs::write(dir.path().join(dc_starter::client::LOCK_FILE), "").unwrap();
-    assert_eq!(dc_starter::client::clean_up(job, dir.path()).unwrap(), 1);
+    assert_eq!(dc_starter::client::clean_up_dead_starter(job, dir.path()).unwrap(), 1);
     left.wait().unwrap();
 }

@@ -14,19 +14,19 @@ pub fn parse_begin_time(given: &str, now: &Zoned) -> Result<u64, String> {
             given.escape_debug()
         )
     };
-    let at = read(given, now).ok_or_else(form)?;
-    u64::try_from(at.timestamp().as_nanosecond()).map(|ns| ns.min(Waits::DELAY_FLAG - 1)).map_err(|_| form())
+    let at = parse_zoned_begin_time(given, now).ok_or_else(form)?;
+    u64::try_from(at.timestamp().as_nanosecond()).map(|ns| ns.min(Waits::RELATIVE_BEGIN_FLAG - 1)).map_err(|_| form())
 }
 
 /// Converts a begin time given as `now+…` into a delay, since this host's clock may be wrong. Other begin times are
 /// returned unchanged.
-pub fn relative_to_delay(given: &str, at_ns: u64) -> u64 {
-    if given.starts_with("now") { at_ns.saturating_sub(now_ns()) | Waits::DELAY_FLAG } else { at_ns }
+pub fn relative_begin_to_delay(given: &str, at_ns: u64) -> u64 {
+    if given.starts_with("now") { at_ns.saturating_sub(now_ns()) | Waits::RELATIVE_BEGIN_FLAG } else { at_ns }
 }
 
 /// Converts a begin time to the form that a scheduler of this protocol version understands.
-pub fn encode_for_version(begin_ns: u64, version: u16) -> u64 {
-    let delay_ns = begin_ns.checked_sub(Waits::DELAY_FLAG).filter(|_| version < VERSION_7);
+pub fn encode_begin_for_version(begin_ns: u64, version: u16) -> u64 {
+    let delay_ns = begin_ns.checked_sub(Waits::RELATIVE_BEGIN_FLAG).filter(|_| version < VERSION_7);
     delay_ns.map_or(begin_ns, |delay_ns| now_ns().saturating_add(delay_ns))
 }
 
@@ -34,10 +34,10 @@ fn now_ns() -> u64 {
     u64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(0)
 }
 
-fn read(given: &str, now: &Zoned) -> Option<Zoned> {
+fn parse_zoned_begin_time(given: &str, now: &Zoned) -> Option<Zoned> {
     if let Some(rest) = given.strip_prefix("now") {
         return match rest.strip_prefix('+') {
-            Some(span) => now.checked_add(SignedDuration::from_secs(parse_seconds(span)?)).ok(),
+            Some(span) => now.checked_add(SignedDuration::from_secs(parse_duration_seconds(span)?)).ok(),
             None => rest.is_empty().then(|| now.clone()),
         };
     }
@@ -64,7 +64,7 @@ fn read(given: &str, now: &Zoned) -> Option<Zoned> {
 }
 
 /// Parses a duration into seconds: a plain number, or a number with one of sbatch's or dc's units.
-pub(super) fn parse_seconds(span: &str) -> Option<i64> {
+pub(super) fn parse_duration_seconds(span: &str) -> Option<i64> {
     let digits = span.bytes().take_while(u8::is_ascii_digit).count();
     let (number, unit) = span.split_at(digits);
     let number: i64 = number.parse().ok()?;

@@ -1,6 +1,6 @@
 //! `dccancel`: cancels jobs, or sends signals to their ranks.
 
-use super::queue::{state, states};
+use super::queue::{job_state_name, parse_job_states};
 use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, filter};
 use clap::Parser;
 use dc_client::{ClusterError, SchedulerConnection};
@@ -49,8 +49,8 @@ pub struct DccancelCli {
 /// Fails if no job could be cancelled or signalled.
 pub fn run(cli: DccancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let (mut given, mut arrays) = (Vec::new(), Vec::new());
-    for word in cli.jobs.iter().flat_map(|list| filter::split_list(list)) {
-        match filter::array_tasks(word)? {
+    for word in cli.jobs.iter().flat_map(|list| filter::split_comma_list(list)) {
+        match filter::parse_array_tasks(word)? {
             None => given.push(parse_cancel_target(word)?),
             Some(tasks) => arrays.push(tasks),
         }
@@ -58,7 +58,7 @@ pub fn run(cli: DccancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     let numbers: Vec<u64> =
         given.iter().map(|(job, _)| *job).chain(arrays.iter().map(|(job, _)| *job)).collect();
     let users = filter::parse_users(cli.user.as_deref(), cli.me)?;
-    let states = cli.state.as_deref().map(states).transpose()?;
+    let states = cli.state.as_deref().map(parse_job_states).transpose()?;
     let signal =
         match cli.signal.as_deref() {
             None => None,
@@ -85,7 +85,7 @@ pub fn run(cli: DccancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     let is_wanted = |row: &JobRow| {
         users.as_ref().is_none_or(|users| users.contains(&row.uid))
             && cli.name.as_ref().is_none_or(|name| *name == row.name)
-            && states.as_ref().is_none_or(|states| states.contains(state(row)))
+            && states.as_ref().is_none_or(|states| states.contains(job_state_name(row)))
     };
     let is_named = !numbers.is_empty();
     let mut targets = if is_named { given } else { rows.keys().map(|id| (*id, None)).collect() };
@@ -97,7 +97,7 @@ pub fn run(cli: DccancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
             let jobs = targets.iter().map(|(id, _)| (*id, has_cores(id))).collect();
             let mut done =
                 cancel_jobs(&mut connection, jobs, states.into_iter().flatten().collect(), is_named)?;
-            cancel_tasks(&mut connection, arrays, &mut done)?;
+            cancel_array_tasks(&mut connection, arrays, &mut done)?;
             done
         }
         Some(signal) => {
@@ -221,7 +221,7 @@ fn cancel_jobs(
     Ok(done)
 }
 
-fn cancel_tasks(
+fn cancel_array_tasks(
     connection: &mut SchedulerConnection,
     arrays: Vec<(u64, Array)>,
     done: &mut CancelReport,

@@ -1,6 +1,6 @@
 //! `dcctl hold`, `release`, `requeue` and `update`: commands that change submitted jobs.
 
-use super::ctl::print_answer;
+use super::ctl::print_scheduler_answer;
 use super::{CliError, CommandPrinter, SchedulerArgs, begin_time, filter};
 use dc_client::SchedulerConnection;
 use dc_model::cluster::{Change, FromClient, Hold, PolicyOptionTexts, SchedulingInfo, Waits};
@@ -9,44 +9,44 @@ use dc_model::syntax::timespec;
 use dc_sys::files::escaped;
 use jiff::Zoned;
 
-pub(super) fn hold(
+pub(super) fn set_job_hold(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
     jobs: &[String],
     held: Hold,
 ) -> Result<u8, CliError> {
-    send_change(sched, printer, jobs, Change { held: Some(held), ..Change::default() })
+    send_job_change(sched, printer, jobs, Change { held: Some(held), ..Change::default() })
 }
 
-pub(super) fn requeue(
+pub(super) fn requeue_jobs(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
     jobs: &[String],
     hold: bool,
 ) -> Result<u8, CliError> {
     let held = hold.then_some(Hold::ByUser);
-    send_change(sched, printer, jobs, Change { requeue: true, held, ..Change::default() })
+    send_job_change(sched, printer, jobs, Change { requeue: true, held, ..Change::default() })
 }
 
-pub(super) fn update(
+pub(super) fn update_jobs(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
     jobs: &[String],
     settings: &[String],
 ) -> Result<u8, CliError> {
-    let change = settings.iter().try_fold(Change::default(), parse_setting).map_err(CliError::message)?;
-    send_change(sched, printer, jobs, change)
+    let change = settings.iter().try_fold(Change::default(), parse_update_setting).map_err(CliError::message)?;
+    send_job_change(sched, printer, jobs, change)
 }
 
-fn send_change(
+fn send_job_change(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
     jobs: &[String],
     change: Change,
 ) -> Result<u8, CliError> {
     let (mut ids, mut requests) = (Vec::new(), Vec::new());
-    for word in jobs.iter().flat_map(|list| filter::split_list(list)) {
-        let (job, tasks) = match filter::array_tasks(word)? {
+    for word in jobs.iter().flat_map(|list| filter::split_comma_list(list)) {
+        let (job, tasks) = match filter::parse_array_tasks(word)? {
             Some((job, tasks)) => (job, Some(tasks)),
             None => {
                 let (job, index) = dc_model::slurm::split_job_id(filter::parse_job_id(word)?);
@@ -68,13 +68,13 @@ fn send_change(
     }
     let mut connection = sched.connect()?;
     connection.require_batch_support()?;
-    requests.iter().try_for_each(|(_, change)| check_version(&mut connection, change))?;
+    requests.iter().try_for_each(|(_, change)| require_change_support(&mut connection, change))?;
     crate::signals::block_sigterm_inside_job();
     let mut status = 0;
     for (jobs, change) in requests {
-        let begin_ns = change.begin_ns.map(|ns| begin_time::encode_for_version(ns, connection.version()));
+        let begin_ns = change.begin_ns.map(|ns| begin_time::encode_begin_for_version(ns, connection.version()));
         let change = Box::new(Change { begin_ns, ..change });
-        status = status.max(print_answer(
+        status = status.max(print_scheduler_answer(
             printer,
             connection.request_text(|request| FromClient::Change { request, jobs, change }),
         )?);
@@ -83,7 +83,7 @@ fn send_change(
 }
 
 /// Fails if the scheduler's protocol version is too old for this job change, which it would misread.
-pub(super) fn check_version(connection: &mut SchedulerConnection, change: &Change) -> Result<(), CliError> {
+pub(super) fn require_change_support(connection: &mut SchedulerConnection, change: &Change) -> Result<(), CliError> {
     connection.require_policy_support(change.policy.is_some())?;
     let new = [
         ("priority", change.priority.is_some()),
@@ -97,7 +97,7 @@ pub(super) fn check_version(connection: &mut SchedulerConnection, change: &Chang
 }
 
 /// Parses one KEY=VALUE argument of `dcctl update` and adds it to `change`. The error is a one-line message.
-pub(crate) fn parse_setting(mut change: Change, setting: &String) -> Result<Change, String> {
+pub(crate) fn parse_update_setting(mut change: Change, setting: &String) -> Result<Change, String> {
     const KEYS_HINT: &str = "the keys are time, begin, dependency, name, priority, queue, account, qos, reservation, constraint and licenses";
     let (key, value) = setting
         .split_once('=')
@@ -109,7 +109,7 @@ pub(crate) fn parse_setting(mut change: Change, setting: &String) -> Result<Chan
             change.time_limit_ns = Some(limit.ns().unwrap_or(0));
         }
         "begin" | "starttime" => {
-            change.begin_ns = Some(begin_time::relative_to_delay(
+            change.begin_ns = Some(begin_time::relative_begin_to_delay(
                 value,
                 begin_time::parse_begin_time(value, &Zoned::now())?,
             ))

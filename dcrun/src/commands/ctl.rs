@@ -145,15 +145,15 @@ enum DcctlSubcommand {
 /// Fails if the subcommand had no effect.
 pub fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     match cli.command {
-        DcctlSubcommand::Drain { nodes, reason } => drain(&cli.sched, printer, &nodes, true, reason),
-        DcctlSubcommand::Resume { nodes } => drain(&cli.sched, printer, &nodes, false, String::new()),
+        DcctlSubcommand::Drain { nodes, reason } => set_nodes_drained(&cli.sched, printer, &nodes, true, reason),
+        DcctlSubcommand::Resume { nodes } => set_nodes_drained(&cli.sched, printer, &nodes, false, String::new()),
         DcctlSubcommand::Forget(given) => forget::forget_nodes(&cli.sched, printer, &given),
-        DcctlSubcommand::Explain { what } => explain(&cli.sched, printer, what),
+        DcctlSubcommand::Explain { what } => explain_jobs_or_nodes(&cli.sched, printer, what),
         DcctlSubcommand::Stacks { job } => exec_session::stacks(&cli.sched, printer, job),
-        DcctlSubcommand::Hold { jobs } => change::hold(&cli.sched, printer, &jobs, Hold::ByUser),
-        DcctlSubcommand::Release { jobs } => change::hold(&cli.sched, printer, &jobs, Hold::No),
-        DcctlSubcommand::Requeue { jobs, hold } => change::requeue(&cli.sched, printer, &jobs, hold),
-        DcctlSubcommand::Update { jobs, settings } => change::update(&cli.sched, printer, &[jobs], &settings),
+        DcctlSubcommand::Hold { jobs } => change::set_job_hold(&cli.sched, printer, &jobs, Hold::ByUser),
+        DcctlSubcommand::Release { jobs } => change::set_job_hold(&cli.sched, printer, &jobs, Hold::No),
+        DcctlSubcommand::Requeue { jobs, hold } => change::requeue_jobs(&cli.sched, printer, &jobs, hold),
+        DcctlSubcommand::Update { jobs, settings } => change::update_jobs(&cli.sched, printer, &[jobs], &settings),
         DcctlSubcommand::Queues { json } => queues_and_shares::list_queues(&cli.sched, printer, json),
         DcctlSubcommand::Shares { json } => queues_and_shares::list_shares(&cli.sched, printer, json),
         DcctlSubcommand::Qos { json } => site::list_qos(&cli.sched, printer, json),
@@ -161,10 +161,10 @@ pub fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliErr
         DcctlSubcommand::Reservations { json } => site::list_reservations(&cli.sched, printer, json),
         DcctlSubcommand::Alarms { json } => super::alarms::list_alarms(&cli.sched, printer, json),
         DcctlSubcommand::Members { json } => members::list_members(&cli.sched, printer, json),
-        DcctlSubcommand::Handover { to } => members::hand_over(&cli.sched, printer, to),
+        DcctlSubcommand::Handover { to } => members::hand_over_leadership(&cli.sched, printer, to),
         DcctlSubcommand::Reload => {
             let answer = cli.sched.connect()?.request_text(|request| FromClient::Reload { request });
-            print_answer(printer, answer)
+            print_scheduler_answer(printer, answer)
         }
         DcctlSubcommand::Ping => {
             let mut connection = cli.sched.connect()?;
@@ -179,7 +179,7 @@ pub fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliErr
     }
 }
 
-fn drain(
+fn set_nodes_drained(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
     lists: &[String],
@@ -194,10 +194,10 @@ fn drain(
     }
     let nodes = filter::expand_hosts(lists)?;
     let answer = sched.connect()?.request_text(|request| FromClient::Drain { request, nodes, drain, reason });
-    print_answer(printer, answer)
+    print_scheduler_answer(printer, answer)
 }
 
-fn explain(
+fn explain_jobs_or_nodes(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
     what: Vec<String>,
@@ -206,13 +206,13 @@ fn explain(
     let mut status = 0;
     for what in what {
         let answer = connection.request_text(|request| FromClient::Explain { request, what });
-        status = status.max(print_answer(printer, answer)?);
+        status = status.max(print_scheduler_answer(printer, answer)?);
     }
     Ok(status)
 }
 
 /// Prints the scheduler's answer line by line. A refusal goes to standard error and makes the exit status nonzero.
-pub(super) fn print_answer(
+pub(super) fn print_scheduler_answer(
     printer: &mut CommandPrinter<'_>,
     answer: Result<String, ClusterError>,
 ) -> Result<u8, CliError> {

@@ -22,7 +22,7 @@ pub(crate) fn expand_hosts<'a>(lists: impl IntoIterator<Item = &'a String>) -> R
 }
 
 /// Parses a comma-separated list of states, each of which must be in `known`. `kind` is used in the error message.
-pub(super) fn words(given: &str, kind: &str, known: &[&str]) -> Result<BTreeSet<String>, CliError> {
+pub(super) fn parse_state_list(given: &str, kind: &str, known: &[&str]) -> Result<BTreeSet<String>, CliError> {
     let mut found = BTreeSet::new();
     for word in given.split(',').filter(|word| !word.is_empty()) {
         let lower = word.to_ascii_lowercase();
@@ -73,7 +73,7 @@ pub(super) fn parse_job_id(given: &str) -> Result<u64, CliError> {
 }
 
 /// Splits a list at the commas outside of brackets.
-pub(crate) fn split_list(list: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn split_comma_list(list: &str) -> impl Iterator<Item = &str> {
     let mut is_inside = false;
     let separates = move |c| {
         is_inside = c == '[' || is_inside && c != ']';
@@ -83,7 +83,7 @@ pub(crate) fn split_list(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Parses array tasks such as `12_3` and `12_[3-7]`. Returns `None` if the word names no tasks.
-pub(super) fn array_tasks(word: &str) -> Result<Option<(u64, Array)>, CliError> {
+pub(super) fn parse_array_tasks(word: &str) -> Result<Option<(u64, Array)>, CliError> {
     let Some((array, array_tasks)) = word.split_once('_') else { return Ok(None) };
     let array_tasks = Array::parse(array_tasks)
         .map_err(|error| CliError::message(format!("{}: {error}", escaped(word))))?;
@@ -122,7 +122,7 @@ mod tests {
             CliError::Other(text) => text.to_string(),
             _ => String::new(),
         };
-        assert!(message_of(words("up,broken", "node", &["up", "lost"]).unwrap_err()).contains("broken"));
+        assert!(message_of(parse_state_list("up,broken", "node", &["up", "lost"]).unwrap_err()).contains("broken"));
         assert!(
             message_of(parse_users(Some("no-such-user-here"), false).unwrap_err())
                 .contains("no-such-user-here")

@@ -1,6 +1,6 @@
 //! `dcctl forget`: removes nodes that are permanently gone.
 
-use super::ctl::print_answer;
+use super::ctl::print_scheduler_answer;
 use super::{CliError, CommandPrinter, SchedulerArgs, filter};
 use dc_model::cluster::FromClient;
 
@@ -19,5 +19,5 @@ pub(super) fn forget_nodes(
 ) -> Result<u8, CliError> {
     let nodes = filter::expand_hosts(&given.nodes)?;
     let answer = sched.connect()?.request_text(|request| FromClient::ForgetNodes { request, nodes });
-    print_answer(printer, answer)
+    print_scheduler_answer(printer, answer)
 }

@@ -7,7 +7,7 @@ use dc_cli::table;
 use dc_cli::times::{fixed_point_to_f64, format_duration};
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::format::format_short_memory;
-use dc_model::node::gres::{GPU, GresCounts};
+use dc_model::node::gres::{GPU_KIND, GresCounts};
 use dc_model::wire::EnforcedLimits;
 use dc_sys::files::escaped;
 use serde::Serialize;
@@ -162,7 +162,7 @@ pub fn run(cli: DcinfoCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
     let columns = select_columns(NODE_COLUMNS, names)?;
     let wanted = filter::expand_hosts(&cli.nodes)?;
     let known = NODE_STATES.map(NodeState::as_str);
-    let states = cli.states.as_deref().map(|given| filter::words(given, "node", &known)).transpose()?;
+    let states = cli.states.as_deref().map(|given| filter::parse_state_list(given, "node", &known)).transpose()?;
     watch::show(&cli.list, printer, |printer| {
         let mut connection = cli.sched.connect()?;
         let (mut nodes, site) = (connection.all_nodes(&())?, connection.site_policy()?);
@@ -184,7 +184,7 @@ pub fn run(cli: DcinfoCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
         }
         let mut text = table::render_table(&columns, &nodes, !cli.list.noheader);
         if !cli.list.noheader {
-            text += &summary_line(&nodes);
+            text += &format_node_summary(&nodes);
         }
         Ok((text, status))
     })
@@ -200,7 +200,7 @@ fn nodes_to_json(nodes: &[NodeWithFeatures]) -> Result<String, CliError> {
 }
 
 /// Formats the summary line with the totals of all nodes.
-fn summary_line(nodes: &[NodeWithFeatures]) -> String {
+fn format_node_summary(nodes: &[NodeWithFeatures]) -> String {
     let count = |state: NodeState| nodes.iter().filter(|node| node.state == state).count();
     let states = NODE_STATES.map(|state| (count(state), state.as_str()));
     let (cores, used): (u64, u64) =
@@ -213,7 +213,7 @@ fn summary_line(nodes: &[NodeWithFeatures]) -> String {
         super::format_state_summary("node", nodes.len(), &states)
     );
     let gpus = |of: fn(&NodeRow) -> &GresCounts| {
-        nodes.iter().filter_map(|node| of(node).get(GPU)).map(u64::from).sum::<u64>()
+        nodes.iter().filter_map(|node| of(node).get(GPU_KIND)).map(u64::from).sum::<u64>()
     };
     if let all @ 1.. = gpus(|node| &node.resources) {
         line += &format!("; {} of {all} GPUs used", gpus(|node| &node.resources_used));
@@ -251,12 +251,12 @@ mod tests {
     fn dcinfo_prints_default_columns_and_summary() {
         let columns = select_columns(NODE_COLUMNS, DEFAULT_COLUMNS).ok().unwrap();
         assert_eq!(
-            table::render_table(&columns, &nodes()[..1], true) + &summary_line(&nodes()),
+            table::render_table(&columns, &nodes()[..1], true) + &format_node_summary(&nodes()),
             "NAME  STATE  ADDRESS  CORES  RANKS  DONE  HEARTBEATS  LOAD\n\
              n1    up     -          8/8      8     0           0  1.25\n\
              3 nodes: 2 up, 1 lost; 9 of 24 cores used, 9 ranks run\n"
         );
-        assert_eq!(summary_line(&[]), "0 nodes; 0 of 0 cores used, 0 ranks run\n");
+        assert_eq!(format_node_summary(&[]), "0 nodes; 0 of 0 cores used, 0 ranks run\n");
     }
 
     #[test]

@@ -40,7 +40,7 @@ pub(super) fn list_members(
     )
 }
 
-pub(super) fn hand_over(
+pub(super) fn hand_over_leadership(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
     to: Option<String>,
@@ -51,7 +51,7 @@ pub(super) fn hand_over(
     }
     let next = match sched.connect()?.hand_over(to) {
         Ok(next) => next,
-        refused => return ctl::print_answer(printer, refused),
+        refused => return ctl::print_scheduler_answer(printer, refused),
     };
     let started_at = Instant::now();
     loop {

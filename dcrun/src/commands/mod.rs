@@ -42,11 +42,11 @@ pub struct SchedulerArgs {
 
 impl SchedulerArgs {
     /// Returns the scheduler address chosen by the option, the environment or dc.toml.
-    pub(crate) fn target(&self) -> Result<SchedulerTarget, CliError> {
-        self.target_in(&UserDirs::from_environment())
+    pub(crate) fn scheduler_target(&self) -> Result<SchedulerTarget, CliError> {
+        self.scheduler_target_for_dirs(&UserDirs::from_environment())
     }
 
-    fn find_target(&self, user_dirs: &UserDirs) -> Result<Option<SchedulerTarget>, CliError> {
+    fn find_scheduler_target(&self, user_dirs: &UserDirs) -> Result<Option<SchedulerTarget>, CliError> {
         let named = self
             .sched
             .as_deref()
@@ -56,8 +56,8 @@ impl SchedulerArgs {
         Ok(found.map(|target| SchedulerTarget { outage_wait: self.outage_wait, ..target }))
     }
 
-    fn target_in(&self, user_dirs: &UserDirs) -> Result<SchedulerTarget, CliError> {
-        self.find_target(user_dirs)?.ok_or_else(|| {
+    fn scheduler_target_for_dirs(&self, user_dirs: &UserDirs) -> Result<SchedulerTarget, CliError> {
+        self.find_scheduler_target(user_dirs)?.ok_or_else(|| {
             CliError::message(
                 "no scheduler is named: set DC_SCHED, give --sched ADDRESS, or have a dc.toml with \
                  [scheduler], see dc.toml(5)"
@@ -70,13 +70,13 @@ impl SchedulerArgs {
     /// Slurm allocation.
     pub(crate) fn connect(&self) -> Result<SchedulerConnection, CliError> {
         let user_dirs = UserDirs::from_environment();
-        let target = match self.find_target(&user_dirs)? {
+        let target = match self.find_scheduler_target(&user_dirs)? {
             Some(target) => target,
             None => Self {
                 sched: crate::run::backend::cluster::socket_of_allocation().map_err(CliError::message)?,
                 ..*self
             }
-            .target()?,
+            .scheduler_target()?,
         };
         Ok(SchedulerConnection::connect(&target)?)
     }
@@ -92,7 +92,7 @@ struct ListOutputArgs {
     #[arg(short = 'h', long)]
     noheader: bool,
     /// Show it again every so many seconds, until a signal ends it
-    #[arg(short = 'i', long, value_name = "SECONDS", value_parser = watch::interval_seconds)]
+    #[arg(short = 'i', long, value_name = "SECONDS", value_parser = watch::parse_interval_seconds)]
     iterate: Option<std::time::Duration>,
     /// One JSON document
     #[arg(long, conflicts_with_all = ["output", "noheader"])]
@@ -115,7 +115,7 @@ fn run_command<C: Parser>(
 
 /// Runs the command named by `argv[0]`. Returns `None` if no command has that name.
 #[must_use]
-pub fn run_by_name(name: &str) -> Option<ExitCode> {
+pub fn run_command_by_name(name: &str) -> Option<ExitCode> {
     Some(match name {
         "dcacct" => run_command("dcacct", acct::run),
         "dcbatch" => run_command("dcbatch", batch::run),

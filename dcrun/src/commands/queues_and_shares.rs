@@ -41,13 +41,13 @@ const SHARE_COLUMNS: &[TableColumn<RowWithGpus<ShareRow>>] = &[
     TableColumn::left_aligned("parent", |it| it.row.parent.clone()),
     TableColumn::left_aligned("user", |it| share_user_name(&it.row).unwrap_or_default()),
     TableColumn::numeric("shares", |it| it.row.shares.to_string()),
-    TableColumn::numeric("recent", |it| format!("{:.1}", hours(it.row.recent_ms))),
-    TableColumn::numeric("total", |it| format!("{:.1}", hours(it.row.total_ms))),
+    TableColumn::numeric("recent", |it| format!("{:.1}", ms_to_hours(it.row.recent_ms))),
+    TableColumn::numeric("total", |it| format!("{:.1}", ms_to_hours(it.row.total_ms))),
     TableColumn::numeric("budget", |it| it.row.budget.map(|hours| hours.to_string()).unwrap_or_default()),
     TableColumn::numeric("factor", |it| {
         fair_share_factor(&it.row).map(|factor| format!("{factor:.3}")).unwrap_or_default()
     }),
-    TableColumn::numeric("gpu_hours", |it| format!("{:.1}", hours(it.gpus))),
+    TableColumn::numeric("gpu_hours", |it| format!("{:.1}", ms_to_hours(it.gpus))),
 ];
 
 pub(super) fn abbreviate_node_list(nodes: &[String]) -> String {
@@ -66,7 +66,7 @@ fn visible_columns<'a, R>(
     &columns[..columns.len() - usize::from(rows.iter().all(|it| it.gpus == 0))]
 }
 
-fn hours(ms: u64) -> f64 {
+fn ms_to_hours(ms: u64) -> f64 {
     ms as f64 / 3.6e6
 }
 
@@ -112,8 +112,8 @@ pub(super) fn list_shares(
     let object = |RowWithGpus { row: it, gpus }: &RowWithGpus<ShareRow>| {
         json!({
             "account": it.account, "parent": it.parent, "user": share_user_name(it), "shares": it.shares,
-            "recent": hours(it.recent_ms), "total": hours(it.total_ms), "budget": it.budget, "factor": fair_share_factor(it),
-            "gpu_hours": hours(*gpus),
+            "recent": ms_to_hours(it.recent_ms), "total": ms_to_hours(it.total_ms), "budget": it.budget, "factor": fair_share_factor(it),
+            "gpu_hours": ms_to_hours(*gpus),
         })
     };
     print_table_or_json(

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// The escape sequence that clears a terminal and moves the cursor to the top.
 const CLEAR_SCREEN: &str = "\u{1b}[H\u{1b}[2J";
 
-pub(super) fn interval_seconds(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_interval_seconds(text: &str) -> Result<Duration, String> {
     let wanted = || "wanted seconds, at least 0.1".to_owned();
     let interval_seconds: f64 = text.parse().map_err(|_| wanted())?;
     if (0.1..=1e6).contains(&interval_seconds) {

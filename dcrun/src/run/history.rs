@@ -3,9 +3,9 @@
 //!
 //! It has the start and end of each run, and is read by `--list` and by a `--resume` without a directory.
 
-use super::prepare::{JobSetupError, ProcessEnv, read_account, state_directory};
+use super::prepare::{JobSetupError, ProcessEnv, read_job_report_data, state_directory};
 use dc_client::history::{JOB_LOG_FILE, JobLogLine, parse_job_log};
-pub use dc_client::history::{LoggedJob, latest_reportable, latest_resumable};
+pub use dc_client::history::{LoggedJob, latest_reportable_job, latest_resumable_job};
 use dc_client::report::{JobRunProgress, JobRunState};
 use dc_model::job::JobRecord;
 use dc_model::syntax::shell::quoted;
@@ -39,7 +39,7 @@ impl HistoryWriter {
         if at.var("DC_JOB_UUID").is_some() {
             return None;
         }
-        let log = Self { path: path(at)?, uuid: record.uuid.to_string() };
+        let log = Self { path: history_file_path(at)?, uuid: record.uuid.to_string() };
         let mut command = String::new();
         for word in record.argv.iter().map(|word| quoted(OsStr::from_bytes(word))) {
             if command.chars().count() + word.chars().count() > COMMAND_CHARS_MAX {
@@ -52,7 +52,7 @@ impl HistoryWriter {
         log.append_line(&JobLogLine::Began {
             uuid: log.uuid.clone(),
             unix_s: now_unix_s(),
-            host: host(),
+            host: local_host_name(),
             spool: spool.into(),
             cwd: at.cwd.as_path().into(),
             command,
@@ -73,11 +73,11 @@ impl HistoryWriter {
     /// Appends a line to the job history. Errors are ignored: a full disk or a read-only home must not keep a job from
     /// running.
     fn append_line(&self, line: &JobLogLine) {
-        let _ = append(&self.path, line);
+        let _ = append_to_history_file(&self.path, line);
     }
 }
 
-fn append(path: &Path, line: &JobLogLine) -> io::Result<()> {
+fn append_to_history_file(path: &Path, line: &JobLogLine) -> io::Result<()> {
     let mut bytes = serde_json::to_vec(line)?;
     bytes.push(b'\n');
     let open = || OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path);
@@ -105,7 +105,7 @@ fn drop_older_half(file: File) -> io::Result<()> {
     file.write_all(text.get(begin..).unwrap_or_default())
 }
 
-fn path(at: &ProcessEnv) -> Option<PathBuf> {
+fn history_file_path(at: &ProcessEnv) -> Option<PathBuf> {
     Some(state_directory(|name| at.var(name).map(ToOwned::to_owned))?.join(JOB_LOG_FILE))
 }
 
@@ -115,7 +115,7 @@ fn now_unix_s() -> i64 {
 }
 
 #[must_use]
-pub fn host() -> String {
+pub fn local_host_name() -> String {
     nix::unistd::gethostname()
         .map_or_else(|_| "localhost".to_owned(), |name| name.to_string_lossy().into_owned())
 }
@@ -133,8 +133,8 @@ pub fn latest_job(
 /// Lists this user's jobs on this machine, oldest first, with the status found in each job's directory.
 #[must_use]
 pub fn list_jobs(at: &ProcessEnv) -> Vec<LoggedJob> {
-    let text = path(at).and_then(|path| fs::read(path).ok()).unwrap_or_default();
-    let host = host();
+    let text = history_file_path(at).and_then(|path| fs::read(path).ok()).unwrap_or_default();
+    let host = local_host_name();
     let mut jobs = parse_job_log(&String::from_utf8_lossy(&text));
     jobs.retain(|past| past.host == host);
     for past in &mut jobs {
@@ -151,7 +151,7 @@ pub fn list_jobs(at: &ProcessEnv) -> Vec<LoggedJob> {
         }
         // A run that has logged its end has logged its progress, too.
         if past.has_files && past.progress.is_none() {
-            let read = read_account(&past.spool, at).ok();
+            let read = read_job_report_data(&past.spool, at).ok();
             past.progress = read.map(|(_, account, is_running)| account.progress(is_running));
         }
         if past.progress.is_none() && past.ended_unix_s.is_none() {

@@ -12,7 +12,7 @@ use std::ffi::OsStr;
 use std::io::{BufWriter, Write};
 use std::path::Path;
 
-pub fn plan(
+pub fn print_job_plan(
     job: &request::NewJobRequest,
     format: Option<cli::PlanFormat>,
     sched: &SchedulerChoice,
@@ -22,17 +22,17 @@ pub fn plan(
 ) -> Result<u8, DcrunError> {
     // Export formats and described machines cover a single host, so do not ask the cluster.
     let offer = (format.is_none() && machine.require_real_machine().is_ok())
-        .then(|| offer(job, sched, run_options, at))
+        .then(|| find_cluster_offer(job, sched, run_options, at))
         .flatten();
     let is_resumable = run_options.continues || offer.as_ref().is_none_or(|(_, is_private)| !is_private);
     let offer = offer.map(|(offer, _)| offer);
-    let planned = prepare::plan_only(job, offer.as_ref(), run_options, at, machine)?;
+    let planned = prepare::plan_without_running(job, offer.as_ref(), run_options, at, machine)?;
     if let Some(format) = format {
-        return write_status(export::export_plan(format, job, &planned)?);
+        return exit_status_of_write(export::export_plan(format, job, &planned)?);
     }
     let prepare::PlannedJob { record, plan, machine: found, .. } = planned;
     if run_options.json.is_some() {
-        return write_output_with(run_options, at, |out| show::plan::events(&record, &plan, &found, out));
+        return write_output_with(run_options, at, |out| show::plan::write_plan_events(&record, &plan, &found, out));
     }
     let canvas = show::canvas::TextCanvas::for_terminal(|name| at.var(name));
     let late = plan.forecast.as_ref().and_then(|forecast| {
@@ -46,12 +46,12 @@ pub fn plan(
     late.iter()
         .filter(|_| run_options.verbosity > Verbosity::Quiet)
         .for_each(|text| messages::print_message(text));
-    write_output_with(run_options, at, |out| show::plan::write_page(&record, &plan, &found, canvas, out))
+    write_output_with(run_options, at, |out| show::plan::write_plan_page(&record, &plan, &found, canvas, out))
 }
 
 /// Asks the scheduler which nodes the job would run on. Also returns whether their daemons end with the job. `None`
 /// means that the job would run on this machine.
-fn offer(
+fn find_cluster_offer(
     job: &request::NewJobRequest,
     sched: &SchedulerChoice,
     run_options: &RunOptions,
@@ -59,7 +59,7 @@ fn offer(
 ) -> Option<(ClusterOffer, bool)> {
     let target = cluster::find_scheduler(sched, at).map_err(DcrunError::from);
     let ask = |target| {
-        cluster::query_offer(&target, &job.nodes.node_request, run_options)
+        cluster::query_cluster_offer(&target, &job.nodes.node_request, run_options)
             .map(|offer| (offer, target.is_private))
     };
     let offer = target.and_then(|target| target.map(ask).transpose());
@@ -72,22 +72,22 @@ fn offer(
 pub fn print_job_list(run_options: &RunOptions, at: &ProcessEnv) -> Result<u8, DcrunError> {
     let jobs = history::list_jobs(at);
     let out = match &run_options.json {
-        Some(_) => show::jobs::events(&jobs),
-        None => show::jobs::table(&jobs, &dc_cli::times::ListingTime::now_local()).into_bytes(),
+        Some(_) => show::jobs::job_list_events(&jobs),
+        None => show::jobs::job_list_table(&jobs, &dc_cli::times::ListingTime::now_local()).into_bytes(),
     };
     write_output(&out, run_options, at)
 }
 
 pub fn print_mpi_list(kernel: Option<&OsStr>, at: &ProcessEnv) -> Result<u8, DcrunError> {
-    write_status(console::write_stdout((prepare::mpi_list(kernel, at)?.join("\n") + "\n").as_bytes()))
+    exit_status_of_write(console::write_stdout((prepare::list_mpi_installations(kernel, at)?.join("\n") + "\n").as_bytes()))
 }
 
-pub fn report(spool: Option<&Path>, run_options: &RunOptions, at: &ProcessEnv) -> Result<u8, DcrunError> {
+pub fn print_job_report(spool: Option<&Path>, run_options: &RunOptions, at: &ProcessEnv) -> Result<u8, DcrunError> {
     let spool = match spool {
         Some(spool) => spool.to_owned(),
-        None => history::latest_job(at, "report", history::latest_reportable)?.spool,
+        None => history::latest_job(at, "report", history::latest_reportable_job)?.spool,
     };
-    let (subtasks, account, is_running) = prepare::read_account(&spool, at)?;
+    let (subtasks, account, is_running) = prepare::read_job_report_data(&spool, at)?;
     let Some(mut report) = account.report() else {
         let error = if account.is_from_unmeasured_run() {
             JobSetupError::NoTimes { dir: spool }
@@ -98,11 +98,11 @@ pub fn report(spool: Option<&Path>, run_options: &RunOptions, at: &ProcessEnv) -
     };
     report.progress = account.progress(is_running);
     let out = if run_options.json.is_some() {
-        events::json_line(&show::report::event(&subtasks, &report), None)
+        events::encode_json_line(&show::report::report_event(&subtasks, &report), None)
     } else {
-        let mut lines = vec![show::report::status(&report.progress)];
+        let mut lines = vec![show::report::job_status_line(&report.progress)];
         lines.extend(super::items::answer_log_summary(&at.cwd.join(&spool)));
-        lines.extend(show::report::lines(&subtasks, &report, &|node| format!("node {node}")));
+        lines.extend(show::report::report_lines(&subtasks, &report, &|node| format!("node {node}")));
         (lines.join("\n") + "\n").into_bytes()
     };
     write_output(&out, run_options, at)
@@ -130,11 +130,11 @@ fn write_output_with(
         return Ok(exit::OK);
     }
     let mut out = console::RawStdout::buffered();
-    write_status(write(&mut out).and_then(|()| out.flush()))
+    exit_status_of_write(write(&mut out).and_then(|()| out.flush()))
 }
 
 /// Maps the result of writing to stdout to an exit status.
-fn write_status(result: std::io::Result<()>) -> Result<u8, DcrunError> {
+fn exit_status_of_write(result: std::io::Result<()>) -> Result<u8, DcrunError> {
     match result {
         Ok(()) => Ok(exit::OK),
         Err(e) if e.kind() == std::io::ErrorKind::BrokenPipe => Ok(exit::BROKEN_PIPE),

@@ -37,9 +37,9 @@ use ui::console::{EventFile, EventSink};
 
 /// The function that runs `dcrun --overlap` and returns its exit status. That option works on a running job, as the
 /// queue commands do.
-pub type Overlap = fn(DcrunArgs, &SignalReceiver) -> u8;
+pub type OverlapHandler = fn(DcrunArgs, &SignalReceiver) -> u8;
 
-pub fn main(overlap: Overlap) -> ExitCode {
+pub fn main(overlap: OverlapHandler) -> ExitCode {
     abort::install_abort_handler();
     let started_at = Instant::now();
     let ended = try_main(started_at, overlap);
@@ -49,7 +49,7 @@ pub fn main(overlap: Overlap) -> ExitCode {
         Err(DcrunError::Usage(error)) => print_usage_error(&error),
         Err(error) => {
             messages::print_message(&error.to_string());
-            error::map_exit_status(error.status())
+            error::map_exit_status(error.exit_status())
         }
     };
     backend::cluster::leave_allocation();
@@ -57,7 +57,7 @@ pub fn main(overlap: Overlap) -> ExitCode {
     std::process::exit(i32::from(status));
 }
 
-fn try_main(started_at: Instant, overlap: Overlap) -> Result<u8, DcrunError> {
+fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunError> {
     // Environment and signals must be set up before the first thread starts, and that should be soon.
     let mut at = ProcessEnv::capture();
     let source = dc_host::topology::prepare_hwloc_environment();
@@ -75,7 +75,7 @@ fn try_main(started_at: Instant, overlap: Overlap) -> Result<u8, DcrunError> {
         return Ok(overlap(cli, &signals));
     }
     let cli = pty::expand_pty_option(cli)?;
-    trace::init_from_env();
+    trace::init_logging_from_env();
     let at = backend::cluster::without_pbs_threads(at?);
     let DcrunRequest { run_options, sched, mut task } =
         DcrunRequest::from_args(cli, at.var("DC_GRACE"), at.var(error::EXIT_ERROR_VAR))?;
@@ -91,11 +91,11 @@ fn try_main(started_at: Instant, overlap: Overlap) -> Result<u8, DcrunError> {
     match &task {
         DcrunTask::Plan { job, format } => {
             restore_signals(signals)?;
-            return inspect::plan(job, *format, &sched, &run_options, &at, &mut machine);
+            return inspect::print_job_plan(job, *format, &sched, &run_options, &at, &mut machine);
         }
         DcrunTask::Report { spool } => {
             return restore_signals(signals)
-                .and_then(|()| inspect::report(spool.as_deref(), &run_options, &at));
+                .and_then(|()| inspect::print_job_report(spool.as_deref(), &run_options, &at));
         }
         DcrunTask::List => {
             return restore_signals(signals).and_then(|()| inspect::print_job_list(&run_options, &at));
@@ -104,7 +104,7 @@ fn try_main(started_at: Instant, overlap: Overlap) -> Result<u8, DcrunError> {
         _ => {}
     }
     if run_options.json == Some(None) {
-        messages::switch_to_json();
+        messages::switch_messages_to_json();
     }
     if run_options.dies_with_parent
         || run_options.json.is_some()
@@ -137,13 +137,13 @@ fn run_task(
             {
                 return backend::cluster::submit(open_event_stream(session)?, target, &job, spool.as_deref());
             }
-            request::adapt_to_single_machine(&mut job, &history::host())?;
+            request::adapt_to_single_machine(&mut job, &history::local_host_name())?;
             let session = prepare_local_session(session, machine)?;
             let ready = prepare::new(&job, spool.as_deref(), &session.run_options, at, machine)?;
-            backend::local::run(session, ready)
+            backend::local::run_local_job(session, ready)
         }
         DcrunTask::Resume { spool: None, force, merges, nodes, typed } => {
-            let past = history::latest_job(at, "resume", history::latest_resumable)?;
+            let past = history::latest_job(at, "resume", history::latest_resumable_job)?;
             let task = match past.id {
                 Some(id) if matches!(sched, SchedulerChoice::Hostfile(_)) => {
                     return Err(RequestError::ResumeOnHosts { id }.into());
@@ -173,7 +173,7 @@ fn run_task(
             }
             let mut session = prepare_local_session(session, machine)?;
             match prepare::resume(&spool, changes, &mut session.run_options, at, machine)? {
-                ResumeOutcome::Ready(ready) => backend::local::run(session, ready),
+                ResumeOutcome::Ready(ready) => backend::local::run_local_job(session, ready),
                 ResumeOutcome::Succeeded { name } => Ok(print_already_succeeded(&name, &session.run_options)),
             }
         }
@@ -184,7 +184,7 @@ fn run_task(
         }
         DcrunTask::Attach(which) => {
             let target = require_scheduler("--attach")?;
-            backend::cluster::attach(open_event_stream(session)?, target, which)
+            backend::cluster::attach_to_job(open_event_stream(session)?, target, which)
         }
         DcrunTask::Plan { .. } | DcrunTask::Report { .. } | DcrunTask::List | DcrunTask::MpiList { .. } => {
             Ok(exit::OK)

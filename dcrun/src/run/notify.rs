@@ -30,10 +30,10 @@ impl NotifyCommand {
 
     /// Runs the `--notify` command. Its failure is reported, and does not change dcrun's exit status. `of_job` is the
     /// job's own status and end state, because dcrun may have failed after the job ended.
-    pub fn send(self, status: u8, of_job: Option<(u8, JobEndState)>) {
+    pub fn run_and_report(self, status: u8, of_job: Option<(u8, JobEndState)>) {
         let state =
             of_job.filter(|it| it.0 == status).map_or(JobEndState::from_exit_status(status), |it| it.1);
-        match signals::with_signals_unblocked(|| self.run(status, state)) {
+        match signals::with_signals_unblocked(|| self.run_in_shell(status, state)) {
             Ok(Some(end)) if end.success() => {}
             Ok(Some(end)) => messages::print_message(&format!("the command of --notify failed: {end}")),
             Ok(None) => messages::print_message(&format!(
@@ -44,13 +44,13 @@ impl NotifyCommand {
         }
     }
 
-    fn run(&self, status: u8, state: JobEndState) -> io::Result<Option<ExitStatus>> {
+    fn run_in_shell(&self, status: u8, state: JobEndState) -> io::Result<Option<ExitStatus>> {
         let mut shell = Command::new("/bin/sh");
         shell
             .arg("-c")
             .arg(&self.command)
             .current_dir(&self.cwd)
-            .envs(notify::variables(self.id, &self.name, status, state));
+            .envs(notify::notify_variables(self.id, &self.name, status, state));
         // Standard output may be a merged result.
         let mut child = shell.stdin(Stdio::null()).stdout(io::stderr()).spawn()?;
         let Ok(process) = PidFd::open(Pid::from_raw(child.id() as i32)) else {

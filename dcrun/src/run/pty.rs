@@ -25,7 +25,7 @@ struct TerminalState {
     window_size: Option<(u16, u16)>,
 }
 
-fn terminal() -> MutexGuard<'static, Option<TerminalState>> {
+fn lock_terminal_state() -> MutexGuard<'static, Option<TerminalState>> {
     TERMINAL.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -51,15 +51,15 @@ pub fn expand_pty_option(mut cli: DcrunArgs) -> Result<DcrunArgs, RequestError> 
 /// that run first.
 pub fn wrap_in_pty(command: &mut Vec<OsString>, before: &str) -> Result<(), RequestError> {
     let mode = tcgetattr(io::stdin()).map_err(|_| RequestError::Pty("needs a terminal as standard input"))?;
-    *terminal() = Some(TerminalState { mode, window_size: None });
+    *lock_terminal_state() = Some(TerminalState { mode, window_size: None });
     // The rank's parent is the starter, so this finds the starter's executable on any node.
     let line = format!("{before}exec /proc/$PPID/exe {STARTER_ROLE_ARG} {PTY_ROLE_ARG} \"$@\"");
     command.splice(..0, ["/bin/sh", "-c", &line, "sh"].map(OsString::from));
     Ok(())
 }
 
-pub fn is_enabled() -> bool {
-    terminal().is_some()
+pub fn is_pty_enabled() -> bool {
+    lock_terminal_state().is_some()
 }
 
 /// Waits for keystrokes or a window resize and returns them encoded as frames for the rank's pseudo-terminal. Returns
@@ -70,7 +70,7 @@ pub fn next_input_frames(keys: impl FnOnce() -> io::Result<Vec<u8>>) -> io::Resu
     loop {
         let size =
             terminal_size::terminal_size_of(&stdin).map_or((0, 0), |(width, height)| (height.0, width.0));
-        match terminal().as_mut() {
+        match lock_terminal_state().as_mut() {
             None => return Ok(Vec::new()),
             Some(terminal) if terminal.window_size != Some(size) => {
                 let mut raw = terminal.mode.clone();
@@ -90,7 +90,7 @@ pub fn next_input_frames(keys: impl FnOnce() -> io::Result<Vec<u8>>) -> io::Resu
 
 /// Restores the terminal's original mode.
 pub fn restore_terminal() {
-    if let Some(terminal) = terminal().take() {
+    if let Some(terminal) = lock_terminal_state().take() {
         // Fails only if the terminal is gone.
         let _ = tcsetattr(io::stdin(), SetArg::TCSANOW, &terminal.mode);
     }

@@ -70,7 +70,7 @@ pub fn query_time_left() -> Option<Duration> {
 
 /// Asks Slurm to requeue the batch job, whose script then resumes the job (`--continue`). Slurm ends this process soon
 /// after. Does nothing outside a Slurm job.
-pub fn requeue() {
+pub fn requeue_batch_job() {
     // One array task shares the array's job id, which would requeue all tasks.
     let member = slurm_var_u64("SLURM_ARRAY_JOB_ID").zip(slurm_var_u64("SLURM_ARRAY_TASK_ID"));
     let member = member.map(|(array, index)| format!("{array}_{index}").into());

@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 static DCWEB_PID: OnceLock<Pid> = OnceLock::new();
 
 /// The process id of dcweb, if it was started. It must be spared when dcrun kills its descendants.
-pub fn pid() -> Option<Pid> {
+pub fn dcweb_pid() -> Option<Pid> {
     DCWEB_PID.get().copied()
 }
 

@@ -1,7 +1,7 @@
 //! The placeholder job that holds the allocation of salloc, or of an srun outside a job. Its script only waits, and
 //! ends on a signal or when this process is gone.
 
-use super::sbatch::{error, translate};
+use super::sbatch::{slurm_error, translate};
 use crate::commands::batch::options::BatchOptions;
 use crate::commands::batch::record::SubmitContext;
 use crate::commands::batch::request::BatchRequest;
@@ -62,7 +62,7 @@ pub struct PendingAllocation {
 
 /// Finds the scheduler's address for a Slurm command that runs in `allocation`, or outside any allocation if that is
 /// `None`.
-pub fn target(process_env: &ProcessEnv, allocation: Option<u64>) -> Result<SchedulerTarget, CliError> {
+pub fn find_scheduler_for_allocation(process_env: &ProcessEnv, allocation: Option<u64>) -> Result<SchedulerTarget, CliError> {
     let var = |name: &str| match allocation.filter(|_| name == ALLOCATION_VARIABLE) {
         Some(id) => Some(id.to_string().into()),
         None => process_env.var(name).map(ToOwned::to_owned),
@@ -73,12 +73,12 @@ pub fn target(process_env: &ProcessEnv, allocation: Option<u64>) -> Result<Sched
         var,
         &process_env.cwd,
     )?;
-    let target = found.map_or_else(|| SchedulerArgs::default().target(), Ok)?;
+    let target = found.map_or_else(|| SchedulerArgs::default().scheduler_target(), Ok)?;
     Ok(SchedulerTarget { outage_wait: Some(super::outage::OUTAGE_TIMEOUT), ..target })
 }
 
 /// Fetches the environment variables for a command in the running job with this `SLURM_JOB_ID`.
-pub fn variables(
+pub fn fetch_job_variables(
     target: &SchedulerTarget,
     id: u64,
     signals: &SignalReceiver,
@@ -122,13 +122,13 @@ impl PendingAllocation {
         let mut options =
             BatchOptions { error: None, input: None, export: None, no_requeue: true, ..options.clone() };
         (options.output, options.chdir) = (Some("/dev/null".to_owned()), Some("/".to_owned()));
-        translate::translate_options(&mut options, name)?
+        translate::translate_sbatch_options(&mut options, name)?
             .iter()
             .for_each(|text| print_error_line(name, &format!("Warning: {text}")));
         let (scheduling, policy) =
-            options.policy.resolve(options.queue.as_deref(), options.account.as_deref()).map_err(error)?;
+            options.policy.resolve(options.queue.as_deref(), options.account.as_deref()).map_err(slurm_error)?;
         let (target, named) = (
-            target(process_env, None)?,
+            find_scheduler_for_allocation(process_env, None)?,
             filter::expand_hosts(options.nodelist.iter().chain(&options.exclude))?,
         );
         let nodes = |connection: &mut SchedulerConnection| {
@@ -170,7 +170,7 @@ impl PendingAllocation {
                     SubscriptionUpdate::Record(_, Record::Launched { .. })
                     | SubscriptionUpdate::State(..) => {
                         // The job may have been stopped meanwhile; then its end is the next update.
-                        match variables(&self.target, id, signals) {
+                        match fetch_job_variables(&self.target, id, signals) {
                             Err(ClusterError::Refused { .. } | ClusterError::Signal(_)) => {}
                             found => return Ok(found?),
                         }

@@ -1,6 +1,6 @@
 //! Command-line handling that srun and salloc share, built on sbatch's options.
 
-use super::sbatch::{bad_option_error, error, slurm_only, with_slurm_only_options};
+use super::sbatch::{bad_option_error, slurm_error, slurm_only, with_slurm_only_options};
 use super::{SLURM_VERSION, outage};
 use crate::commands::batch::options::{BatchOptions, clap_error_line};
 use clap::{ArgMatches, Command};
@@ -33,18 +33,18 @@ pub fn check_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result
     if options.array.is_some() {
         return Err(unsupported_error("--array"));
     }
-    slurm_only::check_options(matches, options)
+    slurm_only::check_slurm_only_options(matches, options)
 }
 
 pub fn unsupported_error(what: &str) -> CliError {
-    error(format!("{what} is not supported by dc: see dc-srun(1)"))
+    slurm_error(format!("{what} is not supported by dc: see dc-srun(1)"))
 }
 
 /// Turns the result of srun or salloc into its exit code. dc's own errors are printed in Slurm's style, prefixed with
 /// `failed_action`.
 pub fn finish_command(name: &str, failed_action: &str, ended: Result<u8, CliError>) -> ExitCode {
     let ended = ended.map_err(|failed| match failed {
-        CliError::Other(_) => error(format!("{failed_action}: {}", outage::failure_message(&failed))),
+        CliError::Other(_) => slurm_error(format!("{failed_action}: {}", outage::failure_message(&failed))),
         other => other,
     });
     dc_cli::finish_command(name, &mut std::io::stdout(), ended)

@@ -30,6 +30,6 @@ const SLURM_COMMANDS: &[(&str, CommandMain)] = &[
 ];
 
 /// Runs the Slurm command called `name`. Returns `None` if dc provides no such command.
-pub fn run_by_name(name: &str) -> Option<ExitCode> {
+pub fn run_slurm_command_by_name(name: &str) -> Option<ExitCode> {
     SLURM_COMMANDS.iter().find(|(known, _)| *known == name).map(|(_, main)| main())
 }

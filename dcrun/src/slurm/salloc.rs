@@ -3,7 +3,7 @@
 use super::allocation;
 use super::allocation::{HeldAllocation, PendingAllocation};
 use super::command_line::{self, unsupported_error};
-use super::sbatch::{error, variables};
+use super::sbatch::{slurm_error, variables};
 use crate::commands::batch::options::BatchOptions;
 use crate::run::prepare::ProcessEnv;
 use crate::signals::SignalReceiver;
@@ -53,7 +53,7 @@ pub fn main() -> ExitCode {
 }
 
 fn run() -> Result<u8, CliError> {
-    let words = variables::option_words(|name| std::env::var_os(name.replace("SBATCH_", "SALLOC_")));
+    let words = variables::options_from_environment(|name| std::env::var_os(name.replace("SBATCH_", "SALLOC_")));
     let Some(matches) = command_line::parse_command_line(
         SallocCli::command(),
         words.into_iter().chain(std::env::args_os().skip(1)),
@@ -72,8 +72,8 @@ fn run() -> Result<u8, CliError> {
         return Err(unsupported_error("-o, -e, -i or --export for salloc"));
     }
     let on_end =
-        cli.kill_command.as_deref().map(|given| crate::run::request::warning(given).map(|it| it.signal));
-    let on_end = on_end.transpose().map_err(|_| error("--kill-command: wanted a signal, such as TERM"))?;
+        cli.kill_command.as_deref().map(|given| crate::run::request::parse_time_limit_warning(given).map(|it| it.signal));
+    let on_end = on_end.transpose().map_err(|_| slurm_error("--kill-command: wanted a signal, such as TERM"))?;
     let program = cli.command.first().and_then(|program| Path::new(program).file_name());
     options
         .job_name
@@ -96,7 +96,7 @@ fn run() -> Result<u8, CliError> {
         [(ALLOCATION_VARIABLE, id), ("DC_NTASKS", tasks.into())]
             .map(|(name, it)| (name.into(), it.to_string().into())),
     );
-    variables.extend(search_path(&process_env).map(|path| ("PATH".into(), path)));
+    variables.extend(search_path_with_srun(&process_env).map(|path| ("PATH".into(), path)));
     let holder = pending.hold_in_background(variables)?;
     allocation::enter_job_environment(&mut process_env, &holder.variables);
     if cli.command.is_empty() {
@@ -108,11 +108,11 @@ fn run() -> Result<u8, CliError> {
         .env_clear()
         .envs(process_env.vars)
         .current_dir(process_env.cwd.join(cli.options.chdir.unwrap_or_default()));
-    let ended = supervise(command, &holder, on_end, &signals);
+    let ended = supervise_command(command, &holder, on_end, &signals);
     notify(format!("Relinquishing job allocation {id}"));
     holder.release(ended.as_ref().is_ok_and(ExitStatus::success));
     let status = ended
-        .map_err(|why| error(format!("Unable to exec command \"{}\": {why}", escaped(&cli.command[0]))))?;
+        .map_err(|why| slurm_error(format!("Unable to exec command \"{}\": {why}", escaped(&cli.command[0]))))?;
     status
         .signal()
         .iter()
@@ -122,7 +122,7 @@ fn run() -> Result<u8, CliError> {
 }
 
 /// Returns PATH with salloc's own directory first, if salloc was called by a path: srun is there too.
-fn search_path(process_env: &ProcessEnv) -> Option<OsString> {
+fn search_path_with_srun(process_env: &ProcessEnv) -> Option<OsString> {
     let called = std::env::args_os().next()?;
     let directory =
         Path::new(&called).parent().filter(|it| it.join("srun").exists() && *it != Path::new(""))?;
@@ -133,7 +133,7 @@ fn search_path(process_env: &ProcessEnv) -> Option<OsString> {
 }
 
 /// Runs salloc's command until it ends, and forwards signals to it. Signals from terminal keys reach it directly.
-fn supervise(
+fn supervise_command(
     mut command: Command,
     holder: &HeldAllocation,
     on_end: Option<u8>,

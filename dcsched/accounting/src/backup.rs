@@ -8,12 +8,12 @@ use std::path::Path;
 use std::time::Duration;
 
 /// How long a copy of the accounting database waits for the scheduler to finish a write.
-const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
+const DATABASE_BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Copies the accounting database as a consistent snapshot, even while it is in use. Writers wait meanwhile.
 pub fn copy_database(from: &Path, to: &Path) -> Result<(), AccountingDbError> {
     let (from, mut to) = (open(from)?, Connection::open(to)?);
-    from.busy_timeout(BUSY_TIMEOUT)?;
+    from.busy_timeout(DATABASE_BUSY_TIMEOUT)?;
     // All pages in one step: a write between two steps would restart the copy.
     match Backup::new(&from, &mut to)?.step(-1)? {
         StepResult::Done => Ok(()),
@@ -22,7 +22,7 @@ pub fn copy_database(from: &Path, to: &Path) -> Result<(), AccountingDbError> {
 }
 
 /// Checks all pages and indexes of the database. Returns the highest job id, or 0 if there are no jobs.
-pub fn check_integrity(path: &Path) -> Result<u64, AccountingDbError> {
+pub fn check_database_integrity(path: &Path) -> Result<u64, AccountingDbError> {
     let connection = open(path)?;
     let verdict: String = connection.query_row("PRAGMA integrity_check(1)", [], |row| row.get(0))?;
     if verdict != "ok" {

@@ -3,7 +3,7 @@
 //! The database uses a rollback journal, not WAL, so that a query needs no disk space.
 
 use dc_model::cluster::query::accounting::{
-    AccountingEntry, AccountingQuery, AccountingRow, AccountingTotals, JOBS_PER_PAGE, NOT_ENDED,
+    AccountingEntry, AccountingQuery, AccountingRow, AccountingTotals, JOBS_PER_PAGE, NOT_ENDED_MS,
 };
 use rusqlite::types::Value;
 use rusqlite::{Connection, OpenFlags, params_from_iter};
@@ -75,30 +75,30 @@ pub(crate) fn has_jobs_table(connection: &Connection) -> Result<bool, Accounting
 /// A column's name, SQL type and default value.
 type SqlColumn = (&'static str, &'static str, &'static str);
 
-fn columns() -> impl Iterator<Item = SqlColumn> {
+fn job_table_columns() -> impl Iterator<Item = SqlColumn> {
     let numbers = AccountingEntry::NUMBER_FIELDS.iter().map(|name| (*name, "INTEGER", "0"));
     numbers.chain(AccountingEntry::TEXT_FIELDS.iter().map(|name| (*name, "TEXT", "''")))
 }
 
 /// Lists all columns for an SQL statement. Each `missing` column is replaced by its default value.
 fn column_list(missing: &[SqlColumn]) -> String {
-    columns().map(|it| if missing.contains(&it) { it.2 } else { it.0 }).collect::<Vec<_>>().join(", ")
+    job_table_columns().map(|it| if missing.contains(&it) { it.2 } else { it.0 }).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the columns that the `jobs` table lacks because an earlier release created it.
 fn missing_columns(connection: &Connection) -> rusqlite::Result<Vec<SqlColumn>> {
     let statement = connection.prepare("SELECT * FROM jobs")?;
     let present: Vec<_> = statement.column_names().collect();
-    Ok(columns().filter(|it| !present.contains(&it.0)).collect())
+    Ok(job_table_columns().filter(|it| !present.contains(&it.0)).collect())
 }
 
 fn create_table(connection: &Connection, table: &'static str) -> rusqlite::Result<()> {
     let columns =
-        columns().map(|(name, kind, _)| format!("{name} {kind} NOT NULL")).collect::<Vec<_>>().join(", ");
+        job_table_columns().map(|(name, kind, _)| format!("{name} {kind} NOT NULL")).collect::<Vec<_>>().join(", ");
     connection.execute_batch(&format!("CREATE TABLE {table} ({columns}, month TEXT)"))
 }
 
-fn number(number: u64) -> Value {
+fn to_sql_integer(number: u64) -> Value {
     Value::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
@@ -116,8 +116,8 @@ fn insert_entries(
     for entry in entries {
         let (numbers, texts) = entry.fields();
         let values =
-            numbers.into_iter().map(number).chain(texts.into_iter().map(|text| text.to_owned().into()));
-        statement.execute(params_from_iter(values.chain([number(entry.ended_ms)])))?;
+            numbers.into_iter().map(to_sql_integer).chain(texts.into_iter().map(|text| text.to_owned().into()));
+        statement.execute(params_from_iter(values.chain([to_sql_integer(entry.ended_ms)])))?;
     }
     Ok(())
 }
@@ -203,13 +203,13 @@ impl AccountingReader {
 /// `columns` has one column list per table.
 fn build_select(columns: [&String; 2], query: &AccountingQuery, until: &'static str) -> (String, Vec<Value>) {
     let mut values =
-        query.start_key.into_iter().chain([query.until_ms.min(NOT_ENDED)]).map(number).collect::<Vec<_>>();
+        query.start_key.into_iter().chain([query.until_ms.min(NOT_ENDED_MS)]).map(to_sql_integer).collect::<Vec<_>>();
     let mut bind = |list: Vec<Value>| {
         let marks: Vec<_> = (1..=list.len()).map(|at| format!("?{}", values.len() + at)).collect();
         values.extend(list);
         Some(marks.join(", ")).filter(|marks| !marks.is_empty())
     };
-    let numbers = |list: &[u64]| list.iter().copied().map(number).collect();
+    let numbers = |list: &[u64]| list.iter().copied().map(to_sql_integer).collect();
     let texts = |list: &[String]| list.iter().cloned().map(Value::Text).collect();
     // A unary plus keeps SQLite from choosing the column's index. Later pages use the end-time index: with the id
     // index, each page would sort all tasks of an array again.
@@ -279,7 +279,7 @@ mod tests {
         );
         write_entries(&path, (1..=3).map(entry)).unwrap();
         write_entries(&path, (2..=5).map(entry)).unwrap();
-        let step = AccountingEntry { parent: 2, ended_ms: NOT_ENDED, ..entry(8) };
+        let step = AccountingEntry { parent: 2, ended_ms: NOT_ENDED_MS, ..entry(8) };
         let view = AccountingReader::open(&path, (5..=7).map(entry).chain([step])).unwrap();
         let ids = |query| view.query_jobs(&query).unwrap().iter().map(|job| job.id).collect::<Vec<_>>();
         assert_eq!(ids(query_all()), [1, 2, 3, 4, 5, 6, 7, 8]);

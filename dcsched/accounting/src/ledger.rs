@@ -1,8 +1,8 @@
 //! Adds up the usage of jobs from the journal's records. The ledger does no I/O, and a replay ends in the same state
 //! wherever the journal was cut. See the table in docs/design/accounting.md.
 
-use crate::record::{AccountingRecord, Clock, Used};
-use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED};
+use crate::record::{AccountingRecord, TickAndUnixTime, ResourcesUsed};
+use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::cluster::{ClusterRecord, correct_for_axis_gap};
 use dc_model::codec::NotEncoded;
 use dc_model::stored::StoredFormat;
@@ -16,7 +16,7 @@ pub struct RunningAttemptUsage {
     pub since: Tick,
     /// The attempt was launched right after another subtask of its rank: in an MPI job they are one process.
     pub shares_rank: bool,
-    pub used: Option<Used>,
+    pub used: Option<ResourcesUsed>,
 }
 
 /// Usage accumulated by a job that has started.
@@ -32,7 +32,7 @@ struct JobUsageCounters {
     steps_ms: u64,
     cores_max: u64,
     restarts: u64,
-    used: Used,
+    used: ResourcesUsed,
     nodes: BTreeSet<u32>,
     running: BTreeMap<SubtaskId, RunningAttemptUsage>,
     /// Array tasks that were cancelled while they ran, and already have an accounting entry that says so.
@@ -50,7 +50,7 @@ impl JobUsageCounters {
     fn end_attempt(&mut self, subtask: SubtaskId, is_done: bool, restarts: bool) -> bool {
         let Some(running) = self.running.remove(&subtask) else { return false };
         let used = running.used.unwrap_or_default();
-        self.used.add(if is_done { Used { lost_us: 0, ..used } } else { Used { cells: 0, ..used } });
+        self.used.add(if is_done { ResourcesUsed { lost_us: 0, ..used } } else { ResourcesUsed { cells: 0, ..used } });
         self.restarts = self.restarts.saturating_add(restarts.into());
         true
     }
@@ -58,7 +58,7 @@ impl JobUsageCounters {
 
 #[derive(Default, Debug)]
 pub struct UsageLedger {
-    clock: Clock,
+    clock: TickAndUnixTime,
     /// Submission times of the jobs that have not ended.
     submitted_ms: BTreeMap<u64, u64>,
     counters_by_job: BTreeMap<u64, JobUsageCounters>,
@@ -85,10 +85,10 @@ impl UsageLedger {
             AccountingRecord::Closing(entries) => self.final_entries = entries,
             AccountingRecord::Cancelled { subtask, entry } => {
                 if let Some(counters) = self.counters_by_job.get_mut(&entry.id) {
-                    counters.used.add(Used {
+                    counters.used.add(ResourcesUsed {
                         cpu_us: entry.cpu_ms.saturating_mul(1000),
                         peak_bytes: entry.peak_bytes,
-                        ..Used::default()
+                        ..ResourcesUsed::default()
                     });
                     counters.stopped_tasks.insert(subtask);
                 }
@@ -149,7 +149,7 @@ impl UsageLedger {
 
     /// Corrects a clock error at a gap in the time axis: shifts the ticks before the gap and the dates after it.
     fn correct_clock_error(&mut self, until: Tick, error_ns: i64) {
-        let Clock { tick, unix_ms } = self.clock;
+        let TickAndUnixTime { tick, unix_ms } = self.clock;
         if tick >= until {
             let first_ms = unix_ms.saturating_sub((tick - until).div_ceil(1_000_000) + 1);
             let started = self.counters_by_job.values_mut().map(|counters| &mut counters.started_ms);
@@ -243,7 +243,7 @@ impl UsageLedger {
             parent,
             submitted_ms: self.submitted_ms.get(&id).copied().unwrap_or(0),
             started_ms: counters.started_ms,
-            ended_ms: NOT_ENDED,
+            ended_ms: NOT_ENDED_MS,
             elapsed_ms: elapsed_us / 1000,
             cores: counters.cores_max,
             nodes: counters.nodes.len() as u64,
@@ -259,7 +259,7 @@ impl UsageLedger {
     }
 
     #[must_use]
-    pub fn clock(&self) -> Clock {
+    pub fn clock(&self) -> TickAndUnixTime {
         self.clock
     }
 
@@ -270,12 +270,12 @@ impl UsageLedger {
 
     /// Whether an array task already has an accounting entry that marks it as cancelled.
     #[must_use]
-    pub fn was_stopped(&self, job: u64, subtask: SubtaskId) -> bool {
+    pub fn has_cancelled_task_entry(&self, job: u64, subtask: SubtaskId) -> bool {
         self.counters_by_job.get(&job).is_some_and(|counters| counters.stopped_tasks.contains(&subtask))
     }
 
     /// Every node that a job has used.
-    pub fn nodes(&self, job: u64) -> impl Iterator<Item = u32> + '_ {
+    pub fn nodes_used_by(&self, job: u64) -> impl Iterator<Item = u32> + '_ {
         self.counters_by_job.get(&job).into_iter().flat_map(|counters| &counters.nodes).copied()
     }
 

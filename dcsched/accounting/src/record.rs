@@ -12,14 +12,14 @@ pub const ACCOUNTING_RECORD_KINDS: RangeInclusive<u16> = 55..=60;
 
 /// A reading of both clocks. Durations are taken from `tick`, which never jumps; dates from `unix_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Clock {
+pub struct TickAndUnixTime {
     pub tick: Tick,
     pub unix_ms: u64,
 }
 
 /// The usage of an attempt, or of several. Times are in µs: in ns a large job would overflow.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct Used {
+pub struct ResourcesUsed {
     pub core_us: u64,
     pub cpu_us: u64,
     pub peak_bytes: u64,
@@ -29,7 +29,7 @@ pub struct Used {
     pub cells: u64,
 }
 
-impl Used {
+impl ResourcesUsed {
     pub(crate) fn add(&mut self, other: Self) {
         self.core_us = self.core_us.saturating_add(other.core_us);
         self.cpu_us = self.cpu_us.saturating_add(other.cpu_us);
@@ -42,9 +42,9 @@ impl Used {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum AccountingRecord {
     /// The time at which the following journal records were written.
-    Clock(Clock),
+    Clock(TickAndUnixTime),
     /// An attempt's usage. Takes effect with the decision that ends the attempt.
-    Used { job: u64, subtask: SubtaskId, used: Used },
+    Used { job: u64, subtask: SubtaskId, used: ResourcesUsed },
     /// From here on the job is charged for these cores, whether ranks run on them or not.
     Holds { job: u64, cores: u32 },
     /// Final accounting entries. Take effect with the decision that ends the job, or the attempt of an array task.
@@ -65,8 +65,8 @@ layouts! { StoredFormat;
         59 => Closing(entries: ItemsToEnd<StoredFormat>),
         60 => Booked { count },
     }
-    struct Clock { tick, unix_ms }
-    struct Used { core_us, cpu_us, peak_bytes, lost_us, cells }
+    struct TickAndUnixTime { tick, unix_ms }
+    struct ResourcesUsed { core_us, cpu_us, peak_bytes, lost_us, cells }
 }
 
 impl AccountingRecord {

@@ -130,7 +130,7 @@ impl ActiveAlarms {
     /// Returns the alarms for the next run of the alarm command: the one with the oldest unreported change, and all
     /// others with the same condition and phase.
     #[must_use]
-    pub fn next_report(&self) -> Vec<Alarm> {
+    pub fn next_alarms_to_report(&self) -> Vec<Alarm> {
         let mut unreported: Vec<_> = self.iter().filter(|alarm| alarm.phase != AlarmPhase::On).collect();
         unreported.sort_by_key(|alarm| alarm.changed_s);
         let Some(first) = unreported.first().map(|alarm| (alarm.condition, alarm.phase)) else {
@@ -149,7 +149,7 @@ pub struct AlarmHoldTimers(BTreeMap<AlarmKey, Tick>);
 impl AlarmHoldTimers {
     /// Raises and clears alarms from the findings of one health check. Returns the changed alarms, which the caller
     /// journals and passes to [`ActiveAlarms::update`].
-    pub fn check(
+    pub fn process_findings(
         &mut self,
         (now, now_s): (Tick, u64),
         hold_ns: u64,

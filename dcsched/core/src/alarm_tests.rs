@@ -24,7 +24,7 @@ impl AlarmFixture {
         let mut count = 0;
         for _ in 0..ticks {
             self.now += 1;
-            for change in self.timers.check((self.now, self.now), HOLD_TICKS, &self.alarms, findings) {
+            for change in self.timers.process_findings((self.now, self.now), HOLD_TICKS, &self.alarms, findings) {
                 self.alarms.update(change);
                 count += 1;
             }
@@ -37,7 +37,7 @@ impl AlarmFixture {
     }
 
     fn report(&mut self) -> Vec<Alarm> {
-        let report = self.alarms.next_report();
+        let report = self.alarms.next_alarms_to_report();
         report.iter().for_each(|alarm| self.alarms.update(alarm.clone().after_report(self.now)));
         report
     }

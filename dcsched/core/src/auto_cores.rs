@@ -52,7 +52,7 @@ pub fn divide_cores_by_cost(claims: &[RankCoreDemand], nodes: &[u32], request: &
 /// Whether the scheduler can place ranks with these core counts on the idle nodes.
 fn ranks_fit_on_nodes(ranks: &[u32], nodes: &[u32], request: &NodeRequest) -> bool {
     let ranks = ranks.chunk_by(u32::eq).map(|equal| (equal.len() as u32, equal[0])).collect();
-    GangShape { ranks, ..GangShape::default() }.distribute_over(nodes, request).1
+    GangShape { ranks, ..GangShape::default() }.distribute_over_nodes(nodes, request).1
 }
 
 /// The most ranks to place on the gang's node with index `at` while `left` ranks are unplaced. Ranks are spread evenly

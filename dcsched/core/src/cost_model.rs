@@ -2,10 +2,10 @@
 //! every machine predicts alike and the observations of several runs can be added up.
 
 use dc_model::CostSums;
-use dc_model::cost::{CELLS_BITS, NS_BITS, WEIGHT_ONE};
+use dc_model::cost::{CELL_COUNT_BITS, TIME_NS_BITS, OBSERVATION_WEIGHT};
 
 /// Fractional bits of a fixed-point slope.
-const SLOPE_BITS: u32 = 24;
+const SLOPE_FRACTION_BITS: u32 = 24;
 /// With this many observations or more, outliers are capped at a multiple of the expected time plus the mean time.
 const OUTLIER_CAP_OBSERVATIONS_MIN: u64 = 8;
 const OUTLIER_FACTOR: u64 = 2;
@@ -33,13 +33,13 @@ impl CostModel {
         if cells == 0 {
             return;
         }
-        let ns = ns.min(self.outlier_cap_ns(cells)).min(1 << NS_BITS);
+        let ns = ns.min(self.outlier_cap_ns(cells)).min(1 << TIME_NS_BITS);
         let bits = u64::BITS - cells.leading_zeros();
-        let shift = bits.saturating_sub(CELLS_BITS).max(self.sums.shift);
-        let (w, x, y) = (u128::from(WEIGHT_ONE), u128::from(cells >> shift), u128::from(ns));
+        let shift = bits.saturating_sub(CELL_COUNT_BITS).max(self.sums.shift);
+        let (w, x, y) = (u128::from(OBSERVATION_WEIGHT), u128::from(cells >> shift), u128::from(ns));
         self.sums.add(CostSums {
             shift,
-            weight: WEIGHT_ONE,
+            weight: OBSERVATION_WEIGHT,
             x: w * x,
             y: w * y,
             xx: w * x * x,
@@ -100,7 +100,7 @@ impl CostModel {
     /// The longest run time, in ns, that is recorded for a subtask with this many cells. Longer times are attributed to
     /// the environment.
     fn outlier_cap_ns(&self, cells: u64) -> u64 {
-        if self.sums.weight < OUTLIER_CAP_OBSERVATIONS_MIN * WEIGHT_ONE {
+        if self.sums.weight < OUTLIER_CAP_OBSERVATIONS_MIN * OBSERVATION_WEIGHT {
             return u64::MAX;
         }
         let mean_ns = u64::try_from(self.sums.y / u128::from(self.sums.weight)).unwrap_or(u64::MAX);
@@ -119,19 +119,19 @@ impl CostModel {
             return None;
         }
         let rise = (n * xy).checked_sub(x * y)?;
-        let whole = rise.leading_zeros().min(SLOPE_BITS);
-        let slope = ((rise << whole) / spread) << (SLOPE_BITS - whole);
-        let base = y.checked_sub(slope.checked_mul(x)? >> SLOPE_BITS)?;
+        let whole = rise.leading_zeros().min(SLOPE_FRACTION_BITS);
+        let slope = ((rise << whole) / spread) << (SLOPE_FRACTION_BITS - whole);
+        let base = y.checked_sub(slope.checked_mul(x)? >> SLOPE_FRACTION_BITS)?;
         Some((base / n, slope))
     }
 
     /// The mean time of a unit of cells, in 2^-24 ns.
     fn mean_slope(&self) -> Option<u128> {
-        (self.sums.y << SLOPE_BITS).checked_div(self.sums.x)
+        (self.sums.y << SLOPE_FRACTION_BITS).checked_div(self.sums.x)
     }
 
     fn apply_slope(&self, slope: u128, cells: u64) -> u128 {
-        slope.saturating_mul(u128::from(cells)) >> (SLOPE_BITS + self.sums.shift)
+        slope.saturating_mul(u128::from(cells)) >> (SLOPE_FRACTION_BITS + self.sums.shift)
     }
 }
 

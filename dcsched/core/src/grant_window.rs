@@ -1,14 +1,14 @@
 //! Sizes the grant window: enough grants ahead of the launches that cores never wait for a disk sync.
 
 /// Smallest grant window, however fast the disk.
-pub const GRANTS_MIN: u32 = 64;
+pub const GRANT_WINDOW_MIN: u32 = 64;
 /// Largest grant window, however slow the disk.
-const GRANTS_MAX: u32 = 4096;
+const GRANT_WINDOW_MAX: u32 = 4096;
 /// The grant window holds enough grants for the launches during this many disk syncs.
-const SYNCS_AHEAD: u64 = 4;
+const GRANT_WINDOW_SYNCS: u64 = 4;
 
 /// Launch rates are counted in launches per this many ns.
-const RATE_PERIOD_NS: u64 = 1_000_000_000_000;
+const LAUNCH_RATE_PERIOD_NS: u64 = 1_000_000_000_000;
 
 /// The number of grants to keep ahead, computed from a job's launch rate and the disk's sync time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -25,7 +25,7 @@ pub struct GrantWindow {
     grants: u32,
 }
 
-fn smooth(old: u64, new: u64) -> u64 {
+fn moving_average(old: u64, new: u64) -> u64 {
     if old == 0 { new } else { (old - old / 4).saturating_add(new / 4) }
 }
 
@@ -41,7 +41,7 @@ impl GrantWindow {
             launch_rate: 0,
             launches: 0,
             since_ns: 0,
-            grants: GRANTS_MIN,
+            grants: GRANT_WINDOW_MIN,
         }
     }
 
@@ -57,18 +57,18 @@ impl GrantWindow {
 
     /// Records the duration of a sync. Returns the new window if it has changed.
     pub fn on_sync(&mut self, now_ns: u64, sync_ns: u64) -> Option<u32> {
-        self.sync_ns = smooth(self.sync_ns, sync_ns);
+        self.sync_ns = moving_average(self.sync_ns, sync_ns);
         let passed_ns = now_ns.saturating_sub(self.since_ns).max(1);
-        self.launch_rate = smooth(self.launch_rate, u64::from(self.launches) * RATE_PERIOD_NS / passed_ns);
+        self.launch_rate = moving_average(self.launch_rate, u64::from(self.launches) * LAUNCH_RATE_PERIOD_NS / passed_ns);
         (self.launches, self.since_ns) = (0, now_ns);
-        let ahead_ns = self.group_commit_ns + SYNCS_AHEAD.saturating_mul(self.sync_ns);
+        let ahead_ns = self.group_commit_ns + GRANT_WINDOW_SYNCS.saturating_mul(self.sync_ns);
         let grants =
-            (u128::from(self.launch_rate) * u128::from(ahead_ns)).div_ceil(u128::from(RATE_PERIOD_NS));
-        self.set_grants(u32::try_from(grants).unwrap_or(GRANTS_MAX))
+            (u128::from(self.launch_rate) * u128::from(ahead_ns)).div_ceil(u128::from(LAUNCH_RATE_PERIOD_NS));
+        self.set_grants(u32::try_from(grants).unwrap_or(GRANT_WINDOW_MAX))
     }
 
     fn set_grants(&mut self, grants: u32) -> Option<u32> {
-        let grants = grants.max(GRANTS_MIN).max(self.slots.saturating_mul(2)).min(GRANTS_MAX);
+        let grants = grants.max(GRANT_WINDOW_MIN).max(self.slots.saturating_mul(2)).min(GRANT_WINDOW_MAX);
         (std::mem::replace(&mut self.grants, grants) != grants).then_some(grants)
     }
 }
@@ -90,7 +90,7 @@ mod tests {
         for at in 3..40 {
             window.on_sync(at * 1000 * MS, 0);
         }
-        assert_eq!(window.grants, GRANTS_MIN, "it follows them back");
+        assert_eq!(window.grants, GRANT_WINDOW_MIN, "it follows them back");
         assert_eq!(window.set_slots(100), Some(200));
         assert_eq!(window.set_slots(9999), Some(4096));
         assert_eq!(GrantWindow::new(0, 40).on_sync(1, 0), Some(80));

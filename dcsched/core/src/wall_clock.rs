@@ -9,7 +9,7 @@ pub fn clocks_agree(a: i64, b: i64) -> bool {
     a.abs_diff(b) <= CLOCK_TOLERANCE_NS
 }
 
-fn count_agreeing(nodes: &[i64], clock: i64) -> usize {
+fn count_agreeing_clocks(nodes: &[i64], clock: i64) -> usize {
     nodes.iter().filter(|node| clocks_agree(**node, clock)).count()
 }
 
@@ -17,7 +17,7 @@ fn count_agreeing(nodes: &[i64], clock: i64) -> usize {
 /// date by themselves.
 #[must_use]
 pub fn should_follow_own_clock(date: i64, own: i64, nodes: &[i64]) -> bool {
-    nodes.is_empty() || count_agreeing(nodes, own) >= count_agreeing(nodes, date).max(1)
+    nodes.is_empty() || count_agreeing_clocks(nodes, own) >= count_agreeing_clocks(nodes, date).max(1)
 }
 
 /// The reference clock for alarms: the cluster's date, unless most hosts agree on another time.
@@ -26,7 +26,7 @@ pub fn reference_clock(date: i64, nodes: &mut [i64]) -> i64 {
     nodes.sort_unstable();
     let hosts = nodes.len() + 1;
     let median = nodes.get(nodes.len() / 2).copied().filter(|median| !clocks_agree(*median, date));
-    median.filter(|median| 2 * count_agreeing(nodes, *median) > hosts).unwrap_or(date)
+    median.filter(|median| 2 * count_agreeing_clocks(nodes, *median) > hosts).unwrap_or(date)
 }
 
 #[cfg(test)]

@@ -66,7 +66,7 @@ impl WindDownPlanner {
 
     /// Records a rank's progress report: how many checkpoints its attempt has written, and that `done` of its `cells`
     /// are computed.
-    pub fn on_report(&mut self, now: Tick, rank: Rank, checkpoints: u32, (done, cells): (u64, u64)) {
+    pub fn on_progress_report(&mut self, now: Tick, rank: Rank, checkpoints: u32, (done, cells): (u64, u64)) {
         let Some(progress) = self.ranks.get_mut(&rank) else { return };
         if checkpoints > progress.checkpoints {
             (progress.checkpoints, progress.last_checkpoint_at, progress.is_checkpoint_pending) =
@@ -100,7 +100,7 @@ impl WindDownPlanner {
     /// Decides whether a run near its time limit should continue, start only short subtasks, or stop. Ranks may compute
     /// until `deadline`.
     #[must_use]
-    pub fn advise(&self, now: Tick, deadline: Tick) -> WindDownAdvice {
+    pub fn advise_before_deadline(&self, now: Tick, deadline: Tick) -> WindDownAdvice {
         let left = deadline.saturating_sub(now);
         if !self.ranks.is_empty()
             && self.ranks.values().all(|progress| progress.has_no_useful_work_left(deadline))
@@ -134,8 +134,8 @@ mod tests {
         let mut planner = two_ranks();
         let reports = [(30, A, 1), (32, B, 1), (60, A, 2), (64, B, 2), (90, A, 3), (96, B, 3)];
         let stops = reports.into_iter().find(|(now, rank, count)| {
-            planner.on_report(*now, *rank, *count, (0, 1));
-            planner.advise(*now, 115) == WindDownAdvice::Stop
+            planner.on_progress_report(*now, *rank, *count, (0, 1));
+            planner.advise_before_deadline(*now, 115) == WindDownAdvice::Stop
         });
         assert_eq!(stops, Some((96, B, 3)));
     }
@@ -144,10 +144,10 @@ mod tests {
     fn rank_that_finishes_in_time_keeps_running() {
         let mut planner = WindDownPlanner::default();
         planner.on_launched(0, A, Some(1000));
-        planner.on_report(40, A, 1, (940, 1000));
-        planner.on_report(80, A, 2, (980, 1000));
+        planner.on_progress_report(40, A, 1, (940, 1000));
+        planner.on_progress_report(80, A, 2, (980, 1000));
         assert_eq!(
-            [100, 99].map(|deadline| planner.advise(80, deadline)),
+            [100, 99].map(|deadline| planner.advise_before_deadline(80, deadline)),
             [WindDownAdvice::Horizon(20), WindDownAdvice::Stop]
         );
     }
@@ -155,9 +155,9 @@ mod tests {
     #[test]
     fn subtasks_start_while_they_can_still_checkpoint() {
         let mut planner = two_ranks();
-        assert_eq!(planner.advise(10, 100), WindDownAdvice::Horizon(90));
-        planner.on_report(20, A, 1, (0, 1));
-        let advice = [80, 81, 100].map(|now| planner.advise(now, 100));
+        assert_eq!(planner.advise_before_deadline(10, 100), WindDownAdvice::Horizon(90));
+        planner.on_progress_report(20, A, 1, (0, 1));
+        let advice = [80, 81, 100].map(|now| planner.advise_before_deadline(now, 100));
         assert_eq!(
             advice,
             [WindDownAdvice::Continue, WindDownAdvice::Horizon(19), WindDownAdvice::SaveAndStop]
@@ -167,10 +167,10 @@ mod tests {
     #[test]
     fn checkpoint_is_not_awaited_from_silent_rank() {
         let mut planner = two_ranks();
-        planner.on_report(5, A, 0, (1, 9));
+        planner.on_progress_report(5, A, 0, (1, 9));
         planner.on_checkpoint_requested();
         assert!(!planner.has_all_checkpoints());
-        planner.on_report(6, A, 1, (2, 9));
+        planner.on_progress_report(6, A, 1, (2, 9));
         assert!(planner.has_all_checkpoints());
     }
 }

@@ -17,7 +17,7 @@ use ureq::config::AutoHeaderValue;
 
 const RESPONSE_BYTES_MAX: u64 = 1 << 30;
 /// Maximum length of etcd's own text in an error message.
-const REASON_CHARS_MAX: usize = 200;
+const ETCD_ERROR_CHARS_MAX: usize = 200;
 
 /// A failed etcd call, described in one line. A failed transaction may have been applied, or may still be.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -124,7 +124,7 @@ impl EtcdClient {
         let read =
             answer.and_then(|answer| read(&answer).ok_or_else(|| "the answer is not etcd's".to_owned()));
         let result = read.map_err(|why| {
-            let why: String = why.chars().filter(|c| !c.is_control()).take(REASON_CHARS_MAX).collect();
+            let why: String = why.chars().filter(|c| !c.is_control()).take(ETCD_ERROR_CHARS_MAX).collect();
             EtcdError(format!("{endpoint}: {why}"))
         });
         self.is_auth_disabled = result.is_ok();

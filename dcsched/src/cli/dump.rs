@@ -20,7 +20,7 @@ pub struct DumpArgs {
 /// Prints the journal. If it is damaged, prints all records before the damage and then the error.
 pub fn run(args: &DumpArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let format = if args.json { DumpFormat::Json } else { DumpFormat::Text };
-    let tail = dcsched_store::dump(&args.dir, &records::describe, format, out)??;
+    let tail = dcsched_store::dump(&args.dir, &records::describe_journal_record, format, out)??;
     if tail != StoreTail::Clean {
         out.flush()?;
         print_notice(&tail.to_string());

@@ -7,7 +7,7 @@ use dc_model::cluster::{FromClient, ToClient};
 use dc_model::exit;
 use dc_sys::files::escaped;
 use dcsched::daemon::{self, DaemonOptions, DaemonSettings};
-use dcsched::failover::{self, FailoverMember, with_retries};
+use dcsched::failover::{self, FailoverMember, retry_etcd_request};
 use dcsched_core::failover::{LeaderTerm, member_statuses};
 use std::io::Write;
 use std::path::PathBuf;
@@ -47,7 +47,7 @@ pub fn run(args: FailoverArgs, out: &mut dyn Write) -> Result<u8, CliError> {
         .failover
         .as_ref()
         .ok_or_else(|| CliError::message("dc.toml has no [failover]: see dc-failover(7)"))?;
-    dc_net::become_owner(&config.scheduler.state)?;
+    dc_net::switch_to_owner_of(&config.scheduler.state)?;
     let mut member = FailoverMember::from_config(&DaemonOptions { config: args.config }, &config, table)
         .map_err(CliError::message)?;
     match args.command {
@@ -66,7 +66,7 @@ pub fn run(args: FailoverArgs, out: &mut dyn Write) -> Result<u8, CliError> {
 /// there shows that the leader is alive.
 fn print_status(member: &mut FailoverMember, out: &mut dyn Write) -> Result<u8, CliError> {
     let timing = member.timing;
-    let mut read = || with_retries(|| member.log.overview()).map_err(CliError::message);
+    let mut read = || retry_etcd_request(|| member.log.read_overview()).map_err(CliError::message);
     let mut overview = read()?;
     let Some(first) = overview.head.clone().filter(|head| head.term != LeaderTerm::Ended) else {
         print_notice("etcd has no log of this cluster: the first dcsched with [failover] makes it");
@@ -93,7 +93,7 @@ fn print_status(member: &mut FailoverMember, out: &mut dyn Write) -> Result<u8, 
         )?;
     }
     if !leads {
-        let is_full = with_retries(|| member.log.is_full()).unwrap_or(false);
+        let is_full = retry_etcd_request(|| member.log.is_full()).unwrap_or(false);
         let why = if is_full { format!("; {}", failover::ETCD_FULL_MESSAGE) } else { String::new() };
         print_notice(&format!("no member leads; the last leader was {}{why}", escaped(&head.member)));
     }
@@ -101,12 +101,12 @@ fn print_status(member: &mut FailoverMember, out: &mut dyn Write) -> Result<u8, 
 }
 
 fn forget_member(member: &mut FailoverMember, name: &str, out: &mut dyn Write) -> Result<u8, CliError> {
-    let overview = with_retries(|| member.log.overview()).map_err(CliError::message)?;
+    let overview = retry_etcd_request(|| member.log.read_overview()).map_err(CliError::message)?;
     if overview.reports.iter().all(|report| report.member != name) {
         print_notice(&format!("no member is called {}: nothing was changed", escaped(name)));
         return Ok(exit::OK);
     }
-    with_retries(|| member.log.forget_member(name)).map_err(CliError::message)?;
+    retry_etcd_request(|| member.log.forget_member(name)).map_err(CliError::message)?;
     writeln!(out, "forgotten: {}; it is listed again if its dcsched runs", escaped(name))?;
     Ok(exit::OK)
 }
@@ -119,9 +119,9 @@ fn disable_failover(
 ) -> Result<u8, CliError> {
     let failed = |failed: daemon::DaemonError| CliError::message(failed.to_string());
     let (record, error) = if force {
-        failover::force_off(member, settings).map_err(failed)?
+        failover::force_failover_off(member, settings).map_err(failed)?
     } else {
-        (failover::turn_off(member, settings).map_err(failed)?, None)
+        (failover::turn_off_failover(member, settings).map_err(failed)?, None)
     };
     if force {
         print_notice("unless this host was the last leader, run dcsched restore --in-place before the start");
@@ -144,7 +144,7 @@ pub fn change_keys_via_leader<T>(
     place: &StatePaths,
     change: impl FnOnce() -> Result<T, CliError>,
 ) -> Result<T, CliError> {
-    if !dcsched_store::is_member(&place.state) {
+    if !dcsched_store::is_failover_member(&place.state) {
         return change();
     }
     let addresses = place

@@ -32,7 +32,7 @@ pub fn run(args: &FsckArgs, out: &mut dyn Write) -> Result<u8, CliError> {
         return Ok(EXIT_DAMAGED);
     }
     if args.repair {
-        dc_net::become_owner(&args.dir)?;
+        dc_net::switch_to_owner_of(&args.dir)?;
         let done = dcsched_store::repair_state_dir(&args.dir)?;
         for line in &done {
             writeln!(out, "{line}")?;

@@ -29,17 +29,17 @@ pub struct InitArgs {
 /// Runs `dcsched init`: creates the state directory, and prints its cluster id and the next steps.
 pub fn run(args: &InitArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let name = PeerName::parse(&args.name).map_err(|error| CliError::message(format!("--name: {error}")))?;
-    let nodes = args.nodes.as_deref().map(names).transpose()?;
+    let nodes = args.nodes.as_deref().map(parse_node_names).transpose()?;
     let place = match &args.dir {
         Some(dir) => StatePaths::in_dir(dir),
         None => StatePaths::from_config(&load_config(None)?),
     };
-    dc_net::become_owner(&place.state)?;
+    dc_net::switch_to_owner_of(&place.state)?;
     if let Some(above) = place.state.parent() {
         dc_net::make_dirs(above)?;
     }
     let cluster = create_store(&place)?;
-    let (fingerprint, _) = dc_net::found(ClusterId(cluster.0), &name, &place.key, &place.peers)?;
+    let (fingerprint, _) = dc_net::create_cluster_files(ClusterId(cluster.0), &name, &place.key, &place.peers)?;
     writeln!(out, "{}: cluster {cluster}", escaped(&place.state))?;
     writeln!(out, "the scheduler's key: {fingerprint}")?;
     match nodes {
@@ -48,7 +48,7 @@ pub fn run(args: &InitArgs, out: &mut dyn Write) -> Result<u8, CliError> {
             let client = PeerName::parse(&current_user())
                 .or_else(|_| PeerName::parse("client"))
                 .map_err(|e| CliError::message(e.to_string()))?;
-            let keys = SingleUserKeyPaths::make(&place.state, ClusterId(cluster.0), &name, &nodes, &client)?;
+            let keys = SingleUserKeyPaths::create_keys(&place.state, ClusterId(cluster.0), &name, &nodes, &client)?;
             print_single_user_config(&keys, &place, out)?;
         }
     }
@@ -70,7 +70,7 @@ fn create_store(place: &StatePaths) -> Result<ClusterUuid, CliError> {
     }
 }
 
-fn names(list: &str) -> Result<Vec<PeerName>, CliError> {
+fn parse_node_names(list: &str) -> Result<Vec<PeerName>, CliError> {
     let wrong = |why: String| CliError::message(format!("--nodes {}: {why}", escaped(list)));
     let names = hostlist::parse(list, NODES_MAX).map_err(|error| wrong(error.to_string()))?;
     let names = names

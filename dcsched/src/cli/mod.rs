@@ -106,9 +106,9 @@ pub fn run(cli: DcschedCli) -> ExitCode {
         Some(DcschedCommand::Fsck(args)) => fsck::run(&args, &mut out),
         Some(DcschedCommand::Dump(args)) => dump::run(&args, &mut out),
         Some(DcschedCommand::Simulate(args)) => simulate::run(&args, &mut out),
-        Some(DcschedCommand::Trust(args)) => trust::trust(&args, &mut out),
-        Some(DcschedCommand::Untrust(args)) => trust::untrust(&args, &mut out),
-        Some(DcschedCommand::Peers(args)) => trust::peers(&args, &mut out),
+        Some(DcschedCommand::Trust(args)) => trust::trust_key(&args, &mut out),
+        Some(DcschedCommand::Untrust(args)) => trust::untrust_key(&args, &mut out),
+        Some(DcschedCommand::Peers(args)) => trust::print_peers(&args, &mut out),
         Some(DcschedCommand::Token(args)) => token::run(&args, &mut out),
         Some(DcschedCommand::Mail(args)) => mail::run(&args),
     };

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use tracing_subscriber::EnvFilter;
 
 /// The environment variable with the log filter.
-const LOG_VARIABLE: &str = "DC_LOG";
+const LOG_FILTER_ENV_VAR: &str = "DC_LOG";
 
 #[derive(clap::Args, Debug, Default)]
 pub struct DaemonArgs {
@@ -20,7 +20,7 @@ pub struct DaemonArgs {
 pub fn run(args: DaemonArgs) -> Result<u8, CliError> {
     // The daemon reports a configuration's mistakes.
     if let Ok(config) = super::state_paths::load_config(args.config.as_deref()) {
-        dc_net::become_owner(&config.scheduler.state)?;
+        dc_net::switch_to_owner_of(&config.scheduler.state)?;
     }
     let options = DaemonOptions { config: args.config };
     init_logging();
@@ -31,7 +31,7 @@ pub fn run(args: DaemonArgs) -> Result<u8, CliError> {
 
 /// Logs to standard error, one line per event.
 pub(super) fn init_logging() {
-    let filter = std::env::var(LOG_VARIABLE).unwrap_or_else(|_| "info".to_owned());
+    let filter = std::env::var(LOG_FILTER_ENV_VAR).unwrap_or_else(|_| "info".to_owned());
     let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new("trace"));
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_target(false).with_ansi(false);
     // A closed standard error is ignored. The call only fails if there is a subscriber already.

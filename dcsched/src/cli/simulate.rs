@@ -11,7 +11,7 @@ use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
-const MODEL_PROCESSORS: u32 = 32;
+const SYNTHETIC_TRACE_PROCESSORS: u32 = 32;
 const TRACE_BYTES_MAX: u64 = 256 << 20;
 
 #[derive(clap::Args, Debug)]
@@ -39,7 +39,7 @@ pub struct SimulateArgs {
     checkpoint_time: u64,
 }
 
-fn read(path: &Path) -> Result<String, String> {
+fn read_trace_file(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(TRACE_BYTES_MAX + 1).read_to_end(&mut bytes));
     if read.map_err(|error| error.to_string())? as u64 > TRACE_BYTES_MAX {
@@ -53,7 +53,7 @@ pub fn run(args: &SimulateArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let name = args.trace.as_deref().unwrap_or("the synthetic month".as_ref());
     let failed = |why| CliError::message(format!("{}: {why}", escaped(name)));
     let text =
-        args.trace.as_deref().map_or_else(|| Ok(model::synthetic_month(args.seed, MODEL_PROCESSORS)), read);
+        args.trace.as_deref().map_or_else(|| Ok(model::synthetic_month(args.seed, SYNTHETIC_TRACE_PROCESSORS)), read_trace_file);
     let trace = text.and_then(|text| swf::parse(&text)).map_err(failed)?;
     writeln!(
         out,

@@ -86,7 +86,7 @@ impl StatePathArgs {
     /// Resolves the paths of the scheduler's files. If run as root, switches to the user who owns the state directory.
     pub fn resolve_as_owner(&self) -> Result<StatePaths, CliError> {
         let place = self.resolve()?;
-        dc_net::become_owner(&place.state)?;
+        dc_net::switch_to_owner_of(&place.state)?;
         Ok(place)
     }
 

@@ -29,16 +29,16 @@ pub struct TokenArgs {
 /// Creates a join token. Prints only the token to standard output, and its description to standard error.
 pub fn run(args: &TokenArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let place = args.place.resolve_as_owner()?;
-    let (role, owner) = (trust::role(&args.role)?, args.owner.as_deref().map(trust::name).transpose()?);
+    let (role, owner) = (trust::parse_peer_role(&args.role)?, args.owner.as_deref().map(trust::parse_peer_name).transpose()?);
     if role == dc_net::PeerRole::Submit {
         let why = "a submit host cannot join by a token: run dcd keygen --submit there, and follow its instructions";
         return Err(CliError::message(why));
     }
-    trust::check_owner(&place, role, owner.as_ref())?;
+    trust::check_key_owner(&place, role, owner.as_ref())?;
     let now = UnixSeconds::now();
-    let expires = now.plus_s(seconds("--for", &args.lasts)?);
-    let not_after = args.key_for.as_deref().map(|text| seconds("--key-for", text)).transpose()?;
-    let not_after = not_after.map(|seconds| now.plus_s(seconds));
+    let expires = now.plus_seconds(parse_duration_s("--for", &args.lasts)?);
+    let not_after = args.key_for.as_deref().map(|text| parse_duration_s("--key-for", text)).transpose()?;
+    let not_after = not_after.map(|seconds| now.plus_seconds(seconds));
     let scheduler = KeyPair::read(&place.key)?.fingerprint();
     let peers = PeersFile::open(&place.peers)?;
     let tokens = TokensFile::open(&place.tokens, &peers)?;
@@ -59,7 +59,7 @@ pub fn run(args: &TokenArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     Ok(exit::OK)
 }
 
-fn seconds(option: &str, text: &str) -> Result<u64, CliError> {
+fn parse_duration_s(option: &str, text: &str) -> Result<u64, CliError> {
     let read = timespec::parse(text).ok().flatten().map(|time| time.ms / 1000).filter(|seconds| *seconds > 0);
     read.ok_or_else(|| {
         CliError::message(format!(

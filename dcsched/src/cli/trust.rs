@@ -54,20 +54,20 @@ pub struct PeersArgs {
 }
 
 /// Writes a key into the peers file.
-pub fn trust(args: &TrustArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+pub fn trust_key(args: &TrustArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let place = args.place.resolve_as_owner()?;
     let at = |text: &String| {
         UnixSeconds::parse(text)
             .ok_or_else(|| invalid_argument(text, "not a time such as 2027-01-31T12:00:00Z"))
     };
     let peer = TrustedPeer {
-        role: role(&args.role)?,
-        name: name(&args.name)?,
-        fingerprint: fingerprint(&args.fingerprint)?,
+        role: parse_peer_role(&args.role)?,
+        name: parse_peer_name(&args.name)?,
+        fingerprint: parse_fingerprint(&args.fingerprint)?,
         not_after: args.not_after.as_ref().map(at).transpose()?,
-        owner: args.owner.as_deref().map(name).transpose()?,
+        owner: args.owner.as_deref().map(parse_peer_name).transpose()?,
     };
-    check_owner(&place, peer.role, peer.owner.as_ref())?;
+    check_key_owner(&place, peer.role, peer.owner.as_ref())?;
     let (line, role, name) = (peer.to_string(), peer.role, peer.name.clone());
     let mut peers = PeersFile::open(&place.peers)?;
     change_keys_via_leader(&place, || Ok(peers.try_add(peer)?))?;
@@ -87,7 +87,7 @@ pub fn trust(args: &TrustArgs, out: &mut dyn Write) -> Result<u8, CliError> {
 }
 
 /// Fails if a key or token with this role and owner could never be used.
-pub fn check_owner(place: &StatePaths, role: PeerRole, owner: Option<&PeerName>) -> Result<(), CliError> {
+pub fn check_key_owner(place: &StatePaths, role: PeerRole, owner: Option<&PeerName>) -> Result<(), CliError> {
     let Some(says) = place.access else { return Ok(()) };
     let everyone = says.users == SocketUsers::Everyone;
     let why = match (role, owner) {
@@ -119,13 +119,13 @@ fn is_known_user(name: &PeerName) -> bool {
 }
 
 /// Removes a key from the peers file.
-pub fn untrust(args: &UntrustArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+pub fn untrust_key(args: &UntrustArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let place = args.place.resolve_as_owner()?;
     let mut file = PeersFile::open(&place.peers)?;
     let key = match &args.who[..] {
-        [key] => fingerprint(key)?,
+        [key] => parse_fingerprint(key)?,
         [role_text, name_text, ..] => {
-            let (role, name) = (role(role_text)?, name(name_text)?);
+            let (role, name) = (parse_peer_role(role_text)?, parse_peer_name(name_text)?);
             let peers = file.peers();
             let peer = peers.find_by_name(role, &name);
             peer.map(|peer| peer.fingerprint).ok_or_else(|| {
@@ -143,7 +143,7 @@ pub fn untrust(args: &UntrustArgs, out: &mut dyn Write) -> Result<u8, CliError> 
 }
 
 /// Prints the trusted keys, sorted by role and name.
-pub fn peers(args: &PeersArgs, out: &mut dyn Write) -> Result<u8, CliError> {
+pub fn print_peers(args: &PeersArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let place = args.place.resolve_as_owner()?;
     let peers = PeersFile::open(&place.peers)?.peers();
     let mut rows: Vec<&TrustedPeer> = peers.iter().collect();
@@ -186,15 +186,15 @@ fn invalid_argument(text: &str, why: impl std::fmt::Display) -> CliError {
     CliError::message(format!("{} is {why}", dc_sys::files::escaped(text)))
 }
 
-pub fn role(text: &str) -> Result<PeerRole, CliError> {
+pub fn parse_peer_role(text: &str) -> Result<PeerRole, CliError> {
     PeerRole::parse(text)
         .ok_or_else(|| invalid_argument(text, "not a role: scheduler, node, client or submit"))
 }
 
-pub fn name(text: &str) -> Result<PeerName, CliError> {
+pub fn parse_peer_name(text: &str) -> Result<PeerName, CliError> {
     PeerName::parse(text).map_err(|error| invalid_argument(text, error))
 }
 
-fn fingerprint(text: &str) -> Result<KeyFingerprint, CliError> {
+fn parse_fingerprint(text: &str) -> Result<KeyFingerprint, CliError> {
     KeyFingerprint::parse(text).map_err(|error| invalid_argument(text, error))
 }

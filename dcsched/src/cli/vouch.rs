@@ -15,7 +15,7 @@ pub struct VouchArgs {
 /// Runs the enrolment proxy until a signal ends it.
 pub fn run(args: VouchArgs) -> Result<u8, CliError> {
     if let Ok(config) = super::state_paths::load_config(args.config.as_deref()) {
-        dc_net::become_owner(&config.submit.key)?;
+        dc_net::switch_to_owner_of(&config.submit.key)?;
     }
     super::run::init_logging();
     let failed = |failed: vouch::EnrolmentProxyError| CliError::message(failed.to_string());

@@ -38,7 +38,7 @@ fn starred_day_field_requires_both_day_fields_to_match() {
 #[test]
 fn crontab_of_earlier_release_keeps_its_day_rule() {
     let mut replayed = CronTables::default();
-    replayed.on_installed(include_bytes!("../../tests/formats/old/cron.table")).unwrap();
+    replayed.apply_installed_record(include_bytes!("../../tests/formats/old/cron.table")).unwrap();
     let mut snapshot = ByteWriter::new();
     replayed.encode(&mut snapshot);
     for mut tables in [replayed, CronTables::decode(&mut ByteReader::new(&snapshot.bytes)).unwrap()] {
@@ -46,7 +46,7 @@ fn crontab_of_earlier_release_keeps_its_day_rule() {
         assert_eq!(entry.schedule, "0 3 1-7 * */7");
         let found = next_three_dates(|until_s| {
             tables
-                .on_ran(
+                .apply_ran_record(
                     &encode_ran_record(uid, index, &CronRunHistory { until_s, ..CronRunHistory::default() })
                         .1,
                 )

@@ -8,12 +8,12 @@ use dc_model::stored::StoredFormat;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Journal record types of the cron tables.
-pub const CRON_INSTALLED_KIND: u16 = 61;
-pub const CRON_RAN_KIND: u16 = 62;
+pub const CRONTAB_INSTALLED_RECORD_TYPE: u16 = 61;
+pub const CRON_RAN_RECORD_TYPE: u16 = 62;
 
 /// A clock change of at least this many seconds counts as a correction, as in cron(8): no cron run is made up or
 /// skipped because of it.
-pub const CLOCK_CORRECTION_S: u64 = 3 * 3600;
+pub const CLOCK_CORRECTION_MIN_S: u64 = 3 * 3600;
 
 /// The outcome of a cron entry's runs so far.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -36,7 +36,7 @@ pub fn encode_installed_record(uid: u32, now_s: u64, table: &CronTable) -> (u16,
     w.u32(uid);
     w.u64(now_s);
     table.encode(&mut w);
-    (CRON_INSTALLED_KIND, w.bytes)
+    (CRONTAB_INSTALLED_RECORD_TYPE, w.bytes)
 }
 
 /// Encodes the journal record that marks a run of the entry at `index` as handled.
@@ -45,7 +45,7 @@ pub fn encode_ran_record(uid: u32, index: usize, past: &CronRunHistory) -> (u16,
     w.u32(uid);
     w.u32(index as u32);
     StoredFormat::put(past, &mut w);
-    (CRON_RAN_KIND, w.bytes)
+    (CRON_RAN_RECORD_TYPE, w.bytes)
 }
 
 #[derive(Debug)]
@@ -73,7 +73,7 @@ pub struct CronTables {
 }
 
 impl CronTables {
-    pub fn on_installed(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
+    pub fn apply_installed_record(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
         let r = &mut ByteReader::new(payload);
         let (uid, now_s, table): (u32, u64, CronTable) = StoredFormat::get(r)?;
         let (before, progress) = self.by_user.remove(&uid).unwrap_or_default();
@@ -101,7 +101,7 @@ impl CronTables {
         r.expect_end()
     }
 
-    pub fn on_ran(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
+    pub fn apply_ran_record(&mut self, payload: &[u8]) -> Result<(), DecodeError> {
         let r = &mut ByteReader::new(payload);
         let (uid, index, past) = (r.u32()?, r.u32()? as usize, StoredFormat::get(r)?);
         let found = self
@@ -117,7 +117,7 @@ impl CronTables {
         r.expect_end()
     }
 
-    pub fn text(&self, uid: u32) -> Option<&str> {
+    pub fn crontab_text(&self, uid: u32) -> Option<&str> {
         self.by_user.get(&uid).map(|(table, _)| table.text.as_str())
     }
 
@@ -141,7 +141,7 @@ impl CronTables {
 
     /// Returns the journal records that skip all cron runs up to `now_s` after a restore. Those runs may have been
     /// submitted since the backup was taken.
-    pub fn skip_until(&self, now_s: u64) -> Vec<(u16, Vec<u8>)> {
+    pub fn records_skipping_runs_until(&self, now_s: u64) -> Vec<(u16, Vec<u8>)> {
         let due = self.upcoming_runs.iter().take_while(|(at, ..)| *at <= now_s);
         let records = due.filter_map(|&(_, uid, index)| {
             let job = self.by_user.get(&uid)?.1.get(index)?.history.job;
@@ -153,7 +153,7 @@ impl CronTables {
 
     /// Returns the journal records that reschedule cron entries after the clock was set back. A run at a fixed time is
     /// not repeated.
-    pub fn rewind(&self, now_s: u64) -> Vec<(u16, Vec<u8>)> {
+    pub fn records_after_clock_rewind(&self, now_s: u64) -> Vec<(u16, Vec<u8>)> {
         let mut records = Vec::new();
         for (uid, (table, all)) in &self.by_user {
             for (index, (entry, CronEntryState { history, .. })) in table.entries.iter().zip(all).enumerate()
@@ -162,7 +162,7 @@ impl CronTables {
                 let has_run = || {
                     let is_fixed =
                         CronSchedule::parse(&entry.schedule, &entry.zone).is_ok_and(|it| it.is_fixed_time());
-                    is_fixed && history.job > 0 && history.note.is_empty() && ahead_s < CLOCK_CORRECTION_S
+                    is_fixed && history.job > 0 && history.note.is_empty() && ahead_s < CLOCK_CORRECTION_MIN_S
                 };
                 if ahead_s >= dcsched_core::wall_clock::CLOCK_TOLERANCE_NS / 1_000_000_000 && !has_run() {
                     records.push(encode_ran_record(
@@ -192,8 +192,8 @@ impl CronTables {
     pub fn decode(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
         let mut tables = Self::default();
         for _ in 0..r.count(8)? {
-            tables.on_installed(r.bytes()?)?;
-            (0..r.count(4)?).try_for_each(|_| tables.on_ran(r.bytes()?))?;
+            tables.apply_installed_record(r.bytes()?)?;
+            (0..r.count(4)?).try_for_each(|_| tables.apply_ran_record(r.bytes()?))?;
         }
         Ok(tables)
     }
@@ -219,7 +219,7 @@ pub enum CronDecision {
 
 /// Decides whether a due cron run is submitted, waits for the previous job, or is skipped. `is_missed` means that the
 /// scheduler could not submit it on time.
-pub fn decide_run(entry: &CronEntry, is_missed: bool, previous: PreviousCronJob) -> CronDecision {
+pub fn decide_cron_run(entry: &CronEntry, is_missed: bool, previous: PreviousCronJob) -> CronDecision {
     match (previous, entry.overlap) {
         _ if is_missed && !entry.catches_up => CronDecision::Skip("skipped: its time was missed"),
         (PreviousCronJob::Ended, _) => CronDecision::Submit,
@@ -247,13 +247,13 @@ mod tests {
                 ..CronEntry::default()
             };
             let table = CronTable { text: String::new(), entries: lines.iter().map(entry).collect() };
-            tables.on_installed(&encode_installed_record(5, now_s, &table).1).unwrap();
+            tables.apply_installed_record(&encode_installed_record(5, now_s, &table).1).unwrap();
             tables.entries().map(|(.., it)| (it.history.job, it.next_s.clone().unwrap())).collect::<Vec<_>>()
         };
         install(&mut tables, 0, &[("100s", "a"), ("100s", "b")]);
         for (index, job) in [(0, 7), (1, 8)] {
             tables
-                .on_ran(
+                .apply_ran_record(
                     &encode_ran_record(5, index, &CronRunHistory { until_s: 100, job, note: String::new() })
                         .1,
                 )
@@ -262,6 +262,6 @@ mod tests {
         let edited = install(&mut tables, 200, &[("100s", "new"), ("30s", "b"), ("100s", "a")]);
         assert_eq!(edited, [(0, 300), (8, 210), (7, 200)]);
         install(&mut tables, 200, &[]);
-        assert_eq!((tables.next_due_s(), tables.text(5)), (None, None));
+        assert_eq!((tables.next_due_s(), tables.crontab_text(5)), (None, None));
     }
 }

@@ -1,6 +1,6 @@
 //! Carries out the core's actions: records go into the journal, messages to nodes and commands.
 
-use super::requests::submission::{ScriptMemory, hello_frame};
+use super::requests::submission::{ScriptMemoryLimit, encode_starter_hello};
 use super::{Daemon, DaemonError, clock};
 use dc_model::cluster::{ClusterRecord, ToClient, ToNode};
 use dc_model::wire::ToStarter;
@@ -61,7 +61,7 @@ impl Daemon {
             ClusterAction::RenewLease { node, number } => self.send_to_node(node, &ToNode::Lease { number }),
             ClusterAction::OpenStarter { node, job } => self.launch_starter(node, job),
             ClusterAction::Launch { node, job, subtask, attempt, rank, placement, before, after } => {
-                let Some(described) = self.job_cache.decoded(&self.core, job) else { return Ok(()) };
+                let Some(described) = self.job_cache.decoded_job(&self.core, job) else { return Ok(()) };
                 let launch = dcsched_core::job::launch_order::attempt_launch_order(
                     &described.record,
                     subtask,
@@ -80,20 +80,20 @@ impl Daemon {
                     if wants.no_requeue
                         || self.core.job(job).is_some_and(|view| view.interruption(subtask).is_some())
                     {
-                        self.job_cache.launch_marks.insert(described.record.uuid, self.journal.mark());
+                        self.job_cache.launch_marks.insert(described.record.uuid, self.journal.last_appended_record());
                     }
                     self.add_script_variables(job, node, &described.record, &mut launch);
                     self.send_rerun_notice(node, job, subtask, attempt);
                     self.prepare_restart_after_preemption(node, job, (subtask, attempt), true);
                     debug!(job, %subtask, %attempt, node, "launch");
-                    self.plan_warnings(job, subtask);
+                    self.plan_time_limit_warnings(job, subtask);
                     self.send_job_nodes(node, job);
-                    self.send_peers_for_restart(node, attempt);
+                    self.send_addresses_before_restart(node, attempt);
                     self.queue_for_starter(node, described.record.uuid, &ToStarter::Launch(Box::new(launch)));
                 }
             }
             ClusterAction::LaunchGang { node, job, attempt, members, nodes, before } => {
-                let Some(described) = self.job_cache.decoded(&self.core, job) else { return Ok(()) };
+                let Some(described) = self.job_cache.decoded_job(&self.core, job) else { return Ok(()) };
                 let Some(launcher) = &described.inputs.launcher else {
                     warn!(job, "an MPI job without a launcher");
                     return Ok(());
@@ -109,7 +109,7 @@ impl Daemon {
                 self.add_step_variables(job, node, &nodes, &mut gang);
                 if described.record.options.is_step {
                     // A restarted scheduler treats a step as unstarted if its launch is not in the journal.
-                    self.job_cache.launch_marks.insert(described.record.uuid, self.journal.mark());
+                    self.job_cache.launch_marks.insert(described.record.uuid, self.journal.last_appended_record());
                 }
                 let launches = gang.ranks.iter().flatten();
                 let bytes: usize = launches
@@ -125,7 +125,7 @@ impl Daemon {
                     return Ok(());
                 }
                 debug!(job, %attempt, node, ranks = gang.ranks.len(), "launch a gang");
-                self.replan_warnings(job);
+                self.replan_time_limit_warnings(job);
                 if let Some(first) = gang.ranks.iter().flatten().next() {
                     self.prepare_restart_after_preemption(
                         node,
@@ -135,7 +135,7 @@ impl Daemon {
                     );
                 }
                 self.send_gang_nodes(node, described.record.uuid, &nodes);
-                self.send_peers_for_restart(node, attempt);
+                self.send_addresses_before_restart(node, attempt);
                 self.queue_for_starter(node, described.record.uuid, &ToStarter::Gang(Box::new(gang)));
             }
             ClusterAction::Stop { node, job, subtask, attempt, signal } => {
@@ -206,16 +206,16 @@ impl Daemon {
                 self.node_facts.remove(node);
                 self.clocks.on_forgotten(*node);
             }
-            ClusterRecord::AxisGap { error_ns: Some(ns), .. } if *ns != 0 => self.on_axis_corrected(*ns),
+            ClusterRecord::AxisGap { error_ns: Some(ns), .. } if *ns != 0 => self.on_time_axis_corrected(*ns),
             ClusterRecord::NodeDrain { node, drain: true, reason } => {
                 warn!(node = self.node_name(*node), reason, "drained")
             }
             ClusterRecord::Paused { job, .. } | ClusterRecord::Changed { job, .. } => {
-                self.replan_warnings(*job)
+                self.replan_time_limit_warnings(*job)
             }
             ClusterRecord::Requeued { job } => self.warnings.on_ended(*job, None),
             ClusterRecord::Preempted { job, subtask, by, .. } => {
-                self.replan_warnings(*job);
+                self.replan_time_limit_warnings(*job);
                 self.notify_preempted(*job, *subtask, *by);
             }
             ClusterRecord::Submitted { .. }
@@ -265,7 +265,7 @@ impl Daemon {
             _ => None,
         };
         if let Some(view) = awaited.and_then(|job| self.core.job(*job)) {
-            self.job_cache.launch_marks.insert(view.uuid(), self.journal.mark());
+            self.job_cache.launch_marks.insert(view.uuid(), self.journal.last_appended_record());
         }
         Ok(())
     }
@@ -290,7 +290,7 @@ impl Daemon {
 
     /// Has a node start a starter for a job.
     fn launch_starter(&mut self, node: NodeId, job: JobId) {
-        let Some(described) = self.job_cache.decoded(&self.core, job) else {
+        let Some(described) = self.job_cache.decoded_job(&self.core, job) else {
             error!(job, "its record cannot be read any more");
             return;
         };
@@ -313,10 +313,10 @@ impl Daemon {
                     script.max_need().mem_bytes,
                     view.resource_request().step.as_ref().map_or(0, |step| step.mem_bytes),
                 ];
-                ScriptMemory::OfParent(limits.into_iter().filter(|bytes| *bytes > 0).min().unwrap_or(0))
+                ScriptMemoryLimit::OfParent(limits.into_iter().filter(|bytes| *bytes > 0).min().unwrap_or(0))
             }
-            None if view.is_script() => ScriptMemory::Own,
-            None => ScriptMemory::None,
+            None if view.is_script() => ScriptMemoryLimit::Own,
+            None => ScriptMemoryLimit::None,
         };
         let (tmp_dir, grace_max_ms) = (self.settings.job_tmp_dir.as_deref(), self.settings.grace_max_ms);
         let message = ToNode::Open {
@@ -324,7 +324,7 @@ impl Daemon {
             id: job,
             uid: view.uid(),
             record: dc_spool::job::encode(&described.record.abridged_for_node()),
-            hello: hello_frame(
+            hello: encode_starter_hello(
                 &described.record,
                 &described.inputs,
                 fresh,

@@ -4,11 +4,11 @@
 
 use dc_model::cluster::Waits;
 use dc_model::{JobUuid, Tick};
-use dcsched_accounting::record::Clock;
+use dcsched_accounting::record::TickAndUnixTime;
 use nix::time::{ClockId, clock_gettime};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-static OFFSET_NS: AtomicU64 = AtomicU64::new(0);
+static TIME_AXIS_OFFSET_NS: AtomicU64 = AtomicU64::new(0);
 static DATE_OFFSET_NS: AtomicI64 = AtomicI64::new(0);
 
 /// Resolution of the clock records in the journal, which bounds their number.
@@ -25,13 +25,13 @@ fn read_clock_ns(clock: ClockId) -> u64 {
 /// The current time on the scheduler's time axis, in ns.
 #[must_use]
 pub fn now() -> Tick {
-    read_clock_ns(ClockId::CLOCK_BOOTTIME).saturating_add(OFFSET_NS.load(Ordering::Relaxed))
+    read_clock_ns(ClockId::CLOCK_BOOTTIME).saturating_add(TIME_AXIS_OFFSET_NS.load(Ordering::Relaxed))
 }
 
 /// Returns the time since this host booted, in ns. Unlike [`now`] it does not include the offset of the scheduler's
 /// time axis.
 #[must_use]
-pub fn since_boot() -> Tick {
+pub fn ns_since_boot() -> Tick {
     read_clock_ns(ClockId::CLOCK_BOOTTIME)
 }
 
@@ -55,7 +55,7 @@ pub fn host_offset_ns(now: Tick) -> i64 {
 
 /// Offset of a recorded wall-clock time from the time axis, in ns.
 #[must_use]
-pub fn offset_ns(Clock { tick, unix_ms }: Clock) -> i64 {
+pub fn recorded_offset_ns(TickAndUnixTime { tick, unix_ms }: TickAndUnixTime) -> i64 {
     unix_ms.saturating_mul(1_000_000).wrapping_sub(tick).cast_signed()
 }
 
@@ -71,14 +71,14 @@ pub fn set_date_offset(ns: i64) {
 
 /// Converts the scheduler tick `at` to the cluster's date, in ms since 1970.
 #[must_use]
-pub fn date_ms(at: Tick) -> u64 {
+pub fn unix_ms_at_tick(at: Tick) -> u64 {
     at.saturating_add_signed(date_offset_ns()) / 1_000_000
 }
 
 /// The cluster's date, in ms since 1970.
 #[must_use]
 pub fn unix_ms() -> u64 {
-    date_ms(now())
+    unix_ms_at_tick(now())
 }
 
 /// Converts a date, in ns since 1970, to a scheduler tick.
@@ -91,7 +91,7 @@ pub fn tick_from_unix_ns(unix_ns: u64) -> Tick {
 #[must_use]
 pub fn tick_from_begin_time(begin_ns: u64) -> Tick {
     begin_ns
-        .checked_sub(Waits::DELAY_FLAG)
+        .checked_sub(Waits::RELATIVE_BEGIN_FLAG)
         .map_or_else(|| tick_from_unix_ns(begin_ns), |delay_ns| now().saturating_add(delay_ns))
 }
 
@@ -100,20 +100,20 @@ pub fn tick_from_begin_time(begin_ns: u64) -> Tick {
 /// `now_min`. Returns the axis in use.
 pub fn init_time_axis(
     known: Option<([u8; 16], u64)>,
-    last_recorded: Clock,
+    last_recorded: TickAndUnixTime,
     now_min: Tick,
 ) -> ([u8; 16], u64) {
     let text = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let boot = JobUuid::parse(text.trim()).unwrap_or(JobUuid([0; 16])).0;
-    set_date_offset(offset_ns(last_recorded));
+    set_date_offset(recorded_offset_ns(last_recorded));
     let from_wall_clock = || {
         let guess = tick_from_unix_ns(read_clock_ns(ClockId::CLOCK_REALTIME))
             .max(last_recorded.tick.saturating_add(2 * CLOCK_RECORD_RESOLUTION_NS));
-        guess.saturating_sub(since_boot())
+        guess.saturating_sub(ns_since_boot())
     };
     let offset_ns =
         known.filter(|(of, _)| *of == boot).map_or_else(from_wall_clock, |(_, offset_ns)| offset_ns);
-    let offset_ns = offset_ns.max(now_min.saturating_sub(since_boot()));
-    OFFSET_NS.store(offset_ns, Ordering::Relaxed);
+    let offset_ns = offset_ns.max(now_min.saturating_sub(ns_since_boot()));
+    TIME_AXIS_OFFSET_NS.store(offset_ns, Ordering::Relaxed);
     (boot, offset_ns)
 }

@@ -4,7 +4,7 @@
 use super::{Daemon, DaemonError, clock};
 use dc_model::cluster::NodeState;
 use dc_model::{Tick, TimeSpec};
-use dcsched_accounting::record::{AccountingRecord, Clock};
+use dcsched_accounting::record::{AccountingRecord, TickAndUnixTime};
 use dcsched_core::cluster::{ClusterEvent, NodeId};
 use dcsched_core::wall_clock;
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 const DATE_STEP_NS_MIN: u64 = 1_000_000;
 /// How often the nodes' clocks are compared to decide the cluster's date, while this host's clock disagrees with that
 /// date.
-const VOTE_INTERVAL_NS: u64 = SECOND_NS / 10;
+const DATE_VOTE_INTERVAL_NS: u64 = SECOND_NS / 10;
 /// Interval at which a node's boot time is given to the core again, since clocks drift.
 const BOOT_TIME_REFRESH_NS: u64 = 600 * SECOND_NS;
 /// How many clock readings are journalled per lease period while jobs run. At most one interval between them goes
@@ -74,7 +74,7 @@ impl Daemon {
         unix_ms: u64,
     ) -> Result<(), DaemonError> {
         let (now, Some(it)) = (clock::now(), self.clocks.nodes.get_mut(&node)) else { return Ok(()) };
-        it.offset_ns = (unix_ms > 0).then(|| clock::offset_ns(Clock { tick: now, unix_ms }));
+        it.offset_ns = (unix_ms > 0).then(|| clock::recorded_offset_ns(TickAndUnixTime { tick: now, unix_ms }));
         let booted = if up_ns > 0 { now.saturating_sub(up_ns) } else { it.booted };
         it.booted = it.booted.min(booted);
         if now < it.booted_due && !self.core.needs_boot_time(node) {
@@ -104,11 +104,11 @@ impl Daemon {
                 info!("this host's clock agrees with the cluster's time again");
             }
         } else if now >= self.clocks.vote_due && self.core.unreported_nodes().is_empty() {
-            self.clocks.vote_due = now + VOTE_INTERVAL_NS;
+            self.clocks.vote_due = now + DATE_VOTE_INTERVAL_NS;
             self.vote_on_date(date_offset, host_offset)?;
         }
         let last_recorded = self.aux_state.ledger.clock();
-        let has_moved = clock::offset_ns(last_recorded).abs_diff(clock::date_offset_ns()) > SECOND_NS;
+        let has_moved = clock::recorded_offset_ns(last_recorded).abs_diff(clock::date_offset_ns()) > SECOND_NS;
         let interval_ns = (self.settings.core.lease_ns / CLOCK_RECORDS_PER_LEASE).max(SECOND_NS / 2);
         // The clock record also marks the last contact with every node.
         let is_old = now.saturating_sub(last_recorded.tick) >= interval_ns
@@ -116,7 +116,7 @@ impl Daemon {
             && self.core.unreported_nodes().is_empty();
         if (has_moved || is_old) && !self.journal.is_full() {
             self.append_aux_record(
-                AccountingRecord::Clock(Clock { tick: now, unix_ms: clock::date_ms(now) }).encode(),
+                AccountingRecord::Clock(TickAndUnixTime { tick: now, unix_ms: clock::unix_ms_at_tick(now) }).encode(),
             )?;
         }
         Ok(())
@@ -138,12 +138,12 @@ impl Daemon {
         let before_s = clock::unix_ms() / 1000;
         clock::set_date_offset(host_offset);
         self.queues.calendar_due = 0;
-        self.on_date_set(before_s)
+        self.adjust_crontabs_to_new_date(before_s)
     }
 
     /// Corrects the cluster's date after the core has learnt that the scheduler's last outage was shorter or longer
     /// than this host's clock said.
-    pub(super) fn on_axis_corrected(&mut self, error_ns: i64) {
+    pub(super) fn on_time_axis_corrected(&mut self, error_ns: i64) {
         info!(
             "by a node's uptime, this host's clock was {} the cluster's time at the start",
             format_clock_skew(error_ns)

@@ -3,8 +3,8 @@
 //!
 //! The decisions of one iteration share one sync, and its orders for a node are sent together.
 
-use super::net::connections::{ConnectionId, FIRST_CONNECTION_TOKEN, ParkedRequest};
-use super::net::listeners::{FIRST_PORT_TOKEN, LOCAL_SOCKET_TOKEN};
+use super::net::connections::{ConnectionId, FIRST_CONNECTION_POLL_TOKEN, ParkedRequest};
+use super::net::listeners::{FIRST_TLS_PORT_POLL_TOKEN, LOCAL_SOCKET_POLL_TOKEN};
 use super::net::poller::{PollEvent, PollInterest};
 use super::signals::SignalAction;
 use super::{Daemon, DaemonError, clock};
@@ -13,15 +13,15 @@ use dc_net::{JoinRequest, LinkEvent, PeerIdentity};
 use dcsched_core::cluster::ClusterEvent;
 use tracing::{debug, info};
 
-const JOURNAL_TOKEN: u64 = 0;
-const SIGNALS_TOKEN: u64 = 1;
+const JOURNAL_POLL_TOKEN: u64 = 0;
+const SIGNALS_POLL_TOKEN: u64 = 1;
 /// Poll tokens of helper threads lie above those of the listeners.
-const VALIDATOR_TOKEN: u64 = FIRST_CONNECTION_TOKEN - 1;
-const ACCOUNTING_TOKEN: u64 = FIRST_CONNECTION_TOKEN - 2;
-const METRICS_TOKEN: u64 = FIRST_CONNECTION_TOKEN - 3;
+const VALIDATOR_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 1;
+const ACCOUNTING_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 2;
+const METRICS_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 3;
 /// The poll token that wakes a private scheduler. It only ends the wait: the private scheduler reads its events after
 /// the loop iteration.
-pub(super) const PRIVATE_SCHEDULER_TOKEN: u64 = FIRST_CONNECTION_TOKEN - 4;
+pub(super) const PRIVATE_SCHEDULER_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 4;
 
 /// Limit on the messages processed per connection and loop iteration.
 const MESSAGES_PER_ITERATION_MAX: usize = 512;
@@ -30,9 +30,9 @@ const MESSAGES_PER_ITERATION_MAX: usize = 512;
 const SUBMISSIONS_PER_ITERATION_MAX: usize = 8;
 /// Limit on the job submissions per connection and loop iteration while only one user is connected; replaces
 /// [`SUBMISSIONS_PER_ITERATION_MAX`].
-const SUBMISSIONS_ALONE_MAX: usize = 32;
+const SOLE_USER_SUBMISSIONS_PER_ITERATION_MAX: usize = 32;
 /// The first message kind that clients send; lower kinds come from nodes.
-const CLIENT_KINDS_FROM: u8 = 0x40;
+const FIRST_CLIENT_MESSAGE_KIND: u8 = 0x40;
 
 /// A decoded event from a connection.
 enum IncomingEvent {
@@ -104,9 +104,9 @@ impl Daemon {
             Some(now + self.settings.core.lease_ns / 4),
             self.warnings.due(),
             self.connections.next_deadline(),
-            self.providers.due(),
+            self.providers.next_poll_due(),
             self.accounting.next_write_due(),
-            self.alarms_due(),
+            self.next_alarm_check_due(),
             self.next_internal_submission_due(),
             self.listeners.resume_due(),
             life,
@@ -124,12 +124,12 @@ impl Daemon {
         self.update_cluster_date()?;
         for it in ready {
             match it.token {
-                JOURNAL_TOKEN => self.on_journal_progress()?,
-                VALIDATOR_TOKEN => self.on_validation_results()?,
-                ACCOUNTING_TOKEN => self.on_accounting_results()?,
-                METRICS_TOKEN => self.serve_monitoring_requests(),
-                PRIVATE_SCHEDULER_TOKEN => {}
-                SIGNALS_TOKEN => {
+                JOURNAL_POLL_TOKEN => self.on_journal_progress()?,
+                VALIDATOR_POLL_TOKEN => self.on_validation_results()?,
+                ACCOUNTING_POLL_TOKEN => self.on_accounting_results()?,
+                METRICS_POLL_TOKEN => self.serve_monitoring_requests(),
+                PRIVATE_SCHEDULER_POLL_TOKEN => {}
+                SIGNALS_POLL_TOKEN => {
                     while let Some(signal_action) = self.signals.next_action() {
                         match signal_action {
                             SignalAction::Shutdown => {
@@ -142,8 +142,8 @@ impl Daemon {
                         }
                     }
                 }
-                LOCAL_SOCKET_TOKEN => self.accept_local(),
-                port if port < FIRST_CONNECTION_TOKEN => self.accept_tls((port - FIRST_PORT_TOKEN) as usize),
+                LOCAL_SOCKET_POLL_TOKEN => self.accept_local(),
+                port if port < FIRST_CONNECTION_POLL_TOKEN => self.accept_tls((port - FIRST_TLS_PORT_POLL_TOKEN) as usize),
                 connection => self.on_connection_ready(connection, *it)?,
             }
         }
@@ -194,7 +194,7 @@ impl Daemon {
         self.broadcast_addresses_if_due();
         let now = clock::now();
         let backpressure = self.journal.backpressure();
-        let settled = self.connections.flush_touched(&self.poller, backpressure, now);
+        let settled = self.connections.flush_touched_connections(&self.poller, backpressure, now);
         self.connections_to_close.extend(settled.ended);
         self.connections_with_input.extend(settled.resumed);
         self.close_marked_connections()?;
@@ -245,7 +245,7 @@ impl Daemon {
 
     /// Retries submissions that waited for room in the journal.
     fn retry_parked_requests(&mut self) -> Result<(), DaemonError> {
-        let is_alone = self.queues.has_one_user();
+        let is_alone = self.queues.has_one_connected_user();
         for connection in std::mem::take(&mut self.parked) {
             let Some(it) = self.connections.get(connection) else { continue };
             if it
@@ -300,7 +300,7 @@ impl Daemon {
     fn process_messages(&mut self, connection: ConnectionId) -> Result<(), DaemonError> {
         let mut submissions = 0;
         let submissions_max =
-            if self.queues.has_one_user() { SUBMISSIONS_ALONE_MAX } else { SUBMISSIONS_PER_ITERATION_MAX };
+            if self.queues.has_one_connected_user() { SOLE_USER_SUBMISSIONS_PER_ITERATION_MAX } else { SUBMISSIONS_PER_ITERATION_MAX };
         for _ in 0..MESSAGES_PER_ITERATION_MAX {
             if submissions == submissions_max {
                 break;
@@ -310,7 +310,7 @@ impl Daemon {
             else {
                 return Ok(());
             };
-            if it.has_unread_answers() {
+            if it.has_too_many_unread_replies() {
                 it.is_throttled = true;
                 return Ok(());
             }
@@ -343,7 +343,7 @@ impl Daemon {
         let incoming = match it.conn.next_event().map_err(|error| error.to_string())? {
             None => return Ok(None),
             Some(LinkEvent::Up(identity)) => IncomingEvent::Authenticated(identity.clone()),
-            Some(LinkEvent::Frame { kind, body }) if kind < CLIENT_KINDS_FROM => IncomingEvent::Node(
+            Some(LinkEvent::Frame { kind, body }) if kind < FIRST_CLIENT_MESSAGE_KIND => IncomingEvent::Node(
                 FromNode::decode(kind, body)
                     .map_err(|error| malformed_message_text(kind, &error.to_string()))?,
             ),
@@ -368,7 +368,7 @@ impl Daemon {
             IncomingEvent::Node(message) => self.on_node_message(connection, message),
             IncomingEvent::Client(message) => self.on_client_message(connection, message),
             IncomingEvent::Join(request) => {
-                self.on_join(connection, &request)?;
+                self.on_join_request(connection, &request)?;
                 Ok(Ok(()))
             }
             IncomingEvent::Ended(text) => {
@@ -382,12 +382,12 @@ impl Daemon {
     /// Registers the journal, the signals, the helper threads and the listeners with the poller.
     pub(super) fn register_descriptors(&mut self) -> Result<(), DaemonError> {
         let system = |errno: nix::errno::Errno| DaemonError::System(format!("epoll: {}", errno.desc()));
-        self.poller.add(self.journal.ready_fd(), JOURNAL_TOKEN, PollInterest::READ).map_err(system)?;
-        self.poller.add(&self.signals, SIGNALS_TOKEN, PollInterest::READ).map_err(system)?;
-        self.poller.add(self.validator.ready_fd(), VALIDATOR_TOKEN, PollInterest::READ).map_err(system)?;
-        self.poller.add(self.accounting.ready_fd(), ACCOUNTING_TOKEN, PollInterest::READ).map_err(system)?;
+        self.poller.add(self.journal.ready_fd(), JOURNAL_POLL_TOKEN, PollInterest::READ).map_err(system)?;
+        self.poller.add(&self.signals, SIGNALS_POLL_TOKEN, PollInterest::READ).map_err(system)?;
+        self.poller.add(self.validator.ready_fd(), VALIDATOR_POLL_TOKEN, PollInterest::READ).map_err(system)?;
+        self.poller.add(self.accounting.ready_fd(), ACCOUNTING_POLL_TOKEN, PollInterest::READ).map_err(system)?;
         if let Some(fd) = self.metrics.ready_fd() {
-            self.poller.add(fd, METRICS_TOKEN, PollInterest::READ).map_err(system)?;
+            self.poller.add(fd, METRICS_POLL_TOKEN, PollInterest::READ).map_err(system)?;
         }
         self.listeners.register_with(&self.poller).map_err(system)
     }
@@ -416,7 +416,7 @@ impl Daemon {
         }
         drop(self.listeners);
         self.journal.close()?;
-        self.leadership.map_or(Ok(()), super::DaemonLeadership::release)
+        self.leadership.map_or(Ok(()), super::DaemonLeadership::release_leadership)
     }
 }
 

@@ -6,7 +6,7 @@
 use nix::libc;
 
 /// The heap is moved to huge pages each time it has grown by this much.
-const GROWTH_BYTES: usize = 8 << 20;
+const HEAP_COLLAPSE_STEP_BYTES: usize = 8 << 20;
 /// The `madvise` advice that collapses a range into huge pages. Available from Linux 6.1; older kernels reject it.
 const MADV_COLLAPSE: libc::c_int = 25;
 
@@ -38,11 +38,11 @@ impl HugePageCollapser {
     pub fn collapse_new_pages(&mut self) {
         let Some(from) = self.collapsed_until else { return };
         let to = heap_end(self.page_bytes);
-        if to < from + GROWTH_BYTES {
+        if to < from + HEAP_COLLAPSE_STEP_BYTES {
             return;
         }
         self.collapsed_until = Some(to);
-        in_background(move || {
+        run_in_background_thread(move || {
             // SAFETY: it changes no content, and fails if the range is not mapped any more.
             unsafe { libc::madvise(from as *mut libc::c_void, to - from, MADV_COLLAPSE) };
         });
@@ -57,7 +57,7 @@ fn heap_end(huge_page_bytes: usize) -> usize {
 }
 
 /// Runs optional work in a new thread, or skips it if no thread can be started.
-fn in_background(work: impl FnOnce() + Send + 'static) {
+fn run_in_background_thread(work: impl FnOnce() + Send + 'static) {
     let _ = std::thread::Builder::new().name("heap".to_owned()).spawn(work);
 }
 
@@ -70,5 +70,5 @@ pub fn trim_heap() {
     };
     #[cfg(not(target_env = "gnu"))]
     let trim = || {};
-    in_background(trim);
+    run_in_background_thread(trim);
 }

@@ -5,7 +5,7 @@ use super::journal::JournalBackpressure;
 use super::net::authorization::{Permission, Principal};
 use super::net::connections::ConnectionId;
 use super::{Daemon, DaemonError, clock};
-use crate::failover::keys::{KEY_CHANGE_KIND, ReplicatedKeyFiles};
+use crate::failover::keys::{KEY_FILE_CHANGE_RECORD_TYPE, ReplicatedKeyFiles};
 use crate::failover::leader::FailoverLeader;
 use dc_model::Tick;
 use dc_model::cluster::ToClient;
@@ -70,7 +70,7 @@ impl DaemonLeadership {
     }
 
     /// Lets a standby take over at once. The daemon must have stopped acting, and its store must be closed.
-    pub(super) fn release(self) -> Result<(), DaemonError> {
+    pub(super) fn release_leadership(self) -> Result<(), DaemonError> {
         let to = self.hand_over.as_ref().map(|it| it.to.clone()).unwrap_or_default();
         if let Err(why) = self.leader.commit(Vec::new(), LeaderTerm::Released { to }) {
             warn!("the leadership is not released: {why}");
@@ -98,7 +98,7 @@ impl Daemon {
     /// anything leaves the process.
     pub(super) fn ensure_leader_lease(&mut self) -> Result<(), DaemonError> {
         let Some(leading) = &mut self.leadership else { return Ok(()) };
-        let now = clock::since_boot();
+        let now = clock::ns_since_boot();
         let holds = {
             let status = &mut *leading.leader.status();
             status.is_loop_running = true;
@@ -112,7 +112,7 @@ impl Daemon {
         if !holds {
             warn!(
                 "was paused for {} ms until etcd confirmed a commit",
-                (clock::since_boot() - now) / 1_000_000
+                (clock::ns_since_boot() - now) / 1_000_000
             );
         }
         Ok(())
@@ -121,13 +121,13 @@ impl Daemon {
     /// When [`Daemon::ensure_leader_lease`] must next be called, as a scheduler tick.
     pub(super) fn heartbeat_due(&self) -> Option<Tick> {
         let due = self.leadership.as_ref()?.heartbeat_due();
-        Some(clock::now() + due.saturating_sub(clock::since_boot()))
+        Some(clock::now() + due.saturating_sub(clock::ns_since_boot()))
     }
 
     /// Hands the leadership over if this host's disk is full or most nodes are silent.
     pub(super) fn hand_over_if_unfit(&mut self) {
         let Some(leading) = self.leadership.as_mut().filter(|it| !it.is_handing_over()) else { return };
-        let (timing, since_boot) = (leading.leader.timing, clock::since_boot());
+        let (timing, since_boot) = (leading.leader.timing, clock::ns_since_boot());
         if since_boot < leading.last_fitness_check + timing.heartbeat_ns() / 2 {
             return;
         }
@@ -144,14 +144,14 @@ impl Daemon {
 
     fn hand_over_if_nodes_silent(&mut self) {
         let Some(leading) = &mut self.leadership else { return };
-        let (timing, since_boot, now) = (leading.leader.timing, clock::since_boot(), clock::now());
+        let (timing, since_boot, now) = (leading.leader.timing, clock::ns_since_boot(), clock::now());
         let (mut heard, mut silent) = (0, 0);
         // A node that has closed its connection could reach this host.
         for at in self.core.nodes().filter_map(|node| node.heartbeats().1) {
-            let is_silent = IsolationDetector::is_silent(timing, now.saturating_sub(at), true);
+            let is_silent = IsolationDetector::is_node_silent(timing, now.saturating_sub(at), true);
             *(if is_silent { &mut silent } else { &mut heard }) += 1;
         }
-        if IsolationDetector::is_silent(timing, now.saturating_sub(self.journal.start().run), false) {
+        if IsolationDetector::is_node_silent(timing, now.saturating_sub(self.journal.position_at_start().run), false) {
             silent += self
                 .core
                 .unreported_nodes()
@@ -182,7 +182,7 @@ impl Daemon {
     /// Journals changes of the files of peers and tokens.
     pub(super) fn journal_key_changes(&mut self) -> Result<(), DaemonError> {
         let payloads = self.leadership.as_mut().map(|it| it.keys.take_changes()).unwrap_or_default();
-        payloads.into_iter().try_for_each(|payload| self.append_aux_record((KEY_CHANGE_KIND, payload)))
+        payloads.into_iter().try_for_each(|payload| self.append_aux_record((KEY_FILE_CHANGE_RECORD_TYPE, payload)))
     }
 
     /// Replies to a request that changed the trusted keys, once the change is committed, so that every later leader has
@@ -209,7 +209,7 @@ impl Daemon {
     ) -> Result<(), DaemonError> {
         self.journal_key_changes()?;
         match &mut self.leadership {
-            Some(leading) => leading.deferred_joins.push_back((self.journal.mark(), connection, answer)),
+            Some(leading) => leading.deferred_joins.push_back((self.journal.last_appended_record(), connection, answer)),
             None => self.send_join_reply(connection, &answer),
         }
         self.send_durable_join_replies();
@@ -277,7 +277,7 @@ impl Daemon {
             FailoverRequest::List => self.send_to_client(connection, &ToClient::Members { request, members }),
             FailoverRequest::ShareKeys => self
                 .reply_after_key_replication(connection, &ToClient::Text { request, text: String::new() })?,
-            FailoverRequest::HandOver { to } => match self.hand_over(&members, &to) {
+            FailoverRequest::HandOver { to } => match self.start_leadership_hand_over(&members, &to) {
                 Ok(text) => {
                     info!(uid = principal.uid(), "hand-over to {text}");
                     self.send_to_client(connection, &ToClient::Text { request, text });
@@ -289,7 +289,7 @@ impl Daemon {
     }
 
     /// Starts a hand-over to `to`, or to any ready standby if it is empty. Returns the next leader's name.
-    fn hand_over(&mut self, members: &[FailoverMemberRow], to: &str) -> Result<String, String> {
+    fn start_leadership_hand_over(&mut self, members: &[FailoverMemberRow], to: &str) -> Result<String, String> {
         let Some(leading) = &mut self.leadership else { return Ok(String::new()) };
         let named = members.iter().find(|it| it.name == to);
         if named.is_some_and(|it| it.is_leader) {

@@ -26,7 +26,7 @@ mod startup;
 mod subscriptions;
 
 pub use heap::HugePageCollapser;
-pub use journal::aux_state::AuxState;
+pub use journal::aux_state::AuxiliaryJournalState;
 pub use journal::replay::JournalReplay;
 pub use settings::DaemonSettings;
 pub use startup::{check_config, run};
@@ -38,7 +38,7 @@ pub(crate) use net::poller::{EventPoller, PollInterest};
 pub(crate) use services::metrics::MetricsServer;
 pub(crate) use settings::cluster_id;
 pub(crate) use signals::{DaemonSignals, SignalAction};
-pub(crate) use startup::{DaemonStartup, OpenedState, load_config, store_options};
+pub(crate) use startup::{DaemonStartup, OpenedSchedulerState, load_config, store_options};
 
 use dc_config::SiteConfig;
 use dc_model::{JobUuid, SubtaskId, Tick};
@@ -182,7 +182,7 @@ pub struct Daemon {
     /// Connections whose submissions wait for space in the journal.
     parked: VecDeque<ConnectionId>,
     validator: BackgroundValidator,
-    aux_state: journal::aux_state::AuxState,
+    aux_state: journal::aux_state::AuxiliaryJournalState,
     accounting: services::accounting::AccountingWorker,
     metrics: services::metrics::MetricsServer,
     /// The reason for refusal, if the job that the scheduler has just submitted on a user's behalf was refused.

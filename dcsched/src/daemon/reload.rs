@@ -76,7 +76,7 @@ impl Daemon {
         let lease = (self.settings.lease_ms(), self.settings.core.lease_terms);
         self.settings.reload(&new);
         self.queues.calendar_due = 0;
-        self.alarms.check_soon();
+        self.alarms.schedule_immediate_check();
         // A journal that has failed also ends the daemon when its progress is read.
         lines.extend(self.refresh_policy_if_due().err().map(|error| error.to_string()));
         lines.extend(self.held_job_warnings());

@@ -52,7 +52,7 @@ pub(super) fn duration_ns(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-fn count(count: u64) -> usize {
+fn saturating_usize(count: u64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
 }
 
@@ -63,7 +63,7 @@ impl DaemonSettings {
         let listen = match &it.listen {
             None => Vec::new(),
             Some(at) => {
-                let numeric = at.addresses();
+                let numeric = at.socket_addresses();
                 if numeric.is_empty() {
                     let found = (at.host.as_str(), at.port).to_socket_addrs();
                     let found = found.map_err(|error| {
@@ -103,25 +103,25 @@ impl DaemonSettings {
                     outage_max_ns: duration_ns(it.outage_max),
                 },
                 client_lost_ns: duration_ns(it.client_lost),
-                ended_jobs_max: count(it.ended_jobs_max),
+                ended_jobs_max: saturating_usize(it.ended_jobs_max),
                 ended_bytes_max: it.ended_jobs_bytes_max,
                 ended_retention_ns: duration_ns(it.ended_jobs_keep),
-                jobs_max: count(it.jobs_max),
+                jobs_max: saturating_usize(it.jobs_max),
                 ..cluster::ClusterConfig::default()
             },
-            submit_bytes_max: count(it.submit_bytes_max).min(SUBMIT_BYTES_MAX),
+            submit_bytes_max: saturating_usize(it.submit_bytes_max).min(SUBMIT_BYTES_MAX),
             subtasks_max: it.subtasks_max,
             heartbeat_max_ms: config.failover.as_ref().map_or(HEARTBEAT_MAX_MS, |it| {
                 (FailoverTiming { takeover_ns: duration_ns(it.takeover) }.heartbeat_ns() / 1_000_000)
                     .min(HEARTBEAT_MAX_MS)
             }),
             connection_limits: ConnectionLimits {
-                connections_max: count(it.connections_max),
-                per_user_max: count(it.connections_from_one_max),
-                unauthenticated_max: defaults.unauthenticated_max.min(count(it.connections_max)),
+                connections_max: saturating_usize(it.connections_max),
+                per_user_max: saturating_usize(it.connections_from_one_max),
+                unauthenticated_max: defaults.unauthenticated_max.min(saturating_usize(it.connections_max)),
                 unauthenticated_per_address_max: defaults
                     .unauthenticated_per_address_max
-                    .min(count(it.connections_from_one_max)),
+                    .min(saturating_usize(it.connections_from_one_max)),
             },
         })
     }
@@ -165,7 +165,7 @@ pub fn cluster_id(uuid: dcsched_store::ClusterUuid) -> dc_net::ClusterId {
 }
 
 /// Checks that a peers file belongs to this cluster.
-pub fn check_cluster(
+pub fn check_peers_belong_to_cluster(
     file: &PeersFile,
     settings: &DaemonSettings,
     cluster: dc_net::ClusterId,

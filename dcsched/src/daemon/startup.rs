@@ -24,9 +24,9 @@ use std::time::Instant;
 use tracing::{info, warn};
 
 /// Limit on the journal bytes in memory that wait to be written to disk. The longest job submission fits beside others.
-const PENDING_BYTES: u64 = 24 << 20;
+const JOURNAL_PENDING_BYTES_MAX: u64 = 24 << 20;
 /// Size of a journal segment. It is limited because a start and each snapshot read a whole segment into memory.
-const SEGMENT_BYTES: u64 = 8 << 20;
+const JOURNAL_SEGMENT_BYTES: u64 = 8 << 20;
 
 pub fn load_config(options: &DaemonOptions) -> Result<SiteConfig, DaemonError> {
     let user_dirs = UserDirs::from_environment();
@@ -45,11 +45,11 @@ pub fn check_config(options: &DaemonOptions) -> Result<Option<PathBuf>, DaemonEr
 }
 
 pub(crate) fn store_options() -> StoreOptions {
-    StoreOptions { pending_bytes: PENDING_BYTES, segment_bytes: SEGMENT_BYTES, ..StoreOptions::default() }
+    StoreOptions { pending_bytes: JOURNAL_PENDING_BYTES_MAX, segment_bytes: JOURNAL_SEGMENT_BYTES, ..StoreOptions::default() }
 }
 
 /// Opens the state directory; for a cluster of one user it is made if missing.
-fn store(settings: &DaemonSettings) -> Result<(JournalStore, RecoveredState), DaemonError> {
+fn open_journal_store(settings: &DaemonSettings) -> Result<(JournalStore, RecoveredState), DaemonError> {
     let open = || JournalStore::open_on(Arc::new(dc_sys::files::RealDisk), &settings.state, store_options());
     let opened = match open() {
         Err(StoreError::NotInitialized { dir }) if settings.is_single_user => {
@@ -108,7 +108,7 @@ pub(crate) struct DaemonStartup {
 }
 
 /// The replayed state and its store, once the new epoch is durable.
-pub(crate) struct OpenedState {
+pub(crate) struct OpenedSchedulerState {
     pub store: JournalStore,
     pub replay: JournalReplay,
     pub snapshot_bytes: u64,
@@ -136,7 +136,7 @@ impl DaemonStartup {
     /// Opens the state and builds the daemon, without fail-over.
     pub fn open_standalone(self) -> Result<Daemon, DaemonError> {
         let settings = &self.settings;
-        let (store, recovered) = store(settings)?;
+        let (store, recovered) = open_journal_store(settings)?;
         recovered.warnings.iter().for_each(|note| warn!("{note}"));
         // The store's epoch record of this run is not among the recovered ones.
         let replay = JournalReplay::from_snapshot(
@@ -152,7 +152,7 @@ impl DaemonStartup {
         drop(recovered);
         let (metrics, read_ms) =
             (MetricsServer::start(settings).map_err(DaemonError::Startup)?, self.elapsed_ms());
-        self.into_daemon(OpenedState {
+        self.into_daemon(OpenedSchedulerState {
             store,
             replay,
             snapshot_bytes,
@@ -163,9 +163,9 @@ impl DaemonStartup {
         })
     }
 
-    pub fn into_daemon(self, opened: OpenedState) -> Result<Daemon, DaemonError> {
+    pub fn into_daemon(self, opened: OpenedSchedulerState) -> Result<Daemon, DaemonError> {
         let Self { options, config, settings, signals, huge_pages, .. } = self;
-        let OpenedState {
+        let OpenedSchedulerState {
             mut store,
             replay,
             snapshot_bytes,

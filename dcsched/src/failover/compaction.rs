@@ -36,7 +36,7 @@ impl HistoryCompactor {
     }
 
     fn check_for_foreign_keys(&mut self, log: &mut EtcdLog) -> Result<(), EtcdLogError> {
-        let key = log.foreign_key()?;
+        let key = log.find_non_dc_key()?;
         match (&key, self.is_shared) {
             (Some(key), false) => warn!(
                 "etcd has keys of others, such as {:.100}, so dc does not compact it: give etcd \

@@ -6,19 +6,19 @@ use super::member::FailoverMember;
 use super::standby_state::StandbyState;
 use crate::daemon::{DaemonError, DaemonSettings, clock};
 use dcsched_core::failover::{LeaderTerm, LocalJournalState, LogHead, LogPoint};
-use dcsched_store::{TYPE_EPOCH, epoch_payload};
+use dcsched_store::{EPOCH_RECORD_TYPE, epoch_payload};
 use std::time::Duration;
 
 /// How often an etcd request is tried; each try goes to the next etcd member.
-const REQUEST_ATTEMPTS: usize = 6;
+const ETCD_REQUEST_TRIES: usize = 6;
 
 /// Retries a failing etcd request.
-pub fn with_retries<T>(mut request: impl FnMut() -> Result<T, EtcdLogError>) -> Result<T, String> {
-    let answer = (1..REQUEST_ATTEMPTS).find_map(|_| request().ok()).map_or_else(request, Ok);
+pub fn retry_etcd_request<T>(mut request: impl FnMut() -> Result<T, EtcdLogError>) -> Result<T, String> {
+    let answer = (1..ETCD_REQUEST_TRIES).find_map(|_| request().ok()).map_or_else(request, Ok);
     answer.map_err(|error| error.message_with_remedy())
 }
 
-fn ended_head(member: &FailoverMember, own: LocalJournalState) -> LogHead {
+fn ended_log_head(member: &FailoverMember, own: LocalJournalState) -> LogHead {
     LogHead {
         cluster: own.cluster,
         member: member.name.clone(),
@@ -32,22 +32,22 @@ fn ended_head(member: &FailoverMember, own: LocalJournalState) -> LogHead {
 }
 
 /// Disables fail-over without losing journal records. Idempotent. Returns the number of the last journal record.
-pub fn turn_off(mut member: FailoverMember, settings: &DaemonSettings) -> Result<u64, DaemonError> {
+pub fn turn_off_failover(mut member: FailoverMember, settings: &DaemonSettings) -> Result<u64, DaemonError> {
     let no_quorum = |why| {
         DaemonError::Startup(format!("{why}; if etcd is lost for good, add --force on the last leader"))
     };
     let copy = StandbyState::open(settings)?;
-    let head = with_retries(|| member.log.overview()).map_err(no_quorum)?.head;
+    let head = retry_etcd_request(|| member.log.read_overview()).map_err(no_quorum)?.head;
     // If etcd stays full, the write below says so.
     let _ = member.log.disarm_alarm_if_space_is_free();
-    let is_ended_here = head.as_ref() == Some(&ended_head(&member, copy.own_position()));
+    let is_ended_here = head.as_ref() == Some(&ended_log_head(&member, copy.local_journal_state()));
     let is_off = is_ended_here
-        || (!copy.own_position().is_member && head.is_none_or(|head| head.term == LeaderTerm::Ended));
+        || (!copy.local_journal_state().is_member && head.is_none_or(|head| head.term == LeaderTerm::Ended));
     let mut follower = LogFollower::new(member, copy)?;
     if !is_off {
         let old = wait_until_no_leader(&mut follower)?;
-        let new = ended_head(&follower.member, follower.copy.own_position());
-        if with_retries(|| follower.member.log.clear(old.as_ref(), &new)).map_err(no_quorum)?
+        let new = ended_log_head(&follower.member, follower.copy.local_journal_state());
+        if retry_etcd_request(|| follower.member.log.clear(old.as_ref(), &new)).map_err(no_quorum)?
             != HeadSwapOutcome::Done
         {
             return Err(DaemonError::Startup(
@@ -65,13 +65,13 @@ pub fn turn_off(mut member: FailoverMember, settings: &DaemonSettings) -> Result
 /// Follows the log until no member leads.
 fn wait_until_no_leader(follower: &mut LogFollower) -> Result<Option<LogHead>, DaemonError> {
     let timing = follower.member.timing;
-    let mut caught_up = clock::since_boot();
+    let mut caught_up = clock::ns_since_boot();
     let mut has_caught_up = false;
     loop {
         let last_error = match follower.poll()? {
             LogPollOutcome::Claimable(head) => return Ok(head),
             LogPollOutcome::Behind if !has_caught_up => {
-                caught_up = clock::since_boot();
+                caught_up = clock::ns_since_boot();
                 continue;
             }
             LogPollOutcome::NoAnswer(error) => error.message_with_remedy(),
@@ -82,7 +82,7 @@ fn wait_until_no_leader(follower: &mut LogFollower) -> Result<Option<LogHead>, D
             }
         };
         let takeover_ns = follower.standby.head().map_or(0, |head| head.takeover_ns).max(timing.takeover_ns);
-        if clock::since_boot() - caught_up > 2 * takeover_ns {
+        if clock::ns_since_boot() - caught_up > 2 * takeover_ns {
             return Err(DaemonError::Startup(last_error));
         }
         std::thread::sleep(Duration::from_nanos(timing.poll_ns()));
@@ -92,13 +92,13 @@ fn wait_until_no_leader(follower: &mut LogFollower) -> Result<Option<LogHead>, D
 /// Disables fail-over by force: accepts this host's state as it is, in an epoch that no other member will reach, and
 /// ends the log in etcd if etcd answers. Returns the number of the last journal record, and the reason if the log could
 /// not be ended.
-pub fn force_off(
+pub fn force_failover_off(
     mut member: FailoverMember,
     settings: &DaemonSettings,
 ) -> Result<(u64, Option<String>), DaemonError> {
     let mut copy = StandbyState::open(settings)?;
-    let (own, record) = (copy.own_position(), copy.own_position().position.record);
-    let found = with_retries(|| member.log.overview());
+    let (own, record) = (copy.local_journal_state(), copy.local_journal_state().position.record);
+    let found = retry_etcd_request(|| member.log.read_overview());
     let old = found.as_ref().ok().and_then(|it| it.head.as_ref());
     if old.is_some_and(|head| head.cluster != own.cluster && head.term != LeaderTerm::Ended) {
         return Err(DaemonError::Startup(
@@ -106,10 +106,10 @@ pub fn force_off(
         ));
     }
     let epoch = copy.replica.next_epoch()?.max(clock::epoch_from_wall_clock());
-    copy.replica.append(epoch, [(TYPE_EPOCH, &epoch_payload(epoch)[..])])?;
-    let new = ended_head(&member, copy.own_position());
+    copy.replica.append(epoch, [(EPOCH_RECORD_TYPE, &epoch_payload(epoch)[..])])?;
+    let new = ended_log_head(&member, copy.local_journal_state());
     let cleared =
-        found.as_ref().map_err(String::clone).and_then(|_| with_retries(|| member.log.clear(old, &new)));
+        found.as_ref().map_err(String::clone).and_then(|_| retry_etcd_request(|| member.log.clear(old, &new)));
     if matches!(cleared, Ok(HeadSwapOutcome::Conflict(_))) {
         return Err(DaemonError::Startup("another member leads: stop all dcscheds first".to_owned()));
     }

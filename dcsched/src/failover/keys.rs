@@ -9,7 +9,7 @@ use dcsched_store::PAYLOAD_BYTES_MAX;
 use std::collections::BTreeSet;
 
 /// Journal record type for a piece of a [`KeyFileChange`]: one byte of flags, then the piece's bytes.
-pub const KEY_CHANGE_KIND: u16 = 64;
+pub const KEY_FILE_CHANGE_RECORD_TYPE: u16 = 64;
 const FIRST_PIECE_FLAG: u8 = 1;
 const LAST_PIECE_FLAG: u8 = 2;
 
@@ -86,7 +86,7 @@ impl KeyChangeAssembler {
     /// Consumes the journal's next record, of any type, and returns a change of a key file once it is complete. If a
     /// leader died between two pieces, its partial change is dropped.
     fn push(&mut self, kind: u16, payload: &[u8]) -> Result<Option<KeyFileChange>, DecodeError> {
-        let (KEY_CHANGE_KIND, Some((flags, piece))) = (kind, payload.split_first()) else {
+        let (KEY_FILE_CHANGE_RECORD_TYPE, Some((flags, piece))) = (kind, payload.split_first()) else {
             self.0.clear();
             return Ok(None);
         };

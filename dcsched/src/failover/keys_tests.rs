@@ -6,7 +6,7 @@ use dc_test_support::random::TestRng;
 fn through_journal(change: &KeyFileChange) -> KeyFileChange {
     let mut pieces = KeyChangeAssembler::default();
     let mut changes =
-        change.payloads().into_iter().filter_map(|payload| pieces.push(KEY_CHANGE_KIND, &payload).unwrap());
+        change.payloads().into_iter().filter_map(|payload| pieces.push(KEY_FILE_CHANGE_RECORD_TYPE, &payload).unwrap());
     changes.next().unwrap()
 }
 
@@ -55,8 +55,8 @@ fn large_key_file_applies_only_with_last_piece() {
     let (payloads, mut pieces) = (change.payloads(), KeyChangeAssembler::default());
     assert!(payloads.len() == 3 && payloads.iter().all(|it| it.len() <= PAYLOAD_BYTES_MAX));
     // The leader dies after the first piece, and the next one sends all again.
-    assert_eq!(pieces.push(KEY_CHANGE_KIND, &payloads[0]), Ok(None));
-    assert_eq!(pieces.push(dcsched_store::TYPE_EPOCH, &[0; 8]), Ok(None));
+    assert_eq!(pieces.push(KEY_FILE_CHANGE_RECORD_TYPE, &payloads[0]), Ok(None));
+    assert_eq!(pieces.push(dcsched_store::EPOCH_RECORD_TYPE, &[0; 8]), Ok(None));
     assert!(pieces.0.is_empty());
     assert!(through_journal(&change) == change);
 }

@@ -1,6 +1,6 @@
 //! The leader's side of the log: commits the journal's records to etcd, and knows whether it may still act.
 
-use super::log::{EtcdLog, EtcdLogEntry, HeadSwapOutcome, entry_bytes};
+use super::log::{EtcdLog, EtcdLogEntry, HeadSwapOutcome, log_entry_bytes};
 use super::log_follower::LeadershipClaim;
 use super::member::FailoverMember;
 use crate::daemon::clock;
@@ -74,7 +74,7 @@ impl FailoverLeader {
     /// Returns the reason why this member must step down.
     pub fn wait_for_lease(&self) -> Result<(), String> {
         let waits =
-            |it: &mut LeaderStatus| it.lost_reason.is_none() && !it.lease.is_valid(clock::since_boot());
+            |it: &mut LeaderStatus| it.lost_reason.is_none() && !it.lease.is_valid(clock::ns_since_boot());
         let timeout = Duration::from_nanos(self.timing.takeover_ns);
         let (status, waited) = self
             .status_changed
@@ -100,15 +100,15 @@ impl FailoverLeader {
         let new = LogHead {
             term,
             isolated_members: deaf,
-            ..old.after_commit(records.len() as u64, entry_bytes(&records), clock::now())
+            ..old.after_commit(records.len() as u64, log_entry_bytes(&records), clock::now())
         };
         let span = CommitSpan::new(Some(&old), old.end.position, &new);
         let entry = (!records.is_empty()).then_some(EtcdLogEntry { span, records });
-        let sent = clock::since_boot();
+        let sent = clock::ns_since_boot();
         let result = self.retry_commit(sent, || log.commit(Some(&old), &new, entry.as_ref()));
         let status = &mut *self.status();
         match &result {
-            Ok(()) if new.term == LeaderTerm::Held => status.lease.on_confirmed(sent),
+            Ok(()) if new.term == LeaderTerm::Held => status.lease.on_commit_confirmed(sent),
             Ok(()) => status.lost_reason = Some("it has given up the leadership".to_owned()),
             Err(why) => status.lost_reason = Some(why.clone()),
         }
@@ -131,7 +131,7 @@ impl FailoverLeader {
                 Ok(HeadSwapOutcome::Conflict(_)) => {
                     return Err("the head of etcd's log was changed or lost".to_owned());
                 }
-                Err(error) if clock::since_boot() - sent >= self.timing.takeover_ns => {
+                Err(error) if clock::ns_since_boot() - sent >= self.timing.takeover_ns => {
                     return Err(format!("no commit is confirmed: {error}"));
                 }
                 Err(error) => debug!("a commit is repeated: {error}"),

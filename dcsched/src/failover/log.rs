@@ -54,7 +54,7 @@ pub struct EtcdLogEntry {
 }
 
 /// Returns the number of bytes that these journal records add to the log in etcd.
-pub fn entry_bytes(records: &[(u16, Vec<u8>)]) -> u64 {
+pub fn log_entry_bytes(records: &[(u16, Vec<u8>)]) -> u64 {
     let payloads: u64 = records.iter().map(|(_, payload)| payload.len() as u64 + 6).sum();
     if records.is_empty() { 0 } else { payloads + ENTRY_OVERHEAD_BYTES }
 }
@@ -217,7 +217,7 @@ impl EtcdLog {
         Ok(())
     }
 
-    pub fn overview(&mut self) -> Result<EtcdLogOverview, EtcdLogError> {
+    pub fn read_overview(&mut self) -> Result<EtcdLogOverview, EtcdLogError> {
         let (head, steps) = (self.key("head"), self.key("steps"));
         let (from, to) = (self.report_key(""), self.report_key(KEY_RANGE_END));
         let ops = [TxnOp::Get(&head), TxnOp::List { from: &from, to: &to, limit: 0 }, TxnOp::Get(&steps)];
@@ -251,7 +251,7 @@ impl EtcdLog {
     }
 
     /// A key that belongs to no cluster of dc, if etcd has any.
-    pub fn foreign_key(&mut self) -> Result<Option<String>, EtcdLogError> {
+    pub fn find_non_dc_key(&mut self) -> Result<Option<String>, EtcdLogError> {
         // "0" follows "/".
         let ops = [TxnOp::FirstKey { from: "\0", to: "dc/" }, TxnOp::FirstKey { from: "dc0", to: "\0" }];
         let reply = self.etcd.txn(None, &ops, &[], self.timeout)?;

@@ -21,7 +21,7 @@ struct LogMaintainer {
     logged: BTreeSet<String>,
 }
 
-pub fn start(
+pub fn start_maintenance_thread(
     member: FailoverMember,
     leader: Arc<FailoverLeader>,
     compact: CompactionPolicy,
@@ -56,13 +56,13 @@ impl LogMaintainer {
         }
         let own = self.leader.status().head.clone();
         self.member.publish_report(own.end, own.end.tick, 0)?;
-        let EtcdLogOverview { head, reports, steps, revision } = self.member.log.overview()?;
+        let EtcdLogOverview { head, reports, steps, revision } = self.member.log.read_overview()?;
         let Some(head) = head.filter(|head| head.run_id == own.run_id && head.term == LeaderTerm::Held)
         else {
             return Ok(());
         };
         let members = failover::member_statuses(&head, &reports);
-        let retention = failover::plan_retention(LogRetentionLimits::DEFAULT, &head, &reports, &steps);
+        let retention = failover::plan_log_retention(LogRetentionLimits::DEFAULT, &head, &reports, &steps);
         self.log_members(&members, retention.blocked_by.as_deref());
         {
             let status = &mut *self.leader.status();
@@ -76,7 +76,7 @@ impl LogMaintainer {
         if retention.steps != steps {
             self.member.log.trim(&steps, &retention.steps, retention.delete_through)?;
         }
-        self.compactor.maybe_compact(&mut self.member.log, revision, clock::since_boot())
+        self.compactor.maybe_compact(&mut self.member.log, revision, clock::ns_since_boot())
     }
 
     fn log_members(

@@ -33,7 +33,7 @@ impl FailoverMember {
         let name = failover.name.clone().map_or_else(host_name, Ok)?;
         let credentials =
             EtcdCredentials { ca: &failover.ca, certificate: &failover.certificate, key: &failover.key };
-        let etcd = EtcdClient::new(endpoints(failover, &name), &credentials)
+        let etcd = EtcdClient::new(etcd_endpoints_nearest_first(failover, &name), &credentials)
             .map_err(|error| format!("[failover] of dc.toml: {error}"))?;
         Ok(Self {
             name,
@@ -71,7 +71,7 @@ impl FailoverMember {
 
     /// Rereads dc.toml at intervals, because a standby is never told to reload, and etcd's members come and go.
     pub fn reload_config_if_due(&mut self) {
-        let now = clock::since_boot();
+        let now = clock::ns_since_boot();
         if now < self.reread_due {
             return;
         }
@@ -79,7 +79,7 @@ impl FailoverMember {
         let Ok(config) = daemon::load_config(&self.options) else { return };
         self.settings_digest = shared_settings_digest(&config);
         if let Some(failover) = &config.failover {
-            self.log.etcd.set_endpoints(endpoints(failover, &self.name));
+            self.log.etcd.set_endpoints(etcd_endpoints_nearest_first(failover, &self.name));
         }
     }
 }
@@ -93,7 +93,7 @@ fn host_name() -> Result<String, String> {
 }
 
 /// Lists etcd's endpoints, with the member's own host first because it is the nearest.
-fn endpoints(failover: &FailoverSettings, name: &str) -> Vec<String> {
+fn etcd_endpoints_nearest_first(failover: &FailoverSettings, name: &str) -> Vec<String> {
     let mut all = failover.etcd.clone();
     all.sort_by_key(|at| at.host.split('.').next() != Some(name));
     all.iter().map(ToString::to_string).collect()

@@ -14,11 +14,11 @@ mod standby;
 pub mod standby_listener;
 mod standby_state;
 
-pub use disable::{force_off, turn_off, with_retries};
+pub use disable::{force_failover_off, turn_off_failover, retry_etcd_request};
 pub use log::ETCD_FULL_MESSAGE;
 pub use member::FailoverMember;
 
-use crate::daemon::{DaemonError, DaemonLeadership, DaemonStartup, MetricsServer, OpenedState};
+use crate::daemon::{DaemonError, DaemonLeadership, DaemonStartup, MetricsServer, OpenedSchedulerState};
 use dc_config::FailoverSettings;
 use dcsched_store::JournalStore;
 use leader::{EtcdMirror, FailoverLeader};
@@ -72,9 +72,9 @@ pub(crate) fn run(mut start: DaemonStartup, failover: &FailoverSettings) -> Resu
     let store = JournalStore::start(replica, Some(Box::new(EtcdMirror(Arc::clone(&leader)))))?;
     let leadership =
         DaemonLeadership::new(Arc::clone(&leader), keys, previous.filter(|name| *name != member.name));
-    maintenance::start(member, Arc::clone(&leader), failover.compact)
+    maintenance::start_maintenance_thread(member, Arc::clone(&leader), failover.compact)
         .map_err(|error| DaemonError::System(format!("a thread: {error}")))?;
-    let opened = OpenedState {
+    let opened = OpenedSchedulerState {
         store,
         replay,
         snapshot_bytes,

@@ -54,11 +54,11 @@ impl<'a> StandbyLoop<'a> {
         metrics: &MetricsServer,
     ) -> Result<Option<LeadershipClaim>, DaemonError> {
         loop {
-            let started = clock::since_boot();
+            let started = clock::ns_since_boot();
             let mut wait_ns = self.follower.member.timing.poll_ns();
             match self.follower.poll()? {
                 LogPollOutcome::NoAnswer(error) => self.on_failure(started, &error),
-                LogPollOutcome::Claimable(head) => match self.follower.claim(head.as_ref())? {
+                LogPollOutcome::Claimable(head) => match self.follower.claim_leadership(head.as_ref())? {
                     Ok(Some(claimed)) => return Ok(Some(claimed)),
                     Ok(None) => {}
                     Err(error) => self.on_failure(started, &error),
@@ -105,10 +105,10 @@ impl<'a> StandbyLoop<'a> {
 
     fn on_read(&mut self, has_caught_up: bool) {
         self.failing_since = None;
-        self.follower.maybe_report();
+        self.follower.report_position_if_due();
         self.follower.copy.maybe_snapshot();
         let Some(head) = self.follower.standby.head() else { return };
-        let (name, record) = (&self.follower.member.name, self.follower.copy.own_position().position.record);
+        let (name, record) = (&self.follower.member.name, self.follower.copy.local_journal_state().position.record);
         let leader = match &head.term {
             LeaderTerm::Released { to } if !to.is_empty() => to,
             _ => &head.member,
@@ -140,7 +140,7 @@ impl<'a> StandbyLoop<'a> {
             !self.try_disarm_space_alarm()
         } else {
             // One endpoint may be down, or etcd may be electing its own leader.
-            clock::since_boot() - *self.failing_since.get_or_insert(started)
+            clock::ns_since_boot() - *self.failing_since.get_or_insert(started)
                 >= self.follower.member.timing.takeover_ns
         };
         // Endpoints fail in turn, and one that is down says less than one that is too old.
@@ -166,7 +166,7 @@ impl<'a> StandbyLoop<'a> {
 
     /// Disarms etcd's space alarm if possible. Returns whether etcd accepts writes again.
     fn try_disarm_space_alarm(&mut self) -> bool {
-        let (member, now) = (&mut self.follower.member, clock::since_boot());
+        let (member, now) = (&mut self.follower.member, clock::ns_since_boot());
         if now < self.disarm_due {
             return false;
         }

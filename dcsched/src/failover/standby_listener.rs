@@ -15,7 +15,7 @@ use std::thread::JoinHandle;
 /// Maximum number of connections that a standby holds open at once. Further ones wait in the operating system's queue.
 const CONNECTIONS_MAX: usize = 256;
 /// How long a standby keeps a refused connection open, so that the other side can read the reason, in ns.
-const LINGER_NS: u64 = 5_000_000_000;
+const REFUSED_CONNECTION_LINGER_NS: u64 = 5_000_000_000;
 /// Timeout of the standby listener's `poll`, in ms; also the pause in accepting after an error.
 const POLL_TIMEOUT_MS: u16 = 100;
 
@@ -119,7 +119,7 @@ impl StandbyListenerLoop {
         }
         for mut conn in new {
             conn.session().refuse_as_standby(self.why, &self.text);
-            self.connections.push((conn, now + LINGER_NS));
+            self.connections.push((conn, now + REFUSED_CONNECTION_LINGER_NS));
         }
         is_well
     }

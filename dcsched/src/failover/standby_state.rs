@@ -51,7 +51,7 @@ impl StandbyState {
         Ok(Self { replica, replay, keys, snapshot_bytes, accounting_db: settings.accounting_db.clone() })
     }
 
-    pub fn own_position(&self) -> LocalJournalState {
+    pub fn local_journal_state(&self) -> LocalJournalState {
         let (epoch, record) = self.replica.last_position();
         let position = JournalPosition { epoch, record };
         let membership = self.replica.membership();
@@ -78,7 +78,7 @@ impl StandbyState {
         self.mark_as_member(epoch, span.run_id)?;
         let all = entries.iter().flat_map(|entry| &entry.records).skip(overlap);
         let records = all.map(|(kind, payload)| (*kind, &payload[..]));
-        for (seq, (kind, payload)) in (self.own_position().position.record + 1..).zip(records.clone()) {
+        for (seq, (kind, payload)) in (self.local_journal_state().position.record + 1..).zip(records.clone()) {
             self.mirror_accounting_write(kind, payload)?;
             self.keys.apply(kind, payload).map_err(DaemonError::System)?;
             let decision =
@@ -88,7 +88,7 @@ impl StandbyState {
                     ))
                 })?;
             if let Some(ClusterRecord::Job { job, record: Record::Ended { .. } }) = decision {
-                self.replay.core.shrink_replayed(job);
+                self.replay.core.shrink_replayed_job(job);
             }
         }
         self.replica.append(epoch, records)?;

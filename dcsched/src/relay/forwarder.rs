@@ -14,7 +14,7 @@ const IDLE_TIMEOUT_NS: u64 = 150_000_000_000;
 /// Idle timeout once one end is gone, in ns.
 const HALF_CLOSED_TIMEOUT_NS: u64 = 5_000_000_000;
 /// How often timeouts are checked, in ns.
-const SWEEP_NS: u64 = 1_000_000_000;
+const IDLE_CHECK_INTERVAL_NS: u64 = 1_000_000_000;
 const WAKEUP_TOKEN: u64 = u64::MAX;
 
 struct ForwarderInbox {
@@ -56,7 +56,7 @@ impl RelayForwarder {
     }
 }
 
-struct RegisteredPair {
+struct PolledSocketPair {
     pair: RelayedSocketPair,
     /// The interest in each side; `None`: not in the poll set.
     interests: [Option<PollInterest>; 2],
@@ -66,7 +66,7 @@ struct RegisteredPair {
 struct ForwarderLoop {
     inbox: Arc<ForwarderInbox>,
     poller: EventPoller,
-    pairs: HashMap<u64, RegisteredPair>,
+    pairs: HashMap<u64, PolledSocketPair>,
     next: u64,
     scratch: Vec<u8>,
     swept_ns: u64,
@@ -76,7 +76,7 @@ impl ForwarderLoop {
     fn run(&mut self) -> Result<(), Errno> {
         let mut ready = Vec::new();
         loop {
-            self.poller.wait(Some(SWEEP_NS), &mut ready)?;
+            self.poller.wait(Some(IDLE_CHECK_INTERVAL_NS), &mut ready)?;
             for one in &ready {
                 if one.token == WAKEUP_TOKEN {
                     let _ = self.inbox.wake.read();
@@ -101,7 +101,7 @@ impl ForwarderLoop {
             let id = self.next;
             self.next += 1;
             self.pairs
-                .insert(id, RegisteredPair { pair, interests: [None; 2], started_ns: crate::daemon::now() });
+                .insert(id, PolledSocketPair { pair, interests: [None; 2], started_ns: crate::daemon::now() });
             self.update_interest(id);
         }
     }
@@ -115,7 +115,7 @@ impl ForwarderLoop {
         }
         for side in 0..2 {
             let wanted = Some(registered.pair.interest(side)).filter(|it| it.read || it.write);
-            let (socket, token) = (registered.pair.side(side), id * 2 + side as u64);
+            let (socket, token) = (registered.pair.socket_of_side(side), id * 2 + side as u64);
             let changed = match (registered.interests[side], wanted) {
                 (before, after) if before == after => Ok(()),
                 (None, Some(interest)) => self.poller.add(socket, token, interest),
@@ -133,11 +133,11 @@ impl ForwarderLoop {
 
     fn close_idle_pairs(&mut self) {
         let now = crate::daemon::now();
-        if now.saturating_sub(self.swept_ns) < SWEEP_NS {
+        if now.saturating_sub(self.swept_ns) < IDLE_CHECK_INTERVAL_NS {
             return;
         }
         self.swept_ns = now;
-        let is_over = |registered: &RegisteredPair| {
+        let is_over = |registered: &PolledSocketPair| {
             let most = if registered.pair.is_broken() { HALF_CLOSED_TIMEOUT_NS } else { IDLE_TIMEOUT_NS };
             now.saturating_sub(registered.pair.moved_ns) >= most
         };
@@ -148,7 +148,7 @@ impl ForwarderLoop {
 
     fn close_pair(&mut self, id: u64, why: &str) {
         let Some(registered) = self.pairs.remove(&id) else { return };
-        let [to, from] = registered.pair.bytes();
+        let [to, from] = registered.pair.relayed_byte_counts();
         let ms = crate::daemon::now().saturating_sub(registered.started_ns) / 1_000_000;
         debug!("{}: {to} bytes to the node, {from} from it, {ms} ms: {why}", registered.pair.description);
     }

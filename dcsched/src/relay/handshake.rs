@@ -4,7 +4,7 @@
 use super::forwarder::RelayForwarder;
 use super::nodes::RelayNodeDirectory;
 use super::pair::RelayedSocketPair;
-use dc_model::cluster::relay::{RELAY_REQUEST_KINDS, RelayReply, RelayRequest};
+use dc_model::cluster::relay::{RELAY_REQUEST_KINDS, RelayConnectReply, RelayConnectRequest};
 use dc_net::{
     FrameRule, FrameRuleError, FrameRules, FrameSender, FrameSenderSet, LinkConn, LinkError, LinkEvent,
     LinkSettings, PeerIdentity, StreamSocket, connect_tcp,
@@ -22,7 +22,7 @@ const HANDSHAKE_TIMEOUT_NS: u64 = 5_000_000_000;
 const CONNECT_TIMEOUT_NS: u64 = 5_000_000_000;
 const REPLY_TIMEOUT_NS: u64 = 2_000_000_000;
 /// Stack size of a relay handshake thread; nothing in it needs more.
-const STACK_BYTES: usize = 512 << 10;
+const HANDSHAKE_STACK_BYTES: usize = 512 << 10;
 
 /// Returns the link settings for the relay's handshake, which accept only the message that names the node to connect
 /// to.
@@ -61,7 +61,7 @@ impl RelayHandshake {
     pub fn spawn(self, count: &Arc<AtomicUsize>) {
         count.fetch_add(1, Ordering::Relaxed);
         let count = HandshakeCountGuard(Arc::clone(count));
-        let thread = std::thread::Builder::new().name("greet".to_owned()).stack_size(STACK_BYTES);
+        let thread = std::thread::Builder::new().name("greet".to_owned()).stack_size(HANDSHAKE_STACK_BYTES);
         let spawned = thread.spawn(move || {
             let _count = count;
             let from = self.from;
@@ -82,9 +82,9 @@ impl RelayHandshake {
                 .map_err(|error| format!("{wanted} cannot be reached from the relay: {error}"))
         });
         let (answer, node) = match connected {
-            Ok(node) => (RelayReply::Opened, node),
+            Ok(node) => (RelayConnectReply::Opened, node),
             Err(text) => {
-                let refused = RelayReply::Refused { text: text.clone() };
+                let refused = RelayConnectReply::Refused { text: text.clone() };
                 self.send_reply(&refused, true)?;
                 return Err(format!("{who} is refused: {text}"));
             }
@@ -113,7 +113,7 @@ impl RelayHandshake {
                     self.conn.count_for_user(&one).map_err(|error| error.to_string())?;
                 }
                 Some(LinkEvent::Frame { kind, body }) => {
-                    let RelayRequest::Connect { address } = RelayRequest::decode(kind, body)
+                    let RelayConnectRequest::Connect { address } = RelayConnectRequest::decode(kind, body)
                         .map_err(|error| format!("a message that {error}"))?;
                     return Ok((who, address));
                 }
@@ -133,7 +133,7 @@ impl RelayHandshake {
         flags.set(PollFlags::POLLIN, self.conn.want_read());
         flags.set(PollFlags::POLLOUT, self.conn.want_write());
         let until_ns = self.conn.deadline_ns().map_or(end_ns, |at| at.min(end_ns));
-        let ready = wait(self.conn.as_fd(), flags, until_ns);
+        let ready = poll_fd_until(self.conn.as_fd(), flags, until_ns);
         let now = crate::daemon::now();
         if ready.intersects(PollFlags::POLLOUT | PollFlags::POLLERR) {
             self.conn.on_writable(now)?;
@@ -146,7 +146,7 @@ impl RelayHandshake {
 
     /// Sends the relay's whole reply to the client, and closes the session after it if `last` is set. Nothing more is
     /// read.
-    fn send_reply(&mut self, message: &RelayReply, last: bool) -> Result<(), String> {
+    fn send_reply(&mut self, message: &RelayConnectReply, last: bool) -> Result<(), String> {
         let end_ns = crate::daemon::now().saturating_add(REPLY_TIMEOUT_NS);
         self.conn.send(message.kind(), &message.body()).map_err(|error| error.to_string())?;
         if last {
@@ -161,12 +161,12 @@ impl RelayHandshake {
             if now >= end_ns {
                 return Err("it does not read the reply".to_owned());
             }
-            wait(self.conn.as_fd(), PollFlags::POLLOUT, end_ns);
+            poll_fd_until(self.conn.as_fd(), PollFlags::POLLOUT, end_ns);
         }
     }
 }
 
-fn wait(fd: BorrowedFd<'_>, flags: PollFlags, until_ns: u64) -> PollFlags {
+fn poll_fd_until(fd: BorrowedFd<'_>, flags: PollFlags, until_ns: u64) -> PollFlags {
     let ms = until_ns.saturating_sub(crate::daemon::now()).div_ceil(1_000_000);
     let mut fds = [PollFd::new(fd, flags)];
     // An interrupted wait is no error: the caller checks the time.
@@ -188,7 +188,7 @@ fn connect(to: &str, end_ns: u64) -> io::Result<TcpStream> {
 
 fn connect_one(to: SocketAddr, end_ns: u64) -> io::Result<TcpStream> {
     let socket = connect_tcp(to)?;
-    while wait(socket.as_fd(), PollFlags::POLLOUT, end_ns).is_empty() {
+    while poll_fd_until(socket.as_fd(), PollFlags::POLLOUT, end_ns).is_empty() {
         if crate::daemon::now() >= end_ns {
             return Err(io::ErrorKind::TimedOut.into());
         }

@@ -42,7 +42,7 @@ const UNAUTHENTICATED_PER_ADDRESS_MAX: usize = 64;
 /// File descriptors kept free for other uses than relayed connections: files that are read, the scheduler, listeners.
 const RESERVED_DESCRIPTORS: u64 = 64;
 /// Maximum number of connections accepted per address and loop iteration.
-const ACCEPTS_MAX: usize = 64;
+const ACCEPTS_PER_ITERATION_MAX: usize = 64;
 /// Timeout of the relay's `poll`, in ms. It must wake up because the peers file may have changed or handshake threads
 /// may have ended.
 const POLL_TIMEOUT_MS: u16 = 200;
@@ -100,7 +100,7 @@ fn listen_addresses(
             ));
         }
     };
-    let numeric = at.addresses();
+    let numeric = at.socket_addresses();
     if !numeric.is_empty() {
         return Ok(numeric);
     }
@@ -215,7 +215,7 @@ impl RelayServer {
         for acceptor in &mut self.acceptors {
             // Many at once, since the kernel's queue is short: a connection that finds it full retries only
             // after seconds.
-            for _ in 0..ACCEPTS_MAX {
+            for _ in 0..ACCEPTS_PER_ITERATION_MAX {
                 if self.handshakes.load(Ordering::Relaxed) >= HANDSHAKES_MAX {
                     return;
                 }

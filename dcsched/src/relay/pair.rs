@@ -9,7 +9,7 @@ use std::net::{Shutdown, TcpStream};
 /// Bytes of one read, and the longest backlog of one direction. A TLS record with its frame fits.
 pub(super) const CHUNK_BYTES: usize = 17 << 10;
 /// Limit on the chunks per direction and loop iteration, so that other connections are served too.
-const CHUNKS_MAX: usize = 8;
+const CHUNKS_PER_ITERATION_MAX: usize = 8;
 
 /// The state of one direction of a relayed connection.
 #[derive(Default)]
@@ -48,12 +48,12 @@ impl RelayedSocketPair {
         }
     }
 
-    pub fn side(&self, side: usize) -> &TcpStream {
+    pub fn socket_of_side(&self, side: usize) -> &TcpStream {
         &self.sides[side]
     }
 
     /// Returns how many bytes were relayed to the node, and how many from it.
-    pub fn bytes(&self) -> [u64; 2] {
+    pub fn relayed_byte_counts(&self) -> [u64; 2] {
         [self.directions[0].bytes, self.directions[1].bytes]
     }
 
@@ -95,7 +95,7 @@ impl RelayedSocketPair {
         let (source, sink) = if from == 0 { (first, second) } else { (second, first) };
         let direction = &mut self.directions[from];
         let before = direction.bytes;
-        for _ in 0..CHUNKS_MAX {
+        for _ in 0..CHUNKS_PER_ITERATION_MAX {
             if !direction.flush(sink) || direction.is_source_closed {
                 break;
             }
@@ -123,14 +123,14 @@ impl RelayDirection {
     fn flush(&mut self, sink: &mut TcpStream) -> bool {
         while self.start < self.backlog.len() && !self.is_receiver_gone {
             match sink.write(&self.backlog[self.start..]) {
-                Ok(0) => self.on_broken(),
+                Ok(0) => self.on_receiver_gone(),
                 Ok(count) => {
                     self.start += count;
                     self.bytes += count as u64;
                 }
                 Err(error) if would_block(&error) => return false,
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(_) => self.on_broken(),
+                Err(_) => self.on_receiver_gone(),
             }
         }
         // Frees the memory: only a slow receiver has a backlog.
@@ -142,7 +142,7 @@ impl RelayDirection {
     fn send_or_buffer(&mut self, mut bytes: &[u8], sink: &mut TcpStream) {
         while !bytes.is_empty() && !self.is_receiver_gone {
             match sink.write(bytes) {
-                Ok(0) => self.on_broken(),
+                Ok(0) => self.on_receiver_gone(),
                 Ok(count) => {
                     bytes = &bytes[count..];
                     self.bytes += count as u64;
@@ -152,12 +152,12 @@ impl RelayDirection {
                     return;
                 }
                 Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(_) => self.on_broken(),
+                Err(_) => self.on_receiver_gone(),
             }
         }
     }
 
-    fn on_broken(&mut self) {
+    fn on_receiver_gone(&mut self) {
         (self.is_receiver_gone, self.is_finished) = (true, true);
     }
 }

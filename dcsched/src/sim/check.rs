@@ -145,7 +145,7 @@ impl JobInvariantChecker {
 
     /// Checks that an attempt may restart from the checkpoint `from`.
     pub fn on_restart_from(&mut self, subtask: SubtaskId, attempt: Attempt, from: Option<Restart>) {
-        if self.retries.is_suspect(subtask, from, self.gang.is_some()) {
+        if self.retries.is_checkpoint_suspect(subtask, from, self.gang.is_some()) {
             self.record_violation(JobInvariantViolation::SuspectAgain(subtask, attempt));
         }
     }

@@ -3,13 +3,13 @@
 
 use super::random::SimRng;
 use dc_model::{JobUuid, Record};
-use dc_spool::journal::{JournalWriter, SegmentEnd, read_all};
+use dc_spool::journal::{JournalWriter, SegmentEnd, read_whole_journal};
 use dc_sys::files::OpenDir;
 use std::fs::OpenOptions;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-const JOB: JobUuid = JobUuid(*b"a simulated job!");
+const SIMULATED_JOB_UUID: JobUuid = JobUuid(*b"a simulated job!");
 
 /// The journal of a simulated job: the records written, of which the first `durable` are certainly on disk.
 #[derive(Debug)]
@@ -38,7 +38,7 @@ impl JobSimJournal {
         let real = match directory {
             Some(path) => {
                 let dir = OpenDir::open(path)?;
-                let writer = JournalWriter::create(&dir, JOB, 1, SegmentEnd::default())?;
+                let writer = JournalWriter::create(&dir, SIMULATED_JOB_UUID, 1, SegmentEnd::default())?;
                 Some(OnDiskJournal { path: path.to_owned(), dir, epoch: 1, writer })
             }
             None => None,
@@ -53,7 +53,7 @@ impl JobSimJournal {
 
     /// The number of records on disk.
     #[must_use]
-    pub fn durable(&self) -> usize {
+    pub fn durable_record_count(&self) -> usize {
         self.durable
     }
 
@@ -129,9 +129,9 @@ impl OnDiskJournal {
         {
             tear_write(random, &path, start as u64, end as u64 + 1)?;
         }
-        let replay = read_all(&self.dir, JOB)?;
+        let replay = read_whole_journal(&self.dir, SIMULATED_JOB_UUID)?;
         self.epoch = replay.epoch + 1;
-        self.writer = JournalWriter::create(&self.dir, JOB, self.epoch, replay.end)?;
+        self.writer = JournalWriter::create(&self.dir, SIMULATED_JOB_UUID, self.epoch, replay.end)?;
         Ok(replay.records.into_iter().map(|(_, record)| record).collect())
     }
 }

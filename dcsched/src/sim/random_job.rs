@@ -9,7 +9,7 @@ use dcsched_core::job::{JobSpec, SubtaskNeed, fitting_gang_ranks};
 use dcsched_core::slots::check_job_fits;
 
 /// Memory of each NUMA domain of a simulated machine, in bytes.
-const DOMAIN_BYTES: u64 = 1000;
+const NUMA_DOMAIN_BYTES: u64 = 1000;
 
 pub(super) fn random_spec(random: &mut SimRng) -> JobSpec {
     let cores = random.between(1, 8) as u32;
@@ -17,12 +17,12 @@ pub(super) fn random_spec(random: &mut SimRng) -> JobSpec {
     let subtasks = random.between(1, 24);
     let uniform = random.chance(300);
     let has_memory = random.chance(500);
-    let node_bytes = DOMAIN_BYTES * topology.numa.len() as u64;
+    let node_bytes = NUMA_DOMAIN_BYTES * topology.numa.len() as u64;
     let mem_bytes = |random: &mut SimRng| match random.below(4) {
         _ if !has_memory => 0,
         0 => 0,
-        1 => random.below(DOMAIN_BYTES / 4),
-        2 => random.between(1, DOMAIN_BYTES),
+        1 => random.below(NUMA_DOMAIN_BYTES / 4),
+        2 => random.between(1, NUMA_DOMAIN_BYTES),
         _ => random.between(1, node_bytes),
     };
     let needs: Vec<SubtaskNeed> = (0..subtasks)
@@ -124,7 +124,7 @@ pub(super) fn random_cost_model(random: &mut SimRng) -> CostModel {
 fn random_machine(random: &mut SimRng, cores: u32) -> Topology {
     let per_domain = 1 + cores / 2;
     let mut topology = Topology::uniform(cores, per_domain, per_domain);
-    topology.numa.iter_mut().for_each(|numa| numa.memory_bytes = DOMAIN_BYTES);
+    topology.numa.iter_mut().for_each(|numa| numa.memory_bytes = NUMA_DOMAIN_BYTES);
     if random.chance(300) {
         for core in &mut topology.cores {
             core.cpus.insert(core.logical + cores);

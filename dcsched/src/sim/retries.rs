@@ -85,7 +85,7 @@ impl RetryChecker {
         }
     }
 
-    pub fn is_suspect(&self, subtask: SubtaskId, from: Option<Restart>, gang: bool) -> bool {
+    pub fn is_checkpoint_suspect(&self, subtask: SubtaskId, from: Option<Restart>, gang: bool) -> bool {
         let older_than = self.older_than.get(&retry_owner(subtask, gang));
         from.zip(older_than.copied()).is_some_and(|(from, older_than)| from >= older_than)
     }

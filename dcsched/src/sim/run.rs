@@ -14,7 +14,7 @@ use std::path::Path;
 /// A run counts as stuck after this many events.
 const EVENTS_MAX: u64 = 200_000;
 /// The most dcrun crashes injected, so that every run ends.
-const CRASHES_MAX: u32 = 12;
+const DCRUN_CRASHES_MAX: u32 = 12;
 
 /// The result of one simulated job.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -57,7 +57,7 @@ struct SimLaunch {
 }
 
 /// The simulated delay of a message to the starter. It is constant, so that messages keep their order.
-const TO_STARTER_NS: u64 = 250;
+const STARTER_MESSAGE_DELAY_NS: u64 = 250;
 
 struct JobSimulation {
     random: SimRng,
@@ -197,7 +197,7 @@ impl JobSimulation {
             self.compare_replay();
         }
         // The journal may also group syncs by itself.
-        let waits = self.journal.durable() < self.journal.log().len();
+        let waits = self.journal.durable_record_count() < self.journal.log().len();
         if !self.syncing && waits && (self.sync_wanted || self.random.chance(200)) {
             self.start_sync();
         }
@@ -218,15 +218,15 @@ impl JobSimulation {
                     resources.units = vec![0];
                 }
                 let launch = SimLaunch { subtask, attempt, resources, before, after };
-                self.queue.schedule_after(TO_STARTER_NS, ScheduledSimEvent::Launches { starter, launch });
+                self.queue.schedule_after(STARTER_MESSAGE_DELAY_NS, ScheduledSimEvent::Launches { starter, launch });
             }
             JobAction::LaunchGang { attempt, members, before, .. } => {
                 let planned = ScheduledSimEvent::LaunchesGang { starter, attempt, members, before };
-                self.queue.schedule_after(TO_STARTER_NS, planned);
+                self.queue.schedule_after(STARTER_MESSAGE_DELAY_NS, planned);
             }
             JobAction::Stop { subtask, attempt, .. } => {
                 self.queue
-                    .schedule_after(TO_STARTER_NS, ScheduledSimEvent::Stops { starter, subtask, attempt });
+                    .schedule_after(STARTER_MESSAGE_DELAY_NS, ScheduledSimEvent::Stops { starter, subtask, attempt });
             }
             JobAction::Interrupted { .. } | JobAction::TasksLost { .. } => {}
             JobAction::StartStarter => self.new_starter(),
@@ -287,18 +287,18 @@ impl JobSimulation {
                     self.step(JobEvent::MergeEnded { status });
                 }
             }
-            ScheduledSimEvent::Launches { starter, launch } if self.is_alive(starter) => {
+            ScheduledSimEvent::Launches { starter, launch } if self.is_current_starter_alive(starter) => {
                 self.on_launch(launch)
             }
             ScheduledSimEvent::LaunchesGang { starter, attempt, members, before }
-                if self.is_alive(starter) =>
+                if self.is_current_starter_alive(starter) =>
             {
                 self.on_launch_gang(attempt, &members, before);
             }
-            ScheduledSimEvent::RankEnds { starter, subtask, attempt } if self.is_alive(starter) => {
+            ScheduledSimEvent::RankEnds { starter, subtask, attempt } if self.is_current_starter_alive(starter) => {
                 self.on_rank_end(subtask, attempt);
             }
-            ScheduledSimEvent::Stops { starter, subtask, attempt } if self.is_alive(starter) => {
+            ScheduledSimEvent::Stops { starter, subtask, attempt } if self.is_current_starter_alive(starter) => {
                 self.on_rank_stopped(subtask, attempt);
             }
             ScheduledSimEvent::NewRun => self.on_new_run(),
@@ -307,7 +307,7 @@ impl JobSimulation {
     }
 
     /// Whether this starter is alive. Messages to a dead starter, and its scheduled events, are dropped.
-    fn is_alive(&self, starter: u32) -> bool {
+    fn is_current_starter_alive(&self, starter: u32) -> bool {
         self.is_starter_alive && starter == self.starter
     }
 
@@ -317,7 +317,7 @@ impl JobSimulation {
     }
 
     /// Returns the checkpoint that a restart must be older than, unless the injected bug makes the starter forget it.
-    fn older_than(&self, before: Option<Restart>) -> Option<Restart> {
+    fn checkpoint_upper_bound(&self, before: Option<Restart>) -> Option<Restart> {
         before.filter(|_| self.injected_bug != InjectedJobBug::SuspectForgotten)
     }
 
@@ -337,7 +337,7 @@ impl JobSimulation {
             need.mem_bytes += self.spec.topology.numa[0].memory_bytes;
         }
         self.checker.on_launch(subtask, attempt, resources, need, &self.spec);
-        let before = self.older_than(before);
+        let before = self.checkpoint_upper_bound(before);
         let process = self.world.launch(&mut self.random, &self.faults, subtask, attempt, before, cells);
         self.checker.on_restart_from(subtask, attempt, process.from);
         if !matches!(process.outcome, Outcome::NotLaunched { .. }) {
@@ -350,7 +350,7 @@ impl JobSimulation {
 
     /// Launches a simulated gang. All its ranks restart from one set of checkpoints, and a rank's subtasks end with it.
     fn on_launch_gang(&mut self, attempt: Attempt, members: &[GangMember], before: Option<Restart>) {
-        let before = self.older_than(before);
+        let before = self.checkpoint_upper_bound(before);
         let members = match self.injected_bug {
             InjectedJobBug::RankForgotten if self.random.chance(100) => &members[1..],
             _ => members,
@@ -492,7 +492,7 @@ impl JobSimulation {
         if self.spec.is_gang() && self.is_starter_alive && self.random.chance(self.faults.starter_killed) {
             self.on_launcher_killed();
         }
-        if self.report.dcrun_crashes < CRASHES_MAX && self.random.chance(self.faults.dcrun_killed) {
+        if self.report.dcrun_crashes < DCRUN_CRASHES_MAX && self.random.chance(self.faults.dcrun_killed) {
             self.on_dcrun_killed();
         } else if self.random.chance(self.faults.stopped) {
             let reason = match self.random.below(5) {

@@ -9,7 +9,7 @@ const LINE_BYTES_MAX: usize = 900;
 /// How many bytes fit into one base64 line of a mail's body. The next constant is the same for an encoded word of the
 /// subject.
 const BODY_PIECE_BYTES: usize = 57;
-const WORD_BYTES: usize = 39;
+const SUBJECT_WORD_BYTES: usize = 39;
 
 #[derive(Clone, Copy, Debug)]
 pub struct MailMessage<'a> {
@@ -29,7 +29,7 @@ fn encoded_subject(mut subject: &str) -> String {
         return subject.to_owned();
     }
     let mut words = Vec::new();
-    while let Some((word, rest)) = (1..=WORD_BYTES).rev().find_map(|at| subject.split_at_checked(at)) {
+    while let Some((word, rest)) = (1..=SUBJECT_WORD_BYTES).rev().find_map(|at| subject.split_at_checked(at)) {
         words.push(format!("=?utf-8?B?{}?=", STANDARD.encode(word)));
         subject = rest;
     }
@@ -51,7 +51,7 @@ fn encoded_body(body: &[u8]) -> (&'static str, Vec<String>) {
 impl MailMessage<'_> {
     /// Returns everything that follows the DATA command, including the final dot. `to` has the addresses that the
     /// server accepted.
-    pub(super) fn data(&self, from: &str, to: &[String], date: &str, id: &str) -> String {
+    pub(super) fn smtp_data_text(&self, from: &str, to: &[String], date: &str, id: &str) -> String {
         let (encoding, lines) = encoded_body(self.body);
         format!(
             "From: {from}\r\nTo: {}\r\nSubject: {}\r\nDate: {date}\r\nMessage-ID: <{id}>\r\n\

@@ -82,7 +82,7 @@ impl Write for TimedStream {
     }
 }
 
-fn describe(error: io::Error) -> String {
+fn describe_io_error(error: io::Error) -> String {
     match error.kind() {
         ErrorKind::TimedOut | ErrorKind::WouldBlock => "no answer in time".to_owned(),
         _ => error.to_string(),
@@ -97,7 +97,7 @@ struct SmtpSession {
 
 impl SmtpSession {
     fn open(server: &HostPort, deadline: Instant) -> Result<Self, String> {
-        let stream = BufReader::new(TimedStream::connect(server, deadline).map_err(describe)?);
+        let stream = BufReader::new(TimedStream::connect(server, deadline).map_err(describe_io_error)?);
         let mut session = Self { stream, domain: String::new() };
         let greeting = session.read_reply()?;
         if !greeting.starts_with("220") {
@@ -113,7 +113,7 @@ impl SmtpSession {
         let mut first = None;
         loop {
             let mut line = Vec::new();
-            (&mut self.stream).take(REPLY_LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(describe)?;
+            (&mut self.stream).take(REPLY_LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(describe_io_error)?;
             if !line.ends_with(b"\n") {
                 return Err("it has closed the connection, or does not speak SMTP".to_owned());
             }
@@ -127,7 +127,7 @@ impl SmtpSession {
     }
 
     fn send_command(&mut self, command: &str) -> Result<String, String> {
-        self.stream.get_mut().write_all(format!("{command}\r\n").as_bytes()).map_err(describe)?;
+        self.stream.get_mut().write_all(format!("{command}\r\n").as_bytes()).map_err(describe_io_error)?;
         self.read_reply()
     }
 
@@ -170,7 +170,7 @@ impl SmtpSession {
             let id =
                 format!("{}.{:x}@{host}", now.timestamp().as_second(), getrandom::u64().unwrap_or_default());
             self.expect_reply("DATA", '3', "the mail")?;
-            self.expect_reply(&message.data(&from, &accepted, &date, &id), '2', "the mail")?;
+            self.expect_reply(&message.smtp_data_text(&from, &accepted, &date, &id), '2', "the mail")?;
         }
         // The server has the mail, so its last reply does not matter.
         let _ = self.stream.get_mut().write_all(b"QUIT\r\n");

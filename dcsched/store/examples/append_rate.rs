@@ -3,15 +3,15 @@
 
 #![allow(clippy::unwrap_used)] // A measurement: what cannot be unwrapped ends it.
 
-use dcsched_store::{AppendError, AppendPriority, JournalStore, TYPE_FIRST, init};
+use dcsched_store::{AppendError, AppendPriority, JournalStore, FIRST_CALLER_RECORD_TYPE, init};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
 const RECORD_BYTES: usize = 400;
-const SINGLES: usize = 2000;
-const TIME: Duration = Duration::from_secs(5);
+const SINGLE_APPEND_COUNT: usize = 2000;
+const GROUP_APPEND_DURATION: Duration = Duration::from_secs(5);
 
-fn p99_us(mut times: Vec<Duration>) -> (u128, u128) {
+fn median_and_p99_us(mut times: Vec<Duration>) -> (u128, u128) {
     times.sort_unstable();
     (times[times.len() / 2].as_micros(), times[times.len() * 99 / 100].as_micros())
 }
@@ -32,13 +32,13 @@ fn main() {
     file.sync_all().unwrap();
     // Alternately, so that both see the same disk.
     let (mut floor, mut single) = (Vec::new(), Vec::new());
-    for n in 0..SINGLES {
+    for n in 0..SINGLE_APPEND_COUNT {
         let begin = Instant::now();
         file.write_all_at(&payload, (n * 432) as u64).unwrap();
         file.sync_data().unwrap();
         floor.push(begin.elapsed());
         let begin = Instant::now();
-        let seq = store.append(TYPE_FIRST, &payload, AppendPriority::Normal).unwrap();
+        let seq = store.append(FIRST_CALLER_RECORD_TYPE, &payload, AppendPriority::Normal).unwrap();
         store.wait_durable(seq).unwrap();
         single.push(begin.elapsed());
     }
@@ -48,9 +48,9 @@ fn main() {
     let (begin, mut appended, mut durable, mut waits) = (Instant::now(), 0u64, 0, Vec::new());
     let first = store.progress().durable_seq;
     let mut waiting: std::collections::VecDeque<(u64, Instant)> = std::collections::VecDeque::new();
-    while begin.elapsed() < TIME {
+    while begin.elapsed() < GROUP_APPEND_DURATION {
         while waiting.len() < 64 {
-            match store.append(TYPE_FIRST, &payload, AppendPriority::Normal) {
+            match store.append(FIRST_CALLER_RECORD_TYPE, &payload, AppendPriority::Normal) {
                 Ok(seq) => waiting.push_back((seq, Instant::now())),
                 Err(AppendError::Busy { .. }) => break,
                 Err(error) => panic!("{error}"),
@@ -67,7 +67,7 @@ fn main() {
         }
     }
     let rate = (durable - first) as f64 / begin.elapsed().as_secs_f64();
-    let (floor, single, grouped) = (p99_us(floor), p99_us(single), p99_us(waits));
+    let (floor, single, grouped) = (median_and_p99_us(floor), median_and_p99_us(single), median_and_p99_us(waits));
     println!("write + fdatasync        p50 {} us, p99 {} us", floor.0, floor.1);
     println!("one durable append       p50 {} us, p99 {} us", single.0, single.1);
     println!(

@@ -2,7 +2,7 @@
 //! epoch in one that is not.
 
 use crate::read::{self, RecoveredRecords, StateDirScan};
-use crate::segment::{PAYLOAD_BYTES_MAX, SegmentHeader, TYPE_EPOCH, epoch_payload};
+use crate::segment::{PAYLOAD_BYTES_MAX, SegmentHeader, EPOCH_RECORD_TYPE, epoch_payload};
 use crate::{
     ClusterUuid, StoreError, copy_detection, fsck, identity, layout, lock, member, read_cluster_id, snapshot,
 };
@@ -14,13 +14,13 @@ use std::path::Path;
 use std::time::SystemTime;
 
 /// How often a state directory that is in use is read before an error counts as damage.
-const TRIES_MAX: usize = 10;
+const STATE_DIR_READ_TRIES_MAX: usize = 10;
 
 /// Whether [`copy_state_dir`] writes files with such a name.
 #[must_use]
 pub fn is_backup_file(name: &str) -> bool {
     [layout::CLUSTER_FILE, layout::RUNNING_FILE].contains(&name)
-        || layout::parse_segment(name.as_ref()).or(layout::parse_snapshot(name.as_ref())).is_some()
+        || layout::parse_segment_number(name.as_ref()).or(layout::parse_snapshot_number(name.as_ref())).is_some()
 }
 
 /// Copies the newest snapshot and the valid records after it into an empty directory, without the lock. The copy has
@@ -29,8 +29,8 @@ pub fn copy_state_dir(from: &Path, to: &OpenDir) -> Result<(), StoreError> {
     let dir = fsck::open_state_dir(from)?;
     let cluster = read_cluster_id(&dir)?;
     // The scheduler may remove or shorten a file during a read, or fill a part that was already read.
-    let retried = (1..TRIES_MAX).find_map(|_| read_whole(&dir, cluster).ok());
-    let scan = retried.map_or_else(|| read_whole(&dir, cluster), Ok)?;
+    let retried = (1..STATE_DIR_READ_TRIES_MAX).find_map(|_| scan_state_dir_or_fail(&dir, cluster).ok());
+    let scan = retried.map_or_else(|| scan_state_dir_or_fail(&dir, cluster), Ok)?;
     copy_detection::mark_as_copy(to)?;
     if let Some(it) = scan.snapshot {
         snapshot::write(to, cluster, it.position, &it.state.into())?;
@@ -43,14 +43,14 @@ pub fn copy_state_dir(from: &Path, to: &OpenDir) -> Result<(), StoreError> {
     Ok(to.replace(layout::CLUSTER_FILE, |out| out.write_all(&identity))?)
 }
 
-fn read_whole(dir: &OpenDir, cluster: ClusterUuid) -> Result<StateDirScan, StoreError> {
+fn scan_state_dir_or_fail(dir: &OpenDir, cluster: ClusterUuid) -> Result<StateDirScan, StoreError> {
     let mut scan = read::scan_state_dir(dir, cluster);
     scan.error.take().map_or(Ok(scan), Err)
 }
 
 /// Checks that other users cannot enter a directory that is to become a state directory, and locks it.
 pub fn lock_state_dir(dir: &OpenDir) -> Result<JobLock, StoreError> {
-    identity::check_mode(dir)?;
+    identity::check_dir_is_private(dir)?;
     lock::acquire_lock(dir)
 }
 
@@ -68,7 +68,7 @@ impl OfflineStore {
         let dir = fsck::open_state_dir(path)?;
         let cluster = read_cluster_id(&dir)?;
         let owner = lock_state_dir(&dir)?;
-        Ok(Self { scan: read_whole(&dir, cluster)?, dir, cluster, _owner: owner })
+        Ok(Self { scan: scan_state_dir_or_fail(&dir, cluster)?, dir, cluster, _owner: owner })
     }
 
     #[must_use]
@@ -109,8 +109,8 @@ impl OfflineStore {
         let (number, before) = (next(self.scan.last_segment(), "segment")?, self.scan.journal_end);
         let header = SegmentHeader { number, epoch, before };
         let (mut bytes, shared, mut crc) =
-            (header.encode(self.cluster), header.shared(self.cluster), before.crc);
-        let first = [(TYPE_EPOCH, epoch_payload(epoch))];
+            (header.encode(self.cluster), header.frame_params(self.cluster), before.crc);
+        let first = [(EPOCH_RECORD_TYPE, epoch_payload(epoch))];
         for (seq, (kind, payload)) in (before.seq + 1..).zip(first.iter().chain(records)) {
             // The segment appears whole, so each record proves that all before it was durable.
             let place = FramePosition { seq, durable_bytes: bytes.len() as u64, crc_before: crc };

@@ -19,7 +19,7 @@ pub(crate) fn remove_obsolete_files(dir: &OpenDir, cluster: ClusterUuid) -> Resu
     for pair in segments.windows(2) {
         let [older, next] = pair else { continue };
         let is_obsolete =
-            read::header(dir, cluster, *next)?.is_ok_and(|header| header.before.seq <= kept.position.seq);
+            read::read_segment_header(dir, cluster, *next)?.is_ok_and(|header| header.before.seq <= kept.position.seq);
         if !is_obsolete {
             break;
         }

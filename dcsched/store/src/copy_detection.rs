@@ -8,7 +8,7 @@ use std::fs::File;
 use std::os::unix::fs::MetadataExt;
 use std::time::UNIX_EPOCH;
 
-const BYTES_MAX: u64 = 4096;
+const RUNNING_FILE_BYTES_MAX: u64 = 4096;
 
 /// Inode number, and birth time in ns or 0 if the file system has none. The device number is left out because a
 /// reboot may change it.
@@ -42,7 +42,7 @@ pub(crate) fn clear_running_mark(dir: &OpenDir) -> Result<(), FileError> {
 /// Whether the state directory is a copy of one that was in use. A `running` file that cannot be parsed counts as
 /// proof, since the store writes it atomically.
 pub(crate) fn is_copy(dir: &OpenDir) -> Result<bool, FileError> {
-    let bytes = match dir.read(RUNNING_FILE, BYTES_MAX) {
+    let bytes = match dir.read(RUNNING_FILE, RUNNING_FILE_BYTES_MAX) {
         Err(error) if error.is_not_found() => return Ok(false),
         other => other?,
     };

@@ -1,7 +1,7 @@
 //! Prints a journal, one record a line, as far as it can be read. The caller describes the records' contents.
 
 use crate::read::{self, JournalRecordRef, StoreTail};
-use crate::segment::TYPE_EPOCH;
+use crate::segment::EPOCH_RECORD_TYPE;
 use crate::{StoreError, layout, read_cluster_id};
 use dc_model::codec::ByteReader;
 use dc_spool::journal::frame;
@@ -33,7 +33,7 @@ pub enum DumpFormat {
 
 /// Describes a record of unknown type by its bytes.
 #[must_use]
-pub fn describe_raw(kind: u16, payload: &[u8]) -> RecordDescription {
+pub fn describe_record_as_hex(kind: u16, payload: &[u8]) -> RecordDescription {
     let hex = payload.iter().fold(String::with_capacity(payload.len() * 2), |mut hex, byte| {
         let _ = write!(hex, "{byte:02x}");
         hex
@@ -83,7 +83,7 @@ pub fn dump(
     for segment in &found.records.segments {
         for place in &segment.record_offsets {
             let bytes = segment.bytes.get(*place..).unwrap_or_default();
-            let Some(frame) = frame::parse_within(segment.shared, crate::PAYLOAD_BYTES_MAX, bytes) else {
+            let Some(frame) = frame::parse_with_payload_limit(segment.shared, crate::PAYLOAD_BYTES_MAX, bytes) else {
                 continue;
             };
             let record = JournalRecordRef {
@@ -104,7 +104,7 @@ fn write_record_line(
     format: DumpFormat,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let known = (record.kind == TYPE_EPOCH).then(|| describe_epoch_record(record.payload)).flatten();
+    let known = (record.kind == EPOCH_RECORD_TYPE).then(|| describe_epoch_record(record.payload)).flatten();
     let described = known.unwrap_or_else(|| describe(record.kind, record.payload));
     match format {
         DumpFormat::Text => {

@@ -82,7 +82,7 @@ pub enum StoreError {
 
 impl StoreError {
     /// Converts an error in the header of the file at `path` to a store error.
-    pub(crate) fn header(path: PathBuf, error: HeaderError) -> Self {
+    pub(crate) fn from_header_error(path: PathBuf, error: HeaderError) -> Self {
         match error {
             HeaderError::Foreign { expected, found } => {
                 Self::Foreign { path, expected: ClusterUuid(expected.0), found: ClusterUuid(found.0) }

@@ -74,7 +74,7 @@ pub struct FsckReport {
 /// Fails if the path is not a state directory, or cannot be read at all.
 pub fn check_state_dir(path: &Path) -> Result<FsckReport, StoreError> {
     let dir = open_state_dir(path)?;
-    check_in(&dir)
+    check_open_state_dir(&dir)
 }
 
 pub(crate) fn open_state_dir(path: &Path) -> Result<OpenDir, StoreError> {
@@ -84,7 +84,7 @@ pub(crate) fn open_state_dir(path: &Path) -> Result<OpenDir, StoreError> {
     }
 }
 
-fn check_in(dir: &OpenDir) -> Result<FsckReport, StoreError> {
+fn check_open_state_dir(dir: &OpenDir) -> Result<FsckReport, StoreError> {
     let cluster = read_cluster_id(dir)?;
     let found = read::scan_state_dir(dir, cluster);
     let snapshots = found.snapshots.iter().rev().map(|number| {
@@ -133,13 +133,13 @@ fn check_in(dir: &OpenDir) -> Result<FsckReport, StoreError> {
 fn highest_known_seq(dir: &OpenDir, cluster: ClusterUuid, found: &read::StateDirScan) -> u64 {
     let mut highest = found.journal_end.seq.max(found.snapshot.as_ref().map_or(0, |s| s.position.seq));
     for number in &found.segments {
-        let Ok(Ok(header)) = read::header(dir, cluster, *number) else { continue };
+        let Ok(Ok(header)) = read::read_segment_header(dir, cluster, *number) else { continue };
         highest = highest.max(header.before.seq);
         let Ok(bytes) = dir.read(layout::segment_name(*number), SEGMENT_BYTES_MAX) else { continue };
         let mut at = crate::SEGMENT_HEADER_BYTES;
         // Skips damage: looks for the next place where a whole frame begins.
         while let Some((place, frame)) =
-            frame::scan_frames_after(header.shared(cluster), PAYLOAD_BYTES_MAX, &bytes, at, 0).next()
+            frame::scan_frames_after(header.frame_params(cluster), PAYLOAD_BYTES_MAX, &bytes, at, 0).next()
         {
             highest = highest.max(frame.seq);
             at = place + frame.len_bytes;

@@ -47,7 +47,7 @@ pub fn init_on(disk: Arc<dyn DiskIo>, path: &Path) -> Result<ClusterUuid, StoreE
     let dir = match OpenDir::create_new_on(Arc::clone(&disk), path, DIR_MODE) {
         Err(error) if error.is_already_exists() => {
             let dir = OpenDir::open_on(disk, path)?;
-            check_mode(&dir)?;
+            check_dir_is_private(&dir)?;
             // The directory may be from a crashed init, and its entry not durable yet.
             OpenDir::open_parent_on(
                 dir.shared_disk(),
@@ -117,7 +117,7 @@ pub fn read_cluster_id(dir: &OpenDir) -> Result<ClusterUuid, StoreError> {
 }
 
 /// Refuses a directory that other users may enter, since it reveals who runs what.
-pub(crate) fn check_mode(dir: &OpenDir) -> Result<(), StoreError> {
+pub(crate) fn check_dir_is_private(dir: &OpenDir) -> Result<(), StoreError> {
     let stat = fstat(dir).map_err(|errno| FileError::os(FileOp::Open, dir.path(), errno))?;
     let mode = stat.st_mode & 0o777;
     if mode & 0o077 == 0 { Ok(()) } else { Err(StoreError::Mode { dir: dir.path().to_owned(), mode }) }

@@ -23,20 +23,20 @@ pub(crate) fn run(
 ) {
     let mut batch = RecordBatch::default();
     loop {
-        let was_full = writer.full().is_some();
+        let was_full = writer.disk_full_error().is_some();
         let (done, durable_seq) = match queue.next_task(batch) {
             JournalThreadTask::Exit => return,
             JournalThreadTask::Commit(records) => match commit(&mut writer, &mut mirror, &records) {
                 Ok(seq) => (records, seq),
-                Err(error) => return fail(error, queue, ready),
+                Err(error) => return stop_journal_with_error(error, queue, ready),
             },
             JournalThreadTask::RetryAllocation => match writer.retry_allocation() {
                 Ok(()) => (RecordBatch::default(), None),
-                Err(error) => return fail(error, queue, ready),
+                Err(error) => return stop_journal_with_error(error, queue, ready),
             },
         };
-        queue.publish(&done, durable_seq, writer.free_bytes(), writer.full().cloned());
-        if durable_seq.is_some() || was_full != writer.full().is_some() {
+        queue.publish(&done, durable_seq, writer.free_bytes(), writer.disk_full_error().cloned());
+        if durable_seq.is_some() || was_full != writer.disk_full_error().is_some() {
             signal_ready(ready);
         }
         batch = done;
@@ -55,7 +55,7 @@ fn commit(
     (batch.framed_bytes > 0).then(|| writer.commit(batch)).transpose()
 }
 
-fn fail(error: StoreError, queue: &AppendQueue, ready: &EventFd) {
+fn stop_journal_with_error(error: StoreError, queue: &AppendQueue, ready: &EventFd) {
     queue.fail(error);
     signal_ready(ready);
 }

@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 pub const CLUSTER_FILE: &str = "cluster";
 /// The file that exists in the state directory from the start of a scheduler to its clean stop.
 pub(crate) const RUNNING_FILE: &str = "running";
-pub(crate) const MEMBER_FILE: &str = "member";
+pub(crate) const FAILOVER_MEMBER_FILE: &str = "member";
 pub(crate) const DIR_MODE: u32 = 0o700;
 /// Mode of every file in a state directory.
 pub(crate) const FILE_MODE: u32 = 0o600;
@@ -23,12 +23,12 @@ pub(crate) fn snapshot_name(number: u32) -> String {
 }
 
 /// Parses the number from a segment's file name.
-pub(crate) fn parse_segment(name: &OsStr) -> Option<u32> {
+pub(crate) fn parse_segment_number(name: &OsStr) -> Option<u32> {
     parse(name, "journal.", segment_name)
 }
 
 /// Parses the number from a snapshot's file name.
-pub(crate) fn parse_snapshot(name: &OsStr) -> Option<u32> {
+pub(crate) fn parse_snapshot_number(name: &OsStr) -> Option<u32> {
     parse(name, "snapshot.", snapshot_name)
 }
 
@@ -45,8 +45,8 @@ mod tests {
     #[test]
     fn only_canonical_file_names_are_parsed() {
         for number in [1, 7, 999_999, 1_000_000, u32::MAX] {
-            assert_eq!(parse_segment(OsStr::new(&segment_name(number))), Some(number));
-            assert_eq!(parse_snapshot(OsStr::new(&snapshot_name(number))), Some(number));
+            assert_eq!(parse_segment_number(OsStr::new(&segment_name(number))), Some(number));
+            assert_eq!(parse_snapshot_number(OsStr::new(&snapshot_name(number))), Some(number));
         }
         for name in [
             "journal.000000",
@@ -56,7 +56,7 @@ mod tests {
             "journal.",
             "snapshot.000001",
         ] {
-            assert_eq!(parse_segment(OsStr::new(name)), None, "{name}");
+            assert_eq!(parse_segment_number(OsStr::new(name)), None, "{name}");
         }
     }
 }

@@ -23,18 +23,18 @@ mod store;
 mod writer;
 
 pub use backup::{OfflineStore, copy_state_dir, is_backup_file, lock_state_dir};
-pub use dump::{DumpFormat, RecordDescriber, RecordDescription, describe_raw, dump};
+pub use dump::{DumpFormat, RecordDescriber, RecordDescription, describe_record_as_hex, dump};
 pub use error::{AppendError, SnapshotError, StoreError};
 pub use fsck::{FsckReport, SegmentReport, SnapshotReport, StoreDamage, check_state_dir, repair_state_dir};
 pub use identity::{ClusterUuid, FORMAT_VERSION, init, init_on, read_cluster_id};
 pub use journal_thread::JournalMirror;
 pub use layout::CLUSTER_FILE;
-pub use member::{FailoverMembership, is_member};
+pub use member::{FailoverMembership, is_failover_member};
 pub use queue::AppendPriority;
 pub use read::{JournalRecordRef, RecoveredRecords, StoreTail};
 pub use replica::StoreReplica;
-pub use segment::{PAYLOAD_BYTES_MAX, SEGMENT_HEADER_BYTES, TYPE_EPOCH, TYPE_FIRST, epoch_payload};
-pub use snapshot::{CHUNK_BYTES, CHUNK_HEAD_BYTES, SNAPSHOT_HEADER_BYTES, STATE_BYTES_MAX};
+pub use segment::{PAYLOAD_BYTES_MAX, SEGMENT_HEADER_BYTES, EPOCH_RECORD_TYPE, FIRST_CALLER_RECORD_TYPE, epoch_payload};
+pub use snapshot::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_HEADER_BYTES, SNAPSHOT_HEADER_BYTES, STATE_BYTES_MAX};
 pub use store::{CompletedSnapshot, JournalStore, RecoveredState, StoreOptions, StoreProgress};
 
 #[cfg(test)]

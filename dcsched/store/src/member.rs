@@ -1,11 +1,11 @@
 //! The file `member`. It marks a directory whose journal is shared with other schedulers: they may have records that
 //! it lacks, so it must not run alone.
 
-use crate::layout::{FILE_MODE, MEMBER_FILE};
+use crate::layout::{FILE_MODE, FAILOVER_MEMBER_FILE};
 use dc_sys::files::{FileError, OpenDir};
 use std::path::Path;
 
-const BYTES_MAX: u64 = 64;
+const MEMBER_FILE_BYTES_MAX: u64 = 64;
 
 /// The content of a fail-over member's file `member`: an epoch, and the run id of the process that leads in it; zeros
 /// if they are not known.
@@ -16,7 +16,7 @@ pub struct FailoverMembership {
 }
 
 pub(crate) fn read_membership(dir: &OpenDir) -> Result<Option<FailoverMembership>, FileError> {
-    let bytes = match dir.read(MEMBER_FILE, BYTES_MAX) {
+    let bytes = match dir.read(FAILOVER_MEMBER_FILE, MEMBER_FILE_BYTES_MAX) {
         Err(error) if error.is_not_found() => return Ok(None),
         other => other?,
     };
@@ -32,15 +32,15 @@ pub(crate) fn write_membership(
     membership: Option<FailoverMembership>,
 ) -> Result<(), FileError> {
     let Some(FailoverMembership { epoch, run }) = membership else {
-        return if dir.remove(MEMBER_FILE)? { dir.sync() } else { Ok(()) };
+        return if dir.remove(FAILOVER_MEMBER_FILE)? { dir.sync() } else { Ok(()) };
     };
     let mut file = dir.new_file(FILE_MODE)?;
     file.append(format!("{epoch} {run}\n").as_bytes())?;
-    file.commit(MEMBER_FILE)
+    file.commit(FAILOVER_MEMBER_FILE)
 }
 
 /// Whether this is the state directory of a member of a fail-over.
 #[must_use]
-pub fn is_member(path: &Path) -> bool {
-    path.join(MEMBER_FILE).exists()
+pub fn is_failover_member(path: &Path) -> bool {
+    path.join(FAILOVER_MEMBER_FILE).exists()
 }

@@ -76,7 +76,7 @@ impl RecoveredRecords {
         let all = self.segments.iter().flat_map(|segment| {
             segment.record_offsets.iter().filter_map(|at| {
                 let bytes = segment.bytes.get(*at..)?;
-                let frame = frame::parse_within(segment.shared, PAYLOAD_BYTES_MAX, bytes)?;
+                let frame = frame::parse_with_payload_limit(segment.shared, PAYLOAD_BYTES_MAX, bytes)?;
                 let epoch = segment.header.epoch;
                 Some(JournalRecordRef {
                     seq: frame.seq,
@@ -145,12 +145,12 @@ pub(crate) fn list_file_numbers(dir: &OpenDir) -> Result<(Vec<u32>, Vec<u32>), F
         numbers.sort_unstable();
         numbers
     };
-    Ok((numbers(layout::parse_snapshot), numbers(layout::parse_segment)))
+    Ok((numbers(layout::parse_snapshot_number), numbers(layout::parse_segment_number)))
 }
 
 /// Reads a journal segment's header. A header of another cluster or a newer dc is the outer error; any other invalid
 /// header is the inner one, since it may never have been acknowledged.
-pub(crate) fn header(
+pub(crate) fn read_segment_header(
     dir: &OpenDir,
     cluster: ClusterUuid,
     number: u32,
@@ -160,7 +160,7 @@ pub(crate) fn header(
     let start = dir.open_file(&name)?.read_prefix(SEGMENT_HEADER_BYTES as u64)?;
     match SegmentHeader::decode(cluster, number, &start) {
         Err(error @ (HeaderError::Newer { .. } | HeaderError::Foreign { .. } | HeaderError::Misplaced)) => {
-            Err(StoreError::header(path, error))
+            Err(StoreError::from_header_error(path, error))
         }
         other => Ok(other),
     }
@@ -187,7 +187,7 @@ impl StateDirReader<'_> {
     fn scan_state_dir(&mut self) -> Result<(), StoreError> {
         (self.found.snapshots, self.found.segments) = list_file_numbers(self.dir)?;
         let at_seq = self.choose_snapshot()?;
-        let headers = self.found.segments.iter().map(|number| header(self.dir, self.cluster, *number));
+        let headers = self.found.segments.iter().map(|number| read_segment_header(self.dir, self.cluster, *number));
         let headers = headers.collect::<Result<Vec<_>, _>>()?;
         let starts = |header: &Result<SegmentHeader, HeaderError>| {
             header.as_ref().is_ok_and(|header| header.before.seq <= at_seq)
@@ -246,7 +246,7 @@ impl StateDirReader<'_> {
                 Err(SnapshotReadError::Header(
                     error
                     @ (HeaderError::Newer { .. } | HeaderError::Foreign { .. } | HeaderError::Misplaced),
-                )) => return Err(StoreError::header(self.dir.path_of(layout::snapshot_name(number)), error)),
+                )) => return Err(StoreError::from_header_error(self.dir.path_of(layout::snapshot_name(number)), error)),
                 Err(SnapshotReadError::File(error)) if error.errno() != Some(Errno::EIO) => {
                     return Err(error.into());
                 }
@@ -308,7 +308,7 @@ impl StateDirReader<'_> {
         end: Option<ExpectedSegmentEnd>,
     ) -> Result<(), StoreError> {
         let (before, epoch) = (self.found.journal_end, self.found.epoch);
-        let damaged = StoreError::header(self.dir.path_of(layout::segment_name(number)), error);
+        let damaged = StoreError::from_header_error(self.dir.path_of(layout::segment_name(number)), error);
         let bytes = self.dir.read(layout::segment_name(number), SEGMENT_BYTES_MAX)?;
         // The segment's epoch is the previous one's or the next; the rest of its header is known.
         let could_be = [epoch, epoch.saturating_add(1)].map(|epoch| SegmentHeader { number, epoch, before });
@@ -320,7 +320,7 @@ impl StateDirReader<'_> {
         } else if frame::written_bytes(&bytes) > 0 {
             if could_be
                 .iter()
-                .any(|header| is_proven_durable(header.shared(self.cluster), &bytes, 0, before.seq))
+                .any(|header| is_proven_durable(header.frame_params(self.cluster), &bytes, 0, before.seq))
             {
                 return Err(damaged);
             }
@@ -332,7 +332,7 @@ impl StateDirReader<'_> {
         if end.is_none() {
             self.found.epoch = next.epoch;
         }
-        let shared = header.shared(self.cluster);
+        let shared = header.frame_params(self.cluster);
         self.found.records.segments.push(LoadedSegment {
             header,
             shared,
@@ -349,7 +349,7 @@ impl StateDirReader<'_> {
         end: Option<ExpectedSegmentEnd>,
     ) -> Result<(), StoreError> {
         let bytes = self.dir.read(layout::segment_name(header.number), SEGMENT_BYTES_MAX)?;
-        let shared = header.shared(self.cluster);
+        let shared = header.frame_params(self.cluster);
         let mut loaded = LoadedSegment { header, shared, bytes, valid_bytes: 0, record_offsets: Vec::new() };
         self.found.journal_end.bytes = SEGMENT_HEADER_BYTES as u64;
         let mut result = self.read_frames(&mut loaded, end);
@@ -380,7 +380,7 @@ impl StateDirReader<'_> {
             }
             let place = at as usize;
             let rest = loaded.bytes.get(place..).unwrap_or_default();
-            match frame::parse_within(shared, PAYLOAD_BYTES_MAX, rest) {
+            match frame::parse_with_payload_limit(shared, PAYLOAD_BYTES_MAX, rest) {
                 Some(frame) if frame.seq == seq + 1 && frame.crc_before == crc => {
                     loaded.record_offsets.push(place);
                     self.found.journal_end =
@@ -448,7 +448,7 @@ fn torn_tail(segment: u32, file: &[u8], at: usize) -> StoreTail {
 pub(crate) fn record_crc(dir: &OpenDir, cluster: ClusterUuid, seq: u64) -> Result<u32, StoreError> {
     let (_, segments) = list_file_numbers(dir)?;
     for number in segments.iter().rev() {
-        let Ok(header) = header(dir, cluster, *number)? else { continue };
+        let Ok(header) = read_segment_header(dir, cluster, *number)? else { continue };
         if header.before.seq == seq {
             return Ok(header.before.crc);
         }
@@ -457,7 +457,7 @@ pub(crate) fn record_crc(dir: &OpenDir, cluster: ClusterUuid, seq: u64) -> Resul
         }
         return record_crc_in_segment(
             &dir.open_file(layout::segment_name(*number))?,
-            header.shared(cluster),
+            header.frame_params(cluster),
             seq,
         );
     }
@@ -480,7 +480,7 @@ fn record_crc_in_segment(
         segment.read_exact_at(&mut window, from)?;
         while let Some(frame) = window
             .get((at - from) as usize..)
-            .and_then(|rest| frame::parse_within(shared, PAYLOAD_BYTES_MAX, rest))
+            .and_then(|rest| frame::parse_with_payload_limit(shared, PAYLOAD_BYTES_MAX, rest))
         {
             if frame.seq == seq {
                 return Ok(frame.crc);

@@ -52,7 +52,7 @@ impl StoreReplica {
             other => other?,
         };
         let cluster = identity::read_cluster_id(&dir)?;
-        identity::check_mode(&dir)?;
+        identity::check_dir_is_private(&dir)?;
         let lock = lock::acquire_lock(&dir)?;
         if copy_detection::is_copy(&dir)? {
             return Err(StoreError::Copied { dir: path.to_owned() });
@@ -61,7 +61,7 @@ impl StoreReplica {
         if let Some(error) = scan.error {
             return Err(error);
         }
-        let mut notes = warnings(&scan);
+        let mut notes = recovery_warnings(&scan);
         let last_segment = scan.last_segment();
         let Some(snapshot) = scan.snapshot else {
             return Err(StoreError::NoSnapshot { dir: path.to_owned(), why: "there is none".into() });
@@ -165,9 +165,9 @@ impl StoreReplica {
         };
         writer.commit(&batch)?;
         (self.epoch, self.epoch_max) = (epoch, epoch.max(self.epoch_max));
-        (self.last_segment, self.journal_end) = (writer.segment(), writer.durable_end());
+        (self.last_segment, self.journal_end) = (writer.segment_number(), writer.durable_end());
         self.tail_bytes += batch.framed_bytes;
-        if let Some(full) = writer.full().filter(|_| is_first) {
+        if let Some(full) = writer.disk_full_error().filter(|_| is_first) {
             self.warnings.push(format!("only ends and cancels can be recorded until there is space: {full}"));
         }
         self.writer = Some(writer);
@@ -196,7 +196,7 @@ impl StoreReplica {
 }
 
 /// Collects warnings for the operator about a directory that can still be opened.
-fn warnings(scan: &read::StateDirScan) -> Vec<String> {
+fn recovery_warnings(scan: &read::StateDirScan) -> Vec<String> {
     let mut warnings = Vec::new();
     let used = scan.snapshot.as_ref().map(|snapshot| layout::snapshot_name(snapshot.position.number));
     for (number, why) in &scan.damaged_snapshots {

@@ -14,10 +14,10 @@ pub const SEGMENT_HEADER_BYTES: usize = HEADER_BYTES + HEADER_EXTENSION_BYTES;
 pub const PAYLOAD_BYTES_MAX: usize = 1 << 20;
 
 /// Journal record type of the epoch record, which the store itself writes first in each run.
-pub const TYPE_EPOCH: u16 = 1;
+pub const EPOCH_RECORD_TYPE: u16 = 1;
 
 /// The lowest journal record type that the store's user may append; those below are the store's own.
-pub const TYPE_FIRST: u16 = 16;
+pub const FIRST_CALLER_RECORD_TYPE: u16 = 16;
 
 /// The longest segment that is read.
 pub(crate) const SEGMENT_BYTES_MAX: u64 = 2 << 30;
@@ -55,7 +55,7 @@ impl SegmentHeader {
 
     /// Returns the CRC seed and the epoch that all record frames of this segment share. A record of another segment
     /// never matches them.
-    pub(crate) fn shared(&self, cluster: ClusterUuid) -> SegmentFrameParams {
+    pub(crate) fn frame_params(&self, cluster: ClusterUuid) -> SegmentFrameParams {
         SegmentFrameParams { seed: crc32c::crc32c(&self.encode(cluster)), epoch: self.epoch }
     }
 

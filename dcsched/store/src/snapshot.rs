@@ -12,16 +12,16 @@ use xxhash_rust::xxh3::Xxh3;
 pub const SNAPSHOT_HEADER_BYTES: usize = HEADER_BYTES + HEADER_EXTENSION_BYTES;
 
 /// Bytes of scheduler state in one chunk of a snapshot file; the last chunk may have fewer.
-pub const CHUNK_BYTES: usize = 1 << 20;
+pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 
 /// Size of the header in front of each chunk of a snapshot file.
-pub const CHUNK_HEAD_BYTES: usize = 16;
+pub const SNAPSHOT_CHUNK_HEADER_BYTES: usize = 16;
 
 /// The largest state that is written or read: 4 GiB.
 pub const STATE_BYTES_MAX: u64 = 4 << 30;
 
 const HEADER_EXTENSION_BYTES: usize = 32;
-const ALIGN: usize = 8;
+const CHUNK_ALIGN_BYTES: usize = 8;
 
 /// A snapshot's number, and the journal record up to which it reaches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,7 +59,7 @@ pub(crate) enum SnapshotReadError {
     Digest,
 }
 
-fn header(
+fn encode_snapshot_header(
     cluster: ClusterUuid,
     position: SnapshotPosition,
     state_bytes: u64,
@@ -95,28 +95,28 @@ pub(crate) fn write(
         crc = crc32c::crc32c_append(crc, piece);
     }
     let digest = hasher.digest128();
-    let head = header(cluster, position, state.len() as u64, crc, digest);
+    let head = encode_snapshot_header(cluster, position, state.len() as u64, crc, digest);
     let mut file = dir.new_file(layout::FILE_MODE)?;
-    let chunks = state.len().div_ceil(CHUNK_BYTES);
-    file.allocate((head.len() + state.len().next_multiple_of(ALIGN) + chunks * CHUNK_HEAD_BYTES) as u64)?;
+    let chunks = state.len().div_ceil(SNAPSHOT_CHUNK_BYTES);
+    file.allocate((head.len() + state.len().next_multiple_of(CHUNK_ALIGN_BYTES) + chunks * SNAPSHOT_CHUNK_HEADER_BYTES) as u64)?;
     file.append(&head)?;
     let seed = crc32c::crc32c(&head);
-    let (mut chunk, mut index) = (vec![0; CHUNK_HEAD_BYTES], 0);
+    let (mut chunk, mut index) = (vec![0; SNAPSHOT_CHUNK_HEADER_BYTES], 0);
     for mut piece in state.iter() {
         while !piece.is_empty() {
-            let room = CHUNK_HEAD_BYTES + CHUNK_BYTES - chunk.len();
+            let room = SNAPSHOT_CHUNK_HEADER_BYTES + SNAPSHOT_CHUNK_BYTES - chunk.len();
             let (now, behind) = piece.split_at(room.min(piece.len()));
             chunk.extend_from_slice(now);
             piece = behind;
             if now.len() == room {
                 file.append(finish_chunk(seed, index, &mut chunk))?;
                 file.write_back()?;
-                chunk.truncate(CHUNK_HEAD_BYTES);
+                chunk.truncate(SNAPSHOT_CHUNK_HEADER_BYTES);
                 index += 1;
             }
         }
     }
-    if chunk.len() > CHUNK_HEAD_BYTES {
+    if chunk.len() > SNAPSHOT_CHUNK_HEADER_BYTES {
         file.append(finish_chunk(seed, index, &mut chunk))?;
     }
     file.commit_noreplace(layout::snapshot_name(position.number))?;
@@ -125,8 +125,8 @@ pub(crate) fn write(
 
 /// Fills in the header of a snapshot chunk, for which `chunk` has room at its start, and pads the chunk.
 fn finish_chunk(seed: u32, index: u32, chunk: &mut Vec<u8>) -> &[u8] {
-    let len = (chunk.len() - CHUNK_HEAD_BYTES) as u32;
-    chunk.resize(chunk.len().next_multiple_of(ALIGN), 0);
+    let len = (chunk.len() - SNAPSHOT_CHUNK_HEADER_BYTES) as u32;
+    chunk.resize(chunk.len().next_multiple_of(CHUNK_ALIGN_BYTES), 0);
     let mut put = |at: usize, value: u32| {
         if let Some(place) = chunk.get_mut(at..at + 4) {
             place.copy_from_slice(&value.to_le_bytes());
@@ -143,7 +143,7 @@ fn finish_chunk(seed: u32, index: u32, chunk: &mut Vec<u8>) -> &[u8] {
 /// Computes the CRC of a snapshot chunk as stored in the file, over all but the CRC's own four bytes.
 fn chunk_crc(seed: u32, chunk: &[u8]) -> u32 {
     let head = chunk.get(..12).unwrap_or_default();
-    let rest = chunk.get(CHUNK_HEAD_BYTES..).unwrap_or_default();
+    let rest = chunk.get(SNAPSHOT_CHUNK_HEADER_BYTES..).unwrap_or_default();
     crc32c::crc32c_append(crc32c::crc32c_append(seed, head), rest)
 }
 
@@ -176,8 +176,8 @@ pub(crate) fn scan(
     let (mut left, mut index) = (header.payload_bytes, 0u32);
     let mut chunk = Vec::new();
     while left > 0 {
-        let len = left.min(CHUNK_BYTES as u64) as usize;
-        let whole = CHUNK_HEAD_BYTES + len.next_multiple_of(ALIGN);
+        let len = left.min(SNAPSHOT_CHUNK_BYTES as u64) as usize;
+        let whole = SNAPSHOT_CHUNK_HEADER_BYTES + len.next_multiple_of(CHUNK_ALIGN_BYTES);
         if file_bytes + whole as u64 > file.len_bytes() {
             return Err(SnapshotReadError::Chunk(index));
         }
@@ -211,7 +211,7 @@ fn decode_header(
         return Err(HeaderError::Misplaced);
     }
     let (position, digest) = decode_header_fields(number, more).map_err(HeaderError::Content)?;
-    let again = header(cluster, position, found.payload_bytes, found.payload_crc, digest);
+    let again = encode_snapshot_header(cluster, position, found.payload_bytes, found.payload_crc, digest);
     if again != head || found.payload_bytes > STATE_BYTES_MAX {
         return Err(HeaderError::Damaged);
     }

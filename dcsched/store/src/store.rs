@@ -3,7 +3,7 @@
 
 use crate::queue::{AppendPriority, AppendQueue};
 use crate::read::{RecoveredRecords, StoreTail};
-use crate::segment::{SEGMENT_HEADER_BYTES, TYPE_EPOCH, TYPE_FIRST, epoch_payload};
+use crate::segment::{SEGMENT_HEADER_BYTES, EPOCH_RECORD_TYPE, FIRST_CALLER_RECORD_TYPE, epoch_payload};
 use crate::{
     AppendError, ClusterUuid, JournalMirror, STATE_BYTES_MAX, SnapshotError, StoreError, StoreReplica,
     copy_detection, journal_thread, snapshot_thread,
@@ -51,13 +51,13 @@ impl Default for StoreOptions {
 impl StoreOptions {
     /// Returns how much disk space to keep allocated beyond the durable end of the journal: for all records that may
     /// wait in memory, a segment header, and the reserve.
-    pub(crate) fn ahead_bytes(&self) -> u64 {
+    pub(crate) fn preallocate_ahead_bytes(&self) -> u64 {
         self.reserve_bytes + self.pending_bytes + SEGMENT_HEADER_BYTES as u64
     }
 
     /// Space allocated for a new segment.
     pub(crate) fn new_segment_bytes(&self) -> u64 {
-        (self.ahead_bytes() + self.chunk_bytes).next_multiple_of(self.chunk_bytes.max(1))
+        (self.preallocate_ahead_bytes() + self.chunk_bytes).next_multiple_of(self.chunk_bytes.max(1))
     }
 }
 
@@ -140,7 +140,7 @@ impl JournalStore {
             return Err(StoreError::Member { dir: path.to_owned() });
         }
         recovered.epoch = replica.next_epoch()?;
-        replica.append(recovered.epoch, [(TYPE_EPOCH, &epoch_payload(recovered.epoch)[..])])?;
+        replica.append(recovered.epoch, [(EPOCH_RECORD_TYPE, &epoch_payload(recovered.epoch)[..])])?;
         recovered.warnings.append(&mut replica.warnings);
         Ok((Self::start(replica, None)?, recovered))
     }
@@ -156,7 +156,7 @@ impl JournalStore {
         let descriptor = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let ready = Arc::new(descriptor.map_err(|errno| FileError::os(FileOp::Create, path, errno))?);
         let queue =
-            Arc::new(AppendQueue::new(options, journal_end.seq, writer.free_bytes(), writer.full().cloned()));
+            Arc::new(AppendQueue::new(options, journal_end.seq, writer.free_bytes(), writer.disk_full_error().cloned()));
         queue.lock().tail_bytes = tail_bytes;
         let journal = {
             let (queue, ready) = (Arc::clone(&queue), Arc::clone(&ready));
@@ -197,7 +197,7 @@ impl JournalStore {
     /// # Panics
     /// When the type is below [`TYPE_FIRST`]: those are the store's own.
     pub fn append(&mut self, kind: u16, payload: &[u8], room: AppendPriority) -> Result<u64, AppendError> {
-        assert!(kind >= TYPE_FIRST, "type {kind} is the store's own");
+        assert!(kind >= FIRST_CALLER_RECORD_TYPE, "type {kind} is the store's own");
         self.queue.append(kind, payload, room)
     }
 

@@ -15,7 +15,7 @@ use std::os::fd::AsFd;
 use std::path::PathBuf;
 
 /// How often the allocation of disk space is retried when signals interrupt it.
-const INTERRUPTED_MAX: u32 = 100;
+const ALLOCATE_EINTR_RETRIES_MAX: u32 = 100;
 
 #[derive(Debug)]
 struct ActiveSegment {
@@ -58,7 +58,7 @@ impl SegmentWriter {
         before: SegmentEnd,
         options: StoreOptions,
     ) -> Result<Self, StoreError> {
-        let number = next_number(dir, last_segment)?;
+        let number = next_segment_number(dir, last_segment)?;
         let name = layout::segment_name(number);
         let file = dir.create_file(&name, layout::FILE_MODE)?;
         let path = dir.path_of(&name);
@@ -80,7 +80,7 @@ impl SegmentWriter {
             file,
             path,
             number,
-            shared: header.shared(cluster),
+            shared: header.frame_params(cluster),
             durable_bytes: 0,
             allocated_bytes,
         };
@@ -99,7 +99,7 @@ impl SegmentWriter {
     }
 
     /// The allocation error, if the disk is full. New work should then be refused, since it would use the reserve.
-    pub fn full(&self) -> Option<&FileError> {
+    pub fn disk_full_error(&self) -> Option<&FileError> {
         self.full.as_ref()
     }
 
@@ -108,7 +108,7 @@ impl SegmentWriter {
         self.active.allocated_bytes - self.active.durable_bytes - self.buffer.len() as u64
     }
 
-    pub fn segment(&self) -> u32 {
+    pub fn segment_number(&self) -> u32 {
         self.active.number
     }
 
@@ -129,7 +129,7 @@ impl SegmentWriter {
 
     /// Makes a batch durable, and returns the sequence number of its last record.
     pub fn commit(&mut self, batch: &RecordBatch) -> Result<u64, StoreError> {
-        self.maybe_rotate()?;
+        self.rotate_segment_if_needed()?;
         for (kind, payload) in batch.iter() {
             let place = FramePosition {
                 seq: self.last_seq + 1,
@@ -144,7 +144,7 @@ impl SegmentWriter {
             self.last_seq = place.seq;
         }
         let end = self.active.durable_bytes + self.buffer.len() as u64;
-        self.maybe_reserve(end)?;
+        self.preallocate_if_needed(end)?;
         self.write_all()?;
         let synced = self.dir.disk().sync_data(self.active.file.as_fd());
         synced.map_err(|errno| FileError::os(FileOp::SyncData, &self.active.path, errno))?;
@@ -156,16 +156,16 @@ impl SegmentWriter {
     /// If the disk was full, tries again to allocate space for the journal, and resumes if there is some.
     pub fn retry_allocation(&mut self) -> Result<(), StoreError> {
         if self.full.take().is_some() {
-            self.maybe_rotate()?;
-            self.maybe_reserve(self.active.durable_bytes)?;
+            self.rotate_segment_if_needed()?;
+            self.preallocate_if_needed(self.active.durable_bytes)?;
         }
         Ok(())
     }
 
     /// Keeps disk space allocated beyond `end`: the reserve, and space for all records that may wait in memory. The
     /// current batch fits into the earlier allocation in any case, so a full disk is no error here.
-    fn maybe_reserve(&mut self, end: u64) -> Result<(), StoreError> {
-        let ahead = end + self.options.ahead_bytes();
+    fn preallocate_if_needed(&mut self, end: u64) -> Result<(), StoreError> {
+        let ahead = end + self.options.preallocate_ahead_bytes();
         let active = &mut self.active;
         if self.full.is_some() || ahead <= active.allocated_bytes {
             return Ok(());
@@ -182,7 +182,7 @@ impl SegmentWriter {
 
     /// Starts a new journal segment when the current one is long enough and completely durable. Without space for a new
     /// one, the current one is continued.
-    fn maybe_rotate(&mut self) -> Result<(), StoreError> {
+    fn rotate_segment_if_needed(&mut self) -> Result<(), StoreError> {
         let long = self.active.durable_bytes >= self.options.segment_bytes;
         if !long || self.full.is_some() || !self.buffer.is_empty() {
             return Ok(());
@@ -190,7 +190,7 @@ impl SegmentWriter {
         let (number, file) = match self.unallocated_segment.take() {
             Some(spare) => spare,
             None => {
-                let number = next_number(&self.dir, self.active.number)?;
+                let number = next_segment_number(&self.dir, self.active.number)?;
                 match self.dir.create_file(layout::segment_name(number), layout::FILE_MODE) {
                     Ok(file) => (number, file),
                     Err(error) if is_out_of_space(&error) => return self.mark_full(error),
@@ -211,7 +211,7 @@ impl SegmentWriter {
         self.dir.sync()?;
         let header = SegmentHeader { number, epoch: self.epoch, before: self.durable_end() };
         self.buffer = header.encode(self.cluster);
-        let shared = header.shared(self.cluster);
+        let shared = header.frame_params(self.cluster);
         let old = std::mem::replace(
             &mut self.active,
             ActiveSegment { file, path, number, shared, durable_bytes: 0, allocated_bytes },
@@ -240,7 +240,7 @@ impl SegmentWriter {
     }
 }
 
-fn next_number(dir: &OpenDir, last: u32) -> Result<u32, StoreError> {
+fn next_segment_number(dir: &OpenDir, last: u32) -> Result<u32, StoreError> {
     last.checked_add(1)
         .ok_or_else(|| StoreError::NumbersExhausted { dir: dir.path().to_owned(), what: "segment" })
 }
@@ -256,7 +256,7 @@ fn allocate(
     loop {
         match dir.disk().allocate(file.as_fd(), offset, len) {
             Ok(()) => return Ok(()),
-            Err(Errno::EINTR) if tries < INTERRUPTED_MAX => tries += 1,
+            Err(Errno::EINTR) if tries < ALLOCATE_EINTR_RETRIES_MAX => tries += 1,
             Err(errno) => return Err(FileError::os(FileOp::Allocate, path, errno)),
         }
     }

@@ -4,7 +4,7 @@
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 use dcsched_store::{
-    AppendError, AppendPriority, JournalStore, StoreOptions, TYPE_EPOCH, TYPE_FIRST, check_state_dir, init,
+    AppendError, AppendPriority, JournalStore, StoreOptions, EPOCH_RECORD_TYPE, FIRST_CALLER_RECORD_TYPE, check_state_dir, init,
 };
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -38,7 +38,7 @@ fn appender() {
     writeln!(out, "durable {last} epoch {}", recovered.epoch).unwrap();
     loop {
         for _ in 0..1 + last % 23 {
-            match store.append(TYPE_FIRST, &payload(last + 1), AppendPriority::Normal) {
+            match store.append(FIRST_CALLER_RECORD_TYPE, &payload(last + 1), AppendPriority::Normal) {
                 Ok(seq) => last = seq,
                 Err(AppendError::Busy { .. }) => break,
                 Err(error) => panic!("{error}"),
@@ -111,7 +111,7 @@ fn acknowledged_records_survive_sigkill() {
             assert_eq!(record.seq, last + 1, "round {round}");
             last = record.seq;
             assert!(
-                record.kind == TYPE_EPOCH || record.payload == payload(last),
+                record.kind == EPOCH_RECORD_TYPE || record.payload == payload(last),
                 "round {round}: record {last}"
             );
         }

@@ -84,7 +84,7 @@ fn init_with_nodes_creates_all_keys() {
     assert!(in_force.contains("/st/client/key\" # line"), "{in_force}");
     let user_dirs = dc_config::UserDirs::default();
     let config = dc_config::read_config_file(&home.join("dc.toml"), &user_dirs).unwrap();
-    let node = config.node(&dc_net::PeerName::parse("n2").unwrap(), "h").unwrap();
+    let node = config.node_settings(&dc_net::PeerName::parse("n2").unwrap(), "h").unwrap();
     assert!(peers.get(KeyPair::read(&node.key).unwrap().fingerprint()).is_some());
     // The other commands use it too.
     assert_eq!(run_ok(home, &["peers", "--json"]).lines().count(), 5);

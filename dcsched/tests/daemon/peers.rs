@@ -170,7 +170,7 @@ fn removed_or_expired_key_closes_its_connections() {
     assert!(error.contains(NOT_ACCEPTED), "{error}");
     tls.daemon.wait_log("disconnected");
     // A key counts until it expires.
-    let end = UnixSeconds::now().plus_s(3);
+    let end = UnixSeconds::now().plus_seconds(3);
     tls.peers.try_add(TrustedPeer { not_after: Some(end), ..ann }).unwrap();
     let mut client = TestSchedulerClient::over(tls.dial(&client_key).unwrap());
     client.submit_ok(&record(2, 1));
@@ -213,7 +213,7 @@ fn join_token_admits_only_one_node() {
             tls.scheduler(),
             PeerRole::Node,
             None,
-            UnixSeconds::now().plus_s(60),
+            UnixSeconds::now().plus_seconds(60),
             None,
             UnixSeconds::now(),
         )

@@ -4,7 +4,7 @@
 
 use dc_model::job::{JobRecord, MergeKind};
 use dc_model::{Attempt, CpuBind, RestartCauseSet, Topology};
-use dc_spool::journal::{JournalTail, read_all};
+use dc_spool::journal::{JournalTail, read_whole_journal};
 use dc_sys::files::OpenDir;
 use dcsched_core::job::{Job, JobAction, JobEvent, JobPhase, JobSpec};
 
@@ -16,7 +16,7 @@ fn load_old_job(job: &[u8], journal: &[u8]) -> (JobRecord, Job) {
     std::fs::File::options().write(true).open(&segment).unwrap().set_len(1 << 16).unwrap();
     let record = dc_spool::job::decode(job).unwrap();
     assert_eq!(dc_spool::job::encode(&record), job, "today's bytes of it are the same");
-    let replay = read_all(&OpenDir::open(scratch.path()).unwrap(), record.uuid).unwrap();
+    let replay = read_whole_journal(&OpenDir::open(scratch.path()).unwrap(), record.uuid).unwrap();
     assert_eq!((replay.epoch, replay.tail), (1, JournalTail::Clean));
     let spec = JobSpec::from_record(&record, Topology::uniform(2, 2, 2));
     let job = Job::replay(spec, replay.records.iter().map(|(_, record)| record)).unwrap();

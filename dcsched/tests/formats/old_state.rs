@@ -18,7 +18,7 @@ fn spec(_: &ResourceRequest, record: &[u8]) -> Option<JobSpec> {
 
 /// Checks that the first job runs, the second waits, and all have these statuses. Job `cancelled` had three subtasks.
 fn assert_jobs_continue(core: Cluster, statuses: &[(u64, Option<u8>)], cancelled: u64) {
-    let mut core = core.with_spec_decoder(spec).with_short_records(dc_spool::job::strip_lists);
+    let mut core = core.with_spec_decoder(spec).with_record_shortener(dc_spool::job::strip_lists);
     core.step(1, ClusterEvent::Start, &mut Vec::new());
     let found: Vec<_> = core.jobs().map(|job| (job, core.job(job).unwrap().status())).collect();
     assert_eq!(found, statuses);

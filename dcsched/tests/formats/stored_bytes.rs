@@ -15,9 +15,9 @@ use dc_model::{
     Attempt, CpuSet, GiveUp, GresCounts, GresDevice, JobEndState, JobUuid, MpiFamily, Rank, RankDistribution,
     Record, RestartCauseSet, SubtaskId,
 };
-use dcsched::daemon::AuxState;
+use dcsched::daemon::AuxiliaryJournalState;
 use dcsched::daemon::journal::records;
-use dcsched_accounting::record::{AccountingRecord, Clock, Used};
+use dcsched_accounting::record::{AccountingRecord, TickAndUnixTime, ResourcesUsed};
 use dcsched_core::cluster::{Cluster, ClusterConfig};
 use std::sync::Arc;
 
@@ -171,7 +171,7 @@ fn sample_aux_records() -> Vec<(u16, Vec<u8>)> {
         .take(AccountingEntry::ORIGINAL_FIELD_COUNTS.1)
         .zip(AccountingEntry::TEXT_FIELDS)
         .for_each(|(field, name)| *field = (*name).to_owned());
-    let used = Used { core_us: 1, cpu_us: 2, peak_bytes: 3, lost_us: 4, cells: 5 };
+    let used = ResourcesUsed { core_us: 1, cpu_us: 2, peak_bytes: 3, lost_us: 4, cells: 5 };
     let line = |overlap| cron::CronEntry {
         line: 1,
         schedule: "@daily".into(),
@@ -191,11 +191,11 @@ fn sample_aux_records() -> Vec<(u16, Vec<u8>)> {
     vec![
         (61, installed.bytes),
         (62, ran),
-        AccountingRecord::Clock(Clock { tick: 1_000_000, unix_ms: 2 }).encode(),
+        AccountingRecord::Clock(TickAndUnixTime { tick: 1_000_000, unix_ms: 2 }).encode(),
         AccountingRecord::Holds { job: 2, cores: 3 }.encode(),
         AccountingRecord::Used { job: 2, subtask: SubtaskId(3), used }.encode(),
         AccountingRecord::Used { job: 2, subtask: SubtaskId(4), used }.encode(),
-        AccountingRecord::Clock(Clock { tick: 8_000_000, unix_ms: 9 }).encode(),
+        AccountingRecord::Clock(TickAndUnixTime { tick: 8_000_000, unix_ms: 9 }).encode(),
         AccountingRecord::Booked { count: 1 }.encode(),
         AccountingRecord::Cancelled { subtask: SubtaskId(2), entry: Box::new(entry.clone()) }.encode(),
         AccountingRecord::Closing(vec![entry, AccountingEntry::default()]).encode(),
@@ -213,7 +213,7 @@ fn stored_bytes_match_golden_file() {
     assert_eq!(dc_spool::job::decode(&bytes), Ok(job_record()));
     line(&"job", &bytes);
 
-    let (mut core, mut aux_state) = (Cluster::new(ClusterConfig::default()), AuxState::default());
+    let (mut core, mut aux_state) = (Cluster::new(ClusterConfig::default()), AuxiliaryJournalState::default());
     for decision in sample_decisions() {
         let (kind, payload) = records::encode(&decision).remove(0);
         assert_eq!(records::decode(kind, &payload).as_ref(), Ok(&decision));
@@ -234,7 +234,7 @@ fn stored_bytes_match_golden_file() {
         aux_state.on_decision(&ClusterRecord::Job { job, record });
     }
     let snapshot = aux_state.append_to_snapshot(core.snapshot()).to_vec();
-    let (state, aux_state) = AuxState::split_snapshot(&snapshot).unwrap();
+    let (state, aux_state) = AuxiliaryJournalState::split_snapshot(&snapshot).unwrap();
     let again = Cluster::from_snapshot(ClusterConfig::default(), state, &mut |_, _| None).unwrap();
     assert_eq!(again.projection(), core.projection());
     assert_eq!(aux_state.append_to_snapshot(again.snapshot()).to_vec(), snapshot);

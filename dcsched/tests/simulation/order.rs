@@ -11,7 +11,7 @@ use dc_model::{GresCounts, LaunchStage, Outcome, TimeSpec};
 use dcsched::sim::site::preempt::{PreemptionAssumptions, VictimRecovery, preemption_losses};
 use dcsched::sim::site::replay::{ReplayScheduler, ReplayStatistics, start_times};
 use dcsched::sim::site::{
-    SECOND, SimCheckpointing, SimSite, SiteJobWorkload, SiteObservation, gpus, model, script_request, swf,
+    SECOND_NS, SimCheckpointing, SimSite, SiteJobWorkload, SiteObservation, gpu_devices, model, script_request, swf,
 };
 use dcsched::site_policy::SitePolicy;
 use dcsched_core::cluster::{ClusterEvent, SchedulingPolicy};
@@ -62,7 +62,7 @@ fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> String {
     let mut wants = script_request(number("N", 1), number("c", 1), time_limit_ns);
     let holds = std::sync::Arc::make_mut(wants.own_allocation.as_mut().unwrap());
     holds.nodes.only.extend(keys.get("w").map(|name| (*name).to_owned()));
-    holds.resources = GresCounts::from_devices(&gpus(number("gpus", 0)));
+    holds.resources = GresCounts::from_devices(&gpu_devices(number("gpus", 0)));
     if command == "dcrun" {
         work.gpus = number("gpus", 0);
         (work.subtasks, work.cores) = (number("n", 1), number("c", 1));
@@ -120,7 +120,7 @@ fn update(site: &mut SimSite, jobs: &str, words: &[&str]) -> Result<(), String> 
 
 fn shares(site: &SimSite) -> String {
     let hours = |ms: u64| ms as f64 / 3.6e6;
-    let rows = site.core.share_rows().into_iter().map(|it| {
+    let rows = site.core.fair_share_rows().into_iter().map(|it| {
         let name = it.user.map_or(it.account, |(uid, _)| format!("user {uid}"));
         format!("{name}: {:.1} core-hours, {:.1} recent\n", hours(it.total_ms), hours(it.recent_ms))
     });
@@ -139,7 +139,7 @@ fn play_transcript(transcript: &str) -> String {
             [] => {}
             ["nodes", count, "x", cores, ref more @ ..] => {
                 let devices =
-                    gpus(more.first().map_or(0, |it| it.strip_prefix("gpus=").unwrap().parse().unwrap()));
+                    gpu_devices(more.first().map_or(0, |it| it.strip_prefix("gpus=").unwrap().parse().unwrap()));
                 site.add_nodes(count.parse().unwrap(), cores.parse().unwrap(), &devices);
             }
             ["update", jobs, ..] => answer = update(&mut site, jobs, &words[2..]).err().unwrap_or_default(),
@@ -293,7 +293,7 @@ fn site_rules_hold_for_random_jobs() {
         let (mut site, mut random) = (SimSite::default(), dc_test_support::random::TestRng::from_seed(seed));
         let mut pick = |count: usize| random.below(count as u64) as usize;
         site.step(policy_event(RULES));
-        site.add_nodes(4, 4, &gpus(2));
+        site.add_nodes(4, 4, &gpu_devices(2));
         for n in 1..=80 {
             let mut line = format!("{} user={} takes={}s", kinds[pick(kinds.len())], pick(3), 1 + pick(200));
             for options in [
@@ -313,7 +313,7 @@ fn site_rules_hold_for_random_jobs() {
                 _ => {}
             }
             for _ in 0..4 {
-                site.run_until(site.now + 10 * SECOND);
+                site.run_until(site.now + 10 * SECOND_NS);
                 check_site_rules(&site, seed);
             }
         }
@@ -365,7 +365,7 @@ fn check_site_rules(site: &SimSite, seed: u64) {
                 }
                 false => nodes.is_empty() || is_reserved && is_within(2, 2) && user == 0,
             };
-        assert!(is_placed_well, "seed {seed}, {} s: {nodes:?} {wants:?}", site.now / SECOND);
+        assert!(is_placed_well, "seed {seed}, {} s: {nodes:?} {wants:?}", site.now / SECOND_NS);
     }
     assert_eq!(
         site.core.license_rows().iter().map(|it| it.used).collect::<Vec<_>>(),
@@ -411,7 +411,7 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
     let mut pick = |count: usize| random.below(count as u64) as usize;
     let (mut queues, mut lines, mut preemptions) = (Vec::new(), Vec::new(), 0);
     site.step(policy_event(RULES));
-    site.add_nodes(4, 4, &gpus(2));
+    site.add_nodes(4, 4, &gpu_devices(2));
     for job in 1..=60 {
         let queue = ["a", "a", "b", "c"][pick(4)];
         let (kind, saving) = (kinds[pick(kinds.len())], ["", "every=4m", "saves=20s", "saves=100s"][pick(4)]);
@@ -419,8 +419,8 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
         let words: Vec<_> = line.split_whitespace().collect();
         assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"), "{line}");
         queues.push(queue);
-        lines.push(format!("job {job}, at {} s: {line}", site.now / SECOND));
-        site.run_until(site.now + pick(400) as u64 * SECOND);
+        lines.push(format!("job {job}, at {} s: {line}", site.now / SECOND_NS));
+        site.run_until(site.now + pick(400) as u64 * SECOND_NS);
     }
     site.run_until(parse_time_ns("3d"));
     if site.observations.iter().filter(|it| matches!(it.1, SiteObservation::Ended(_, 0))).count() != 60 {
@@ -435,9 +435,9 @@ fn preempt_at_random(seed: u64) -> Result<u64, String> {
             let history = site.observations.iter().filter(|it| it.0.abs_diff(*at) <= parse_time_ns("3m"));
             let jobs: BTreeSet<_> = history.clone().map(|it| job_of(&it.1) as usize).collect();
             let jobs = jobs.into_iter().map(|job| lines[job - 1].clone());
-            let history = jobs.chain(history.map(|(at, seen)| format!("{} s: {seen:?}", at / SECOND)));
+            let history = jobs.chain(history.map(|(at, seen)| format!("{} s: {seen:?}", at / SECOND_NS)));
             let history = history.collect::<Vec<_>>().join("\n");
-            return Err(format!("job {job} must not stop for job {by} at {} s\n{history}", at / SECOND));
+            return Err(format!("job {job} must not stop for job {by} at {} s\n{history}", at / SECOND_NS));
         }
         preemptions += 1;
     }
@@ -494,7 +494,7 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
          [[queues]]\nname = 'b'\nnodes = 'n[2-4]'\nhours = ['00:30-23:00']\n\
          [[maintenance]]\nname = 'm'\nnodes = 'n1'\nfrom = '2027-03-01 01:00'\nuntil = '2027-03-01 01:30'",
     ));
-    site.add_nodes(4, 4, &gpus(2));
+    site.add_nodes(4, 4, &gpu_devices(2));
     let kinds = [
         "dcrun n=12",
         "dcrun n=3 c=3",
@@ -514,7 +514,7 @@ fn mixed_jobs_keep_their_limits_and_all_end() {
             format!("{kind} p={queue} user={} kernel={} takes={}s", n % 3, n % 5, 1 + n * n * 37 % 200);
         let words: Vec<_> = line.split(' ').collect();
         assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"));
-        site.run_until(site.now + 45 * SECOND);
+        site.run_until(site.now + 45 * SECOND_NS);
         let mut cores = [0; 3];
         for job in site.core.jobs().filter_map(|id| site.core.job(id)) {
             cores[job.uid() as usize] +=

@@ -8,7 +8,7 @@ const IMAGE_SIDE_MAX: u32 = 2048;
 
 /// Renders a job's domain as a grey PNG in which each pixel shows its share of effective cells. Returns `None` if the
 /// domain file cannot be read or has changed.
-pub fn png(identity: &DomainIdentity) -> Option<Vec<u8>> {
+pub fn render_mask_png(identity: &DomainIdentity) -> Option<Vec<u8>> {
     // Reading a pipe would block, or take another reader's data.
     std::fs::metadata(&identity.file.path).ok().filter(std::fs::Metadata::is_file)?;
     let meaning = if identity.kind == DomainKind::Mask {
@@ -29,7 +29,7 @@ pub fn png(identity: &DomainIdentity) -> Option<Vec<u8>> {
         pixels.extend((0..width).map(|x| {
             let block =
                 GridBlock { x0: edge(x, width, domain.nx()), y0, x1: edge(x + 1, width, domain.nx()), y1 };
-            (domain.effective_in(block) * 255).div_ceil(block.area()) as u8
+            (domain.effective_cells_in(block) * 255).div_ceil(block.area()) as u8
         }));
     }
     let mut bytes = Vec::new();

@@ -177,7 +177,7 @@ impl WebJobView {
 
     fn abandon_running_attempts(&mut self) {
         self.timeline_builder
-            .running()
+            .running_attempts()
             .into_iter()
             .for_each(|(subtask, _)| self.record_lost_attempt(subtask, TimelineBarKind::Abandoned));
     }
@@ -201,12 +201,12 @@ impl WebJobView {
         self.version += 1;
         (self.all_changed_version, self.timeline_builder.is_partial) = (self.version, true);
         self.record_durable_nodes();
-        for (subtask, attempt) in self.timeline_builder.running() {
-            if self.replica.running(subtask).is_none_or(|(running, _)| running.attempt != attempt) {
+        for (subtask, attempt) in self.timeline_builder.running_attempts() {
+            if self.replica.running_attempt(subtask).is_none_or(|(running, _)| running.attempt != attempt) {
                 self.timeline_builder.discard_running(subtask);
             }
         }
-        for running in self.replica.all_running() {
+        for running in self.replica.all_running_attempts() {
             if self.timeline_builder.run_time_so_far(running.subtask, 0.0).is_none() {
                 let now = Some(self.clock_ms());
                 self.timeline_builder.on_launched(
@@ -265,7 +265,7 @@ impl WebJobView {
         self.timeline_builder.on_clock_stopped();
         if has_succeeded {
             self.timeline_builder
-                .running()
+                .running_attempts()
                 .into_iter()
                 .for_each(|(subtask, _)| self.timeline_builder.discard_running(subtask));
             self.timeline_builder.is_partial = true;
@@ -301,8 +301,8 @@ impl WebJobView {
         words.join(" ").chars().take(COMMAND_CHARS_MAX).collect()
     }
 
-    pub fn mask(&self) -> Option<&[u8]> {
-        self.mask.get_or_init(|| mask::png(self.record.domain.as_ref()?)).as_deref()
+    pub fn mask_png(&self) -> Option<&[u8]> {
+        self.mask.get_or_init(|| mask::render_mask_png(self.record.domain.as_ref()?)).as_deref()
     }
 
     pub fn timeline(&self, window: TimelineWindow) -> Timeline {
@@ -335,7 +335,7 @@ impl WebJobView {
         let done = || (0..needs.len()).filter(|index| self.is_done(*index));
         let cells_done = done().fold(0, |sum: u64, index| sum.saturating_add(needs[index].cells));
         let cells = needs.iter().fold(0, |sum: u64, need| sum.saturating_add(need.cells));
-        let (_, ran_ms) = self.timeline_builder.extent(self.clock_ms());
+        let (_, ran_ms) = self.timeline_builder.start_and_duration(self.clock_ms());
         let left_ms = ran_ms * (cells - cells_done) as f64 / cells_done as f64;
         let fields = JobFields {
             uuid: self.record.uuid.to_string(),
@@ -345,7 +345,7 @@ impl WebJobView {
             ranks: self.record.options.ranks,
             cores: self
                 .timeline_builder
-                .running()
+                .running_attempts()
                 .iter()
                 .map(|(subtask, _)| needs[subtask.index()].cores)
                 .sum(),

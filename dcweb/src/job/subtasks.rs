@@ -105,7 +105,7 @@ impl WebJobView {
     }
 
     fn cells_done(&self, index: usize) -> u64 {
-        let reported = || self.replica.cells_reported(&self.replica.running(SubtaskId(index as u32))?.0);
+        let reported = || self.replica.cells_reported(&self.replica.running_attempt(SubtaskId(index as u32))?.0);
         if self.is_done(index) { self.subtask_cells(index) } else { reported().unwrap_or(0) }
     }
 
@@ -142,7 +142,7 @@ impl WebJobView {
             count: subtasks.len(),
             width: domain.map(|domain| domain.nx),
             height: domain.map(|domain| domain.ny),
-            mask: domain.is_some() && self.mask().is_some(),
+            mask: domain.is_some() && self.mask_png().is_some(),
             cells: subtasks.iter().map(|subtask| subtask.cells).collect(),
             blocks: domain
                 .map(|_| subtasks.iter().flat_map(|it| it.block.map_or([0; 4], block_corners)).collect()),
@@ -178,7 +178,7 @@ impl WebJobView {
             whole: after.is_none(),
             job,
             stale: self.stale_reason.clone(),
-            now_ms: round_to_microseconds(self.timeline_builder.extent(now).1),
+            now_ms: round_to_microseconds(self.timeline_builder.start_and_duration(now).1),
             nodes: self.nodes.iter().map(|node| self.node_name(*node)).collect(),
             states: SubtaskState::ALL.map(SubtaskState::word).into(),
             subtasks: out,

@@ -224,7 +224,7 @@ impl TimelineBuilder {
         let running = self.running.remove(&subtask)?;
         let attempt = running.attempt;
         let unmeasured = || {
-            let start = self.start_of(&running);
+            let start = self.estimated_start(&running);
             let end = self.last_batch.map_or(self.last_end, |index| index + self.skew).max(start);
             [end, end - start, 0.0]
         };
@@ -261,7 +261,7 @@ impl TimelineBuilder {
         }
     }
 
-    pub fn running(&self) -> Vec<(SubtaskId, Attempt)> {
+    pub fn running_attempts(&self) -> Vec<(SubtaskId, Attempt)> {
         self.running.iter().map(|(subtask, running)| (*subtask, running.attempt)).collect()
     }
 
@@ -269,31 +269,31 @@ impl TimelineBuilder {
         self.running.remove(&subtask);
     }
 
-    fn start_of(&self, running: &RunningTimelineBar) -> f64 {
+    fn estimated_start(&self, running: &RunningTimelineBar) -> f64 {
         running.seen_at.map_or(running.earliest_start, |seen| running.earliest_start.max(seen + self.skew))
     }
 
     pub fn run_time_so_far(&self, subtask: SubtaskId, now: f64) -> Option<f64> {
-        Some((now + self.skew - self.start_of(self.running.get(&subtask)?)).max(0.0))
+        Some((now + self.skew - self.estimated_start(self.running.get(&subtask)?)).max(0.0))
     }
 
     /// Returns when the first attempt started, and the time from there to the last attempt's end, or to `now` while
     /// attempts run.
-    pub fn extent(&self, now: f64) -> (f64, f64) {
-        let starts = self.running.values().map(|running| self.start_of(running));
+    pub fn start_and_duration(&self, now: f64) -> (f64, f64) {
+        let starts = self.running.values().map(|running| self.estimated_start(running));
         let origin = starts.chain(self.first_start).reduce(f64::min).unwrap_or(self.last_end);
         let end = if self.running.is_empty() { self.last_end } else { self.last_end.max(now + self.skew) };
         (origin, (end - origin).max(0.0))
     }
 
     pub fn render(&self, window: TimelineWindow, now: f64, node_name: impl Fn(u32) -> String) -> Timeline {
-        let (origin, all) = self.extent(now);
+        let (origin, all) = self.start_and_duration(now);
         let (from, to) = (window.from_ms.unwrap_or(0.0), window.to_ms.unwrap_or(all));
         let pixel = (to - from) / f64::from(window.width.max(1));
         let mut order = vec![0; self.rows.len()];
         (0..).zip(self.rows.values()).for_each(|(position, row)| order[*row as usize] = position);
         let running = self.running.iter().flat_map(|(&subtask, running)| {
-            let (attempt, start) = (running.attempt, self.start_of(running).max(origin));
+            let (attempt, start) = (running.attempt, self.estimated_start(running).max(origin));
             let end = (origin + all).max(start);
             running.rows.iter().map(move |&row| TimelineBar {
                 row,

@@ -45,7 +45,7 @@ pub async fn submit(app: SharedWebApp, headers: HeaderMap, Json(submission): Jso
         let once = once
             .map(|key| key.ok_or_else(|| HttpError::bad_request("Idempotency-Key must be ASCII text")))
             .transpose()?;
-        let id = programs::submit_script(app.cluster()?, submission, once)?;
+        let id = programs::submit_script(app.scheduler_client()?, submission, once)?;
         app.invalidate_caches();
         Ok((StatusCode::CREATED, Json(Submitted { id, key: id.to_string() })).into_response())
     })
@@ -72,8 +72,8 @@ fn control_job(
     Ok(Done { message: if message.is_empty() { format!("job {id}: done") } else { message } })
 }
 
-fn change(app: &WebApp, key: &str, change: Change) -> Result<Done> {
-    let Some(job @ (_, id)) = app.resolve_key(key)? else {
+fn change_job(app: &WebApp, key: &str, change: Change) -> Result<Done> {
+    let Some(job @ (_, id)) = app.resolve_job_key(key)? else {
         app.job_detail(key)?;
         return Err(HttpError::refused("a local job has no queue: it can be cancelled or signalled"));
     };
@@ -91,7 +91,7 @@ fn change(app: &WebApp, key: &str, change: Change) -> Result<Done> {
 pub async fn cancel(app: SharedWebApp, Path(Key { job: key }): Path<Key>) -> Response {
     respond_json(app, move |app| {
         let message = format!("job {key} is being stopped");
-        let Some(job @ (_, id)) = app.resolve_key(&key)? else {
+        let Some(job @ (_, id)) = app.resolve_job_key(&key)? else {
             return app.local_jobs.signal(&key, Signal::SIGTERM).map(|()| Done { message });
         };
         control_job(app, job, |connection| match connection.cancel_jobs(vec![id], Vec::new())?.1.first() {
@@ -112,7 +112,7 @@ pub async fn cancel(app: SharedWebApp, Path(Key { job: key }): Path<Key>) -> Res
 #[utoipa::path(post, path = "/jobs/{job}/hold", params(Key), responses((status = OK, body = Done)))]
 pub async fn hold(app: SharedWebApp, Path(key): Path<Key>) -> Response {
     respond_json(app, move |app| {
-        change(app, &key.job, Change { held: Some(Hold::ByUser), ..Change::default() })
+        change_job(app, &key.job, Change { held: Some(Hold::ByUser), ..Change::default() })
     })
     .await
 }
@@ -120,14 +120,14 @@ pub async fn hold(app: SharedWebApp, Path(key): Path<Key>) -> Response {
 /// Lets a held job start.
 #[utoipa::path(post, path = "/jobs/{job}/release", params(Key), responses((status = OK, body = Done)))]
 pub async fn release(app: SharedWebApp, Path(key): Path<Key>) -> Response {
-    respond_json(app, move |app| change(app, &key.job, Change { held: Some(Hold::No), ..Change::default() }))
+    respond_json(app, move |app| change_job(app, &key.job, Change { held: Some(Hold::No), ..Change::default() }))
         .await
 }
 
 /// Stops a batch script, which then waits again.
 #[utoipa::path(post, path = "/jobs/{job}/requeue", params(Key), responses((status = OK, body = Done)))]
 pub async fn requeue(app: SharedWebApp, Path(key): Path<Key>) -> Response {
-    respond_json(app, move |app| change(app, &key.job, Change { requeue: true, ..Change::default() })).await
+    respond_json(app, move |app| change_job(app, &key.job, Change { requeue: true, ..Change::default() })).await
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -153,7 +153,7 @@ pub async fn signal(
             ))
         };
         let number = dc_client::signal::parse_signal(&body.signal).ok_or_else(unknown)?;
-        if let Some(job @ (_, id)) = app.resolve_key(&key)? {
+        if let Some(job @ (_, id)) = app.resolve_job_key(&key)? {
             return control_job(app, job, |connection| Ok(connection.signal_job(id, None, number, false)?));
         }
         app.job_detail(&key)?;

@@ -1,7 +1,7 @@
 //! The routes for one job's map, subtasks, timeline and output.
 
 use super::events::After;
-use super::paging::{filter_value, known_words};
+use super::paging::{non_empty_filter, parse_known_words};
 use super::{SharedWebApp, respond_blocking, respond_json};
 use crate::app::WebApp;
 use crate::error::{HttpError, Result};
@@ -39,7 +39,7 @@ pub async fn layout(app: SharedWebApp, Path(key): Path<Key>) -> Response {
 #[utoipa::path(get, path = "/jobs/{job}/mask.png", params(Key), responses((status = OK, content_type = "image/png")))]
 pub async fn mask(app: SharedWebApp, Path(key): Path<Key>) -> Response {
     respond_blocking(app, move |app| {
-        let png = lock(&*app.job_view(&key.job)?).mask().map(<[u8]>::to_vec);
+        let png = lock(&*app.job_view(&key.job)?).mask_png().map(<[u8]>::to_vec);
         let png = png.ok_or_else(|| {
             HttpError::not_found("the job has no domain, or its file is unreadable or has changed")
         })?;
@@ -83,12 +83,12 @@ pub async fn subtasks(
 ) -> Response {
     respond_json(app, move |app| {
         let states =
-            known_words("state", filter.state.as_deref(), &SubtaskState::ALL.map(SubtaskState::word))?;
+            parse_known_words("state", filter.state.as_deref(), &SubtaskState::ALL.map(SubtaskState::word))?;
         let (page, view) = (filter.page()?, app.job_view(&key.job)?);
         let view = lock(&view);
         let mut selected = view.select_subtasks(
             &states,
-            filter_value(filter.node.as_ref()),
+            non_empty_filter(filter.node.as_ref()),
             filter.sort.unwrap_or_default(),
         );
         if filter.descending == Some(true) {

@@ -1,6 +1,6 @@
 //! The routes that list local and cluster jobs.
 
-use super::paging::{filter_value, known_words};
+use super::paging::{non_empty_filter, parse_known_words};
 use super::{SharedWebApp, respond_json};
 use crate::app::WebApp;
 use crate::error::Result;
@@ -60,7 +60,7 @@ impl VisibleJobs {
             });
         }
         let mut complete = app.local_jobs.list();
-        let (cluster, error) = app.cluster().map(|cluster| app.job_list.list(cluster)).unwrap_or_default();
+        let (cluster, error) = app.scheduler_client().map(|cluster| app.job_list.list(cluster)).unwrap_or_default();
         // Drop duplicates: a cluster job may have a directory here too.
         let mut local: BTreeSet<_> =
             complete.iter().filter_map(|job| JobUuid::parse(&job.fields.uuid)).collect();
@@ -78,11 +78,11 @@ enum JobListItem<'a> {
 fn list_jobs(app: &WebApp, filter: &Filter) -> Result<Jobs> {
     let known: Vec<_> =
         JobState::all().map(JobState::word).chain(["interrupted", "active", "ended"]).collect();
-    let (page, states) = (filter.page()?, known_words("state", filter.state.as_deref(), &known)?);
-    let sources = known_words("source", filter.source.as_deref(), &["local", "cluster"])?;
+    let (page, states) = (filter.page()?, parse_known_words("state", filter.state.as_deref(), &known)?);
+    let sources = parse_known_words("source", filter.source.as_deref(), &["local", "cluster"])?;
     let is_from = |source| sources.is_empty() || sources.contains(&source);
-    let (user, queue) = (filter_value(filter.user.as_ref()), filter_value(filter.queue.as_ref()));
-    let search = filter_value(filter.search.as_ref()).map(str::to_lowercase);
+    let (user, queue) = (non_empty_filter(filter.user.as_ref()), non_empty_filter(filter.queue.as_ref()));
+    let search = non_empty_filter(filter.search.as_ref()).map(str::to_lowercase);
     let is_found = |name: &str, key: &dyn ToString| {
         search
             .as_ref()
@@ -100,7 +100,7 @@ fn list_jobs(app: &WebApp, filter: &Filter) -> Result<Jobs> {
     };
     let mut listed: Vec<_> =
         complete.iter().filter(passes).map(|job| (job.fields.state, JobListItem::Complete(job))).collect();
-    let cluster = app.cluster().ok().filter(|_| is_from("cluster"));
+    let cluster = app.scheduler_client().ok().filter(|_| is_from("cluster"));
     if let Some(cluster) = cluster {
         let queues = if queue.is_some() { rows.queues(cluster)? } else { &[] };
         let mut is_user = HashMap::new();

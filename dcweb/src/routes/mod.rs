@@ -112,7 +112,7 @@ async fn respond_json<T: Serialize>(
 /// This server's mode and rights, and whether the scheduler answers.
 #[utoipa::path(get, path = "/info", responses((status = OK, body = Info)))]
 async fn info(app: SharedWebApp) -> Response {
-    respond_json(app, |app| Ok(app.info())).await
+    respond_json(app, |app| Ok(app.server_info())).await
 }
 
 /// This description.

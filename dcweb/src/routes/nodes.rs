@@ -1,7 +1,7 @@
 //! The routes for the cluster's nodes. Fields shared with `dcinfo --json` have the same names.
 
 use super::control::Done;
-use super::paging::{filter_value, known_words};
+use super::paging::{non_empty_filter, parse_known_words};
 use super::{SharedWebApp, respond_blocking, respond_json};
 use crate::app::WebApp;
 use crate::cluster::WebSchedulerClient;
@@ -117,10 +117,10 @@ pub async fn nodes(app: SharedWebApp, Query(filter): Query<Filter>) -> Response 
     respond_json(app, move |app| {
         let (page, states) = (
             filter.page()?,
-            known_words("state", filter.state.as_deref(), &NodeState::ALL.map(NodeState::as_str))?,
+            parse_known_words("state", filter.state.as_deref(), &NodeState::ALL.map(NodeState::as_str))?,
         );
-        let search = filter_value(filter.search.as_ref()).unwrap_or_default();
-        let mut rows = app.cluster()?.query(|connection| connection.all_nodes(&()))?;
+        let search = non_empty_filter(filter.search.as_ref()).unwrap_or_default();
+        let mut rows = app.scheduler_client()?.query(|connection| connection.all_nodes(&()))?;
         rows.retain(|row| {
             (states.is_empty() || states.contains(&row.state.as_str())) && row.name.contains(search)
         });
@@ -180,7 +180,7 @@ fn node_detail(cluster: &WebSchedulerClient, name: &str) -> Result<NodeDetail> {
 /// One node, with its cores by NUMA domain and what runs on each.
 #[utoipa::path(get, path = "/nodes/{node}", params(Name), responses((status = OK, body = NodeDetail)))]
 pub async fn node(app: SharedWebApp, Path(name): Path<Name>) -> Response {
-    respond_json(app, move |app| node_detail(app.cluster()?, &name.node)).await
+    respond_json(app, move |app| node_detail(app.scheduler_client()?, &name.node)).await
 }
 
 #[derive(Deserialize, ToSchema)]
@@ -192,8 +192,8 @@ pub struct Draining {
 }
 
 /// Drains a node if `reason` is set, and resumes it otherwise.
-fn set_drain(app: &WebApp, name: &str, reason: Option<String>) -> Result<Done> {
-    let cluster = app.cluster()?;
+fn set_node_drained(app: &WebApp, name: &str, reason: Option<String>) -> Result<Done> {
+    let cluster = app.scheduler_client()?;
     let names = vec![find_node(cluster, name)?.name];
     if !cluster.is_operator() {
         return Err(HttpError::forbidden("only the cluster's operator drains and resumes nodes"));
@@ -215,13 +215,13 @@ fn set_drain(app: &WebApp, name: &str, reason: Option<String>) -> Result<Done> {
 /// Starts nothing new on a node.
 #[utoipa::path(post, path = "/nodes/{node}/drain", params(Name), request_body = Draining, responses((status = OK, body = Done)))]
 pub async fn drain(app: SharedWebApp, Path(name): Path<Name>, Json(body): Json<Draining>) -> Response {
-    respond_json(app, move |app| set_drain(app, &name.node, Some(body.reason))).await
+    respond_json(app, move |app| set_node_drained(app, &name.node, Some(body.reason))).await
 }
 
 /// Uses a drained node again.
 #[utoipa::path(post, path = "/nodes/{node}/resume", params(Name), responses((status = OK, body = Done)))]
 pub async fn resume(app: SharedWebApp, Path(name): Path<Name>) -> Response {
-    respond_json(app, move |app| set_drain(app, &name.node, None)).await
+    respond_json(app, move |app| set_node_drained(app, &name.node, None)).await
 }
 
 #[derive(Serialize, ToSchema)]
@@ -234,7 +234,7 @@ struct JoinToken {
 #[utoipa::path(post, path = "/join-tokens", responses((status = CREATED, body = JoinToken)))]
 pub async fn join_token(app: SharedWebApp) -> Response {
     respond_blocking(app, |app| {
-        let command = programs::join_command(app.cluster()?)?;
+        let command = programs::join_command(app.scheduler_client()?)?;
         Ok((StatusCode::CREATED, Json(JoinToken { command })).into_response())
     })
     .await

@@ -71,7 +71,7 @@ impl Page {
 }
 
 /// Splits a comma-separated query parameter into words, and fails on a word that is not in `known`.
-pub fn known_words<'a>(name: &str, filter_value: Option<&'a str>, known: &[&str]) -> Result<Vec<&'a str>> {
+pub fn parse_known_words<'a>(name: &str, filter_value: Option<&'a str>, known: &[&str]) -> Result<Vec<&'a str>> {
     let known_words: Vec<_> =
         filter_value.unwrap_or_default().split(',').filter(|word| !word.is_empty()).collect();
     match known_words.iter().find(|word| !known.contains(word)) {
@@ -85,6 +85,6 @@ pub fn known_words<'a>(name: &str, filter_value: Option<&'a str>, known: &[&str]
 }
 
 /// Returns the value of a filter query parameter, treating an empty one as absent.
-pub fn filter_value(value: Option<&String>) -> Option<&str> {
+pub fn non_empty_filter(value: Option<&String>) -> Option<&str> {
     value.map(String::as_str).filter(|value| !value.is_empty())
 }

@@ -44,7 +44,7 @@ pub async fn queues(app: SharedWebApp, Query(query): Query<Paging>) -> Response 
         Some(Queue { name, nodes, priority, opens_ms, jobs, cores, time_ms: time_default_ms, time_max_ms })
     };
     respond_json(app, move |app| {
-        Ok(Queues::of(query.page()?, app.cluster()?.query(|it| it.queues_and_shares())?.0, row))
+        Ok(Queues::of(query.page()?, app.scheduler_client()?.query(|it| it.queues_and_shares())?.0, row))
     })
     .await
 }
@@ -67,7 +67,7 @@ page!(Shares { shares: Share });
 #[utoipa::path(get, path = "/shares", params(Paging), responses((status = OK, body = Shares)))]
 pub async fn shares(app: SharedWebApp, Query(query): Query<Paging>) -> Response {
     respond_json(app, move |app| {
-        let (page, cluster) = (query.page()?, app.cluster()?);
+        let (page, cluster) = (query.page()?, app.scheduler_client()?);
         let row = |it: ShareRow| {
             Some(Share {
                 account: it.account,
@@ -130,7 +130,7 @@ pub async fn usage(app: SharedWebApp, Query(filter): Query<UsageFilter>) -> Resp
                 0,
                 0,
             ],
-            until_ms: accounting::NOT_ENDED,
+            until_ms: accounting::NOT_ENDED_MS,
             group_by: vec![["user", "account", "queue", "kernel", "month"][by].to_owned()],
             ..accounting::AccountingQuery::default()
         };
@@ -150,7 +150,7 @@ pub async fn usage(app: SharedWebApp, Query(filter): Query<UsageFilter>) -> Resp
             let name = [it.user, it.account, it.queue, it.kernel, it.month].into_iter().nth(by)?;
             Some(Used { name, jobs, failed, cells, restarts, cpu_ms, core_ms, lost_ms, saved_ms, peak_bytes })
         };
-        Ok(Usage::of(page, app.cluster()?.connect()?.accounting_sums(query)?, row))
+        Ok(Usage::of(page, app.scheduler_client()?.connect()?.accounting_sums(query)?, row))
     })
     .await
 }
@@ -175,7 +175,7 @@ page!(Recurring { recurring: Recurrence });
 #[utoipa::path(get, path = "/recurring", params(Paging), responses((status = OK, body = Recurring)))]
 pub async fn recurring(app: SharedWebApp, Query(query): Query<Paging>) -> Response {
     respond_json(app, move |app| {
-        let (page, cluster) = (query.page()?, app.cluster()?);
+        let (page, cluster) = (query.page()?, app.scheduler_client()?);
         let row = |it: NextCronRun| {
             Some(Recurrence {
                 user: cluster.user_name(u32::try_from(it.uid).ok()?),
@@ -188,7 +188,7 @@ pub async fn recurring(app: SharedWebApp, Query(query): Query<Paging>) -> Respon
                 note: it.note,
             })
         };
-        Ok(Recurring::of(page, cluster.query(|it| it.next_runs(Vec::new(), u32::MAX))?, row))
+        Ok(Recurring::of(page, cluster.query(|it| it.next_cron_runs(Vec::new(), u32::MAX))?, row))
     })
     .await
 }

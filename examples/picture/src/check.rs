@@ -2,7 +2,7 @@
 
 use crate::error::PictureError;
 use dc_domain::Domain;
-use dc_merge::{FillValue, check_index};
+use dc_merge::{FillValue, check_index_grid};
 use std::fs::{self, File};
 use std::io::BufReader;
 use std::path::Path;
@@ -15,7 +15,7 @@ pub fn try_check(field: &Path, mask: &Path, fill: Option<&str>) -> Result<String
     let domain =
         Domain::read(&bytes).map_err(|source| PictureError::Mask { path: mask.to_owned(), source })?;
     let grid = BufReader::new(File::open(field).map_err(|e| open(field, e))?);
-    let report = check_index(grid, &domain, fill.as_ref())
+    let report = check_index_grid(grid, &domain, fill.as_ref())
         .map_err(|source| PictureError::Check { path: field.to_owned(), source })?;
     Ok(format!(
         "{} x {} cells: all {} effective ones hold exactly their own index, all {} others the fill value",

@@ -1,7 +1,7 @@
 //! The picture: the grid cell by cell, the northernmost row on top, and the legend below it.
 
 use crate::error::PictureError;
-use crate::survey::{GridStatistics, try_open};
+use crate::survey::{GridStatistics, open_grid};
 use crate::{colours, legend};
 use dc_merge::value;
 use dc_sys::files::AtomicFile;
@@ -13,7 +13,7 @@ const LEGEND_WIDTH_MIN: usize = 160;
 
 /// Writes a grid as a PNG picture, coloured by the range in `survey`. An existing file stays until the new one is
 /// complete.
-pub fn try_draw(field: &Path, survey: &GridStatistics, scale: u32, out: &Path) -> Result<(), PictureError> {
+pub fn write_png(field: &Path, survey: &GridStatistics, scale: u32, out: &Path) -> Result<(), PictureError> {
     if survey.finite == 0 {
         return Err(PictureError::NoValues(field.to_owned()));
     }
@@ -21,7 +21,7 @@ pub fn try_draw(field: &Path, survey: &GridStatistics, scale: u32, out: &Path) -
     let map_height = survey.ny.saturating_mul(scale.into());
     // The size of a letter's pixel is about 1/600 of the picture's width.
     let size = (width / 600).clamp(1, 16) as usize;
-    let legend = if width >= LEGEND_WIDTH_MIN as u64 { legend::height(size) as u64 } else { 0 };
+    let legend = if width >= LEGEND_WIDTH_MIN as u64 { legend::legend_height(size) as u64 } else { 0 };
     let height = map_height.saturating_add(legend);
     let side = |n: u64| u32::try_from(n).ok().filter(|n| *n <= i32::MAX as u32);
     let (Some(png_width), Some(png_height)) = (side(width), side(height)) else {
@@ -38,13 +38,13 @@ pub fn try_draw(field: &Path, survey: &GridStatistics, scale: u32, out: &Path) -
     let mut stream = writer.stream_writer()?;
 
     let failed = |e: std::io::Error| PictureError::Encode(e.into());
-    let mut grid = try_open(field)?;
+    let mut grid = open_grid(field)?;
     let dtype = grid.dtype();
     let (mut row, mut pixels) = (Vec::new(), Vec::new());
     while grid.read_row(&mut row).map_err(PictureError::npy(field))? {
         pixels.clear();
         for bytes in row.chunks_exact(dtype.bytes()) {
-            let index = colours::index(value::to_f64(dtype, bytes), survey.min, survey.max);
+            let index = colours::palette_index(value::to_f64(dtype, bytes), survey.min, survey.max);
             pixels.extend(std::iter::repeat_n(index, scale as usize));
         }
         for _ in 0..scale {
@@ -52,7 +52,7 @@ pub fn try_draw(field: &Path, survey: &GridStatistics, scale: u32, out: &Path) -
         }
     }
     if legend > 0 {
-        stream.write_all(&legend::draw(width as usize, size, survey.min, survey.max)).map_err(failed)?;
+        stream.write_all(&legend::draw_legend(width as usize, size, survey.min, survey.max)).map_err(failed)?;
     }
     stream.finish()?;
     writer.finish()?;

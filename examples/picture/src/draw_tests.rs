@@ -1,7 +1,7 @@
 //! Pictures read back pixel by pixel.
 
 use super::*;
-use crate::colours::{LAND, MAP_COLOURS};
+use crate::colours::{LAND_COLOUR, MAP_COLOUR_COUNT};
 use dc_merge::Dtype;
 use dc_merge::npy::{NpyArrayHeader, encode};
 use std::fs::{self, File};
@@ -35,10 +35,10 @@ fn cells_are_drawn_at_their_grid_position() {
     assert_eq!((survey.min, survey.max, survey.mean, survey.nan), (0.0, 10.0, 3.75, 2));
     assert_eq!(survey.to_string(), "3 x 2 = 6 cells, 2 of them NaN; min 0.000, mean 3.750, max 10.000");
     let out = dir.path().join("o.png");
-    try_draw(&path, &survey, 2, &out).unwrap();
-    let (cold, mid, warm) = (0, 125, MAP_COLOURS - 1);
-    let top = [cold, cold, LAND, LAND, warm, warm];
-    let low = [mid, mid, cold, cold, LAND, LAND];
+    write_png(&path, &survey, 2, &out).unwrap();
+    let (cold, mid, warm) = (0, 125, MAP_COLOUR_COUNT - 1);
+    let top = [cold, cold, LAND_COLOUR, LAND_COLOUR, warm, warm];
+    let low = [mid, mid, cold, cold, LAND_COLOUR, LAND_COLOUR];
     assert_eq!(read(&out), (6, 4, [top, top, low, low].concat()));
     assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2);
 }
@@ -49,11 +49,11 @@ fn a_wide_picture_has_a_legend() {
     let values: Vec<f64> = (0..1440 * 10).map(f64::from).collect();
     let path = field(dir.path(), 1440, &values);
     let out = dir.path().join("o.png");
-    try_draw(&path, &GridStatistics::from_file(&path).unwrap(), 1, &out).unwrap();
+    write_png(&path, &GridStatistics::from_file(&path).unwrap(), 1, &out).unwrap();
     let (width, height, pixels) = read(&out);
-    assert_eq!((width, height as usize), (1440, 10 + legend::height(2)));
+    assert_eq!((width, height as usize), (1440, 10 + legend::legend_height(2)));
     let legend = &pixels[1440 * 10..];
-    for colour in [0, MAP_COLOURS - 1, colours::INK, colours::PAPER] {
+    for colour in [0, MAP_COLOUR_COUNT - 1, colours::TEXT_COLOUR, colours::BACKGROUND_COLOUR] {
         assert!(legend.contains(&colour), "{colour}");
     }
 }
@@ -64,6 +64,6 @@ fn all_nan_grid_writes_no_file() {
     let path = field(dir.path(), 2, &[f64::NAN; 4]);
     let out = dir.path().join("o.png");
     let survey = GridStatistics::from_file(&path).unwrap();
-    assert!(matches!(try_draw(&path, &survey, 1, &out), Err(PictureError::NoValues(_))));
+    assert!(matches!(write_png(&path, &survey, 1, &out), Err(PictureError::NoValues(_))));
     assert!(!out.exists());
 }

@@ -1,11 +1,11 @@
 //! The legend below the map: the colours from least to greatest, with round numbers under them.
 
-use crate::colours::{INK, MAP_COLOURS, PAPER};
+use crate::colours::{TEXT_COLOUR, MAP_COLOUR_COUNT, BACKGROUND_COLOUR};
 use crate::font;
 
 /// The legend's height in pixels, for letters magnified `size` times.
-pub fn height(size: usize) -> usize {
-    (BAR_TOP_ROW + BAR_ROWS + TICK_ROWS + 1 + font::HEIGHT + 3) * size
+pub fn legend_height(size: usize) -> usize {
+    (BAR_TOP_ROW + BAR_ROWS + TICK_ROWS + 1 + font::GLYPH_HEIGHT + 3) * size
 }
 
 const BAR_TOP_ROW: usize = 4;
@@ -13,8 +13,8 @@ const BAR_ROWS: usize = 6;
 const TICK_ROWS: usize = 2;
 
 /// Draws the legend, row-major: `width` columns of palette indices.
-pub fn draw(width: usize, size: usize, min: f64, max: f64) -> Vec<u8> {
-    let mut pixels = vec![PAPER; width * height(size)];
+pub fn draw_legend(width: usize, size: usize, min: f64, max: f64) -> Vec<u8> {
+    let mut pixels = vec![BACKGROUND_COLOUR; width * legend_height(size)];
     let mut set = |x: usize, y: usize, colour: u8| {
         if let Some(pixel) = pixels.get_mut(y * width + x).filter(|_| x < width) {
             *pixel = colour;
@@ -23,23 +23,23 @@ pub fn draw(width: usize, size: usize, min: f64, max: f64) -> Vec<u8> {
     let (left, right) = (width / 8, width - width / 8);
     let bar = right - left;
     for x in 0..bar {
-        let at = x * usize::from(MAP_COLOURS - 1) / (bar - 1).max(1);
+        let at = x * usize::from(MAP_COLOUR_COUNT - 1) / (bar - 1).max(1);
         for y in BAR_TOP_ROW * size..(BAR_TOP_ROW + BAR_ROWS) * size {
-            set(left + x, y, at.min(usize::from(MAP_COLOURS - 1)) as u8);
+            set(left + x, y, at.min(usize::from(MAP_COLOUR_COUNT - 1)) as u8);
         }
     }
-    let room = bar / (font::ADVANCE * 8 * size).max(1);
-    for (value, text) in ticks(min, max, room) {
+    let room = bar / (font::GLYPH_ADVANCE * 8 * size).max(1);
+    for (value, text) in legend_ticks(min, max, room) {
         let x = left + ((value - min) / (max - min) * (bar - 1) as f64).round() as usize;
         let tick_at = (BAR_TOP_ROW + BAR_ROWS) * size;
         for y in tick_at..tick_at + TICK_ROWS * size {
-            (0..size).for_each(|i| set(x + i, y, INK));
+            (0..size).for_each(|i| set(x + i, y, TEXT_COLOUR));
         }
-        let start = x.saturating_sub(font::width(&text) * size / 2);
+        let start = x.saturating_sub(font::text_width(&text) * size / 2);
         let text_at = tick_at + (TICK_ROWS + 1) * size;
-        for (column, row) in font::pixels(&text) {
+        for (column, row) in font::text_pixels(&text) {
             for i in 0..size * size {
-                set(start + column * size + i % size, text_at + row * size + i / size, INK);
+                set(start + column * size + i % size, text_at + row * size + i / size, TEXT_COLOUR);
             }
         }
     }
@@ -47,7 +47,7 @@ pub fn draw(width: usize, size: usize, min: f64, max: f64) -> Vec<u8> {
 }
 
 /// Chooses the legend's ticks: at most about `room` round values between `min` and `max`, with their labels.
-fn ticks(min: f64, max: f64, room: usize) -> Vec<(f64, String)> {
+fn legend_ticks(min: f64, max: f64, room: usize) -> Vec<(f64, String)> {
     let span = max - min;
     if !(span.is_finite() && span > 0.0) {
         return Vec::new();
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     fn texts(min: f64, max: f64, room: usize) -> Vec<String> {
-        ticks(min, max, room).into_iter().map(|(_, text)| text).collect()
+        legend_ticks(min, max, room).into_iter().map(|(_, text)| text).collect()
     }
 
     #[test]
@@ -92,7 +92,7 @@ mod tests {
     fn legend_is_drawn_at_any_width() {
         for width in 1..200 {
             for size in [1, 2, 5] {
-                assert_eq!(draw(width, size, -1.8, 30.0).len(), width * height(size));
+                assert_eq!(draw_legend(width, size, -1.8, 30.0).len(), width * legend_height(size));
             }
         }
     }

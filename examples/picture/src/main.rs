@@ -48,7 +48,7 @@ fn run(cli: &PictureArgs) -> Result<(), PictureError> {
         println!("{survey}");
     }
     match &cli.out {
-        Some(out) => draw::try_draw(&cli.field, &survey, cli.scale, out),
+        Some(out) => draw::write_png(&cli.field, &survey, cli.scale, out),
         None => Ok(()),
     }
 }

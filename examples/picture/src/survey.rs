@@ -23,14 +23,14 @@ pub struct GridStatistics {
 }
 
 /// Opens a grid, positioned at its first row.
-pub fn try_open(path: &Path) -> Result<NpyReader<BufReader<File>>, PictureError> {
+pub fn open_grid(path: &Path) -> Result<NpyReader<BufReader<File>>, PictureError> {
     let file = File::open(path).map_err(|source| PictureError::Open { path: path.to_owned(), source })?;
     NpyReader::try_new(BufReader::with_capacity(1 << 20, file)).map_err(PictureError::npy(path))
 }
 
 impl GridStatistics {
     pub fn from_file(path: &Path) -> Result<Self, PictureError> {
-        let mut grid = try_open(path)?;
+        let mut grid = open_grid(path)?;
         let dtype = grid.dtype();
         let (mut min, mut max, mut sum) = (f64::INFINITY, f64::NEG_INFINITY, 0.0);
         let (mut finite, mut nan) = (0, 0);

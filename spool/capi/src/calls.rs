@@ -22,7 +22,7 @@ pub fn with_kernel<T>(call: impl FnOnce(&mut Kernel) -> Result<T, KernelError>) 
     Ok(call(kernel)?)
 }
 
-pub fn restore(regions: &mut [RegionMut<'_>]) -> Result<Option<KernelStep>, CApiError> {
+pub fn restore_checkpoint(regions: &mut [RegionMut<'_>]) -> Result<Option<KernelStep>, CApiError> {
     with_kernel(|kernel| kernel.restore(regions))
 }
 
@@ -30,11 +30,11 @@ pub fn checkpoint_due() -> Result<bool, CApiError> {
     with_kernel(|kernel| Ok(kernel.checkpoint_due()))
 }
 
-pub fn checkpoint(step: KernelStep, regions: &[Region<'_>]) -> Result<(), CApiError> {
+pub fn write_checkpoint(step: KernelStep, regions: &[Region<'_>]) -> Result<(), CApiError> {
     with_kernel(|kernel| kernel.checkpoint(step, regions))
 }
 
-pub fn progress(cells: u64) -> Result<(), CApiError> {
+pub fn report_progress(cells: u64) -> Result<(), CApiError> {
     with_kernel(|kernel| {
         kernel.progress(cells);
         Ok(())
@@ -51,11 +51,11 @@ pub fn layout_from_number(number: i32) -> Result<Layout, CApiError> {
     known.ok_or_else(|| CApiError::invalid(format!("there is no layout {number}: see enum dc_layout")))
 }
 
-pub fn result(dtype: Dtype, values_per_cell: u32, layout: Layout, data: &[u8]) -> Result<(), CApiError> {
+pub fn write_result(dtype: Dtype, values_per_cell: u32, layout: Layout, data: &[u8]) -> Result<(), CApiError> {
     with_kernel(|kernel| kernel.result(dtype, layout, values_per_cell, data).map(drop))
 }
 
-pub fn result_array(
+pub fn write_result_array(
     dtype: Dtype,
     values_per_cell: u32,
     layout: Layout,
@@ -65,45 +65,45 @@ pub fn result_array(
     with_kernel(|kernel| kernel.result_array(dtype, layout, values_per_cell, shape, data).map(drop))
 }
 
-pub fn subtasks() -> Result<u32, CApiError> {
+pub fn subtask_count() -> Result<u32, CApiError> {
     with_kernel(|kernel| kernel.subtasks())
 }
 
-pub fn select(index: u32) -> Result<(), CApiError> {
+pub fn select_subtask(index: u32) -> Result<(), CApiError> {
     with_kernel(|kernel| kernel.select(index))
 }
 
-pub fn subtask() -> Result<u32, CApiError> {
+pub fn current_subtask() -> Result<u32, CApiError> {
     with_kernel(|kernel| Ok(kernel.subtask().0))
 }
 
-pub fn rank() -> Result<u32, CApiError> {
+pub fn current_rank() -> Result<u32, CApiError> {
     with_kernel(|kernel| Ok(kernel.rank().0))
 }
 
-pub fn attempt() -> Result<u32, CApiError> {
+pub fn current_attempt() -> Result<u32, CApiError> {
     with_kernel(|kernel| kernel.attempt().map(|attempt| attempt.0))
 }
 
-pub fn cells() -> Result<u64, CApiError> {
+pub fn subtask_cell_count() -> Result<u64, CApiError> {
     with_kernel(|kernel| kernel.cells().map(Option::unwrap_or_default))
 }
 
-pub fn block() -> Result<Option<[u32; 4]>, CApiError> {
+pub fn subtask_block_bounds() -> Result<Option<[u32; 4]>, CApiError> {
     with_kernel(|kernel| Ok(kernel.block_of_domain()?.map(|block| [block.x0, block.y0, block.x1, block.y1])))
 }
 
-pub fn grid() -> Result<Option<(u32, u32)>, CApiError> {
+pub fn grid_size() -> Result<Option<(u32, u32)>, CApiError> {
     with_kernel(Kernel::grid)
 }
 
-pub fn domain(path: &Path) -> Result<(), CApiError> {
+pub fn use_domain_file(path: &Path) -> Result<(), CApiError> {
     with_kernel(|kernel| kernel.use_domain(path))
 }
 
 /// Writes the domain index of each effective cell of the subtask to `out`, unless `out` is empty. Returns the number of
 /// effective cells.
-pub fn indices(out: &mut [u64]) -> Result<u64, CApiError> {
+pub fn fill_cell_indices(out: &mut [u64]) -> Result<u64, CApiError> {
     let count = with_kernel(Kernel::effective_cells)?;
     if !out.is_empty() && out.len() as u64 != count {
         return Err(CApiError::invalid(format!(
@@ -117,12 +117,12 @@ pub fn indices(out: &mut [u64]) -> Result<u64, CApiError> {
     Ok(count)
 }
 
-pub fn halo(mask: Option<&mut [u8]>) -> Result<[i64; 4], CApiError> {
+pub fn block_with_halo(mask: Option<&mut [u8]>) -> Result<[i64; 4], CApiError> {
     with_kernel(|kernel| kernel.halo(mask).map(|it| [it.x0, it.y0, it.x1, it.y1]))
 }
 
 /// Returns the number of effective cells in the subtask's block, and fills `mask` if one is given.
-pub fn mask(mask: Option<&mut [u8]>) -> Result<u64, CApiError> {
+pub fn fill_block_mask(mask: Option<&mut [u8]>) -> Result<u64, CApiError> {
     with_kernel(|kernel| match mask {
         Some(mask) => kernel.mask(mask),
         None => kernel.effective_cells(),

@@ -15,7 +15,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 /// The maximum number of axes of an array, as in numpy.
-const AXES_MAX: usize = 64;
+const ARRAY_AXES_MAX: usize = 64;
 
 #[repr(C)]
 pub struct DcRegion {
@@ -43,7 +43,7 @@ fn call_for_status(call: impl FnOnce() -> Result<c_int, CApiError>) -> c_int {
 
 /// # Safety
 /// `data` is valid for reading `bytes` bytes for as long as the slice lives, or null.
-unsafe fn bytes<'a>(data: *const c_void, bytes: u64) -> Result<&'a [u8], CApiError> {
+unsafe fn slice_from_c_pointer<'a>(data: *const c_void, bytes: u64) -> Result<&'a [u8], CApiError> {
     if bytes == 0 {
         return Ok(&[]);
     }
@@ -55,7 +55,7 @@ unsafe fn bytes<'a>(data: *const c_void, bytes: u64) -> Result<&'a [u8], CApiErr
 /// # Safety
 /// `data` is valid for reading and writing `bytes` bytes, and nobody else uses them, for as long as the slice lives; or
 /// null.
-unsafe fn bytes_mut<'a>(data: *mut c_void, bytes: u64) -> Result<&'a mut [u8], CApiError> {
+unsafe fn mut_slice_from_c_pointer<'a>(data: *mut c_void, bytes: u64) -> Result<&'a mut [u8], CApiError> {
     if bytes == 0 {
         return Ok(&mut []);
     }
@@ -74,7 +74,7 @@ fn checked_slice_len(null: bool, bytes: u64) -> Result<usize, CApiError> {
 
 /// # Safety
 /// `regions` points to `n` regions, or `n` is 0.
-unsafe fn list<'a>(regions: *const DcRegion, n: usize) -> Result<&'a [DcRegion], CApiError> {
+unsafe fn regions_from_c_pointer<'a>(regions: *const DcRegion, n: usize) -> Result<&'a [DcRegion], CApiError> {
     if n == 0 {
         return Ok(&[]);
     }
@@ -93,14 +93,14 @@ unsafe fn list<'a>(regions: *const DcRegion, n: usize) -> Result<&'a [DcRegion],
 pub unsafe extern "C" fn dc_restore(regions: *const DcRegion, n: usize, step: *mut u64) -> c_int {
     call_for_status(|| {
         // SAFETY: all of these are valid by the caller's contract.
-        let list = unsafe { list(regions, n) }?;
+        let list = unsafe { regions_from_c_pointer(regions, n) }?;
         let mut all = Vec::with_capacity(n);
         for region in list {
             // SAFETY: as above.
-            let data = unsafe { bytes_mut(region.data, region.bytes) }?;
+            let data = unsafe { mut_slice_from_c_pointer(region.data, region.bytes) }?;
             all.push(RegionMut { id: region.id, data });
         }
-        let Some(found) = calls::restore(&mut all)? else { return Ok(0) };
+        let Some(found) = calls::restore_checkpoint(&mut all)? else { return Ok(0) };
         if !step.is_null() {
             // SAFETY: not null, and valid by the caller's contract.
             unsafe { step.write(found) };
@@ -122,20 +122,20 @@ pub extern "C" fn dc_checkpoint_due() -> c_int {
 pub unsafe extern "C" fn dc_checkpoint(step: u64, regions: *const DcRegion, n: usize) -> c_int {
     call_for_status(|| {
         // SAFETY: valid by the caller's contract.
-        let list = unsafe { list(regions, n) }?;
+        let list = unsafe { regions_from_c_pointer(regions, n) }?;
         let mut all = Vec::with_capacity(n);
         for region in list {
             // SAFETY: as above.
-            let data = unsafe { bytes(region.data, region.bytes) }?;
+            let data = unsafe { slice_from_c_pointer(region.data, region.bytes) }?;
             all.push(Region { id: region.id, data });
         }
-        calls::checkpoint(step, &all).map(|()| 0)
+        calls::write_checkpoint(step, &all).map(|()| 0)
     })
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_progress(cells: u64) -> c_int {
-    call_for_status(|| calls::progress(cells).map(|()| 0))
+    call_for_status(|| calls::report_progress(cells).map(|()| 0))
 }
 
 /// Writes the subtask's result from a flat list of values; see `dcspool.h`.
@@ -153,8 +153,8 @@ pub unsafe extern "C" fn dc_result(
     call_for_status(|| {
         let (dtype, layout) = (calls::dtype_from_number(dtype)?, calls::layout_from_number(layout)?);
         // SAFETY: valid by the caller's contract.
-        let data = unsafe { bytes(data, array_bytes(dtype, [values])?) }?;
-        calls::result(dtype, values_per_cell, layout, data).map(|()| 0)
+        let data = unsafe { slice_from_c_pointer(data, array_bytes(dtype, [values])?) }?;
+        calls::write_result(dtype, values_per_cell, layout, data).map(|()| 0)
     })
 }
 
@@ -173,16 +173,16 @@ pub unsafe extern "C" fn dc_result_array(
 ) -> c_int {
     call_for_status(|| {
         let (dtype, layout) = (calls::dtype_from_number(dtype)?, calls::layout_from_number(layout)?);
-        if shape.is_null() || !(1..=AXES_MAX).contains(&axes) {
+        if shape.is_null() || !(1..=ARRAY_AXES_MAX).contains(&axes) {
             return Err(CApiError::invalid(format!(
-                "an array has a shape of 1 to {AXES_MAX} axes, not {axes}"
+                "an array has a shape of 1 to {ARRAY_AXES_MAX} axes, not {axes}"
             )));
         }
         // SAFETY: not null, and valid by the caller's contract.
         let shape = unsafe { std::slice::from_raw_parts(shape, axes) };
         // SAFETY: valid by the caller's contract.
-        let data = unsafe { bytes(data, array_bytes(dtype, shape.iter().copied())?) }?;
-        calls::result_array(dtype, values_per_cell, layout, shape, data).map(|()| 0)
+        let data = unsafe { slice_from_c_pointer(data, array_bytes(dtype, shape.iter().copied())?) }?;
+        calls::write_result_array(dtype, values_per_cell, layout, shape, data).map(|()| 0)
     })
 }
 
@@ -206,32 +206,32 @@ pub extern "C" fn dc_next() -> c_int {
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_subtasks() -> u32 {
-    catch_errors(calls::subtasks).unwrap_or(0)
+    catch_errors(calls::subtask_count).unwrap_or(0)
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_select(index: u32) -> c_int {
-    call_for_status(|| calls::select(index).map(|()| 0))
+    call_for_status(|| calls::select_subtask(index).map(|()| 0))
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_subtask() -> u32 {
-    catch_errors(calls::subtask).unwrap_or(0)
+    catch_errors(calls::current_subtask).unwrap_or(0)
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_rank() -> u32 {
-    catch_errors(calls::rank).unwrap_or(0)
+    catch_errors(calls::current_rank).unwrap_or(0)
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_attempt() -> u32 {
-    catch_errors(calls::attempt).unwrap_or(0)
+    catch_errors(calls::current_attempt).unwrap_or(0)
 }
 
 #[unsafe(no_mangle)]
 pub extern "C" fn dc_cells() -> u64 {
-    catch_errors(calls::cells).unwrap_or(0)
+    catch_errors(calls::subtask_cell_count).unwrap_or(0)
 }
 
 /// Writes the bounds of the subtask's block to `block`; see `dcspool.h`.
@@ -244,7 +244,7 @@ pub unsafe extern "C" fn dc_block(block: *mut u32) -> c_int {
         if block.is_null() {
             return Err(CApiError::invalid("a null pointer was given for the block"));
         }
-        let Some(found) = calls::block()? else { return Ok(0) };
+        let Some(found) = calls::subtask_block_bounds()? else { return Ok(0) };
         // SAFETY: not null, and by the caller's contract there is room for four.
         unsafe { block.cast::<[u32; 4]>().write(found) };
         Ok(1)
@@ -258,7 +258,7 @@ pub unsafe extern "C" fn dc_block(block: *mut u32) -> c_int {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn dc_grid(nx: *mut u32, ny: *mut u32) -> c_int {
     call_for_status(|| {
-        let Some((columns, rows)) = calls::grid()? else { return Ok(0) };
+        let Some((columns, rows)) = calls::grid_size()? else { return Ok(0) };
         for (to, value) in [(nx, columns), (ny, rows)] {
             if !to.is_null() {
                 // SAFETY: not null, and valid by the caller's contract.
@@ -281,7 +281,7 @@ pub unsafe extern "C" fn dc_domain(path: *const c_char) -> c_int {
         }
         // SAFETY: not null, and valid by the caller's contract.
         let path = unsafe { CStr::from_ptr(path) };
-        calls::domain(Path::new(OsStr::from_bytes(path.to_bytes()))).map(|()| 0)
+        calls::use_domain_file(Path::new(OsStr::from_bytes(path.to_bytes()))).map(|()| 0)
     })
 }
 
@@ -295,9 +295,9 @@ pub unsafe extern "C" fn dc_mask(mask: *mut c_uchar, n: usize) -> i64 {
         let to = match (mask.is_null(), n) {
             (true, 0) => None,
             // SAFETY: valid by the caller's contract; `mut_slice_from_c_pointer` refuses null.
-            _ => Some(unsafe { bytes_mut(mask.cast(), n as u64) }?),
+            _ => Some(unsafe { mut_slice_from_c_pointer(mask.cast(), n as u64) }?),
         };
-        let effective = calls::mask(to)?;
+        let effective = calls::fill_block_mask(to)?;
         i64::try_from(effective).map_err(|_| CApiError::invalid("the number of cells is too large"))
     };
     catch_errors(call).unwrap_or_else(|kind| i64::from(kind as c_int))
@@ -311,7 +311,7 @@ pub unsafe extern "C" fn dc_mask(mask: *mut c_uchar, n: usize) -> i64 {
 pub unsafe extern "C" fn dc_indices(indices: *mut u64, n: usize) -> i64 {
     // SAFETY: not null, and valid by the caller's contract.
     let call = || {
-        calls::indices(if indices.is_null() {
+        calls::fill_cell_indices(if indices.is_null() {
             &mut []
         } else {
             unsafe { std::slice::from_raw_parts_mut(indices, n) }
@@ -329,7 +329,7 @@ pub unsafe extern "C" fn dc_halo(block: *mut i64, mask: *mut c_uchar, n: usize) 
     call_for_status(|| {
         // SAFETY: valid by the caller's contract.
         let found =
-            calls::halo((!mask.is_null()).then(|| unsafe { bytes_mut(mask.cast(), n as u64) }).transpose()?)?;
+            calls::block_with_halo((!mask.is_null()).then(|| unsafe { mut_slice_from_c_pointer(mask.cast(), n as u64) }).transpose()?)?;
         if !block.is_null() {
             // SAFETY: not null, and by the caller's contract there is room for four.
             unsafe { block.cast::<[i64; 4]>().write(found) };

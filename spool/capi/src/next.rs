@@ -49,7 +49,7 @@ pub fn next_subtask() -> Result<bool, CApiError> {
     if state.subtask_count == 0 {
         with_kernel(|kernel| kernel.select(0))?;
         state.pid = std::process::id();
-    } else if state.is_finished || state.pid != std::process::id() || !state.advance()? {
+    } else if state.is_finished || state.pid != std::process::id() || !state.switch_to_next_subtask()? {
         state.is_finished = true;
         return Ok(false);
     }
@@ -58,7 +58,7 @@ pub fn next_subtask() -> Result<bool, CApiError> {
 }
 
 impl SubtaskLoop {
-    fn advance(&mut self) -> Result<bool, CApiError> {
+    fn switch_to_next_subtask(&mut self) -> Result<bool, CApiError> {
         let name = match with_kernel(|kernel| kernel.next_subtask_source(self.subtask_count))? {
             NextSubtaskSource::Nothing => return Ok(false),
             NextSubtaskSource::Listed(changes) => {
@@ -73,7 +73,7 @@ impl SubtaskLoop {
             (self.starter, self.reply_buffer) = (connect_to_starter(&name), vec![0; NEXT_ANSWER_BYTES_MAX]);
         }
         // Until the starter has answered, the current subtask can still end with the process.
-        let Some(starter) = self.starter.as_ref().filter(|starter| report_done(starter).is_ok()) else {
+        let Some(starter) = self.starter.as_ref().filter(|starter| report_subtask_done(starter).is_ok()) else {
             return Ok(false);
         };
         let failed = |errno: Errno| CApiError {
@@ -107,7 +107,7 @@ fn connect_to_starter(name: &[u8]) -> Option<OwnedFd> {
     (getsockopt(&starter, PeerCredentials).ok()?.pid() == getppid().as_raw()).then_some(starter)
 }
 
-fn report_done(starter: &OwnedFd) -> nix::Result<usize> {
+fn report_subtask_done(starter: &OwnedFd) -> nix::Result<usize> {
     let mut done = SubtaskDoneMessage::default();
     for who in [UsageWho::RUSAGE_SELF, UsageWho::RUSAGE_CHILDREN] {
         let usage = getrusage(who)?;

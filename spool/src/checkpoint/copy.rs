@@ -29,7 +29,7 @@ impl CheckpointStore {
     /// # Errors
     /// When the file is missing or unreadable.
     pub fn open_unverified(&self, subtask: SubtaskId, restart: Restart) -> Result<ReadOnlyFile, FileError> {
-        self.dir.subdir(layout::subtask_dir(subtask))?.open_file(layout::checkpoint(restart))
+        self.dir.subdir(layout::subtask_dir_name(subtask))?.open_file(layout::checkpoint(restart))
     }
 
     /// Starts receiving a checkpoint file of `bytes` bytes.
@@ -64,7 +64,7 @@ impl IncomingCheckpoint {
     /// When the bytes belong to another checkpoint, exceed the announced length, or cannot be written.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), RecordFileError> {
         if self.file.len_bytes().saturating_add(bytes.len() as u64) > self.bytes {
-            return Err(self.rejection(HeaderError::Length {
+            return Err(self.invalid_checkpoint_error(HeaderError::Length {
                 expected: self.bytes,
                 found: self.file.len_bytes().saturating_add(bytes.len() as u64),
             }));
@@ -74,7 +74,7 @@ impl IncomingCheckpoint {
             let wanted = match self.header_bytes.len() {
                 have if have < HEADER_BYTES => HEADER_BYTES,
                 _ => RecordFileHeader::len_bytes(RecordFileKind::Checkpoint, &self.header_bytes)
-                    .map_err(|why| self.rejection(why))?,
+                    .map_err(|why| self.invalid_checkpoint_error(why))?,
             };
             let (now, later) = rest.split_at(rest.len().min(wanted - self.header_bytes.len()));
             self.header_bytes.extend_from_slice(now);
@@ -90,7 +90,7 @@ impl IncomingCheckpoint {
         if self.header_bytes.len() < HEADER_BYTES {
             return Ok(());
         }
-        let refused = |why| self.rejection(why);
+        let refused = |why| self.invalid_checkpoint_error(why);
         let bytes =
             RecordFileHeader::len_bytes(RecordFileKind::Checkpoint, &self.header_bytes).map_err(refused)?;
         if self.header_bytes.len() < bytes {
@@ -112,7 +112,7 @@ impl IncomingCheckpoint {
         Ok(())
     }
 
-    fn rejection(&self, why: HeaderError) -> RecordFileError {
+    fn invalid_checkpoint_error(&self, why: HeaderError) -> RecordFileError {
         let path = layout::checkpoint(self.restart).into();
         RecordFileError::Refused { kind: RecordFileKind::Checkpoint, path, why }
     }
@@ -125,11 +125,11 @@ impl IncomingCheckpoint {
         match self.header {
             Some(header) if header.payload_bytes != self.payload_bytes => {
                 let (expected, found) = (header.payload_bytes, self.payload_bytes);
-                Err(self.rejection(HeaderError::Length { expected, found }))
+                Err(self.invalid_checkpoint_error(HeaderError::Length { expected, found }))
             }
-            Some(header) if header.payload_crc != self.crc => Err(self.rejection(HeaderError::Payload)),
+            Some(header) if header.payload_crc != self.crc => Err(self.invalid_checkpoint_error(HeaderError::Payload)),
             Some(_) => Ok(self.file.commit(layout::checkpoint(self.restart))?),
-            None => Err(self.rejection(HeaderError::Short)),
+            None => Err(self.invalid_checkpoint_error(HeaderError::Short)),
         }
     }
 }

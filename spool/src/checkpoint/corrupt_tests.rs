@@ -87,19 +87,19 @@ fn damaged_newest_checkpoint_falls_back_to_the_previous() {
 /// The region tables are invalid, but their CRCs are correct.
 #[test]
 fn invalid_region_tables_are_rejected() {
-    use super::regions::{RegionTableEntry, decode_count, decode_table, encode_table};
+    use super::regions::{RegionTableEntry, decode_region_count, decode_region_table, encode_region_table};
     let table = |entries: &[(u32, u64)], data| {
         let entries: Vec<_> =
             entries.iter().map(|(id, bytes)| RegionTableEntry { id: *id, bytes: *bytes }).collect();
-        decode_table(&encode_table(&entries), data)
+        decode_region_table(&encode_region_table(&entries), data)
     };
     assert!(table(&[(1, 2), (2, 3)], 5).is_ok());
     assert!(table(&[(1, 2), (2, 3)], 6).is_err());
     assert!(table(&[(1, 2), (1, 3)], 5).is_err(), "an id twice");
     assert!(table(&[(1, u64::MAX), (2, 6)], 5).is_err(), "a sum beyond 2^64");
-    assert!(decode_table(&[0; 15], 0).is_err());
-    assert!(decode_count(&[0; 7]).is_err() && decode_count(&[0, 0, 0, 0, 1, 0, 0, 0]).is_err());
-    assert!(decode_count(&[0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0]).is_err());
+    assert!(decode_region_table(&[0; 15], 0).is_err());
+    assert!(decode_region_count(&[0; 7]).is_err() && decode_region_count(&[0, 0, 0, 0, 1, 0, 0, 0]).is_err());
+    assert!(decode_region_count(&[0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0]).is_err());
     let (dir, checkpoints) = temp_spool();
     save(&checkpoints, RESTART);
     let path = file(dir.path(), RESTART);

@@ -14,7 +14,7 @@ pub use copy::IncomingCheckpoint;
 pub use prune::PruneOutcome;
 pub use read::CheckpointReader;
 pub use regions::{REGIONS_MAX, Region, RegionMut, RegionTableEntry};
-pub use set::{CheckpointSetChoice, SETS_MAX};
+pub use set::{CheckpointSetChoice, CHECKPOINT_SETS_MAX};
 
 use crate::layout;
 use crate::record_file::RecordFileError;
@@ -78,7 +78,7 @@ impl CheckpointStore {
 
     /// Opens the subtask's checkpoint directory; `None` if the subtask has no checkpoint yet.
     fn subtask_dir(&self, subtask: SubtaskId) -> Result<Option<OpenDir>, FileError> {
-        match self.dir.subdir(layout::subtask_dir(subtask)) {
+        match self.dir.subdir(layout::subtask_dir_name(subtask)) {
             Err(error) if error.is_not_found() => Ok(None),
             other => other.map(Some),
         }
@@ -93,7 +93,7 @@ impl CheckpointStore {
 fn list_checkpoints(dir: &OpenDir) -> Result<Vec<Restart>, FileError> {
     let entries = dir.list()?;
     let mut all: Vec<Restart> =
-        entries.iter().filter_map(|entry| layout::parse_checkpoint(&entry.name)).collect();
+        entries.iter().filter_map(|entry| layout::parse_checkpoint_file_name(&entry.name)).collect();
     all.sort_unstable();
     Ok(all)
 }

@@ -5,7 +5,7 @@ use crate::layout;
 use dc_model::{Restart, SubtaskId};
 use dc_sys::files::{FileError, OpenDir};
 
-const HELD_BYTES_MAX: u64 = 4096;
+const HELD_LIST_BYTES_MAX: u64 = 4096;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct PruneOutcome {
@@ -59,18 +59,18 @@ impl CheckpointStore {
 
     /// Returns the subtask's checkpoints that are protected from pruning: those last passed to
     /// [`CheckpointStore::hold`].
-    pub fn held(&self, subtask: SubtaskId) -> Result<Vec<Restart>, FileError> {
+    pub fn held_checkpoints(&self, subtask: SubtaskId) -> Result<Vec<Restart>, FileError> {
         self.subtask_dir(subtask)?.map_or(Ok(Vec::new()), |dir| read_held_list(&dir))
     }
 }
 
 fn read_held_list(dir: &OpenDir) -> Result<Vec<Restart>, FileError> {
-    let bytes = match dir.read(layout::HELD_LIST_FILE, HELD_BYTES_MAX) {
+    let bytes = match dir.read(layout::HELD_LIST_FILE, HELD_LIST_BYTES_MAX) {
         Err(error) if error.is_not_found() => return Ok(Vec::new()),
         other => other?,
     };
     Ok(String::from_utf8_lossy(&bytes)
         .lines()
-        .filter_map(|name| layout::parse_checkpoint(name.as_ref()))
+        .filter_map(|name| layout::parse_checkpoint_file_name(name.as_ref()))
         .collect())
 }

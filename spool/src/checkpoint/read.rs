@@ -1,12 +1,12 @@
 //! Reads a checkpoint: checks its name, job and subtask, verifies all of it, then copies the regions out.
 
 use super::regions::{
-    ENTRY_BYTES, RegionMut, RegionTableEntry, decode_count, decode_table, find_duplicate_id,
+    REGION_ENTRY_BYTES, RegionMut, RegionTableEntry, decode_region_count, decode_region_table, find_duplicate_id,
 };
 use super::{CheckpointError, CheckpointStore};
 use crate::header::{HeaderError, RecordFileKind};
 use crate::layout;
-use crate::record_file::{CHUNK_BYTES, RecordFile, RecordFileError};
+use crate::record_file::{IO_CHUNK_BYTES, RecordFile, RecordFileError};
 use dc_model::{JobUuid, Restart, SubtaskId};
 use dc_sys::files::{OpenDir, escaped};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::io::Write;
 use std::path::Path;
 
 /// How often reading a checkpoint is tried when the disk reports errors.
-const READ_TRIES: u32 = 3;
+const CHECKPOINT_READ_TRIES: u32 = 3;
 
 #[derive(Debug)]
 pub struct CheckpointReader {
@@ -35,7 +35,7 @@ impl CheckpointStore {
         subtask: SubtaskId,
         restart: Restart,
     ) -> Result<CheckpointReader, RecordFileError> {
-        let dir = self.dir.subdir(layout::subtask_dir(subtask))?;
+        let dir = self.dir.subdir(layout::subtask_dir_name(subtask))?;
         self.verify_in(&dir, subtask, restart)
     }
 
@@ -50,7 +50,7 @@ impl CheckpointStore {
         let mut tries = 1;
         loop {
             match self.verify_in(dir, subtask, restart) {
-                Err(error @ RecordFileError::File(_)) if tries < READ_TRIES && !error.is_not_found() => {
+                Err(error @ RecordFileError::File(_)) if tries < CHECKPOINT_READ_TRIES && !error.is_not_found() => {
                     tries += 1
                 }
                 other => return other,
@@ -73,8 +73,8 @@ impl CheckpointReader {
     /// Opens the checkpoint at `path`, identified by its file name, and verifies all of it.
     pub fn open_path(path: &Path, job: JobUuid, subtask: SubtaskId) -> Result<Self, RecordFileError> {
         let file = RecordFile::open_path(path, RecordFileKind::Checkpoint)?;
-        let restart = path.file_name().and_then(layout::parse_checkpoint);
-        let restart = restart.ok_or_else(|| file.rejection(HeaderError::Misplaced))?;
+        let restart = path.file_name().and_then(layout::parse_checkpoint_file_name);
+        let restart = restart.ok_or_else(|| file.invalid_file_error(HeaderError::Misplaced))?;
         Self::verify(file, job, subtask, restart)
     }
 
@@ -85,20 +85,20 @@ impl CheckpointReader {
         restart: Restart,
     ) -> Result<Self, RecordFileError> {
         let header = *file.header();
-        let refused = |why| file.rejection(why);
+        let refused = |why| file.invalid_file_error(why);
         header.check_job(job).map_err(refused)?;
         if (header.subtask, header.attempt, header.step) != (subtask, restart.attempt, restart.step) {
-            return Err(file.rejection(HeaderError::Misplaced));
+            return Err(file.invalid_file_error(HeaderError::Misplaced));
         }
         file.verify()?;
         let table_bytes =
-            u64::from(decode_count(file.header_extension()).map_err(refused)?) * ENTRY_BYTES as u64;
+            u64::from(decode_region_count(file.header_extension()).map_err(refused)?) * REGION_ENTRY_BYTES as u64;
         let impossible = HeaderError::Content(dc_model::codec::DecodeError::Invalid("number of regions"));
         let data_bytes = header.payload_bytes.checked_sub(table_bytes).ok_or_else(|| refused(impossible))?;
         // Bounded by the file's length and REGIONS_MAX: a bad header cannot cause a huge allocation.
         let mut table = vec![0; usize::try_from(table_bytes).map_err(|_| refused(impossible))?];
         file.read(0, &mut table)?;
-        let entries = decode_table(&table, data_bytes).map_err(refused)?;
+        let entries = decode_region_table(&table, data_bytes).map_err(refused)?;
         Ok(Self { restart, entries, table_bytes, table_crc: crc32c::crc32c(&table), file })
     }
 
@@ -155,7 +155,7 @@ impl CheckpointReader {
             regions.iter_mut().map(|region| (region.id, &mut *region.data)).collect();
         for entry in &self.entries {
             let Some(data) = wanted.remove(&entry.id) else { continue };
-            for chunk in data.chunks_mut(CHUNK_BYTES) {
+            for chunk in data.chunks_mut(IO_CHUNK_BYTES) {
                 self.file.read(at, chunk)?;
                 crc = crc32c::crc32c_append(crc, chunk);
                 at += chunk.len() as u64;
@@ -172,9 +172,9 @@ impl CheckpointReader {
     pub fn copy_to(&self, out: &mut dyn Write, named: &str) -> Result<(), CheckpointError> {
         let (mut at, mut crc) = (self.table_bytes, self.table_crc);
         let end = self.file.header().payload_bytes;
-        let mut chunk = vec![0; CHUNK_BYTES];
+        let mut chunk = vec![0; IO_CHUNK_BYTES];
         while at < end {
-            let len = usize::try_from(end - at).map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
+            let len = usize::try_from(end - at).map_or(IO_CHUNK_BYTES, |left| left.min(IO_CHUNK_BYTES));
             self.file.read(at, &mut chunk[..len])?;
             crc = crc32c::crc32c_append(crc, &chunk[..len]);
             at += len as u64;

@@ -4,7 +4,7 @@ use crate::header::HeaderError;
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 
 /// The size of one entry of the region table: id u32, zero u32, length u64.
-pub(super) const ENTRY_BYTES: usize = 16;
+pub(super) const REGION_ENTRY_BYTES: usize = 16;
 
 /// The maximum number of regions in one checkpoint.
 pub const REGIONS_MAX: u32 = 1 << 20;
@@ -35,14 +35,14 @@ pub struct RegionTableEntry {
 }
 
 /// Encodes the header fields specific to checkpoints: the number of regions, and padding.
-pub(super) fn encode_count(count: u32) -> Vec<u8> {
+pub(super) fn encode_region_count(count: u32) -> Vec<u8> {
     let mut w = ByteWriter::new();
     w.u32(count);
     w.u32(0);
     w.bytes
 }
 
-pub(super) fn decode_count(more: &[u8]) -> Result<u32, HeaderError> {
+pub(super) fn decode_region_count(more: &[u8]) -> Result<u32, HeaderError> {
     let read = || {
         let r = &mut ByteReader::new(more);
         let count = r.u32()?;
@@ -56,8 +56,8 @@ pub(super) fn decode_count(more: &[u8]) -> Result<u32, HeaderError> {
     read().map_err(HeaderError::Content)
 }
 
-pub(super) fn encode_table(entries: &[RegionTableEntry]) -> Vec<u8> {
-    let mut w = ByteWriter { bytes: Vec::with_capacity(entries.len() * ENTRY_BYTES) };
+pub(super) fn encode_region_table(entries: &[RegionTableEntry]) -> Vec<u8> {
+    let mut w = ByteWriter { bytes: Vec::with_capacity(entries.len() * REGION_ENTRY_BYTES) };
     for entry in entries {
         w.u32(entry.id);
         w.u32(0);
@@ -67,10 +67,10 @@ pub(super) fn encode_table(entries: &[RegionTableEntry]) -> Vec<u8> {
 }
 
 /// Decodes a checkpoint's region table; the regions' lengths must add up to exactly `data_bytes`.
-pub(super) fn decode_table(bytes: &[u8], data_bytes: u64) -> Result<Vec<RegionTableEntry>, HeaderError> {
+pub(super) fn decode_region_table(bytes: &[u8], data_bytes: u64) -> Result<Vec<RegionTableEntry>, HeaderError> {
     let read = || {
         let r = &mut ByteReader::new(bytes);
-        let mut entries = Vec::with_capacity(bytes.len() / ENTRY_BYTES);
+        let mut entries = Vec::with_capacity(bytes.len() / REGION_ENTRY_BYTES);
         let mut sum = 0u64;
         while !r.rest().is_empty() {
             let (id, zero, bytes) = (r.u32()?, r.u32()?, r.u64()?);

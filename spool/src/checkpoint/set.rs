@@ -8,9 +8,9 @@ use dc_sys::files::{FileError, OpenDir};
 use std::collections::BTreeMap;
 
 /// The maximum number of checkpoint sets that a node keeps while a gang runs.
-pub const SETS_MAX: usize = 8;
+pub const CHECKPOINT_SETS_MAX: usize = 8;
 /// How many of a gang's newest checkpoint sets are verified before an older set is removed.
-const VERIFIED_SETS: usize = 2;
+const SETS_VERIFIED_BEFORE_PRUNING: usize = 2;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct CheckpointSetChoice {
@@ -26,7 +26,7 @@ impl CheckpointStore {
     ///
     /// # Errors
     /// When a directory cannot be listed. An unreadable file is skipped.
-    pub fn newest_sets(
+    pub fn newest_checkpoint_sets(
         &self,
         subtasks: &[SubtaskId],
         before: Option<Restart>,
@@ -57,7 +57,7 @@ impl CheckpointStore {
     }
 
     /// Lists a gang's complete checkpoint sets, oldest first, judging by file names only.
-    pub fn list_sets(&self, subtasks: &[SubtaskId]) -> Result<Vec<Restart>, FileError> {
+    pub fn list_checkpoint_sets(&self, subtasks: &[SubtaskId]) -> Result<Vec<Restart>, FileError> {
         self.subtask_dirs(subtasks)?.map_or(Ok(Vec::new()), |dirs| common_checkpoints(&dirs))
     }
 
@@ -84,7 +84,7 @@ impl CheckpointStore {
     ///
     /// # Errors
     /// When a directory cannot be listed, or a file not removed.
-    pub fn prune_sets(
+    pub fn prune_checkpoint_sets(
         &self,
         subtasks: &[SubtaskId],
         keep: usize,
@@ -97,7 +97,7 @@ impl CheckpointStore {
             return Ok(0);
         }
         for restart in all.into_iter().rev() {
-            let is_whole = kept >= VERIFIED_SETS
+            let is_whole = kept >= SETS_VERIFIED_BEFORE_PRUNING
                 || dirs.iter().all(|(subtask, dir)| self.verify_with_retries(dir, *subtask, restart).is_ok());
             kept += usize::from(is_whole);
             if kept < keep {

@@ -17,7 +17,7 @@ fn save_all(checkpoints: &CheckpointStore, restart: Restart) {
 }
 
 fn corrupt(dir: &Path, subtask: u32, restart: Restart) {
-    let path = dir.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(SubtaskId(subtask)));
+    let path = dir.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir_name(SubtaskId(subtask)));
     let path = path.join(layout::checkpoint(restart));
     let mut bytes = std::fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
@@ -25,7 +25,7 @@ fn corrupt(dir: &Path, subtask: u32, restart: Restart) {
 }
 
 fn sets(checkpoints: &CheckpointStore, before: Option<Restart>, below: u32) -> Vec<Restart> {
-    let found = checkpoints.newest_sets(&GANG, before, Attempt(below)).unwrap();
+    let found = checkpoints.newest_checkpoint_sets(&GANG, before, Attempt(below)).unwrap();
     for (restart, files) in &found.sets {
         assert_eq!(files.len(), GANG.len());
         assert!(files.iter().all(|file| file.restart == *restart));
@@ -53,7 +53,7 @@ fn only_complete_sets_are_chosen() {
     assert_eq!(sets(&checkpoints, None, 1), [], "of attempts that have ended");
     corrupt(dir.path(), 1, restart_at(1, 20));
     assert_eq!(sets(&checkpoints, None, 3), [restart_at(1, 10)]);
-    let passed = checkpoints.newest_sets(&GANG, None, Attempt(3)).unwrap().skipped;
+    let passed = checkpoints.newest_checkpoint_sets(&GANG, None, Attempt(3)).unwrap().skipped;
     assert!(passed.len() == 1 && passed[0].contains("subtask 1"), "{passed:?}");
 }
 
@@ -61,7 +61,7 @@ fn only_complete_sets_are_chosen() {
 fn all_retained_sets_are_offered() {
     let (_dir, checkpoints) = temp_spool();
     (1..=6).for_each(|step| save_all(&checkpoints, restart_at(1, step)));
-    assert_eq!(checkpoints.prune_sets(&GANG, 4, &[]).unwrap(), 2 * GANG.len());
+    assert_eq!(checkpoints.prune_checkpoint_sets(&GANG, 4, &[]).unwrap(), 2 * GANG.len());
     assert_eq!(sets(&checkpoints, None, 2), [6, 5, 4, 3].map(|step| restart_at(1, step)));
 }
 
@@ -75,20 +75,20 @@ fn a_rank_that_runs_ahead_loses_no_set() {
         save(&checkpoints, 0, restart_at(1, step));
     }
     corrupt(dir.path(), 2, restart_at(1, 30));
-    assert_eq!(checkpoints.prune_sets(&GANG, 2, &[]).unwrap(), 0, "two whole ones are needed for that");
+    assert_eq!(checkpoints.prune_checkpoint_sets(&GANG, 2, &[]).unwrap(), 0, "two whole ones are needed for that");
     save_all(&checkpoints, restart_at(1, 80));
-    assert_eq!(checkpoints.prune_sets(&GANG, 2, &[]).unwrap(), 3, "step 10 of three");
+    assert_eq!(checkpoints.prune_checkpoint_sets(&GANG, 2, &[]).unwrap(), 3, "step 10 of three");
     assert_eq!(sets(&checkpoints, None, 2), [restart_at(1, 80), restart_at(1, 20)]);
     assert_eq!(checkpoints.list(SubtaskId(0)).unwrap().len(), 7, "whatever is newer stays");
-    assert_eq!(checkpoints.prune_sets(&GANG, 2, &[]).unwrap(), 0, "nothing the second time");
+    assert_eq!(checkpoints.prune_checkpoint_sets(&GANG, 2, &[]).unwrap(), 0, "nothing the second time");
 }
 
 #[test]
 fn held_sets_and_held_copies_are_not_pruned() {
     let (_dir, checkpoints) = temp_spool();
     (1..=6).for_each(|step| save_all(&checkpoints, restart_at(1, step)));
-    checkpoints.prune_sets(&GANG, 2, &[restart_at(1, 1), restart_at(1, 3)]).unwrap();
-    assert_eq!(checkpoints.list_sets(&GANG).unwrap(), [1, 3, 5, 6].map(|step| restart_at(1, step)));
+    checkpoints.prune_checkpoint_sets(&GANG, 2, &[restart_at(1, 1), restart_at(1, 3)]).unwrap();
+    assert_eq!(checkpoints.list_checkpoint_sets(&GANG).unwrap(), [1, 3, 5, 6].map(|step| restart_at(1, step)));
     checkpoints.hold(GANG[0], &[restart_at(1, 3)]).unwrap();
     checkpoints.prune(GANG[0], 1, false).unwrap();
     assert_eq!(checkpoints.list(GANG[0]).unwrap(), [3, 6].map(|step| restart_at(1, step)));

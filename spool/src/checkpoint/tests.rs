@@ -25,7 +25,7 @@ pub(super) fn temp_spool() -> (tempfile::TempDir, CheckpointStore) {
 }
 
 pub(super) fn file(dir: &Path, restart: Restart) -> std::path::PathBuf {
-    dir.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(SUBTASK)).join(layout::checkpoint(restart))
+    dir.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir_name(SUBTASK)).join(layout::checkpoint(restart))
 }
 
 pub(super) fn save(checkpoints: &CheckpointStore, restart: Restart) {
@@ -41,7 +41,7 @@ fn corrupt(dir: &Path, restart: Restart) {
 }
 
 fn names(dir: &Path) -> Vec<String> {
-    let Ok(entries) = std::fs::read_dir(dir.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(SUBTASK)))
+    let Ok(entries) = std::fs::read_dir(dir.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir_name(SUBTASK)))
     else {
         return Vec::new();
     };

@@ -2,12 +2,12 @@
 //! appears only when it is complete and on disk.
 
 use super::regions::{
-    ENTRY_BYTES, REGIONS_MAX, Region, RegionTableEntry, encode_count, encode_table, find_duplicate_id,
+    REGION_ENTRY_BYTES, REGIONS_MAX, Region, RegionTableEntry, encode_region_count, encode_region_table, find_duplicate_id,
 };
 use super::{CheckpointError, CheckpointStore};
 use crate::header::{RecordFileHeader, RecordFileKind};
 use crate::layout::{self, DIR_MODE, FILE_MODE};
-use crate::record_file::CHUNK_BYTES;
+use crate::record_file::IO_CHUNK_BYTES;
 #[cfg(test)]
 use dc_model::JobUuid;
 use dc_model::{Restart, SubtaskId};
@@ -51,7 +51,7 @@ impl CheckpointStore {
     ) -> Result<u64, CheckpointError> {
         let mut file = self.start_checkpoint(subtask, restart, 1)?;
         file.start_region(id);
-        let mut chunk = vec![0; CHUNK_BYTES];
+        let mut chunk = vec![0; IO_CHUNK_BYTES];
         loop {
             match input.read(&mut chunk) {
                 Ok(0) => break,
@@ -68,7 +68,7 @@ impl CheckpointStore {
     /// Opens the subtask's directory, creating it if missing. Every process syncs its entry once: the attempt
     /// that created it may have been killed before the sync.
     pub(super) fn subtask_dir_to_write(&self, subtask: SubtaskId) -> Result<OpenDir, FileError> {
-        let name = layout::subtask_dir(subtask);
+        let name = layout::subtask_dir_name(subtask);
         let dir = match self.dir.subdir(&name) {
             Err(error) if error.is_not_found() => match self.dir.create_subdir(&name, DIR_MODE) {
                 Err(error) if error.is_already_exists() => self.dir.subdir(&name)?,
@@ -102,8 +102,8 @@ impl CheckpointStore {
             payload_bytes: 0,
             payload_crc: 0,
         };
-        let extension = encode_count(count);
-        let front = header.encode(RecordFileKind::Checkpoint, &extension).len() + regions * ENTRY_BYTES;
+        let extension = encode_region_count(count);
+        let front = header.encode(RecordFileKind::Checkpoint, &extension).len() + regions * REGION_ENTRY_BYTES;
         // The header and the table come last; until then the file is no valid checkpoint.
         file.append(&vec![0; front])?;
         Ok(CheckpointWriter {
@@ -133,7 +133,7 @@ impl CheckpointWriter {
 
     /// Appends to the newest region in chunks, so that each is still in the CPU cache when it is written.
     fn append(&mut self, bytes: &[u8]) -> Result<(), CheckpointError> {
-        for chunk in bytes.chunks(CHUNK_BYTES) {
+        for chunk in bytes.chunks(IO_CHUNK_BYTES) {
             self.data_crc = crc32c::crc32c_append(self.data_crc, chunk);
             self.file.append(chunk)?;
         }
@@ -147,7 +147,7 @@ impl CheckpointWriter {
 
     fn finish(mut self) -> Result<(), CheckpointError> {
         let (front, restart) =
-            front(self.header, &self.extension, &self.entries, self.data_crc, self.data_bytes);
+            encode_header_and_table(self.header, &self.extension, &self.entries, self.data_crc, self.data_bytes);
         self.file.write_all_at(&front, 0)?;
         self.file.commit(layout::checkpoint(restart))?;
         Ok(())
@@ -155,14 +155,14 @@ impl CheckpointWriter {
 }
 
 /// Encodes the header and region table, once the regions have been written.
-fn front(
+fn encode_header_and_table(
     mut header: RecordFileHeader,
     extension: &[u8],
     entries: &[RegionTableEntry],
     data_crc: u32,
     data_bytes: u64,
 ) -> (Vec<u8>, Restart) {
-    let table = encode_table(entries);
+    let table = encode_region_table(entries);
     // crc32c counts lengths in usize; a payload beyond that cannot have been in this machine's memory or disk.
     let data_len = usize::try_from(data_bytes).unwrap_or(usize::MAX);
     header.payload_crc = crc32c::crc32c_combine(crc32c::crc32c(&table), data_crc, data_len);
@@ -182,8 +182,8 @@ pub(super) fn encode(job: JobUuid, subtask: SubtaskId, restart: Restart, regions
         .collect();
     let Restart { attempt, step } = restart;
     let header = RecordFileHeader { job, subtask, attempt, step, payload_bytes: 0, payload_crc: 0 };
-    let extension = encode_count(regions.len() as u32);
-    let (mut bytes, _) = front(header, &extension, &entries, crc32c::crc32c(&data), data.len() as u64);
+    let extension = encode_region_count(regions.len() as u32);
+    let (mut bytes, _) = encode_header_and_table(header, &extension, &entries, crc32c::crc32c(&data), data.len() as u64);
     bytes.extend_from_slice(&data);
     bytes
 }

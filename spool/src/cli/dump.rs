@@ -24,7 +24,7 @@ pub fn run(args: &SpoolDumpArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let found = InspectedSpool::open(&args.dir)?.journal();
     for (seq, record) in &found.replay.records {
         if args.json {
-            writeln!(out, "{}", object(*seq, record))?;
+            writeln!(out, "{}", record_json(*seq, record))?;
         } else {
             writeln!(out, "{seq:>8}  {}", format_record(record))?;
         }
@@ -40,7 +40,7 @@ pub fn run(args: &SpoolDumpArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     }
 }
 
-fn who(subtask: SubtaskId, attempt: Attempt) -> String {
+fn format_attempt(subtask: SubtaskId, attempt: Attempt) -> String {
     format!("subtask {subtask} attempt {attempt}")
 }
 
@@ -72,33 +72,33 @@ fn stop_reason_text(reason: StopReason) -> String {
 fn format_record(record: &Record) -> String {
     match record {
         Record::Epoch { epoch } => format!("epoch {epoch}"),
-        Record::Granted { subtask, attempt } => format!("granted    {}", who(*subtask, *attempt)),
+        Record::Granted { subtask, attempt } => format!("granted    {}", format_attempt(*subtask, *attempt)),
         Record::Launched { subtask, attempt, rank, cpus, node } => {
             let cpus = if cpus.is_empty() { "not bound".to_owned() } else { format!("CPUs {cpus}") };
             let node = if *node == 0 { String::new() } else { format!(" on node {node}") };
-            format!("launched   {}{node} on rank {rank}, {cpus}", who(*subtask, *attempt))
+            format!("launched   {}{node} on rank {rank}, {cpus}", format_attempt(*subtask, *attempt))
         }
         Record::Started { subtask, attempt, from } => {
-            format!("started    {} from {}", who(*subtask, *attempt), format_restart(*from))
+            format!("started    {} from {}", format_attempt(*subtask, *attempt), format_restart(*from))
         }
         Record::Done { subtask, attempt, result } => {
             let result = result.map_or("no result".to_owned(), |meta| {
                 format!("a result of {} bytes, CRC {:08x}", meta.len, meta.crc)
             });
-            format!("done       {} with {result}", who(*subtask, *attempt))
+            format!("done       {} with {result}", format_attempt(*subtask, *attempt))
         }
         Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry } => format!(
             "failed     {}: {outcome}; {}; {}{}",
-            who(*subtask, *attempt),
+            format_attempt(*subtask, *attempt),
             checkpoint.map_or("no checkpoint".to_owned(), |at| format!("checkpoint at {at}")),
             if *advanced { "it got further; " } else { "" },
             if *retry { "it is tried again" } else { "for good" },
         ),
         Record::GivenUp { subtask, attempt, why } => {
-            format!("given up   {}: {}", who(*subtask, *attempt), abandon_reason_text(*why))
+            format!("given up   {}: {}", format_attempt(*subtask, *attempt), abandon_reason_text(*why))
         }
         Record::ResultLost { subtask, attempt } => {
-            format!("lost       the result of {}", who(*subtask, *attempt))
+            format!("lost       the result of {}", format_attempt(*subtask, *attempt))
         }
         Record::Stopping { reason } => format!("stopping: {}", stop_reason_text(*reason)),
         Record::Merging => "merging".to_owned(),
@@ -116,7 +116,7 @@ fn format_record(record: &Record) -> String {
             format!("on {}: {cores} cores, {usable} at once{predicted}", host.escape_debug())
         }
         Record::Measured { subtask, attempt, ran_ns, kept_ns, .. } => {
-            let who = who(*subtask, *attempt);
+            let who = format_attempt(*subtask, *attempt);
             format!(
                 "measured   {who}: {} s, {} s of them in a checkpoint",
                 format_seconds(*ran_ns),
@@ -139,7 +139,7 @@ fn outcome_json(outcome: Outcome) -> Value {
     }
 }
 
-fn object(seq: u64, record: &Record) -> Value {
+fn record_json(seq: u64, record: &Record) -> Value {
     let (name, mut line) = match record {
         Record::Epoch { epoch } => ("epoch", json!({ "epoch": epoch })),
         Record::Granted { .. } => ("granted", json!({})),

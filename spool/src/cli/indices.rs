@@ -6,6 +6,6 @@ use dc_spool::kernel::Kernel;
 use std::io::Write;
 
 pub fn run(out: &mut impl Write) -> SubcommandResult {
-    Kernel::without_progress()?.indices()?.try_for_each(|index| writeln!(out, "{index}"))?;
+    Kernel::from_env_without_progress()?.indices()?.try_for_each(|index| writeln!(out, "{index}"))?;
     Ok(exit::OK)
 }

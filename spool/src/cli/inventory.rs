@@ -37,7 +37,7 @@ impl SpoolInventory {
         }
         if let Some(results) = subdir_if_exists(dir, layout::RESULT_DIR)? {
             for entry in results.list()? {
-                match layout::parse_result(&entry.name) {
+                match layout::parse_result_file_name(&entry.name) {
                     Some((id, attempt)) => {
                         let len = results.len_bytes(&entry.name)?.unwrap_or(0);
                         inventory.subtasks.entry(id).or_default().results.push((attempt, len));
@@ -51,13 +51,13 @@ impl SpoolInventory {
 
     fn add_checkpoints(&mut self, id: SubtaskId, sub: &OpenDir) -> Result<(), CliError> {
         for entry in sub.list()? {
-            match layout::parse_checkpoint(&entry.name) {
+            match layout::parse_checkpoint_file_name(&entry.name) {
                 Some(at) => {
                     let len = sub.len_bytes(&entry.name)?.unwrap_or(0);
                     self.subtasks.entry(id).or_default().checkpoints.push((at, len));
                 }
                 None => {
-                    let dir = layout::subtask_dir(id);
+                    let dir = layout::subtask_dir_name(id);
                     self.others.push(format!("{}/{dir}/{}", layout::CHECKPOINT_DIR, entry.name.display()));
                 }
             }

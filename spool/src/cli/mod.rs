@@ -19,7 +19,7 @@ use std::io::{self, BufWriter};
 use std::process::ExitCode;
 
 /// The program's name in its messages.
-const NAME: &str = "dcspool";
+const PROGRAM_NAME: &str = "dcspool";
 
 #[derive(Parser, Debug)]
 #[command(
@@ -61,7 +61,7 @@ type SubcommandResult = Result<u8, CliError>;
 /// # Errors
 /// The exit status; the message is printed already.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<DcspoolCli, ExitCode> {
-    dc_cli::parse_args(NAME, args)
+    dc_cli::parse_args(PROGRAM_NAME, args)
 }
 
 /// Runs the subcommand and returns the program's exit status.
@@ -77,10 +77,10 @@ pub fn run(cli: DcspoolCli) -> ExitCode {
         DcspoolCommand::Verify(args) => verify::run(&args, &mut out),
         DcspoolCommand::Dump(args) => dump::run(&args, &mut out),
     };
-    dc_cli::finish_command(NAME, &mut out, ended)
+    dc_cli::finish_command(PROGRAM_NAME, &mut out, ended)
 }
 
 /// Prints a message to standard error.
 fn print_message(line: &str) {
-    dc_cli::print_error_line(NAME, line);
+    dc_cli::print_error_line(PROGRAM_NAME, line);
 }

@@ -3,7 +3,7 @@
 use super::{CliError, SubcommandResult};
 use dc_model::exit;
 use dc_spool::checkpoint::CheckpointError;
-use dc_spool::kernel::{Kernel, KernelError, STREAM_REGION};
+use dc_spool::kernel::{Kernel, KernelError, STREAM_REGION_ID};
 use nix::errno::Errno;
 use std::io::{self, Write};
 
@@ -20,7 +20,7 @@ pub struct SpoolRestoreArgs {
 pub fn run(args: &SpoolRestoreArgs) -> SubcommandResult {
     let Some(checkpoint) = Kernel::from_env()?.restart_point()? else { return Ok(EXIT_NO_CHECKPOINT) };
     let regions = checkpoint.regions();
-    if regions.len() != 1 || regions[0].id != STREAM_REGION {
+    if regions.len() != 1 || regions[0].id != STREAM_REGION_ID {
         let (path, regions) = (checkpoint.path().to_owned(), regions.len());
         return Err(KernelError::NotAStream { path, regions }.into());
     }

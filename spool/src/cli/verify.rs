@@ -34,7 +34,7 @@ struct VerifyReport<'a> {
 }
 
 impl VerifyReport<'_> {
-    fn bad(&mut self, what: impl std::fmt::Display) -> io::Result<()> {
+    fn report_damage(&mut self, what: impl std::fmt::Display) -> io::Result<()> {
         self.bad += 1;
         writeln!(self.out, "bad: {what}")
     }
@@ -58,7 +58,7 @@ pub fn run(args: &SpoolVerifyArgs, out: &mut dyn Write) -> Result<u8, CliError> 
             committed = verify_journal(&spool, record, held, &mut report)?;
         }
         InspectedSpoolKind::Damaged(error) => {
-            report.bad(error)?;
+            report.report_damage(error)?;
             verify_journal_without_record(&spool, &mut report)?;
         }
         InspectedSpoolKind::Standalone => report.good += 1,
@@ -90,15 +90,15 @@ fn verify_journal(
             // The damaged segment itself may be among those that were read in part.
             report.good =
                 report.good.saturating_sub(found.segments.len()) + good_segment_count(&found.segments, error);
-            report.bad(error)?;
+            report.report_damage(error)?;
         }
         (None, JournalTail::Torn { .. }) if !held => {
             report.good -= 1;
             let tail = found.replay.tail;
-            report.bad(format_args!("{tail} when the job is resumed"))?;
+            report.report_damage(format_args!("{tail} when the job is resumed"))?;
         }
         (None, _) if found.segments.is_empty() => {
-            report.bad(format_args!("{} is missing", layout::journal(1)))?;
+            report.report_damage(format_args!("{} is missing", layout::journal(1)))?;
         }
         (None, _) => {}
     }
@@ -108,7 +108,7 @@ fn verify_journal(
             "the journal has {} records about subtasks that the job does not have",
             states.unknown_subtask_records
         );
-        report.bad(text)?;
+        report.report_damage(text)?;
     }
     let done = (0..).map(SubtaskId).zip(&states.subtasks).filter_map(|(id, state)| {
         let (attempt, meta) = state.done?;
@@ -135,7 +135,7 @@ fn good_segment_count(
 fn verify_journal_without_record(spool: &InspectedSpool, report: &mut VerifyReport<'_>) -> io::Result<()> {
     let found = spool.journal();
     match &found.error {
-        Some(error) => report.bad(error),
+        Some(error) => report.report_damage(error),
         None => {
             report.good += found.segments.len();
             Ok(())
@@ -159,7 +159,7 @@ fn verify_checkpoints(
             Ok(_) => report.good += 1,
             // A running job may have pruned it.
             Err(error) if error.is_not_found() => {}
-            Err(error) => report.bad(error)?,
+            Err(error) => report.report_damage(error)?,
         }
     }
     Ok(())
@@ -180,14 +180,14 @@ fn verify_results(
                 Ok(reader) => match committed.get(&subtask) {
                     Some((of, meta)) if *of == attempt && *meta != reader.meta() => {
                         let path = escaped(reader.path()).to_string();
-                        report.bad(format_args!(
+                        report.report_damage(format_args!(
                             "result {path} is intact, but not the one that was committed"
                         ))?;
                     }
                     _ => report.good += 1,
                 },
                 Err(error) if error.is_not_found() => {}
-                Err(error) => report.bad(error)?,
+                Err(error) => report.report_damage(error)?,
             }
         }
     }
@@ -195,7 +195,7 @@ fn verify_results(
         let there = inventory.subtasks.get(subtask);
         if !there.is_some_and(|held| held.results.iter().any(|(of, _)| of == attempt)) {
             let name = layout::result(*subtask, *attempt);
-            report.bad(format_args!("{}/{name} is missing, though it was committed", layout::RESULT_DIR))?;
+            report.report_damage(format_args!("{}/{name} is missing, though it was committed", layout::RESULT_DIR))?;
         }
     }
     Ok(())

@@ -12,9 +12,9 @@ pub const ENTRIES_MAX: usize = 64;
 pub const COST_BYTES_MAX: u64 = (HEADER_BYTES + ENTRIES_MAX * ENTRY_BYTES + 4) as u64;
 
 /// The format version of cost files that is written, and the newest that is read.
-pub(super) const VERSION: u16 = 1;
+pub(super) const COST_FILE_VERSION: u16 = 1;
 
-pub(super) const MAGIC: [u8; 8] = *b"\x89dcCST\x1a\n";
+pub(super) const COST_FILE_MAGIC: [u8; 8] = *b"\x89dcCST\x1a\n";
 pub(super) const HEADER_BYTES: usize = 32;
 pub(super) const ENTRY_BYTES: usize = 104;
 
@@ -40,19 +40,19 @@ impl ByteFormat for CostFile {}
 layouts! { CostFile;
     struct CostEntry { key, last_s, sums }
     struct CostKey { node, arguments }
-    struct CostSums { weight, shift: Wide, x, y, xx, xy }
+    struct CostSums { weight, shift: PaddedU32, x, y, xx, xy }
 }
 
 /// A `u32` padded with four zero bytes.
-struct Wide;
-layout!(Wide: u32, 8,
+struct PaddedU32;
+layout!(PaddedU32: u32, 8,
     |number, w| w.u64((*number).into()), |r| r.u64()?.try_into().map_err(|_| DecodeError::Invalid("padding")));
 
 #[must_use]
 pub fn encode(cost: &KernelCost) -> Vec<u8> {
     let mut w = ByteWriter { bytes: Vec::with_capacity(HEADER_BYTES + cost.entries.len() * ENTRY_BYTES + 4) };
-    w.raw(&MAGIC);
-    w.u16(VERSION);
+    w.raw(&COST_FILE_MAGIC);
+    w.u16(COST_FILE_VERSION);
     w.u16(0);
     w.u32(cost.entries.len().min(ENTRIES_MAX) as u32);
     w.raw(&cost.kernel.0.to_be_bytes());
@@ -64,11 +64,11 @@ pub fn encode(cost: &KernelCost) -> Vec<u8> {
 /// Decodes a complete cost file, and checks that it belongs to `kernel`.
 pub fn decode(kernel: ContentHash, bytes: &[u8]) -> Result<KernelCost, CostDecodeError> {
     let r = &mut ByteReader::new(bytes);
-    if r.array::<8>()? != MAGIC {
+    if r.array::<8>()? != COST_FILE_MAGIC {
         return Err(CostDecodeError::Damaged);
     }
     let version = r.u16()?;
-    if version > VERSION {
+    if version > COST_FILE_VERSION {
         // Before the CRC: a newer dc may check its files in another way.
         return Err(CostDecodeError::Newer(version));
     }

@@ -6,7 +6,7 @@ mod store;
 mod times;
 
 pub use codec::{COST_BYTES_MAX, ENTRIES_MAX, decode, encode};
-pub use store::{CostDir, KERNELS_MAX};
+pub use store::{CostDir, STORED_KERNELS_MAX};
 pub use times::{decode_times, encode_times};
 
 use dc_model::CostSums;

@@ -1,7 +1,7 @@
 //! The directory of cost files. Written under a lock, so that two runs that end at once lose none of each
 //! other's data; read without one, because files are replaced atomically.
 
-use super::codec::{self, COST_BYTES_MAX, CostDecodeError, VERSION};
+use super::codec::{self, COST_BYTES_MAX, CostDecodeError, COST_FILE_VERSION};
 use super::times::{self, TIMES_BYTES_MAX};
 use super::{CostKey, CostStoreError, KernelCost};
 use crate::layout::{DIR_MODE, FILE_MODE};
@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// The maximum number of kernels whose costs are stored; those that ran least recently are dropped.
-pub const KERNELS_MAX: usize = 256;
+pub const STORED_KERNELS_MAX: usize = 256;
 
 const COST_SUFFIX: &str = ".cost";
 const TIMES_SUFFIX: &str = ".times";
@@ -49,14 +49,14 @@ impl CostDir {
 
     /// Reads the measured costs of a kernel; `None` if it has no cost file.
     pub fn read(&self, kernel: ContentHash) -> Result<Option<KernelCost>, CostStoreError> {
-        self.read_file(&name(kernel), (COST_BYTES_MAX, VERSION), |bytes| codec::decode(kernel, bytes))
+        self.read_file(&name(kernel), (COST_BYTES_MAX, COST_FILE_VERSION), |bytes| codec::decode(kernel, bytes))
     }
 
     /// The measured times stored under this key; `None` if there is no file.
     pub fn read_times(&self, key: ContentHash) -> Result<Option<KernelMeasurements>, CostStoreError> {
         self.read_file(
             &format!("{key}{TIMES_SUFFIX}"),
-            (TIMES_BYTES_MAX, times::VERSION),
+            (TIMES_BYTES_MAX, times::TIMES_FILE_VERSION),
             times::decode_times,
         )
     }
@@ -92,7 +92,7 @@ impl CostDir {
         let name = format!("{key}{TIMES_SUFFIX}");
         let is_new = dir.stat(name.as_ref())?.is_none();
         self.replace(&dir, &name, &times::encode_times(times))?;
-        Ok(if is_new { prune(&dir, TIMES_SUFFIX) } else { Ok(()) }?)
+        Ok(if is_new { prune_oldest_files(&dir, TIMES_SUFFIX) } else { Ok(()) }?)
     }
 
     /// Adds a run's measurements to a kernel's file.
@@ -115,7 +115,7 @@ impl CostDir {
         cost.add(key, measured, now_s);
         self.replace(&dir, &name(kernel), &codec::encode(&cost))?;
         if is_new {
-            prune(&dir, COST_SUFFIX)?;
+            prune_oldest_files(&dir, COST_SUFFIX)?;
         }
         Ok(())
     }
@@ -152,7 +152,7 @@ fn name(kernel: ContentHash) -> String {
 }
 
 /// Removes the oldest files with this suffix, and files of interrupted writers. The caller holds the lock.
-fn prune(dir: &OpenDir, suffix: &str) -> Result<(), FileError> {
+fn prune_oldest_files(dir: &OpenDir, suffix: &str) -> Result<(), FileError> {
     let mut found: Vec<(i64, OsString)> = Vec::new();
     for entry in dir.list()? {
         let bytes = entry.name.as_bytes();
@@ -163,7 +163,7 @@ fn prune(dir: &OpenDir, suffix: &str) -> Result<(), FileError> {
             found.push((changed_s, entry.name));
         }
     }
-    let surplus = found.len().saturating_sub(KERNELS_MAX);
+    let surplus = found.len().saturating_sub(STORED_KERNELS_MAX);
     found.sort();
     found.iter().take(surplus).try_for_each(|(_, name)| dir.remove(name).map(drop))
 }

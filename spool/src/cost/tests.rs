@@ -2,15 +2,15 @@
 
 use super::codec::{self, CostDecodeError, ENTRY_BYTES, HEADER_BYTES};
 use super::*;
-use dc_model::cost::WEIGHT_ONE;
+use dc_model::cost::OBSERVATION_WEIGHT;
 use std::fs;
 
 const FORMAT_DOC: &str = include_str!("../../../docs/formats/cost-format.md");
 const KERNEL: ContentHash = ContentHash(0x0001_0203_0405_0607_0809_0a0b_0c0d_0e0f);
 
 fn sums(cells: u64, ns: u64) -> CostSums {
-    let (w, x, y) = (u128::from(WEIGHT_ONE), u128::from(cells), u128::from(ns));
-    CostSums { shift: 0, weight: WEIGHT_ONE, x: w * x, y: w * y, xx: w * x * x, xy: w * x * y }
+    let (w, x, y) = (u128::from(OBSERVATION_WEIGHT), u128::from(cells), u128::from(ns));
+    CostSums { shift: 0, weight: OBSERVATION_WEIGHT, x: w * x, y: w * y, xx: w * x * x, xy: w * x * y }
 }
 
 fn key(arguments: u64) -> CostKey {
@@ -156,20 +156,20 @@ fn least_recently_run_kernels_are_evicted() {
     let dir = CostDir::new(tmp.path().to_owned());
     fs::write(tmp.path().join(".tmp-0123456789abcdef"), "left").unwrap();
     fs::write(tmp.path().join("mine"), "not dc's").unwrap();
-    for kernel in 0..KERNELS_MAX as u128 {
+    for kernel in 0..STORED_KERNELS_MAX as u128 {
         fs::write(tmp.path().join(format!("{}.cost", ContentHash(kernel))), "").unwrap();
     }
     let old = fs::File::options().write(true).open(tmp.path().join(format!("{}.cost", ContentHash(77))));
     old.unwrap().set_modified(std::time::UNIX_EPOCH).unwrap();
     dir.add(KERNEL, key(1), sums(1, 1), 1).unwrap();
     let names: Vec<_> = fs::read_dir(tmp.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
-    assert_eq!(names.len(), KERNELS_MAX + 1, "and what is not dc's");
+    assert_eq!(names.len(), STORED_KERNELS_MAX + 1, "and what is not dc's");
     assert!(!names.contains(&format!("{}.cost", ContentHash(77)).into()));
     assert!(dir.read(KERNEL).unwrap().is_some());
 }
 
 #[test]
 fn magic_matches_the_format_doc() {
-    let magic: Vec<_> = codec::MAGIC.iter().map(|byte| format!("{byte:02x}")).collect();
+    let magic: Vec<_> = codec::COST_FILE_MAGIC.iter().map(|byte| format!("{byte:02x}")).collect();
     assert!(FORMAT_DOC.contains(&format!("`{}`", magic.join(" "))));
 }

@@ -8,8 +8,8 @@ use dc_model::{GridBlock, layouts};
 /// The maximum size of a file of measured times that is read.
 pub const TIMES_BYTES_MAX: u64 = 1 << 24;
 
-pub(super) const VERSION: u16 = 1;
-const MAGIC: [u8; 8] = *b"\x89dcTMS\x1a\n";
+pub(super) const TIMES_FILE_VERSION: u16 = 1;
+const TIMES_FILE_MAGIC: [u8; 8] = *b"\x89dcTMS\x1a\n";
 
 struct TimesFile;
 
@@ -35,8 +35,8 @@ fn has_cells(block: &GridBlock) -> bool {
 #[must_use]
 pub fn encode_times(times: &KernelMeasurements) -> Vec<u8> {
     let mut w = ByteWriter::new();
-    w.raw(&MAGIC);
-    w.u16(VERSION);
+    w.raw(&TIMES_FILE_MAGIC);
+    w.u16(TIMES_FILE_VERSION);
     TimesFile::put(times, &mut w);
     w.u32(crc32c::crc32c(&w.bytes));
     w.bytes
@@ -46,8 +46,8 @@ pub fn decode_times(bytes: &[u8]) -> Result<KernelMeasurements, CostDecodeError>
     let (content, crc) = bytes.split_last_chunk::<4>().ok_or(CostDecodeError::Damaged)?;
     let r = &mut ByteReader::new(content);
     match (r.array::<8>()?, r.u16()?) {
-        (MAGIC, version) if version > VERSION => Err(CostDecodeError::Newer(version)),
-        (MAGIC, VERSION) if crc32c::crc32c(content).to_le_bytes() == *crc => {
+        (TIMES_FILE_MAGIC, version) if version > TIMES_FILE_VERSION => Err(CostDecodeError::Newer(version)),
+        (TIMES_FILE_MAGIC, TIMES_FILE_VERSION) if crc32c::crc32c(content).to_le_bytes() == *crc => {
             Ok(TimesFile::from_bytes(r.rest())?)
         }
         _ => Err(CostDecodeError::Damaged),

@@ -9,47 +9,47 @@ use dc_model::{
 
 /// The type numbers of records and their names, as `docs/formats/spool-format.md` lists them.
 pub const RECORD_TYPES: [(u16, &str); 18] = [
-    (EPOCH, "Epoch"),
-    (GRANTED, "Granted"),
-    (LAUNCHED, "Launched"),
-    (STARTED, "Started"),
-    (DONE, "Done"),
-    (ATTEMPT_FAILED, "AttemptFailed"),
-    (GIVEN_UP, "GivenUp"),
-    (STOPPING, "Stopping"),
-    (MERGING, "Merging"),
-    (MERGED, "Merged"),
-    (ENDED, "Ended"),
-    (NODE, "Node"),
-    (MEASURED, "Measured"),
-    (MEASURED_WORK, "MeasuredWork"),
-    (RAISED, "Raised"),
-    (ADJUSTED, "Adjusted"),
-    (LAUNCHED_ON, "LaunchedOn"),
-    (RESULT_LOST, "ResultLost"),
+    (EPOCH_RECORD_TYPE, "Epoch"),
+    (GRANTED_RECORD_TYPE, "Granted"),
+    (LAUNCHED_RECORD_TYPE, "Launched"),
+    (STARTED_RECORD_TYPE, "Started"),
+    (DONE_RECORD_TYPE, "Done"),
+    (ATTEMPT_FAILED_RECORD_TYPE, "AttemptFailed"),
+    (GIVEN_UP_RECORD_TYPE, "GivenUp"),
+    (STOPPING_RECORD_TYPE, "Stopping"),
+    (MERGING_RECORD_TYPE, "Merging"),
+    (MERGED_RECORD_TYPE, "Merged"),
+    (ENDED_RECORD_TYPE, "Ended"),
+    (NODE_RECORD_TYPE, "Node"),
+    (MEASURED_RECORD_TYPE, "Measured"),
+    (MEASURED_WORK_RECORD_TYPE, "MeasuredWork"),
+    (RAISED_RECORD_TYPE, "Raised"),
+    (ADJUSTED_RECORD_TYPE, "Adjusted"),
+    (LAUNCHED_ON_RECORD_TYPE, "LaunchedOn"),
+    (RESULT_LOST_RECORD_TYPE, "ResultLost"),
 ];
 
-const EPOCH: u16 = 1;
-const GRANTED: u16 = 2;
-const LAUNCHED: u16 = 3;
-const STARTED: u16 = 4;
-const DONE: u16 = 5;
-const ATTEMPT_FAILED: u16 = 6;
-const GIVEN_UP: u16 = 7;
-const STOPPING: u16 = 8;
-const MERGING: u16 = 9;
-const MERGED: u16 = 10;
-const ENDED: u16 = 11;
-const NODE: u16 = 80;
-const MEASURED: u16 = 81;
+const EPOCH_RECORD_TYPE: u16 = 1;
+const GRANTED_RECORD_TYPE: u16 = 2;
+const LAUNCHED_RECORD_TYPE: u16 = 3;
+const STARTED_RECORD_TYPE: u16 = 4;
+const DONE_RECORD_TYPE: u16 = 5;
+const ATTEMPT_FAILED_RECORD_TYPE: u16 = 6;
+const GIVEN_UP_RECORD_TYPE: u16 = 7;
+const STOPPING_RECORD_TYPE: u16 = 8;
+const MERGING_RECORD_TYPE: u16 = 9;
+const MERGED_RECORD_TYPE: u16 = 10;
+const ENDED_RECORD_TYPE: u16 = 11;
+const NODE_RECORD_TYPE: u16 = 80;
+const MEASURED_RECORD_TYPE: u16 = 81;
 /// The type number of a `Measured` record that includes the rank's time outside MPI; without that time the type is
 /// [`MEASURED_RECORD_TYPE`].
-const MEASURED_WORK: u16 = 82;
-const RAISED: u16 = 96;
-const ADJUSTED: u16 = 97;
+const MEASURED_WORK_RECORD_TYPE: u16 = 82;
+const RAISED_RECORD_TYPE: u16 = 96;
+const ADJUSTED_RECORD_TYPE: u16 = 97;
 /// The type number of a `Launched` record for a node of a cluster; on one machine the type is [`LAUNCHED_RECORD_TYPE`].
-const LAUNCHED_ON: u16 = 128;
-const RESULT_LOST: u16 = 129;
+const LAUNCHED_ON_RECORD_TYPE: u16 = 128;
+const RESULT_LOST_RECORD_TYPE: u16 = 129;
 
 /// The format of a job's journal.
 struct JobJournalFormat;
@@ -58,40 +58,40 @@ impl ByteFormat for JobJournalFormat {}
 
 layouts! { JobJournalFormat;
     enum Record: u16, "type of record" {
-        EPOCH => Epoch { epoch },
-        GRANTED => Granted { subtask, attempt },
-        LAUNCHED if *node == 0 => Launched { subtask, attempt, rank, node: NotEncoded, cpus },
-        LAUNCHED_ON => Launched { subtask, attempt, rank, node: NodeNumber, cpus },
-        STARTED => Started { subtask, attempt, from: Fixed },
-        DONE => Done { subtask, attempt, result: Fixed },
-        ATTEMPT_FAILED => AttemptFailed { subtask, attempt, outcome | advanced | retry: Fixed, checkpoint: Fixed },
-        GIVEN_UP => GivenUp { subtask, attempt, why },
-        STOPPING => Stopping { reason: Fixed },
-        MERGING => Merging,
-        MERGED => Merged,
-        ENDED => Ended { status },
-        NODE => Node { cores, usable, predicted_ns: Fixed, host },
-        MEASURED if *worked_ns == 0 => Measured { subtask, attempt, ended_ns, ran_ns, kept_ns, worked_ns: NotEncoded },
-        MEASURED_WORK => Measured { subtask, attempt, ended_ns, ran_ns, kept_ns, worked_ns: Positive },
-        RAISED => Raised { subtask, mem_bytes, time_s },
-        ADJUSTED => Adjusted(adjustment: StoredFormat),
-        RESULT_LOST => ResultLost { subtask, attempt },
+        EPOCH_RECORD_TYPE => Epoch { epoch },
+        GRANTED_RECORD_TYPE => Granted { subtask, attempt },
+        LAUNCHED_RECORD_TYPE if *node == 0 => Launched { subtask, attempt, rank, node: NotEncoded, cpus },
+        LAUNCHED_ON_RECORD_TYPE => Launched { subtask, attempt, rank, node: NodeNumberFormat, cpus },
+        STARTED_RECORD_TYPE => Started { subtask, attempt, from: FixedLength },
+        DONE_RECORD_TYPE => Done { subtask, attempt, result: FixedLength },
+        ATTEMPT_FAILED_RECORD_TYPE => AttemptFailed { subtask, attempt, outcome | advanced | retry: FixedLength, checkpoint: FixedLength },
+        GIVEN_UP_RECORD_TYPE => GivenUp { subtask, attempt, why },
+        STOPPING_RECORD_TYPE => Stopping { reason: FixedLength },
+        MERGING_RECORD_TYPE => Merging,
+        MERGED_RECORD_TYPE => Merged,
+        ENDED_RECORD_TYPE => Ended { status },
+        NODE_RECORD_TYPE => Node { cores, usable, predicted_ns: FixedLength, host },
+        MEASURED_RECORD_TYPE if *worked_ns == 0 => Measured { subtask, attempt, ended_ns, ran_ns, kept_ns, worked_ns: NotEncoded },
+        MEASURED_WORK_RECORD_TYPE => Measured { subtask, attempt, ended_ns, ran_ns, kept_ns, worked_ns: NonZeroNsFormat },
+        RAISED_RECORD_TYPE => Raised { subtask, mem_bytes, time_s },
+        ADJUSTED_RECORD_TYPE => Adjusted(adjustment: StoredFormat),
+        RESULT_LOST_RECORD_TYPE => ResultLost { subtask, attempt },
     }
     enum GiveUp: u8, "reason of giving up" { 1 => Stopped, 2 => StarterLost, 3 => RunLost, 4 => Gang, 5 => NodeLost }
 }
 
-struct NodeNumber;
-layout!(NodeNumber: u32, 4,
+struct NodeNumberFormat;
+layout!(NodeNumberFormat: u32, 4,
     |node, w| w.u32(*node), |r| Some(r.u32()?).filter(|node| *node != 0).ok_or(DecodeError::Invalid("node")));
 
-struct Positive;
-layout!(Positive: u64, 8,
+struct NonZeroNsFormat;
+layout!(NonZeroNsFormat: u64, 8,
     |ns, w| w.u64(*ns), |r| Some(r.u64()?).filter(|ns| *ns != 0).ok_or(DecodeError::Invalid("time")));
 
 /// Fixed-length encoding of options and enums; unused bytes are zero.
-struct Fixed;
+struct FixedLength;
 
-layout!(Fixed: Option<u64>, 12,
+layout!(FixedLength: Option<u64>, 12,
 |ns, w| JobJournalFormat::put(&ns.map_or((0, 0), |ns| (1u32, ns)), w),
 |r| match (r.u32()?, r.u64()?) {
     (0, 0) => Ok(None),
@@ -99,7 +99,7 @@ layout!(Fixed: Option<u64>, 12,
     _ => Err(DecodeError::Invalid("prediction")),
 });
 
-layout!(Fixed: Option<Restart>, 16,
+layout!(FixedLength: Option<Restart>, 16,
 |at, w| JobJournalFormat::put(&at.map_or((0, 0, 0), |at| (1u32, at.attempt.0, at.step)), w),
 |r| match (r.u32()?, r.u32()?, r.u64()?) {
     (0, 0, 0) => Ok(None),
@@ -107,7 +107,7 @@ layout!(Fixed: Option<Restart>, 16,
     _ => Err(DecodeError::Invalid("checkpoint")),
 });
 
-layout!(Fixed: Option<ResultMeta>, 16,
+layout!(FixedLength: Option<ResultMeta>, 16,
 |meta, w| JobJournalFormat::put(&meta.map_or((0, 0, 0), |meta| (1u32, meta.crc, meta.len)), w),
 |r| match (r.u32()?, r.u32()?, r.u64()?) {
     (0, 0, 0) => Ok(None),
@@ -115,7 +115,7 @@ layout!(Fixed: Option<ResultMeta>, 16,
     _ => Err(DecodeError::Invalid("result")),
 });
 
-layout!(Fixed: StopReason, 2,
+layout!(FixedLength: StopReason, 2,
 |reason, w| w.raw(&match *reason {
     StopReason::SubtaskFailed => [1, 0],
     StopReason::TimeLimit => [2, 0],
@@ -135,7 +135,7 @@ layout!(Fixed: StopReason, 2,
 }));
 
 // The two flags are stored between the outcome's fields.
-layout!(Fixed: (Outcome, bool, bool), 8,
+layout!(FixedLength: (Outcome, bool, bool), 8,
 |&(outcome, advanced, retry), w| {
     let (kind, value, errno) = match outcome {
         Outcome::Exited(status) => (1, status, 0),

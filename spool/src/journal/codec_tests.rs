@@ -1,6 +1,6 @@
 //! Round trips of every record type, golden bytes, and the table of types.
 
-use super::super::samples::records;
+use super::super::samples::sample_records;
 use super::*;
 use dc_model::{CpuSet, Rank, SubtaskId};
 
@@ -12,7 +12,7 @@ fn bytes(record: &Record) -> Vec<u8> {
 
 #[test]
 fn every_record_round_trips_only_at_its_exact_length() {
-    for record in records() {
+    for record in sample_records() {
         let payload = bytes(&record);
         assert_eq!(decode(type_number(&record), &payload), Ok(record.clone()));
         for cut in 0..payload.len() {
@@ -25,7 +25,7 @@ fn every_record_round_trips_only_at_its_exact_length() {
 
 #[test]
 fn record_encoding_is_canonical() {
-    for record in records() {
+    for record in sample_records() {
         let payload = bytes(&record);
         for bit in 0..payload.len() * 8 {
             let mut flipped = payload.clone();
@@ -40,7 +40,7 @@ fn record_encoding_is_canonical() {
 #[test]
 fn record_type_table_is_complete() {
     let mut seen = std::collections::BTreeSet::new();
-    for record in records() {
+    for record in sample_records() {
         let mut name = format!("{record:?}").split([' ', '{', '(']).next().unwrap().to_owned();
         if matches!(record, Record::Launched { node: 1.., .. }) {
             name.push_str("On");

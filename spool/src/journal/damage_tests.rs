@@ -1,8 +1,8 @@
 //! A journal of every record type, damaged in every way at every byte: the reader returns an exact prefix of
 //! what was written, or an error; acknowledged records are never silently lost; nothing panics.
 
-use super::samples::records;
-use super::{JournalError, JournalTail, JournalWriter, SegmentEnd, read_all};
+use super::samples::sample_records;
+use super::{JournalError, JournalTail, JournalWriter, SegmentEnd, read_whole_journal};
 use crate::layout;
 use dc_model::{JobUuid, Record};
 use dc_sys::files::OpenDir;
@@ -32,18 +32,18 @@ fn sample_journal(epochs: u32) -> SampleJobJournal {
     let mut all: Vec<(u64, Record)> = Vec::new();
     let (mut last_batch, mut before_last_batch) = (0, 0);
     for epoch in 1..=epochs {
-        let before = read_all(&dir, JOB).unwrap().end;
+        let before = read_whole_journal(&dir, JOB).unwrap().end;
         let mut writer = JournalWriter::create(&dir, JOB, epoch, before).unwrap();
-        let numbered: Vec<_> = (before.seq + 1..).zip(records()).collect();
+        let numbered: Vec<_> = (before.seq + 1..).zip(sample_records()).collect();
         for batch in numbered.chunks(3) {
-            last_batch = read_all(&dir, JOB).unwrap().end.bytes as usize;
+            last_batch = read_whole_journal(&dir, JOB).unwrap().end.bytes as usize;
             before_last_batch = all.len();
             writer.append(batch).unwrap();
             writer.sync().unwrap();
             all.extend_from_slice(batch);
         }
     }
-    let used = read_all(&dir, JOB).unwrap().end.bytes as usize;
+    let used = read_whole_journal(&dir, JOB).unwrap().end.bytes as usize;
     let path = tmp.path().join(layout::journal(epochs));
     let mut bytes = std::fs::read(&path).unwrap();
     bytes.truncate(used + 160);
@@ -61,7 +61,7 @@ impl SampleJobJournal {
     /// Reads with the last segment replaced; the result must be a prefix of what was written.
     fn read_with(&self, bytes: &[u8], what: &str) -> Result<(usize, JournalTail), JournalError> {
         overwrite(&self.path, bytes);
-        let replay = read_all(&self.dir, JOB)?;
+        let replay = read_whole_journal(&self.dir, JOB)?;
         assert!(replay.records.len() <= self.records.len(), "{what}: more than was written");
         assert_eq!(replay.records, self.records[..replay.records.len()], "{what}: other data");
         Ok((replay.records.len(), replay.tail))
@@ -100,7 +100,7 @@ fn every_truncation_and_fill_yields_a_prefix() {
         let tmp = tempfile::tempdir().unwrap();
         let dir = OpenDir::open(tmp.path()).unwrap();
         let mut writer = JournalWriter::create(&dir, JobUuid([6; 16]), 1, SegmentEnd::default()).unwrap();
-        writer.append(&(1..).zip(records()).collect::<Vec<_>>()).unwrap();
+        writer.append(&(1..).zip(sample_records()).collect::<Vec<_>>()).unwrap();
         writer.sync().unwrap();
         let mut bytes = std::fs::read(tmp.path().join(layout::journal(1))).unwrap();
         bytes.truncate(2000);
@@ -171,7 +171,7 @@ fn damage_in_an_earlier_segment_is_detected() {
             [&whole[..at], &vec![0; whole.len() - at][..]].concat(),
         ] {
             overwrite(&path, &damaged);
-            match read_all(&journal.dir, JOB) {
+            match read_whole_journal(&journal.dir, JOB) {
                 Ok(replay) => assert_eq!(replay.records, journal.records, "byte {at}"),
                 Err(_) => assert_ne!(damaged, whole),
             }
@@ -190,7 +190,7 @@ fn partial_last_sync_is_at_most_a_torn_tail() {
             let mut all = Vec::new();
             let mut sync = |writer: &mut JournalWriter, count: usize| {
                 let batch: Vec<_> =
-                    (writer.next_seq()..).zip(records().into_iter().cycle().take(count)).collect();
+                    (writer.next_seq()..).zip(sample_records().into_iter().cycle().take(count)).collect();
                 writer.append(&batch).unwrap();
                 writer.sync().unwrap();
                 all.extend(batch);
@@ -199,16 +199,16 @@ fn partial_last_sync_is_at_most_a_torn_tail() {
                 sync(&mut JournalWriter::create(&dir, JOB, epoch, SegmentEnd::default()).unwrap(), 5);
             }
             let mut writer =
-                JournalWriter::create(&dir, JOB, epochs, read_all(&dir, JOB).unwrap().end).unwrap();
+                JournalWriter::create(&dir, JOB, epochs, read_whole_journal(&dir, JOB).unwrap().end).unwrap();
             let path = tmp.path().join(layout::journal(epochs));
             if !first {
                 sync(&mut writer, 20);
             }
             let before = std::fs::read(&path).unwrap();
-            let acknowledged = read_all(&dir, JOB).unwrap();
+            let acknowledged = read_whole_journal(&dir, JOB).unwrap();
             sync(&mut writer, 80);
             let after = std::fs::read(&path).unwrap();
-            let end = read_all(&dir, JOB).unwrap().end.bytes as usize;
+            let end = read_whole_journal(&dir, JOB).unwrap().end.bytes as usize;
             let begin = if first { 0 } else { acknowledged.end.bytes as usize };
             let sectors: Vec<usize> = (begin / SECTOR..end.div_ceil(SECTOR)).collect();
             assert!((5..14).contains(&sectors.len()), "{} sectors", sectors.len());
@@ -223,7 +223,7 @@ fn partial_last_sync_is_at_most_a_torn_tail() {
                 bytes.truncate(end.next_multiple_of(SECTOR));
                 overwrite(&path, &bytes);
                 let replay =
-                    read_all(&dir, JOB).unwrap_or_else(|error| panic!("sectors {reached:b}: {error}"));
+                    read_whole_journal(&dir, JOB).unwrap_or_else(|error| panic!("sectors {reached:b}: {error}"));
                 assert!(replay.records.len() >= acknowledged.records.len(), "sectors {reached:b}");
                 assert_eq!(replay.records, all[..replay.records.len()], "sectors {reached:b}");
                 let whole = reached + 1 == 1 << sectors.len();

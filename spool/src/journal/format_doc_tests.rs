@@ -1,8 +1,8 @@
 //! Compares the tables of docs/formats/spool-format.md with the journal's code.
 
-use super::samples::records;
+use super::samples::sample_records;
 use super::{FRAME_HEADER_BYTES, RECORD_TYPES, SEGMENT_HEADER_BYTES, SegmentEnd, codec, frame, segment};
-use crate::format_doc::{assert_without_gaps, documented_table, type_bytes};
+use crate::format_doc::{assert_fields_contiguous, documented_table, field_type_bytes};
 use dc_model::codec::ByteWriter;
 use dc_model::{CpuSet, JobUuid, Record};
 
@@ -11,7 +11,7 @@ fn record_types_match_the_format_doc() {
     let rows = documented_table("type");
     let listed: Vec<_> = rows.iter().map(|row| (row[0].parse().unwrap(), row[1].as_str())).collect();
     assert_eq!(listed, RECORD_TYPES);
-    for record in records() {
+    for record in sample_records() {
         // The CPU set's words are in addition to the fixed part.
         let record = match record {
             Record::Launched { subtask, attempt, rank, node, .. } => {
@@ -26,7 +26,7 @@ fn record_types_match_the_format_doc() {
         codec::encode(&record, &mut w);
         let row = rows.iter().find(|row| row[0] == codec::type_number(&record).to_string()).unwrap();
         let words = row[2].split(|c: char| !c.is_ascii_alphanumeric());
-        let mut documented: usize = words.map(type_bytes).sum();
+        let mut documented: usize = words.map(field_type_bytes).sum();
         if matches!(record, Record::Launched { .. }) {
             documented -= 8;
         }
@@ -36,8 +36,8 @@ fn record_types_match_the_format_doc() {
 
 #[test]
 fn segment_and_frame_headers_match_the_format_doc() {
-    assert_without_gaps("segment", 60, SEGMENT_HEADER_BYTES);
-    assert_without_gaps("record", 0, FRAME_HEADER_BYTES);
+    assert_fields_contiguous("segment", 60, SEGMENT_HEADER_BYTES);
+    assert_fields_contiguous("record", 0, FRAME_HEADER_BYTES);
     let before = SegmentEnd { bytes: 0x1111_1111_1111, seq: 0x2222_2222_2222, crc: 0x3333_3333 };
     let header = segment::encode(JobUuid([0; 16]), 9, before);
     let frame_params = frame::SegmentFrameParams { seed: segment::crc_seed(&header), epoch: 9 };
@@ -67,7 +67,7 @@ fn segment_and_frame_headers_match_the_format_doc() {
     ];
     for (name, start, value) in expected {
         let row = documented_table(name).into_iter().find(|row| row[2].starts_with(start)).unwrap();
-        let (at, len) = (row[0].parse::<usize>().unwrap(), type_bytes(&row[1]));
+        let (at, len) = (row[0].parse::<usize>().unwrap(), field_type_bytes(&row[1]));
         let from = if name == "segment" { &header } else { &bytes };
         assert_eq!(from[at..at + len], value.to_le_bytes()[..len], "{name}: {start}");
     }

@@ -105,7 +105,7 @@ pub fn append_frame(
     head[20..24].copy_from_slice(&((position.durable_bytes / FRAME_ALIGN as u64) as u32).to_le_bytes());
     head[24..28].copy_from_slice(&position.crc_before.to_le_bytes());
     let frame = &mut w.bytes[start..];
-    let crc = crc_of(frame_params.seed, &head, &frame[FRAME_HEADER_BYTES..]);
+    let crc = frame_crc(frame_params.seed, &head, &frame[FRAME_HEADER_BYTES..]);
     frame[..28].copy_from_slice(&head);
     frame[28..32].copy_from_slice(&crc.to_le_bytes());
     *out = w.bytes;
@@ -114,13 +114,13 @@ pub fn append_frame(
 
 /// Parses the frame at the start of `bytes`; `None` unless its CRC is valid.
 pub(super) fn parse(frame_params: SegmentFrameParams, bytes: &[u8]) -> Option<JournalFrame<'_>> {
-    parse_within(frame_params, PAYLOAD_BYTES_MAX, bytes)
+    parse_with_payload_limit(frame_params, PAYLOAD_BYTES_MAX, bytes)
 }
 
 /// Parses the frame at the start of `bytes`; `None` unless its CRC is valid and its payload is at most
 /// `payload_bytes_max` long.
 #[must_use]
-pub fn parse_within(
+pub fn parse_with_payload_limit(
     frame_params: SegmentFrameParams,
     payload_bytes_max: usize,
     bytes: &[u8],
@@ -138,7 +138,7 @@ pub fn parse_within(
         return None;
     }
     let padded = rest.get(..payload_bytes.next_multiple_of(FRAME_ALIGN))?;
-    if crc_of(frame_params.seed, &head[..28], padded) != crc {
+    if frame_crc(frame_params.seed, &head[..28], padded) != crc {
         return None;
     }
     let (payload, padding) = padded.split_at_checked(payload_bytes)?;
@@ -160,7 +160,7 @@ pub fn scan_frames_after(
 ) -> impl Iterator<Item = (usize, JournalFrame<'_>)> {
     // Frames lie at multiples of 8 bytes, as the header and every frame have such a length.
     (at..written_bytes(segment)).step_by(FRAME_ALIGN).filter_map(move |position| {
-        let frame = parse_within(frame_params, payload_bytes_max, segment.get(position..)?)?;
+        let frame = parse_with_payload_limit(frame_params, payload_bytes_max, segment.get(position..)?)?;
         (frame.seq > seq).then_some((position, frame))
     })
 }
@@ -181,7 +181,7 @@ pub fn written_bytes(segment: &[u8]) -> usize {
     0
 }
 
-fn crc_of(seed: u32, head: &[u8], padded: &[u8]) -> u32 {
+fn frame_crc(seed: u32, head: &[u8], padded: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c_append(seed, head), padded)
 }
 

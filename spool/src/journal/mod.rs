@@ -15,11 +15,11 @@ use dc_model::codec::{ByteWriter, DecodeError};
 pub use error::JournalError;
 pub use frame::{FRAME_HEADER_BYTES, PAYLOAD_BYTES_MAX};
 pub use reader::{
-    JobJournalReplay, JournalScan, JournalSegmentSummary, JournalTail, read_all, read_until_error,
+    JobJournalReplay, JournalScan, JournalSegmentSummary, JournalTail, read_whole_journal, read_until_error,
 };
 pub use segment::{SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES, SegmentEnd};
 pub use tailer::JournalTailer;
-pub use writer::{FIRST_CHUNK_BYTES, JournalWriter, RESERVE_BYTES};
+pub use writer::{FIRST_ALLOCATION_BYTES, JournalWriter, RESERVE_BYTES};
 
 /// Encodes a record as its journal type number and payload, for storing it elsewhere.
 #[must_use]

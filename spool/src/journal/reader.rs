@@ -79,7 +79,7 @@ pub struct JournalScan {
 /// # Errors
 /// When an acknowledged record is damaged or missing, a segment belongs to another job or is of a newer version, or a
 /// file cannot be read.
-pub fn read_all(dir: &OpenDir, job: JobUuid) -> Result<JobJournalReplay, JournalError> {
+pub fn read_whole_journal(dir: &OpenDir, job: JobUuid) -> Result<JobJournalReplay, JournalError> {
     let found = read_until_error(dir, job);
     found.error.map_or(Ok(found.replay), Err)
 }
@@ -281,7 +281,7 @@ fn torn_tail(segment: u32, file: &[u8], at: usize) -> JournalTail {
 /// The epochs that have a segment, in ascending order.
 fn list_epochs(dir: &OpenDir) -> Result<Vec<u32>, FileError> {
     let mut epochs: Vec<_> =
-        dir.list()?.iter().filter_map(|entry| layout::parse_journal(&entry.name)).collect();
+        dir.list()?.iter().filter_map(|entry| layout::parse_journal_file_name(&entry.name)).collect();
     epochs.sort_unstable();
     Ok(epochs)
 }

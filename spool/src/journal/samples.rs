@@ -5,7 +5,7 @@ use dc_model::{
 };
 
 /// Returns sample journal records for tests, at least one of every type.
-pub fn records() -> Vec<Record> {
+pub fn sample_records() -> Vec<Record> {
     let (subtask, attempt) = (SubtaskId(4), Attempt(2));
     let at = Restart { attempt: Attempt(1), step: 120 };
     let failed = |outcome, checkpoint, retry| Record::AttemptFailed {

@@ -4,7 +4,7 @@
 
 use super::frame::{self, FRAME_HEADER_BYTES, PAYLOAD_BYTES_MAX, SegmentFrameParams};
 use super::segment::{self, SEGMENT_HEADER_BYTES, SegmentEnd};
-use super::{JournalError, codec, read_all};
+use super::{JournalError, codec, read_whole_journal};
 use crate::layout;
 use dc_model::{JobUuid, Record};
 use dc_sys::files::OpenDir;
@@ -12,7 +12,7 @@ use nix::sys::statfs::{FUSE_SUPER_MAGIC, NFS_SUPER_MAGIC, fstatfs};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 
-const CHUNK_BYTES: usize = 4 * (FRAME_HEADER_BYTES + PAYLOAD_BYTES_MAX);
+const TAIL_READ_BYTES: usize = 4 * (FRAME_HEADER_BYTES + PAYLOAD_BYTES_MAX);
 
 #[derive(Debug)]
 pub struct JournalTailer {
@@ -31,7 +31,7 @@ impl JournalTailer {
     /// As [`read_all`].
     pub fn open(dir: &OpenDir, job: JobUuid) -> Result<(Self, Vec<(u64, Record)>), JournalError> {
         // A read that overlaps two writes sees a gap, which looks like damage.
-        let replay = read_all(dir, job).or_else(|_| read_all(dir, job)).or_else(|_| read_all(dir, job))?;
+        let replay = read_whole_journal(dir, job).or_else(|_| read_whole_journal(dir, job)).or_else(|_| read_whole_journal(dir, job))?;
         let (epoch, mut frame_params, mut open_file) = (replay.epoch, None, None);
         if replay.end.bytes > 0 {
             let file = dir.open_file(layout::journal(epoch))?;
@@ -51,7 +51,7 @@ impl JournalTailer {
 
     /// Reads the records that were appended to the journal since the last call.
     pub fn read(&mut self) -> Vec<Record> {
-        let (mut records, mut chunk) = (Vec::new(), vec![0; CHUNK_BYTES]);
+        let (mut records, mut chunk) = (Vec::new(), vec![0; TAIL_READ_BYTES]);
         let again = || Some(File::from(self.dir.open_file(layout::journal(self.epoch)).ok()?.into_fd()));
         let opened = self.file.is_none().then(again).flatten();
         let Some((file, frame_params)) = self.file.as_ref().or(opened.as_ref()).zip(self.frame_params) else {

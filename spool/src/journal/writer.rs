@@ -13,14 +13,14 @@ use std::os::fd::AsFd;
 use std::path::PathBuf;
 
 /// The disk space allocated when a journal segment is created: small, because every job pays for it at its start.
-pub const FIRST_CHUNK_BYTES: u64 = 64 << 10;
+pub const FIRST_ALLOCATION_BYTES: u64 = 64 << 10;
 
 /// The disk space kept allocated beyond the journal's end, so that on a full disk the ends of running attempts can
 /// still be recorded.
 pub const RESERVE_BYTES: u64 = 16 << 10;
 
 /// The most disk space allocated for a journal segment at once; allocations double up to this size.
-const CHUNK_BYTES_MAX: u64 = 1 << 20;
+const ALLOCATION_BYTES_MAX: u64 = 1 << 20;
 
 /// Writes the journal segment of one epoch.
 #[derive(Debug)]
@@ -66,7 +66,7 @@ impl JournalWriter {
             first_error: None,
             disk_full_error: None,
         };
-        writer.reserve(FIRST_CHUNK_BYTES)?;
+        writer.reserve_disk_space(FIRST_ALLOCATION_BYTES)?;
         Ok(writer)
     }
 
@@ -113,7 +113,7 @@ impl JournalWriter {
         }
         if self.durable_bytes + self.buffer.len() as u64 > SEGMENT_BYTES_MAX {
             let full = JournalError::Full { segment: self.frame_params.epoch, bytes_max: SEGMENT_BYTES_MAX };
-            return Err(self.fail(full));
+            return Err(self.record_failure(full));
         }
         Ok(())
     }
@@ -126,7 +126,7 @@ impl JournalWriter {
     pub fn sync(&mut self) -> Result<u64, JournalError> {
         self.check_not_failed()?;
         if !self.buffer.is_empty() {
-            self.try_sync().map_err(|error| self.fail(error.into()))?;
+            self.try_sync().map_err(|error| self.record_failure(error.into()))?;
         }
         Ok(self.durable_seq)
     }
@@ -134,9 +134,9 @@ impl JournalWriter {
     fn try_sync(&mut self) -> Result<(), FileError> {
         let end = self.durable_bytes + self.buffer.len() as u64;
         if end + RESERVE_BYTES > self.allocated_bytes && self.disk_full_error.is_none() {
-            let wanted = self.allocated_bytes.clamp(FIRST_CHUNK_BYTES, CHUNK_BYTES_MAX);
-            let needed = (end + RESERVE_BYTES - self.allocated_bytes).next_multiple_of(FIRST_CHUNK_BYTES);
-            match self.reserve(wanted.max(needed)) {
+            let wanted = self.allocated_bytes.clamp(FIRST_ALLOCATION_BYTES, ALLOCATION_BYTES_MAX);
+            let needed = (end + RESERVE_BYTES - self.allocated_bytes).next_multiple_of(FIRST_ALLOCATION_BYTES);
+            match self.reserve_disk_space(wanted.max(needed)) {
                 // This batch still fits into the reserved space; `disk_full_error` warns the caller in time.
                 Err(error) if is_out_of_space(&error) && end <= self.allocated_bytes => {
                     self.disk_full_error = Some(error)
@@ -162,7 +162,7 @@ impl JournalWriter {
         Ok(())
     }
 
-    fn reserve(&mut self, bytes: u64) -> Result<(), FileError> {
+    fn reserve_disk_space(&mut self, bytes: u64) -> Result<(), FileError> {
         let reserved = self.dir.disk().allocate(self.file.as_fd(), self.allocated_bytes, bytes);
         reserved.map_err(|errno| FileError::os(FileOp::Allocate, &self.path, errno))?;
         self.allocated_bytes += bytes;
@@ -173,7 +173,7 @@ impl JournalWriter {
         self.first_error.clone().map_or(Ok(()), Err)
     }
 
-    fn fail(&mut self, error: JournalError) -> JournalError {
+    fn record_failure(&mut self, error: JournalError) -> JournalError {
         self.first_error = Some(error.clone());
         error
     }

@@ -1,7 +1,7 @@
 //! Tests of the journal writer: golden bytes, its system calls, and every call failing in turn.
 
-use super::super::reader::{JournalTail, read_all};
-use super::super::samples::records;
+use super::super::reader::{JournalTail, read_whole_journal};
+use super::super::samples::sample_records;
 use super::super::segment::SEGMENT_HEADER_BYTES;
 use super::*;
 use dc_model::{Attempt, SubtaskId};
@@ -24,7 +24,7 @@ fn golden_bytes() {
     writer.append(&[granted(2), (3, Record::Ended { status: 7 })]).unwrap();
     assert_eq!(writer.sync().unwrap(), 3);
     let bytes = std::fs::read(tmp.path().join("journal.000001")).unwrap();
-    assert_eq!(bytes.len() as u64, FIRST_CHUNK_BYTES);
+    assert_eq!(bytes.len() as u64, FIRST_ALLOCATION_BYTES);
     assert_eq!(
         bytes[..88 + 40 * 3],
         crate::format_doc::documented_bytes("journal"),
@@ -66,7 +66,7 @@ fn space_is_reserved_before_it_is_needed() {
     writer.sync().unwrap();
     let allocations = disk.calls().iter().filter(|call| call.op == FileOp::Allocate).count();
     assert_eq!(allocations, 5, "64, 64, 128, 256 and 512 KiB");
-    assert_eq!(read_all(&dir, JOB).unwrap().records.len(), 19_999);
+    assert_eq!(read_whole_journal(&dir, JOB).unwrap().records.len(), 19_999);
 }
 
 #[test]
@@ -96,7 +96,7 @@ fn full_disk_is_reported_while_the_reserve_remains() {
     assert!(seq - reported_at > 300, "{} more records fitted", seq - reported_at);
     assert!(matches!(&error, JournalError::File(file) if file.is_disk_full()), "{error}");
     assert_eq!(writer.append(&[granted(seq)]), Err(error), "and no more is taken");
-    assert_eq!(read_all(&dir, JOB).unwrap().records.len() as u64, seq - 1);
+    assert_eq!(read_whole_journal(&dir, JOB).unwrap().records.len() as u64, seq - 1);
 }
 
 /// Writes batches of all record types until an error. Returns the last acknowledged and last attempted sequence
@@ -121,7 +121,7 @@ fn write_until_error(dir: &OpenDir) -> (u64, u64, Option<JournalError>) {
 }
 
 fn numbered() -> Vec<(u64, Record)> {
-    (1..).zip(records()).collect()
+    (1..).zip(sample_records()).collect()
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn acknowledged_records_survive_every_failing_call() {
                     assert_eq!(calls.len(), n + 1, "nothing is tried after a failure");
                 }
                 let dir = OpenDir::open(tmp.path()).unwrap();
-                let replay = read_all(&dir, JOB).unwrap();
+                let replay = read_whole_journal(&dir, JOB).unwrap();
                 let got = replay.records.len() as u64;
                 assert!(acknowledged <= got && got <= tried, "{acknowledged} <= {got} <= {tried}");
                 assert_eq!(replay.records, numbered()[..replay.records.len()]);

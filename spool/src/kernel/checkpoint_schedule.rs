@@ -4,15 +4,15 @@
 use std::time::Duration;
 
 /// The shortest time between two checkpoints, unless the user chose a fixed interval.
-const INTERVAL_MIN: Duration = Duration::from_secs(1);
+const CHECKPOINT_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// The minimum time between checkpoints as a multiple of the last checkpoint's duration, unless the user chose a fixed
 /// interval.
-const COST_FACTOR: u32 = 20;
+const INTERVAL_PER_WRITE_TIME: u32 = 20;
 
 /// The fraction of the checkpoint time budget to plan with; below 1 because the next checkpoint may take longer than
 /// the last.
-const BUDGET_PLANNED: f64 = 0.75;
+const BUDGET_PLANNED_FRACTION: f64 = 0.75;
 
 /// The longest time for which the checkpoint time budget may postpone a checkpoint; it limits the work lost in a
 /// failure.
@@ -46,7 +46,7 @@ impl CheckpointSchedule {
         match self.fixed_interval {
             Some(interval) => since >= interval,
             None => {
-                since >= INTERVAL_MIN.max(self.last_duration.saturating_mul(COST_FACTOR))
+                since >= CHECKPOINT_INTERVAL_MIN.max(self.last_duration.saturating_mul(INTERVAL_PER_WRITE_TIME))
                     && (since >= BUDGET_INTERVAL_MAX || self.budget_allows_another(now))
             }
         }
@@ -54,7 +54,7 @@ impl CheckpointSchedule {
 
     fn budget_allows_another(&self, now: Duration) -> bool {
         let percent = 100.0 * (self.spent + self.last_duration).div_duration_f64(now);
-        self.budget.is_none_or(|budget| percent <= budget * BUDGET_PLANNED)
+        self.budget.is_none_or(|budget| percent <= budget * BUDGET_PLANNED_FRACTION)
     }
 
     /// Records a checkpoint write from `started` to `now`, even a failed one: on a full disk the next step need not

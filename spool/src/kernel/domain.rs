@@ -96,7 +96,7 @@ impl Kernel {
     /// Counts the effective cells of the block.
     pub fn effective_cells(&mut self) -> Result<u64, KernelError> {
         let (domain, block) = self.domain()?;
-        Ok(domain.effective_in(block))
+        Ok(domain.effective_cells_in(block))
     }
 
     /// Fills `mask` with a byte for each cell of the block, row by row, 1 where it is effective; returns the

@@ -9,7 +9,7 @@ use std::time::Duration;
 use thiserror::Error;
 
 /// The spool directory of a standalone kernel when `DC_SPOOL` is not set.
-pub const STANDALONE_SPOOL: &str = "./dc-spool";
+pub const DEFAULT_STANDALONE_SPOOL: &str = "./dc-spool";
 
 /// An environment variable of the kernel that cannot be used.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -90,7 +90,7 @@ impl KernelEnv {
         }
         Ok(Self {
             job,
-            spool: spool.unwrap_or_else(|| STANDALONE_SPOOL.into()),
+            spool: spool.unwrap_or_else(|| DEFAULT_STANDALONE_SPOOL.into()),
             subtask: subtask.unwrap_or_default(),
             attempt,
             rank: Rank(parse(&get, "DC_RANK", "a rank's number", parse_u32)?.unwrap_or_default()),

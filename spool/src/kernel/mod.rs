@@ -15,7 +15,7 @@ mod store;
 mod subtask_list;
 
 pub use checkpoint_schedule::CheckpointSchedule;
-pub use env::{KernelEnv, KernelEnvError, STANDALONE_SPOOL};
+pub use env::{KernelEnv, KernelEnvError, DEFAULT_STANDALONE_SPOOL};
 pub use error::{KernelDomainError, KernelError};
 pub use standalone::{StandaloneSpoolError, standalone_job_uuid};
 
@@ -31,7 +31,7 @@ use store::KernelStore;
 use subtask_list::RankSubtaskList;
 
 /// The id of the only region in a shell kernel's checkpoint.
-pub const STREAM_REGION: u32 = 0;
+pub const STREAM_REGION_ID: u32 = 0;
 
 /// A kernel's handle to dc: its environment, its progress slot, and its part of the spool.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl Kernel {
     ///
     /// # Errors
     /// As [`Self::from_env`].
-    pub fn without_progress() -> Result<Self, KernelError> {
+    pub fn from_env_without_progress() -> Result<Self, KernelError> {
         Ok(Self::new(
             KernelEnv { progress_file: None, ..KernelEnv::read(std::env::var_os)? },
             Arc::new(RealDisk),
@@ -74,7 +74,7 @@ impl Kernel {
     /// it is optional.
     #[must_use]
     pub fn new(env: KernelEnv, disk: Arc<dyn DiskIo>) -> Self {
-        let slot = open_slot(&env);
+        let slot = open_progress_slot(&env);
         let checkpoint_schedule =
             CheckpointSchedule::new(env.checkpoint_interval, env.checkpoint_budget_percent);
         let (store, domain, subtask_list, last_step) = (None, None, None, None);
@@ -138,7 +138,7 @@ impl Kernel {
         named: &str,
     ) -> Result<u64, KernelError> {
         self.write_timed_checkpoint(step, |store, subtask, at| {
-            store.checkpoints.write_stream(subtask, at, STREAM_REGION, input, named)
+            store.checkpoints.write_stream(subtask, at, STREAM_REGION_ID, input, named)
         })
     }
 
@@ -197,7 +197,7 @@ impl Kernel {
     }
 }
 
-fn open_slot(env: &KernelEnv) -> Option<ProgressSlot> {
+fn open_progress_slot(env: &KernelEnv) -> Option<ProgressSlot> {
     ProgressSlot::open(env.progress_file.as_deref()?, env.rank, env.subtask, env.attempt?).ok()
 }
 

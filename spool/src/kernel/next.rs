@@ -19,7 +19,7 @@ pub const NEXT_ANSWER_BYTES_MAX: usize = 128 << 10;
 /// Returns the name of the abstract socket on which a starter serves `dc_next`. `progress` is the value of
 /// `DC_PROGRESS`, which contains the starter's pid.
 #[must_use]
-pub fn socket_name(job: JobUuid, progress: &Path) -> Vec<u8> {
+pub fn next_subtask_socket_name(job: JobUuid, progress: &Path) -> Vec<u8> {
     [format!("dc-next-{job}").as_bytes(), progress.as_os_str().as_bytes()].concat()
 }
 
@@ -91,7 +91,7 @@ impl Kernel {
         if self.env.subtask_file.is_none() {
             let starter = self.env.job.zip(self.env.progress_file.as_deref());
             return Ok(starter.map_or(NextSubtaskSource::Nothing, |(job, path)| {
-                NextSubtaskSource::Starter(socket_name(job, path))
+                NextSubtaskSource::Starter(next_subtask_socket_name(job, path))
             }));
         }
         if taken >= self.subtasks()? {
@@ -111,7 +111,7 @@ impl Kernel {
 
     /// Switches to another attempt of the same job. The domain stays loaded, and the spool open.
     pub fn switch_attempt(&mut self, env: KernelEnv) {
-        self.slot = super::open_slot(&env);
+        self.slot = super::open_progress_slot(&env);
         if let (Some(store), Some(attempt)) = (&mut self.store, env.attempt) {
             store.attempt = attempt;
         }

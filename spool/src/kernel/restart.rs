@@ -45,7 +45,7 @@ impl Kernel {
         let subtask = self.env.subtask;
         let Some(store) = self.store_if_exists()? else { return Ok(None) };
         // A result ends its run: the next run starts from the beginning, perhaps with a changed program.
-        let finished = standalone::newest_result(&store.results, subtask)?;
+        let finished = standalone::newest_attempt_with_result(&store.results, subtask)?;
         let is_unfinished = |restart: &Restart| finished < restart.attempt && restart.attempt < store.attempt;
         let choice = store.checkpoints.newest_valid_matching(subtask, is_unfinished)?;
         let checkpoint = match choice.from {

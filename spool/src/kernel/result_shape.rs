@@ -24,12 +24,12 @@ impl Kernel {
         let Some(block) = self.block().filter(|_| is_shape_checked) else {
             return self.result(dtype, layout, values_per_cell, data);
         };
-        let found = squeeze(shape);
+        let found = drop_unit_axes(shape);
         let values = u64::from(values_per_cell);
         let has_halo = self
             .block_with_halo()
-            .is_some_and(|(_, it)| found == squeeze(&[it.height(), it.width(), values]));
-        let layout = if has_halo || found == squeeze(&[block.height().into(), block.width().into(), values]) {
+            .is_some_and(|(_, it)| found == drop_unit_axes(&[it.height(), it.width(), values]));
+        let layout = if has_halo || found == drop_unit_axes(&[block.height().into(), block.width().into(), values]) {
             Layout::Block
         } else if found.len() < 2 || found.len() == 2 && values > 1 && found[1] == values {
             layout
@@ -50,7 +50,7 @@ impl Kernel {
             Layout::Block => Err(KernelError::BlockCellCount { found, block }),
             _ if !self.must_fit_grid() => Ok(()),
             Layout::Bytes => Err(KernelError::NoType),
-            Layout::Effective => match self.effective_if_known() {
+            Layout::Effective => match self.effective_cells_if_known() {
                 Some(effective) if found != effective => {
                     Err(KernelError::EffectiveCellCount { head, effective, block })
                 }
@@ -61,7 +61,7 @@ impl Kernel {
 
     /// Counts the effective cells of the block, if possible. In a mask domain that is the subtask's cost, which saves
     /// reading the mask.
-    fn effective_if_known(&mut self) -> Option<u64> {
+    fn effective_cells_if_known(&mut self) -> Option<u64> {
         match self.env.cells {
             Some(cells) if self.env.domain_meaning == CellInterpretation::Mask => Some(cells),
             _ => self.effective_cells().ok(),
@@ -70,20 +70,20 @@ impl Kernel {
 }
 
 /// A shape without its axes of length 1, which do not affect the order of the values.
-fn squeeze(shape: &[u64]) -> Vec<u64> {
+fn drop_unit_axes(shape: &[u64]) -> Vec<u64> {
     shape.iter().copied().filter(|length| *length != 1).collect()
 }
 
 /// Advice on how to correct an array `a` of this shape, in numpy's terms.
 fn reshape_advice(shape: &[u64], values: u64, block: GridBlock, grid: Option<(u32, u32)>) -> String {
     let (rows, columns) = (u64::from(block.height()), u64::from(block.width()));
-    let found = squeeze(shape);
+    let found = drop_unit_axes(shape);
     if grid.is_some_and(|(nx, ny)| shape == [u64::from(ny), u64::from(nx)]) {
         let GridBlock { x0, y0, x1, y1 } = block;
         return format!("hand over its part of the grid, numpy.ascontiguousarray(a[{y0}:{y1}, {x0}:{x1}])");
     }
     let in_order = |wanted: &[u64]| {
-        let axes = transposition(shape, &squeeze(wanted))?;
+        let axes = find_axis_permutation(shape, &drop_unit_axes(wanted))?;
         Some(if shape.len() == 2 {
             "numpy.ascontiguousarray(a.T)".to_owned()
         } else {
@@ -98,11 +98,11 @@ fn reshape_advice(shape: &[u64], values: u64, block: GridBlock, grid: Option<(u3
     let all: u64 = shape.iter().fold(1, |product, length| product.saturating_mul(*length));
     let more = all / area;
     if values == 1 && more > 1 && all.is_multiple_of(area) {
-        if found == squeeze(&[rows, columns, more]) {
+        if found == drop_unit_axes(&[rows, columns, more]) {
             return format!("say values_per_cell={more}");
         }
         if let Some(call) = in_order(&[rows, columns, more]) {
-            let is_first = found == squeeze(&[more, rows, columns]);
+            let is_first = found == drop_unit_axes(&[more, rows, columns]);
             let one = if is_first { format!(", or one of the {more}, such as a[-1]") } else { String::new() };
             return format!("hand over {call} with values_per_cell={more}{one}");
         }
@@ -111,7 +111,7 @@ fn reshape_advice(shape: &[u64], values: u64, block: GridBlock, grid: Option<(u3
 }
 
 /// The permutation of axes that turns `shape` into `wanted`; axes of length 1 come first.
-fn transposition(shape: &[u64], wanted: &[u64]) -> Option<Vec<usize>> {
+fn find_axis_permutation(shape: &[u64], wanted: &[u64]) -> Option<Vec<usize>> {
     let (short, mut long): (Vec<usize>, Vec<usize>) = (0..shape.len()).partition(|axis| shape[*axis] == 1);
     if long.len() != wanted.len() {
         return None;

@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use thiserror::Error;
 
-const MARKER_FILE: &str = "by-hand";
-const PREFIX: &str = "dc-by-hand 1 ";
-const BYTES_MAX: u64 = 256;
+const STANDALONE_MARKER_FILE: &str = "by-hand";
+const MARKER_LINE_PREFIX: &str = "dc-by-hand 1 ";
+const MARKER_FILE_BYTES_MAX: u64 = 256;
 
 /// Why a standalone kernel cannot use a spool.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -65,7 +65,7 @@ pub(super) fn open_existing(
     if spool.kind(JOB_FILE)?.is_some() {
         return Err(StandaloneSpoolError::OwnedByJob(path.to_owned()).into());
     }
-    if spool.kind(MARKER_FILE)?.is_none() {
+    if spool.kind(STANDALONE_MARKER_FILE)?.is_none() {
         return Ok(None);
     }
     claim(spool).map(Some)
@@ -89,8 +89,8 @@ pub(super) fn open_or_create(
     let random = || getrandom::u64().map_err(|_| FileError::os(FileOp::Create, path, Errno::EIO));
     let uuid = JobUuid((u128::from(random()?) << 64 | u128::from(random()?)).to_le_bytes());
     let mut file = spool.new_file(FILE_MODE)?;
-    file.append(encode(uuid).as_bytes())?;
-    match file.commit_noreplace(MARKER_FILE) {
+    file.append(format_marker_line(uuid).as_bytes())?;
+    match file.commit_noreplace(STANDALONE_MARKER_FILE) {
         Err(error) if error.is_already_exists() => {}
         other => other?,
     }
@@ -102,23 +102,23 @@ pub(super) fn open_or_create(
 /// # Errors
 /// When the `by-hand` file is unreadable or damaged.
 pub fn standalone_job_uuid(spool: &OpenDir) -> Result<Option<JobUuid>, super::KernelError> {
-    if spool.kind(MARKER_FILE)?.is_none() {
+    if spool.kind(STANDALONE_MARKER_FILE)?.is_none() {
         return Ok(None);
     }
-    let bytes = spool.read(MARKER_FILE, BYTES_MAX)?;
-    let job = std::str::from_utf8(&bytes).ok().and_then(decode);
-    Ok(Some(job.ok_or_else(|| StandaloneSpoolError::Damaged(spool.path_of(MARKER_FILE)))?))
+    let bytes = spool.read(STANDALONE_MARKER_FILE, MARKER_FILE_BYTES_MAX)?;
+    let job = std::str::from_utf8(&bytes).ok().and_then(parse_marker_line);
+    Ok(Some(job.ok_or_else(|| StandaloneSpoolError::Damaged(spool.path_of(STANDALONE_MARKER_FILE)))?))
 }
 
 fn claim(spool: OpenDir) -> Result<StandaloneSpool, super::KernelError> {
-    let file = spool.open_file(MARKER_FILE)?;
+    let file = spool.open_file(STANDALONE_MARKER_FILE)?;
     let lock = spool.disk().lock(file.into_fd()).map_err(|(_, errno)| match errno {
         Errno::EWOULDBLOCK => super::KernelError::from(StandaloneSpoolError::Busy(spool.path().to_owned())),
-        errno => FileError::os(FileOp::Lock, &spool.path_of(MARKER_FILE), errno).into(),
+        errno => FileError::os(FileOp::Lock, &spool.path_of(STANDALONE_MARKER_FILE), errno).into(),
     })?;
-    let bytes = spool.read(MARKER_FILE, BYTES_MAX)?;
-    let job = std::str::from_utf8(&bytes).ok().and_then(decode);
-    let job = job.ok_or_else(|| StandaloneSpoolError::Damaged(spool.path_of(MARKER_FILE)))?;
+    let bytes = spool.read(STANDALONE_MARKER_FILE, MARKER_FILE_BYTES_MAX)?;
+    let job = std::str::from_utf8(&bytes).ok().and_then(parse_marker_line);
+    let job = job.ok_or_else(|| StandaloneSpoolError::Damaged(spool.path_of(STANDALONE_MARKER_FILE)))?;
     Ok(StandaloneSpool { spool, job, _lock: lock })
 }
 
@@ -130,12 +130,12 @@ pub(super) fn next_attempt(
     subtask: SubtaskId,
 ) -> Result<Attempt, super::KernelError> {
     let saved = checkpoints.list(subtask)?.into_iter().map(|restart| restart.attempt);
-    let newest = saved.max().unwrap_or_default().max(newest_result(results, subtask)?);
+    let newest = saved.max().unwrap_or_default().max(newest_attempt_with_result(results, subtask)?);
     Ok(Attempt(newest.0.checked_add(1).ok_or(StandaloneSpoolError::AttemptsExhausted)?))
 }
 
 /// Returns the subtask's newest attempt that has a result file; 0 if there is none.
-pub(super) fn newest_result(
+pub(super) fn newest_attempt_with_result(
     results: &ResultStore,
     subtask: SubtaskId,
 ) -> Result<Attempt, super::KernelError> {
@@ -143,14 +143,14 @@ pub(super) fn newest_result(
     Ok(of_subtask.map(|(_, attempt)| attempt).max().unwrap_or_default())
 }
 
-fn encode(uuid: JobUuid) -> String {
-    let text = format!("{PREFIX}{uuid} ");
+fn format_marker_line(uuid: JobUuid) -> String {
+    let text = format!("{MARKER_LINE_PREFIX}{uuid} ");
     format!("{text}{:08x}\n", crc32c::crc32c(text.as_bytes()))
 }
 
-fn decode(text: &str) -> Option<JobUuid> {
-    let uuid = JobUuid::parse(text.strip_prefix(PREFIX)?.split(' ').next()?)?;
-    (encode(uuid) == text).then_some(uuid)
+fn parse_marker_line(text: &str) -> Option<JobUuid> {
+    let uuid = JobUuid::parse(text.strip_prefix(MARKER_LINE_PREFIX)?.split(' ').next()?)?;
+    (format_marker_line(uuid) == text).then_some(uuid)
 }
 
 #[cfg(test)]
@@ -160,15 +160,15 @@ mod tests {
     #[test]
     fn marker_line_round_trips_and_rejects_damage() {
         let uuid = JobUuid([0xab; 16]);
-        let line = encode(uuid);
+        let line = format_marker_line(uuid);
         assert_eq!(line, "dc-by-hand 1 abababab-abab-abab-abab-abababababab eeaeb694\n");
-        assert_eq!(decode(&line), Some(uuid));
+        assert_eq!(parse_marker_line(&line), Some(uuid));
         for i in 0..line.len() {
-            assert_eq!(decode(&line[..i]), None, "cut at {i}");
+            assert_eq!(parse_marker_line(&line[..i]), None, "cut at {i}");
             for bit in 0..8 {
                 let mut bytes = line.clone().into_bytes();
                 bytes[i] ^= 1 << bit;
-                assert_eq!(std::str::from_utf8(&bytes).ok().and_then(decode), None, "bit {bit} of byte {i}");
+                assert_eq!(std::str::from_utf8(&bytes).ok().and_then(parse_marker_line), None, "bit {bit} of byte {i}");
             }
         }
     }

@@ -96,13 +96,13 @@ fn read_subtask_list(env: &KernelEnv) -> Result<Vec<RankSubtask>, KernelError> {
     };
     let lines = text.strip_suffix(b"\n").unwrap_or(&text).split(|byte| *byte == b'\n');
     let parsed: Result<Vec<RankSubtask>, usize> =
-        lines.enumerate().map(|(i, line)| parse_line(line).ok_or(i + 1)).collect();
+        lines.enumerate().map(|(i, line)| parse_subtask_line(line).ok_or(i + 1)).collect();
     parsed.map_err(|line| refused(path, format!("is damaged in line {line}")))
 }
 
 /// Parses a line of `DC_SUBTASK_FILE`. Its tab-separated fields are the subtask's number, its cells, its block or `-`,
 /// and its checkpoint or `-`; arguments may follow.
-fn parse_line(line: &[u8]) -> Option<RankSubtask> {
+fn parse_subtask_line(line: &[u8]) -> Option<RankSubtask> {
     let mut fields = line.split(|byte| *byte == b'\t');
     let mut text = || std::str::from_utf8(fields.next()?).ok();
     let subtask = SubtaskId(super::env::parse_digits(text()?)?);

@@ -18,22 +18,22 @@ pub use slots::{ProgressSlots, SlotProgress};
 use dc_model::{Attempt, SubtaskId};
 
 /// The size of one rank's progress slot: one cache line, so that two ranks never share one.
-pub const SLOT_BYTES: usize = 64;
+pub const PROGRESS_SLOT_BYTES: usize = 64;
 
-const SLOT_WORDS: usize = SLOT_BYTES / size_of::<u64>();
+const PROGRESS_SLOT_WORDS: usize = PROGRESS_SLOT_BYTES / size_of::<u64>();
 
-const TAG_WORD: usize = 0;
-const CELLS_WORD: usize = 1;
-const STEP_WORD: usize = 2;
-const CHECKPOINT_COUNT_WORD: usize = 3;
-const WORK_TIME_WORD: usize = 4;
-const WORK_TIME_ATTEMPT_WORD: usize = 5;
-const POLLING_WORD: usize = 6;
-const CHECKPOINT_REQUEST_WORD: usize = 7;
+const TAG_WORD_INDEX: usize = 0;
+const CELLS_WORD_INDEX: usize = 1;
+const STEP_WORD_INDEX: usize = 2;
+const CHECKPOINT_COUNT_WORD_INDEX: usize = 3;
+const WORK_TIME_WORD_INDEX: usize = 4;
+const WORK_TIME_ATTEMPT_WORD_INDEX: usize = 5;
+const POLLING_WORD_INDEX: usize = 6;
+const CHECKPOINT_REQUEST_WORD_INDEX: usize = 7;
 
 /// Packs subtask and attempt into the tag that names a progress slot's owner. Never 0 for a real attempt, since
 /// attempts count from 1.
-fn tag(subtask: SubtaskId, attempt: Attempt) -> u64 {
+fn slot_owner_tag(subtask: SubtaskId, attempt: Attempt) -> u64 {
     u64::from(subtask.0) | u64::from(attempt.0) << 32
 }
 

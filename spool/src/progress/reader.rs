@@ -2,8 +2,8 @@
 //! nothing the other side does to the file can crash the reader.
 
 use super::{
-    CELLS_WORD, CHECKPOINT_COUNT_WORD, POLLING_WORD, SLOT_BYTES, SLOT_WORDS, STEP_WORD, SlotProgress,
-    TAG_WORD,
+    CELLS_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, POLLING_WORD_INDEX, PROGRESS_SLOT_BYTES, PROGRESS_SLOT_WORDS, STEP_WORD_INDEX, SlotProgress,
+    TAG_WORD_INDEX,
 };
 use dc_model::{Attempt, Rank, SubtaskId};
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
@@ -33,22 +33,22 @@ impl ProgressFileReader {
     #[must_use]
     pub fn read(&self, rank: Rank) -> Option<SlotProgress> {
         let (before, after) = (self.read_slot_words(rank)?, self.read_slot_words(rank)?);
-        let tag = before[TAG_WORD];
+        let tag = before[TAG_WORD_INDEX];
         let attempt = Attempt((tag >> 32) as u32);
-        (tag == after[TAG_WORD] && attempt != Attempt(0)).then_some(SlotProgress {
+        (tag == after[TAG_WORD_INDEX] && attempt != Attempt(0)).then_some(SlotProgress {
             subtask: SubtaskId(tag as u32),
             attempt,
-            cells: before[CELLS_WORD],
-            step: before[STEP_WORD],
-            checkpoints: before[CHECKPOINT_COUNT_WORD],
-            polls_for_checkpoints: before[POLLING_WORD] != 0,
+            cells: before[CELLS_WORD_INDEX],
+            step: before[STEP_WORD_INDEX],
+            checkpoints: before[CHECKPOINT_COUNT_WORD_INDEX],
+            polls_for_checkpoints: before[POLLING_WORD_INDEX] != 0,
         })
     }
 
-    fn read_slot_words(&self, rank: Rank) -> Option<[u64; SLOT_WORDS]> {
-        let mut bytes = [0; SLOT_BYTES];
-        self.0.read_exact_at(&mut bytes, u64::from(rank.0) * SLOT_BYTES as u64).ok()?;
-        let mut words = [0; SLOT_WORDS];
+    fn read_slot_words(&self, rank: Rank) -> Option<[u64; PROGRESS_SLOT_WORDS]> {
+        let mut bytes = [0; PROGRESS_SLOT_BYTES];
+        self.0.read_exact_at(&mut bytes, u64::from(rank.0) * PROGRESS_SLOT_BYTES as u64).ok()?;
+        let mut words = [0; PROGRESS_SLOT_WORDS];
         for (word, bytes) in words.iter_mut().zip(bytes.chunks_exact(size_of::<u64>())) {
             let mut raw = [0; size_of::<u64>()];
             raw.copy_from_slice(bytes);

@@ -2,8 +2,8 @@
 
 use super::map::MappedWords;
 use super::{
-    CELLS_WORD, CHECKPOINT_COUNT_WORD, CHECKPOINT_REQUEST_WORD, POLLING_WORD, SLOT_WORDS, STEP_WORD,
-    TAG_WORD, WORK_TIME_ATTEMPT_WORD, WORK_TIME_WORD, tag,
+    CELLS_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, CHECKPOINT_REQUEST_WORD_INDEX, POLLING_WORD_INDEX, PROGRESS_SLOT_WORDS, STEP_WORD_INDEX,
+    TAG_WORD_INDEX, WORK_TIME_ATTEMPT_WORD_INDEX, WORK_TIME_WORD_INDEX, slot_owner_tag,
 };
 use dc_model::{Attempt, KernelStep, Rank, SubtaskId};
 use std::fs::OpenOptions;
@@ -27,8 +27,8 @@ impl ProgressSlot {
     /// When the file cannot be opened and mapped, or has no such slot. Callers continue without it.
     pub fn open(path: &Path, rank: Rank, subtask: SubtaskId, attempt: Attempt) -> io::Result<Self> {
         let (words, first) = map(path, rank)?;
-        let slot = Self { words, first, tag: tag(subtask, attempt) };
-        if slot.word(TAG_WORD).load(Ordering::Acquire) != slot.tag {
+        let slot = Self { words, first, tag: slot_owner_tag(subtask, attempt) };
+        if slot.word(TAG_WORD_INDEX).load(Ordering::Acquire) != slot.tag {
             slot.take_over();
         }
         Ok(slot)
@@ -38,11 +38,11 @@ impl ProgressSlot {
     /// sees another attempt's numbers under it. The word that requests a checkpoint is not reset: it names the attempt
     /// it means.
     fn take_over(&self) {
-        self.word(TAG_WORD).store(0, Ordering::SeqCst);
-        for i in [CELLS_WORD, STEP_WORD, CHECKPOINT_COUNT_WORD, POLLING_WORD] {
+        self.word(TAG_WORD_INDEX).store(0, Ordering::SeqCst);
+        for i in [CELLS_WORD_INDEX, STEP_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, POLLING_WORD_INDEX] {
             self.word(i).store(0, Ordering::SeqCst);
         }
-        self.word(TAG_WORD).store(self.tag, Ordering::SeqCst);
+        self.word(TAG_WORD_INDEX).store(self.tag, Ordering::SeqCst);
     }
 
     fn word(&self, i: usize) -> &AtomicU64 {
@@ -51,40 +51,40 @@ impl ProgressSlot {
 
     /// Reports how many cells are done.
     pub fn report_cells(&self, cells: u64) {
-        self.word(CELLS_WORD).store(cells, Ordering::Release);
+        self.word(CELLS_WORD_INDEX).store(cells, Ordering::Release);
     }
 
     /// Reports the cells done in another subtask of the same rank, and retags the slot with that subtask.
     pub fn report_cells_for(&self, subtask: SubtaskId, attempt: Attempt, cells: u64) {
-        let tag = tag(subtask, attempt);
-        if self.word(TAG_WORD).load(Ordering::Acquire) == tag {
+        let tag = slot_owner_tag(subtask, attempt);
+        if self.word(TAG_WORD_INDEX).load(Ordering::Acquire) == tag {
             return self.report_cells(cells);
         }
-        self.word(TAG_WORD).store(0, Ordering::SeqCst);
-        self.word(CELLS_WORD).store(cells, Ordering::SeqCst);
-        self.word(TAG_WORD).store(tag, Ordering::SeqCst);
+        self.word(TAG_WORD_INDEX).store(0, Ordering::SeqCst);
+        self.word(CELLS_WORD_INDEX).store(cells, Ordering::SeqCst);
+        self.word(TAG_WORD_INDEX).store(tag, Ordering::SeqCst);
     }
 
     /// Reports that a checkpoint of this step is on disk.
     pub fn report_checkpoint(&self, step: KernelStep) {
-        self.word(STEP_WORD).store(step, Ordering::Release);
-        self.word(CHECKPOINT_COUNT_WORD).fetch_add(1, Ordering::AcqRel);
+        self.word(STEP_WORD_INDEX).store(step, Ordering::Release);
+        self.word(CHECKPOINT_COUNT_WORD_INDEX).fetch_add(1, Ordering::AcqRel);
     }
 
     /// Whether the starter requests a checkpoint of this attempt now.
     #[must_use]
     pub fn is_checkpoint_requested(&self) -> bool {
-        self.word(CHECKPOINT_REQUEST_WORD).load(Ordering::Acquire) == self.tag
+        self.word(CHECKPOINT_REQUEST_WORD_INDEX).load(Ordering::Acquire) == self.tag
     }
 
     /// Reports that the kernel polls whether a checkpoint is due.
     pub fn report_polling(&self) {
-        self.word(POLLING_WORD).store(1, Ordering::Relaxed);
+        self.word(POLLING_WORD_INDEX).store(1, Ordering::Relaxed);
     }
 
     /// Clears a checkpoint request for this attempt.
     pub fn clear_checkpoint_request(&self) {
-        let _ = self.word(CHECKPOINT_REQUEST_WORD).compare_exchange(
+        let _ = self.word(CHECKPOINT_REQUEST_WORD_INDEX).compare_exchange(
             self.tag,
             0,
             Ordering::AcqRel,
@@ -99,14 +99,14 @@ impl ProgressSlot {
 /// As [`ProgressSlot::open`].
 pub fn report_work_time(path: &Path, rank: Rank, attempt: Attempt, ns: u64) -> io::Result<()> {
     let (words, first) = map(path, rank)?;
-    words.words()[first + WORK_TIME_WORD].store(ns, Ordering::SeqCst);
-    words.words()[first + WORK_TIME_ATTEMPT_WORD].store(attempt.0.into(), Ordering::SeqCst);
+    words.words()[first + WORK_TIME_WORD_INDEX].store(ns, Ordering::SeqCst);
+    words.words()[first + WORK_TIME_ATTEMPT_WORD_INDEX].store(attempt.0.into(), Ordering::SeqCst);
     Ok(())
 }
 
 /// Maps the file up to the end of a rank's slot. Returns the words and the index of the slot's first word.
 fn map(path: &Path, rank: Rank) -> io::Result<(MappedWords, usize)> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
-    let first = rank.0 as usize * SLOT_WORDS;
-    Ok((MappedWords::map(&file, first + SLOT_WORDS)?, first))
+    let first = rank.0 as usize * PROGRESS_SLOT_WORDS;
+    Ok((MappedWords::map(&file, first + PROGRESS_SLOT_WORDS)?, first))
 }

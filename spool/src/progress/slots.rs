@@ -2,8 +2,8 @@
 
 use super::map::MappedWords;
 use super::{
-    CELLS_WORD, CHECKPOINT_COUNT_WORD, CHECKPOINT_REQUEST_WORD, POLLING_WORD, SLOT_BYTES, SLOT_WORDS,
-    STEP_WORD, TAG_WORD, WORK_TIME_ATTEMPT_WORD, WORK_TIME_WORD, tag,
+    CELLS_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, CHECKPOINT_REQUEST_WORD_INDEX, POLLING_WORD_INDEX, PROGRESS_SLOT_BYTES, PROGRESS_SLOT_WORDS,
+    STEP_WORD_INDEX, TAG_WORD_INDEX, WORK_TIME_ATTEMPT_WORD_INDEX, WORK_TIME_WORD_INDEX, slot_owner_tag,
 };
 use dc_model::{Attempt, KernelStep, Rank, SubtaskId};
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
@@ -43,7 +43,7 @@ impl ProgressSlots {
     pub fn create(ranks: u32) -> io::Result<Self> {
         let fd = memfd_create("dc-progress", MFdFlags::MFD_CLOEXEC | MFdFlags::MFD_ALLOW_SEALING)?;
         let file = File::from(fd);
-        file.set_len(u64::from(ranks.max(1)) * SLOT_BYTES as u64)?;
+        file.set_len(u64::from(ranks.max(1)) * PROGRESS_SLOT_BYTES as u64)?;
         let seals = SealFlag::F_SEAL_SHRINK | SealFlag::F_SEAL_GROW | SealFlag::F_SEAL_SEAL;
         fcntl(&file, FcntlArg::F_ADD_SEALS(seals))?;
         Self::map_file(file, ranks)
@@ -58,7 +58,7 @@ impl ProgressSlots {
     }
 
     fn map_file(file: File, ranks: u32) -> io::Result<Self> {
-        let words = MappedWords::map(&file, ranks.max(1) as usize * SLOT_WORDS)?;
+        let words = MappedWords::map(&file, ranks.max(1) as usize * PROGRESS_SLOT_WORDS)?;
         Ok(Self { file, words, ranks })
     }
 
@@ -66,7 +66,7 @@ impl ProgressSlots {
         if rank.0 >= self.ranks {
             return None;
         }
-        self.words.words().chunks_exact(SLOT_WORDS).nth(rank.0 as usize)
+        self.words.words().chunks_exact(PROGRESS_SLOT_WORDS).nth(rank.0 as usize)
     }
 
     /// The progress in a rank's slot; `None` if the slot is unused or a new attempt is just taking it over. The values
@@ -74,10 +74,10 @@ impl ProgressSlots {
     #[must_use]
     pub fn read(&self, rank: Rank) -> Option<SlotProgress> {
         let slot = self.slot(rank)?;
-        let before = slot[TAG_WORD].load(Ordering::Acquire);
-        let [cells, step, checkpoints, asking] = [CELLS_WORD, STEP_WORD, CHECKPOINT_COUNT_WORD, POLLING_WORD]
+        let before = slot[TAG_WORD_INDEX].load(Ordering::Acquire);
+        let [cells, step, checkpoints, asking] = [CELLS_WORD_INDEX, STEP_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, POLLING_WORD_INDEX]
             .map(|i| slot[i].load(Ordering::Acquire));
-        let after = slot[TAG_WORD].load(Ordering::Acquire);
+        let after = slot[TAG_WORD_INDEX].load(Ordering::Acquire);
         let (subtask, attempt) = (SubtaskId(before as u32), Attempt((before >> 32) as u32));
         (before == after && attempt != Attempt(0)).then_some(SlotProgress {
             subtask,
@@ -94,15 +94,15 @@ impl ProgressSlots {
     pub fn worked_ns(&self, rank: Rank, attempt: Attempt) -> u64 {
         let slot = self
             .slot(rank)
-            .filter(|slot| slot[WORK_TIME_ATTEMPT_WORD].load(Ordering::Acquire) == u64::from(attempt.0));
-        slot.map_or(0, |slot| slot[WORK_TIME_WORD].load(Ordering::Acquire))
+            .filter(|slot| slot[WORK_TIME_ATTEMPT_WORD_INDEX].load(Ordering::Acquire) == u64::from(attempt.0));
+        slot.map_or(0, |slot| slot[WORK_TIME_WORD_INDEX].load(Ordering::Acquire))
     }
 
     /// Requests a checkpoint from this attempt: its next poll reports one as due. A later attempt in the same slot is
     /// not affected.
     pub fn request_checkpoint(&self, rank: Rank, subtask: SubtaskId, attempt: Attempt) {
         if let Some(slot) = self.slot(rank) {
-            slot[CHECKPOINT_REQUEST_WORD].store(tag(subtask, attempt), Ordering::Release);
+            slot[CHECKPOINT_REQUEST_WORD_INDEX].store(slot_owner_tag(subtask, attempt), Ordering::Release);
         }
     }
 

@@ -77,7 +77,7 @@ fn progress_file_works_through_a_passed_descriptor() {
 fn a_file_that_could_shrink_is_not_mapped() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("slots");
-    std::fs::write(&file, [0; SLOT_BYTES]).unwrap();
+    std::fs::write(&file, [0; PROGRESS_SLOT_BYTES]).unwrap();
     assert!(ProgressSlot::open(&file, Rank(0), SubtaskId(0), Attempt(1)).is_err());
     let slots = ProgressSlots::create(1).unwrap();
     assert!(ProgressSlot::open(&path(&slots), Rank(1), SubtaskId(0), Attempt(1)).is_err(), "no such slot");

@@ -7,8 +7,8 @@ use dc_model::syntax::escape::escaped;
 use serde_json::Value;
 use std::io::Read;
 
-const MAGIC: &[u8; 8] = b"\x89dcVAR\x1a\n";
-const TEXT_BYTES_MAX: u32 = 16 << 20;
+const DESCRIPTION_MAGIC: &[u8; 8] = b"\x89dcVAR\x1a\n";
+const DESCRIPTION_JSON_BYTES_MAX: u32 = 16 << 20;
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct ResultDescription {
@@ -64,26 +64,26 @@ impl ResultDescription {
     /// # Errors
     /// A message that explains why the description is invalid.
     pub fn read(mut bytes: impl Read) -> Result<Option<Self>, String> {
-        let (mut magic, mut len) = ([0; MAGIC.len()], [0; 4]);
-        if bytes.read_exact(&mut magic).is_err() || magic != *MAGIC {
+        let (mut magic, mut len) = ([0; DESCRIPTION_MAGIC.len()], [0; 4]);
+        if bytes.read_exact(&mut magic).is_err() || magic != *DESCRIPTION_MAGIC {
             return Ok(None);
         }
         bytes.read_exact(&mut len).map_err(|error| error.to_string())?;
         let len = u32::from_le_bytes(len);
-        if len > TEXT_BYTES_MAX {
-            return Err(format!("names, attributes and coordinates take more than {TEXT_BYTES_MAX} bytes"));
+        if len > DESCRIPTION_JSON_BYTES_MAX {
+            return Err(format!("names, attributes and coordinates take more than {DESCRIPTION_JSON_BYTES_MAX} bytes"));
         }
         let mut text = vec![0; len as usize];
         bytes.read_exact(&mut text).map_err(|error| error.to_string())?;
         let all: Value = serde_json::from_slice(&text).map_err(|error| error.to_string())?;
         let layout = all["layout"].as_str().and_then(Layout::parse).filter(|it| *it != Layout::Bytes);
-        let axes: Vec<ResultAxis> = json_items(&all["axes"]).map(axis).collect::<Result<_, _>>()?;
+        let axes: Vec<ResultAxis> = json_items(&all["axes"]).map(parse_axis).collect::<Result<_, _>>()?;
         let variables: Vec<ResultVariable> =
-            json_items(&all["variables"]).map(|it| variable(it, &axes)).collect::<Result<_, _>>()?;
+            json_items(&all["variables"]).map(|it| parse_variable(it, &axes)).collect::<Result<_, _>>()?;
         if variables.is_empty() {
             return Err("there are no variables".to_owned());
         }
-        let len_bytes = MAGIC.len() as u64 + 4 + u64::from(len);
+        let len_bytes = DESCRIPTION_MAGIC.len() as u64 + 4 + u64::from(len);
         Ok(Some(Self { layout: layout.ok_or("the layout is missing")?, variables, axes, len_bytes }))
     }
 
@@ -98,17 +98,17 @@ fn json_items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-fn axis(of: &Value) -> Result<ResultAxis, String> {
+fn parse_axis(of: &Value) -> Result<ResultAxis, String> {
     let name = name(of["name"].as_str().unwrap_or_default())?;
     let length =
         of["length"].as_u64().and_then(|length| u32::try_from(length).ok()).filter(|length| *length > 0);
     let values: Vec<f64> = json_items(&of["values"]).filter_map(Value::as_f64).collect();
     let length = length.filter(|length| values.is_empty() || values.len() == *length as usize);
     let length = length.ok_or_else(|| format!("the axis {name} is empty, or lacks coordinates"))?;
-    Ok(ResultAxis { name, length, values, attributes: attributes(of)? })
+    Ok(ResultAxis { name, length, values, attributes: parse_attributes(of)? })
 }
 
-fn variable(of: &Value, all: &[ResultAxis]) -> Result<ResultVariable, String> {
+fn parse_variable(of: &Value, all: &[ResultAxis]) -> Result<ResultVariable, String> {
     let dtype = of["type"].as_str().and_then(Dtype::parse).ok_or("a variable has no type")?;
     let axes = json_items(&of["axes"]).map(|name| all.iter().position(|axis| *name == axis.name));
     let axes: Vec<usize> = axes.collect::<Option<_>>().ok_or("a variable has an unknown axis")?;
@@ -120,11 +120,11 @@ fn variable(of: &Value, all: &[ResultAxis]) -> Result<ResultVariable, String> {
         values: values.ok_or("a variable has too many values in a cell")?,
         axes,
         missing: missing.filter(|_| !dtype.is_float()).map(|it| it.to_le_bytes()[..dtype.bytes()].to_vec()),
-        attributes: attributes(of)?,
+        attributes: parse_attributes(of)?,
     })
 }
 
-fn attributes(of: &Value) -> Result<Vec<NetCdfAttribute>, String> {
+fn parse_attributes(of: &Value) -> Result<Vec<NetCdfAttribute>, String> {
     let one = |(key, value): (&String, &Value)| {
         Ok(match value.as_str() {
             Some(text) => NetCdfAttribute::from_text(&name(key)?, text),

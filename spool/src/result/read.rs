@@ -62,12 +62,12 @@ impl ResultReader {
         attempt: Attempt,
     ) -> Result<Self, RecordFileError> {
         let header = *file.header();
-        header.check_job(job).map_err(|why| file.rejection(why))?;
+        header.check_job(job).map_err(|why| file.invalid_file_error(why))?;
         if (header.subtask, header.attempt, header.step) != (subtask, attempt, 0) {
-            return Err(file.rejection(HeaderError::Misplaced));
+            return Err(file.invalid_file_error(HeaderError::Misplaced));
         }
         let format = ResultFormat::decode(file.header_extension(), header.payload_bytes)
-            .map_err(|why| file.rejection(why))?;
+            .map_err(|why| file.invalid_file_error(why))?;
         Ok(ResultReader { file, format })
     }
 

@@ -3,7 +3,7 @@
 use super::{Dtype, Layout, ResultFormat, ResultStore, ResultWriteError};
 use crate::header::{RecordFileHeader, RecordFileKind};
 use crate::layout::{self, FILE_MODE};
-use crate::record_file::CHUNK_BYTES;
+use crate::record_file::IO_CHUNK_BYTES;
 use dc_model::{Attempt, ResultMeta, SubtaskId};
 use dc_sys::files::{AtomicFile, FileError, FileOp};
 use std::io::Read;
@@ -44,7 +44,7 @@ impl ResultStore {
 impl ResultWriter {
     /// Appends bytes: values in the order of the layout, little-endian. They may be split anywhere.
     pub fn append(&mut self, bytes: &[u8]) -> Result<(), ResultWriteError> {
-        for chunk in bytes.chunks(CHUNK_BYTES) {
+        for chunk in bytes.chunks(IO_CHUNK_BYTES) {
             self.header.payload_crc = crc32c::crc32c_append(self.header.payload_crc, chunk);
             self.file.append(chunk)?;
             self.header.payload_bytes += chunk.len() as u64;
@@ -54,7 +54,7 @@ impl ResultWriter {
 
     /// Appends all of `input`; `named` describes it in messages.
     pub fn append_all(&mut self, input: &mut dyn Read, named: &str) -> Result<(), ResultWriteError> {
-        let mut chunk = vec![0; CHUNK_BYTES];
+        let mut chunk = vec![0; IO_CHUNK_BYTES];
         loop {
             match input.read(&mut chunk) {
                 Ok(0) => return Ok(()),

@@ -11,7 +11,7 @@
 //!
 //! The empty directories `ckpt` and `result` are not synced themselves: there is nothing in them to lose.
 
-use super::{Spool, SpoolError, absolute, is_already_exists, remove};
+use super::{Spool, SpoolError, canonical_path, is_already_exists, remove};
 use crate::job::{self};
 use crate::journal::{JournalWriter, SegmentEnd};
 use crate::layout;
@@ -31,7 +31,7 @@ pub(super) fn create(
 ) -> Result<(Spool, JournalWriter), SpoolError> {
     let (parent, name) = OpenDir::open_parent_on(Arc::clone(&disk), path)?;
     // By its absolute path, because other processes are given it.
-    let parent = OpenDir::open_on(disk, &absolute(parent.path())?)?;
+    let parent = OpenDir::open_on(disk, &canonical_path(parent.path())?)?;
     let (dir, made) = match parent.create_subdir(&name, layout::DIR_MODE) {
         Err(error) if is_already_exists(&error) => (open_if_empty(&parent, path)?, false),
         other => (other?, true),
@@ -57,7 +57,7 @@ pub(super) fn create(
     if !made && dir.list()?.len() > 1 {
         return Err(SpoolError::NotEmpty(path.to_owned()));
     }
-    let filled = populate(&dir, job).and_then(|writer| Ok(parent.sync().map(|()| writer)?));
+    let filled = populate_job_dir(&dir, job).and_then(|writer| Ok(parent.sync().map(|()| writer)?));
     let writer = filled.inspect_err(|_| undo(&dir))?;
     Ok((Spool { dir, job: job.uuid, _lock: lock }, writer))
 }
@@ -113,7 +113,7 @@ fn what(kind: FileType) -> &'static str {
 }
 
 /// Creates the contents of a new job's directory, except the lock file.
-fn populate(dir: &OpenDir, job: &JobRecord) -> Result<JournalWriter, SpoolError> {
+fn populate_job_dir(dir: &OpenDir, job: &JobRecord) -> Result<JournalWriter, SpoolError> {
     dir.create_subdir(layout::CHECKPOINT_DIR, layout::DIR_MODE)?;
     dir.create_subdir(layout::RESULT_DIR, layout::DIR_MODE)?;
     let journal = |error| SpoolError::Journal { dir: dir.path().to_owned(), error };

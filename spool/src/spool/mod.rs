@@ -108,7 +108,7 @@ impl Spool {
         }
         let lock = JobLock::acquire(&dir)?;
         let job = job::load(&dir)?;
-        let replay = journal::read_all(&dir, job.uuid)
+        let replay = journal::read_whole_journal(&dir, job.uuid)
             .map_err(|error| SpoolError::Journal { dir: dir.path().to_owned(), error })?;
         if replay.epoch == 0 {
             let error = JournalError::Missing { segment: 1 };
@@ -123,7 +123,7 @@ impl Spool {
     ///
     /// # Errors
     /// When a step fails; the job is then unchanged, except for an empty segment that readers ignore.
-    pub fn next_epoch(&self, replay: &JobJournalReplay) -> Result<JournalWriter, SpoolError> {
+    pub fn start_next_epoch(&self, replay: &JobJournalReplay) -> Result<JournalWriter, SpoolError> {
         let journal = |error| SpoolError::Journal { dir: self.dir.path().to_owned(), error };
         self.sync_journal(replay)?;
         for name in [layout::CHECKPOINT_DIR, layout::RESULT_DIR] {
@@ -155,12 +155,12 @@ impl Spool {
             let dir = match self
                 .dir
                 .subdir(layout::CHECKPOINT_DIR)
-                .and_then(|all| all.subdir(layout::subtask_dir(*subtask)))
+                .and_then(|all| all.subdir(layout::subtask_dir_name(*subtask)))
             {
                 Err(error) if error.is_not_found() => continue,
                 other => other?,
             };
-            for file in dir.list()?.iter().filter(|file| layout::parse_checkpoint(&file.name).is_some()) {
+            for file in dir.list()?.iter().filter(|file| layout::parse_checkpoint_file_name(&file.name).is_some()) {
                 dir.remove(&file.name)?;
             }
             dir.sync()?;
@@ -168,7 +168,7 @@ impl Spool {
         job::replace(&self.dir, job)?;
         let results = self.dir.open_or_create_subdir(layout::RESULT_DIR, layout::DIR_MODE)?;
         for file in results.list()? {
-            if layout::parse_result(&file.name).is_some_and(|(id, _)| changed.binary_search(&id).is_ok()) {
+            if layout::parse_result_file_name(&file.name).is_some_and(|(id, _)| changed.binary_search(&id).is_ok()) {
                 results.remove(&file.name)?;
             }
         }
@@ -199,7 +199,7 @@ impl Spool {
     /// # Errors
     /// When a file cannot be removed; the others may be gone.
     pub fn remove_at(path: &Path, also: &[&str]) -> Result<SpoolRemoval, FileError> {
-        remove::remove_with(&OpenDir::open(path)?, also)
+        remove::remove_with_extra_files(&OpenDir::open(path)?, also)
     }
 
     #[must_use]
@@ -220,7 +220,7 @@ impl Spool {
 }
 
 /// The absolute path with links resolved, so that it is valid from any working directory.
-fn absolute(path: &Path) -> Result<PathBuf, FileError> {
+fn canonical_path(path: &Path) -> Result<PathBuf, FileError> {
     std::fs::canonicalize(path).map_err(|error| FileError::io(FileOp::Open, path, error))
 }
 

@@ -20,7 +20,7 @@ pub(super) fn remove(dir: &OpenDir) -> Result<SpoolRemoval, FileError> {
     Ok(SpoolRemoval { foreign_files })
 }
 
-pub(super) fn remove_with(dir: &OpenDir, also: &[&str]) -> Result<SpoolRemoval, FileError> {
+pub(super) fn remove_with_extra_files(dir: &OpenDir, also: &[&str]) -> Result<SpoolRemoval, FileError> {
     dir.remove(layout::JOB_FILE)?;
     for name in also {
         dir.remove(name)?;
@@ -42,7 +42,7 @@ pub(super) fn remove_contents(dir: &OpenDir) -> Result<Vec<PathBuf>, FileError> 
             Some(layout::LOCK_FILE) if !is_dir => has_lock = true,
             Some(layout::CHECKPOINT_DIR) if is_dir => remove_checkpoints(dir, &entry, &mut left)?,
             Some(layout::RESULT_DIR) if is_dir => {
-                remove_own_files(dir, &entry, &mut left, |name| layout::parse_result(name).is_some())?;
+                remove_own_files(dir, &entry, &mut left, |name| layout::parse_result_file_name(name).is_some())?;
             }
             Some(layout::BCAST_DIR) if is_dir => remove_own_files(dir, &entry, &mut left, |_| true)?,
             Some(layout::SLURM_COMMANDS_DIR) if is_dir => {
@@ -53,7 +53,7 @@ pub(super) fn remove_contents(dir: &OpenDir) -> Result<Vec<PathBuf>, FileError> 
                 remove_own_files(dir, &entry, &mut left, |_| false)?;
             }
             Some(layout::DOMAIN_FILE) if !is_dir => drop(dir.remove(&entry.name)?),
-            _ if !is_dir && (is_tmp(&entry) || is_segment(&entry)) => {
+            _ if !is_dir && (is_temp_file(&entry) || is_journal_or_answer_log(&entry)) => {
                 dir.remove(&entry.name)?;
             }
             _ => left.push(dir.path_of(&entry.name)),
@@ -77,12 +77,12 @@ pub(super) fn may_be_leftover(entry: &OpenDirEntry) -> bool {
     ]
     .iter()
     .any(|name| entry.name == *name)
-        || is_tmp(entry)
-        || is_segment(entry)
+        || is_temp_file(entry)
+        || is_journal_or_answer_log(entry)
 }
 
-fn is_segment(entry: &OpenDirEntry) -> bool {
-    layout::parse_journal(&entry.name).or_else(|| layout::parse_answers(&entry.name)).is_some()
+fn is_journal_or_answer_log(entry: &OpenDirEntry) -> bool {
+    layout::parse_journal_file_name(&entry.name).or_else(|| layout::parse_answer_log_file_name(&entry.name)).is_some()
 }
 
 fn remove_checkpoints(dir: &OpenDir, entry: &OpenDirEntry, left: &mut Vec<PathBuf>) -> Result<(), FileError> {
@@ -92,7 +92,7 @@ fn remove_checkpoints(dir: &OpenDir, entry: &OpenDirEntry, left: &mut Vec<PathBu
         let Some(kind) = ckpt.kind(&subtask.name)? else { continue };
         if kind == DirEntryKind::OpenDir && layout::parse_subtask_dir(&subtask.name).is_some() {
             remove_own_files(&ckpt, &subtask, left, |name| {
-                layout::parse_checkpoint(name).is_some() || name == layout::HELD_LIST_FILE
+                layout::parse_checkpoint_file_name(name).is_some() || name == layout::HELD_LIST_FILE
             })?;
         } else {
             left.push(ckpt.path_of(&subtask.name));
@@ -113,7 +113,7 @@ fn remove_own_files(
     for file in sub.list()? {
         // A starter that is just ending may still prune: the file may be gone already.
         let Some(kind) = sub.kind(&file.name)? else { continue };
-        if kind == DirEntryKind::File && (is_tmp(&file) || is_own_file(&file.name)) {
+        if kind == DirEntryKind::File && (is_temp_file(&file) || is_own_file(&file.name)) {
             sub.remove(&file.name)?;
         } else {
             left.push(sub.path_of(&file.name));
@@ -129,6 +129,6 @@ fn remove_if_empty(dir: &OpenDir, entry: &OpenDirEntry, empty: bool) -> Result<(
     Ok(())
 }
 
-fn is_tmp(entry: &OpenDirEntry) -> bool {
+fn is_temp_file(entry: &OpenDirEntry) -> bool {
     entry.name.as_bytes().starts_with(TMP_PREFIX.as_bytes())
 }

@@ -119,7 +119,7 @@ fn resume_continues_from_acknowledged_records() {
             (replay.epoch, replay.tail, replay.records.len()),
             (epoch - 1, JournalTail::Clean, epoch as usize - 1)
         );
-        let mut writer = spool.next_epoch(&replay).unwrap();
+        let mut writer = spool.start_next_epoch(&replay).unwrap();
         writer.append(&[(writer.next_seq(), Record::Epoch { epoch: u64::from(epoch) })]).unwrap();
         writer.sync().unwrap();
         assert!(!path.join(".tmp-0").exists() && !path.join("result/.tmp-1").exists());
@@ -203,7 +203,7 @@ fn kill_during_create_leaves_a_whole_job_or_none() {
             Ok(ResumedSpool { job: found, replay, spool }) => {
                 assert!(n > renamed, "call {n}");
                 assert_eq!((found, replay.records.len()), (job(), 0));
-                spool.next_epoch(&replay).unwrap();
+                spool.start_next_epoch(&replay).unwrap();
             }
             Err(SpoolError::NotFound(_)) => assert_eq!(n, 0),
             Err(SpoolError::Job(JobRecordError::NoJob { .. })) => {
@@ -229,7 +229,7 @@ fn kill_during_resume_loses_nothing() {
         let disk = Arc::new(FailingDisk::killed_at(n));
         let ResumedSpool { spool, replay, .. } = Spool::resume_on(disk.clone(), &path).unwrap();
         assert!(disk.calls().is_empty(), "looking changes nothing");
-        let acknowledged = spool.next_epoch(&replay).map_err(drop).and_then(|mut writer| {
+        let acknowledged = spool.start_next_epoch(&replay).map_err(drop).and_then(|mut writer| {
             writer.append(&[(2, Record::Epoch { epoch: 2 })]).map_err(drop)?;
             writer.sync().map_err(drop)
         });
@@ -237,7 +237,7 @@ fn kill_during_resume_loses_nothing() {
         let again = Spool::resume(&path).unwrap();
         let found = again.replay.records.len();
         assert!(found == 2 || (found == 1 && acknowledged.is_err()), "call {n}: {found}");
-        again.spool.next_epoch(&again.replay).unwrap();
+        again.spool.start_next_epoch(&again.replay).unwrap();
         if disk.calls().len() <= n {
             assert_eq!(acknowledged, Ok(2));
             break;

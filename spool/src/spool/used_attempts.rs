@@ -19,13 +19,13 @@ pub fn used_attempts(job: &OpenDir) -> Result<Vec<(SubtaskId, Attempt)>, FileErr
     for entry in checkpoints.list()? {
         let Some(subtask) = layout::parse_subtask_dir(&entry.name) else { continue };
         let files = checkpoints.subdir(&entry.name)?.list()?;
-        let at = files.iter().filter_map(|file| layout::parse_checkpoint(&file.name));
+        let at = files.iter().filter_map(|file| layout::parse_checkpoint_file_name(&file.name));
         at.for_each(|at| record(subtask, at.attempt));
     }
     let results = job.subdir(layout::RESULT_DIR)?.list()?;
     results
         .iter()
-        .filter_map(|file| layout::parse_result(&file.name))
+        .filter_map(|file| layout::parse_result_file_name(&file.name))
         .for_each(|(id, attempt)| record(id, attempt));
     Ok(last.into_iter().collect())
 }
@@ -38,7 +38,7 @@ mod tests {
     #[test]
     fn used_attempts_returns_the_newest_with_a_file() {
         let tmp = tempfile::tempdir().unwrap();
-        let of_subtask = tmp.path().join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(SubtaskId(3)));
+        let of_subtask = tmp.path().join(layout::CHECKPOINT_DIR).join(layout::subtask_dir_name(SubtaskId(3)));
         std::fs::create_dir_all(&of_subtask).unwrap();
         std::fs::create_dir(tmp.path().join(layout::RESULT_DIR)).unwrap();
         for attempt in [2, 5, 4] {

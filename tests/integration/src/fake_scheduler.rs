@@ -1,6 +1,6 @@
 //! A scripted scheduler: a thread on a Unix socket that speaks the cluster's protocol, and decides nothing.
 
-use dc_model::cluster::client::{EncodedRecord, FROM_CLIENT, FromClient, JobRef, ToClient};
+use dc_model::cluster::client::{EncodedRecord, FROM_CLIENT_KINDS, FromClient, JobRef, ToClient};
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::job::JobRecord;
 use dc_model::{JobUuid, Record};
@@ -78,7 +78,7 @@ impl FakeScheduler {
                 let _ = poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], 50u16);
                 if let Some((stream, credentials)) = listener.accept().unwrap() {
                     let session =
-                        LinkSession::local(credentials, settings(&[FrameSender::Local], &[FROM_CLIENT]), 0);
+                        LinkSession::local(credentials, settings(&[FrameSender::Local], &[FROM_CLIENT_KINDS]), 0);
                     serve_connection(
                         LinkConn::new(StreamSocket::Unix(stream), session),
                         &nodes,

@@ -127,7 +127,7 @@ impl AgentHost for SimMachine {
         Ok(())
     }
 
-    fn prepare(&mut self, _: u64, _: u32, _: Vec<u8>, _: &mut StarterHello) -> Result<(), JobOpenRefusal> {
+    fn prepare_job(&mut self, _: u64, _: u32, _: Vec<u8>, _: &mut StarterHello) -> Result<(), JobOpenRefusal> {
         Ok(())
     }
 
@@ -148,7 +148,7 @@ impl AgentHost for SimMachine {
         None
     }
 
-    fn is_alive(&self, job_dir: &NodeJobDir) -> bool {
+    fn is_starter_alive(&self, job_dir: &NodeJobDir) -> bool {
         self.starters.contains_key(&job_dir.job())
     }
 

@@ -150,7 +150,7 @@ impl ClusterSimulation {
             (SimNodeEvent::SimWakeup(SimWakeup::Starter(job)), _) => self.run_starter_turn(at, job),
             (SimNodeEvent::SimWakeup(SimWakeup::Dial), Some(_)) if link.is_none() => self.dial(at),
             (SimNodeEvent::SimWakeup(SimWakeup::DcdReads(job)), Some(agent)) => {
-                agent.on_received(&mut node.machine, job, clock)
+                agent.on_starter_messages(&mut node.machine, job, clock)
             }
             (SimNodeEvent::Message(on, Some(message)), Some(agent))
                 if link == Some(on) || is_late(&message) =>
@@ -319,7 +319,7 @@ impl ClusterSimulation {
                 wakes.push((SimWakeup::Dial, random.between(node.backoff / 2, node.backoff)));
                 node.backoff = (2 * node.backoff).min(LEASE / 10);
             }
-            for (job, socket) in agent.channels() {
+            for (job, socket) in agent.starter_channels() {
                 if socket.is_closed() || !socket.0.borrow().to_dcd.is_empty() {
                     wakes.push((SimWakeup::DcdReads(job), latency(random)));
                 }

@@ -140,7 +140,7 @@ impl SimStarter {
             process.ends_at.map_or(StarterAttemptPhase::Waiting, |_| StarterAttemptPhase::Running)
         };
         let running = self.processes.values().map(|process| known_attempt(&process.launch, phase(process)));
-        let mut attempts: Vec<_> = running.chain(self.ledger.ended().cloned()).collect();
+        let mut attempts: Vec<_> = running.chain(self.ledger.unacked_ended_attempts().cloned()).collect();
         attempts.sort_by_key(|known| (known.subtask, known.attempt));
         if cx.planted_bug == PlantedClusterBug::SilentNode {
             attempts.clear();
@@ -210,7 +210,7 @@ impl SimStarter {
             }
             ToStarter::Ack { seq } => {
                 let unacknowledged: Vec<_> =
-                    self.ledger.ended().map(|it| (self.job, it.subtask, it.attempt)).collect();
+                    self.ledger.unacked_ended_attempts().map(|it| (self.job, it.subtask, it.attempt)).collect();
                 assert!(self.ledger.ack(seq).is_ok(), "report {seq} is acknowledged, and was never made");
                 for key in unacknowledged {
                     cx.checker.attempt_mut(key).is_acknowledged =

@@ -71,7 +71,7 @@ impl SimWorkload {
     }
 
     pub fn spec(&self) -> JobSpec {
-        let mut spec = JobSpec::plain(self.needs.clone(), self.ranks);
+        let mut spec = JobSpec::with_defaults(self.needs.clone(), self.ranks);
         spec.topology.cores.clear();
         spec.topology.numa.clear();
         spec.releases_cores = true;

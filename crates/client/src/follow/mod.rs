@@ -303,7 +303,7 @@ impl JobSubscription {
             ToClient::Report { job, node, frame, .. } if job == self.job => {
                 return self
                     .pending
-                    .extend(report(&frame).map(|report| UndeliveredUpdate::Report(node, report)));
+                    .extend(decode_starter_report(&frame).map(|report| UndeliveredUpdate::Report(node, report)));
             }
             ToClient::Merge { job } if job == self.job => {
                 self.deliver_durable();
@@ -394,7 +394,7 @@ impl JobSubscription {
     }
 }
 
-fn report(frame: &[u8]) -> Option<Box<FromStarter>> {
+fn decode_starter_report(frame: &[u8]) -> Option<Box<FromStarter>> {
     let mut frames = FrameBuffer::default();
     frames.push(frame);
     let (kind, body) = frames.next_frame().ok()??;

@@ -53,7 +53,7 @@ pub(super) struct ReconnectingLink {
     last_request_id: u64,
 }
 
-fn next_ping(target: &SchedulerTarget) -> Option<Instant> {
+fn next_ping_time(target: &SchedulerTarget) -> Option<Instant> {
     target.has_failover().then(|| Instant::now() + PING_AFTER_SILENCE)
 }
 
@@ -65,7 +65,7 @@ impl ReconnectingLink {
         let system = |source| ClusterError::System { what: "create an event queue", source };
         Ok(Self {
             has_reconnect_limit: target.is_private,
-            ping_at: next_ping(&target),
+            ping_at: next_ping_time(&target),
             unanswered: Vec::new(),
             horizon: None,
             target,
@@ -117,23 +117,23 @@ impl ReconnectingLink {
 
     pub fn flush(&mut self) -> Option<SubscriptionError> {
         let error = self.fill_outbox()?.flush().err()?;
-        self.on_lost(error)
+        self.on_connection_lost(error)
     }
 
     pub fn receive(&mut self, messages: &mut Vec<ToClient>) -> Option<SubscriptionError> {
         let turned = self.fill_outbox()?.pump(messages);
         if !messages.is_empty() {
-            self.ping_at = next_ping(&self.target);
+            self.ping_at = next_ping_time(&self.target);
             self.unanswered
                 .retain(|(request, _)| messages.iter().all(|it| answered_request_id(it) != Some(*request)));
         }
         if let Err(error) = turned {
-            return self.on_lost(error);
+            return self.on_connection_lost(error);
         }
         self.ping_at.take_if(|due| *due <= Instant::now())?;
         // The ping: no job has this number, so the answer is empty.
         self.send(|request| FromClient::ListJobs { request, ids: vec![u64::MAX], ended: false });
-        self.connection.as_mut()?.await_answer();
+        self.connection.as_mut()?.expect_answer();
         self.flush()
     }
 
@@ -157,7 +157,7 @@ impl ReconnectingLink {
         }
     }
 
-    fn on_lost(&mut self, error: ClusterError) -> Option<SubscriptionError> {
+    fn on_connection_lost(&mut self, error: ClusterError) -> Option<SubscriptionError> {
         self.connection = None;
         if !error.is_transient() {
             return Some(SubscriptionError::Connection(error));
@@ -183,7 +183,7 @@ impl ReconnectingLink {
         let Some(mut outage) = self.outage.take() else { return false };
         let failure = match dialled.pop() {
             Some(Ok(connection)) => {
-                (self.connection, self.ping_at) = (Some(connection), next_ping(&self.target));
+                (self.connection, self.ping_at) = (Some(connection), next_ping_time(&self.target));
                 self.requeue_unanswered(updates);
                 updates.push(SubscriptionUpdate::Reconnected { was_reported: outage.is_reported });
                 return true;

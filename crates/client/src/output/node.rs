@@ -105,7 +105,7 @@ impl OutputSourceNode {
     }
 
     /// Updates the node's row from the scheduler.
-    pub fn on_row(&mut self, row: NodeRow) {
+    pub fn update_row(&mut self, row: NodeRow) {
         if row.address != self.row.address {
             // A new address means that the node's dcd has restarted.
             (self.failing, self.retry_delay) = (None, NODE_RETRY_DELAY_MIN);
@@ -129,7 +129,7 @@ impl OutputSourceNode {
     }
 
     /// Whether the node is disconnected and its retry delay has passed.
-    pub fn is_due(&self, now: Instant) -> bool {
+    pub fn is_connect_due(&self, now: Instant) -> bool {
         matches!(self.connection, NodeStreamState::Down) && self.retry_at <= now
     }
 
@@ -160,7 +160,7 @@ impl OutputSourceNode {
     pub fn on_job_ended(&mut self, now: Instant) {
         (self.retry_at, self.retry_delay) = (now, NODE_RETRY_DELAY_MIN);
         if let NodeStreamState::Up { stream, .. } = &mut self.connection
-            && let Err(error) = stream.job_ended()
+            && let Err(error) = stream.notify_job_ended()
         {
             self.on_connection_failed(&error.to_string(), false, now);
         }

@@ -7,7 +7,7 @@ use crate::output::MissingOutput;
 use crate::output::OutputReaderHandle;
 use crate::replica::PlacedAttempt;
 use dc_model::cluster::NodeState;
-use dc_model::cluster::peer::{FROM_PEER, FromPeer, StreamEnd, ToPeer};
+use dc_model::cluster::peer::{FROM_PEER_KINDS, FromPeer, StreamEnd, ToPeer};
 use dc_model::wire::{FrameBuffer, OutputPosition, ToStarter};
 use dc_model::{Attempt, JobUuid, Rank};
 use dc_net::{
@@ -120,7 +120,7 @@ impl NodeConnector for FakeNodeConnector {
         let from = FrameSenderSet::new(&[FrameSender::Local]);
         let rule =
             |(kind, _, bytes): &(u8, &str, usize)| FrameRule { kind: *kind, from, body_bytes_max: *bytes };
-        let rules: Vec<FrameRule> = FROM_PEER.iter().map(rule).collect();
+        let rules: Vec<FrameRule> = FROM_PEER_KINDS.iter().map(rule).collect();
         let settings =
             LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(FrameRules::new(&rules).unwrap()));
         let conn = LinkConn::new(StreamSocket::Unix(socket), LinkSession::local(who, settings, 0));

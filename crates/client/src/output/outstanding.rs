@@ -56,7 +56,7 @@ impl OutstandingOutput {
     /// Counts a subtask's attempts whose output has arrived completely although the scheduler never reported their
     /// launch.
     #[must_use]
-    pub fn count_unreported(&self, subtask: SubtaskId, streams: i8) -> usize {
+    pub fn count_unreported_attempts(&self, subtask: SubtaskId, streams: i8) -> usize {
         let attempts = self.0.range((subtask, Attempt(0))..=(subtask, Attempt(u32::MAX)));
         attempts.filter(|(_, entry)| entry.open_streams <= -streams).count()
     }

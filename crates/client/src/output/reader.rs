@@ -113,7 +113,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
         match command {
             OutputReaderCommand::UpdateNode(row) => {
                 if let Some(node) = self.nodes.get_mut(&row.number) {
-                    node.on_row(row);
+                    node.update_row(row);
                 }
             }
             OutputReaderCommand::FetchEarlierOutput(row) => {
@@ -125,7 +125,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
             }
             OutputReaderCommand::RecordsSkipped(rows, events) => {
                 rows.into_iter().for_each(|row| _ = self.upsert_node(row, now));
-                events.into_iter().for_each(|event| self.on_skipped(event));
+                events.into_iter().for_each(|event| self.on_skipped_event(event));
             }
             OutputReaderCommand::AttemptEnded(id, key) => {
                 _ = self.nodes.get_mut(&id).map(|node| node.outstanding.on_ended(key));
@@ -139,7 +139,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
                 match result {
                     Ok(mut stream) => {
                         // The stream is not up yet, so this sends nothing and cannot fail.
-                        let _ = has_ended.then(|| stream.job_ended());
+                        let _ = has_ended.then(|| stream.notify_job_ended());
                         node.connection = NodeStreamState::Up { stream, since: now, last_received: now };
                     }
                     Err(why) => node.on_connection_failed(&why.to_string(), false, now),
@@ -170,7 +170,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
         }
     }
 
-    fn on_skipped(&mut self, event: SkippedEvent) {
+    fn on_skipped_event(&mut self, event: SkippedEvent) {
         let config = self.config;
         match event {
             SkippedEvent::Launched(placed) => self.on_launched(placed.node, config.stream_key_of(placed)),
@@ -194,7 +194,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
         let given = |subtask| -> usize {
             self.nodes
                 .values()
-                .map(|node| node.outstanding.count_unreported(subtask, self.config.streams_per_attempt))
+                .map(|node| node.outstanding.count_unreported_attempts(subtask, self.config.streams_per_attempt))
                 .sum()
         };
         self.skipped_failures.iter().map(|(subtask, count)| count.saturating_sub(given(*subtask))).sum()
@@ -203,7 +203,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
     fn upsert_node(&mut self, row: NodeRow, now: Instant) -> &mut OutputSourceNode {
         let new = || OutputSourceNode::new(row.clone(), self.config, now);
         let node = self.nodes.entry(row.number).or_insert_with(new);
-        node.on_row(row);
+        node.update_row(row);
         node
     }
 
@@ -215,7 +215,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
         let mut due: Vec<(Instant, u32)> = self
             .nodes
             .iter()
-            .filter(|(_, node)| node.is_due(now) && (has_input || node.needs_connection()))
+            .filter(|(_, node)| node.is_connect_due(now) && (has_input || node.needs_connection()))
             .map(|(id, node)| (node.retry_at, *id))
             .collect();
         self.is_short_of_descriptors = false;
@@ -383,7 +383,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
             let Some(node) = self.nodes.get_mut(&id) else { continue };
             if let Err(error) = served.and(taken) {
                 let is_slow =
-                    matches!(&node.connection, NodeStreamState::Up { stream, .. } if stream.is_slow(&error));
+                    matches!(&node.connection, NodeStreamState::Up { stream, .. } if stream.is_slow_node_error(&error));
                 node.on_connection_failed(&error.to_string(), is_slow, now);
             }
         }

@@ -1,7 +1,7 @@
 //! Builds a job's report, record by record.
 
 use super::progress::{JobRunProgress, RunEndTracker};
-use super::slowest::{AttemptLocation, FinishedSubtaskTimes, slowest};
+use super::slowest::{AttemptLocation, FinishedSubtaskTimes, find_slowest_subtask};
 use super::{JobRunReport, RequestResizeSummary};
 use dc_model::job::{JobRecord, JobSubtasks};
 use dc_model::{Rank, Record, SubtaskId};
@@ -260,7 +260,7 @@ impl JobReportBuilder {
             core_ns: self.core_ns,
             lost_ns: self.lost_ns,
             resized: self.resized,
-            slowest: slowest(&self.times()),
+            slowest: find_slowest_subtask(&self.finished_subtask_times()),
         })
     }
 
@@ -325,7 +325,7 @@ impl JobReportBuilder {
         done.map(|(id, tally)| (id, tally, if self.is_gang { tally.worked_ns } else { tally.ran_ns }))
     }
 
-    fn times(&self) -> Vec<FinishedSubtaskTimes> {
+    fn finished_subtask_times(&self) -> Vec<FinishedSubtaskTimes> {
         let times = self.work_times().map(|(subtask, tally, ran_ns)| {
             let (cells, cores) = self.needs[subtask.index()];
             let expected_ns =

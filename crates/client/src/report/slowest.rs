@@ -5,7 +5,7 @@ use dc_model::SubtaskId;
 use dcsched_core::cost::CostModel;
 
 /// The ratio of actual to expected time, in per mille, from which a subtask counts as slow.
-const SLOW_PER_MILLE: u64 = 1250;
+const SLOW_RATIO_PER_MILLE: u64 = 1250;
 /// How many other subtasks must have ended before a subtask's run time can be predicted from theirs.
 const COMPARISON_SUBTASKS_MIN: u64 = 3;
 
@@ -83,7 +83,7 @@ pub struct SlowestSubtask {
 
 /// Finds the longest subtask, or the first among equals. Subtasks that did not resume from a checkpoint are preferred.
 #[must_use]
-pub fn slowest(all: &[FinishedSubtaskTimes]) -> Option<SlowestSubtask> {
+pub fn find_slowest_subtask(all: &[FinishedSubtaskTimes]) -> Option<SlowestSubtask> {
     let key = |one: &&FinishedSubtaskTimes| (one.is_whole, one.ran_ns, std::cmp::Reverse(one.subtask));
     let one = *all.iter().max_by_key(key)?;
     let others = || all.iter().filter(|other| other.is_whole && other.subtask != one.subtask);
@@ -99,7 +99,7 @@ pub fn slowest(all: &[FinishedSubtaskTimes]) -> Option<SlowestSubtask> {
     let core_per_mille = per_mille(ran, expected).filter(|_| is_predictable);
     let cause = match expected_ns.and_then(|ns| per_mille(one.ran_ns.into(), ns.into())) {
         None => SlownessCause::Unknown,
-        Some(own) if own < SLOW_PER_MILLE => SlownessCause::Cells,
+        Some(own) if own < SLOW_RATIO_PER_MILLE => SlownessCause::Cells,
         Some(own) => match core_per_mille {
             None => SlownessCause::Alone,
             // The core's other subtasks were at least half as slow as this one.
@@ -140,7 +140,7 @@ mod tests {
 
     #[test]
     fn slowest_subtask_is_explained_by_its_cells() {
-        let slowest = slowest(&uniform_subtasks()).unwrap();
+        let slowest = find_slowest_subtask(&uniform_subtasks()).unwrap();
         assert_eq!((slowest.subtask, slowest.cause), (SubtaskId(19), SlownessCause::Cells));
         assert!(slowest.expected_ns.unwrap().abs_diff(200_000) < 300);
         assert!(slowest.core_per_mille.unwrap().abs_diff(1000) < 5);
@@ -150,7 +150,7 @@ mod tests {
     fn slow_subtask_is_blamed_on_itself() {
         let mut all = uniform_subtasks();
         all[5].ran_ns = 500_000;
-        let slowest = slowest(&all).unwrap();
+        let slowest = find_slowest_subtask(&all).unwrap();
         assert_eq!((slowest.subtask, slowest.cause), (SubtaskId(5), SlownessCause::Subtask));
     }
 
@@ -160,26 +160,26 @@ mod tests {
         all.iter_mut()
             .filter(|one| one.place == AttemptLocation::Cpu { node: 0, cpu: 3 })
             .for_each(|one| one.ran_ns *= 3);
-        let found = slowest(&all).unwrap();
+        let found = find_slowest_subtask(&all).unwrap();
         assert_eq!((found.subtask, found.cause), (SubtaskId(19), SlownessCause::Core));
         assert!(found.core_per_mille.unwrap() > 1500, "{found:?}");
     }
 
     #[test]
     fn slowness_cause_is_not_guessed_without_data() {
-        assert_eq!(slowest(&[]), None);
+        assert_eq!(find_slowest_subtask(&[]), None);
         let two = &uniform_subtasks()[..2];
-        assert_eq!(slowest(two).unwrap().cause, SlownessCause::Unknown);
+        assert_eq!(find_slowest_subtask(two).unwrap().cause, SlownessCause::Unknown);
         let mut all = uniform_subtasks();
         all[7] = FinishedSubtaskTimes {
             ran_ns: 900_000,
             place: AttemptLocation::Cpu { node: 0, cpu: 9 },
             ..all[7]
         };
-        assert_eq!(slowest(&all).unwrap().cause, SlownessCause::Alone);
+        assert_eq!(find_slowest_subtask(&all).unwrap().cause, SlownessCause::Alone);
         all[7].is_whole = false;
-        assert_eq!(slowest(&all).unwrap().subtask, SubtaskId(19), "part of a subtask's time is no subtask's");
+        assert_eq!(find_slowest_subtask(&all).unwrap().subtask, SubtaskId(19), "part of a subtask's time is no subtask's");
         let extreme = FinishedSubtaskTimes { ran_ns: u64::MAX, cells: u64::MAX, ..all[3] };
-        assert!(slowest(&[extreme; 5]).is_some());
+        assert!(find_slowest_subtask(&[extreme; 5]).is_some());
     }
 }

@@ -103,7 +103,7 @@ impl SchedulerConnection {
 
     /// Notes that an answer from the scheduler is awaited. If nothing arrives and another scheduler leads,
     /// [`SchedulerConnection::pump`] fails.
-    pub(crate) fn await_answer(&mut self) {
+    pub(crate) fn expect_answer(&mut self) {
         if self.reconnect_target.as_ref().is_some_and(|target| target.has_failover()) {
             self.awaiting_since.get_or_insert_with(Instant::now);
         }
@@ -121,7 +121,7 @@ impl SchedulerConnection {
         self.awaiting_since.map_or(Duration::MAX, left).min(Duration::from_secs(1))
     }
 
-    fn check_leader(&mut self) -> Result<(), ClusterError> {
+    fn check_for_new_leader(&mut self) -> Result<(), ClusterError> {
         if self.leader_search.as_ref().is_some_and(BackgroundLeaderSearch::has_found) {
             return Err(ClusterError::NoAnswer { place: self.place.clone() });
         }
@@ -206,7 +206,7 @@ impl SchedulerConnection {
         taken?;
         let written = self.conn.on_writable(now_ns).and_then(|()| self.conn.on_tick(now_ns));
         written.map_err(|source| self.link_error(source))?;
-        self.check_leader()
+        self.check_for_new_leader()
     }
 
     /// Sends as much as possible without blocking.

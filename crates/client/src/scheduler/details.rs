@@ -6,7 +6,7 @@ use dc_model::cluster::query::detail::{ClusterInfo, JobDetail, JobDetailFilter};
 use dc_model::cluster::{FromClient, SchedulerQuery, ToClient};
 
 impl SchedulerConnection {
-    fn inquire(&mut self, query: SchedulerQuery) -> Result<ToClient, ClusterError> {
+    fn query_since_version_6(&mut self, query: SchedulerQuery) -> Result<ToClient, ClusterError> {
         if self.version() < dc_model::VERSION_6 {
             let text = "the scheduler is of a release without Slurm's commands: it must be upgraded first";
             return Err(ClusterError::Refused {
@@ -22,7 +22,7 @@ impl SchedulerConnection {
         let mut all = Vec::new();
         loop {
             let ToClient::Details { jobs, next, .. } =
-                self.inquire(SchedulerQuery::Details(selection.clone()))?
+                self.query_since_version_6(SchedulerQuery::Details(selection.clone()))?
             else {
                 return self.unexpected_answer();
             };
@@ -35,7 +35,7 @@ impl SchedulerConnection {
     }
 
     pub fn node_cores(&mut self, node: u32) -> Result<NodeCores, ClusterError> {
-        match self.inquire(SchedulerQuery::Cores { node })? {
+        match self.query_since_version_6(SchedulerQuery::Cores { node })? {
             ToClient::Cores { cores, .. } => Ok(cores),
             _ => self.unexpected_answer(),
         }
@@ -43,7 +43,7 @@ impl SchedulerConnection {
 
     /// Fetches the cluster's name, limits and accounts, as the user `uid` sees them.
     pub fn cluster_setup(&mut self, uid: u32) -> Result<ClusterInfo, ClusterError> {
-        match self.inquire(SchedulerQuery::ClusterInfo { uid })? {
+        match self.query_since_version_6(SchedulerQuery::ClusterInfo { uid })? {
             ToClient::ClusterInfo { setup, .. } => Ok(setup),
             _ => self.unexpected_answer(),
         }

@@ -7,7 +7,7 @@ use dc_leader::{
     TlsSessionFactory,
 };
 use dc_model::cluster::SUBMIT_BYTES_MAX;
-use dc_model::cluster::client::TO_CLIENT;
+use dc_model::cluster::client::TO_CLIENT_KINDS;
 use dc_net::{FrameRule, FrameRules, FrameSender, FrameSenderSet, LinkError, LinkSettings, TlsEndpoint};
 use std::io;
 use std::sync::Arc;
@@ -47,11 +47,11 @@ pub(crate) fn connect_to_leader(
             search_timeout: left(),
             timeout,
             is_stopped: &is_stopped,
-            ..search(target, places)?
+            ..build_leader_search(target, places)?
         };
         return Err(match search.run(|| load_tls(target)) {
             Ok(found) => return Ok(found),
-            Err(missed) if is_transient_miss(&missed) && left() > RETRY_DELAY && !is_stopped() => {
+            Err(missed) if is_transient_search_error(&missed) && left() > RETRY_DELAY && !is_stopped() => {
                 std::thread::sleep(RETRY_DELAY);
                 continue;
             }
@@ -69,7 +69,7 @@ pub(crate) fn connect_to_leader(
     }
 }
 
-fn is_transient_miss(missed: &LeaderSearchError<ClusterError>) -> bool {
+fn is_transient_search_error(missed: &LeaderSearchError<ClusterError>) -> bool {
     match missed {
         LeaderSearchError::At(_, failure) => failure.is_transient(),
         LeaderSearchError::NoTls(error, _) => error.is_transient(),
@@ -88,12 +88,12 @@ fn to_cluster_error(place: String, failure: SchedulerDialError) -> ClusterError 
     }
 }
 
-fn search<'a>(
+fn build_leader_search<'a>(
     target: &SchedulerTarget,
     places: &'a [ServiceEndpoint],
 ) -> Result<LeaderSearch<'a>, ClusterError> {
     let from = FrameSenderSet::new(&[FrameSender::Scheduler, FrameSender::Local]);
-    let rules: Vec<FrameRule> = TO_CLIENT
+    let rules: Vec<FrameRule> = TO_CLIENT_KINDS
         .iter()
         .map(|(kind, _, bytes)| FrameRule { kind: *kind, from, body_bytes_max: *bytes })
         .collect();
@@ -133,7 +133,7 @@ impl BackgroundLeaderSearch {
         let flags = Arc::new(LeaderSearchFlags::default());
         let handle = Self(Arc::clone(&flags));
         let look = move || {
-            let Ok(defaults) = search(&target, &target.addresses) else { return };
+            let Ok(defaults) = build_leader_search(&target, &target.addresses) else { return };
             let search = LeaderSearch {
                 search_timeout: Duration::MAX,
                 excluded_address: Some(&silent),

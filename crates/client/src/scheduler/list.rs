@@ -18,7 +18,7 @@ const SUBTASKS_PER_REQUEST: u32 = 16_384;
 
 impl SchedulerConnection {
     pub fn all_nodes(&mut self, signals: &impl InterruptSource) -> Result<Vec<NodeRow>, ClusterError> {
-        self.node_rows(|request| FromClient::ListNodes { request }, signals)
+        self.request_node_rows(|request| FromClient::ListNodes { request }, signals)
     }
 
     /// Fetches the nodes that a job may use. Inside an allocation, those are its nodes with the cores that it holds;
@@ -26,7 +26,7 @@ impl SchedulerConnection {
     pub fn usable_nodes(&mut self, signals: &impl InterruptSource) -> Result<Vec<NodeRow>, ClusterError> {
         match self.allocation {
             Some(allocation) => {
-                self.node_rows(|request| FromClient::ListAllocationNodes { request, allocation }, signals)
+                self.request_node_rows(|request| FromClient::ListAllocationNodes { request, allocation }, signals)
             }
             None => self.all_nodes(signals),
         }
@@ -49,7 +49,7 @@ impl SchedulerConnection {
             Some(policy) => SchedulerQuery::NodesFor(scheduling.clone(), Box::new(policy.clone())),
             None => SchedulerQuery::Nodes(scheduling.clone()),
         };
-        let own = self.node_rows(|request| FromClient::Query { request, query }, signals)?;
+        let own = self.request_node_rows(|request| FromClient::Query { request, query }, signals)?;
         if named.is_empty() && !own.is_empty() {
             return Ok(own);
         }
@@ -59,7 +59,7 @@ impl SchedulerConnection {
         Ok(all)
     }
 
-    fn node_rows(
+    fn request_node_rows(
         &mut self,
         question: impl FnOnce(u64) -> FromClient,
         signals: &impl InterruptSource,
@@ -105,9 +105,9 @@ impl SchedulerConnection {
     }
 
     /// Fetches each job's queue and account. The names are empty if the scheduler is too old to have them.
-    pub fn job_labels(&mut self, rows: &[JobRow]) -> Result<Vec<[String; 2]>, ClusterError> {
+    pub fn job_queues_and_accounts(&mut self, rows: &[JobRow]) -> Result<Vec<[String; 2]>, ClusterError> {
         let (mut all, has_labels) = (Vec::new(), self.version() >= ALLOCATIONS_SINCE_VERSION);
-        for rows in rows.chunks(SchedulerQuery::JOBS_MAX).filter(|_| has_labels) {
+        for rows in rows.chunks(SchedulerQuery::LABEL_JOBS_MAX).filter(|_| has_labels) {
             let query = SchedulerQuery::Labels(rows.iter().map(|row| row.id).collect());
             match self.round_trip(|request| FromClient::Query { request, query }, &())? {
                 ToClient::Labels { jobs, .. } => all.extend(jobs),
@@ -221,7 +221,7 @@ impl SchedulerConnection {
         self.collect_pages(|request| FromClient::Accounting { request, query: Box::new(query) }, rows)
     }
 
-    pub fn next_runs(&mut self, uids: Vec<u32>, count_max: u32) -> Result<Vec<NextCronRun>, ClusterError> {
+    pub fn next_cron_runs(&mut self, uids: Vec<u32>, count_max: u32) -> Result<Vec<NextCronRun>, ClusterError> {
         let rows = |answer| if let ToClient::NextRuns { runs, .. } = answer { Some(runs) } else { None };
         self.collect_pages(
             |request| FromClient::Cron { request, action: cron::CronRequest::NextRuns { uids, count_max } },

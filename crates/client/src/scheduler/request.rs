@@ -127,7 +127,7 @@ impl SchedulerConnection {
         let mut started_at = Instant::now();
         let mut messages = Vec::new();
         loop {
-            self.await_answer();
+            self.expect_answer();
             let turned = self.pump(&mut messages);
             if let Some(at) =
                 messages.iter().position(|message| answered_request_id(message) == Some(request))

@@ -94,7 +94,7 @@ impl PreparedSubmission {
             |connection: &mut SchedulerConnection| connection.attach(JobRef::Id(accepted.id), signals);
         let (connection, attached) =
             SchedulerConnection::retry_until_answered(None, target, REQUEST_RETRY_TIMEOUT, signals, attach)
-                .map_err(mark_as_sent)?;
+                .map_err(mark_signal_as_after_sending)?;
         Ok((connection, accepted, attached))
     }
 
@@ -154,7 +154,7 @@ impl<S: InterruptSource> InterruptSource for DelayedSignals<'_, S> {
 }
 
 /// Rewords a signal error, so that it does not claim that a job which was sent is not submitted.
-fn mark_as_sent(error: ClusterError) -> ClusterError {
+fn mark_signal_as_after_sending(error: ClusterError) -> ClusterError {
     match error {
         ClusterError::Signal(signal) => ClusterError::SignalAfterSending(signal),
         error => error,
@@ -181,7 +181,7 @@ fn retry_until_accepted<T>(
         submit,
     )
     .map_err(|error| match error {
-        ClusterError::Refused { .. } | ClusterError::Signal(_) => mark_as_sent(error),
+        ClusterError::Refused { .. } | ClusterError::Signal(_) => mark_signal_as_after_sending(error),
         error if was_lost.get() && (target.has_failover() || target.outage_wait.is_some()) => {
             ClusterError::OutcomeUnknown(Box::new(error))
         }

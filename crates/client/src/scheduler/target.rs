@@ -73,7 +73,7 @@ impl NodeJobContext {
         })
     }
 
-    fn apply(self, target: &mut SchedulerTarget, named: SchedulerAddressSource<'_>) {
+    fn apply_to_target(self, target: &mut SchedulerTarget, named: SchedulerAddressSource<'_>) {
         // The socket that dcbatch used may not exist on this host.
         let is_absent =
             |place: &ServiceEndpoint| matches!(place, ServiceEndpoint::Unix(path) if !path.exists());
@@ -142,7 +142,7 @@ impl SchedulerTarget {
         let task = var("DC_ARRAY_TASK_ID").and_then(|index| index.to_str()?.parse().ok());
         target.own_job = var("DC_JOB_ID").and_then(|id| Some((id.to_str()?.parse().ok()?, task)));
         if let Some(job) = job {
-            job.apply(&mut target, named);
+            job.apply_to_target(&mut target, named);
         }
         Ok(Some(target))
     }

@@ -1,9 +1,9 @@
 //! Value kinds for addresses: to listen at, and of schedulers, nodes and relays.
 
-use super::{ValueKind, invalid_value_error, text, toml_string};
+use super::{ValueKind, invalid_value_error, expect_string, toml_string};
 use crate::choices::RelaySetting;
 use crate::endpoint::{HostPort, ServiceEndpoint, parse_host};
-use crate::error::quoted;
+use crate::error::quote_for_message;
 use crate::pattern;
 use std::path::Path;
 use toml::de::DeValue;
@@ -15,12 +15,12 @@ pub struct ListenAddressKind;
 impl ValueKind for ListenAddressKind {
     type Value = Option<HostPort>;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "\"HOST:PORT\", where HOST may be * for all addresses (0: any that is free)".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<HostPort>, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         let endpoint = HostPort::parse(found).map_err(|_| invalid_value_error(self, found))?;
         Ok(Some(endpoint))
     }
@@ -37,12 +37,12 @@ pub struct ServerAddressKind;
 impl ValueKind for ServerAddressKind {
     type Value = Option<HostPort>;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "\"HOST:PORT\"".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<HostPort>, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         let server = HostPort::parse(found).ok().filter(|it| !it.is_wildcard() && it.port != 0);
         server.map(Some).ok_or_else(|| invalid_value_error(self, found))
     }
@@ -59,15 +59,15 @@ pub struct LocalEndpointKind;
 impl ValueKind for LocalEndpointKind {
     type Value = Option<ServiceEndpoint>;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "\"127.0.0.1:PORT\", \"[::1]:PORT\", or the path of a socket that begins with / or ./".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<ServiceEndpoint>, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         let is_local = |endpoint: &ServiceEndpoint| match endpoint {
             ServiceEndpoint::Tcp(at) => {
-                at.addresses().first().is_some_and(|address| address.ip().is_loopback())
+                at.socket_addresses().first().is_some_and(|address| address.ip().is_loopback())
             }
             ServiceEndpoint::Unix(_) => true,
         };
@@ -100,7 +100,7 @@ const SCHEDULERS_MAX: usize = 16;
 impl ValueKind for SchedulerEndpointsKind {
     type Value = Vec<ServiceEndpoint>;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "\"HOST:PORT\", the path of a socket that begins with / or ./, or a list of those".to_owned()
     }
 
@@ -114,11 +114,11 @@ impl ValueKind for SchedulerEndpointsKind {
         }
         let mut endpoints = Vec::new();
         for item in items {
-            let found = text(self, item)?;
+            let found = expect_string(self, item)?;
             let endpoint =
                 ServiceEndpoint::parse(found, base).map_err(|_| invalid_value_error(self, found))?;
             if endpoints.contains(&endpoint) {
-                return Err(format!("{} is in the list twice", quoted(found)));
+                return Err(format!("{} is in the list twice", quote_for_message(found)));
             }
             endpoints.push(endpoint);
         }
@@ -138,7 +138,7 @@ pub struct AdvertisedAddressKind;
 
 impl AdvertisedAddressKind {
     /// Splits an advertised address into its host and, if there is one, its port. `text` must not contain `%` patterns.
-    pub(crate) fn split(text: &str) -> Option<(String, Option<u16>)> {
+    pub(crate) fn split_host_and_port(text: &str) -> Option<(String, Option<u16>)> {
         let is_bare = text.ends_with(']') || !text.contains(':');
         let (host, port) = if is_bare {
             (parse_host(text).ok()?, None)
@@ -153,15 +153,15 @@ impl AdvertisedAddressKind {
 impl ValueKind for AdvertisedAddressKind {
     type Value = String;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "\"HOST\" or \"HOST:PORT\", in which %n is the node's name and %h its host's name".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         // Checked with sample names in place of the patterns.
         let is_good = pattern::is_valid_pattern(found)
-            && Self::split(&pattern::expand_pattern(found, "n", "h")).is_some();
+            && Self::split_host_and_port(&pattern::expand_pattern(found, "n", "h")).is_some();
         if is_good { Ok(found.to_owned()) } else { Err(invalid_value_error(self, found)) }
     }
 
@@ -176,12 +176,12 @@ pub struct RelayKind;
 impl ValueKind for RelayKind {
     type Value = RelaySetting;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "\"none\" or \"HOST:PORT\"".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<RelaySetting, String> {
-        match text(self, value)? {
+        match expect_string(self, value)? {
             "none" => Ok(RelaySetting::None),
             found => {
                 let endpoint = HostPort::parse(found)

@@ -10,7 +10,7 @@ pub use addresses::{
 pub use numbers::{AllOrSizeKind, ByteSizeKind, CountKind, DurationKind, SpeedFactorKind};
 
 use crate::choices::{KeywordValue, PartnerSetting, TopologySetting};
-use crate::error::quoted;
+use crate::error::quote_for_message;
 use crate::pattern;
 use crate::suggest::closest_match;
 use dc_model::node::gres;
@@ -24,7 +24,7 @@ use toml::de::DeValue;
 pub trait ValueKind {
     type Value: Clone + PartialEq + Debug;
     /// Describes the values that this kind accepts, in words, for messages.
-    fn describe(&self) -> String;
+    fn describe_accepted_values(&self) -> String;
     /// Parses a value. Relative paths are resolved against `base`. The error describes the fault, without the
     /// key.
     ///
@@ -34,7 +34,7 @@ pub trait ValueKind {
     /// Formats a value in TOML syntax.
     fn format(&self, value: &Self::Value) -> String;
     /// The unit to suggest for a number that was written without quotation marks.
-    fn unit(&self) -> &'static str {
+    fn suggested_unit(&self) -> &'static str {
         ""
     }
 }
@@ -63,26 +63,26 @@ pub(crate) fn wrong_type_error(kind: &impl ValueKind, value: &DeValue<'_>) -> St
         DeValue::Array(_) => "a list",
         DeValue::Table(_) => "a table",
     };
-    format!("wanted {}, and found {found}", kind.describe())
+    format!("wanted {}, and found {found}", kind.describe_accepted_values())
 }
 
 /// Returns a TOML value as a string; an error message if it has another type.
-pub(crate) fn text<'a>(kind: &impl ValueKind, value: &'a DeValue<'_>) -> Result<&'a str, String> {
+pub(crate) fn expect_string<'a>(kind: &impl ValueKind, value: &'a DeValue<'_>) -> Result<&'a str, String> {
     let text = value.as_str().ok_or_else(|| match value {
         DeValue::Integer(number) => {
             format!(
                 "{}: write it with quotation marks, such as \"{number}{}\"",
                 wrong_type_error(kind, value),
-                kind.unit()
+                kind.suggested_unit()
             )
         }
         value => wrong_type_error(kind, value),
     })?;
-    if text.contains('\0') { Err(format!("{} holds a zero byte", quoted(text))) } else { Ok(text) }
+    if text.contains('\0') { Err(format!("{} holds a zero byte", quote_for_message(text))) } else { Ok(text) }
 }
 
 pub(crate) fn invalid_value_error(kind: &impl ValueKind, text: &str) -> String {
-    format!("{} is not {}", quoted(text), kind.describe())
+    format!("{} is not {}", quote_for_message(text), kind.describe_accepted_values())
 }
 
 /// Value kind of dc.toml: one keyword from a fixed set.
@@ -92,7 +92,7 @@ pub struct KeywordKind<T: KeywordValue>(pub PhantomData<T>);
 impl<T: KeywordValue> ValueKind for KeywordKind<T> {
     type Value = T;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         let words: Vec<String> = T::ALL.iter().map(|(word, _)| toml_string(word)).collect();
         match words.split_last() {
             Some((last, rest)) if !rest.is_empty() => format!("{} or {last}", rest.join(", ")),
@@ -101,7 +101,7 @@ impl<T: KeywordValue> ValueKind for KeywordKind<T> {
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<T, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         let known = T::ALL.iter().find(|(word, _)| *word == found);
         known.map(|(_, choice)| *choice).ok_or_else(|| {
             let near = closest_match(found, T::ALL.iter().map(|(word, _)| *word));
@@ -123,16 +123,16 @@ pub struct PathKind;
 impl ValueKind for PathKind {
     type Value = Option<PathBuf>;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "a path".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<PathBuf>, String> {
-        match text(self, value)? {
+        match expect_string(self, value)? {
             "" => Err("the path is empty".to_owned()),
             found if found.starts_with('~') => Err(format!(
                 "{} begins with `~`, which is not expanded here: write the full path",
-                quoted(found)
+                quote_for_message(found)
             )),
             found => Ok(Some(base.join(found.strip_prefix("./").unwrap_or(found)))),
         }
@@ -150,12 +150,12 @@ pub struct NodePathKind;
 impl ValueKind for NodePathKind {
     type Value = Option<PathBuf>;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "a path, in which %n is the node's name, %h its host's name, and %% a %".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<PathBuf>, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         if !pattern::is_valid_pattern(found) {
             return Err(invalid_value_error(self, found));
         }
@@ -174,12 +174,12 @@ pub struct ResourcesKind;
 impl ValueKind for ResourcesKind {
     type Value = GresCounts;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         format!("a text with {}", gres::GRES_SYNTAX)
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<GresCounts, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         if found == "auto" {
             Ok(GresCounts::NONE)
         } else {
@@ -205,7 +205,7 @@ impl NameKind {
 impl ValueKind for NameKind {
     type Value = String;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         format!(
             "a name: 1 to {} letters, digits, dots, hyphens or underscores, beginning with no dot or hyphen",
             self.0
@@ -213,7 +213,7 @@ impl ValueKind for NameKind {
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         (found.len() <= self.0 && PeerName::parse(found).is_ok())
             .then(|| found.to_owned())
             .ok_or_else(|| invalid_value_error(self, found))
@@ -236,12 +236,12 @@ const SYNTHETIC_BYTES_MAX: usize = 4096;
 impl ValueKind for TopologyKind {
     type Value = TopologySetting;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "\"auto\", or \"synthetic:\" and hwloc's description of a machine".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<TopologySetting, String> {
-        match text(self, value)? {
+        match expect_string(self, value)? {
             "auto" => Ok(TopologySetting::Auto),
             found => {
                 let described = found.strip_prefix(SYNTHETIC_PREFIX).map(str::trim);
@@ -269,12 +269,12 @@ pub struct CpuListKind;
 impl ValueKind for CpuListKind {
     type Value = Option<CpuSet>;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "\"all\", or a list of the OS's CPU numbers such as \"0-7,16-23\"".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<Option<CpuSet>, String> {
-        match text(self, value)? {
+        match expect_string(self, value)? {
             "all" => Ok(None),
             found => {
                 let cpus = CpuSet::parse(found).filter(|cpus| !cpus.is_empty());
@@ -295,12 +295,12 @@ pub struct PartnerKind;
 impl ValueKind for PartnerKind {
     type Value = PartnerSetting;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "\"auto\", \"none\" or a node's name".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<PartnerSetting, String> {
-        match text(self, value)? {
+        match expect_string(self, value)? {
             "auto" => Ok(PartnerSetting::Auto),
             "none" => Ok(PartnerSetting::None),
             found => PeerName::parse(found)

@@ -1,6 +1,6 @@
 //! Value kinds for durations, sizes, counts and factors.
 
-use super::{ValueKind, invalid_value_error, text, toml_string, wrong_type_error};
+use super::{ValueKind, invalid_value_error, expect_string, toml_string, wrong_type_error};
 use dc_model::syntax::size;
 use std::path::Path;
 use toml::de::DeValue;
@@ -24,7 +24,7 @@ fn format_duration_ms(ms: u64) -> String {
 impl ValueKind for DurationKind {
     type Value = u64;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         format!(
             "a time from \"{}\" to \"{}\"",
             format_duration_ms(self.min_ms),
@@ -33,7 +33,7 @@ impl ValueKind for DurationKind {
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<u64, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         let digits = found.bytes().take_while(u8::is_ascii_digit).count();
         let (number, unit) = found.split_at(digits);
         let unit = UNITS_MS.iter().find(|(name, _)| *name == unit);
@@ -47,7 +47,7 @@ impl ValueKind for DurationKind {
         toml_string(&format_duration_ms(*ms))
     }
 
-    fn unit(&self) -> &'static str {
+    fn suggested_unit(&self) -> &'static str {
         "s"
     }
 }
@@ -62,7 +62,7 @@ pub struct ByteSizeKind {
 impl ValueKind for ByteSizeKind {
     type Value = u64;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         format!(
             "an amount from \"{}\" to \"{}\"",
             size::format_size(self.min_bytes),
@@ -71,7 +71,7 @@ impl ValueKind for ByteSizeKind {
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<u64, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         let bytes = size::parse(found).ok();
         bytes
             .filter(|bytes| (self.min_bytes..=self.max_bytes).contains(bytes))
@@ -82,7 +82,7 @@ impl ValueKind for ByteSizeKind {
         toml_string(&size::format_size(*bytes))
     }
 
-    fn unit(&self) -> &'static str {
+    fn suggested_unit(&self) -> &'static str {
         "M"
     }
 }
@@ -97,12 +97,12 @@ pub struct AllOrSizeKind(
 impl ValueKind for AllOrSizeKind {
     type Value = Option<u64>;
 
-    fn describe(&self) -> String {
-        format!("\"all\" or {}", self.0.describe())
+    fn describe_accepted_values(&self) -> String {
+        format!("\"all\" or {}", self.0.describe_accepted_values())
     }
 
     fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<u64>, String> {
-        match text(self, value)? {
+        match expect_string(self, value)? {
             "all" => Ok(None),
             found => self.0.parse(value, base).map(Some).map_err(|_| invalid_value_error(self, found)),
         }
@@ -112,8 +112,8 @@ impl ValueKind for AllOrSizeKind {
         bytes.map_or_else(|| toml_string("all"), |bytes| self.0.format(&bytes))
     }
 
-    fn unit(&self) -> &'static str {
-        self.0.unit()
+    fn suggested_unit(&self) -> &'static str {
+        self.0.suggested_unit()
     }
 }
 
@@ -126,7 +126,7 @@ pub struct CountKind {
 impl ValueKind for CountKind {
     type Value = u64;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         format!("a whole number from {} to {}", self.min, self.max)
     }
 
@@ -150,7 +150,7 @@ pub struct SpeedFactorKind;
 impl ValueKind for SpeedFactorKind {
     type Value = u32;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "\"auto\" or a number from 0.001 to 1000".to_owned()
     }
 

@@ -1,7 +1,7 @@
 //! Kinds of values for queues, accounts and maintenance.
 
-use crate::error::quoted;
-use crate::kinds::{ValueKind, invalid_value_error, text, toml_string, wrong_type_error};
+use crate::error::quote_for_message;
+use crate::kinds::{ValueKind, invalid_value_error, expect_string, toml_string, wrong_type_error};
 use dc_model::cluster::{Constraint, Licenses};
 use dc_model::syntax::hostlist;
 use jiff::civil::DateTime;
@@ -15,8 +15,8 @@ pub struct KeywordOrKind<K>(pub &'static str, pub K);
 impl<K: ValueKind> ValueKind for KeywordOrKind<K> {
     type Value = Option<K::Value>;
 
-    fn describe(&self) -> String {
-        format!("\"{}\" or {}", self.0, self.1.describe())
+    fn describe_accepted_values(&self) -> String {
+        format!("\"{}\" or {}", self.0, self.1.describe_accepted_values())
     }
 
     fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String> {
@@ -26,7 +26,7 @@ impl<K: ValueKind> ValueKind for KeywordOrKind<K> {
         self.1
             .parse(value, base)
             .map(Some)
-            .map_err(|why| why.replacen(&self.1.describe(), &self.describe(), 1))
+            .map_err(|why| why.replacen(&self.1.describe_accepted_values(), &self.describe_accepted_values(), 1))
     }
 
     fn format(&self, value: &Self::Value) -> String {
@@ -41,8 +41,8 @@ pub struct ListKind<K>(pub K);
 impl<K: ValueKind> ValueKind for ListKind<K> {
     type Value = Vec<K::Value>;
 
-    fn describe(&self) -> String {
-        format!("a list, each item {}", self.0.describe())
+    fn describe_accepted_values(&self) -> String {
+        format!("a list, each item {}", self.0.describe_accepted_values())
     }
 
     fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Self::Value, String> {
@@ -63,14 +63,14 @@ pub struct UserNameKind;
 impl ValueKind for UserNameKind {
     type Value = String;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "a user's name or number".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
         let name = match value {
             DeValue::Integer(number) => number.to_string(),
-            _ => text(self, value)?.to_owned(),
+            _ => expect_string(self, value)?.to_owned(),
         };
         let is_odd = name.is_empty() || name.contains(|c: char| c.is_control() || " ,*".contains(c));
         if is_odd { Err(invalid_value_error(self, &name)) } else { Ok(name) }
@@ -97,12 +97,12 @@ impl CheckedWordKind {
 impl ValueKind for CheckedWordKind {
     type Value = String;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         self.description.to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         if (self.is_valid)(found) { Ok(found.to_owned()) } else { Err(invalid_value_error(self, found)) }
     }
 
@@ -118,13 +118,13 @@ pub struct HostListKind;
 impl ValueKind for HostListKind {
     type Value = String;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "nodes such as \"n[01-16],gpu1\"".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
-        let found = text(self, value)?;
-        hostlist::parse(found, crate::NODES_MAX).map_err(|error| format!("{}: {error}", quoted(found)))?;
+        let found = expect_string(self, value)?;
+        hostlist::parse(found, crate::NODES_MAX).map_err(|error| format!("{}: {error}", quote_for_message(found)))?;
         Ok(found.to_owned())
     }
 
@@ -133,8 +133,8 @@ impl ValueKind for HostListKind {
     }
 }
 
-const DAYS: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
-const DAY_MINUTES: u16 = 24 * 60;
+const WEEKDAY_NAMES: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];
+const MINUTES_PER_DAY: u16 = 24 * 60;
 
 /// A weekly time window in which a queue may start jobs, such as `Mon-Fri 20:00-06:00`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -158,18 +158,18 @@ impl WeeklyHours {
             [days] => (days, "00:00-24:00"),
             _ => return None,
         };
-        let day = |name: &str| DAYS.iter().position(|day| day.eq_ignore_ascii_case(name));
+        let day = |name: &str| WEEKDAY_NAMES.iter().position(|day| day.eq_ignore_ascii_case(name));
         let minute = |time: &str| {
             let (hour, minute) = time.split_once(':')?;
             let (hour, minute): (u8, u8) = (hour.parse().ok()?, minute.parse().ok()?);
-            Some(u16::from(hour) * 60 + u16::from(minute)).filter(|all| minute < 60 && *all <= DAY_MINUTES)
+            Some(u16::from(hour) * 60 + u16::from(minute)).filter(|all| minute < 60 && *all <= MINUTES_PER_DAY)
         };
         let ((first, last), (from, to)) =
             (days.split_once('-').unwrap_or((days, days)), times.split_once('-')?);
-        let (from, to) = (minute(from).filter(|from| *from < DAY_MINUTES)?, minute(to)?);
+        let (from, to) = (minute(from).filter(|from| *from < MINUTES_PER_DAY)?, minute(to)?);
         Some(Self {
             days: (day(first)?, day(last)?),
-            minutes: (from, if to > from { to } else { to + DAY_MINUTES }),
+            minutes: (from, if to > from { to } else { to + MINUTES_PER_DAY }),
         })
     }
 }
@@ -180,18 +180,18 @@ pub struct WeeklyHoursKind;
 impl ValueKind for WeeklyHoursKind {
     type Value = WeeklyHours;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "days, hours or both, such as \"Mon-Fri 20:00-06:00\"".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<WeeklyHours, String> {
-        let found = text(self, value)?;
+        let found = expect_string(self, value)?;
         WeeklyHours::parse(found).ok_or_else(|| invalid_value_error(self, found))
     }
 
     fn format(&self, WeeklyHours { days, minutes }: &WeeklyHours) -> String {
         let [from, to] = [minutes.0, minutes.1].map(|all| format!("{:02}:{:02}", all / 60 % 24, all % 60));
-        toml_string(&format!("{}-{} {from}-{to}", DAYS[days.0], DAYS[days.1]))
+        toml_string(&format!("{}-{} {from}-{to}", WEEKDAY_NAMES[days.0], WEEKDAY_NAMES[days.1]))
     }
 }
 
@@ -201,14 +201,14 @@ pub struct LocalTimeKind;
 impl ValueKind for LocalTimeKind {
     type Value = DateTime;
 
-    fn describe(&self) -> String {
+    fn describe_accepted_values(&self) -> String {
         "a date and time without a zone, such as \"2027-03-01 08:00\"".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<DateTime, String> {
         let found = match value {
             DeValue::Datetime(time) => time.to_string(),
-            _ => text(self, value)?.to_owned(),
+            _ => expect_string(self, value)?.to_owned(),
         };
         // The parser would silently drop a time zone.
         let has_zone = found.contains('[') || found.parse::<jiff::Timestamp>().is_ok();

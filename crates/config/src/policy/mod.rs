@@ -131,34 +131,34 @@ impl PolicySettings {
         section.finish();
         let mut tables = Vec::new();
         let accounts =
-            read_repeated_tables(reader, &mut tables, (&keys::ACCOUNT_NAME, ACCOUNTS_MAX), account);
+            read_repeated_tables(reader, &mut tables, (&keys::ACCOUNT_NAME, ACCOUNTS_MAX), read_account_table);
         let offsets = RefCell::new(Vec::new());
         let queues =
             read_repeated_tables(reader, &mut tables, (&keys::QUEUE_NAME, QUEUES_MAX), |it, name, _| {
                 offsets.borrow_mut().push(it.offset());
-                queue(it, name, &accounts)
+                read_queue_table(it, name, &accounts)
             });
         let qos = read_repeated_tables(reader, &mut tables, (&keys::QOS_NAME, QUEUES_MAX), |it, name, _| {
-            site::qos(it, name, &accounts, &queues)
+            site::read_qos_table(it, name, &accounts, &queues)
         });
         let licenses =
             read_repeated_tables(reader, &mut tables, (&keys::LICENSE_NAME, LICENSES_MAX), |it, name, _| {
-                site::license(it, name)
+                site::read_license_table(it, name)
             });
         let reservations = read_repeated_tables(
             reader,
             &mut tables,
             (&keys::RESERVATION_NAME, QUEUES_MAX),
-            |it, name, before| site::reservation(it, name, &accounts, before),
+            |it, name, before| site::read_reservation_table(it, name, &accounts, before),
         );
         for (queue, at) in queues.iter().zip(offsets.into_inner()) {
-            check_preempts(queue, &queues).unwrap_or_else(|why| reader.add_problem(at, why));
+            check_preemption_cycles(queue, &queues).unwrap_or_else(|why| reader.add_problem(at, why));
         }
         let maintenance = read_repeated_tables(
             reader,
             &mut tables,
             (&keys::MAINTENANCE_NAME, QUEUES_MAX),
-            |it, name, _| maintenance(it, name),
+            |it, name, _| read_maintenance_table(it, name),
         );
         Self { priority, limits, queues, accounts, qos, licenses, reservations, maintenance, tables }
     }
@@ -186,7 +186,7 @@ fn read_repeated_tables<T, K: ValueKind<Value = String> + Sync>(
     read: impl Fn(&mut ConfigSection<'_, '_>, String, &[T]) -> T,
 ) -> Vec<T> {
     let (mut all, mut names) = (Vec::new(), BTreeSet::new());
-    for (at, table) in reader.list(key.table) {
+    for (at, table) in reader.take_table_list(key.table) {
         if all.len() == max {
             reader.add_problem(at, format!("there are more than {max} tables [[{}]]", key.table));
             break;
@@ -209,7 +209,7 @@ fn read_required<K: ValueKind>(section: &mut ConfigSection<'_, '_>, key: &'stati
 where
     ConfigKey<K>: AnyConfigKey,
 {
-    if !section.has(key) {
+    if !section.has_key(key) {
         section.add_problem(section.offset(), format!("[[{}]] needs the key `{}`", key.table, key.name));
     }
     section.value(key)
@@ -230,7 +230,7 @@ fn read_known_accounts(
     accounts
 }
 
-fn account(section: &mut ConfigSection<'_, '_>, name: String, before: &[AccountSettings]) -> AccountSettings {
+fn read_account_table(section: &mut ConfigSection<'_, '_>, name: String, before: &[AccountSettings]) -> AccountSettings {
     let named = section.value(&keys::ACCOUNT_PARENT);
     let parent = before.iter().position(|it| Some(&it.name) == named.as_ref());
     if let (Some(named), None) = (named, parent) {
@@ -251,7 +251,7 @@ fn account(section: &mut ConfigSection<'_, '_>, name: String, before: &[AccountS
     }
 }
 
-fn queue(section: &mut ConfigSection<'_, '_>, name: String, known: &[AccountSettings]) -> QueueSettings {
+fn read_queue_table(section: &mut ConfigSection<'_, '_>, name: String, known: &[AccountSettings]) -> QueueSettings {
     let accounts = read_known_accounts(section, &keys::QUEUE_ACCOUNTS, known);
     let hours = section.value(&keys::QUEUE_HOURS);
     if hours.as_ref().is_some_and(Vec::is_empty) {
@@ -287,7 +287,7 @@ fn queue(section: &mut ConfigSection<'_, '_>, name: String, known: &[AccountSett
 }
 
 /// Rejects preemption cycles: queues that preempt each other, even indirectly, would stop each other's jobs forever.
-fn check_preempts(queue: &QueueSettings, all: &[QueueSettings]) -> Result<(), String> {
+fn check_preemption_cycles(queue: &QueueSettings, all: &[QueueSettings]) -> Result<(), String> {
     let named = |name: &String| all.iter().find(|it| it.name == *name);
     if let Some(unknown) = queue.preempts.iter().find(|name| named(name).is_none()) {
         return Err(format!("queues.preempts: no queue is called {unknown}"));
@@ -306,7 +306,7 @@ fn check_preempts(queue: &QueueSettings, all: &[QueueSettings]) -> Result<(), St
     }
 }
 
-fn maintenance(section: &mut ConfigSection<'_, '_>, name: String) -> MaintenanceSettings {
+fn read_maintenance_table(section: &mut ConfigSection<'_, '_>, name: String) -> MaintenanceSettings {
     let (from, until) =
         (read_required(section, &keys::MAINTENANCE_FROM), read_required(section, &keys::MAINTENANCE_UNTIL));
     if until <= from && until != DateTime::ZERO {

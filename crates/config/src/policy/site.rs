@@ -41,7 +41,7 @@ pub struct ReservationSettings {
     pub accounts: Option<Vec<String>>,
 }
 
-pub(super) fn qos(
+pub(super) fn read_qos_table(
     section: &mut ConfigSection<'_, '_>,
     name: String,
     accounts: &[AccountSettings],
@@ -67,17 +67,17 @@ pub(super) fn qos(
     }
 }
 
-pub(super) fn license(section: &mut ConfigSection<'_, '_>, name: String) -> LicenseSettings {
+pub(super) fn read_license_table(section: &mut ConfigSection<'_, '_>, name: String) -> LicenseSettings {
     LicenseSettings { name, count: read_required(section, &keys::LICENSE_COUNT) }
 }
 
-pub(super) fn reservation(
+pub(super) fn read_reservation_table(
     section: &mut ConfigSection<'_, '_>,
     name: String,
     accounts: &[AccountSettings],
     before: &[ReservationSettings],
 ) -> ReservationSettings {
-    if !section.has(&keys::RESERVATION_USERS) && !section.has(&keys::RESERVATION_ACCOUNTS) {
+    if !section.has_key(&keys::RESERVATION_USERS) && !section.has_key(&keys::RESERVATION_ACCOUNTS) {
         section
             .add_problem(section.offset(), "[[reservations]] needs the key `users` or `accounts`".to_owned());
     }

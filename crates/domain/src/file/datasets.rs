@@ -10,7 +10,7 @@ use std::path::Path;
 
 /// How many bytes are read from the start of a file to detect its format: enough for every signature, and for the
 /// header of an ESRI grid.
-const PREFIX_BYTES: u64 = 4096;
+const FORMAT_PREFIX_BYTES: u64 = 4096;
 
 /// An open file with variables.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub(super) fn open(
     if let Some(shape) = selection.variable.as_deref().and_then(raw::RawArrayShape::parse) {
         return Ok(Some(OpenDataset { data: Box::new(shape?.open(own()?)?), is_netcdf: false, map: None }));
     }
-    match &first_bytes(file, PREFIX_BYTES)?[..] {
+    match &read_first_bytes(file, FORMAT_PREFIX_BYTES)?[..] {
         prefix if prefix.starts_with(NETCDF_MAGIC) => netcdf(Box::new(ClassicNetCdfFile::open(own()?)?)),
         [0x89, b'H', b'D', b'F', ..] => netcdf(Box::new(netcdf4::open(file, path)?)),
         [b'I', b'I', b'*' | b'+', 0, ..] | [b'M', b'M', 0, b'*' | b'+', ..] => {
@@ -44,11 +44,11 @@ pub(super) fn open(
 }
 
 pub(super) fn read_prefix(file: &File) -> Result<Vec<u8>, DomainError> {
-    first_bytes(file, PREFIX_BYTES)
+    read_first_bytes(file, FORMAT_PREFIX_BYTES)
 }
 
 /// Reads up to `limit` bytes from the start of the file, then rewinds it.
-pub(super) fn first_bytes(mut file: &File, limit: u64) -> Result<Vec<u8>, DomainError> {
+pub(super) fn read_first_bytes(mut file: &File, limit: u64) -> Result<Vec<u8>, DomainError> {
     let mut bytes = Vec::new();
     let rewind = |mut file: &File| io::Seek::rewind(&mut file);
     rewind(file).and_then(|()| (&mut file).take(limit).read_to_end(&mut bytes)).map_err(unreadable)?;
@@ -88,9 +88,9 @@ struct ClassicNetCdfFile {
 impl ClassicNetCdfFile {
     fn open(file: File) -> Result<Self, DomainError> {
         let len_bytes = file.metadata().map_err(unreadable)?.len();
-        let mut limit = PREFIX_BYTES;
+        let mut limit = FORMAT_PREFIX_BYTES;
         loop {
-            if let Some(mut header) = NetCdfHeader::parse(&first_bytes(&file, limit)?)? {
+            if let Some(mut header) = NetCdfHeader::parse(&read_first_bytes(&file, limit)?)? {
                 header.infer_record_count(len_bytes);
                 return Ok(Self { file, header, len_bytes });
             }
@@ -119,7 +119,7 @@ impl ArrayDataset for ClassicNetCdfFile {
 /// A file format that yields a variable's values in slabs (contiguous pieces) whose size it chooses itself.
 pub(super) trait SlabSource: std::fmt::Debug {
     /// Returns the slab that contains byte `at` of a variable: its starting offset and its big-endian values.
-    fn slab(
+    fn read_slab(
         &mut self,
         header: &NetCdfHeader,
         variable: usize,
@@ -165,7 +165,7 @@ impl<S: SlabSource> ArrayDataset for SlabDataset<S> {
                     return Err(beyond());
                 }
                 self.cached_slab.1 = Vec::new();
-                let (offset, values) = self.slabs.slab(&self.header, nth, at - variable.begin)?;
+                let (offset, values) = self.slabs.read_slab(&self.header, nth, at - variable.begin)?;
                 self.cached_slab = (variable.begin + offset, values);
             }
             let there =

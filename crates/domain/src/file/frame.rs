@@ -5,24 +5,24 @@ use super::{DomainFile, DomainFileError};
 use crate::mesh::{MeshConnectivity, MeshOrigin};
 use crate::{ArrayDataset, DomainError, DomainSelection, GeoReference, NetCdfOutputLayout};
 use dc_model::syntax::escape::escaped;
-use dc_sys::hash::identify;
+use dc_sys::hash::identify_file;
 use std::fs::File;
 use std::path::Path;
 
 /// The layout of a NetCDF result file, and the dataset that holds its coordinate values.
-type FrameWithDataset = (NetCdfOutputLayout, Option<Box<dyn ArrayDataset>>);
+type LayoutWithDataset = (NetCdfOutputLayout, Option<Box<dyn ArrayDataset>>);
 
 impl DomainFile {
     /// Builds the layout of a NetCDF result file from the coordinates in the domain's file.
     ///
     /// # Errors
     /// When the domain file cannot be read, or has coordinates and has changed since the job read it.
-    pub fn frame(&self) -> Result<FrameWithDataset, DomainFileError> {
+    pub fn netcdf_output_layout(&self) -> Result<LayoutWithDataset, DomainFileError> {
         let (path, nx, ny) = (&self.file.path, self.domain.nx(), self.domain.ny());
         if self.domain.mesh_order().is_some() {
             return mesh_origin(path).map_or_else(
                 || Ok((NetCdfOutputLayout::for_plain_mesh(nx), None)),
-                |origin| frame_from_mesh(&origin, nx),
+                |origin| output_layout_from_mesh(&origin, nx),
             );
         }
         let plain = || Ok((NetCdfOutputLayout::for_plain_grid(nx, ny), None));
@@ -39,7 +39,7 @@ impl DomainFile {
         }
         let esri = GeoReference::from_esri_header(&prefix, ny).map(|map| with_projection(map, path));
         if esri.is_some() || self.selection.variable.is_some() {
-            check_unchanged(path, &self.file.hash.to_string())?;
+            check_file_unchanged(path, &self.file.hash.to_string())?;
         }
         match (datasets::open(&file, Some(path), &self.selection)?, esri) {
             (Some(OpenDataset { data, is_netcdf: true, .. }), _) => {
@@ -60,8 +60,8 @@ pub fn mesh_origin(path: &Path) -> Option<MeshOrigin> {
     MeshOrigin::from_header(opened.data.header()).filter(|mesh_origin| !mesh_origin.hash.is_empty())
 }
 
-fn frame_from_mesh(mesh_origin: &MeshOrigin, cells: u32) -> Result<FrameWithDataset, DomainFileError> {
-    check_unchanged(&mesh_origin.path, &mesh_origin.hash)?;
+fn output_layout_from_mesh(mesh_origin: &MeshOrigin, cells: u32) -> Result<LayoutWithDataset, DomainFileError> {
+    check_file_unchanged(&mesh_origin.path, &mesh_origin.hash)?;
     let selection = DomainSelection::parse(&mesh_origin.selection).unwrap_or_default();
     let data = datasets::open(&File::open(&mesh_origin.path)?, Some(&mesh_origin.path), &selection)?
         .map(|it| it.data);
@@ -71,8 +71,8 @@ fn frame_from_mesh(mesh_origin: &MeshOrigin, cells: u32) -> Result<FrameWithData
     Ok((frame.unwrap_or_else(|| NetCdfOutputLayout::for_plain_mesh(cells)), data))
 }
 
-fn check_unchanged(path: &Path, hash: &str) -> Result<(), DomainError> {
-    if identify(path).is_ok_and(|file| file.hash.to_string() == hash) {
+fn check_file_unchanged(path: &Path, hash: &str) -> Result<(), DomainError> {
+    if identify_file(path).is_ok_and(|file| file.hash.to_string() == hash) {
         return Ok(());
     }
     Err(DomainError::Unreadable(format!(

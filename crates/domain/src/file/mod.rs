@@ -190,7 +190,7 @@ pub fn read_domain(
 ///
 /// # Errors
 /// As [`read`].
-pub fn mesh(
+pub fn read_mesh(
     path: &Path,
     piped: Option<&[u8]>,
     meaning: CellInterpretation,
@@ -217,7 +217,7 @@ fn read_mesh_from(
     if !selection.is_default() {
         return Err(DomainError::FormatHasNoVariables { given: selection.to_string() });
     }
-    MeshGraph::from_metis_graph(&datasets::first_bytes(file, u64::MAX)?, meaning).map(Some)
+    MeshGraph::from_metis_graph(&datasets::read_first_bytes(file, u64::MAX)?, meaning).map(Some)
 }
 
 impl From<dc_sys::library::LibraryError> for DomainError {

@@ -3,7 +3,7 @@
 //! Unsafe because it calls a C library by pointers.
 #![allow(unsafe_code)]
 
-use super::datasets::{SlabDataset, SlabSource, first_bytes, to_big_endian, try_alloc_buffer, unreadable};
+use super::datasets::{SlabDataset, SlabSource, read_first_bytes, to_big_endian, try_alloc_buffer, unreadable};
 use crate::DomainError;
 use crate::netcdf::{NetCdfAttribute, NetCdfDimension, NetCdfHeader, NetCdfType, NetCdfVariable};
 use dc_sys::library::LibrarySpec;
@@ -16,7 +16,7 @@ use std::path::Path;
 use std::ptr::null_mut;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-const LIBRARY: LibrarySpec = LibrarySpec {
+const NETCDF_LIBRARY: LibrarySpec = LibrarySpec {
     purpose: "a NetCDF-4 file",
     name: "libnetcdf",
     versions: &[23, 22, 19, 18, 15, 13, 11, 7],
@@ -28,12 +28,12 @@ const NC_GLOBAL: c_int = -1;
 const NC_STRING: c_int = 12;
 const NC_ENUM: c_int = 15;
 /// The size of a buffer for a NetCDF name: `NC_MAX_NAME`, and the zero after it.
-const NAME_BYTES: usize = 257;
+const NAME_BUFFER_BYTES: usize = 257;
 const SLAB_BYTES: u64 = 32 << 20;
 /// The size of libnetcdf's chunk cache, which holds the compressed chunks that successive slabs share.
-const CACHE_BYTES: usize = 256 << 20;
+const CHUNK_CACHE_BYTES: usize = 256 << 20;
 /// Nesting limit for groups, which may contain each other.
-const DEPTH_MAX: usize = 16;
+const GROUP_DEPTH_MAX: usize = 16;
 
 /// Takes the lock under which every call of libnetcdf is made: it is not thread-safe, even for different files.
 fn lock_library() -> MutexGuard<'static, ()> {
@@ -79,7 +79,7 @@ pub(super) struct NetCdf4File {
 
 pub(super) fn open(file: &File, path: Option<&Path>) -> Result<SlabDataset<NetCdf4File>, DomainError> {
     let mut it = NetCdf4File {
-        api: NetCdfApi::load(&LIBRARY)?,
+        api: NetCdfApi::load(&NETCDF_LIBRARY)?,
         root: None,
         memory: Vec::new(),
         ids: Vec::new(),
@@ -98,13 +98,13 @@ pub(super) fn open(file: &File, path: Option<&Path>) -> Result<SlabDataset<NetCd
             unsafe { (it.api.nc_open)(path.as_ptr(), 0, &raw mut root) }
         }
         None => {
-            it.memory = first_bytes(file, u64::MAX)?;
+            it.memory = read_first_bytes(file, u64::MAX)?;
             let (len, bytes) = (it.memory.len(), it.memory.as_mut_ptr().cast());
             // SAFETY: the bytes stay in place until the file is closed.
             unsafe { (it.api.nc_open_mem)(c"pipe".as_ptr(), 0, len, bytes, &raw mut root) }
         }
     };
-    it.check(status)?;
+    it.check_status(status)?;
     it.root = Some(root);
     let mut header = NetCdfHeader::new([]);
     header.attributes = it.attributes(root, NC_GLOBAL)?;
@@ -118,7 +118,7 @@ fn silence_hdf5() {
     type SetHandler = unsafe extern "C" fn(i64, *mut c_void, *mut c_void) -> c_int;
     // SAFETY: the function's type in HDF5's header; 0 is the thread's own list of errors, and null no handler.
     unsafe {
-        if let Ok(set) = LIBRARY.load().and_then(|library| library.function::<SetHandler>(c"H5Eset_auto2")) {
+        if let Ok(set) = NETCDF_LIBRARY.load().and_then(|library| library.function::<SetHandler>(c"H5Eset_auto2")) {
             set(0, null_mut(), null_mut());
         }
     }
@@ -137,7 +137,7 @@ fn text(name: &[u8]) -> String {
 }
 
 impl NetCdf4File {
-    fn check(&self, status: c_int) -> Result<(), DomainError> {
+    fn check_status(&self, status: c_int) -> Result<(), DomainError> {
         if status == 0 {
             return Ok(());
         }
@@ -152,10 +152,10 @@ impl NetCdf4File {
     fn list_ids(&self, inquire: ListIdsFn, group: c_int) -> Result<Vec<c_int>, DomainError> {
         let mut count = 0;
         // SAFETY: without a list the library only counts.
-        self.check(unsafe { inquire(group, &raw mut count, null_mut()) })?;
+        self.check_status(unsafe { inquire(group, &raw mut count, null_mut()) })?;
         let mut ids = vec![0; count.max(0) as usize];
         // SAFETY: there is room for as many as it has counted.
-        self.check(unsafe { inquire(group, &raw mut count, ids.as_mut_ptr()) }).map(|()| ids)
+        self.check_status(unsafe { inquire(group, &raw mut count, ids.as_mut_ptr()) }).map(|()| ids)
     }
 
     /// Adds the group's numeric and character variables. `known`: the header's index of each dimension seen so far.
@@ -166,11 +166,11 @@ impl NetCdf4File {
         header: &mut NetCdfHeader,
         known: &mut BTreeMap<c_int, usize>,
     ) -> Result<(), DomainError> {
-        let mut name = [0u8; NAME_BYTES];
+        let mut name = [0u8; NAME_BUFFER_BYTES];
         for id in self.list_ids(self.api.nc_inq_varids, group)? {
             let (mut kind, mut count, inquire) = (0, 0, self.api.nc_inq_var);
             // SAFETY: the name has room, and null pointers are not written.
-            self.check(unsafe {
+            self.check_status(unsafe {
                 inquire(
                     group,
                     id,
@@ -184,7 +184,7 @@ impl NetCdf4File {
             let Some(kind) = self.value_type(group, kind) else { continue };
             let mut axes = vec![0; count.max(0) as usize];
             // SAFETY: there is room for as many as it has counted.
-            self.check(unsafe {
+            self.check_status(unsafe {
                 inquire(group, id, null_mut(), null_mut(), null_mut(), axes.as_mut_ptr(), null_mut())
             })?;
             let attributes = self.attributes(group, id)?;
@@ -193,7 +193,7 @@ impl NetCdf4File {
             for axis in axes {
                 let mut length = 0;
                 // SAFETY: the name has room.
-                self.check(unsafe {
+                self.check_status(unsafe {
                     (self.api.nc_inq_dim)(group, axis, name.as_mut_ptr().cast(), &raw mut length)
                 })?;
                 variable.dimensions.push(*known.entry(axis).or_insert_with(|| {
@@ -208,8 +208,8 @@ impl NetCdf4File {
         }
         for inner in self.list_ids(self.api.nc_inq_grps, group)? {
             // SAFETY: the name has room.
-            self.check(unsafe { (self.api.nc_inq_grpname)(inner, name.as_mut_ptr().cast()) })?;
-            if prefix.matches('/').count() < DEPTH_MAX {
+            self.check_status(unsafe { (self.api.nc_inq_grpname)(inner, name.as_mut_ptr().cast()) })?;
+            if prefix.matches('/').count() < GROUP_DEPTH_MAX {
                 self.add_group(inner, &format!("{prefix}{}/", text(&name)), header, known)?;
             }
         }
@@ -231,18 +231,18 @@ impl NetCdf4File {
     fn attributes(&self, group: c_int, id: c_int) -> Result<Vec<NetCdfAttribute>, DomainError> {
         let (mut all, mut count, api) = (Vec::new(), 0, &self.api);
         // SAFETY: a place for the result.
-        self.check(unsafe { (api.nc_inq_varnatts)(group, id, &raw mut count) })?;
+        self.check_status(unsafe { (api.nc_inq_varnatts)(group, id, &raw mut count) })?;
         for nth in 0..count {
-            let (mut name, mut kind, mut len) = ([0u8; NAME_BYTES], 0, 0);
+            let (mut name, mut kind, mut len) = ([0u8; NAME_BUFFER_BYTES], 0, 0);
             // SAFETY: the name has room.
-            self.check(unsafe { (api.nc_inq_attname)(group, id, nth, name.as_mut_ptr().cast()) })?;
+            self.check_status(unsafe { (api.nc_inq_attname)(group, id, nth, name.as_mut_ptr().cast()) })?;
             // SAFETY: the name is a C string.
-            self.check(unsafe {
+            self.check_status(unsafe {
                 (api.nc_inq_att)(group, id, name.as_ptr().cast(), &raw mut kind, &raw mut len)
             })?;
             // SAFETY: each caller has room for `len` values of the type.
             let get = |to: *mut c_void| {
-                self.check(unsafe { (api.nc_get_att)(group, id, name.as_ptr().cast(), to) })
+                self.check_status(unsafe { (api.nc_get_att)(group, id, name.as_ptr().cast(), to) })
             };
             if kind == NC_STRING {
                 let mut strings: Vec<*mut c_char> = vec![null_mut(); len];
@@ -268,12 +268,12 @@ impl NetCdf4File {
 
 impl SlabSource for NetCdf4File {
     /// Reads a slab of whole rows of the variable's last two axes.
-    fn slab(&mut self, header: &NetCdfHeader, nth: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
+    fn read_slab(&mut self, header: &NetCdfHeader, nth: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
         let (variable, (group, id)) = (&header.variables[nth], self.ids[nth]);
         let _lock = lock_library();
         if self.cached.replace(nth) != Some(nth) {
             // SAFETY: plain numbers. Without the cache reading is only slower.
-            unsafe { (self.api.nc_set_var_chunk_cache)(group, id, CACHE_BYTES, 10_007, 0.75) };
+            unsafe { (self.api.nc_set_var_chunk_cache)(group, id, CHUNK_CACHE_BYTES, 10_007, 0.75) };
         }
         let mut lengths: Vec<u64> = header.shape(variable).map(|(_, length)| length).collect();
         lengths.resize(lengths.len().max(1), 1);
@@ -290,7 +290,7 @@ impl SlabSource for NetCdf4File {
         let mut values = try_alloc_buffer(count * row_bytes)?;
         let to = values.as_mut_ptr().cast();
         // SAFETY: both lists have an entry for each axis, and the buffer has room for the product of the counts.
-        self.check(unsafe { (self.api.nc_get_vara)(group, id, starts.as_ptr(), counts.as_ptr(), to) })?;
+        self.check_status(unsafe { (self.api.nc_get_vara)(group, id, starts.as_ptr(), counts.as_ptr(), to) })?;
         to_big_endian(&mut values, size.into());
         Ok((at - at % row_bytes, values))
     }

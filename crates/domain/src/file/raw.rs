@@ -9,7 +9,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 
 const SLAB_BYTES: u64 = 1 << 20;
-const AXES: [&str; 4] = ["x", "y", "level", "record"];
+const AXIS_NAMES: [&str; 4] = ["x", "y", "level", "record"];
 
 #[derive(Debug)]
 pub(super) struct RawArrayShape<'a> {
@@ -35,7 +35,7 @@ impl<'a> RawArrayShape<'a> {
         let (code, order) = kind.split_at_checked(2).unwrap_or_default();
         let dtype = Dtype::parse(code)
             .filter(|it| matches!(order, "be" | "le") || order.is_empty() && it.bytes() == 1);
-        Some(match dtype.filter(|_| (2..=AXES.len()).contains(&lengths.len()) && !lengths.contains(&0)) {
+        Some(match dtype.filter(|_| (2..=AXIS_NAMES.len()).contains(&lengths.len()) && !lengths.contains(&0)) {
             Some(dtype) => Ok(Self { text, lengths, dtype, is_little_endian: order == "le" }),
             None => Err(DomainError::Unreadable(
                 "raw values are given as FILE:COLUMNSxROWS[xLEVELS],TYPE; a type is u1 or i1, or one of u2 i2 u4 i4 u8 \
@@ -46,7 +46,7 @@ impl<'a> RawArrayShape<'a> {
     }
 
     pub(super) fn open(self, file: File) -> Result<SlabDataset<RawArrayFile>, DomainError> {
-        let mut header = NetCdfHeader::new(AXES.into_iter().zip(self.lengths.iter().copied()));
+        let mut header = NetCdfHeader::new(AXIS_NAMES.into_iter().zip(self.lengths.iter().copied()));
         let axes = (0..self.lengths.len()).rev().collect();
         // NetCDF's default fill values are numbers like any other here.
         let no_fill = NetCdfAttribute::from_numbers("_FillValue", [f64::NAN]);
@@ -64,7 +64,7 @@ impl<'a> RawArrayShape<'a> {
 }
 
 impl SlabSource for RawArrayFile {
-    fn slab(
+    fn read_slab(
         &mut self,
         header: &NetCdfHeader,
         variable: usize,

@@ -16,7 +16,7 @@ use std::os::fd::{AsRawFd, IntoRawFd};
 use std::ptr::null;
 use std::sync::{Mutex, PoisonError};
 
-const LIBRARY: LibrarySpec = LibrarySpec {
+const TIFF_LIBRARY: LibrarySpec = LibrarySpec {
     purpose: "a TIFF file",
     name: "libtiff",
     versions: &[6, 5],
@@ -24,28 +24,28 @@ const LIBRARY: LibrarySpec = LibrarySpec {
     dependency: None,
     install: "apt install libtiff-tools, dnf install libtiff, conda install libtiff",
 };
-const VARIABLE: &str = "values";
+const TIFF_VARIABLE_NAME: &str = "values";
 
-const WIDTH: u32 = 256;
-const HEIGHT: u32 = 257;
-const BITS: u32 = 258;
-const COLOURS: u32 = 262;
-const BANDS: u32 = 277;
-const STRIP_HEIGHT: u32 = 278;
-const PLANES: u32 = 284;
-const TILE_WIDTH: u32 = 322;
-const TILE_HEIGHT: u32 = 323;
-const NUMBER_KIND: u32 = 339;
+const WIDTH_TAG: u32 = 256;
+const HEIGHT_TAG: u32 = 257;
+const BITS_PER_SAMPLE_TAG: u32 = 258;
+const PHOTOMETRIC_TAG: u32 = 262;
+const SAMPLES_PER_PIXEL_TAG: u32 = 277;
+const ROWS_PER_STRIP_TAG: u32 = 278;
+const PLANAR_CONFIG_TAG: u32 = 284;
+const TILE_WIDTH_TAG: u32 = 322;
+const TILE_HEIGHT_TAG: u32 = 323;
+const SAMPLE_FORMAT_TAG: u32 = 339;
 /// Tags whose values libtiff returns as lists, each with TIFF's number for the values' type.
-const PIXEL_SCALE: (u32, c_int) = (33550, 12);
-const TIE_POINTS: (u32, c_int) = (33922, 12);
-const TRANSFORMATION: (u32, c_int) = (34264, 12);
-const GEO_KEYS: (u32, c_int) = (34735, 3);
-const GDAL_METADATA: (u32, c_int) = (42112, 2);
-const GDAL_NODATA: (u32, c_int) = (42113, 2);
-const YCBCR: u16 = 6;
+const PIXEL_SCALE_TAG: (u32, c_int) = (33550, 12);
+const TIE_POINTS_TAG: (u32, c_int) = (33922, 12);
+const TRANSFORMATION_TAG: (u32, c_int) = (34264, 12);
+const GEO_KEYS_TAG: (u32, c_int) = (34735, 3);
+const GDAL_METADATA_TAG: (u32, c_int) = (42112, 2);
+const GDAL_NODATA_TAG: (u32, c_int) = (42113, 2);
+const PHOTOMETRIC_YCBCR: u16 = 6;
 /// The read count by which libtiff says that a field's length is passed in 32 bits, not in 16.
-const LONG_COUNT: c_int = -3;
+const READ_COUNT_32_BIT: c_int = -3;
 
 type TiffHandle = *mut c_void;
 type GetFieldFn = unsafe extern "C" fn(TiffHandle, u32, ...) -> c_int;
@@ -71,7 +71,7 @@ dc_sys::functions! {
 
 impl TiffApi {
     /// Runs `call` with libtiff's messages kept off standard error. A kernel's own handlers are put back afterwards.
-    fn quietly<T>(&self, call: impl FnOnce() -> T) -> T {
+    fn with_messages_silenced<T>(&self, call: impl FnOnce() -> T) -> T {
         // The handlers are global: a second thread would save the first one's null, and restore that.
         static HANDLERS: Mutex<()> = Mutex::new(());
         let _lock = HANDLERS.lock().unwrap_or_else(PoisonError::into_inner);
@@ -122,10 +122,10 @@ fn tiff_error(why: &str) -> DomainError {
 
 /// Opens a TIFF file as a dataset, with its georeference. `band` is the band whose scale applies.
 pub(super) fn open(file: File, band: u64) -> Result<(SlabDataset<TiffFile>, GeoReference), DomainError> {
-    let api = TiffApi::load(&LIBRARY)?;
+    let api = TiffApi::load(&TIFF_LIBRARY)?;
     // SAFETY: an open file, and C strings. Without "m" a file that shrinks would end the process.
     let handle =
-        api.quietly(|| unsafe { (api.TIFFFdOpen)(file.as_raw_fd(), c"domain".as_ptr(), c"rm".as_ptr()) });
+        api.with_messages_silenced(|| unsafe { (api.TIFFFdOpen)(file.as_raw_fd(), c"domain".as_ptr(), c"rm".as_ptr()) });
     if handle.is_null() {
         return Err(tiff_error("is damaged or truncated: copy or download it again"));
     }
@@ -135,35 +135,35 @@ pub(super) fn open(file: File, band: u64) -> Result<(SlabDataset<TiffFile>, GeoR
     let long = |tag| it.number::<u32>(tag).map(u64::from);
     let short = |tag| it.number::<u16>(tag).map_or(1, u64::from);
     let (nx, ny, bands, bits) =
-        (long(WIDTH).unwrap_or(0), long(HEIGHT).unwrap_or(0), short(BANDS), short(BITS));
-    let letter = ["", "u", "i", "f"].get(short(NUMBER_KIND) as usize).copied().unwrap_or_default();
+        (long(WIDTH_TAG).unwrap_or(0), long(HEIGHT_TAG).unwrap_or(0), short(SAMPLES_PER_PIXEL_TAG), short(BITS_PER_SAMPLE_TAG));
+    let letter = ["", "u", "i", "f"].get(short(SAMPLE_FORMAT_TAG) as usize).copied().unwrap_or_default();
     let dtype = Dtype::parse(&format!("{letter}{}", bits.div_ceil(8)));
     let is_plain =
-        bits.is_power_of_two() && (bits >= 8 || letter == "u") && it.number(COLOURS) != Some(YCBCR);
+        bits.is_power_of_two() && (bits >= 8 || letter == "u") && it.number(PHOTOMETRIC_TAG) != Some(PHOTOMETRIC_YCBCR);
     let dtype = dtype.filter(|_| is_plain).ok_or_else(|| {
         tiff_error("has values of a rare type; gdal_translate -ot Float32 FILE OUT.tif converts them")
     })?;
-    let (width, height) = match (long(TILE_WIDTH), long(TILE_HEIGHT)) {
+    let (width, height) = match (long(TILE_WIDTH_TAG), long(TILE_HEIGHT_TAG)) {
         (Some(width), Some(height)) => (width, height),
-        _ => (nx, long(STRIP_HEIGHT).unwrap_or(ny).min(ny)),
+        _ => (nx, long(ROWS_PER_STRIP_TAG).unwrap_or(ny).min(ny)),
     };
     if [nx, ny, bands, width, height].contains(&0) {
         return Err(tiff_error("has no cells"));
     }
-    let nodata = it.text(GDAL_NODATA).trim().parse().ok();
-    let (is_tiled, interleaved) = (long(TILE_WIDTH).is_some(), if short(PLANES) == 2 { 1 } else { bands });
+    let nodata = it.text(GDAL_NODATA_TAG).trim().parse().ok();
+    let (is_tiled, interleaved) = (long(TILE_WIDTH_TAG).is_some(), if short(PLANAR_CONFIG_TAG) == 2 { 1 } else { bands });
     let fill_value = to_native_bytes(dtype, nodata.unwrap_or(0.0));
     it.shape = TiffGeometry { nx, ny, width, height, is_tiled, bits, interleaved, fill_value };
     // Without a declared value none is missing, whatever NetCDF's default is.
     let mut attributes = vec![NetCdfAttribute::from_numbers("_FillValue", [nodata.unwrap_or(f64::NAN)])];
-    let metadata = it.text(GDAL_METADATA);
+    let metadata = it.text(GDAL_METADATA_TAG);
     for (role, name) in [("scale", "scale_factor"), ("offset", "add_offset")] {
         let item = metadata.split_once(&format!("sample=\"{band}\" role=\"{role}\">"));
         let number = item.and_then(|(_, rest)| rest.split('<').next()?.parse().ok());
         attributes.extend(number.map(|number| NetCdfAttribute::from_numbers(name, [number])));
     }
     let mut header = NetCdfHeader::new([("band", bands), ("y", ny), ("x", nx)]);
-    header.variables.push(NetCdfVariable::new(VARIABLE, dtype.netcdf_type(), vec![0, 1, 2], attributes));
+    header.variables.push(NetCdfVariable::new(TIFF_VARIABLE_NAME, dtype.netcdf_type(), vec![0, 1, 2], attributes));
     let map = it.map().unwrap_or_else(|| GeoReference::for_plain_image(ny as u32));
     Ok((SlabDataset::new(header, it), map))
 }
@@ -196,7 +196,7 @@ impl TiffFile {
                 return Vec::new();
             }
             match ((api.TIFFFieldPassCount)(field) != 0, (api.TIFFFieldReadCount)(field)) {
-                (true, LONG_COUNT) => (api.TIFFGetField)(self.handle, tag, &raw mut long, &raw mut values),
+                (true, READ_COUNT_32_BIT) => (api.TIFFGetField)(self.handle, tag, &raw mut long, &raw mut values),
                 (true, _) => (api.TIFFGetField)(self.handle, tag, &raw mut short, &raw mut values),
                 (false, _) if size_of::<T>() == 1 => (api.TIFFGetField)(self.handle, tag, &raw mut values),
                 (false, _) => 0,
@@ -216,10 +216,10 @@ impl TiffFile {
 
     /// The georeferencing; `None` if there is none, or if rows do not run along x.
     fn map(&self) -> Option<GeoReference> {
-        let keys = self.list::<u16>(GEO_KEYS);
+        let keys = self.list::<u16>(GEO_KEYS_TAG);
         let key = |id| keys.chunks_exact(4).skip(1).find(|key| key[0] == id && key[1] == 0).map(|key| key[3]);
         let [scale, ties, matrix] =
-            [PIXEL_SCALE, TIE_POINTS, TRANSFORMATION].map(|tag| self.list::<f64>(tag));
+            [PIXEL_SCALE_TAG, TIE_POINTS_TAG, TRANSFORMATION_TAG].map(|tag| self.list::<f64>(tag));
         let ([x, y], step) = match (&scale[..], &ties[..], &matrix[..]) {
             (&[dx, dy, ..], &[i, j, _, x, y, ..], _) => ([x - i * dx, y + j * dy], [dx, -dy]),
             (_, _, &[dx, 0.0, _, x, 0.0, dy, _, y, ..]) => ([x, y], [dx, dy]),
@@ -239,10 +239,10 @@ impl TiffFile {
     }
 
     /// Decodes a tile or strip; `false` if the file leaves it out.
-    fn decode(&self, number: u64, to: &mut [u8]) -> Result<bool, DomainError> {
+    fn decode_tile_or_strip(&self, number: u64, to: &mut [u8]) -> Result<bool, DomainError> {
         let (api, number) = (&self.api, u32::try_from(number).unwrap_or(u32::MAX));
         let decode = if self.shape.is_tiled { api.TIFFReadEncodedTile } else { api.TIFFReadEncodedStrip };
-        api.quietly(|| {
+        api.with_messages_silenced(|| {
             // SAFETY: the library writes no more than the length.
             if unsafe { decode(self.handle, number, to.as_mut_ptr().cast(), to.len() as isize) } > 0 {
                 return Ok(true);
@@ -258,7 +258,7 @@ impl TiffFile {
 
 impl SlabSource for TiffFile {
     /// Reads a strip, or a row of tiles, of one band.
-    fn slab(&mut self, _: &NetCdfHeader, _: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
+    fn read_slab(&mut self, _: &NetCdfHeader, _: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
         let TiffGeometry { nx, ny, width, height, bits, interleaved, fill_value, .. } = self.shape;
         let size = bits.div_ceil(8);
         let (band, y) = (at / size / nx / ny, at / size / nx % ny);
@@ -269,7 +269,7 @@ impl SlabSource for TiffFile {
         let mut values = try_alloc_buffer((nx * size).saturating_mul(height.min(ny - top)))?;
         for column in 0..across {
             let is_present =
-                self.decode((plane * ny.div_ceil(height) + y / height) * across + column, &mut tile)?;
+                self.decode_tile_or_strip((plane * ny.div_ceil(height) + y / height) * across + column, &mut tile)?;
             for (row, line) in
                 values.chunks_exact_mut((nx * size) as usize).zip(tile.chunks_exact(line_bytes as usize))
             {

@@ -2,7 +2,7 @@
 //! row. Read as a stream.
 
 use crate::cells::{CellCollector, CellValue};
-use crate::{CellCondition, CellInterpretation, Domain, DomainError, GeoReference, check_sides};
+use crate::{CellCondition, CellInterpretation, Domain, DomainError, GeoReference, check_grid_sides};
 
 /// Maximum length of a token; numbers are shorter.
 const TOKEN_BYTES_MAX: usize = 64;
@@ -31,7 +31,7 @@ pub(crate) struct EsriTextEncoding {
 }
 
 /// The encoding of a file that begins like an ESRI ASCII grid; `None` for other files.
-pub(crate) fn encoding(begin: &[u8]) -> Option<EsriTextEncoding> {
+pub(crate) fn detect_esri_encoding(begin: &[u8]) -> Option<EsriTextEncoding> {
     let (mark_bytes, is_utf16) = match begin {
         [0xef, 0xbb, 0xbf, ..] => (3, false),
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => (2, true),
@@ -49,7 +49,7 @@ impl GeoReference {
     /// Reads the georeference of an ESRI ASCII grid of `ny` rows from the file's first bytes; `None` for other files.
     #[must_use]
     pub fn from_esri_header(begin: &[u8], ny: u32) -> Option<Self> {
-        let text = begin.iter().skip(encoding(begin)?.bom_bytes as usize).filter(|byte| **byte != 0);
+        let text = begin.iter().skip(detect_esri_encoding(begin)?.bom_bytes as usize).filter(|byte| **byte != 0);
         let text: String = text.map(|byte| char::from(byte.to_ascii_lowercase())).collect();
         let words: Vec<&str> = text.split_ascii_whitespace().take(2 * HEADER_KEYS.len()).collect();
         let number = |key: &str| words.chunks_exact(2).find(|pair| pair[0] == key)?[1].parse::<f64>().ok();
@@ -176,11 +176,11 @@ impl EsriDecoder {
                 self.word.clear();
                 return Ok(());
             }
-            let value = self.parse_word()?;
+            let value = self.parse_token()?;
             self.start_grid()?;
             self.put(value)?;
         } else {
-            let value = self.parse_word()?;
+            let value = self.parse_token()?;
             self.put(value)?;
         }
         self.word.clear();
@@ -188,7 +188,7 @@ impl EsriDecoder {
     }
 
     fn set_header_value(&mut self, key: &'static str) -> Result<(), DomainError> {
-        let number = self.parse_word()?;
+        let number = self.parse_token()?;
         let side = || {
             let text = std::str::from_utf8(&self.word).unwrap_or_default();
             text.parse().map_err(|_| self.invalid_token("whole number"))
@@ -207,7 +207,7 @@ impl EsriDecoder {
     fn start_grid(&mut self) -> Result<(), DomainError> {
         let columns = self.columns.ok_or(DomainError::HeaderTruncated { what: "ncols" })?;
         let rows = self.rows.ok_or(DomainError::HeaderTruncated { what: "nrows" })?;
-        check_sides(columns, rows)?;
+        check_grid_sides(columns, rows)?;
         // `check_sides` guarantees that both fit.
         let (nx, ny) = (columns as u32, rows as u32);
         let bytes = self.len_bytes.saturating_sub(self.word_offset);
@@ -238,7 +238,7 @@ impl EsriDecoder {
         Ok(())
     }
 
-    fn parse_word(&self) -> Result<f64, DomainError> {
+    fn parse_token(&self) -> Result<f64, DomainError> {
         let text = std::str::from_utf8(&self.word).ok();
         text.and_then(|text| text.parse().ok()).ok_or_else(|| self.invalid_token("number"))
     }

@@ -67,12 +67,12 @@ impl NetCdfFileBuilder {
             file[at..end].copy_from_slice(bytes);
         };
         for (variable, values) in header.variables.iter().zip(&values) {
-            if !header.is_record(variable) {
+            if !header.is_record_variable(variable) {
                 put(variable.begin, values);
                 continue;
             }
             for (nth, record) in (0..).zip(values.chunks(header.value_bytes(variable) as usize)) {
-                put(variable.begin + nth * header.record_bytes(), record);
+                put(variable.begin + nth * header.record_stride_bytes(), record);
             }
         }
         file.resize(file.len().next_multiple_of(4), 0);

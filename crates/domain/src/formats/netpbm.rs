@@ -5,7 +5,7 @@
 use super::unsupported::unsupported_format_error;
 use crate::bits::BitMask;
 use crate::cells::{CellCollector, CellValue};
-use crate::{CellCondition, CellInterpretation, Domain, DomainError, check_sides};
+use crate::{CellCondition, CellInterpretation, Domain, DomainError, check_grid_sides};
 
 /// Rejects files that do not start with a PBM or PGM magic number.
 pub(crate) fn check_magic(begin: &[u8]) -> Result<(), DomainError> {
@@ -82,7 +82,7 @@ fn read_plain_pbm(bytes: &[u8]) -> Result<Domain, DomainError> {
 fn read_plain_pgm(bytes: &[u8]) -> Result<Domain, DomainError> {
     let mut text = NetpbmScanner::after_magic(bytes)?;
     let (nx, ny) = text.read_sides()?;
-    let maxval = text.maxval()?;
+    let maxval = text.read_maxval()?;
     let raster = NetpbmRaster { nx, ny, bytes: text.remaining_bytes() };
     // Each value takes at least two bytes, except the last.
     let values = raster.cells().min(raster.bytes / 2 + 1);
@@ -100,7 +100,7 @@ fn read_plain_pgm(bytes: &[u8]) -> Result<Domain, DomainError> {
                     });
                 }
             };
-            weights.push(weight(value, maxval, x, y)?);
+            weights.push(checked_weight(value, maxval, x, y)?);
         }
     }
     raster.check_end(&mut text)?;
@@ -121,7 +121,7 @@ fn read_raw_pbm(mut bytes: Vec<u8>) -> Result<Domain, DomainError> {
 fn read_raw_pgm(bytes: &[u8]) -> Result<Domain, DomainError> {
     let mut text = NetpbmScanner::after_magic(bytes)?;
     let (nx, ny) = text.read_sides()?;
-    let maxval = text.maxval()?;
+    let maxval = text.read_maxval()?;
     text.consume_header_end()?;
     let raster = NetpbmRaster { nx, ny, bytes: text.remaining_bytes() };
     let value_bytes = if maxval < 256 { 1 } else { 2 };
@@ -138,7 +138,7 @@ fn read_raw_pgm(bytes: &[u8]) -> Result<Domain, DomainError> {
     Domain::from_weights(nx, ny, weights)
 }
 
-fn weight(value: u64, maxval: u16, x: u32, y: u32) -> Result<u16, DomainError> {
+fn checked_weight(value: u64, maxval: u16, x: u32, y: u32) -> Result<u16, DomainError> {
     let above = DomainError::AboveMaxval { x: x.into(), y: y.into(), value, maxval };
     u16::try_from(value).ok().filter(|v| *v <= maxval).ok_or(above)
 }
@@ -260,7 +260,7 @@ impl<'a> NetpbmScanner<'a> {
         }
     }
 
-    fn header_number(&mut self, what: &'static str) -> Result<u64, DomainError> {
+    fn read_header_number(&mut self, what: &'static str) -> Result<u64, DomainError> {
         let Some(found) = self.skip_space() else { return Err(DomainError::HeaderTruncated { what }) };
         match self.number() {
             ScannedNumber::Value(value) => Ok(value),
@@ -270,15 +270,15 @@ impl<'a> NetpbmScanner<'a> {
     }
 
     fn read_sides(&mut self) -> Result<(u32, u32), DomainError> {
-        let nx = self.header_number("width")?;
-        let ny = self.header_number("height")?;
-        check_sides(nx, ny)?;
+        let nx = self.read_header_number("width")?;
+        let ny = self.read_header_number("height")?;
+        check_grid_sides(nx, ny)?;
         // `check_sides` guarantees that both fit.
         Ok((nx as u32, ny as u32))
     }
 
-    fn maxval(&mut self) -> Result<u16, DomainError> {
-        let maxval = self.header_number("maxval")?;
+    fn read_maxval(&mut self) -> Result<u16, DomainError> {
+        let maxval = self.read_header_number("maxval")?;
         u16::try_from(maxval).ok().filter(|v| *v > 0).ok_or(DomainError::InvalidMaxval { maxval })
     }
 

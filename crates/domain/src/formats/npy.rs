@@ -9,7 +9,7 @@ use crate::npy::{
     prefix_bytes,
 };
 use crate::selection::CellCondition;
-use crate::{CellInterpretation, Domain, DomainError, check_sides};
+use crate::{CellInterpretation, Domain, DomainError, check_grid_sides};
 
 /// Streaming decoder for an `.npy` file.
 #[derive(Debug)]
@@ -77,7 +77,7 @@ impl NpyDecoder {
         let [rows, columns] = grid_sides(&shape)[..] else {
             return Err(DomainError::NotTwoDimensional { axes: shape.len() });
         };
-        check_sides(columns, rows)?;
+        check_grid_sides(columns, rows)?;
         // `check_sides` guarantees that both fit.
         let (nx, ny) = (columns as u32, rows as u32);
         let cells = u64::from(nx) * u64::from(ny);
@@ -176,7 +176,7 @@ impl NpyGridReader {
         let (eights, _) = row.as_chunks::<8>();
         for eight in eights {
             let packed = eight.iter().fold(0u8, |all, byte| all << 1 | u8::from(*byte != 0));
-            bits.set_eight(self.x, self.y, packed);
+            bits.set_eight_cells(self.x, self.y, packed);
             self.x += 8;
         }
         if self.x == self.nx {

@@ -66,10 +66,10 @@ fn widening_weights_preserves_earlier_values() {
     let row = field.row_weights(1).unwrap();
     assert_eq!((row.sum(0..2), row.sum(0..3)), (65_538, 65_538 + u64::from(u32::MAX)));
     let mut columns = [1, 1, 1];
-    row.add_to(&mut columns);
+    row.add_to_column_sums(&mut columns);
     assert_eq!(columns, [65_537, 3, u64::from(u32::MAX) + 1]);
-    assert_eq!(field.row_word(0, 0), 0b110 << 61);
-    assert_eq!(field.row_runs(0, 0..3).map(|run| (run.start, run.end)).collect::<Vec<_>>(), [(0, 2)]);
+    assert_eq!(field.row_mask_word(0, 0), 0b110 << 61);
+    assert_eq!(field.effective_runs_in_row(0, 0..3).map(|run| (run.start, run.end)).collect::<Vec<_>>(), [(0, 2)]);
 }
 
 #[test]
@@ -225,8 +225,8 @@ proptest! {
         prop_assert!(mask.is_mask());
         prop_assert_eq!(mask.cost(), domain.effective_cells());
         for y in 0..ny {
-            prop_assert_eq!(mask.row_runs(y, 0..nx).collect::<Vec<_>>(), domain.row_runs(y, 0..nx).collect::<Vec<_>>());
-            prop_assert_eq!(mask.row_word(y, 0), domain.row_word(y, 0));
+            prop_assert_eq!(mask.effective_runs_in_row(y, 0..nx).collect::<Vec<_>>(), domain.effective_runs_in_row(y, 0..nx).collect::<Vec<_>>());
+            prop_assert_eq!(mask.row_mask_word(y, 0), domain.row_mask_word(y, 0));
         }
     }
 

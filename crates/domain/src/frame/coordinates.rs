@@ -1,16 +1,16 @@
 //! Chooses the variables to copy from a domain's NetCDF file into a result file: by the CF and UGRID conventions, and
 //! by the names that WRF, NEMO, ROMS and MPAS use.
 
-use super::{GRID_MAPPING, NetCdfOutputLayout, OutputVariableSource};
+use super::{GRID_MAPPING_ATTRIBUTE, NetCdfOutputLayout, OutputVariableSource};
 use crate::mesh::MeshConnectivity;
 use crate::netcdf::{NetCdfAttribute, NetCdfHeader, NetCdfType, NetCdfVariable};
-use crate::variable::{axes, find_variable, is_coordinate, locate_grid};
+use crate::variable::{variable_axes, find_variable, is_coordinate, locate_grid};
 use crate::{DomainError, DomainSelection};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Attributes of a coordinate that name variables with the edges of its cells.
 const BOUNDS_ATTRIBUTES: [&str; 2] = ["bounds", "climatology"];
-const COORDINATES: &str = "coordinates";
+const COORDINATES_ATTRIBUTE: &str = "coordinates";
 /// Longitudes and latitudes in degrees that files often do not declare.
 const KNOWN_LON_LAT_NAMES: [[&str; 2]; 10] = [
     ["XLONG", "XLAT"],
@@ -76,7 +76,7 @@ impl NetCdfOutputLayout {
             .filter_map(|(nth, it)| Some((nth, it, indices(it).filter(|_| has_values(it))?)))
             .collect();
         let (listed, mappings) =
-            (names_in_attribute(field, COORDINATES), names_in_attribute(field, GRID_MAPPING));
+            (names_in_attribute(field, COORDINATES_ATTRIBUTE), names_in_attribute(field, GRID_MAPPING_ATTRIBUTE));
         let is_there = |name: &&str| placed.iter().any(|(_, it, _)| base_name(&it.name) == *name);
         let is_declared = placed.iter().filter(|(_, it, _)| is_coordinate(it)).count() >= 2;
         let known = KNOWN_LON_LAT_NAMES.into_iter().find(|pair| !is_declared && pair.iter().all(is_there));
@@ -102,9 +102,9 @@ impl NetCdfOutputLayout {
         });
         let mut attributes = Vec::new();
         attributes.extend(
-            (!further.is_empty()).then(|| NetCdfAttribute::from_text(COORDINATES, &further.join(" "))),
+            (!further.is_empty()).then(|| NetCdfAttribute::from_text(COORDINATES_ATTRIBUTE, &further.join(" "))),
         );
-        attributes.extend(field.attribute(GRID_MAPPING).filter(|_| !mappings.is_empty()).cloned());
+        attributes.extend(field.attribute(GRID_MAPPING_ATTRIBUTE).filter(|_| !mappings.is_empty()).cloned());
         taken.extend(mappings);
         let mut frame = Self::with_variables(header, &taken, &grid, attributes);
         frame.set_lon_lat_units(known);
@@ -125,7 +125,7 @@ impl NetCdfOutputLayout {
                 MPAS_COORDINATES.contains(&it.name.as_str()) && it.dimensions == [cells.axis]
             });
             let attributes = (taken.len() == MPAS_COORDINATES.len())
-                .then(|| text(COORDINATES, &MPAS_COORDINATES.join(" ")));
+                .then(|| text(COORDINATES_ATTRIBUTE, &MPAS_COORDINATES.join(" ")));
             return Self::with_variables(header, &taken, &[cells.axis], attributes.into_iter().collect());
         };
         let pointers = topology.attributes.iter().map(|attribute| attribute.name.as_str());
@@ -135,7 +135,7 @@ impl NetCdfOutputLayout {
         let taken = select_whole_variables(header, |it| it.name == topology.name || names.contains(&it.name));
         let mut attributes = vec![text("mesh", &topology.name), text("location", location)];
         let places = topology.attribute_text(&format!("{location}_coordinates"));
-        attributes.extend((!places.is_empty()).then(|| text(COORDINATES, &places)));
+        attributes.extend((!places.is_empty()).then(|| text(COORDINATES_ATTRIBUTE, &places)));
         let mut frame = Self::with_variables(header, &taken, &[cells.axis], attributes);
         frame.header.attributes = vec![text("Conventions", "CF-1.8 UGRID-1.0")];
         frame
@@ -166,7 +166,7 @@ impl NetCdfOutputLayout {
             // Keeps an attribute only if the variables that it refers to are copied too.
             let is_whole = |attribute: &&NetCdfAttribute| {
                 let refers =
-                    BOUNDS_ATTRIBUTES.contains(&attribute.name.as_str()) || attribute.name == COORDINATES;
+                    BOUNDS_ATTRIBUTES.contains(&attribute.name.as_str()) || attribute.name == COORDINATES_ATTRIBUTE;
                 !refers
                     || names_in_attribute(variable, &attribute.name)
                         .iter()
@@ -200,14 +200,14 @@ impl NetCdfOutputLayout {
 
 /// Locates a variable's values at these indices on its first axes.
 fn variable_source(from: &NetCdfHeader, variable: &NetCdfVariable, at: &[u64]) -> OutputVariableSource {
-    let all = axes(from, variable);
+    let all = variable_axes(from, variable);
     let skipped = all.iter().zip(at).map(|(axis, index)| axis.stride_bytes.saturating_mul(*index));
     let begin = skipped.fold(variable.begin, u64::saturating_add);
-    let (chunks, distance) = match from.is_record(variable) && at.is_empty() {
-        true => (from.records.unwrap_or(0), from.record_bytes()),
+    let (chunks, distance) = match from.is_record_variable(variable) && at.is_empty() {
+        true => (from.records.unwrap_or(0), from.record_stride_bytes()),
         false => (1, 0),
     };
-    let inner = all.iter().skip(at.len().max(from.is_record(variable).into()));
+    let inner = all.iter().skip(at.len().max(from.is_record_variable(variable).into()));
     let chunk_bytes =
         inner.fold(variable.kind.bytes().into(), |bytes: u64, axis| bytes.saturating_mul(axis.length));
     OutputVariableSource::InDomainFile { kind: variable.kind, begin, chunk_bytes, chunks, distance }

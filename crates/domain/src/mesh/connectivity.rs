@@ -1,7 +1,7 @@
 //! Meshes in NetCDF files: MPAS's `cellsOnCell`, or a UGRID topology. A variable with a value for each cell makes a
 //! mask or weights, as on a grid.
 
-use super::{MeshGraph, check_size};
+use super::{MeshGraph, check_mesh_size};
 use crate::dataset::{ArrayDataset, for_each_chunk};
 use crate::formats::netcdf::NetCdfGridReader;
 use crate::netcdf::{NetCdfHeader, NetCdfVariable};
@@ -12,8 +12,8 @@ use dc_model::syntax::escape::escaped;
 const MPAS_NEIGHBOURS_VARIABLE: &str = "cellsOnCell";
 /// MPAS's variable with the number of valid neighbours of each cell.
 const MPAS_NEIGHBOUR_COUNTS_VARIABLE: &str = "nEdgesOnCell";
-const FACE: &str = "face";
-const NODE: &str = "node";
+const FACE_LOCATION: &str = "face";
+const NODE_LOCATION: &str = "node";
 
 /// The variables that describe a mesh's cells in a NetCDF file.
 #[derive(Clone, Debug)]
@@ -61,7 +61,7 @@ impl MeshConnectivity {
             return Err(DomainError::Mesh(what.to_owned()));
         }
         let rows = self.read_rows(data)?;
-        let cells = check_size(dimension_length(data.header(), self.axis))?;
+        let cells = check_mesh_size(dimension_length(data.header(), self.axis))?;
         // Limits what is allocated by what the file holds.
         if cells == 0 || u64::from(cells) > data.len_bytes() {
             return Err(DomainError::Mesh(format!(
@@ -69,7 +69,7 @@ impl MeshConnectivity {
             )));
         }
         let location = self.topology.as_ref().map(|(_, location)| *location);
-        let beyond = rows.iter().flatten().find(|entry| **entry >= cells).filter(|_| location != Some(FACE));
+        let beyond = rows.iter().flatten().find(|entry| **entry >= cells).filter(|_| location != Some(FACE_LOCATION));
         if let Some(entry) = beyond {
             let name = escaped(&self.table.name);
             return Err(DomainError::Mesh(format!(
@@ -82,7 +82,7 @@ impl MeshConnectivity {
         };
         let pairs = match location {
             None => rows().flat_map(|(cell, row)| row.iter().map(move |other| (cell, *other))).collect(),
-            Some(NODE) => rows().flat_map(|(_, row)| sides(row)).collect(),
+            Some(NODE_LOCATION) => rows().flat_map(|(_, row)| sides(row)).collect(),
             Some(_) => {
                 let of_face = |(face, row): (u32, &Vec<u32>)| {
                     sides(row).into_iter().map(move |(a, b)| (a.min(b), a.max(b), face))
@@ -119,7 +119,7 @@ impl MeshConnectivity {
     fn read_rows(&self, data: &mut dyn ArrayDataset) -> Result<Vec<Vec<u32>>, DomainError> {
         let number = |name: &str| self.table.attribute(name).and_then(|it| it.numbers().next());
         let first = if self.topology.is_some() { number("start_index").unwrap_or(0.0) } else { 1.0 };
-        let fill = number("_FillValue").or(self.table.kind.default_fill().map(|fill| fill as f64));
+        let fill = number("_FillValue").or(self.table.kind.default_fill_value().map(|fill| fill as f64));
         let values = read_all_values(data, &self.table, |n| {
             (n >= first && Some(n) != fill).then_some((n - first) as u32)
         })?;
@@ -179,7 +179,7 @@ fn find_ugrid_meshes(header: &NetCdfHeader) -> Vec<MeshConnectivity> {
         let table = |of: &'static str| {
             Some((of, header.variable(&topology.attribute_text(&format!("{of}_node_connectivity")))?))
         };
-        let Some((of, table)) = table(FACE).or_else(|| table("edge")) else { continue };
+        let Some((of, table)) = table(FACE_LOCATION).or_else(|| table("edge")) else { continue };
         let [first, second] = table.dimensions[..] else { continue };
         let is_second = header
             .dimensions
@@ -188,7 +188,7 @@ fn find_ugrid_meshes(header: &NetCdfHeader) -> Vec<MeshConnectivity> {
         let rows = if is_second { second } else { first };
         let places = topology.attribute_text("node_coordinates");
         let nodes = places.split(' ').find_map(|name| header.variable(name)?.dimensions.first().copied());
-        for (location, axis) in [(FACE, (of == FACE).then_some(rows)), (NODE, nodes)] {
+        for (location, axis) in [(FACE_LOCATION, (of == FACE_LOCATION).then_some(rows)), (NODE_LOCATION, nodes)] {
             let (topology, table) = (Some((topology.clone(), location)), table.clone());
             all.extend(axis.map(|axis| MeshConnectivity { axis, topology, table, rows, field: None }));
         }

@@ -1,7 +1,7 @@
 //! METIS's graph files: `CELLS EDGES [FORMAT [WEIGHTS]]`, then a line for each cell with its size and weights, as far
 //! as the digits of the format say so, and its neighbours from 1 on.
 
-use super::{MeshGraph, check_size};
+use super::{MeshGraph, check_mesh_size};
 use crate::{CellInterpretation, DomainError};
 
 impl MeshGraph {
@@ -67,7 +67,7 @@ impl MeshGraph {
                     mesh.edge_weights.push(all.next().filter(|weight| *weight > 0).ok_or_else(none)?);
                 }
             }
-            mesh.neighbour_offsets.push(check_size(mesh.neighbours.len() as u64)?);
+            mesh.neighbour_offsets.push(check_mesh_size(mesh.neighbours.len() as u64)?);
         }
         if mesh.weights.len() < cells as usize {
             return Err(at(first)(format!(
@@ -94,7 +94,7 @@ impl MeshGraph {
                 sorted.len() / 2
             )));
         }
-        check_size(cells.into()).map(|_| mesh)
+        check_mesh_size(cells.into()).map(|_| mesh)
     }
 }
 

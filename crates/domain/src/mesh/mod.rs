@@ -31,7 +31,7 @@ impl MeshGraph {
         pairs.iter_mut().take(half).for_each(|pair| *pair = (pair.1, pair.0));
         pairs.sort_unstable();
         pairs.dedup();
-        check_size(pairs.len() as u64)?;
+        check_mesh_size(pairs.len() as u64)?;
         let neighbour_offsets =
             (0..=cells).map(|cell| pairs.partition_point(|pair| pair.0 < cell) as u32).collect();
         let neighbours = pairs.into_iter().map(|pair| pair.1).collect();
@@ -60,7 +60,7 @@ impl MeshGraph {
 }
 
 /// Checks that a count of cells or neighbours fits in 31 bits.
-fn check_size(count: u64) -> Result<u32, DomainError> {
+fn check_mesh_size(count: u64) -> Result<u32, DomainError> {
     u32::try_from(count).ok().filter(|count| *count <= GRID_SIDE_MAX).ok_or_else(|| {
         DomainError::Mesh(format!("the mesh has more than {GRID_SIDE_MAX} cells or neighbours"))
     })

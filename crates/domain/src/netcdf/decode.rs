@@ -70,13 +70,13 @@ impl<'a> NetCdfHeaderParser<'a> {
         let dimensions = self.list(DIMENSIONS_TAG, "no list of dimensions", |r| {
             Ok(NetCdfDimension { name: r.name()?, length: r.size()? })
         })?;
-        let attributes = self.attributes()?;
+        let attributes = self.read_attributes()?;
         let variables =
-            self.list(VARIABLES_TAG, "no list of variables", |r| r.variable(version, &dimensions))?;
+            self.list(VARIABLES_TAG, "no list of variables", |r| r.read_variable(version, &dimensions))?;
         Ok(NetCdfHeader { version, records, dimensions, attributes, variables })
     }
 
-    fn variable(
+    fn read_variable(
         &mut self,
         version: NetCdfVersion,
         dimensions: &[NetCdfDimension],
@@ -86,14 +86,14 @@ impl<'a> NetCdfHeaderParser<'a> {
         for nth in 0..self.size()? {
             let axis = usize::try_from(self.size()?).unwrap_or(usize::MAX);
             match dimensions.get(axis) {
-                None => return Err(self.malformed("a variable's dimension that is not there")),
+                None => return Err(self.malformed_error("a variable's dimension that is not there")),
                 Some(dimension) if dimension.length == 0 && nth > 0 => {
-                    return Err(self.malformed("a variable whose records are not its first dimension"));
+                    return Err(self.malformed_error("a variable whose records are not its first dimension"));
                 }
                 Some(_) => axes.push(axis),
             }
         }
-        let attributes = self.attributes()?;
+        let attributes = self.read_attributes()?;
         let kind = self.kind()?;
         // Skips the size of the values, which follows from type and dimensions, and overflows in large files.
         self.size()?;
@@ -101,11 +101,11 @@ impl<'a> NetCdfHeaderParser<'a> {
         Ok(NetCdfVariable { name, dimensions: axes, attributes, kind, begin })
     }
 
-    fn attributes(&mut self) -> Result<Vec<NetCdfAttribute>, NetCdfParseStop> {
+    fn read_attributes(&mut self) -> Result<Vec<NetCdfAttribute>, NetCdfParseStop> {
         self.list(ATTRIBUTES_TAG, "no list of attributes", |r| {
             let (name, kind) = (r.name()?, r.kind()?);
             let count = r.size()?;
-            let bytes = r.padded(count.saturating_mul(kind.bytes().into()))?.to_vec();
+            let bytes = r.read_padded(count.saturating_mul(kind.bytes().into()))?.to_vec();
             Ok(NetCdfAttribute { name, kind, bytes })
         })
     }
@@ -119,7 +119,7 @@ impl<'a> NetCdfHeaderParser<'a> {
         let (found, count) = (self.u32()?, self.size()?);
         // An empty list may have the tag 0.
         if found != tag && (found, count) != (0, 0) {
-            return Err(self.malformed(what));
+            return Err(self.malformed_error(what));
         }
         let mut all = Vec::new();
         for _ in 0..count {
@@ -130,16 +130,16 @@ impl<'a> NetCdfHeaderParser<'a> {
 
     fn kind(&mut self) -> Result<NetCdfType, NetCdfParseStop> {
         let number = self.u32()?;
-        NetCdfType::from_code(number).ok_or_else(|| self.malformed("an unknown type"))
+        NetCdfType::from_code(number).ok_or_else(|| self.malformed_error("an unknown type"))
     }
 
     fn name(&mut self) -> Result<String, NetCdfParseStop> {
         let length = self.size()?;
-        Ok(String::from_utf8_lossy(self.padded(length)?).into_owned())
+        Ok(String::from_utf8_lossy(self.read_padded(length)?).into_owned())
     }
 
     /// Reads `length` bytes and skips the padding to a multiple of 4.
-    fn padded(&mut self, length: u64) -> Result<&'a [u8], NetCdfParseStop> {
+    fn read_padded(&mut self, length: u64) -> Result<&'a [u8], NetCdfParseStop> {
         let bytes = self.take(length)?;
         self.take(length.wrapping_neg() % 4)?;
         Ok(bytes)
@@ -166,7 +166,7 @@ impl<'a> NetCdfHeaderParser<'a> {
         Ok(bytes)
     }
 
-    fn malformed(&self, what: &'static str) -> NetCdfParseStop {
+    fn malformed_error(&self, what: &'static str) -> NetCdfParseStop {
         NetCdfParseStop::Invalid(NetCdfHeaderError::Malformed { what, at: self.at })
     }
 }

@@ -4,8 +4,8 @@ use super::decode::{ATTRIBUTES_TAG, DIMENSIONS_TAG, VARIABLES_TAG};
 use super::{NETCDF_MAGIC, NetCdfAttribute, NetCdfHeader, NetCdfType, NetCdfVersion};
 
 /// The longest dimension, and the largest variable before the last, that CDF-2 has room for.
-const LENGTH_MAX: u64 = i32::MAX as u64 - 3;
-const VARIABLE_BYTES_MAX: u64 = u32::MAX as u64 - 3;
+const CDF2_LENGTH_MAX: u64 = i32::MAX as u64 - 3;
+const CDF2_VARIABLE_BYTES_MAX: u64 = u32::MAX as u64 - 3;
 
 impl NetCdfHeader {
     /// Chooses the oldest NetCDF version that supports the header's sizes and types, and assigns the variables' file
@@ -15,13 +15,13 @@ impl NetCdfHeader {
         let attributes = self.variables.iter().flat_map(|variable| &variable.attributes);
         let mut kinds = attributes.chain(&self.attributes).map(|attribute| attribute.kind);
         let is_new = |kind: NetCdfType| !kind.is_classic();
-        let needs_data64 = self.dimensions.iter().any(|dimension| dimension.length > LENGTH_MAX)
-            || before.iter().any(|variable| self.value_bytes(variable) > VARIABLE_BYTES_MAX)
+        let needs_data64 = self.dimensions.iter().any(|dimension| dimension.length > CDF2_LENGTH_MAX)
+            || before.iter().any(|variable| self.value_bytes(variable) > CDF2_VARIABLE_BYTES_MAX)
             || self.variables.iter().any(|variable| is_new(variable.kind))
             || kinds.any(is_new);
         self.version = if needs_data64 { NetCdfVersion::Data64 } else { NetCdfVersion::Classic };
         let length = self.assign_offsets();
-        if needs_data64 || length <= LENGTH_MAX {
+        if needs_data64 || length <= CDF2_LENGTH_MAX {
             return length;
         }
         self.version = NetCdfVersion::Offset64;
@@ -40,7 +40,7 @@ impl NetCdfHeader {
     /// Assigns file offsets from `at` on to the record variables (if `has_records`) or to the others. Returns the
     /// offset after them.
     fn assign_offsets_from(&mut self, has_records: bool, mut at: u64) -> u64 {
-        let sizes: Vec<_> = self.variables.iter().map(|v| (self.is_record(v), self.value_bytes(v))).collect();
+        let sizes: Vec<_> = self.variables.iter().map(|v| (self.is_record_variable(v), self.value_bytes(v))).collect();
         for (variable, (is_record, bytes)) in self.variables.iter_mut().zip(sizes) {
             if is_record == has_records {
                 variable.begin = at;
@@ -60,12 +60,12 @@ impl NetCdfHeader {
             w.name(&dimension.name);
             w.size(dimension.length);
         });
-        w.attributes(&self.attributes);
+        w.write_attributes(&self.attributes);
         w.list(VARIABLES_TAG, &self.variables, |w, variable| {
             w.name(&variable.name);
             w.size(variable.dimensions.len() as u64);
             variable.dimensions.iter().for_each(|at| w.size(*at as u64));
-            w.attributes(&variable.attributes);
+            w.write_attributes(&variable.attributes);
             w.u32(variable.kind as u32);
             w.size(self.value_bytes(variable).saturating_add(3) & !3);
             match self.version {
@@ -83,12 +83,12 @@ struct NetCdfHeaderWriter {
 }
 
 impl NetCdfHeaderWriter {
-    fn attributes(&mut self, attributes: &[NetCdfAttribute]) {
+    fn write_attributes(&mut self, attributes: &[NetCdfAttribute]) {
         self.list(ATTRIBUTES_TAG, attributes, |w, attribute| {
             w.name(&attribute.name);
             w.u32(attribute.kind as u32);
             w.size(attribute.bytes.len() as u64 / u64::from(attribute.kind.bytes()));
-            w.padded(&attribute.bytes);
+            w.write_padded(&attribute.bytes);
         });
     }
 
@@ -100,10 +100,10 @@ impl NetCdfHeaderWriter {
 
     fn name(&mut self, name: &str) {
         self.size(name.len() as u64);
-        self.padded(name.as_bytes());
+        self.write_padded(name.as_bytes());
     }
 
-    fn padded(&mut self, bytes: &[u8]) {
+    fn write_padded(&mut self, bytes: &[u8]) {
         self.bytes.extend(bytes);
         self.bytes.resize(self.bytes.len().next_multiple_of(4), 0);
     }

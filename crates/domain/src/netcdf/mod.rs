@@ -131,7 +131,7 @@ impl NetCdfType {
     /// The value of cells that were never written, if a variable declares no fill value. Byte types have none; float
     /// types use their nearest value.
     #[must_use]
-    pub fn default_fill(self) -> Option<i128> {
+    pub fn default_fill_value(self) -> Option<i128> {
         match self {
             Self::Short => Some(-32_767),
             Self::Int => Some(-2_147_483_647),
@@ -247,14 +247,14 @@ impl NetCdfHeader {
 
     /// If the header does not state the number of records, derives it from a file length of `len_bytes`.
     pub fn infer_record_count(&mut self, len_bytes: u64) {
-        let begins = self.variables.iter().filter(|variable| self.is_record(variable)).map(|v| v.begin);
+        let begins = self.variables.iter().filter(|variable| self.is_record_variable(variable)).map(|v| v.begin);
         let bytes = len_bytes.saturating_sub(begins.min().unwrap_or(len_bytes));
-        self.records = self.records.or(Some(bytes.checked_div(self.record_bytes()).unwrap_or(0)));
+        self.records = self.records.or(Some(bytes.checked_div(self.record_stride_bytes()).unwrap_or(0)));
     }
 
     /// Whether `variable` is a NetCDF record variable: one whose first axis is the unlimited dimension.
     #[must_use]
-    pub fn is_record(&self, variable: &NetCdfVariable) -> bool {
+    pub fn is_record_variable(&self, variable: &NetCdfVariable) -> bool {
         variable.dimensions.first().is_some_and(|first| self.dimension_length(*first) == 0)
     }
 
@@ -271,7 +271,7 @@ impl NetCdfHeader {
     /// dimension), the size within one record.
     #[must_use]
     pub fn value_bytes(&self, variable: &NetCdfVariable) -> u64 {
-        let lengths = variable.dimensions.iter().skip(usize::from(self.is_record(variable)));
+        let lengths = variable.dimensions.iter().skip(usize::from(self.is_record_variable(variable)));
         lengths.fold(variable.kind.bytes().into(), |bytes: u64, at| {
             bytes.saturating_mul(self.dimension_length(*at))
         })
@@ -280,8 +280,8 @@ impl NetCdfHeader {
     /// The stride between records: the values of all record variables, each padded to 4 bytes unless there is only one
     /// such variable.
     #[must_use]
-    pub fn record_bytes(&self) -> u64 {
-        let mut each = self.variables.iter().filter(|variable| self.is_record(variable));
+    pub fn record_stride_bytes(&self) -> u64 {
+        let mut each = self.variables.iter().filter(|variable| self.is_record_variable(variable));
         match (each.next(), each.next()) {
             (None, _) => 0,
             (Some(only), None) => self.value_bytes(only),

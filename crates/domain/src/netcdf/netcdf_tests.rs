@@ -60,7 +60,7 @@ fn header_round_trips_and_truncation_is_detected() {
         let mut header = header(version);
         let first_record = header.assign_offsets();
         // 8 bytes of time, 3 of flag and one of padding.
-        assert_eq!(header.record_bytes(), 12);
+        assert_eq!(header.record_stride_bytes(), 12);
         let begins: Vec<u64> = header.variables.iter().map(|variable| variable.begin).collect();
         let bytes = header.encode();
         let end = bytes.len() as u64;
@@ -79,7 +79,7 @@ fn header_round_trips_and_truncation_is_detected() {
 fn one_variable_with_records_has_no_padding() {
     let mut header = header(NetCdfVersion::Offset64);
     header.variables.remove(0);
-    assert_eq!(header.record_bytes(), 3);
+    assert_eq!(header.record_stride_bytes(), 3);
 }
 
 #[test]

@@ -26,17 +26,17 @@ fn capabilities_for(v2: Option<CgroupV2Probe>, v1: Vec<CgroupV1Probe>) -> (KillM
 
 #[test]
 fn capabilities_follow_cgroup_setup() {
-    let all = [MEMORY, PIDS, CPUSET];
+    let all = [MEMORY_CONTROLLER, PIDS_CONTROLLER, CPUSET_CONTROLLER];
     // Version 2 only: fully delegated, then partly, as systemd does for users.
     assert_eq!(capabilities_for(Some(v2(&all)), vec![]), (KillMode::Cgroup2, [true; 3]));
-    assert_eq!(capabilities_for(Some(v2(&[MEMORY, PIDS])), vec![]), (KillMode::Cgroup2, [true, true, false]));
+    assert_eq!(capabilities_for(Some(v2(&[MEMORY_CONTROLLER, PIDS_CONTROLLER])), vec![]), (KillMode::Cgroup2, [true, true, false]));
     // Not delegated: the group belongs to root.
     let foreign = CgroupV2Probe { can_create: false, can_enable_controllers: false, ..v2(&all) };
     assert_eq!(capabilities_for(Some(foreign), vec![]), (KillMode::Subreaper, [false; 3]));
     // Groups can be created, but only the pids controller is enabled for them.
     let some = CgroupV2Probe {
         can_enable_controllers: false,
-        subtree_controllers: [PIDS.to_owned()].into(),
+        subtree_controllers: [PIDS_CONTROLLER.to_owned()].into(),
         ..v2(&all)
     };
     assert_eq!(capabilities_for(Some(some), vec![]), (KillMode::Cgroup2, [false, true, false]));
@@ -47,15 +47,15 @@ fn capabilities_follow_cgroup_setup() {
     );
     // Hybrid: version 2 without controllers, which are in version 1.
     assert_eq!(
-        capabilities_for(Some(v2(&[])), v1(&[MEMORY, PIDS, FREEZER])),
+        capabilities_for(Some(v2(&[])), v1(&[MEMORY_CONTROLLER, PIDS_CONTROLLER, FREEZER_CONTROLLER])),
         (KillMode::Cgroup2, [true, true, false])
     );
     // Version 1 only, with and without the freezer; then no control groups at all.
     assert_eq!(
-        capabilities_for(None, v1(&[MEMORY, FREEZER, CPUSET])),
+        capabilities_for(None, v1(&[MEMORY_CONTROLLER, FREEZER_CONTROLLER, CPUSET_CONTROLLER])),
         (KillMode::Cgroup1, [true, false, true])
     );
-    assert_eq!(capabilities_for(None, v1(&[MEMORY])), (KillMode::Subreaper, [true, false, false]));
+    assert_eq!(capabilities_for(None, v1(&[MEMORY_CONTROLLER])), (KillMode::Subreaper, [true, false, false]));
     assert_eq!(capabilities_for(None, vec![]), (KillMode::Subreaper, [false; 3]));
 }
 

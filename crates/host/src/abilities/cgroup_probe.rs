@@ -1,7 +1,7 @@
 //! Detects control groups: which hierarchies are mounted, and what this process may create and enable in
 //! each.
 
-use super::{CPUSET, FREEZER, MEMORY, PIDS};
+use super::{CPUSET_CONTROLLER, FREEZER_CONTROLLER, MEMORY_CONTROLLER, PIDS_CONTROLLER};
 use crate::cgroup::own::{CgroupVersion, own_cgroup_dir};
 use std::collections::BTreeSet;
 use std::fs;
@@ -62,14 +62,14 @@ impl CgroupProbe {
 /// Detects control groups by creating and removing a group in each hierarchy.
 #[must_use]
 pub fn probe_cgroups() -> CgroupProbe {
-    let v1 = [MEMORY, PIDS, CPUSET, FREEZER].into_iter().filter_map(|controller| {
+    let v1 = [MEMORY_CONTROLLER, PIDS_CONTROLLER, CPUSET_CONTROLLER, FREEZER_CONTROLLER].into_iter().filter_map(|controller| {
         let (dir, _) = own_cgroup_dir(CgroupVersion::V1(controller))?;
         Some(CgroupV1Probe { controller, can_create: try_create_subgroup(&dir).0, dir })
     });
-    CgroupProbe { v2: own_cgroup_dir(CgroupVersion::V2).map(|(dir, _)| probe_v2(dir)), v1: v1.collect() }
+    CgroupProbe { v2: own_cgroup_dir(CgroupVersion::V2).map(|(dir, _)| probe_cgroup_v2(dir)), v1: v1.collect() }
 }
 
-fn probe_v2(dir: PathBuf) -> CgroupV2Probe {
+fn probe_cgroup_v2(dir: PathBuf) -> CgroupV2Probe {
     let words = |file: &str| -> BTreeSet<String> {
         let text = fs::read_to_string(dir.join(file)).unwrap_or_default();
         text.split_whitespace().map(str::to_owned).collect()

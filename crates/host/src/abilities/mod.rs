@@ -10,11 +10,11 @@ use dc_model::cluster::node::{CgroupLimitSupport, KillMode};
 
 /// The name of the memory cgroup controller. It and the next two set limits, and have the same names in cgroup v1 and
 /// v2.
-pub const MEMORY: &str = "memory";
-pub const PIDS: &str = "pids";
-pub const CPUSET: &str = "cpuset";
+pub const MEMORY_CONTROLLER: &str = "memory";
+pub const PIDS_CONTROLLER: &str = "pids";
+pub const CPUSET_CONTROLLER: &str = "cpuset";
 /// The name of the cgroup v1 controller that freezes a group while it is being killed.
-pub const FREEZER: &str = "freezer";
+pub const FREEZER_CONTROLLER: &str = "freezer";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct HostCapabilities {
@@ -37,7 +37,7 @@ impl HostCapabilities {
             Some(v2) if v2.can_create && v2.has_kill => KillMode::Cgroup2,
             // Without cgroup.kill, processes are frozen and then killed one by one, as in version 1.
             Some(v2) if v2.can_create => KillMode::Cgroup1,
-            _ if groups.can_create_v1(FREEZER) => KillMode::Cgroup1,
+            _ if groups.can_create_v1(FREEZER_CONTROLLER) => KillMode::Cgroup1,
             _ => KillMode::Subreaper,
         };
         let limits = |controller: &str| {
@@ -46,10 +46,10 @@ impl HostCapabilities {
         Self {
             kill,
             limits: CgroupLimitSupport {
-                memory: limits(MEMORY),
-                pids: limits(PIDS),
-                cpuset: limits(CPUSET),
-                scripts: limits(MEMORY),
+                memory: limits(MEMORY_CONTROLLER),
+                pids: limits(PIDS_CONTROLLER),
+                cpuset: limits(CPUSET_CONTROLLER),
+                scripts: limits(MEMORY_CONTROLLER),
             },
         }
     }

@@ -15,12 +15,12 @@ use std::{fs, io};
 pub const CGROUP_VARIABLE: &str = "DC_CGROUP";
 
 /// The cgroup hierarchies in which a job's control group can be created, in order of preference.
-const HIERARCHIES: [CgroupVersion<'static>; 2] = [CgroupVersion::V2, CgroupVersion::V1("freezer")];
+const JOB_CGROUP_HIERARCHIES: [CgroupVersion<'static>; 2] = [CgroupVersion::V2, CgroupVersion::V1("freezer")];
 /// The maximum number of cgroup directories visited when looking for a job's control groups.
 const SEARCHED_GROUPS_MAX: usize = 50_000;
 /// How long killing a control group's processes goes on while none of them ends.
 const KILL_STALL_TIMEOUT: Duration = Duration::from_secs(2);
-const RESCAN_MS: u16 = 10;
+const RESCAN_INTERVAL_MS: u16 = 10;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JobCgroup {
@@ -31,25 +31,25 @@ impl JobCgroup {
     /// Creates a job's group below this process's own group, if permitted. This process does not enter it.
     #[must_use]
     pub fn create(job: JobUuid) -> Option<Self> {
-        Self::create_named(&name(job))
+        Self::create_named(&job_cgroup_name(job))
     }
 
     /// Like [`JobCgroup::create`], for a single starter: if two nodes share a host, each has its own group.
     #[must_use]
     pub fn create_for_starter(job: JobUuid, starter: u64) -> Option<Self> {
-        Self::create_named(&format!("{}.{starter:016x}", name(job)))
+        Self::create_named(&format!("{}.{starter:016x}", job_cgroup_name(job)))
     }
 
     /// Whether `dir` is named like a control group of this job.
     #[must_use]
     pub fn belongs_to_job(dir: &Path, job: JobUuid) -> bool {
         let named = dir.file_name().and_then(|found| found.to_str());
-        let rest = named.and_then(|found| found.strip_prefix(&name(job)));
+        let rest = named.and_then(|found| found.strip_prefix(&job_cgroup_name(job)));
         dir.is_absolute() && rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
     }
 
     fn create_named(name: &str) -> Option<Self> {
-        HIERARCHIES.into_iter().find_map(|hierarchy| {
+        JOB_CGROUP_HIERARCHIES.into_iter().find_map(|hierarchy| {
             let (own, _) = own_cgroup_dir(hierarchy)?;
             let group = Self { dir: own.join(name) };
             match fs::create_dir(&group.dir) {
@@ -71,10 +71,10 @@ impl JobCgroup {
     /// Finds all control groups of a job that this user can see.
     #[must_use]
     pub fn find_for_job(job: JobUuid) -> Vec<Self> {
-        let name = name(job);
+        let name = job_cgroup_name(job);
         let mut found = Vec::new();
         let mut looked_at = 0;
-        for (_, top) in HIERARCHIES.into_iter().filter_map(own_cgroup_dir) {
+        for (_, top) in JOB_CGROUP_HIERARCHIES.into_iter().filter_map(own_cgroup_dir) {
             let mut left = vec![top];
             while let Some(dir) = left.pop() {
                 looked_at += 1;
@@ -150,7 +150,7 @@ impl JobCgroup {
                 return Err(Errno::ETIMEDOUT.into());
             }
             match fds.first() {
-                Some(fd) => fd.wait_for_exit(RESCAN_MS),
+                Some(fd) => fd.wait_for_exit(RESCAN_INTERVAL_MS),
                 None => std::thread::yield_now(),
             }
         }
@@ -176,7 +176,7 @@ impl JobCgroup {
     }
 }
 
-fn name(job: JobUuid) -> String {
+fn job_cgroup_name(job: JobUuid) -> String {
     format!("dc-{job}")
 }
 

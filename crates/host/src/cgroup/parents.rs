@@ -1,19 +1,19 @@
 //! Finds the directories in which this process can create control groups with limits.
 
 use super::own::{CgroupVersion, own_cgroup_dir};
-use crate::abilities::{CPUSET, MEMORY};
+use crate::abilities::{CPUSET_CONTROLLER, MEMORY_CONTROLLER};
 use dc_model::wire::EnforcedLimits;
 use nix::unistd::{AccessFlags, Pid, access, getpid};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The name of the devices controller. It exists in cgroup v1 only; v2 restricts devices by eBPF programs.
-pub const DEVICES: &str = "devices";
+pub const DEVICES_CONTROLLER: &str = "devices";
 /// The name of the cgroup v2 subgroup that holds dc's own processes, beside the ranks' subgroups. It is needed because
 /// a v2 group with processes cannot limit its subgroups.
-const MAIN_LEAF_NAME: &str = "dc-main";
+const MAIN_LEAF_CGROUP_NAME: &str = "dc-main";
 /// The cgroup v2 file that lists the controllers enabled for subgroups.
-pub(super) const SUBTREE_CONTROL: &str = "cgroup.subtree_control";
+pub(super) const SUBTREE_CONTROL_FILE: &str = "cgroup.subtree_control";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CgroupParent {
@@ -23,12 +23,12 @@ pub struct CgroupParent {
 }
 
 #[must_use]
-pub fn controllers(wanted: EnforcedLimits) -> Vec<&'static str> {
+pub fn controllers_for_limits(wanted: EnforcedLimits) -> Vec<&'static str> {
     wanted
         .cores
-        .then_some(CPUSET)
+        .then_some(CPUSET_CONTROLLER)
         .into_iter()
-        .chain((wanted.memory || wanted.scripts).then_some(MEMORY))
+        .chain((wanted.memory || wanted.scripts).then_some(MEMORY_CONTROLLER))
         .collect()
 }
 
@@ -37,20 +37,20 @@ pub fn controllers(wanted: EnforcedLimits) -> Vec<&'static str> {
 pub fn enforceable_limits(parents: &[CgroupParent], wanted: EnforcedLimits) -> EnforcedLimits {
     let has = |controller| parents.iter().any(|parent| parent.controllers.contains(&controller));
     EnforcedLimits {
-        cores: wanted.cores && has(CPUSET),
-        memory: wanted.memory && has(MEMORY),
-        scripts: wanted.scripts && has(MEMORY),
+        cores: wanted.cores && has(CPUSET_CONTROLLER),
+        memory: wanted.memory && has(MEMORY_CONTROLLER),
+        scripts: wanted.scripts && has(MEMORY_CONTROLLER),
     }
 }
 
 /// Finds the cgroup directory below which this process would create groups for `controller`.
-pub(super) fn locate_parent(controller: &'static str) -> Option<CgroupParent> {
+pub(super) fn locate_parent_cgroup(controller: &'static str) -> Option<CgroupParent> {
     let controllers = vec![controller];
     if let Some((dir, _)) = own_cgroup_dir(CgroupVersion::V1(controller)) {
         return Some(CgroupParent { dir, is_v2: false, controllers });
     }
     let (mut dir, _) = own_cgroup_dir(CgroupVersion::V2)?;
-    if dir.ends_with(MAIN_LEAF_NAME) {
+    if dir.ends_with(MAIN_LEAF_CGROUP_NAME) {
         dir.pop();
     }
     lists_controller(&dir, "cgroup.controllers", controller).then_some(CgroupParent {
@@ -63,10 +63,10 @@ pub(super) fn locate_parent(controller: &'static str) -> Option<CgroupParent> {
 /// Prepares a parent cgroup for each of these controllers that is available. In cgroup v2 this process, and the process
 /// `companion`, may be moved to a leaf group.
 #[must_use]
-pub fn prepare_parents(controllers: &[&'static str], companion: Option<Pid>) -> Vec<CgroupParent> {
+pub fn prepare_parent_cgroups(controllers: &[&'static str], companion: Option<Pid>) -> Vec<CgroupParent> {
     let mut parents: Vec<CgroupParent> = Vec::new();
     for controller in controllers {
-        let Some(parent) = locate_parent(controller) else { continue };
+        let Some(parent) = locate_parent_cgroup(controller) else { continue };
         if access(&parent.dir, AccessFlags::W_OK).is_err()
             || parent.is_v2 && !enable_controller(&parent.dir, controller, companion)
         {
@@ -84,16 +84,16 @@ pub fn prepare_parents(controllers: &[&'static str], companion: Option<Pid>) -> 
 /// groups that it delegates to them.
 #[must_use]
 pub fn enforceable_on_node(wanted: EnforcedLimits, has_exec: bool) -> EnforcedLimits {
-    let mut controllers = controllers(wanted);
+    let mut controllers = controllers_for_limits(wanted);
     if !has_exec {
-        return enforceable_limits(&prepare_parents(&controllers, None), wanted);
+        return enforceable_limits(&prepare_parent_cgroups(&controllers, None), wanted);
     }
     let config =
         fs::read(dc_exec::CONFIG_PATH).ok().and_then(|text| dc_exec::DcExecConfig::parse(&text).ok());
     let Some(config) = config else { return EnforcedLimits::default() };
     let mut parents = Vec::new();
     for dir in config.cgroups_v1 {
-        let files = [(CPUSET, "cpuset.cpus"), (MEMORY, "memory.limit_in_bytes")].into_iter();
+        let files = [(CPUSET_CONTROLLER, "cpuset.cpus"), (MEMORY_CONTROLLER, "memory.limit_in_bytes")].into_iter();
         let controllers = files.filter(|(_, file)| dir.join(file).exists()).map(|(name, _)| name).collect();
         parents.push(CgroupParent { dir, is_v2: false, controllers });
     }
@@ -116,8 +116,8 @@ fn enable_controller(dir: &Path, controller: &str, companion: Option<Pid>) -> bo
     // The root of the hierarchy has no type, and may have processes.
     let is_root = !dir.join("cgroup.type").exists();
     (is_root || move_processes_to_leaf(dir, companion))
-        && (lists_controller(dir, SUBTREE_CONTROL, controller)
-            || fs::write(dir.join(SUBTREE_CONTROL), format!("+{controller}")).is_ok())
+        && (lists_controller(dir, SUBTREE_CONTROL_FILE, controller)
+            || fs::write(dir.join(SUBTREE_CONTROL_FILE), format!("+{controller}")).is_ok())
 }
 
 /// Moves the processes of a cgroup v2 group to its leaf subgroup, if all are dc's own. Returns whether the group is
@@ -129,7 +129,7 @@ fn move_processes_to_leaf(dir: &Path, companion: Option<Pid>) -> bool {
     // systemd starts a service's next process in the same group, and an outer starter its next rank.
     let is_entered_again =
         dir.extension().is_some_and(|kind| kind == "service" || kind == super::ranks::RANK_GROUP_EXTENSION);
-    let leaf = dir.join(MAIN_LEAF_NAME);
+    let leaf = dir.join(MAIN_LEAF_CGROUP_NAME);
     pids.is_empty()
         || !is_entered_again
             && pids.lines().all(is_own)
@@ -155,9 +155,9 @@ mod tests {
             fs::create_dir(&dir).unwrap();
             fs::write(dir.join("cgroup.type"), "domain").unwrap();
             fs::write(dir.join("cgroup.procs"), pids).unwrap();
-            assert_eq!(enable_controller(&dir, MEMORY, None), is_enabled, "{name}");
+            assert_eq!(enable_controller(&dir, MEMORY_CONTROLLER, None), is_enabled, "{name}");
             assert_eq!(lists_controller(&dir, "cgroup.subtree_control", "+memory"), is_enabled, "{name}");
-            assert_eq!(lists_controller(&dir.join(MAIN_LEAF_NAME), "cgroup.procs", &me), is_moved, "{name}");
+            assert_eq!(lists_controller(&dir.join(MAIN_LEAF_CGROUP_NAME), "cgroup.procs", &me), is_moved, "{name}");
         }
     }
 }

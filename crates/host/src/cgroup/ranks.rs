@@ -2,8 +2,8 @@
 //! limits, because creating one costs more than a launch.
 
 use super::group::JobCgroup;
-use super::parents::{CgroupParent, DEVICES, SUBTREE_CONTROL, locate_parent};
-use crate::abilities::{CPUSET, MEMORY};
+use super::parents::{CgroupParent, DEVICES_CONTROLLER, SUBTREE_CONTROL_FILE, locate_parent_cgroup};
+use crate::abilities::{CPUSET_CONTROLLER, MEMORY_CONTROLLER};
 use dc_model::{CpuSet, JobUuid};
 use std::collections::VecDeque;
 use std::ffi::CString;
@@ -18,7 +18,7 @@ pub(super) const RANK_GROUP_EXTENSION: &str = "rank";
 /// The maximum number of idle rank control groups kept for reuse.
 const IDLE_GROUPS_MAX: usize = 256;
 /// The lowest memory limit set on a rank's control group; with less, the exec itself may fail.
-const MEMORY_BYTES_MIN: u64 = 8 << 20;
+const MEMORY_LIMIT_BYTES_MIN: u64 = 8 << 20;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RankCgroupLimits {
@@ -62,7 +62,7 @@ impl RankCgroupPool {
         Self {
             parents,
             common: None,
-            prefix: prefix(job, node_job_dir),
+            prefix: rank_cgroup_name_prefix(job, node_job_dir),
             created_count: 0,
             idle: VecDeque::new(),
         }
@@ -75,17 +75,17 @@ impl RankCgroupPool {
 
     /// Sets one memory limit for the sum of all rank control groups created later.
     pub fn set_joint_memory_limit(&mut self, mem_bytes: u64) -> io::Result<()> {
-        let Some(parent) = self.parents.iter().find(|parent| parent.controllers.contains(&MEMORY)) else {
+        let Some(parent) = self.parents.iter().find(|parent| parent.controllers.contains(&MEMORY_CONTROLLER)) else {
             return Ok(());
         };
         let name = format!("{}{}", self.prefix, std::process::id());
         let (mut group, dir) = (RankCgroup::default(), parent.dir.join(&name));
-        group.add(parent, &name, &RankCgroupLimits { mem_bytes, ..RankCgroupLimits::default() })?;
+        group.create_in_hierarchy(parent, &name, &RankCgroupLimits { mem_bytes, ..RankCgroupLimits::default() })?;
         if parent.is_v2 {
             parent
                 .controllers
                 .iter()
-                .try_for_each(|name| fs::write(dir.join(SUBTREE_CONTROL), format!("+{name}")))?;
+                .try_for_each(|name| fs::write(dir.join(SUBTREE_CONTROL_FILE), format!("+{name}")))?;
         } else {
             // Always on from Linux 5.11, and fixed where a parent has it.
             let _ = fs::write(dir.join("memory.use_hierarchy"), "1");
@@ -108,7 +108,7 @@ impl RankCgroupPool {
         let mut group = RankCgroup::default();
         for parent in &self.parents {
             let common = self.common.as_ref().filter(|common| common.controllers == parent.controllers);
-            group.add(common.unwrap_or(parent), &name, &limits)?;
+            group.create_in_hierarchy(common.unwrap_or(parent), &name, &limits)?;
         }
         group.limits = limits;
         Ok(group)
@@ -136,11 +136,11 @@ impl RankCgroupPool {
 }
 
 impl RankCgroup {
-    fn add(&mut self, parent: &CgroupParent, name: &str, limits: &RankCgroupLimits) -> io::Result<()> {
+    fn create_in_hierarchy(&mut self, parent: &CgroupParent, name: &str, limits: &RankCgroupLimits) -> io::Result<()> {
         let has = |controller| parent.controllers.contains(&controller);
-        let cpus = has(CPUSET) && !limits.cpus.is_empty();
-        let memory = has(MEMORY) && limits.mem_bytes > 0;
-        let devices = has(DEVICES) && !limits.denied_devices.is_empty();
+        let cpus = has(CPUSET_CONTROLLER) && !limits.cpus.is_empty();
+        let memory = has(MEMORY_CONTROLLER) && limits.mem_bytes > 0;
+        let devices = has(DEVICES_CONTROLLER) && !limits.denied_devices.is_empty();
         // In version 2 the group also finds what is left of a rank.
         if !(cpus || memory || devices || parent.is_v2) {
             return Ok(());
@@ -162,7 +162,7 @@ impl RankCgroup {
             set("cpuset.cpus", &limits.cpus.to_string())?;
         }
         if memory {
-            let bytes = limits.mem_bytes.max(MEMORY_BYTES_MIN).to_string();
+            let bytes = limits.mem_bytes.max(MEMORY_LIMIT_BYTES_MIN).to_string();
             set(if parent.is_v2 { "memory.max" } else { "memory.limit_in_bytes" }, &bytes)?;
             // Not every kernel accounts swap.
             let _ = if parent.is_v2 {
@@ -171,7 +171,7 @@ impl RankCgroup {
                 set("memory.memsw.limit_in_bytes", &bytes)
             };
         }
-        if has(MEMORY) {
+        if has(MEMORY_CONTROLLER) {
             let files = if parent.is_v2 {
                 ["memory.events", "memory.current"]
             } else {
@@ -195,7 +195,7 @@ impl RankCgroup {
     /// Whether the kernel has killed one of the group's processes for lack of memory.
     #[must_use]
     pub fn was_oom_killed(&self) -> bool {
-        self.memory_files.as_ref().and_then(|[kills, _]| oom_kills(kills)).is_some_and(|count| count > 0)
+        self.memory_files.as_ref().and_then(|[kills, _]| read_oom_kill_count(kills)).is_some_and(|count| count > 0)
     }
 
     #[must_use]
@@ -218,35 +218,35 @@ impl Drop for RankCgroup {
 
 /// Reads the number of OOM kills from the line `oom_kill N` of a cgroup's memory file.
 #[must_use]
-pub fn oom_kills(path: &Path) -> Option<u64> {
+pub fn read_oom_kill_count(path: &Path) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse().ok())
 }
 
 /// Returns the name prefix of a starter's rank control groups. Two nodes on one host differ by the inode of the job's
 /// directory.
-fn prefix(job: JobUuid, node_job_dir: Option<&Path>) -> String {
+fn rank_cgroup_name_prefix(job: JobUuid, node_job_dir: Option<&Path>) -> String {
     format!("dc-{job}-{}-", node_job_dir.and_then(|dir| fs::metadata(dir).ok()).map_or(0, |dir| dir.ino()))
 }
 
 /// Kills and removes the rank control groups that a dead starter left; returns how many processes were seen.
-pub fn kill_leftover_groups(job: JobUuid, node_job_dir: Option<&Path>) -> io::Result<usize> {
+pub fn kill_leftover_cgroups(job: JobUuid, node_job_dir: Option<&Path>) -> io::Result<usize> {
     let parents: Vec<CgroupParent> =
-        [CPUSET, MEMORY, DEVICES].into_iter().filter_map(locate_parent).collect();
-    kill_groups_with_prefix(&parents, &prefix(job, node_job_dir))
+        [CPUSET_CONTROLLER, MEMORY_CONTROLLER, DEVICES_CONTROLLER].into_iter().filter_map(locate_parent_cgroup).collect();
+    kill_groups_with_prefix(&parents, &rank_cgroup_name_prefix(job, node_job_dir))
 }
 
 fn kill_groups_with_prefix(parents: &[CgroupParent], prefix: &str) -> io::Result<usize> {
     let entries = parents.iter().flat_map(|parent| fs::read_dir(&parent.dir)).flatten().flatten();
     let own = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix));
-    own.map(|entry| kill_tree(entry.path())).sum()
+    own.map(|entry| kill_cgroup_tree(entry.path())).sum()
 }
 
 /// Kills a group and its subgroups, which a dcrun inside a rank may have left.
-fn kill_tree(dir: PathBuf) -> io::Result<usize> {
+fn kill_cgroup_tree(dir: PathBuf) -> io::Result<usize> {
     let entries = fs::read_dir(&dir).into_iter().flatten().flatten();
     let below = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    Ok(below.map(|entry| kill_tree(entry.path())).sum::<io::Result<usize>>()?
+    Ok(below.map(|entry| kill_cgroup_tree(entry.path())).sum::<io::Result<usize>>()?
         + JobCgroup::from_dir(dir).kill()?)
 }
 
@@ -258,7 +258,7 @@ mod tests {
     fn v2_rank_group_is_reused_while_clean() {
         let top = tempfile::tempdir().unwrap();
         let parent =
-            CgroupParent { dir: top.path().to_owned(), is_v2: true, controllers: vec![CPUSET, MEMORY] };
+            CgroupParent { dir: top.path().to_owned(), is_v2: true, controllers: vec![CPUSET_CONTROLLER, MEMORY_CONTROLLER] };
         let mut groups = RankCgroupPool::new(vec![parent], JobUuid([1; 16]), None);
         let limits = RankCgroupLimits {
             cpus: CpuSet::from_iter(2..5),

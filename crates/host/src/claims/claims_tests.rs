@@ -4,8 +4,8 @@ use dc_model::{CpuCore, CpuSet, JobUuid};
 use std::os::unix::fs::PermissionsExt;
 use std::sync::Barrier;
 
-fn content(job: u8, cpus: &[u32]) -> ClaimContent {
-    ClaimContent {
+fn content(job: u8, cpus: &[u32]) -> CpuClaimContent {
+    CpuClaimContent {
         pid: u32::from(job),
         job: JobUuid([job; 16]),
         name: format!("job{job}"),
@@ -15,7 +15,7 @@ fn content(job: u8, cpus: &[u32]) -> ClaimContent {
     }
 }
 
-fn neighbours(claims: &CpuClaimDir) -> Vec<ClaimContent> {
+fn neighbours(claims: &CpuClaimDir) -> Vec<CpuClaimContent> {
     claims.scan().unwrap().neighbours.into_iter().map(|neighbour| neighbour.content).collect()
 }
 
@@ -52,7 +52,7 @@ fn stale_claims_are_removed() {
     for file in &left {
         std::fs::write(file, show(&content(3, &[0]))).unwrap();
     }
-    let old = SystemTime::now() - UNFINISHED_AGE_MAX * 2;
+    let old = SystemTime::now() - UNFINISHED_CLAIM_AGE_MAX * 2;
     File::options().write(true).open(&left[1]).unwrap().set_modified(old).unwrap();
     assert_eq!(neighbours(&claims), []);
     assert_eq!(
@@ -65,16 +65,16 @@ fn stale_claims_are_removed() {
 #[test]
 fn nested_jobs_do_not_count_as_overlapping() {
     let outer = content(1, &[0, 1]);
-    let inner = ClaimContent { enclosing_jobs: vec![outer.job], ..content(2, &[1]) };
-    let innermost = ClaimContent { enclosing_jobs: vec![inner.job, outer.job], ..content(4, &[1]) };
+    let inner = CpuClaimContent { enclosing_jobs: vec![outer.job], ..content(2, &[1]) };
+    let innermost = CpuClaimContent { enclosing_jobs: vec![inner.job, outer.job], ..content(4, &[1]) };
     let other = content(3, &[1]);
-    let list = |claim_content: &[&ClaimContent]| -> Vec<NeighbourClaim> {
+    let list = |claim_content: &[&CpuClaimContent]| -> Vec<NeighbourClaim> {
         claim_content
             .iter()
             .map(|claim_content| NeighbourClaim { uid: 0, content: (*claim_content).clone() })
             .collect()
     };
-    let found = |neighbours: &[NeighbourClaim], claim_content: &ClaimContent| {
+    let found = |neighbours: &[NeighbourClaim], claim_content: &CpuClaimContent| {
         overlapping_claims(neighbours, claim_content).len()
     };
     assert_eq!(found(&list(&[&outer]), &inner), 0);
@@ -85,13 +85,13 @@ fn nested_jobs_do_not_count_as_overlapping() {
         1,
         "what runs inside of one counts with it"
     );
-    let unbound = ClaimContent { cpus: CpuSet::new(), ..outer.clone() };
+    let unbound = CpuClaimContent { cpus: CpuSet::new(), ..outer.clone() };
     assert_eq!(
         found(&list(&[&unbound, &inner]), &other),
         1,
         "the outer one claims nothing, the inner one does"
     );
-    let sibling = ClaimContent { enclosing_jobs: vec![outer.job], ..content(5, &[1]) };
+    let sibling = CpuClaimContent { enclosing_jobs: vec![outer.job], ..content(5, &[1]) };
     assert_eq!(found(&list(&[&outer, &inner]), &sibling), 1, "two inside of the same one are neighbours");
     let core = |cpu| CpuCore { logical: cpu, cpus: CpuSet::from_iter([cpu]), l3: 0, numa: 0, package: 0 };
     let all = list(&[&outer, &inner, &innermost]);
@@ -102,7 +102,7 @@ fn nested_jobs_do_not_count_as_overlapping() {
 #[test]
 fn claim_parser_rejects_invalid_text() {
     let whole =
-        ClaimContent { enclosing_jobs: vec![JobUuid([9; 16]), JobUuid([8; 16])], ..content(1, &[0, 5]) };
+        CpuClaimContent { enclosing_jobs: vec![JobUuid([9; 16]), JobUuid([8; 16])], ..content(1, &[0, 5]) };
     let text = show(&whole);
     assert_eq!(parse_claim(&text), Some(whole.clone()));
     for cut in 0..text.len() {
@@ -111,9 +111,9 @@ fn claim_parser_rejects_invalid_text() {
     assert_eq!(parse_claim(&text.replace("claim 2", "claim 1")), None);
     assert_eq!(parse_claim(&format!("{text}more\n")), None);
     assert_eq!(parse_claim(&text.replace("0,5", "0-99999999")), None);
-    let strange = ClaimContent { name: format!("a\nb{}", "ä".repeat(NAME_BYTES_MAX)), ..whole };
+    let strange = CpuClaimContent { name: format!("a\nb{}", "ä".repeat(CLAIM_JOB_NAME_BYTES_MAX)), ..whole };
     let read = parse_claim(&show(&strange)).unwrap();
-    assert!(read.name.starts_with("a bä") && read.name.len() <= NAME_BYTES_MAX, "{}", read.name);
+    assert!(read.name.starts_with("a bä") && read.name.len() <= CLAIM_JOB_NAME_BYTES_MAX, "{}", read.name);
 }
 
 #[test]

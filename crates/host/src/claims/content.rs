@@ -6,14 +6,14 @@ use dc_model::{CpuSet, JobUuid};
 /// The first line of a CPU claim file. Files of other versions have another first line and are ignored.
 const CLAIM_HEADER: &str = "dc-claim 2";
 /// The maximum length of the job name in a CPU claim file, in bytes.
-pub const NAME_BYTES_MAX: usize = 64;
+pub const CLAIM_JOB_NAME_BYTES_MAX: usize = 64;
 /// The maximum number of enclosing jobs listed in a CPU claim file; with deeper nesting the outermost ones count as
 /// neighbours.
 pub const ENCLOSING_JOBS_MAX: usize = 64;
 
 /// The content of a CPU claim file.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ClaimContent {
+pub struct CpuClaimContent {
     /// Process ID in the owner's own PID namespace. For display only: in another namespace it may be a different
     /// process.
     pub pid: u32,
@@ -28,11 +28,11 @@ pub struct ClaimContent {
     pub gpus: Vec<String>,
 }
 
-pub(super) fn show(content: &ClaimContent) -> String {
+pub(super) fn show(content: &CpuClaimContent) -> String {
     let enclosing_jobs: Vec<String> =
         content.enclosing_jobs.iter().take(ENCLOSING_JOBS_MAX).map(JobUuid::to_string).collect();
-    let ClaimContent { pid, job, name, cpus, .. } = content;
-    let mut end = name.len().min(NAME_BYTES_MAX);
+    let CpuClaimContent { pid, job, name, cpus, .. } = content;
+    let mut end = name.len().min(CLAIM_JOB_NAME_BYTES_MAX);
     while !name.is_char_boundary(end) {
         end -= 1;
     }
@@ -46,7 +46,7 @@ pub(super) fn show(content: &ClaimContent) -> String {
 }
 
 /// Parses what [`format_claim`] writes; `None` for anything else.
-pub(super) fn parse_claim(text: &str) -> Option<ClaimContent> {
+pub(super) fn parse_claim(text: &str) -> Option<CpuClaimContent> {
     let mut lines = text.strip_suffix('\n')?.split('\n');
     if lines.next() != Some(CLAIM_HEADER) {
         return None;
@@ -54,7 +54,7 @@ pub(super) fn parse_claim(text: &str) -> Option<ClaimContent> {
     let mut field = |name: &str| lines.next()?.strip_prefix(name)?.strip_prefix(' ');
     let pid = field("pid")?.parse().ok()?;
     let job = JobUuid::parse(field("job")?)?;
-    let name = field("name").filter(|name| name.len() <= NAME_BYTES_MAX)?.to_owned();
+    let name = field("name").filter(|name| name.len() <= CLAIM_JOB_NAME_BYTES_MAX)?.to_owned();
     let enclosing_jobs = field("within")?;
     let enclosing_jobs = enclosing_jobs.split(',').filter(|uuid| !uuid.is_empty());
     let enclosing_jobs =
@@ -65,5 +65,5 @@ pub(super) fn parse_claim(text: &str) -> Option<ClaimContent> {
         None => Vec::new(),
     };
     let is_whole = lines.next().is_none() && enclosing_jobs.len() <= ENCLOSING_JOBS_MAX;
-    is_whole.then_some(ClaimContent { pid, job, name, enclosing_jobs, cpus, gpus })
+    is_whole.then_some(CpuClaimContent { pid, job, name, enclosing_jobs, cpus, gpus })
 }

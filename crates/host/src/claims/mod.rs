@@ -5,7 +5,7 @@
 mod content;
 mod overlap;
 
-pub use content::{ClaimContent, ENCLOSING_JOBS_MAX, NAME_BYTES_MAX};
+pub use content::{CpuClaimContent, ENCLOSING_JOBS_MAX, CLAIM_JOB_NAME_BYTES_MAX};
 pub use overlap::{NeighbourClaim, core_contention, overlapping_claims};
 
 use dc_sys::files::LockedFile;
@@ -34,7 +34,7 @@ const CLAIM_FILES_MAX: usize = 1024;
 /// below a millisecond, unless they are malicious.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The age from which an unfinished, unlocked CPU claim file counts as left by a killed dcrun.
-const UNFINISHED_AGE_MAX: Duration = Duration::from_secs(60);
+const UNFINISHED_CLAIM_AGE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Debug)]
 pub struct CpuClaimDir {
@@ -45,11 +45,11 @@ pub struct CpuClaimDir {
 /// The lock for choosing and claiming cores: held by one dcrun at a time, so that two never choose the same
 /// free cores.
 #[derive(Debug)]
-pub struct ClaimLock {
+pub struct CpuClaimLock {
     _dir: Option<LockedFile>,
 }
 
-impl ClaimLock {
+impl CpuClaimLock {
     /// Whether the lock was obtained, rather than timed out.
     #[must_use]
     pub fn is_held(&self) -> bool {
@@ -68,7 +68,7 @@ pub struct CpuClaimGuard {
 
 /// The CPU claims of other dcruns on this host, as read from the claims directory.
 #[derive(Debug, Default)]
-pub struct ClaimScan {
+pub struct CpuClaimScan {
     /// The CPU claims of living processes, sorted by file name.
     pub neighbours: Vec<NeighbourClaim>,
     /// The names of locked files that are not valid CPU claims.
@@ -126,20 +126,20 @@ impl CpuClaimDir {
 
     /// Waits a limited time for the lock on choosing cores.
     #[must_use]
-    pub fn lock(&self) -> ClaimLock {
+    pub fn lock(&self) -> CpuClaimLock {
         let until = Instant::now() + LOCK_TIMEOUT;
         let mut pause = Duration::from_micros(200);
         // The lock belongs to the open file, so open a separate one that closes with the `CpuClaimLock`.
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let Ok(mut dir) = openat(&self.dir, ".", flags, Mode::empty()).map(File::from) else {
-            return ClaimLock { _dir: None };
+            return CpuClaimLock { _dir: None };
         };
         loop {
             match LockedFile::try_exclusive(dir) {
-                Ok(locked) => return ClaimLock { _dir: Some(locked) },
+                Ok(locked) => return CpuClaimLock { _dir: Some(locked) },
                 Err((back, Errno::EWOULDBLOCK | Errno::EINTR)) if Instant::now() < until => dir = back,
                 // Held for too long, or not supported by the file system.
-                Err(_) => return ClaimLock { _dir: None },
+                Err(_) => return CpuClaimLock { _dir: None },
             }
             std::thread::sleep(pause);
             pause = (pause * 2).min(Duration::from_millis(5));
@@ -148,7 +148,7 @@ impl CpuClaimDir {
 
     /// Reads the CPU claims of the living dcruns on this host. Removes stale claims of the same user; root removes
     /// anybody's.
-    pub fn scan(&self) -> io::Result<ClaimScan> {
+    pub fn scan(&self) -> io::Result<CpuClaimScan> {
         let mut names = Vec::new();
         let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC;
         let mut list = nix::dir::Dir::openat(&self.dir, ".", flags, Mode::empty())?;
@@ -158,7 +158,7 @@ impl CpuClaimDir {
             names.extend(name.filter(|name| name.ends_with(CLAIM_SUFFIX)).map(str::to_owned));
         }
         names.sort();
-        let mut scan = ClaimScan::default();
+        let mut scan = CpuClaimScan::default();
         for name in names {
             match self.read_claim_file(&name) {
                 ClaimFileKind::Alive(neighbour) => scan.neighbours.push(neighbour),
@@ -188,7 +188,7 @@ impl CpuClaimDir {
             // The file is not locked, so its owner is dead.
             Ok(_stale) => {
                 let is_ours = [0, stat.st_uid].contains(&Uid::effective().as_raw());
-                if is_ours && (!is_unfinished || is_old(&stat)) {
+                if is_ours && (!is_unfinished || is_abandoned_by_age(&stat)) {
                     let _ = unlinkat(&self.dir, name, UnlinkatFlags::NoRemoveDir);
                 }
                 ClaimFileKind::Ignored
@@ -206,7 +206,7 @@ impl CpuClaimDir {
     }
 
     /// Publishes which CPUs this dcrun uses. Others see the claim complete and locked, or not at all.
-    pub fn publish(&self, content: &ClaimContent) -> io::Result<CpuClaimGuard> {
+    pub fn publish(&self, content: &CpuClaimContent) -> io::Result<CpuClaimGuard> {
         let name = format!("{}-{}{CLAIM_SUFFIX}", content.job, content.pid);
         let hidden = format!(".{name}");
         let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
@@ -259,9 +259,9 @@ fn create_claims_dir(parent: &OwnedFd) -> io::Result<OwnedFd> {
     }
 }
 
-fn is_old(stat: &FileStat) -> bool {
+fn is_abandoned_by_age(stat: &FileStat) -> bool {
     let changed = SystemTime::UNIX_EPOCH + Duration::from_secs(stat.st_mtime.unsigned_abs());
-    changed.elapsed().is_ok_and(|age| age > UNFINISHED_AGE_MAX)
+    changed.elapsed().is_ok_and(|age| age > UNFINISHED_CLAIM_AGE_MAX)
 }
 
 impl Drop for CpuClaimGuard {

@@ -1,20 +1,20 @@
 //! Compares a job's claim with those of other jobs: which CPUs it shares, and how many jobs use each core.
 
-use super::ClaimContent;
+use super::CpuClaimContent;
 use dc_model::{CpuCore, CpuSet};
 use std::collections::BTreeSet;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NeighbourClaim {
     pub uid: u32,
-    pub content: ClaimContent,
+    pub content: CpuClaimContent,
 }
 
 /// Returns the CPU claims of other jobs that are not nested around or inside this job. A job nested in another
 /// neighbour is left out too, as it uses that one's CPUs and should count once.
 fn unrelated_claims<'a>(
     neighbours: &'a [NeighbourClaim],
-    content: &'a ClaimContent,
+    content: &'a CpuClaimContent,
 ) -> impl Iterator<Item = &'a NeighbourClaim> {
     let bound: BTreeSet<_> = neighbours
         .iter()
@@ -41,7 +41,7 @@ fn unrelated_claims<'a>(
 #[must_use]
 pub fn overlapping_claims<'a>(
     neighbours: &'a [NeighbourClaim],
-    content: &'a ClaimContent,
+    content: &'a CpuClaimContent,
 ) -> Vec<(&'a NeighbourClaim, CpuSet)> {
     unrelated_claims(neighbours, content)
         .map(|other| (other, other.content.cpus.intersection(&content.cpus)))
@@ -51,7 +51,7 @@ pub fn overlapping_claims<'a>(
 
 /// How many other jobs use each of these cores, in the order of `cores`.
 #[must_use]
-pub fn core_contention(neighbours: &[NeighbourClaim], content: &ClaimContent, cores: &[CpuCore]) -> Vec<u32> {
+pub fn core_contention(neighbours: &[NeighbourClaim], content: &CpuClaimContent, cores: &[CpuCore]) -> Vec<u32> {
     let others: Vec<&CpuSet> =
         unrelated_claims(neighbours, content).map(|other| &other.content.cpus).collect();
     let users = |core: &CpuCore| others.iter().filter(|cpus| cpus.intersects(&core.cpus)).count() as u32;

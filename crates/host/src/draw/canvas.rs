@@ -3,9 +3,9 @@
 use std::ffi::OsStr;
 
 /// The maximum width of a diagram, in columns; longer lines are hard to follow.
-const WIDTH_MAX: usize = 160;
+const DIAGRAM_WIDTH_MAX: usize = 160;
 /// The minimum width, in columns, at which a diagram is still readable.
-const WIDTH_MIN: usize = 40;
+const DIAGRAM_WIDTH_MIN: usize = 40;
 
 /// The width and character set with which text diagrams are drawn.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -21,8 +21,8 @@ impl TextCanvas {
     #[must_use]
     pub fn for_terminal<'a>(var: impl Fn(&str) -> Option<&'a OsStr>) -> Self {
         let terminal = terminal_size::terminal_size_of(std::io::stdout());
-        let width = terminal.map_or(80, |(width, _)| usize::from(width.0)).clamp(WIDTH_MIN, WIDTH_MAX);
-        Self { width, has_box_chars: is_utf8(var) }
+        let width = terminal.map_or(80, |(width, _)| usize::from(width.0)).clamp(DIAGRAM_WIDTH_MIN, DIAGRAM_WIDTH_MAX);
+        Self { width, has_box_chars: is_utf8_locale(var) }
     }
 
     /// Draws a box around lines. The lines and the title are cut to the width.
@@ -58,7 +58,7 @@ impl TextCanvas {
 
     /// Arranges entries in columns, filled downwards; an entry wider than `column` gets a line of its own.
     #[must_use]
-    pub fn columns(self, entries: &[String], column: usize, width: usize) -> Vec<String> {
+    pub fn arrange_in_columns(self, entries: &[String], column: usize, width: usize) -> Vec<String> {
         let count = (width + 3) / (column + 3).max(1);
         let mut out = Vec::new();
         let mut at = 0;
@@ -93,7 +93,7 @@ impl TextCanvas {
 }
 
 /// Whether the locale uses UTF-8: decided by the first locale variable that is set.
-fn is_utf8<'a>(var: impl Fn(&str) -> Option<&'a OsStr>) -> bool {
+fn is_utf8_locale<'a>(var: impl Fn(&str) -> Option<&'a OsStr>) -> bool {
     let mut set =
         ["LC_ALL", "LC_CTYPE", "LANG"].into_iter().filter_map(|name| var(name).filter(|v| !v.is_empty()));
     let locale = set.next().map(|locale| locale.to_string_lossy().to_lowercase()).unwrap_or_default();
@@ -121,14 +121,14 @@ mod tests {
     #[test]
     fn columns_are_filled_downwards() {
         let entries = ["a", "b", "c", "d", "e", "a wide one", "f"].map(str::to_owned);
-        assert_eq!(ASCII.columns(&entries, 3, 9), ["a     d", "b     e", "c", "a wide one", "f"]);
-        assert_eq!(ASCII.columns(&entries[..2], 3, 4), ["a", "b"], "too narrow for two");
+        assert_eq!(ASCII.arrange_in_columns(&entries, 3, 9), ["a     d", "b     e", "c", "a wide one", "f"]);
+        assert_eq!(ASCII.arrange_in_columns(&entries[..2], 3, 4), ["a", "b"], "too narrow for two");
     }
 
     #[test]
     fn utf8_is_detected_from_locale_variables() {
         let of = |set: &'static [(&str, &str)]| {
-            is_utf8(|name| set.iter().find(|(n, _)| *n == name).map(|(_, value)| OsStr::new(*value)))
+            is_utf8_locale(|name| set.iter().find(|(n, _)| *n == name).map(|(_, value)| OsStr::new(*value)))
         };
         assert!(of(&[("LANG", "de_DE.UTF-8")]) && of(&[("LC_ALL", ""), ("LC_CTYPE", "C.utf8")]));
         assert!(!of(&[]) && !of(&[("LANG", "C")]) && !of(&[("LC_ALL", "C"), ("LANG", "C.UTF-8")]));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of lines of a machine diagram that shows every core; a longer one shows one line per cache
 /// instead.
-const LINES_MAX: usize = 300;
+const DETAILED_DIAGRAM_LINES_MAX: usize = 300;
 
 /// Draws the machine's diagram, starting with its heading.
 #[must_use]
@@ -26,14 +26,14 @@ pub fn draw_machine(found: &DiscoveredTopology, canvas: TextCanvas) -> Vec<Strin
             .collect()
     };
     let drawn = boxes(true);
-    if drawn.len() <= LINES_MAX {
+    if drawn.len() <= DETAILED_DIAGRAM_LINES_MAX {
         out.extend(drawn);
     } else {
         out.push("too many cores to be drawn one by one: --json has each".to_owned());
         out.extend(boxes(false));
     }
     let far = found.memory_only.iter().filter(|node| node.local_domains.len() != 1);
-    out.extend(far.map(memory_only));
+    out.extend(far.map(memory_only_node_line));
     if !found.unused_cpus.is_empty() {
         out.push(format!("not used: CPUs {} (offline, hidden or not allowed)", found.unused_cpus));
     }
@@ -105,34 +105,34 @@ fn draw_numa_domain(
                 name.filter(|_| caches.len() > 1).map(|name| canvas.horizontal_rule("", &name, "", width)),
             );
             let entries: Vec<String> = cores.iter().map(|core| entry(core)).collect();
-            lines.extend(canvas.columns(&entries, column, width));
+            lines.extend(canvas.arrange_in_columns(&entries, column, width));
         } else {
             lines.push(format!(
                 "{}: {}, CPUs {}",
                 name.unwrap_or_default(),
                 core_summary(cores),
-                cpus(cores)
+                cpus_of_cores(cores)
             ));
         }
     }
     let near = |node: &&MemoryOnlyNode| node.local_domains == [index];
-    lines.extend(found.memory_only.iter().filter(near).map(memory_only));
+    lines.extend(found.memory_only.iter().filter(near).map(memory_only_node_line));
     lines
 }
 
 fn core_summary(cores: &[&CpuCore]) -> String {
-    let threads = cpus(cores).len() as u64;
+    let threads = cpus_of_cores(cores).len() as u64;
     let cores = cores.len() as u64;
     let more = (threads != cores)
         .then(|| format!(", {}", count_with_noun(threads, "hardware thread", "hardware threads")));
     count_with_noun(cores, "core", "cores") + &more.unwrap_or_default()
 }
 
-fn cpus(cores: &[&CpuCore]) -> CpuSet {
+fn cpus_of_cores(cores: &[&CpuCore]) -> CpuSet {
     cores.iter().flat_map(|core| core.cpus.iter()).collect()
 }
 
-fn memory_only(node: &MemoryOnlyNode) -> String {
+fn memory_only_node_line(node: &MemoryOnlyNode) -> String {
     let kind =
         node.kind.as_ref().map_or_else(|| "memory".to_owned(), |kind| kind.escape_default().to_string());
     format!("NUMA {}: {} {kind}, holds no core", node.os_index, format_memory(node.memory_bytes))

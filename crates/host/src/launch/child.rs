@@ -20,7 +20,7 @@ pub const CPU_MASK_WORDS: usize = dc_model::node::cpuset::CPUS_MAX as usize / 64
 /// The number of words in a NUMA node mask: enough for 1024 nodes, as many as Linux can be built for.
 pub const NUMA_MASK_WORDS: usize = 16;
 const MPOL_PREFERRED: usize = 1;
-const SHELL: &std::ffi::CStr = c"/bin/sh";
+const FALLBACK_SHELL_PATH: &std::ffi::CStr = c"/bin/sh";
 /// Bytes of the kernel's signal set.
 const KERNEL_SIGSET_BYTES: usize = 8;
 
@@ -121,7 +121,7 @@ impl ChildLaunchReport {
     }
 
     /// The words of the CPU mask that the child was actually bound to; `None` if no binding was requested.
-    pub fn bound(&self) -> Option<Vec<u64>> {
+    pub fn bound_cpu_mask(&self) -> Option<Vec<u64>> {
         let words = (self.bound_bytes.load(Acquire) / 8).min(CPU_MASK_WORDS);
         (words > 0).then(|| self.bound[..words].iter().map(|word| word.load(Relaxed)).collect())
     }
@@ -156,14 +156,14 @@ pub extern "C" fn run(argument: *mut c_void) -> c_int {
     127
 }
 
-type StageFailure = (LaunchStage, Errno);
+type LaunchStageFailure = (LaunchStage, Errno);
 
 /// Runs the launch stages in the child, up to exec. Returns only when a stage fails, or when the held child was
 /// revoked.
 ///
 /// # Safety
 /// Only in the child, with parameters filled in by the launcher.
-unsafe fn set_up_and_exec(params: &ChildParams) -> Result<(), StageFailure> {
+unsafe fn set_up_and_exec(params: &ChildParams) -> Result<(), LaunchStageFailure> {
     let ChildParams { report, .. } = params;
     let at = |stage| move |errno| (stage, errno);
     // SAFETY: the calls below take plain numbers, or pointers to memory of the parent's that outlives them.
@@ -236,7 +236,7 @@ unsafe fn set_up_and_exec(params: &ChildParams) -> Result<(), StageFailure> {
             if report.gate.compare_exchange(GATE_HELD, GATE_PASSED, AcqRel, Acquire).is_err() {
                 return Ok(());
             }
-            report.released_ns.store(now_ns(), Release);
+            report.released_ns.store(monotonic_now_ns(), Release);
         }
         // Signal handlers are reset by exec, but signals that Rust ignores would stay ignored. Zeroes are the
         // kernel's struct for the default action.
@@ -249,11 +249,11 @@ unsafe fn set_up_and_exec(params: &ChildParams) -> Result<(), StageFailure> {
         let (program, envp) = (params.program as usize, params.envp as usize);
         let argv = params.argv.add(1);
         let mut result = raw_syscall(libc::SYS_execve, [program, argv as usize, envp]);
-        if result == Err(Errno::ENOEXEC) && is_text(params.program) {
+        if result == Err(Errno::ENOEXEC) && looks_like_script(params.program) {
             // A script without an interpreter line is run by a shell, as in execvp(3).
-            params.argv.write(SHELL.as_ptr());
+            params.argv.write(FALLBACK_SHELL_PATH.as_ptr());
             argv.write(params.program);
-            result = raw_syscall(libc::SYS_execve, [SHELL.as_ptr() as usize, params.argv as usize, envp]);
+            result = raw_syscall(libc::SYS_execve, [FALLBACK_SHELL_PATH.as_ptr() as usize, params.argv as usize, envp]);
         }
         Err((LaunchStage::Exec, result.err().unwrap_or(Errno::UnknownErrno)))
     }
@@ -309,7 +309,7 @@ unsafe fn wait_for_exit(pidfd: RawFd) -> Result<(), Errno> {
 ///
 /// # Safety
 /// None is needed outside a child.
-pub unsafe fn now_ns() -> u64 {
+pub unsafe fn monotonic_now_ns() -> u64 {
     let mut now = [0i64; 2];
     // SAFETY: room for one timespec of the kernel's.
     let _ = unsafe {
@@ -323,7 +323,7 @@ pub unsafe fn now_ns() -> u64 {
 ///
 /// # Safety
 /// As for [`set_up_and_exec`]; `path` must be null-terminated.
-unsafe fn is_text(path: *const c_char) -> bool {
+unsafe fn looks_like_script(path: *const c_char) -> bool {
     let mut head = [0u8; 128];
     // SAFETY: a terminated path, and a buffer of the given length.
     let count = unsafe {

@@ -140,7 +140,7 @@ impl LaunchContext {
     }
 
     /// Fills in the child's parameters, which hold pointers into the plan's strings.
-    fn fill(
+    fn fill_from_plan(
         &mut self,
         plan: &ProcessLaunchPlan<'_>,
         parent: libc::pid_t,
@@ -180,7 +180,7 @@ impl LaunchContext {
         Ok(())
     }
 
-    fn clone(&mut self, flags: libc::c_int) -> Result<Pid, ProcessLaunchError> {
+    fn clone_child(&mut self, flags: libc::c_int) -> Result<Pid, ProcessLaunchError> {
         let argument = (&raw mut *self.params).cast::<c_void>();
         let inside = self.params.report.in_parent_memory.as_ptr();
         let none = std::ptr::null_mut::<c_void>();
@@ -201,12 +201,12 @@ impl LaunchContext {
         Errno::result(pid).map(Pid::from_raw).map_err(refused)
     }
 
-    fn launched(&self, pid: Pid) -> LaunchedProcess {
+    fn launched_process(&self, pid: Pid) -> LaunchedProcess {
         let report = &self.params.report;
         LaunchedProcess {
             pid,
             mempolicy_errno: report.mempolicy_errno(),
-            bound_cpus: report.bound().map(CpuSet::from_words),
+            bound_cpus: report.bound_cpu_mask().map(CpuSet::from_words),
         }
     }
 
@@ -218,7 +218,7 @@ impl LaunchContext {
 impl ProcessLauncher {
     pub fn new() -> nix::Result<Self> {
         // SAFETY: this code does not run in a cloned child.
-        let epoch = (Instant::now(), unsafe { child::now_ns() });
+        let epoch = (Instant::now(), unsafe { child::monotonic_now_ns() });
         let parent = nix::unistd::getpid().as_raw();
         Ok(Self {
             parent,
@@ -236,17 +236,17 @@ impl ProcessLauncher {
     /// # Errors
     /// The stage that failed and its errno; the child is gone then.
     pub fn launch(&mut self, plan: &ProcessLaunchPlan<'_>) -> Result<LaunchedProcess, ProcessLaunchError> {
-        self.context.fill(plan, self.parent, None)?;
-        let pid = self.clone_at_once(plan)?;
+        self.context.fill_from_plan(plan, self.parent, None)?;
+        let pid = self.clone_and_wait_for_exec(plan)?;
         if let Some(refused) = self.context.launch_error() {
             let _ = reap_blocking(pid);
             return Err(refused);
         }
-        Ok(self.context.launched(pid))
+        Ok(self.context.launched_process(pid))
     }
 
-    fn clone_at_once(&mut self, plan: &ProcessLaunchPlan<'_>) -> Result<Pid, ProcessLaunchError> {
-        let Some(staging_fds) = &mut self.staging_fds else { return self.context.clone(libc::CLONE_VFORK) };
+    fn clone_and_wait_for_exec(&mut self, plan: &ProcessLaunchPlan<'_>) -> Result<Pid, ProcessLaunchError> {
+        let Some(staging_fds) = &mut self.staging_fds else { return self.context.clone_child(libc::CLONE_VFORK) };
         let refused = |errno: Errno| ProcessLaunchError { stage: LaunchStage::Streams, errno: errno as i32 };
         // The PMI socket comes last: its number in the child may be that of another stream's staging descriptor here.
         let streams = [plan.stdin, Some(plan.stdout), Some(plan.stderr), plan.pmi];
@@ -256,7 +256,7 @@ impl ProcessLauncher {
         (params.stdin, params.stdout, params.stderr) = (plan.stdin.map(|_| stdin), stdout, stderr);
         params.pmi = plan.pmi.map(|_| pmi);
         params.shares_files_from = Some(staging_fds.first_unshared_fd());
-        let cloned = self.context.clone(libc::CLONE_VFORK | libc::CLONE_FILES);
+        let cloned = self.context.clone_child(libc::CLONE_VFORK | libc::CLONE_FILES);
         staging_fds.clear(streams);
         cloned
     }
@@ -281,8 +281,8 @@ impl ProcessLauncher {
             Some(context) => context,
             None => LaunchContext::new().map_err(refused)?,
         };
-        context.fill(plan, self.parent, Some(&predecessor))?;
-        let pid = context.clone(libc::CLONE_CHILD_CLEARTID)?;
+        context.fill_from_plan(plan, self.parent, Some(&predecessor))?;
+        let pid = context.clone_child(libc::CLONE_CHILD_CLEARTID)?;
         self.held.insert(pid, context);
         Ok(pid)
     }
@@ -307,7 +307,7 @@ impl ProcessLauncher {
             (None, Some(released_ns)) => {
                 let since_ns = released_ns.saturating_sub(self.epoch.1);
                 HeldLaunchState::Executed(
-                    context.launched(pid),
+                    context.launched_process(pid),
                     self.epoch.0 + Duration::from_nanos(since_ns),
                 )
             }

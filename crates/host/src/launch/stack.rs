@@ -11,7 +11,7 @@ use std::num::NonZeroUsize;
 use std::ptr::NonNull;
 
 /// The minimum usable stack size; the guard page is added to it.
-const STACK_BYTES: usize = 64 << 10;
+const CHILD_STACK_BYTES: usize = 64 << 10;
 
 #[derive(Debug)]
 pub struct ChildStack {
@@ -22,7 +22,7 @@ pub struct ChildStack {
 impl ChildStack {
     pub fn new() -> nix::Result<Self> {
         let page_bytes = sysconf(SysconfVar::PAGE_SIZE)?.ok_or(Errno::EINVAL)? as usize;
-        let mapped_bytes = page_bytes + STACK_BYTES.next_multiple_of(page_bytes);
+        let mapped_bytes = page_bytes + CHILD_STACK_BYTES.next_multiple_of(page_bytes);
         let length = NonZeroUsize::new(mapped_bytes).ok_or(Errno::EINVAL)?;
         let access = ProtFlags::PROT_READ | ProtFlags::PROT_WRITE;
         let flags = MapFlags::MAP_PRIVATE | MapFlags::MAP_STACK;

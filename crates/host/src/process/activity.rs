@@ -13,7 +13,7 @@ const BUSY_CORE_DIVISOR: u32 = 20;
 /// Processes count as working if they write at least this many bytes a second.
 const BUSY_BYTES_PER_SECOND: u128 = 64 << 10;
 /// The maximum number of processes whose activity is measured at once.
-const PROCESSES_MAX: usize = 1000;
+const MEASURED_PROCESSES_MAX: usize = 1000;
 
 /// The CPU time and written bytes of processes since they started.
 #[derive(Clone, Default, Debug)]
@@ -34,13 +34,13 @@ impl ProcessActivity {
     pub fn measure(pids: &[Pid]) -> Self {
         let (mut work, mut left) = (Self::default(), pids.to_vec());
         while let Some(pid) = left.pop() {
-            if work.by_pid.len() >= PROCESSES_MAX {
+            if work.by_pid.len() >= MEASURED_PROCESSES_MAX {
                 break;
             }
-            let Some((state, ticks)) = stat(pid) else { continue };
+            let Some((state, ticks)) = read_state_and_cpu_ticks(pid) else { continue };
             // Ready to run, or waiting for a disk.
             work.is_busy |= matches!(state, b'R' | b'D');
-            work.by_pid.insert(pid, ActivityCounters { ticks, written_bytes: written_bytes(pid) });
+            work.by_pid.insert(pid, ActivityCounters { ticks, written_bytes: read_written_bytes(pid) });
             left.extend(children::children_of(pid).unwrap_or_default());
         }
         work
@@ -50,7 +50,7 @@ impl ProcessActivity {
     #[must_use]
     pub fn usage(&self) -> AttemptUsage {
         let cpu_us = self.by_pid.values().map(|done| done.ticks * CLOCK_TICK.as_micros() as u64).sum();
-        let peak_bytes = self.by_pid.keys().filter_map(|pid| peak_bytes(*pid)).max().unwrap_or(0);
+        let peak_bytes = self.by_pid.keys().filter_map(|pid| read_peak_memory_bytes(*pid)).max().unwrap_or(0);
         AttemptUsage { cpu_us, peak_bytes, ..AttemptUsage::default() }
     }
 
@@ -79,17 +79,17 @@ impl ProcessActivity {
 /// Whether a signal or a debugger has stopped the process.
 #[must_use]
 pub fn is_stopped(pid: Pid) -> bool {
-    matches!(stat(pid), Some((b'T' | b't', _)))
+    matches!(read_state_and_cpu_ticks(pid), Some((b'T' | b't', _)))
 }
 
-fn peak_bytes(pid: Pid) -> Option<u64> {
+fn read_peak_memory_bytes(pid: Pid) -> Option<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let kib = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.strip_suffix("kB"))?;
     kib.trim().parse::<u64>().ok()?.checked_mul(1024)
 }
 
 /// The state of a process, and the CPU time of it and of the children it has waited for.
-fn stat(pid: Pid) -> Option<(u8, u64)> {
+fn read_state_and_cpu_ticks(pid: Pid) -> Option<(u8, u64)> {
     let stat = std::fs::read(format!("/proc/{pid}/stat")).ok()?;
     let after = stat.iter().rposition(|b| *b == b')')? + 1;
     let fields: Vec<&str> = std::str::from_utf8(stat.get(after..)?).ok()?.split_ascii_whitespace().collect();
@@ -98,7 +98,7 @@ fn stat(pid: Pid) -> Option<(u8, u64)> {
 }
 
 /// The bytes written by a process and the children it has waited for; 0 if that may not be read.
-fn written_bytes(pid: Pid) -> u64 {
+fn read_written_bytes(pid: Pid) -> u64 {
     let io = std::fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
     io.lines().find_map(|line| line.strip_prefix("wchar: ")?.trim().parse().ok()).unwrap_or(0)
 }

@@ -69,7 +69,7 @@ impl PidFd {
         match &self.0 {
             PidHandle::Native(fd) => fd.as_fd(),
             PidHandle::PolledProcess(process) => {
-                PolledProcess::watch(process);
+                PolledProcess::start_polling_thread(process);
                 process.end.as_fd()
             }
         }
@@ -133,7 +133,7 @@ impl PolledProcess {
         let mut stat = [0; 1024];
         let file = openat(dir, "stat", OFlag::O_RDONLY | OFlag::O_CLOEXEC, Mode::empty());
         match file.and_then(|file| nix::unistd::read(file, &mut stat)) {
-            Ok(count) => is_dead(&stat[..count]),
+            Ok(count) => stat_shows_dead_process(&stat[..count]),
             Err(errno) => matches!(errno, Errno::ESRCH | Errno::ENOENT),
         }
     }
@@ -152,7 +152,7 @@ impl PolledProcess {
 
     /// Starts the thread that polls for the process's end, unless it runs already. If that fails, the next call tries
     /// again.
-    fn watch(this: &Arc<Self>) {
+    fn start_polling_thread(this: &Arc<Self>) {
         if this.is_watched.swap(true, Ordering::Relaxed) {
             return;
         }
@@ -180,7 +180,7 @@ fn sleep_before_poll(started: Instant) {
 }
 
 /// Whether /proc/PID/stat shows a zombie without other threads.
-fn is_dead(stat: &[u8]) -> bool {
+fn stat_shows_dead_process(stat: &[u8]) -> bool {
     let after_name = stat.rsplit(|byte| *byte == b')').next().unwrap_or_default();
     let mut fields = after_name.split(|byte| *byte == b' ').skip(1);
     matches!(fields.next(), Some(b"Z" | b"X")) && matches!(fields.nth(16), Some(b"0" | b"1"))

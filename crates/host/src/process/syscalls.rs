@@ -57,7 +57,7 @@ pub fn make_session_leader(command: &mut std::process::Command) {
     unsafe { command.pre_exec(lead) };
 }
 
-fn wait(target: WaitTarget, flags: libc::c_int) -> nix::Result<Option<(Pid, ProcessTermination)>> {
+fn wait_for_child(target: WaitTarget, flags: libc::c_int) -> nix::Result<Option<(Pid, ProcessTermination)>> {
     let (kind, id) = match target {
         WaitTarget::Any => (libc::P_ALL, 0),
         WaitTarget::Pid(pid) => (libc::P_PID, pid.as_raw() as libc::id_t),
@@ -83,7 +83,7 @@ fn wait(target: WaitTarget, flags: libc::c_int) -> nix::Result<Option<(Pid, Proc
 
 /// Returns a child that has ended, without reaping it: its pid and group number are not reused. Never blocks.
 pub fn peek_exited_child(target: WaitTarget) -> nix::Result<Option<(Pid, ProcessTermination)>> {
-    wait(target, libc::WEXITED | libc::WNOHANG | libc::WNOWAIT)
+    wait_for_child(target, libc::WEXITED | libc::WNOHANG | libc::WNOWAIT)
 }
 
 /// Returns the CPU time and peak memory of a child that has ended and is not yet reaped; zero for any other process.
@@ -107,13 +107,13 @@ pub fn child_usage(pid: Pid) -> AttemptUsage {
 
 /// Reaps a child that has ended. Never blocks.
 pub fn reap(target: WaitTarget) -> nix::Result<Option<(Pid, ProcessTermination)>> {
-    wait(target, libc::WEXITED | libc::WNOHANG)
+    wait_for_child(target, libc::WEXITED | libc::WNOHANG)
 }
 
 /// Waits for the end of a child that is about to end, and reaps it.
 pub fn reap_blocking(pid: Pid) -> nix::Result<()> {
     loop {
-        match wait(WaitTarget::Pid(pid), libc::WEXITED) {
+        match wait_for_child(WaitTarget::Pid(pid), libc::WEXITED) {
             Err(Errno::EINTR) => {}
             done => return done.map(drop),
         }
@@ -144,7 +144,7 @@ pub fn signal_group(leader: Pid, signal: u8) -> nix::Result<()> {
 pub fn pidfd_open(pid: Pid) -> nix::Result<OwnedFd> {
     // SAFETY: plain numbers.
     let fd = unsafe { libc::syscall(libc::SYS_pidfd_open, pid.as_raw(), 0) };
-    Errno::result(fd).map(|fd| take_ownership(fd as RawFd))
+    Errno::result(fd).map(|fd| own_received_fd(fd as RawFd))
 }
 
 /// Signals the process of a pidfd, or of a directory in /proc (Linux 5.1).
@@ -156,7 +156,7 @@ pub(super) fn pidfd_signal(process: BorrowedFd<'_>, signal: i32) -> nix::Result<
 
 /// Takes ownership of a descriptor that was just received.
 #[must_use]
-pub fn take_ownership(fd: RawFd) -> OwnedFd {
+pub fn own_received_fd(fd: RawFd) -> OwnedFd {
     // SAFETY: the system has just created the descriptor, and nobody else owns it.
     unsafe { OwnedFd::from_raw_fd(fd) }
 }
@@ -165,7 +165,7 @@ pub fn take_ownership(fd: RawFd) -> OwnedFd {
 ///
 /// # Errors
 /// When neither the system call nor the list of descriptors is available.
-pub fn close_from(first: RawFd) -> io::Result<()> {
+pub fn close_fds_from(first: RawFd) -> io::Result<()> {
     // SAFETY: called before anything in this process owns a descriptor from `first` on.
     let result = unsafe { libc::syscall(libc::SYS_close_range, first, libc::c_uint::MAX, 0) };
     if result == 0 {

@@ -32,13 +32,13 @@ pub struct ProcessJobTag {
 
 /// Reads a process's job, subtask and attempt from its environment; `None` if it has no job or cannot be read.
 #[must_use]
-pub fn read_tag(pid: Pid) -> Option<ProcessJobTag> {
-    parse(&environment(pid)?)
+pub fn read_job_tag(pid: Pid) -> Option<ProcessJobTag> {
+    parse_job_tag(&read_process_environment(pid)?)
 }
 
 /// The initial environment of a process. It is briefly empty during an exec, like the arguments, and is then read
 /// again.
-fn environment(pid: Pid) -> Option<Vec<u8>> {
+fn read_process_environment(pid: Pid) -> Option<Vec<u8>> {
     let read = |name: &str| std::fs::read(format!("/proc/{pid}/{name}")).ok();
     let started = Instant::now();
     loop {
@@ -57,8 +57,8 @@ fn environment(pid: Pid) -> Option<Vec<u8>> {
 
 /// Reads from a process's environment the spool directory of the starter that it descends from.
 #[must_use]
-pub fn spool_of(pid: Pid) -> Option<PathBuf> {
-    let environ = environment(pid)?;
+pub fn spool_dir_of_process(pid: Pid) -> Option<PathBuf> {
+    let environ = read_process_environment(pid)?;
     let value = |name: &str| {
         environ.split(|b| *b == 0).find_map(|entry| entry.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
     };
@@ -67,7 +67,7 @@ pub fn spool_of(pid: Pid) -> Option<PathBuf> {
         .map(|value| PathBuf::from(OsStr::from_bytes(value)))
 }
 
-fn parse(environ: &[u8]) -> Option<ProcessJobTag> {
+fn parse_job_tag(environ: &[u8]) -> Option<ProcessJobTag> {
     let value = |name: &[u8]| {
         environ
             .split(|b| *b == 0)
@@ -90,9 +90,9 @@ mod tests {
         let job = JobUuid([3; 16]);
         let text = format!("A=1\0DC_JOB_UUID={job}\0DC_SUBTASK=7\0DC_ATTEMPT=2\0");
         let tag = ProcessJobTag { job, subtask: Some(SubtaskId(7)), attempt: Some(Attempt(2)) };
-        assert_eq!(parse(text.as_bytes()), Some(tag));
-        assert_eq!(parse(b"A=1\0"), None);
-        assert_eq!(parse(b"DC_JOB_UUID=\xff\0"), None);
-        assert_eq!(parse(b""), None);
+        assert_eq!(parse_job_tag(text.as_bytes()), Some(tag));
+        assert_eq!(parse_job_tag(b"A=1\0"), None);
+        assert_eq!(parse_job_tag(b"DC_JOB_UUID=\xff\0"), None);
+        assert_eq!(parse_job_tag(b""), None);
     }
 }

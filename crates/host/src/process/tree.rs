@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-const SHELLS: [&str; 9] = ["sh", "bash", "dash", "busybox", "ksh", "ksh93", "zsh", "csh", "tcsh"];
+const SHELL_NAMES: [&str; 9] = ["sh", "bash", "dash", "busybox", "ksh", "ksh93", "zsh", "csh", "tcsh"];
 
 /// The `st_dev` and `st_ino` that both ends of a pipe have.
 pub type PipeId = (u64, u64);
@@ -33,12 +33,12 @@ pub struct TreeProcess {
 
 /// Lists these processes and their descendants, parents first. Processes that end meanwhile are left out.
 #[must_use]
-pub fn snapshot_tree(roots: &[Pid], signal: u8) -> Vec<TreeProcess> {
-    let mut tree: Vec<_> = roots.iter().filter_map(|pid| read(*pid, None, signal)).collect();
+pub fn snapshot_process_tree(roots: &[Pid], signal: u8) -> Vec<TreeProcess> {
+    let mut tree: Vec<_> = roots.iter().filter_map(|pid| read_tree_process(*pid, None, signal)).collect();
     let mut next = 0;
     while let Some(pid) = tree.get(next).map(|process| process.pid) {
         let children = children::children_of(pid).unwrap_or_default();
-        tree.extend(children.into_iter().filter_map(|child| read(child, Some(next), signal)));
+        tree.extend(children.into_iter().filter_map(|child| read_tree_process(child, Some(next), signal)));
         next += 1;
     }
     // Descriptors are listed only where a pipe could matter.
@@ -51,34 +51,34 @@ pub fn snapshot_tree(roots: &[Pid], signal: u8) -> Vec<TreeProcess> {
 /// Whether the process exists and is not a zombie.
 #[must_use]
 pub fn is_alive(pid: Pid) -> bool {
-    live_status(pid).is_some()
+    read_status_if_alive(pid).is_some()
 }
 
-fn live_status(pid: Pid) -> Option<String> {
+fn read_status_if_alive(pid: Pid) -> Option<String> {
     let status = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/status")).ok()?).into_owned();
-    (!field(&status, "State:")?.starts_with(['Z', 'X'])).then_some(status)
+    (!proc_status_field(&status, "State:")?.starts_with(['Z', 'X'])).then_some(status)
 }
 
-fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
+fn proc_status_field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
     status.lines().find_map(|line| line.strip_prefix(name)).map(str::trim)
 }
 
-fn read(pid: Pid, parent: Option<usize>, signal: u8) -> Option<TreeProcess> {
-    let status = live_status(pid)?;
+fn read_tree_process(pid: Pid, parent: Option<usize>, signal: u8) -> Option<TreeProcess> {
+    let status = read_status_if_alive(pid)?;
     let bit = 1u128.checked_shl(u32::from(signal).saturating_sub(1)).unwrap_or(0);
-    let mask = |name| u128::from_str_radix(field(&status, name)?, 16).ok();
+    let mask = |name| u128::from_str_radix(proc_status_field(&status, name)?, 16).ok();
     Some(TreeProcess {
         pid,
         parent,
         group: nix::unistd::getpgid(Some(pid)).ok()?,
-        name: field(&status, "Name:")?.to_owned(),
+        name: proc_status_field(&status, "Name:")?.to_owned(),
         is_shell: fs::read_link(format!("/proc/{pid}/exe"))
-            .is_ok_and(|exe| SHELLS.iter().any(|it| exe.ends_with(it))),
+            .is_ok_and(|exe| SHELL_NAMES.iter().any(|it| exe.ends_with(it))),
         survives_signal: ["SigCgt:", "SigBlk:", "SigIgn:"]
             .into_iter()
             .filter_map(mask)
             .any(|mask| mask & bit != 0),
-        stdin_pipe: pipe(format!("/proc/{pid}/fd/0").as_ref()),
+        stdin_pipe: pipe_behind_descriptor(format!("/proc/{pid}/fd/0").as_ref()),
         write_pipes: Vec::new(),
         stdout_pipe: None,
         read_pipes: Vec::new(),
@@ -86,15 +86,15 @@ fn read(pid: Pid, parent: Option<usize>, signal: u8) -> Option<TreeProcess> {
 }
 
 /// The anonymous pipe behind a descriptor. Only the link is read, since a file's own file system may hang.
-fn pipe(descriptor: &Path) -> Option<PipeId> {
+fn pipe_behind_descriptor(descriptor: &Path) -> Option<PipeId> {
     fs::read_link(descriptor).ok().filter(|target| !target.is_absolute())?;
     let meta = fs::metadata(descriptor).ok().filter(|meta| meta.file_type().is_fifo())?;
     Some((meta.dev(), meta.ino()))
 }
 
 fn list_pipes(process: &mut TreeProcess) {
-    for (descriptor, is_writing) in descriptors(process.pid) {
-        let Some(pipe) = pipe(&descriptor) else { continue };
+    for (descriptor, is_writing) in open_descriptor_links(process.pid) {
+        let Some(pipe) = pipe_behind_descriptor(&descriptor) else { continue };
         if is_writing { &mut process.write_pipes } else { &mut process.read_pipes }.push(pipe);
         if descriptor.ends_with("1") {
             process.stdout_pipe = Some(pipe);
@@ -103,13 +103,13 @@ fn list_pipes(process: &mut TreeProcess) {
 }
 
 /// The links in /proc of a process's descriptors, and whether each is open for writing.
-fn descriptors(pid: Pid) -> impl Iterator<Item = (PathBuf, bool)> {
-    const OWNER_WRITES: u32 = 0o200;
+fn open_descriptor_links(pid: Pid) -> impl Iterator<Item = (PathBuf, bool)> {
+    const OWNER_WRITE_BIT: u32 = 0o200;
     let all = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    all.filter_map(|fd| Some((fd.path(), fd.metadata().ok()?.mode() & OWNER_WRITES != 0)))
+    all.filter_map(|fd| Some((fd.path(), fd.metadata().ok()?.mode() & OWNER_WRITE_BIT != 0)))
 }
 
 /// The links in /proc of the descriptors that a process has open for writing.
 pub fn writing_descriptors(pid: Pid) -> impl Iterator<Item = PathBuf> {
-    descriptors(pid).filter_map(|(link, is_writing)| is_writing.then_some(link))
+    open_descriptor_links(pid).filter_map(|(link, is_writing)| is_writing.then_some(link))
 }

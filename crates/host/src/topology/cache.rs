@@ -12,7 +12,7 @@ use std::{fs, io};
 const FORMAT_VERSION: u32 = 1;
 
 /// The CPU cache levels that hwloc is asked for.
-const CACHE_LEVELS: [&str; 3] = ["L1", "L2", "L3"];
+const CPU_CACHE_LEVELS: [&str; 3] = ["L1", "L2", "L3"];
 
 /// The file that caches this host's hwloc topology, and the key that its content must match.
 #[derive(Clone, Debug)]
@@ -26,8 +26,8 @@ impl TopologyCache {
     /// cannot be read.
     #[must_use]
     pub fn new(source: &TopologySource, dir: &Path) -> Option<Self> {
-        let host = source.host(None);
-        let key = source.is_default_local().then(|| key(&host))??;
+        let host = source.host_name(None);
+        let key = source.is_default_local().then(|| topology_cache_key(&host))??;
         Some(Self { path: dir.join(format!("cores.{host}")), key })
     }
 
@@ -50,7 +50,7 @@ impl TopologyCache {
 }
 
 /// Builds the topology cache's key from everything that hwloc's result depends on; `None` if some of it cannot be read.
-fn key(host: &str) -> Option<Vec<u8>> {
+fn topology_cache_key(host: &str) -> Option<Vec<u8>> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let allowed = status.lines().filter(|line| line.contains("s_allowed_list:"));
     let memory = nix::sys::sysinfo::sysinfo().ok()?.ram_total();
@@ -87,7 +87,7 @@ fn encode(found: &DiscoveredTopology, key: &[u8]) -> Vec<u8> {
     w.u32(
         found
             .cache_level
-            .and_then(|name| CACHE_LEVELS.iter().position(|known| *known == name))
+            .and_then(|name| CPU_CACHE_LEVELS.iter().position(|known| *known == name))
             .map_or(0, |at| at as u32 + 1),
     );
     w.u32(found.memory_only.len() as u32);
@@ -108,7 +108,7 @@ fn decode(bytes: &[u8], key: &[u8]) -> Result<DiscoveredTopology, DecodeError> {
     if r.u32()? != FORMAT_VERSION || r.bytes()? != key {
         return Err(DecodeError::Unknown("machine"));
     }
-    let host = text(r)?;
+    let host = decode_string(r)?;
     let mut cores = Vec::new();
     for _ in 0..r.count(20)? {
         let (logical, l3, numa, package) = (r.u32()?, r.u32()?, r.u32()?, r.u32()?);
@@ -119,11 +119,11 @@ fn decode(bytes: &[u8], key: &[u8]) -> Result<DiscoveredTopology, DecodeError> {
         .collect::<Result<_, DecodeError>>()?;
     let cache_level = match r.u32()? {
         0 => None,
-        at => Some(*CACHE_LEVELS.get(at as usize - 1).ok_or(DecodeError::Unknown("cache"))?),
+        at => Some(*CPU_CACHE_LEVELS.get(at as usize - 1).ok_or(DecodeError::Unknown("cache"))?),
     };
     let mut memory_only = Vec::new();
     for _ in 0..r.count(21)? {
-        let (os_index, memory_bytes, has_kind, kind) = (r.u32()?, r.u64()?, r.bool()?, text(r)?);
+        let (os_index, memory_bytes, has_kind, kind) = (r.u32()?, r.u64()?, r.bool()?, decode_string(r)?);
         let local_domains = (0..r.count(4)?).map(|_| r.u32()).collect::<Result<_, _>>()?;
         memory_only.push(MemoryOnlyNode {
             os_index,
@@ -147,7 +147,7 @@ fn decode(bytes: &[u8], key: &[u8]) -> Result<DiscoveredTopology, DecodeError> {
     })
 }
 
-fn text(r: &mut ByteReader<'_>) -> Result<String, DecodeError> {
+fn decode_string(r: &mut ByteReader<'_>) -> Result<String, DecodeError> {
     Ok(String::from_utf8_lossy(r.bytes()?).into_owned())
 }
 

@@ -49,7 +49,7 @@ pub(super) fn convert_machine(
     let numa =
         domains.keys().map(|node| NumaDomain { os_index: *node, memory_bytes: memory(node) }).collect();
     let others = shape.nodes.iter().filter(|node| !domains.contains_key(&node.os_index));
-    let memory_only = others.map(|node| memory_node(node, &cores)).collect();
+    let memory_only = others.map(|node| to_memory_only_node(node, &cores)).collect();
     (cores, numa, memory_only)
 }
 
@@ -78,7 +78,7 @@ fn is_main_memory(node: &HwlocNumaNode) -> bool {
     node.kind.as_deref().is_none_or(|kind| kind == "DRAM")
 }
 
-fn memory_node(node: &HwlocNumaNode, cores: &[CpuCore]) -> MemoryOnlyNode {
+fn to_memory_only_node(node: &HwlocNumaNode, cores: &[CpuCore]) -> MemoryOnlyNode {
     let is_near = |core: &&CpuCore| node.cpus.is_empty() || core.cpus.intersects(&node.cpus);
     let mut local_domains: Vec<u32> = cores.iter().filter(is_near).map(|core| core.numa).collect();
     local_domains.sort_unstable();

@@ -21,7 +21,7 @@ unsafe extern "C" {
     safe fn hwloc_get_api_version() -> c_uint;
 }
 
-fn check_api(version: c_uint) -> Result<(), TopologyError> {
+fn check_hwloc_api_version(version: c_uint) -> Result<(), TopologyError> {
     if version >> 16 == API_MAJOR_VERSION { Ok(()) } else { Err(TopologyError::Api(version >> 16)) }
 }
 
@@ -65,7 +65,7 @@ pub(super) struct HwlocNumaNode {
 
 /// Loads the machine's topology with hwloc, which reads its own environment variables.
 pub(super) fn load(is_described: bool) -> Result<HwlocMachine, TopologyError> {
-    check_api(hwloc_get_api_version())?;
+    check_hwloc_api_version(hwloc_get_api_version())?;
     let machine = hwloc2::Topology::new().ok_or(TopologyError::Load)?;
     let depth = |kind: ObjectType| machine.depth_for_type(&kind).ok();
     let unit_depth = depth(ObjectType::PU).ok_or(TopologyError::Load)?;
@@ -90,7 +90,7 @@ pub(super) fn load(is_described: bool) -> Result<HwlocMachine, TopologyError> {
         // hwloc reports binding support only for the local machine.
         is_native: machine.support().cpu().set_current_process(),
         // Only needed for a description: the local host name is known.
-        host: is_described.then(|| info(root, c"HostName")).flatten(),
+        host: is_described.then(|| hwloc_info_value(root, c"HostName")).flatten(),
         cache: cache.map(|(_, name)| name),
         units,
         nodes: numa_nodes_below(root),
@@ -127,7 +127,7 @@ fn numa_nodes_below(root: &TopologyObject) -> Vec<HwlocNumaNode> {
         while let Some(object) = memory {
             let raw = as_raw_object(object);
             if raw.object_type == NUMA_NODE {
-                nodes.push(raw.node(object));
+                nodes.push(raw.to_numa_node(object));
             } else {
                 open.push(object);
             }
@@ -140,13 +140,13 @@ fn numa_nodes_below(root: &TopologyObject) -> Vec<HwlocNumaNode> {
 
 /// hwloc's C structure `struct hwloc_obj`, as in all 2.x versions.
 #[repr(C)]
-struct Raw {
+struct RawHwlocObject {
     object_type: c_int,
     subtype: *const c_char,
     os_index: c_uint,
     name: *const c_char,
     total_memory: u64,
-    attr: *const NodeAttributes,
+    attr: *const RawNumaNodeAttributes,
     depth: c_int,
     logical_index: c_uint,
     next_cousin: *const c_void,
@@ -169,54 +169,54 @@ struct Raw {
     complete_cpuset: *const c_void,
     nodeset: *const c_void,
     complete_nodeset: *const c_void,
-    infos: *const Info,
+    infos: *const RawHwlocInfo,
     infos_count: c_uint,
     userdata: *const c_void,
     gp_index: u64,
 }
 
 // The crate's structure and this one describe the same C structure.
-const _: () = assert!(size_of::<Raw>() == size_of::<TopologyObject>());
+const _: () = assert!(size_of::<RawHwlocObject>() == size_of::<TopologyObject>());
 
 /// The beginning of `struct hwloc_numanode_attr_s`.
 #[repr(C)]
-struct NodeAttributes {
+struct RawNumaNodeAttributes {
     local_memory: u64,
 }
 
 #[repr(C)]
-struct Info {
+struct RawHwlocInfo {
     name: *const c_char,
     value: *const c_char,
 }
 
-fn as_raw_object(object: &TopologyObject) -> &Raw {
+fn as_raw_object(object: &TopologyObject) -> &RawHwlocObject {
     // SAFETY: the crate's object is hwloc's own structure, and `RawHwlocObject` has the same layout (the size is
     // checked above). It lives as long as the topology that the reference borrows from, and nothing modifies it.
-    unsafe { &*std::ptr::from_ref(object).cast::<Raw>() }
+    unsafe { &*std::ptr::from_ref(object).cast::<RawHwlocObject>() }
 }
 
-impl Raw {
+impl RawHwlocObject {
     fn memory_first_child(&self) -> Option<&TopologyObject> {
         // SAFETY: null, or an object of the same topology, that lives as long.
         unsafe { self.memory_first_child.as_ref() }
     }
 
     /// Reads the number, memory, kind and CPUs of a NUMA node. Only for objects of type `NUMA_NODE`.
-    fn node(&self, object: &TopologyObject) -> HwlocNumaNode {
+    fn to_numa_node(&self, object: &TopologyObject) -> HwlocNumaNode {
         // SAFETY: null, or the attributes that hwloc gives to objects of this type.
         let attributes = unsafe { self.attr.as_ref() };
         HwlocNumaNode {
             os_index: self.os_index,
             memory_bytes: attributes.map_or(0, |attributes| attributes.local_memory),
-            kind: text(self.subtype),
+            kind: copy_hwloc_string(self.subtype),
             cpus: object.cpuset().map(|cpus| bitmap_to_set(&cpus)).unwrap_or_default(),
         }
     }
 }
 
 /// The value of an hwloc info attribute.
-fn info(object: &TopologyObject, name: &CStr) -> Option<String> {
+fn hwloc_info_value(object: &TopologyObject, name: &CStr) -> Option<String> {
     let raw = as_raw_object(object);
     if raw.infos.is_null() {
         return None;
@@ -226,11 +226,11 @@ fn info(object: &TopologyObject, name: &CStr) -> Option<String> {
     // SAFETY: hwloc's names are C strings.
     let found =
         infos.iter().find(|info| !info.name.is_null() && unsafe { CStr::from_ptr(info.name) } == name);
-    text(found?.value)
+    copy_hwloc_string(found?.value)
 }
 
 /// Copies a string of hwloc's; `None` if it is null or empty.
-fn text(text: *const c_char) -> Option<String> {
+fn copy_hwloc_string(text: *const c_char) -> Option<String> {
     if text.is_null() {
         return None;
     }
@@ -245,10 +245,10 @@ mod tests {
 
     #[test]
     fn other_hwloc_major_version_is_rejected() {
-        assert!(check_api(hwloc_get_api_version()).is_ok());
-        assert!(check_api(0x0002_0b00).is_ok());
+        assert!(check_hwloc_api_version(hwloc_get_api_version()).is_ok());
+        assert!(check_hwloc_api_version(0x0002_0b00).is_ok());
         for (version, major) in [(0x0003_0000, 3), (0x0001_0b06, 1)] {
-            let error = check_api(version).unwrap_err();
+            let error = check_hwloc_api_version(version).unwrap_err();
             assert!(error.to_string().contains(&format!("version {major}")), "{error}");
         }
     }

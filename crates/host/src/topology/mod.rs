@@ -129,7 +129,7 @@ pub struct MemoryOnlyNode {
 /// If hwloc or the kernel fails, the description is invalid, or no core is left. An invalid description never falls
 /// back to this machine.
 pub fn discover_topology(source: &TopologySource) -> Result<DiscoveredTopology, TopologyError> {
-    source.check()?;
+    source.check_description()?;
     let shape = hwloc::load(source.is_described())
         .map_err(|error| if let TopologyError::Load = error { source.load_error() } else { error })?;
     source.check_loaded(shape.is_native)?;
@@ -139,18 +139,18 @@ pub fn discover_topology(source: &TopologySource) -> Result<DiscoveredTopology, 
     };
     let (cores, numa, memory_only) = convert::convert_machine(&shape, allowed.as_ref());
     if cores.is_empty() {
-        return Err(match (allowed, source.variable()) {
+        return Err(match (allowed, source.describing_variable()) {
             (Some(allowed), _) => TopologyError::NoneAllowed(allowed),
             (None, variable) => TopologyError::NoCpu(variable.unwrap_or("hwloc")),
         });
     }
-    let host = source.host(shape.host);
+    let host = source.host_name(shape.host);
     let topology = Topology { host, cores, numa };
     let used = topology.cpus();
     let unused_cpus = shape.all_cpus.iter().filter(|cpu| !used.contains(*cpu)).collect();
     Ok(DiscoveredTopology {
         topology,
-        described_by: source.variable(),
+        described_by: source.describing_variable(),
         cache_level: shape.cache,
         memory_only,
         unused_cpus,

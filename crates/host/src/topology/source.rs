@@ -56,7 +56,7 @@ pub fn prepare_hwloc_environment() -> TopologySource {
             std::env::set_var("HWLOC_PLUGINS_PATH", "/dev/null");
         }
     }
-    if source.is_described() && source.check().is_ok() {
+    if source.is_described() && source.check_description().is_ok() {
         source.probe_error = super::probe::probe_description();
     }
     source
@@ -116,12 +116,12 @@ impl TopologySource {
     pub fn require_local_machine(&self) -> Result<(), TopologyError> {
         match self.is_local_machine() {
             true => Ok(()),
-            false => Err(TopologyError::Elsewhere(self.variable().unwrap_or("HWLOC_THISSYSTEM=0"))),
+            false => Err(TopologyError::Elsewhere(self.describing_variable().unwrap_or("HWLOC_THISSYSTEM=0"))),
         }
     }
 
     /// Returns the name of the hwloc variable or dc setting that describes the machine; `None` for the local machine.
-    pub(super) fn variable(&self) -> Option<&'static str> {
+    pub(super) fn describing_variable(&self) -> Option<&'static str> {
         self.setting.or(self.described.as_ref().map(|(name, _)| *name))
     }
 
@@ -130,7 +130,7 @@ impl TopologySource {
     }
 
     /// The machine's host name. `described_name` is the name in the description, if any.
-    pub(super) fn host(&self, described_name: Option<String>) -> String {
+    pub(super) fn host_name(&self, described_name: Option<String>) -> String {
         match &self.described {
             None => {
                 nix::unistd::gethostname().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
@@ -146,14 +146,14 @@ impl TopologySource {
 
     /// Checks the description before hwloc reads it: hwloc would block forever on a pipe, and ignores what it
     /// cannot read.
-    pub(super) fn check(&self) -> Result<(), TopologyError> {
+    pub(super) fn check_description(&self) -> Result<(), TopologyError> {
         if let Some(why) = self.probe_error {
             return Err(self.description_error(why));
         }
         match &self.described {
             Some((variable @ "HWLOC_XMLFILE", value)) => {
                 let path = PathBuf::from(value);
-                let read = read_file(&path);
+                let read = read_xml_description(&path);
                 let text = read.map_err(|source| TopologyError::Read { variable, path, source })?;
                 match find_xml_error(&text) {
                     None => Ok(()),
@@ -176,7 +176,7 @@ impl TopologySource {
 
     /// Builds the error for a machine description, or the local machine, that hwloc could not read.
     pub(super) fn load_error(&self) -> TopologyError {
-        let why = match self.variable() {
+        let why = match self.describing_variable() {
             None => return TopologyError::Load,
             Some(_) if self.has_components => {
                 "hwloc does not take it while HWLOC_COMPONENTS is set: unset that"
@@ -203,7 +203,7 @@ impl TopologySource {
             }
             None => ("hwloc", String::new()),
         };
-        TopologyError::Description { variable, value: shortened(value), why }
+        TopologyError::Description { variable, value: shorten_for_message(value), why }
     }
 }
 
@@ -224,14 +224,14 @@ fn synthetic_cpu_count(line: &str) -> u64 {
     counts.filter_map(|count| count.parse::<u64>().ok()).fold(1, u64::saturating_mul)
 }
 
-fn shortened(value: String) -> String {
+fn shorten_for_message(value: String) -> String {
     match value.char_indices().nth(200) {
         Some((end, _)) => format!("{}…", &value[..end]),
         None => value,
     }
 }
 
-fn read_file(path: &PathBuf) -> std::io::Result<Vec<u8>> {
+fn read_xml_description(path: &PathBuf) -> std::io::Result<Vec<u8>> {
     let other = |text: &str| Err(std::io::Error::other(text.to_owned()));
     // Checked before opening, as opening a pipe blocks until there is a writer.
     if !std::fs::metadata(path)?.is_file() {
@@ -288,8 +288,8 @@ mod tests {
 
     #[test]
     fn description_must_be_regular_file() {
-        assert!(read_file(&"/dev/zero".into()).is_err());
-        assert!(read_file(&"/nonexistent".into()).is_err());
-        assert!(read_file(&"/dev".into()).is_err());
+        assert!(read_xml_description(&"/dev/zero".into()).is_err());
+        assert!(read_xml_description(&"/nonexistent".into()).is_err());
+        assert!(read_xml_description(&"/dev".into()).is_err());
     }
 }

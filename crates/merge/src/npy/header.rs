@@ -35,11 +35,11 @@ pub fn encode(header: &NpyArrayHeader) -> Result<Vec<u8>, NpyError> {
     }
     let text = format!(
         "{{'descr': '{}', 'fortran_order': False, 'shape': ({shape}), }}",
-        value::descr(header.dtype)
+        value::numpy_type_string(header.dtype)
     );
-    const FRONT_BYTES: usize = NPY_MAGIC.len() + 2 + 2;
-    let total = (FRONT_BYTES + text.len() + 1).next_multiple_of(HEADER_ALIGN_BYTES);
-    let length = u16::try_from(total - FRONT_BYTES).map_err(|_| NpyHeaderError::ShapeTooLarge)?;
+    const NPY_PREFIX_BYTES: usize = NPY_MAGIC.len() + 2 + 2;
+    let total = (NPY_PREFIX_BYTES + text.len() + 1).next_multiple_of(HEADER_ALIGN_BYTES);
+    let length = u16::try_from(total - NPY_PREFIX_BYTES).map_err(|_| NpyHeaderError::ShapeTooLarge)?;
 
     let mut bytes = Vec::with_capacity(total);
     bytes.extend_from_slice(NPY_MAGIC);
@@ -64,7 +64,7 @@ pub fn try_decode(input: &mut impl Read) -> Result<NpyArrayHeader, NpyError> {
     if header.fortran_order {
         return Err(NpyError::FortranOrder);
     }
-    let dtype = value::from_descr(&header.descr_text).ok_or(NpyError::Type(header.descr_text))?;
+    let dtype = value::parse_numpy_type_string(&header.descr_text).ok_or(NpyError::Type(header.descr_text))?;
     data_bytes(dtype, &header.shape).ok_or(NpyHeaderError::ShapeTooLarge)?;
     Ok(NpyArrayHeader { dtype, shape: header.shape })
 }

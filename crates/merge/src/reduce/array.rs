@@ -38,11 +38,11 @@ impl ResultArray {
         });
         let (header, data_bytes) = header.map_err(|error| match error {
             NpyError::Io(error) => part.read_error(error),
-            NpyError::Header(NpyHeaderError::BadMagic) => no_array(part, "is opaque bytes"),
+            NpyError::Header(NpyHeaderError::BadMagic) => not_an_array_error(part, "is opaque bytes"),
             _ if reader.meta().len < dc_domain::npy::MAGIC_AND_VERSION_BYTES as u64 => {
-                no_array(part, "is opaque bytes")
+                not_an_array_error(part, "is opaque bytes")
             }
-            error => no_array(part, error),
+            error => not_an_array_error(part, error),
         })?;
         let values = data_bytes / header.dtype.bytes() as u64;
         Ok(Self { dtype: header.dtype, shape: header.shape, values, data_offset: input.at })
@@ -67,7 +67,7 @@ impl ResultArray {
     }
 }
 
-fn no_array(part: &MergePart, why: impl ToString) -> MergeError {
+fn not_an_array_error(part: &MergePart, why: impl ToString) -> MergeError {
     MergeError::NoArray { subtask: part.label(), why: why.to_string() }
 }
 

@@ -7,21 +7,21 @@ use std::collections::HashSet;
 use std::io::Read;
 
 /// The maximum size of a result that is merged into a table.
-pub(super) const TEXT_BYTES_MAX: usize = 1 << 20;
+pub(super) const TABLE_RESULT_BYTES_MAX: usize = 1 << 20;
 /// The name of the table column for results that name no columns.
-const DEFAULT_COLUMN: &[u8] = b"result";
+const DEFAULT_COLUMN_NAME: &[u8] = b"result";
 
 /// Reads and verifies a result as text: opaque bytes are text without the blanks around it, typed values are
 /// numbers with a blank between.
-pub(super) fn text(part: &MergePart, reader: &ResultReader) -> Result<Vec<u8>, MergeError> {
+pub(super) fn read_result_as_text(part: &MergePart, reader: &ResultReader) -> Result<Vec<u8>, MergeError> {
     let (head, bytes) = (reader.format(), reader.meta().len);
-    if bytes > TEXT_BYTES_MAX as u64 {
-        return Err(MergeError::LongText { subtask: part.label(), bytes, max: TEXT_BYTES_MAX });
+    if bytes > TABLE_RESULT_BYTES_MAX as u64 {
+        return Err(MergeError::LongText { subtask: part.label(), bytes, max: TABLE_RESULT_BYTES_MAX });
     }
     let mut payload = Vec::with_capacity(bytes as usize);
     reader.payload().read_to_end(&mut payload).map_err(|error| part.read_error(error))?;
     if head.layout != Layout::Bytes {
-        let values = payload.chunks_exact(head.dtype.bytes()).map(|bytes| value::text(head.dtype, bytes));
+        let values = payload.chunks_exact(head.dtype.bytes()).map(|bytes| value::format_value(head.dtype, bytes));
         return Ok(values.collect::<Vec<_>>().join(" ").into_bytes());
     }
     if payload.contains(&0) {
@@ -35,13 +35,13 @@ pub(super) fn text(part: &MergePart, reader: &ResultReader) -> Result<Vec<u8>, M
 pub(super) fn result_fields(text: &[u8]) -> Vec<(&[u8], &[u8])> {
     let mut names = HashSet::new();
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
-    let named = lines.map(|line| name_and_value(line).filter(|(name, _)| names.insert(*name)));
+    let named = lines.map(|line| split_name_and_value(line).filter(|(name, _)| names.insert(*name)));
     let named = named.collect::<Option<Vec<_>>>().filter(|named| !named.is_empty());
-    named.unwrap_or_else(|| vec![(DEFAULT_COLUMN, text)])
+    named.unwrap_or_else(|| vec![(DEFAULT_COLUMN_NAME, text)])
 }
 
 /// Splits `name=value`. A name has letters, digits and `_.-`, and begins with a letter or `_`.
-fn name_and_value(line: &[u8]) -> Option<(&[u8], &[u8])> {
+fn split_name_and_value(line: &[u8]) -> Option<(&[u8], &[u8])> {
     let (name, value) = line.split_at_checked(line.iter().position(|byte| *byte == b'=')?)?;
     let name = name.trim_ascii();
     let letter = |byte: &u8| byte.is_ascii_alphabetic() || *byte == b'_' || !byte.is_ascii();

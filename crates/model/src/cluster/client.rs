@@ -16,7 +16,7 @@ use crate::job::Array;
 use crate::{JobUuid, SubtaskId};
 
 /// The message kinds that a client may send to dcsched.
-pub const FROM_CLIENT: &[MessageKindSpec] = &[
+pub const FROM_CLIENT_KINDS: &[MessageKindSpec] = &[
     (0x40, "submit", SUBMIT_BYTES_MAX + (512 << 10)),
     (0x41, "attach", 64),
     (0x42, "stop", 64),
@@ -39,7 +39,7 @@ pub const FROM_CLIENT: &[MessageKindSpec] = &[
     (0x56, "fail-over", 256),
     (0x57, "inquire", 8 << 20),
     (0x58, "books", 1 << 20),
-    (0x59, "cron", cron::TABLE_BYTES_MAX + 16),
+    (0x59, "cron", cron::CRON_TABLE_BYTES_MAX + 16),
     (0x5b, "cancel tasks", 8 << 20),
     (0x5d, "horizon", 64),
     (0x5e, "in job", 64),
@@ -55,7 +55,7 @@ pub const LIST_NODES_KIND: u8 = 0x45;
 pub const ALLOCATIONS_SINCE_VERSION: u16 = 5;
 
 /// The message kinds that dcsched may send to a client.
-pub const TO_CLIENT: &[MessageKindSpec] = &[
+pub const TO_CLIENT_KINDS: &[MessageKindSpec] = &[
     (0x60, "accepted", 64),
     (0x61, "refused", 8 << 10),
     (0x62, "records", 8 << 20),
@@ -383,7 +383,7 @@ impl FromClient {
     /// names, texts or lists above them.
     pub fn checked_body(&self) -> Result<Vec<u8>, DecodeError> {
         let (kind, body) = (self.kind(), self.body());
-        if FROM_CLIENT.iter().any(|(of, _, bytes_max)| *of == kind && body.len() > *bytes_max) {
+        if FROM_CLIENT_KINDS.iter().any(|(of, _, bytes_max)| *of == kind && body.len() > *bytes_max) {
             return Err(DecodeError::Invalid("length"));
         }
         Self::decode(kind, &body)?;

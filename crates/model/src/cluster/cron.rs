@@ -4,9 +4,9 @@ use super::ResourceRequest;
 use super::query::accounting::{AccountingRow, row};
 
 /// The maximum length of a cron table's text, in bytes.
-pub const TEXT_BYTES_MAX: usize = 64 << 10;
+pub const CRON_TEXT_BYTES_MAX: usize = 64 << 10;
 /// The maximum size of an encoded cron table, in bytes: it is one record of the journal.
-pub const TABLE_BYTES_MAX: usize = 1000 << 10;
+pub const CRON_TABLE_BYTES_MAX: usize = 1000 << 10;
 /// The maximum number of entries in a cron table.
 pub const CRON_ENTRIES_MAX: usize = 100;
 

@@ -12,26 +12,26 @@ use crate::{Attempt, JobUuid, Rank, Restart, ResultMeta, SubtaskId};
 
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of results in one [`DataRequest::FetchResults`].
-pub const RESULTS_MAX: usize = 4096;
+pub const FETCH_RESULTS_MAX: usize = 4096;
 /// The maximum number of checkpoint copies in one request or list.
-pub const COPIES_MAX: usize = 4096;
+pub const CHECKPOINT_COPIES_MAX: usize = 4096;
 /// Maximum number of nodes that a file is forwarded to.
 pub const FORWARD_NODES_MAX: usize = 65_536;
 /// The most frames of a backtrace, and the longest text of one, in bytes.
 pub const BACKTRACE_FRAMES_MAX: usize = 256;
 pub const BACKTRACE_FRAME_BYTES_MAX: usize = 500;
 /// The longest body of [`DataRequest::Run`], in bytes.
-pub const RUN_BYTES_MAX: usize = 128 << 10;
+pub const RUN_REQUEST_BYTES_MAX: usize = 128 << 10;
 
 /// Prefix of a node's notice that it does not copy a job's checkpoints and results to another node.
 pub const NO_REPLICATION_NOTICE: &str = "checkpoints and results are not copied to another node";
 
 /// The data message kinds that the connecting side may send.
-pub const FROM_DATA: &[MessageKindSpec] = &[
-    (0xa0, "fetch results", 32 + RESULTS_MAX * 28),
+pub const DATA_REQUEST_KINDS: &[MessageKindSpec] = &[
+    (0xa0, "fetch results", 32 + FETCH_RESULTS_MAX * 28),
     (0xa1, "put copy", 256),
     (0xa2, "piece", CHUNK_BYTES_MAX + 4),
-    (0xa3, "list copies", 64 + COPIES_MAX * 8),
+    (0xa3, "list copies", 64 + CHECKPOINT_COPIES_MAX * 8),
     (0xa4, "get copy", 64),
     (0xa5, "push file", 8 << 20),
     (0xa6, "get file", 64),
@@ -39,7 +39,7 @@ pub const FROM_DATA: &[MessageKindSpec] = &[
     (0xa8, "put file", 512),
     (0xa9, "watch copies", 16),
     (0xaa, "stacks", 64),
-    (0xab, "run", RUN_BYTES_MAX),
+    (0xab, "run", RUN_REQUEST_BYTES_MAX),
     (0xac, "signal", 64),
     (0xad, "written", 64),
     (0xae, "items", 64),
@@ -47,12 +47,12 @@ pub const FROM_DATA: &[MessageKindSpec] = &[
 ];
 
 /// The data message kinds that the accepting node may send.
-pub const TO_DATA: &[MessageKindSpec] = &[
+pub const DATA_REPLY_KINDS: &[MessageKindSpec] = &[
     (0xb0, "result", CHUNK_BYTES_MAX + 64),
     (0xb1, "piece", CHUNK_BYTES_MAX + 4),
     (0xb2, "no result", 8 << 10),
     (0xb3, "done", 0),
-    (0xb4, "copies", 64 + COPIES_MAX * 16),
+    (0xb4, "copies", 64 + CHECKPOINT_COPIES_MAX * 16),
     (0xb5, "length", 16),
     (0xb6, "passed on", 8 << 20),
     (0xb7, "no", 8 << 10),

@@ -86,13 +86,13 @@ fn sample_replies_v6() -> Vec<DataReply> {
 fn data_messages_round_trip() {
     assert_round_trips(
         &[sample_requests(), sample_requests_v6(), vec![PUT_RESULT]].concat(),
-        FROM_DATA,
+        DATA_REQUEST_KINDS,
         |m| (m.kind(), m.body()),
         DataRequest::decode,
     );
     assert_round_trips(
         &[sample_replies(), sample_replies_v6()].concat(),
-        TO_DATA,
+        DATA_REPLY_KINDS,
         |m| (m.kind(), m.body()),
         DataReply::decode,
     );
@@ -125,7 +125,7 @@ fn exec_session_messages_match_golden_bytes() {
 fn oversized_or_unsafe_data_messages_are_rejected() {
     let piece = DataRequest::Chunk(vec![0; CHUNK_BYTES_MAX + 1]).body();
     assert!(DataRequest::decode(0xa2, &piece).is_err());
-    let below = vec![(SubtaskId(1), Attempt(2)); COPIES_MAX + 1];
+    let below = vec![(SubtaskId(1), Attempt(2)); CHECKPOINT_COPIES_MAX + 1];
     assert!(DataRequest::decode(0xa3, &DataRequest::ListCopies { job: JOB, below }.body()).is_err());
     for name in ["", "..", "a/b", ".tmp-1"] {
         let body = DataRequest::PutFile { name: name.into(), bytes: 1 }.body();

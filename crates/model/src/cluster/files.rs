@@ -9,7 +9,7 @@ use std::fmt::Write;
 /// File name for a job's domain that came from a pipe. No user file has this name.
 pub const PIPED_DOMAIN_FILE_NAME: &str = ".dc-domain";
 /// The maximum number of files that a job sends to its nodes.
-pub const FILES_MAX: usize = 1024;
+pub const JOB_FILES_MAX: usize = 1024;
 
 /// A file that a job's nodes need.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -83,9 +83,9 @@ pub fn parse_file_list(text: &str) -> Option<Vec<JobFile>> {
             is_valid_file_name(name).then_some(())?;
             Some(JobFile { hash: hash_from_hex(hash)?, is_kernel, name: name.to_owned() })
         })
-        .take(FILES_MAX + 1)
+        .take(JOB_FILES_MAX + 1)
         .collect::<Option<_>>()?;
-    (files.len() <= FILES_MAX).then_some(files)
+    (files.len() <= JOB_FILES_MAX).then_some(files)
 }
 
 #[cfg(test)]
@@ -110,7 +110,7 @@ mod tests {
             format!("{hash}:f:.tmp-1"),
             format!("{hash}:f:{}", "n".repeat(256)),
             format!("{hash}:f:a/"),
-            vec![format!("{hash}:f:a"); FILES_MAX + 1].join("/"),
+            vec![format!("{hash}:f:a"); JOB_FILES_MAX + 1].join("/"),
         ] {
             assert_eq!(parse_file_list(&bad), None, "{bad}");
         }

@@ -3,8 +3,8 @@
 use super::client::{ENROL_KIND, EncodedRecord, JobRef, LIST_NODES_KIND};
 use super::cron::{self, CronEntry, CronOverlap, CronRequest, CronTable};
 use super::data::{
-    BACKTRACE_FRAME_BYTES_MAX, BACKTRACE_FRAMES_MAX, CHUNK_BYTES_MAX, COPIES_MAX, FORWARD_NODES_MAX,
-    NodeAddress, RESULTS_MAX, ResultRequest, ThreadBacktrace,
+    BACKTRACE_FRAME_BYTES_MAX, BACKTRACE_FRAMES_MAX, CHUNK_BYTES_MAX, CHECKPOINT_COPIES_MAX, FORWARD_NODES_MAX,
+    NodeAddress, FETCH_RESULTS_MAX, ResultRequest, ThreadBacktrace,
 };
 use super::node::{CgroupLimitSupport, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage};
 use super::peer::{FETCHED_STREAMS_MAX, StreamEnd};
@@ -22,7 +22,7 @@ use crate::wire::{FrameBuffer, FromStarter, OutputFrame, ToStarter, WireFormat};
 use crate::{CpuCore, NumaDomain, Topology, layout, layouts};
 
 /// Upper bound of the cores of a node.
-const CORES_MAX: usize = 1 << 14;
+const NODE_CORES_MAX: usize = 1 << 14;
 
 type NodeName = BoundedText<NODE_NAME_BYTES_MAX>;
 type NodeNames = BoundedList<NodeName>;
@@ -35,8 +35,8 @@ type KeyLines = BoundedList<BoundedText<512>>;
 type ProgressList = BoundedList<WireFormat, PROGRESS_RANKS_MAX>;
 type ChunkBytes = BoundedList<WireFormat, CHUNK_BYTES_MAX>;
 type FrameText = TruncatedText<BACKTRACE_FRAME_BYTES_MAX>;
-type FilterValues = BoundedList<BoundedText<{ accounting::TEXT_BYTES_MAX }>>;
-type CronText = BoundedText<{ cron::TEXT_BYTES_MAX }>;
+type FilterValues = BoundedList<BoundedText<{ accounting::ROW_TEXT_BYTES_MAX }>>;
+type CronText = BoundedText<{ cron::CRON_TEXT_BYTES_MAX }>;
 
 macro_rules! messages {
     ($($name:ident),+) => {$(
@@ -68,8 +68,8 @@ messages!(
     ToPeer,
     DataRequest,
     DataReply,
-    RelayRequest,
-    RelayReply
+    RelayConnectRequest,
+    RelayConnectReply
 );
 
 // Between dcd and dcsched.
@@ -104,7 +104,7 @@ layouts! { WireFormat;
         position: ZeroIsNone<WireFormat>,
     }
     struct NodeIncarnation { boot_id, start_count, state_dir_id }
-    struct Topology if is_valid_topology else "topology" { host: BoundedText<255>, numa, cores: BoundedList<WireFormat, CORES_MAX> }
+    struct Topology if is_valid_topology else "topology" { host: BoundedText<255>, numa, cores: BoundedList<WireFormat, NODE_CORES_MAX> }
     struct NumaDomain { os_index, memory_bytes }
     struct CpuCore { logical, l3, numa, package, cpus }
     enum KillMode: u8, "kill mode" { 1 => Subreaper, 2 => Cgroup1, 3 => Cgroup2 }
@@ -328,10 +328,10 @@ layouts! { WireFormat;
     }
     struct StreamEnd { subtask, attempt, rank }
     enum DataRequest: u8, "message" {
-        0xa0 => FetchResults { job, results: BoundedList<WireFormat, RESULTS_MAX> },
+        0xa0 => FetchResults { job, results: BoundedList<WireFormat, FETCH_RESULTS_MAX> },
         0xa1 => PutCopy { job, subtask, restart, bytes; from: BoundedText<64>, retained: BoundedList<WireFormat, 2>, is_forwarded },
         0xa2 => Chunk(bytes: ChunkBytes),
-        0xa3 => ListCopies { job, below: BoundedList<WireFormat, COPIES_MAX> },
+        0xa3 => ListCopies { job, below: BoundedList<WireFormat, CHECKPOINT_COPIES_MAX> },
         0xa4 => GetCopy { job, subtask, restart },
         0xa5 => PushFile { hash, bytes, uid, below: BoundedList<WireFormat, FORWARD_NODES_MAX> },
         0xa6 => GetFile { hash, uid },
@@ -351,7 +351,7 @@ layouts! { WireFormat;
         0xb1 => Chunk(bytes: ChunkBytes),
         0xb2 => NoResult { index, why: ReasonText },
         0xb3 => Done,
-        0xb4 => Copies(copies: BoundedList<WireFormat, COPIES_MAX>),
+        0xb4 => Copies(copies: BoundedList<WireFormat, CHECKPOINT_COPIES_MAX>),
         0xb5 => Length(length),
         0xb6 => Forwarded { failed: ForwardFailuresLayout },
         0xb7 => Refused(why: ReasonText),
@@ -363,8 +363,8 @@ layouts! { WireFormat;
     struct ThreadBacktrace {
         rank, subtask, pid, program: FrameText, is_main, frames: BoundedList<FrameText, BACKTRACE_FRAMES_MAX>, error: FrameText,
     }
-    enum RelayRequest: u8, "message" { 0xc0 => Connect { address: BoundedText<{ relay::ADDRESS_BYTES_MAX }> } }
-    enum RelayReply: u8, "message" { 0xd0 => Opened, 0xd1 => Refused { text: BoundedText<{ relay::TEXT_BYTES_MAX }> } }
+    enum RelayConnectRequest: u8, "message" { 0xc0 => Connect { address: BoundedText<{ relay::ADDRESS_BYTES_MAX }> } }
+    enum RelayConnectReply: u8, "message" { 0xd0 => Opened, 0xd1 => Refused { text: BoundedText<{ relay::REFUSAL_TEXT_BYTES_MAX }> } }
 }
 
 /// The layout of a starter's frame at the end of a message body. Only frames about input and output streams pass

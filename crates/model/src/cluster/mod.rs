@@ -34,7 +34,7 @@ pub use query::queues::{AccountUsage, QueueRow, SchedulerQuery, ShareRow};
 pub use query::rows::{JobRow, NodeRow, NodeState, SubtaskRow};
 pub use query::site::{LicenseRow, QosRow, ReservationRow, SiteStatus};
 pub use record::{ClusterRecord, StopNote, correct_for_axis_gap};
-pub use relay::{RelayReply, RelayRequest};
+pub use relay::{RelayConnectReply, RelayConnectRequest};
 pub use request::annotations::{ANNOTATION_BYTES_MAX, JobAnnotations, MailEvents, is_mail_address};
 pub(crate) use request::annotations::{AnnotationText, MailEventsLayout};
 pub use request::change::Change;

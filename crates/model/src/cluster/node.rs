@@ -14,7 +14,7 @@ use super::{MessageKindSpec, RankProgress, SchedulerPosition};
 use crate::lease::LeaseTerms;
 use crate::{Attempt, CpuSet, GresDevice, JobUuid, Rank, Restart, SubtaskId, Topology};
 
-pub const FROM_NODE: &[MessageKindSpec] = &[
+pub const FROM_NODE_KINDS: &[MessageKindSpec] = &[
     (0x10, "register", 4 << 20),
     (0x11, "running", 8 << 20),
     (0x12, "settled", 0),
@@ -27,7 +27,7 @@ pub const FROM_NODE: &[MessageKindSpec] = &[
 ];
 
 /// The message kinds that dcsched may send to dcd.
-pub const TO_NODE: &[MessageKindSpec] = &[
+pub const TO_NODE_KINDS: &[MessageKindSpec] = &[
     (0x20, "welcome", 64),
     (0x21, "lease", 64),
     (0x22, "open", 15 << 20),

@@ -20,7 +20,7 @@ const FRAME_OVERHEAD_BYTES: usize = 64;
 pub const FETCHED_STREAMS_MAX: usize = 4096;
 
 /// The stream message kinds that the connecting side may send.
-pub const FROM_PEER: &[MessageKindSpec] = &[
+pub const FROM_PEER_KINDS: &[MessageKindSpec] = &[
     (0x80, "attach", 64),
     (0x81, "taken", 64),
     (0x82, "input", INPUT_BYTES_MAX as usize + FRAME_OVERHEAD_BYTES),
@@ -29,7 +29,7 @@ pub const FROM_PEER: &[MessageKindSpec] = &[
 ];
 
 /// The stream message kinds that the accepting node may send.
-pub const TO_PEER: &[MessageKindSpec] = &[
+pub const TO_PEER_KINDS: &[MessageKindSpec] = &[
     (0x90, "from", 64),
     (0x91, "output", 2 * LINE_BYTES_MAX + FRAME_OVERHEAD_BYTES),
     (0x92, "want input", 64),

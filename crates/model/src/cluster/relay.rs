@@ -10,17 +10,17 @@ use super::MessageKindSpec;
 pub const ADDRESS_BYTES_MAX: usize = 264;
 
 /// The maximum length of a relay's reason for a refusal, in bytes.
-pub(super) const TEXT_BYTES_MAX: usize = 4096;
+pub(super) const REFUSAL_TEXT_BYTES_MAX: usize = 4096;
 
 /// The message kinds that the connecting side may send to a relay.
 pub const RELAY_REQUEST_KINDS: &[MessageKindSpec] = &[(0xc0, "connect", ADDRESS_BYTES_MAX + 4)];
 
 pub const RELAY_REPLY_KINDS: &[MessageKindSpec] =
-    &[(0xd0, "opened", 0), (0xd1, "refused", TEXT_BYTES_MAX + 4)];
+    &[(0xd0, "opened", 0), (0xd1, "refused", REFUSAL_TEXT_BYTES_MAX + 4)];
 
 /// Messages from the connecting side to a relay.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum RelayRequest {
+pub enum RelayConnectRequest {
     /// Asks for a connection to a node: the first and only message. Nothing else is sent before the answer.
     Connect {
         /// The node's peer port, exactly as the scheduler spells it: the relay connects to no other address.
@@ -30,7 +30,7 @@ pub enum RelayRequest {
 
 /// Messages from a relay to the connecting side.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum RelayReply {
+pub enum RelayConnectReply {
     /// Connected: what follows comes from the node.
     Opened,
     /// The relay did not connect, for the given reason. The connection ends.
@@ -43,22 +43,22 @@ mod tests {
 
     #[test]
     fn relay_messages_match_golden_bytes() {
-        let connect = RelayRequest::Connect { address: "n1:72".to_owned() };
+        let connect = RelayConnectRequest::Connect { address: "n1:72".to_owned() };
         assert_eq!((connect.kind(), connect.body()), (0xc0, b"\x05\0\0\0n1:72".to_vec()));
-        assert_eq!((RelayReply::Opened.kind(), RelayReply::Opened.body()), (0xd0, Vec::new()));
-        let refused = RelayReply::Refused { text: "no".to_owned() };
+        assert_eq!((RelayConnectReply::Opened.kind(), RelayConnectReply::Opened.body()), (0xd0, Vec::new()));
+        let refused = RelayConnectReply::Refused { text: "no".to_owned() };
         assert_eq!((refused.kind(), refused.body()), (0xd1, b"\x02\0\0\0no".to_vec()));
-        assert_eq!(RelayRequest::decode(0xc0, &connect.body()), Ok(connect));
-        assert_eq!(RelayReply::decode(0xd0, &[]), Ok(RelayReply::Opened));
-        assert_eq!(RelayReply::decode(0xd1, &refused.body()), Ok(refused));
+        assert_eq!(RelayConnectRequest::decode(0xc0, &connect.body()), Ok(connect));
+        assert_eq!(RelayConnectReply::decode(0xd0, &[]), Ok(RelayConnectReply::Opened));
+        assert_eq!(RelayConnectReply::decode(0xd1, &refused.body()), Ok(refused));
     }
 
     #[test]
     fn malformed_relay_messages_are_rejected() {
-        let long = RelayRequest::Connect { address: "n".repeat(ADDRESS_BYTES_MAX + 1) };
+        let long = RelayConnectRequest::Connect { address: "n".repeat(ADDRESS_BYTES_MAX + 1) };
         for body in [long.body(), b"\xff".to_vec()] {
-            assert!(RelayRequest::decode(0xc0, &body).is_err(), "{body:?}");
+            assert!(RelayConnectRequest::decode(0xc0, &body).is_err(), "{body:?}");
         }
-        assert!(RelayRequest::decode(0xc1, &[]).is_err() && RelayReply::decode(0xd2, &[]).is_err());
+        assert!(RelayConnectRequest::decode(0xc1, &[]).is_err() && RelayConnectReply::decode(0xd2, &[]).is_err());
     }
 }

@@ -1,11 +1,11 @@
 //! Every message survives encoding and decoding, every truncation is rejected, and the tables list every
 //! kind.
 
-use super::client::{EncodedRecord, FROM_CLIENT, JobRef, TO_CLIENT};
+use super::client::{EncodedRecord, FROM_CLIENT_KINDS, JobRef, TO_CLIENT_KINDS};
 use super::node::{
-    CgroupLimitSupport, FROM_NODE, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage, TO_NODE,
+    CgroupLimitSupport, FROM_NODE_KINDS, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage, TO_NODE_KINDS,
 };
-use super::peer::{FROM_PEER, TO_PEER};
+use super::peer::{FROM_PEER_KINDS, TO_PEER_KINDS};
 use super::*;
 use crate::wire::{FromStarter, InputContinuation, OutputFrame, OutputPosition, ToStarter};
 use crate::{Attempt, CpuSet, JobUuid, Rank, Restart, SubtaskId, Topology};
@@ -352,7 +352,7 @@ pub(super) fn assert_round_trips<M: PartialEq + std::fmt::Debug>(
 
 #[test]
 fn cluster_messages_round_trip() {
-    assert_round_trips(&sample_from_node_messages(), FROM_NODE, |m| (m.kind(), m.body()), FromNode::decode);
+    assert_round_trips(&sample_from_node_messages(), FROM_NODE_KINDS, |m| (m.kind(), m.body()), FromNode::decode);
     let added = vec![
         ToNode::Terms(Default::default()),
         ToNode::Position(Default::default()),
@@ -360,7 +360,7 @@ fn cluster_messages_round_trip() {
     ];
     assert_round_trips(
         &[sample_to_node_messages(), added].concat(),
-        TO_NODE,
+        TO_NODE_KINDS,
         |m| (m.kind(), m.body()),
         ToNode::decode,
     );
@@ -373,7 +373,7 @@ fn cluster_messages_round_trip() {
     let added = [added, vec![FromClient::Failover { request: 1, order }]].concat();
     assert_round_trips(
         &[sample_from_client_messages(), added].concat(),
-        FROM_CLIENT,
+        FROM_CLIENT_KINDS,
         |m| (m.kind(), m.body()),
         FromClient::decode,
     );
@@ -387,15 +387,15 @@ fn cluster_messages_round_trip() {
     ];
     assert_round_trips(
         &[sample_to_client_messages(), added].concat(),
-        TO_CLIENT,
+        TO_CLIENT_KINDS,
         |m| (m.kind(), m.body()),
         ToClient::decode,
     );
-    assert_round_trips(&sample_from_peer_messages(), FROM_PEER, |m| (m.kind(), m.body()), FromPeer::decode);
+    assert_round_trips(&sample_from_peer_messages(), FROM_PEER_KINDS, |m| (m.kind(), m.body()), FromPeer::decode);
     let end = super::peer::StreamEnd { subtask: SubtaskId(1), attempt: Attempt(2), rank: Rank(3) };
     assert_round_trips(
         &[sample_to_peer_messages(), vec![ToPeer::Fetched(vec![end])]].concat(),
-        TO_PEER,
+        TO_PEER_KINDS,
         |m| (m.kind(), m.body()),
         ToPeer::decode,
     );

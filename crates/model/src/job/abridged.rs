@@ -7,7 +7,7 @@ impl JobRecord {
     /// Returns a copy of the job record without arguments, environment, limits, node options, and the subtasks' names
     /// and blocks. The rest is kept, including the subtasks' costs and the names of their parameters.
     #[must_use]
-    pub fn without_lists(&self) -> Self {
+    pub fn without_long_lists(&self) -> Self {
         let subtasks = self.subtasks.iter().map(|subtask| Subtask::unnamed(subtask.cells, subtask.cores));
         // The number of subtasks is unchanged, so it is within the limit.
         let subtasks = JobSubtasks::from_list(subtasks).unwrap_or_default();

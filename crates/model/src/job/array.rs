@@ -2,11 +2,11 @@
 
 use super::SUBTASKS_MAX;
 use crate::SubtaskId;
-use crate::args::{SubtaskArgEntry, VARIABLE_MARK};
+use crate::args::{SubtaskArgEntry, VARIABLE_ENTRY_PREFIX};
 use crate::codec::{ByteReader, ByteWriter, DecodeError};
 
 /// The largest index of an array task: one below the largest u32, so that lists can continue after every index.
-const INDEX_MAX: u32 = u32::MAX - 1;
+const TASK_INDEX_MAX: u32 = u32::MAX - 1;
 const TASK_ID_PREFIX: &str = "DC_ARRAY_TASK_ID=";
 
 /// The task indices of a job array; never empty.
@@ -27,7 +27,7 @@ struct Range {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ArraySpecError {
-    #[error("wanted indices from 0 to {INDEX_MAX}, such as 1-100, 0-30:5 or 1,4,7-9")]
+    #[error("wanted indices from 0 to {TASK_INDEX_MAX}, such as 1-100, 0-30:5 or 1,4,7-9")]
     Syntax,
     #[error("a job has at most {SUBTASKS_MAX} tasks: submit several arrays")]
     TooManyTasks,
@@ -35,7 +35,7 @@ pub enum ArraySpecError {
 
 impl Range {
     fn new(before: u32, first: u32, last: u32, step: u32) -> Result<Self, ArraySpecError> {
-        if first > last || last > INDEX_MAX || step == 0 {
+        if first > last || last > TASK_INDEX_MAX || step == 0 {
             return Err(ArraySpecError::Syntax);
         }
         let range = Self { before, first, last, step };
@@ -114,7 +114,7 @@ impl Array {
     }
 
     /// Formats each range of indices as [`Array::parse`] reads it, and returns it with its first index.
-    pub fn items(&self) -> impl Iterator<Item = (u32, String)> {
+    pub fn formatted_ranges(&self) -> impl Iterator<Item = (u32, String)> {
         self.ranges.iter().map(|&Range { first, last, step, .. }| match step {
             _ if first == last => (first, first.to_string()),
             1 => (first, format!("{first}-{last}")),
@@ -150,7 +150,7 @@ impl Array {
     /// The launch argument entry that sets the task's `DC_ARRAY_TASK_ID`.
     #[must_use]
     pub fn task_id_entry(&self, subtask: SubtaskId) -> Option<Vec<u8>> {
-        Some([&[VARIABLE_MARK], format!("{TASK_ID_PREFIX}{}", self.index(subtask)?).as_bytes()].concat())
+        Some([&[VARIABLE_ENTRY_PREFIX], format!("{TASK_ID_PREFIX}{}", self.index(subtask)?).as_bytes()].concat())
     }
 
     /// Parses the index from an [`Array::task_id_entry`].
@@ -187,7 +187,7 @@ mod tests {
     fn array_indices_are_parsed() {
         let read = |text| Array::parse(text).map(|array| array.indices().collect::<Vec<_>>());
         assert_eq!(read("20,0-15:4,3-4"), Ok(vec![0, 3, 4, 8, 12, 20]));
-        assert_eq!(read("[4294967293-4294967294]"), Ok(vec![INDEX_MAX - 1, INDEX_MAX]));
+        assert_eq!(read("[4294967293-4294967294]"), Ok(vec![TASK_INDEX_MAX - 1, TASK_INDEX_MAX]));
         for bad in ["", "1,", "5-1", "1-5:0", "1:2", "-1", "1-", "x", "1..5", "4294967295"] {
             assert_eq!(read(bad), Err(ArraySpecError::Syntax), "{bad}");
         }
@@ -210,7 +210,7 @@ mod tests {
             let mut w = ByteWriter::new();
             Array::from_indices(set.iter().copied().collect()).unwrap().encode(&mut w);
             let array = Array::decode(&mut ByteReader::new(&w.bytes)).unwrap();
-            let items: Vec<_> = array.items().map(|(_, text)| text).collect();
+            let items: Vec<_> = array.formatted_ranges().map(|(_, text)| text).collect();
             assert_eq!(Array::parse(&items.join(",")).as_ref(), Ok(&array));
             for n in 0..42 {
                 let index = array.task_id_entry(SubtaskId(n)).and_then(|entry| Array::index_from_entry(&entry));

@@ -7,19 +7,19 @@ use crate::{CpuBind, CpuBindOption, CpuSet};
 
 pub(super) const BIND_SECTION: u16 = 0x31;
 
-const CORE: u8 = 1;
-const NUMA: u8 = 2;
-const NONE: u8 = 3;
-const SOCKET: u8 = 4;
-const THREAD: u8 = 5;
-const FIXED: u8 = 6;
+const BIND_CODE_CORE: u8 = 1;
+const BIND_CODE_NUMA: u8 = 2;
+const BIND_CODE_NONE: u8 = 3;
+const BIND_CODE_SOCKET: u8 = 4;
+const BIND_CODE_THREAD: u8 = 5;
+const BIND_CODE_FIXED: u8 = 6;
 
 /// Encodes a binding as the byte in the options section; 0 if none was requested or it needs its own section.
 pub(super) fn bind_to_options_byte(bind: Option<&CpuBind>) -> u8 {
     match bind {
-        Some(CpuBind::Core) => CORE,
-        Some(CpuBind::Numa) => NUMA,
-        Some(CpuBind::None) => NONE,
+        Some(CpuBind::Core) => BIND_CODE_CORE,
+        Some(CpuBind::Numa) => BIND_CODE_NUMA,
+        Some(CpuBind::None) => BIND_CODE_NONE,
         None | Some(CpuBind::Socket | CpuBind::Thread | CpuBind::Fixed(_)) => 0,
     }
 }
@@ -27,9 +27,9 @@ pub(super) fn bind_to_options_byte(bind: Option<&CpuBind>) -> u8 {
 pub(super) fn bind_from_options_byte(word: u8) -> Result<Option<CpuBind>, DecodeError> {
     Ok(match word {
         0 => None,
-        CORE => Some(CpuBind::Core),
-        NUMA => Some(CpuBind::Numa),
-        NONE => Some(CpuBind::None),
+        BIND_CODE_CORE => Some(CpuBind::Core),
+        BIND_CODE_NUMA => Some(CpuBind::Numa),
+        BIND_CODE_NONE => Some(CpuBind::None),
         _ => return Err(DecodeError::Unknown("binding")),
     })
 }
@@ -37,9 +37,9 @@ pub(super) fn bind_from_options_byte(word: u8) -> Result<Option<CpuBind>, Decode
 /// Writes the job record's section for the CPU binding, if one is needed.
 pub(super) fn put_bind_section(w: &mut ByteWriter, options: &JobOptions) {
     let word = match &options.bind {
-        Some(CpuBind::Socket) => SOCKET,
-        Some(CpuBind::Thread) => THREAD,
-        Some(CpuBind::Fixed(_)) => FIXED,
+        Some(CpuBind::Socket) => BIND_CODE_SOCKET,
+        Some(CpuBind::Thread) => BIND_CODE_THREAD,
+        Some(CpuBind::Fixed(_)) => BIND_CODE_FIXED,
         Some(CpuBind::Core | CpuBind::Numa | CpuBind::None) | None => 0,
     };
     if word != 0 || options.bind_verbose {
@@ -61,15 +61,15 @@ pub(super) fn get_bind_section(r: &mut ByteReader<'_>) -> Result<CpuBindOption, 
     let (word, verbose) = (r.u8()?, r.bool()?);
     let bind = match word {
         0 if verbose => CpuBind::Core,
-        SOCKET => CpuBind::Socket,
-        THREAD => CpuBind::Thread,
-        FIXED => CpuBind::Fixed(get_entries(r)?),
+        BIND_CODE_SOCKET => CpuBind::Socket,
+        BIND_CODE_THREAD => CpuBind::Thread,
+        BIND_CODE_FIXED => CpuBind::Fixed(get_fixed_cpu_sets(r)?),
         _ => return Err(DecodeError::Unknown("binding")),
     };
     Ok(CpuBindOption { bind, verbose })
 }
 
-fn get_entries(r: &mut ByteReader<'_>) -> Result<Vec<CpuSet>, DecodeError> {
+fn get_fixed_cpu_sets(r: &mut ByteReader<'_>) -> Result<Vec<CpuSet>, DecodeError> {
     const ENTRY_BYTES_MIN: usize = 12;
     let wrong = DecodeError::Invalid("set of CPUs");
     let count = r.count(ENTRY_BYTES_MIN)?;

@@ -19,52 +19,52 @@ use std::sync::LazyLock;
 
 /// The tags and names of all sections of a job record, in rising order, as `docs/formats/spool-format.md` lists them.
 pub static SECTIONS: LazyLock<Vec<(u16, &str)>> = LazyLock::new(|| {
-    let mut all = [OWN_SECTIONS, JobOptions::SECTIONS, FailurePolicy::SECTIONS].concat();
+    let mut all = [NON_OPTION_SECTIONS, JobOptions::SECTIONS, FailurePolicy::SECTIONS].concat();
     all.sort_unstable();
     all
 });
 
 /// The job record's sections that are not declared together with an option in `options.rs`.
-const OWN_SECTIONS: &[(u16, &str)] = &[
-    (NAME, "name"),
-    (KERNEL, "kernel"),
-    (ARGV, "argv"),
-    (CWD, "cwd"),
-    (ENV, "env"),
-    (OPTIONS, "options"),
-    (MERGES, "merges"),
-    (DOMAIN, "domain"),
-    (SUBTASKS, "subtasks"),
-    (LIMITS, "limits"),
-    (MEMORY, "memory"),
+const NON_OPTION_SECTIONS: &[(u16, &str)] = &[
+    (NAME_SECTION, "name"),
+    (KERNEL_SECTION, "kernel"),
+    (ARGV_SECTION, "argv"),
+    (CWD_SECTION, "cwd"),
+    (ENV_SECTION, "env"),
+    (OPTIONS_SECTION, "options"),
+    (MERGES_SECTION, "merges"),
+    (DOMAIN_SECTION, "domain"),
+    (SUBTASKS_SECTION, "subtasks"),
+    (LIMITS_SECTION, "limits"),
+    (MEMORY_SECTION, "memory"),
     (BIND_SECTION, "bind"),
-    (DOMAIN_SELECTION, "domain-selection"),
+    (DOMAIN_SELECTION_SECTION, "domain-selection"),
     (BLOCKS_SECTION, "blocks"),
-    (OUTPUTS, "outputs"),
-    (PROGRAMS, "programs"),
-    (PARAMETERS, "parameters"),
+    (OUTPUTS_SECTION, "outputs"),
+    (PROGRAMS_SECTION, "programs"),
+    (PARAMETERS_SECTION, "parameters"),
 ];
 
-const NAME: u16 = 1;
-const KERNEL: u16 = 2;
-const ARGV: u16 = 3;
-const CWD: u16 = 4;
-const ENV: u16 = 5;
-const OPTIONS: u16 = 6;
-const MERGES: u16 = 7;
-const DOMAIN: u16 = 8;
-const SUBTASKS: u16 = 9;
-const LIMITS: u16 = 0x22;
-const MEMORY: u16 = 0x30;
-const DOMAIN_SELECTION: u16 = 0x58;
-const OUTPUTS: u16 = 0x60;
-const PROGRAMS: u16 = section::OPTIONAL_TAG_MIN | 1;
-const PARAMETERS: u16 = section::OPTIONAL_TAG_MIN | 2;
+const NAME_SECTION: u16 = 1;
+const KERNEL_SECTION: u16 = 2;
+const ARGV_SECTION: u16 = 3;
+const CWD_SECTION: u16 = 4;
+const ENV_SECTION: u16 = 5;
+const OPTIONS_SECTION: u16 = 6;
+const MERGES_SECTION: u16 = 7;
+const DOMAIN_SECTION: u16 = 8;
+const SUBTASKS_SECTION: u16 = 9;
+const LIMITS_SECTION: u16 = 0x22;
+const MEMORY_SECTION: u16 = 0x30;
+const DOMAIN_SELECTION_SECTION: u16 = 0x58;
+const OUTPUTS_SECTION: u16 = 0x60;
+const PROGRAMS_SECTION: u16 = section::OPTIONAL_TAG_MIN | 1;
+const PARAMETERS_SECTION: u16 = section::OPTIONAL_TAG_MIN | 2;
 
 /// Flags that say which optional fields an encoded run of equal subtasks has.
-const HAS_NAME: u8 = 1;
-const HAS_BLOCK: u8 = 2;
-const HAS_ARGS: u8 = 4;
+const HAS_NAME_FLAG: u8 = 1;
+const HAS_BLOCK_FLAG: u8 = 2;
+const HAS_ARGS_FLAG: u8 = 4;
 
 /// How much of a job record's long lists is decoded. The rest is skipped, so that a million arguments allocate nothing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,7 +95,7 @@ impl JobRecord {
     #[must_use]
     pub fn peek_name(payload: &[u8]) -> Option<String> {
         let mut r = ByteReader::new(payload);
-        let is_name = r.u16().ok()? == NAME && r.u16().ok()? == 0;
+        let is_name = r.u16().ok()? == NAME_SECTION && r.u16().ok()? == 0;
         decode_text(r.bytes().ok().filter(|_| is_name)?, "name").ok()
     }
 }
@@ -127,26 +127,26 @@ fn put_section(job: &JobRecord, tag: u16, w: &mut ByteWriter) {
     let has_later = || options.merges.iter().any(|merge| !merge.kind.is_in_first_version());
     let mut put = |body: &dyn Fn(&mut ByteWriter)| section::put(w, tag, body);
     match (tag, &job.domain, &job.limits) {
-        (NAME, ..) => put(&|w| w.raw(job.name.as_bytes())),
-        (KERNEL, ..) => put(&|w| StoredFormat::put(&job.kernel, w)),
-        (ARGV, ..) => put(&|w| put_list(w, &job.argv)),
-        (CWD, ..) => put(&|w| w.raw(job.cwd.as_os_str().as_bytes())),
-        (ENV, ..) => put(&|w| put_list(w, &options.node.env_for_record(&job.env))),
-        (OPTIONS, ..) => put(&|w| put_options(w, options)),
-        (MERGES, ..) => put(&|w| put_merges(w, if has_later() { &[] } else { &options.merges })),
-        (OUTPUTS, ..) if has_later() => put(&|w| put_merges(w, &options.merges)),
-        (DOMAIN, Some(domain), _) => put(&|w| StoredFormat::put(domain, w)),
-        (DOMAIN_SELECTION, Some(domain), _) if !domain.selection.is_empty() => {
+        (NAME_SECTION, ..) => put(&|w| w.raw(job.name.as_bytes())),
+        (KERNEL_SECTION, ..) => put(&|w| StoredFormat::put(&job.kernel, w)),
+        (ARGV_SECTION, ..) => put(&|w| put_byte_strings(w, &job.argv)),
+        (CWD_SECTION, ..) => put(&|w| w.raw(job.cwd.as_os_str().as_bytes())),
+        (ENV_SECTION, ..) => put(&|w| put_byte_strings(w, &options.node.env_for_record(&job.env))),
+        (OPTIONS_SECTION, ..) => put(&|w| put_options(w, options)),
+        (MERGES_SECTION, ..) => put(&|w| put_merge_targets(w, if has_later() { &[] } else { &options.merges })),
+        (OUTPUTS_SECTION, ..) if has_later() => put(&|w| put_merge_targets(w, &options.merges)),
+        (DOMAIN_SECTION, Some(domain), _) => put(&|w| StoredFormat::put(domain, w)),
+        (DOMAIN_SELECTION_SECTION, Some(domain), _) if !domain.selection.is_empty() => {
             put(&|w| w.raw(domain.selection.as_bytes()));
         }
         (BLOCKS_SECTION, Some(DomainIdentity { blocks: Some(blocks), .. }), _) => put(&|w| blocks.encode(w)),
-        (SUBTASKS, ..) => put(&|w| put_subtasks(w, subtasks)),
-        (LIMITS, _, Some(limits)) => put(&|w| StoredFormat::put(limits, w)),
-        (MEMORY, ..) if memory::is_needed(subtasks) => put(&|w| memory::put(w, subtasks)),
-        (PROGRAMS, ..) if !job.programs.is_empty() => {
+        (SUBTASKS_SECTION, ..) => put(&|w| put_subtasks(w, subtasks)),
+        (LIMITS_SECTION, _, Some(limits)) => put(&|w| StoredFormat::put(limits, w)),
+        (MEMORY_SECTION, ..) if memory::needs_memory_section(subtasks) => put(&|w| memory::put_memory_section(w, subtasks)),
+        (PROGRAMS_SECTION, ..) if !job.programs.is_empty() => {
             put(&|w| ItemsToEnd::<StoredFormat>::put(&job.programs, w))
         }
-        (PARAMETERS, ..) if !subtasks.parameters().is_empty() => put(&|w| put_list(w, subtasks.parameters())),
+        (PARAMETERS_SECTION, ..) if !subtasks.parameters().is_empty() => put(&|w| put_byte_strings(w, subtasks.parameters())),
         (BIND_SECTION, ..) => binding::put_bind_section(w, options),
         _ => {
             options.put_section(tag, w);
@@ -178,29 +178,29 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: RecordDecodeDepth) -> Result<Job
     let mut parts = DecodedSections::default();
     section::for_each_section(payload, |tag, r| {
         match tag {
-            ARGV | ENV | LIMITS | BLOCKS_SECTION if lists != RecordDecodeDepth::All => drop(take_rest(r)?),
-            MEMORY if lists == RecordDecodeDepth::Costs => drop(take_rest(r)?),
-            NAME => parts.name = Some(decode_text(take_rest(r)?, "name")?),
-            KERNEL => parts.kernel = Some(StoredFormat::get(r)?),
-            PROGRAMS if r.rest().is_empty() => return Err(DecodeError::Truncated),
-            PROGRAMS => parts.programs = ItemsToEnd::<StoredFormat>::get(r)?,
-            ARGV => parts.argv = Some(StoredFormat::get(r)?),
-            CWD => parts.cwd = Some(OsStr::from_bytes(take_rest(r)?).into()),
-            ENV => parts.env = Some(StoredFormat::get(r)?),
-            OPTIONS => parts.options = Some(get_options(r)?),
-            MERGES => parts.merges = Some(get_merges(r, MergeKind::is_in_first_version)?),
-            DOMAIN => parts.domain = Some(StoredFormat::get(r)?),
-            SUBTASKS => parts.subtasks = Some(get_subtasks(r, lists)?),
-            LIMITS => parts.limits = Some(StoredFormat::get(r)?),
-            MEMORY => parts.memory = Some(memory::get(r)?),
-            PARAMETERS => {
+            ARGV_SECTION | ENV_SECTION | LIMITS_SECTION | BLOCKS_SECTION if lists != RecordDecodeDepth::All => drop(take_rest(r)?),
+            MEMORY_SECTION if lists == RecordDecodeDepth::Costs => drop(take_rest(r)?),
+            NAME_SECTION => parts.name = Some(decode_text(take_rest(r)?, "name")?),
+            KERNEL_SECTION => parts.kernel = Some(StoredFormat::get(r)?),
+            PROGRAMS_SECTION if r.rest().is_empty() => return Err(DecodeError::Truncated),
+            PROGRAMS_SECTION => parts.programs = ItemsToEnd::<StoredFormat>::get(r)?,
+            ARGV_SECTION => parts.argv = Some(StoredFormat::get(r)?),
+            CWD_SECTION => parts.cwd = Some(OsStr::from_bytes(take_rest(r)?).into()),
+            ENV_SECTION => parts.env = Some(StoredFormat::get(r)?),
+            OPTIONS_SECTION => parts.options = Some(get_options(r)?),
+            MERGES_SECTION => parts.merges = Some(get_merge_targets(r, MergeKind::is_in_first_version)?),
+            DOMAIN_SECTION => parts.domain = Some(StoredFormat::get(r)?),
+            SUBTASKS_SECTION => parts.subtasks = Some(get_subtasks(r, lists)?),
+            LIMITS_SECTION => parts.limits = Some(StoredFormat::get(r)?),
+            MEMORY_SECTION => parts.memory = Some(memory::get(r)?),
+            PARAMETERS_SECTION => {
                 parts.parameters = StoredFormat::get(r)?;
                 if parts.parameters.is_empty() {
                     return Err(DecodeError::Invalid("list of parameters"));
                 }
             }
             BIND_SECTION => parts.bind = Some(binding::get_bind_section(r)?),
-            DOMAIN_SELECTION => {
+            DOMAIN_SELECTION_SECTION => {
                 let domain =
                     parts.domain.as_mut().ok_or(DecodeError::Invalid("selection without a domain"))?;
                 domain.selection = decode_text(take_rest(r)?, "selection")?;
@@ -210,8 +210,8 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: RecordDecodeDepth) -> Result<Job
                 domain.blocks =
                     Some(DomainBlocks::decode(r, parts.subtasks.as_ref().map_or(0, JobSubtasks::len))?);
             }
-            OUTPUTS => {
-                let outputs = get_merges(r, |_| true)?;
+            OUTPUTS_SECTION => {
+                let outputs = get_merge_targets(r, |_| true)?;
                 let no_earlier = parts.merges.as_ref().is_some_and(Vec::is_empty);
                 if !no_earlier || outputs.iter().all(|merge| merge.kind.is_in_first_version()) {
                     return Err(DecodeError::Invalid("list of merges"));
@@ -228,7 +228,7 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: RecordDecodeDepth) -> Result<Job
     })?;
     let (mut options, mut subtasks) = (parts.options.ok_or(missing)?, parts.subtasks.ok_or(missing)?);
     if let Some(memory) = &parts.memory {
-        subtasks = memory::apply(&subtasks, memory)?;
+        subtasks = memory::apply_memory_section(&subtasks, memory)?;
     }
     binding::apply_bind_section(&mut options, parts.bind)?;
     if options.ranks_min.is_some_and(|min| min > options.ranks) {
@@ -298,7 +298,7 @@ fn get_options(r: &mut ByteReader<'_>) -> Result<JobOptions, DecodeError> {
     })
 }
 
-fn put_merges(w: &mut ByteWriter, merges: &[MergeTarget]) {
+fn put_merge_targets(w: &mut ByteWriter, merges: &[MergeTarget]) {
     w.u32(merges.len() as u32);
     for merge in merges {
         StoredFormat::put(&merge.kind, w);
@@ -310,7 +310,7 @@ fn put_merges(w: &mut ByteWriter, merges: &[MergeTarget]) {
     }
 }
 
-fn get_merges(
+fn get_merge_targets(
     r: &mut ByteReader<'_>,
     may_be: impl Fn(MergeKind) -> bool,
 ) -> Result<Vec<MergeTarget>, DecodeError> {
@@ -340,9 +340,9 @@ fn put_subtasks(w: &mut ByteWriter, subtasks: &JobSubtasks) {
         w.u64(*cells);
         w.u32(*cores);
         let has = |there: bool, bit| if there { bit } else { 0 };
-        w.u8(has(name.is_some(), HAS_NAME)
-            | has(block.is_some(), HAS_BLOCK)
-            | has(!args.is_empty(), HAS_ARGS));
+        w.u8(has(name.is_some(), HAS_NAME_FLAG)
+            | has(block.is_some(), HAS_BLOCK_FLAG)
+            | has(!args.is_empty(), HAS_ARGS_FLAG));
         if let Some(name) = name {
             w.bytes(name.as_bytes());
         }
@@ -362,7 +362,7 @@ fn get_subtasks(r: &mut ByteReader<'_>, lists: RecordDecodeDepth) -> Result<JobS
     let mut subtasks = JobSubtasks::new();
     for _ in 0..r.count(RUN_BYTES_MIN)? {
         let (count, cells, cores, has) = (r.u32()?, r.u64()?, r.u32()?, r.u8()?);
-        if count == 0 || cores == 0 || has & !(HAS_NAME | HAS_BLOCK | HAS_ARGS) != 0 {
+        if count == 0 || cores == 0 || has & !(HAS_NAME_FLAG | HAS_BLOCK_FLAG | HAS_ARGS_FLAG) != 0 {
             return Err(DecodeError::Invalid("subtask"));
         }
         if lists != RecordDecodeDepth::All {
@@ -372,10 +372,10 @@ fn get_subtasks(r: &mut ByteReader<'_>, lists: RecordDecodeDepth) -> Result<JobS
             }
             continue;
         }
-        let name = if has & HAS_NAME != 0 { Some(decode_text(r.bytes()?, "name")?.into()) } else { None };
-        let block = if has & HAS_BLOCK != 0 { Some(StoredFormat::get(r)?) } else { None };
-        let args = if has & HAS_ARGS != 0 { get_args(r)? } else { SubtaskArgs::default() };
-        if has & HAS_ARGS != 0 && args.is_empty() {
+        let name = if has & HAS_NAME_FLAG != 0 { Some(decode_text(r.bytes()?, "name")?.into()) } else { None };
+        let block = if has & HAS_BLOCK_FLAG != 0 { Some(StoredFormat::get(r)?) } else { None };
+        let args = if has & HAS_ARGS_FLAG != 0 { get_args(r)? } else { SubtaskArgs::default() };
+        if has & HAS_ARGS_FLAG != 0 && args.is_empty() {
             return Err(DecodeError::Invalid("list of arguments"));
         }
         if !subtasks.push(count, Subtask { name, cells, cores, mem_bytes: 0, block, args }) {
@@ -390,13 +390,13 @@ fn get_subtasks(r: &mut ByteReader<'_>, lists: RecordDecodeDepth) -> Result<JobS
 
 /// Skips a subtask's optional fields.
 fn skip_optional_fields(r: &mut ByteReader<'_>, has: u8) -> Result<(), DecodeError> {
-    if has & HAS_NAME != 0 {
+    if has & HAS_NAME_FLAG != 0 {
         r.bytes()?;
     }
-    if has & HAS_BLOCK != 0 {
+    if has & HAS_BLOCK_FLAG != 0 {
         let _: GridBlock = StoredFormat::get(r)?;
     }
-    if has & HAS_ARGS != 0 {
+    if has & HAS_ARGS_FLAG != 0 {
         for _ in 0..r.count(4)? {
             r.bytes()?;
         }
@@ -404,7 +404,7 @@ fn skip_optional_fields(r: &mut ByteReader<'_>, has: u8) -> Result<(), DecodeErr
     Ok(())
 }
 
-fn put_list(w: &mut ByteWriter, list: &[impl AsRef<[u8]>]) {
+fn put_byte_strings(w: &mut ByteWriter, list: &[impl AsRef<[u8]>]) {
     w.u32(list.len() as u32);
     list.iter().for_each(|item| w.bytes(item.as_ref()));
 }

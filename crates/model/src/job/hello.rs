@@ -63,7 +63,7 @@ impl StarterHello {
 
     /// The environment that all ranks share: `env`, plus the variables that encode `options` and `broadcast_dir`.
     #[must_use]
-    pub fn variables(&self) -> Vec<Vec<u8>> {
+    pub fn rank_environment(&self) -> Vec<Vec<u8>> {
         self.options
             .env_for_hello(&self.env, self.broadcast_dir.as_deref())
             .into_iter()
@@ -80,7 +80,7 @@ fn shared_environment(record: &JobRecord) -> Vec<Vec<u8>> {
     set("DC_SUBTASKS_TOTAL", record.subtasks.len().to_string().as_bytes());
     if let Some(domain) = &record.domain {
         let merges_grid = record.options.merges.iter().any(|merge| merge.kind.is_grid());
-        domain.variables(merges_grid).iter().for_each(|(name, value)| set(name, value));
+        domain.env_variables(merges_grid).iter().for_each(|(name, value)| set(name, value));
     }
     env
 }
@@ -113,7 +113,7 @@ impl JobRecord {
         outputs
             .chain(input)
             .filter_map(|text| FilePattern::parse(text).ok())
-            .any(|pattern| pattern.has_user())
+            .any(|pattern| pattern.has_user_placeholder())
     }
 
     /// Whether the job's environment sets one of [`OPENMP_VARIABLES`].
@@ -205,7 +205,7 @@ mod tests {
         let (frame, received) = round_trip(hello.clone());
         assert!(contains_encoded_list(&frame, &all));
         assert_eq!(received, hello);
-        assert_eq!(received.variables(), all.iter().map(|var| var.as_bytes()).collect::<Vec<_>>());
+        assert_eq!(received.rank_environment(), all.iter().map(|var| var.as_bytes()).collect::<Vec<_>>());
     }
 
     #[test]

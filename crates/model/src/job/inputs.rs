@@ -11,8 +11,8 @@ use crate::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, 
 use crate::stored::StoredFormat;
 use crate::{MpiFamily, layouts};
 
-const VERSION: u16 = 3;
-const VERSION_2: u16 = 2;
+const RUN_INPUTS_VERSION: u16 = 3;
+const RUN_INPUTS_VERSION_2: u16 = 2;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RunInputs {
@@ -66,7 +66,7 @@ impl RunInputs {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut w = ByteWriter::new();
-        w.u16(VERSION);
+        w.u16(RUN_INPUTS_VERSION);
         StoredFormat::put(self, &mut w);
         w.bytes
     }
@@ -76,8 +76,8 @@ impl RunInputs {
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let r = &mut ByteReader::new(bytes);
         match r.u16()? {
-            VERSION => StoredFormat::from_bytes(r.rest()),
-            VERSION_2 => {
+            RUN_INPUTS_VERSION => StoredFormat::from_bytes(r.rest()),
+            RUN_INPUTS_VERSION_2 => {
                 let _repeated: (u64, (bool, bool, bool)) = RunInputsV2Format::get(r)?;
                 RunInputsV2Format::from_bytes(r.rest())
             }

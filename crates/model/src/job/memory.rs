@@ -6,13 +6,13 @@ use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError};
 use crate::stored::StoredFormat;
 
 /// Whether the job record needs a memory section: some subtask requests memory.
-pub(super) fn is_needed(subtasks: &JobSubtasks) -> bool {
+pub(super) fn needs_memory_section(subtasks: &JobSubtasks) -> bool {
     subtasks.runs().iter().any(|run| run.subtask.mem_bytes > 0)
 }
 
 /// Writes the subtasks' memory requirements, run-length encoded: the count of runs, then for each run the number of
 /// consecutive subtasks, and their memory in bytes.
-pub(super) fn put(w: &mut ByteWriter, subtasks: &JobSubtasks) {
+pub(super) fn put_memory_section(w: &mut ByteWriter, subtasks: &JobSubtasks) {
     let mut runs: Vec<(u32, u64)> = Vec::new();
     for run in subtasks.runs() {
         match runs.last_mut().filter(|(_, bytes)| *bytes == run.subtask.mem_bytes) {
@@ -31,7 +31,7 @@ pub(super) fn get(r: &mut ByteReader<'_>) -> Result<Vec<(u32, u64)>, DecodeError
 
 /// Returns the subtasks with their memory requirements set from the run-length encoded `memory`, which must cover
 /// exactly these subtasks.
-pub(super) fn apply(subtasks: &JobSubtasks, memory: &[(u32, u64)]) -> Result<JobSubtasks, DecodeError> {
+pub(super) fn apply_memory_section(subtasks: &JobSubtasks, memory: &[(u32, u64)]) -> Result<JobSubtasks, DecodeError> {
     let wrong = DecodeError::Invalid("memory of the subtasks");
     let mut with = JobSubtasks::new();
     let mut memory = memory.iter().copied();
@@ -61,9 +61,9 @@ mod tests {
     fn memory_runs_must_cover_exactly_the_subtasks() {
         let subtasks = JobSubtasks::uniform(5, 1, 1).unwrap();
         let needs = |subtasks: JobSubtasks| subtasks.iter().map(|s| s.mem_bytes).collect::<Vec<_>>();
-        assert_eq!(needs(apply(&subtasks, &[(2, 7), (3, 0)]).unwrap()), [7, 7, 0, 0, 0]);
+        assert_eq!(needs(apply_memory_section(&subtasks, &[(2, 7), (3, 0)]).unwrap()), [7, 7, 0, 0, 0]);
         for wrong in [&[(4, 7)][..], &[(6, 7)], &[(5, 7), (1, 7)], &[(0, 7), (5, 7)], &[(u32::MAX, 1)], &[]] {
-            assert!(apply(&subtasks, wrong).is_err(), "{wrong:?}");
+            assert!(apply_memory_section(&subtasks, wrong).is_err(), "{wrong:?}");
         }
     }
 }

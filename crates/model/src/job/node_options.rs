@@ -5,21 +5,21 @@
 use crate::cluster::files::{self, JobFile};
 use std::borrow::Cow;
 
-const COMPAT_ENV: &str = "DC_COMPAT_ENV=";
-const MPI_TIME: &str = "DC_MPI_TIME=";
-const ITEMS: &str = "DC_ITEMS=";
-const BROADCAST: &str = "DC_BCAST_FILES=";
-const RESUMED_JOB: &str = "DC_RESUMED_JOB=";
+const COMPAT_ENV_PREFIX: &str = "DC_COMPAT_ENV=";
+const MPI_TIME_ENV_PREFIX: &str = "DC_MPI_TIME=";
+const ITEMS_ENV_PREFIX: &str = "DC_ITEMS=";
+const BROADCAST_ENV_PREFIX: &str = "DC_BCAST_FILES=";
+const RESUMED_JOB_ENV_PREFIX: &str = "DC_RESUMED_JOB=";
 const MPI: &str = "DC_MPI_HINT=";
-const OPEN_MODE: &str = "DC_OPEN_MODE=";
-const ONE_THREAD: &str = "DC_ONE_THREAD=";
-const PROTECTS_FILES: &str = "DC_PROTECTS_FILES=";
-const WATCHES_LAUNCHERS: &str = "DC_WATCHES_LAUNCHERS=";
+const OPEN_MODE_ENV_PREFIX: &str = "DC_OPEN_MODE=";
+const ONE_THREAD_ENV_PREFIX: &str = "DC_ONE_THREAD=";
+const PROTECTS_FILES_ENV_PREFIX: &str = "DC_PROTECTS_FILES=";
+const WATCHES_LAUNCHERS_ENV_PREFIX: &str = "DC_WATCHES_LAUNCHERS=";
 /// Prefix of the environment entry with the directory of broadcast files. The name is reserved in a starter's first
 /// message only.
-const BROADCAST_DIR: &str = "DC_BCAST_DIR=";
+const BROADCAST_DIR_ENV_PREFIX: &str = "DC_BCAST_DIR=";
 /// Prefix of the first environment entry that a starter's first message adds to those of the job record.
-const JOB_NAME: &str = "DC_JOB_NAME=";
+const JOB_NAME_ENV_PREFIX: &str = "DC_JOB_NAME=";
 
 /// The job options that nodes obey, copied as a whole from the job record to dcd and the starter. Ranks see each as an
 /// environment variable, except `mpi`, `protects_files` and `watches_launchers` (dc-kernel(7)).
@@ -110,7 +110,7 @@ impl NodeMpiHint {
 type EnvEntries<'a> = Vec<Cow<'a, [u8]>>;
 
 impl NodeOptions {
-    fn entries<'a>(&self) -> impl Iterator<Item = Cow<'a, [u8]>> {
+    fn env_entries<'a>(&self) -> impl Iterator<Item = Cow<'a, [u8]>> {
         let Self {
             compat_env,
             mpi_time,
@@ -124,16 +124,16 @@ impl NodeOptions {
             watches_launchers,
         } = self;
         let entries = [
-            compat_env.then(|| format!("{COMPAT_ENV}1")),
-            has_items.then(|| format!("{ITEMS}1")),
-            mpi_time.then(|| format!("{MPI_TIME}1")),
-            (!broadcast.is_empty()).then(|| format!("{BROADCAST}{}", files::format_file_list(broadcast))),
-            resumed_job.map(|job| format!("{RESUMED_JOB}{job}")),
+            compat_env.then(|| format!("{COMPAT_ENV_PREFIX}1")),
+            has_items.then(|| format!("{ITEMS_ENV_PREFIX}1")),
+            mpi_time.then(|| format!("{MPI_TIME_ENV_PREFIX}1")),
+            (!broadcast.is_empty()).then(|| format!("{BROADCAST_ENV_PREFIX}{}", files::format_file_list(broadcast))),
+            resumed_job.map(|job| format!("{RESUMED_JOB_ENV_PREFIX}{job}")),
             NodeMpiHint::KEYWORDS.iter().find(|(it, _)| it == mpi).map(|(_, word)| format!("{MPI}{word}")),
-            open_mode.map(|mode| format!("{OPEN_MODE}{}", mode.keyword())),
-            one_thread.then(|| format!("{ONE_THREAD}1")),
-            protects_files.then(|| format!("{PROTECTS_FILES}1")),
-            watches_launchers.then(|| format!("{WATCHES_LAUNCHERS}1")),
+            open_mode.map(|mode| format!("{OPEN_MODE_ENV_PREFIX}{}", mode.keyword())),
+            one_thread.then(|| format!("{ONE_THREAD_ENV_PREFIX}1")),
+            protects_files.then(|| format!("{PROTECTS_FILES_ENV_PREFIX}1")),
+            watches_launchers.then(|| format!("{WATCHES_LAUNCHERS_ENV_PREFIX}1")),
         ];
         entries.into_iter().flatten().map(|entry| entry.into_bytes().into())
     }
@@ -143,21 +143,21 @@ impl NodeOptions {
     pub(crate) fn extract_from_env(env: &mut Vec<Vec<u8>>) -> Self {
         let mut options = Self::default();
         env.retain(|entry| {
-            if !is_reserved(entry) {
+            if !is_reserved_env_entry(entry) {
                 return true;
             }
             let value = |name: &str| std::str::from_utf8(entry.strip_prefix(name.as_bytes())?).ok();
-            options.compat_env |= value(COMPAT_ENV) == Some("1");
-            options.mpi_time |= value(MPI_TIME) == Some("1");
-            options.has_items |= value(ITEMS) == Some("1");
-            options.one_thread |= value(ONE_THREAD) == Some("1");
-            options.protects_files |= value(PROTECTS_FILES) == Some("1");
-            options.watches_launchers |= value(WATCHES_LAUNCHERS) == Some("1");
-            options.open_mode = options.open_mode.or_else(|| OutputOpenMode::parse(value(OPEN_MODE)?));
+            options.compat_env |= value(COMPAT_ENV_PREFIX) == Some("1");
+            options.mpi_time |= value(MPI_TIME_ENV_PREFIX) == Some("1");
+            options.has_items |= value(ITEMS_ENV_PREFIX) == Some("1");
+            options.one_thread |= value(ONE_THREAD_ENV_PREFIX) == Some("1");
+            options.protects_files |= value(PROTECTS_FILES_ENV_PREFIX) == Some("1");
+            options.watches_launchers |= value(WATCHES_LAUNCHERS_ENV_PREFIX) == Some("1");
+            options.open_mode = options.open_mode.or_else(|| OutputOpenMode::parse(value(OPEN_MODE_ENV_PREFIX)?));
             if options.broadcast.is_empty() {
-                options.broadcast = value(BROADCAST).and_then(files::parse_file_list).unwrap_or_default();
+                options.broadcast = value(BROADCAST_ENV_PREFIX).and_then(files::parse_file_list).unwrap_or_default();
             }
-            options.resumed_job = options.resumed_job.or_else(|| value(RESUMED_JOB)?.parse().ok());
+            options.resumed_job = options.resumed_job.or_else(|| value(RESUMED_JOB_ENV_PREFIX)?.parse().ok());
             if let Some((mpi, _)) = NodeMpiHint::KEYWORDS.iter().find(|(_, word)| value(MPI) == Some(word)) {
                 options.mpi = *mpi;
             }
@@ -168,8 +168,8 @@ impl NodeOptions {
 
     /// The environment as a job record stores it.
     pub(super) fn env_for_record<'a>(&self, env: &'a [Vec<u8>]) -> EnvEntries<'a> {
-        let mut entries = without_reserved(env);
-        entries.extend(self.entries());
+        let mut entries = without_reserved_env_entries(env);
+        entries.extend(self.env_entries());
         entries
     }
 
@@ -179,42 +179,42 @@ impl NodeOptions {
         env: &'a [Vec<u8>],
         broadcast_dir: Option<&[u8]>,
     ) -> EnvEntries<'a> {
-        let mut entries = without_reserved(env);
-        entries.retain(|entry| !entry.starts_with(BROADCAST_DIR.as_bytes()));
-        let at = entries.iter().rposition(|entry| entry.starts_with(JOB_NAME.as_bytes()));
+        let mut entries = without_reserved_env_entries(env);
+        entries.retain(|entry| !entry.starts_with(BROADCAST_DIR_ENV_PREFIX.as_bytes()));
+        let at = entries.iter().rposition(|entry| entry.starts_with(JOB_NAME_ENV_PREFIX.as_bytes()));
         let at = at.unwrap_or(entries.len());
-        entries.splice(at..at, self.entries());
-        entries.extend(broadcast_dir.map(|dir| [BROADCAST_DIR.as_bytes(), dir].concat().into()));
+        entries.splice(at..at, self.env_entries());
+        entries.extend(broadcast_dir.map(|dir| [BROADCAST_DIR_ENV_PREFIX.as_bytes(), dir].concat().into()));
         entries
     }
 }
 
 /// Removes the directory of broadcast files from the decoded environment of a starter's first message.
 pub(crate) fn take_broadcast_dir(env: &mut Vec<Vec<u8>>) -> Option<Vec<u8>> {
-    let entries = env.extract_if(.., |entry| entry.starts_with(BROADCAST_DIR.as_bytes()));
-    entries.last().map(|mut entry| entry.split_off(BROADCAST_DIR.len()))
+    let entries = env.extract_if(.., |entry| entry.starts_with(BROADCAST_DIR_ENV_PREFIX.as_bytes()));
+    entries.last().map(|mut entry| entry.split_off(BROADCAST_DIR_ENV_PREFIX.len()))
 }
 
-fn is_reserved(entry: &[u8]) -> bool {
+fn is_reserved_env_entry(entry: &[u8]) -> bool {
     entry.starts_with(b"DC_")
         && [
-            COMPAT_ENV,
-            MPI_TIME,
-            BROADCAST,
-            RESUMED_JOB,
+            COMPAT_ENV_PREFIX,
+            MPI_TIME_ENV_PREFIX,
+            BROADCAST_ENV_PREFIX,
+            RESUMED_JOB_ENV_PREFIX,
             MPI,
-            OPEN_MODE,
-            ONE_THREAD,
-            ITEMS,
-            PROTECTS_FILES,
-            WATCHES_LAUNCHERS,
+            OPEN_MODE_ENV_PREFIX,
+            ONE_THREAD_ENV_PREFIX,
+            ITEMS_ENV_PREFIX,
+            PROTECTS_FILES_ENV_PREFIX,
+            WATCHES_LAUNCHERS_ENV_PREFIX,
         ]
         .iter()
         .any(|name| entry.starts_with(name.as_bytes()))
 }
 
-fn without_reserved(env: &[Vec<u8>]) -> EnvEntries<'_> {
+fn without_reserved_env_entries(env: &[Vec<u8>]) -> EnvEntries<'_> {
     let mut entries = Vec::with_capacity(env.len());
-    entries.extend(env.iter().filter(|entry| !is_reserved(entry)).map(|entry| Cow::from(&entry[..])));
+    entries.extend(env.iter().filter(|entry| !is_reserved_env_entry(entry)).map(|entry| Cow::from(&entry[..])));
     entries
 }

@@ -36,7 +36,7 @@ impl JobRecord {
     /// Whether the job is expected to write checkpoints or results, because it has a domain or a merge. Other jobs show
     /// that only by writing one.
     #[must_use]
-    pub fn has_work_to_keep(&self) -> bool {
+    pub fn expects_checkpoints_or_results(&self) -> bool {
         self.domain.is_some() || !self.options.merges.is_empty()
     }
 
@@ -72,7 +72,7 @@ pub struct DomainIdentity {
 impl DomainIdentity {
     /// The environment variables that describe the domain to ranks.
     #[must_use]
-    pub fn variables(&self, merges_grid: bool) -> Vec<(&'static str, Vec<u8>)> {
+    pub fn env_variables(&self, merges_grid: bool) -> Vec<(&'static str, Vec<u8>)> {
         let kind = if self.kind == DomainKind::Mask { "mask" } else { "weights" };
         let mut variables = vec![
             ("DC_DOMAIN", self.file.path.as_os_str().as_bytes().to_vec()),

@@ -4,11 +4,11 @@ use crate::codec::{ByteFormat, ByteReader, DecodeError};
 use crate::layout;
 use std::fmt;
 
-pub const GPU: &str = "gpu";
+pub const GPU_KIND: &str = "gpu";
 /// The most devices of one kind on a node.
 const DEVICE_COUNT_MAX: u32 = 1024;
-const KINDS_MAX: usize = 16;
-const NAME_BYTES_MAX: usize = 32;
+const GRES_KINDS_MAX: usize = 16;
+const GRES_KIND_BYTES_MAX: usize = 32;
 const MODEL_BYTES_MAX: usize = 64;
 /// The accepted syntax of `--gres`, for error messages.
 pub const GRES_SYNTAX: &str =
@@ -31,15 +31,15 @@ pub struct GresDevice {
 }
 
 /// Whether `name` is a valid resource kind. Kinds become part of environment variable names.
-fn is_valid_kind(name: &str) -> bool {
-    name.len() <= NAME_BYTES_MAX
+fn is_valid_gres_kind(name: &str) -> bool {
+    name.len() <= GRES_KIND_BYTES_MAX
         && name.starts_with(|c: char| c.is_ascii_lowercase())
         && name.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
 }
 
 /// Normalises a product name into a device type: lower-case words joined by `_`.
 #[must_use]
-pub fn model(product: &str) -> String {
+pub fn normalize_device_type(product: &str) -> String {
     let words: Vec<_> =
         product.split(|c: char| !c.is_ascii_alphanumeric()).filter(|it| !it.is_empty()).collect();
     let text = words.join("_").to_ascii_lowercase();
@@ -59,7 +59,7 @@ fn join_gres_name(kind: &str, model: &str) -> String {
 /// Whether a request matches a device. A requested type matches every type that contains its words: a100 matches
 /// nvidia_a100_80gb, but not a1000.
 #[must_use]
-pub fn request_matches(request: &str, (kind, model): (&str, &str)) -> bool {
+pub fn gres_request_matches(request: &str, (kind, model): (&str, &str)) -> bool {
     let (wanted, words) = split_gres_name(request);
     wanted == kind && (words.is_empty() || format!("_{model}_").contains(&format!("_{words}_")))
 }
@@ -75,10 +75,10 @@ impl GresCounts {
             let counted = item.rsplit_once(':').filter(|(_, last)| !last.contains(char::is_alphabetic));
             let (name, count) = counted.unwrap_or((item, "1"));
             let (kind, product) = split_gres_name(name);
-            let model = model(product);
+            let model = normalize_device_type(product);
             let is_type = kind == name || !model.is_empty() && !product.contains(':');
             let count = count.parse().ok().filter(|count| *count <= DEVICE_COUNT_MAX)?;
-            if !is_valid_kind(kind) || !is_type || counts.get(kind).is_some() || counts.0.len() == KINDS_MAX {
+            if !is_valid_gres_kind(kind) || !is_type || counts.get(kind).is_some() || counts.0.len() == GRES_KINDS_MAX {
                 return None;
             }
             counts.0.push((join_gres_name(kind, &model), count));
@@ -97,7 +97,7 @@ impl GresCounts {
             .ok_or_else(|| format!("--gres {}: wanted {GRES_SYNTAX}", gres.escape_debug()))?;
         if let Some(gpus) = gpus {
             let has_count = gpus.rsplit(':').next().is_some_and(|count| count.parse::<u32>().is_ok());
-            let asked = Self::parse(&format!("{GPU}:{gpus}")).filter(|asked| has_count && asked.0.len() == 1);
+            let asked = Self::parse(&format!("{GPU_KIND}:{gpus}")).filter(|asked| has_count && asked.0.len() == 1);
             let wrong = || {
                 format!(
                     "--gpus {}: wanted a number up to {DEVICE_COUNT_MAX}, or TYPE:NUMBER",
@@ -129,7 +129,7 @@ impl GresCounts {
     #[must_use]
     pub fn get(&self, request: &str) -> Option<u32> {
         self.iter()
-            .filter(|(name, _)| request_matches(request, split_gres_name(name)))
+            .filter(|(name, _)| gres_request_matches(request, split_gres_name(name)))
             .map(|(_, count)| count)
             .reduce(u32::saturating_add)
     }
@@ -146,7 +146,7 @@ impl GresCounts {
 
     /// How many times this request fits into these devices.
     #[must_use]
-    pub fn times_in(&self, devices: &[GresDevice]) -> u32 {
+    pub fn times_fitting_in(&self, devices: &[GresDevice]) -> u32 {
         let there = |kind| devices.iter().filter(|device| device.matches(kind)).count() as u32;
         self.iter().filter_map(|(kind, count)| there(kind).checked_div(count)).min().unwrap_or(u32::MAX)
     }
@@ -193,14 +193,14 @@ impl GresDevice {
     }
 
     fn matches(&self, request: &str) -> bool {
-        request_matches(request, (&self.kind, &self.model))
+        gres_request_matches(request, (&self.kind, &self.model))
     }
 }
 
 fn decode_gres_name<'a>(r: &mut ByteReader<'a>) -> Result<&'a str, DecodeError> {
     let name = std::str::from_utf8(r.bytes()?).ok().filter(|name| {
         let (kind, product) = split_gres_name(name);
-        is_valid_kind(kind) && join_gres_name(kind, &model(product)) == *name
+        is_valid_gres_kind(kind) && join_gres_name(kind, &normalize_device_type(product)) == *name
     });
     name.ok_or(DecodeError::Invalid("name of a resource"))
 }
@@ -209,7 +209,7 @@ layout!([F: ByteFormat] F: GresCounts, 4, |counts, w| F::put(&counts.0, w), |r| 
     let counts: Vec<_> =
         (0..r.count(9)?).map(|_| Ok((decode_gres_name(r)?.to_owned(), r.u32()?))).collect::<Result<_, _>>()?;
     // A node's GPUs, of several types, may be found in addition to the kinds that are configured.
-    let is_valid = counts.len() <= 2 * KINDS_MAX && counts.is_sorted_by(|a, b| a.0 < b.0);
+    let is_valid = counts.len() <= 2 * GRES_KINDS_MAX && counts.is_sorted_by(|a, b| a.0 < b.0);
     is_valid.then_some(GresCounts(counts)).ok_or(DecodeError::Invalid("list of resources"))
 });
 

@@ -5,7 +5,7 @@
 pub const TMPDIR_VARIABLES: [&str; 2] = ["DC_TMPDIR", "SLURM_TMPDIR"];
 pub const KEEP_TMPDIR_VARIABLE: &str = "DC_KEEP_TMPDIR";
 /// The parent of scripts' temporary directories when no other is configured or usable.
-pub const FALLBACK_BASE: &str = "/tmp";
+pub const FALLBACK_TMPDIR_BASE: &str = "/tmp";
 
 /// The value of a variable in a list of `NAME=value`.
 #[must_use]

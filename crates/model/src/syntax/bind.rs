@@ -7,7 +7,7 @@ use crate::node::cpuset::CPUS_MAX;
 pub const BIND_ENTRIES_MAX: usize = 1 << 16;
 /// Memory limit for the CPU sets of a `map_cpu` or `mask_cpu` list, in 64-bit words, because a short text can expand to
 /// a lot. Enough for one entry for each of 8,192 CPUs.
-const WORDS_MAX: usize = 1 << 20;
+const CPU_SET_WORDS_MAX: usize = 1 << 20;
 
 /// The CPUs that a rank is bound to.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -81,7 +81,7 @@ pub enum CpuBindError {
         /// The expected syntax of the list.
         form: &'static str,
     },
-    #[error("too many entries: more than {BIND_ENTRIES_MAX}, or together more memory than {} MiB", WORDS_MAX >> 17)]
+    #[error("too many entries: more than {BIND_ENTRIES_MAX}, or together more memory than {} MiB", CPU_SET_WORDS_MAX >> 17)]
     TooManyEntries,
 }
 
@@ -140,7 +140,7 @@ fn unknown_keyword_error(given: &str) -> CpuBindError {
 
 /// Parses the list of `map_cpu` or `mask_cpu`, expanding `*N` repetitions one entry at a time so that a huge count
 /// stops at the limits.
-fn parse_entries<I: Iterator<Item = CpuSet>>(
+fn parse_cpu_set_list<I: Iterator<Item = CpuSet>>(
     list: &str,
     (word, form): (&'static str, &'static str),
     read: impl Fn(&str) -> Option<I>,
@@ -159,7 +159,7 @@ fn parse_entries<I: Iterator<Item = CpuSet>>(
         for _ in 0..times {
             for set in read(entry).ok_or_else(bad)? {
                 words += set.words().len();
-                if all.len() == BIND_ENTRIES_MAX || words > WORDS_MAX {
+                if all.len() == BIND_ENTRIES_MAX || words > CPU_SET_WORDS_MAX {
                     return Err(CpuBindError::TooManyEntries);
                 }
                 all.push(set);
@@ -189,7 +189,7 @@ fn parse_cpu_map(list: &str) -> Result<Vec<CpuSet>, CpuBindError> {
         };
         cpu.filter(|cpu| *cpu < CPUS_MAX)
     };
-    parse_entries(list, MAP_CPU_SYNTAX, |entry| {
+    parse_cpu_set_list(list, MAP_CPU_SYNTAX, |entry| {
         let (low, high) = match entry.split_once('-') {
             Some((low, high)) => (cpu(low)?, cpu(high)?),
             None => (cpu(entry)?, cpu(entry)?),
@@ -200,7 +200,7 @@ fn parse_cpu_map(list: &str) -> Result<Vec<CpuSet>, CpuBindError> {
 
 /// Parses the list of `mask_cpu`, in which each mask gives one rank's CPUs.
 fn parse_cpu_masks(list: &str) -> Result<Vec<CpuSet>, CpuBindError> {
-    parse_entries(list, MASK_CPU_SYNTAX, |entry| {
+    parse_cpu_set_list(list, MASK_CPU_SYNTAX, |entry| {
         let digits = entry.strip_prefix("0x").or_else(|| entry.strip_prefix("0X")).unwrap_or(entry);
         let set = CpuSet::from_mask(digits)?;
         (!set.is_empty()).then(|| std::iter::once(set))

@@ -31,7 +31,7 @@ pub fn parse(text: &str, hosts_max: usize) -> Result<Vec<String>, HostListError>
 /// Formats host names as the shortest list that [`parse`] reads back in the same order: `n[1-3,7],login`.
 pub fn compress<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
     let names: Vec<S> = names.into_iter().collect();
-    let split_names: Vec<_> = names.iter().map(|name| split_number(name.as_ref())).collect();
+    let split_names: Vec<_> = names.iter().map(|name| split_trailing_number(name.as_ref())).collect();
     let follows = |a: &NumberedHostName<'_>, b: &NumberedHostName<'_>| {
         // The numbers of a range are as wide as its first.
         a.number.is_some_and(|number| b.digits == format!("{:01$}", number + 1, a.digits.len()))
@@ -53,7 +53,7 @@ pub fn compress<S: AsRef<str>>(names: impl IntoIterator<Item = S>) -> String {
 /// A key that sorts n2 before n10.
 #[must_use]
 pub fn natural_sort_key(name: &str) -> (&str, Option<u64>, &str) {
-    let NumberedHostName { stem, digits, number } = split_number(name);
+    let NumberedHostName { stem, digits, number } = split_trailing_number(name);
     (stem, number, digits)
 }
 
@@ -64,7 +64,7 @@ struct NumberedHostName<'a> {
     number: Option<u64>,
 }
 
-fn split_number(name: &str) -> NumberedHostName<'_> {
+fn split_trailing_number(name: &str) -> NumberedHostName<'_> {
     let (stem, digits) = name.split_at(name.trim_end_matches(|c: char| c.is_ascii_digit()).len());
     NumberedHostName { stem, digits, number: digits.parse().ok().filter(|number| *number < u64::MAX) }
 }

@@ -187,7 +187,7 @@ impl FilePattern {
 
     /// Whether the pattern contains the user's name.
     #[must_use]
-    pub fn has_user(&self) -> bool {
+    pub fn has_user_placeholder(&self) -> bool {
         self.has_placeholder(PatternPlaceholder::User)
     }
 
@@ -363,7 +363,7 @@ mod tests {
     fn pattern_reports_its_placeholders() {
         let of = |text: &str| FilePattern::parse(text.as_bytes()).unwrap();
         assert!(of("%T").is_per_subtask() && !of("%t").is_per_subtask() && of("%3t").is_per_rank());
-        assert!(!of("%%T").is_per_subtask() && of("%u").has_user());
+        assert!(!of("%%T").is_per_subtask() && of("%u").has_user_placeholder());
         assert!(of("%n").is_per_node() && of("%N").is_per_node() && !of("%j-%t").is_per_node());
     }
 

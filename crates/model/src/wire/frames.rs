@@ -44,7 +44,7 @@ impl FrameBuffer {
 
     /// Whether the buffer ends within a frame.
     #[must_use]
-    pub fn is_partial(&self) -> bool {
+    pub fn has_partial_frame(&self) -> bool {
         self.start < self.bytes.len()
     }
 }

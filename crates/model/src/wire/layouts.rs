@@ -16,11 +16,11 @@ pub(crate) struct WireFormat;
 
 impl ByteFormat for WireFormat {}
 
-const STATE_KIND: u8 = StarterState::KIND;
+const STARTER_STATE_KIND: u8 = StarterState::KIND;
 
 layouts! { WireFormat;
     enum ToStarter: u8, "message" {
-        0x01 => Hello(hello: VersionPrefixed),
+        0x01 => Hello(hello: VersionPrefixedLayout),
         0x02 => Launch(launch),
         0x03 => Stop { subtask, attempt, signal },
         0x04 => KillAll,
@@ -29,7 +29,7 @@ layouts! { WireFormat;
         0x08 => Signal { signal, only, leaders_only, wants_checkpoint },
         0x09 => Nodes { first, names },
         0x10 => Input { subtask, attempt, at, bytes, then },
-        0x20 => Open(opening: VersionPrefixed),
+        0x20 => Open(opening: VersionPrefixedLayout),
         0x21 => Ack { seq },
         0x22 => Lease { until_boottime_ns },
         0x23 => AckOutput { offset },
@@ -70,7 +70,7 @@ layouts! { WireFormat;
 
 layouts! { WireFormat;
     enum FromStarter: u8, "message" {
-        0x41 => Ready { pid: VersionPrefixed },
+        0x41 => Ready { pid: VersionPrefixedLayout },
         0x42 => Started { subtask, attempt, pid, from },
         0x43 => Ended {
             subtask, attempt, outcome, ran_ns, stopped, checkpoint, progress_cells, result, oom_seen, usage,
@@ -80,7 +80,7 @@ layouts! { WireFormat;
         0x48 => CgroupCreated { dir },
         0x49 => Vacated { subtask, attempt; is_persistent },
         0x50 => WantInput { subtask, attempt, at, room },
-        STATE_KIND => State(state: VersionPrefixed),
+        STARTER_STATE_KIND => State(state: VersionPrefixedLayout),
         0x61 => Numbered { seq, report: NumberedReportLayout },
         0x62 => OutputFrom(at),
         0x63 => Refused { text: LossyText },
@@ -106,9 +106,9 @@ fn has_valid_sequence_numbers(state: &StarterState) -> bool {
 }
 
 /// Layout of a value prefixed with the sender's protocol versions.
-struct VersionPrefixed;
+struct VersionPrefixedLayout;
 
-impl<T> ByteLayout<T> for VersionPrefixed
+impl<T> ByteLayout<T> for VersionPrefixedLayout
 where
     WireFormat: ByteLayout<T>,
 {

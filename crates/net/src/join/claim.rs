@@ -49,7 +49,7 @@ impl KeyOwnershipClaim {
     /// Creates the proof that `key` belongs to `user`, by signing the user's name with it.
     #[must_use]
     pub fn sign(key: &KeyPair, user: &PeerName) -> Self {
-        Self { public: key.public(), signature: key.sign(&signed_message(user)) }
+        Self { public: key.public_key(), signature: key.sign(&signed_message(user)) }
     }
 
     fn verify(&self, user: &PeerName) -> Result<KeyFingerprint, KeyClaimError> {
@@ -93,7 +93,7 @@ impl KeyOwnershipClaim {
     /// Adds the key to the peers file as this user's client key, unless it is there already. Returns whether the file
     /// was changed. `knows_cluster`: the user's own peers file names this cluster, so the key was added once, and a
     /// missing line means that it was removed.
-    pub fn record(
+    pub fn record_for_user(
         &self,
         user: &PeerName,
         knows_cluster: bool,
@@ -117,7 +117,7 @@ impl KeyOwnershipClaim {
             // A key of another owner is reported by `try_add`.
             _ => {}
         }
-        let name = free_name(&peers, user).ok_or_else(|| KeyClaimError::TooMany(user.clone()))?;
+        let name = free_client_key_name(&peers, user).ok_or_else(|| KeyClaimError::TooMany(user.clone()))?;
         let owner = Some(user.clone());
         file.try_add(TrustedPeer { fingerprint, role: PeerRole::Client, name, not_after: None, owner })?;
         Ok(true)
@@ -136,7 +136,7 @@ impl TrustedPeer {
 
 /// Chooses the name for a user's new client key: the first free one of `USER`, `USER-2` …; `None` if the user has too
 /// many keys.
-fn free_name(peers: &TrustedPeers, user: &PeerName) -> Option<PeerName> {
+fn free_client_key_name(peers: &TrustedPeers, user: &PeerName) -> Option<PeerName> {
     let of_user = peers
         .iter()
         .filter(|peer| {
@@ -180,18 +180,18 @@ mod tests {
         let (key, ann, bob) = (KeyPair::generate().unwrap(), name("ann"), name("bob"));
         let claim = KeyOwnershipClaim::sign(&key, &ann);
         // Another user copied the claim from the network or the peers file.
-        let refused = claim.record(&bob, false, &mut file, TODAY).unwrap_err();
+        let refused = claim.record_for_user(&bob, false, &mut file, TODAY).unwrap_err();
         assert_eq!(refused, KeyClaimError::BadSignature(bob.clone()));
         assert_eq!(file.peers().iter().count(), 0);
         for is_new in [true, false] {
-            assert_eq!(claim.record(&ann, false, &mut file, TODAY), Ok(is_new));
+            assert_eq!(claim.record_for_user(&ann, false, &mut file, TODAY), Ok(is_new));
             let peers = file.peers();
             let peer = peers.get(key.fingerprint()).unwrap();
             assert_eq!(peer.to_string(), format!("client ann {} owner=ann", key.fingerprint()));
             assert_eq!(peers.iter().count(), 1);
         }
         // Even with a valid signature the key stays ann's.
-        let refused = KeyOwnershipClaim::sign(&key, &bob).record(&bob, false, &mut file, TODAY).unwrap_err();
+        let refused = KeyOwnershipClaim::sign(&key, &bob).record_for_user(&bob, false, &mut file, TODAY).unwrap_err();
         assert!(matches!(refused, KeyClaimError::Peers(PeersFileError::KeyTaken { .. })), "{refused}");
     }
 
@@ -200,11 +200,11 @@ mod tests {
         let (_tmp, mut file) = file();
         let (key, ann) = (KeyPair::generate().unwrap(), name("ann"));
         let claim = KeyOwnershipClaim::sign(&key, &ann);
-        claim.record(&ann, false, &mut file, TODAY).unwrap();
-        claim.record(&ann, true, &mut file, TODAY).unwrap();
+        claim.record_for_user(&ann, false, &mut file, TODAY).unwrap();
+        claim.record_for_user(&ann, true, &mut file, TODAY).unwrap();
         file.try_remove(key.fingerprint()).unwrap();
         let removed = Err(KeyClaimError::Removed(key.fingerprint()));
-        assert_eq!(claim.record(&ann, true, &mut file, TODAY), removed);
+        assert_eq!(claim.record_for_user(&ann, true, &mut file, TODAY), removed);
         let (fingerprint, owner) = (key.fingerprint(), Some(ann.clone()));
         let line = TrustedPeer {
             fingerprint,
@@ -214,7 +214,7 @@ mod tests {
             owner,
         };
         file.try_add(line).unwrap();
-        assert_eq!(claim.record(&ann, false, &mut file, TODAY), removed);
+        assert_eq!(claim.record_for_user(&ann, false, &mut file, TODAY), removed);
     }
 
     #[test]
@@ -232,7 +232,7 @@ mod tests {
         };
         file.try_add(other).unwrap();
         let add = |user: &PeerName, file: &mut PeersFile| {
-            KeyOwnershipClaim::sign(&KeyPair::generate().unwrap(), user).record(user, false, file, TODAY)
+            KeyOwnershipClaim::sign(&KeyPair::generate().unwrap(), user).record_for_user(user, false, file, TODAY)
         };
         assert!((0..KEYS_PER_USER_MAX).all(|_| add(&ann, &mut file).unwrap()));
         assert_eq!(add(&ann, &mut file), Err(KeyClaimError::TooMany(ann)));

@@ -17,7 +17,7 @@ use std::fmt::{self, Write as _};
 use std::path::Path;
 use thiserror::Error;
 
-const FILE_BYTES_MAX: u64 = 4 << 20;
+const TOKENS_FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// How long expired join tokens are remembered, in seconds.
 const EXPIRED_RETENTION_S: u64 = 24 * 3600;
@@ -168,7 +168,7 @@ impl TokensFile {
         }
         let _lock = self.file.lock()?;
         let mut tokens = self.load()?;
-        tokens.retain(|token| token.expires.plus_s(EXPIRED_RETENTION_S) > now);
+        tokens.retain(|token| token.expires.plus_seconds(EXPIRED_RETENTION_S) > now);
         if tokens.len() >= TOKENS_MAX {
             return Err(TokensFileError::TooMany);
         }
@@ -247,7 +247,7 @@ impl TokensFile {
     }
 
     fn load(&self) -> Result<Vec<JoinTokenRecord>, TokensFileError> {
-        let Some(bytes) = self.file.read(FileSecrecy::Secret, FILE_BYTES_MAX)? else { return Ok(Vec::new()) };
+        let Some(bytes) = self.file.read(FileSecrecy::Secret, TOKENS_FILE_BYTES_MAX)? else { return Ok(Vec::new()) };
         let (cluster, tokens) = parse(&self.file.path(), &bytes)?;
         if cluster != self.cluster {
             return Err(TokensFileError::Cluster { found: cluster, expected: self.cluster });

@@ -20,11 +20,11 @@ use subtle::ConstantTimeEq as _;
 /// The label with which the value that binds a join request to its connection is exported from TLS (RFC 8446).
 pub(crate) const EXPORTER_LABEL: &[u8] = b"EXPORTER-dc-join-1";
 const SIGNATURE_CONTEXT: &[u8] = b"dc join 1\0";
-const FIXED_BYTES: usize = 16 + 32 + 64 + 1;
+const JOIN_REQUEST_FIXED_BYTES: usize = 16 + 32 + 64 + 1;
 /// Size limit of a join request's body, in bytes.
-pub(crate) const REQUEST_BYTES_MAX: usize = FIXED_BYTES + NAME_BYTES_MAX;
+pub(crate) const JOIN_REQUEST_BYTES_MAX: usize = JOIN_REQUEST_FIXED_BYTES + NAME_BYTES_MAX;
 /// Size limit of the body of the answer to a join request, in bytes.
-pub(crate) const ANSWER_BYTES_MAX: usize = 2 + NAME_BYTES_MAX;
+pub(crate) const JOIN_ANSWER_BYTES_MAX: usize = 2 + NAME_BYTES_MAX;
 
 /// Binds a join request to one connection: both keys, and a value that TLS derives from the handshake's secrets.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -61,11 +61,11 @@ impl JoinRequest {
     /// Encodes a joiner's request.
     pub(crate) fn encode(token: &JoinToken, name: &PeerName, channel: &JoinChannelBinding) -> Vec<u8> {
         let key = token.key();
-        let mut out = Vec::with_capacity(REQUEST_BYTES_MAX);
+        let mut out = Vec::with_capacity(JOIN_REQUEST_BYTES_MAX);
         out.extend_from_slice(&token.cluster().0);
-        out.extend_from_slice(&key.public());
+        out.extend_from_slice(&key.public_key());
         out.extend_from_slice(&key.sign(&signed_message(token.cluster(), channel, name)));
-        put_name(name, &mut out);
+        encode_peer_name(name, &mut out);
         out
     }
 
@@ -74,7 +74,7 @@ impl JoinRequest {
         let (cluster, rest) = body.split_first_chunk::<16>()?;
         let (public, rest) = rest.split_first_chunk::<32>()?;
         let (signature, rest) = rest.split_first_chunk::<64>()?;
-        let name = get_name(rest)?;
+        let name = decode_peer_name(rest)?;
         Some(Self { channel, cluster: ClusterId(*cluster), public: *public, signature: *signature, name })
     }
 
@@ -97,17 +97,17 @@ fn signed_message(cluster: ClusterId, channel: &JoinChannelBinding, name: &PeerN
     for part in [&cluster.0[..], &channel.exporter, &channel.joiner.0, &channel.server.0] {
         out.extend_from_slice(part);
     }
-    put_name(name, &mut out);
+    encode_peer_name(name, &mut out);
     out
 }
 
-fn put_name(name: &PeerName, out: &mut Vec<u8>) {
+fn encode_peer_name(name: &PeerName, out: &mut Vec<u8>) {
     // At most 64 bytes.
     out.push(name.as_str().len() as u8);
     out.extend_from_slice(name.as_str().as_bytes());
 }
 
-fn get_name(bytes: &[u8]) -> Option<PeerName> {
+fn decode_peer_name(bytes: &[u8]) -> Option<PeerName> {
     let (len, text) = bytes.split_first()?;
     if text.len() != usize::from(*len) {
         return None;
@@ -140,13 +140,13 @@ pub struct JoinGrant {
 impl JoinGrant {
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.role as u8];
-        put_name(&self.name, &mut out);
+        encode_peer_name(&self.name, &mut out);
         out
     }
 
     pub(crate) fn decode(body: &[u8]) -> Option<Self> {
         let (role, name) = body.split_first()?;
-        Some(Self { role: PeerRole::from_number(*role)?, name: get_name(name)? })
+        Some(Self { role: PeerRole::from_number(*role)?, name: decode_peer_name(name)? })
     }
 }
 

@@ -88,7 +88,7 @@ fn send_join_request(
     let mut b = s.session();
     exchange_bytes(&mut a, &mut b).unwrap();
     assert!(
-        matches!(b.next_event(), Ok(Some(LinkEvent::Up(found))) if found.party() == crate::FrameSender::Joiner)
+        matches!(b.next_event(), Ok(Some(LinkEvent::Up(found))) if found.frame_sender() == crate::FrameSender::Joiner)
     );
     let Ok(Some(LinkEvent::Join(request))) = b.next_event() else { panic!("no request") };
     assert_eq!(request.fingerprint(), joiner.fingerprint());
@@ -114,7 +114,7 @@ fn token_parses_only_when_complete_and_secret_is_not_stored() {
     let kept = std::fs::read_to_string(s.tmp.path().join("tokens")).unwrap();
     assert!(!kept.contains(secret), "the scheduler keeps a hash alone");
     let mut public = String::new();
-    crate::base32::encode_into(&token.key().public(), &mut public);
+    crate::base32::encode_into(&token.key().public_key(), &mut public);
     assert!(!kept.contains(&public));
 }
 
@@ -383,8 +383,8 @@ fn expired_tokens_are_forgotten_after_a_day() {
         s.tokens.list().unwrap().len()
     };
     assert_eq!(make(LATER), 2);
-    assert_eq!(make(LATER.plus_s(86_399)), 3);
-    assert_eq!(make(LATER.plus_s(86_400)), 2);
+    assert_eq!(make(LATER.plus_seconds(86_399)), 3);
+    assert_eq!(make(LATER.plus_seconds(86_400)), 2);
 }
 
 #[test]

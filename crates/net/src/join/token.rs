@@ -76,7 +76,7 @@ impl JoinToken {
     /// The hash by which the scheduler knows the token.
     #[must_use]
     pub fn id(&self) -> JoinTokenId {
-        JoinTokenId::from_public_key(&self.key.public())
+        JoinTokenId::from_public_key(&self.key.public_key())
     }
 
     pub(crate) fn key(&self) -> &KeyPair {

@@ -131,11 +131,11 @@ pub struct NodeBootReport {
 }
 
 impl NodeBootReport {
-    const HEAD: &str = "dc-node ";
+    const LINE_PREFIX: &str = "dc-node ";
 
     #[must_use]
     pub fn parse(line: &str) -> Option<Self> {
-        let (kind, rest) = line.split_once(Self::HEAD)?.1.split_once(" host=")?;
+        let (kind, rest) = line.split_once(Self::LINE_PREFIX)?.1.split_once(" host=")?;
         let (host, text) = rest.split_once(": ")?;
         let is_fatal = [("fails", true), ("warns", false)].into_iter().find(|(word, _)| *word == kind)?.1;
         Some(Self { is_fatal, host: host.to_owned(), text: text.trim_end().to_owned() })
@@ -145,7 +145,7 @@ impl NodeBootReport {
 impl fmt::Display for NodeBootReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = if self.is_fatal { "fails" } else { "warns" };
-        write!(f, "{}{kind} host={}: {}", Self::HEAD, self.host, self.text.replace('\n', "; "))
+        write!(f, "{}{kind} host={}: {}", Self::LINE_PREFIX, self.host, self.text.replace('\n', "; "))
     }
 }
 

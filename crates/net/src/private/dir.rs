@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-const PREFIX: &str = "dc-";
+const DIR_NAME_PREFIX: &str = "dc-";
 
 /// A private daemon's locked temporary directory. Removed when it is dropped.
 #[derive(Debug)]
@@ -22,7 +22,7 @@ impl PrivateDaemonDir {
     /// # Errors
     /// A one-line message, with the reason for each directory that was tried.
     pub fn for_socket(tag: &str) -> Result<Self, String> {
-        let mut places = places();
+        let mut places = tmp_dir_candidates();
         places.sort_by_key(|place| !FIXED_TMP_DIRS.iter().any(|fixed| place == Path::new(fixed)));
         Self::make(tag, &places, |dir| {
             crate::LocalListener::bind(&dir.join("socket"), crate::LocalSocketPolicy::Own)
@@ -36,7 +36,7 @@ impl PrivateDaemonDir {
     /// # Errors
     /// A one-line message, with the reason for each directory that was tried.
     pub fn for_jobs(tag: &str) -> Result<Self, String> {
-        Self::make(tag, &places(), |_| Ok(()))
+        Self::make(tag, &tmp_dir_candidates(), |_| Ok(()))
     }
 
     fn make(tag: &str, places: &[PathBuf], check: impl Fn(&Path) -> io::Result<()>) -> Result<Self, String> {
@@ -52,13 +52,13 @@ impl PrivateDaemonDir {
 
     fn make_in(place: &Path, tag: &str) -> io::Result<Self> {
         let random = u32::from_le_bytes(crate::names::random().map_err(io::Error::other)?);
-        let path = place.join(format!("{PREFIX}{tag}.{random:08x}"));
+        let path = place.join(format!("{DIR_NAME_PREFIX}{tag}.{random:08x}"));
         DirBuilder::new().mode(0o700).create(&path)?;
         let lock = File::open(&path).inspect_err(|_| drop(fs::remove_dir(&path)))?;
         let dir = Self { path, _lock: lock };
         dir._lock.lock()?;
         // Written under the lock, so that `remove_stale` leaves a new directory alone.
-        write_secret(&dir.path.join(marker_name()), "\n")?;
+        write_secret(&dir.path.join(marker_file_name()), "\n")?;
         Ok(dir)
     }
 
@@ -69,13 +69,13 @@ impl PrivateDaemonDir {
 
     /// Lists the directories of this user's daemons on this host whose tag starts with `tag`, including killed ones.
     pub fn list(tag: &str) -> impl Iterator<Item = PathBuf> {
-        let (uid, mark, prefix) = (nix::unistd::geteuid().as_raw(), marker_name(), format!("{PREFIX}{tag}"));
+        let (uid, mark, prefix) = (nix::unistd::geteuid().as_raw(), marker_file_name(), format!("{DIR_NAME_PREFIX}{tag}"));
         let is_own = move |entry: &fs::DirEntry| {
             entry.file_name().to_string_lossy().starts_with(&prefix)
                 && entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == uid)
                 && entry.path().join(&mark).exists()
         };
-        places()
+        tmp_dir_candidates()
             .into_iter()
             .flat_map(fs::read_dir)
             .flatten()
@@ -100,7 +100,7 @@ impl Drop for PrivateDaemonDir {
 
 const FIXED_TMP_DIRS: [&str; 2] = ["/tmp", "/dev/shm"];
 
-fn places() -> Vec<PathBuf> {
+fn tmp_dir_candidates() -> Vec<PathBuf> {
     let named = std::env::var_os("TMPDIR").map(PathBuf::from);
     let named =
         named.filter(|dir| dir.is_absolute() && FIXED_TMP_DIRS.iter().all(|fixed| dir != Path::new(fixed)));
@@ -109,7 +109,7 @@ fn places() -> Vec<PathBuf> {
 
 /// The name of the file that marks a private daemon's directory. It includes the host's name, since on a shared file
 /// system the locks of other hosts may be invisible.
-fn marker_name() -> String {
+fn marker_file_name() -> String {
     format!("private-on-{}", super::host_name().replace('/', "_"))
 }
 

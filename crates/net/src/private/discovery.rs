@@ -48,7 +48,7 @@ dc_model::layouts! { DiscoveryFormat;
     enum DiscoveryReply: u8, "answer" { 1 => AllocationReady(ready), 2 => Failed(why) }
 }
 
-fn address() -> io::Result<SocketAddr> {
+fn discovery_socket_address() -> io::Result<SocketAddr> {
     let var = |name| std::env::var(name).unwrap_or_default();
     let cluster: String = var("SLURM_CLUSTER_NAME").chars().take(40).collect();
     let (job, run) = (var("SLURM_JOB_ID"), var("SLURM_RESTART_COUNT"));
@@ -66,14 +66,14 @@ fn require_same_user(stream: UnixStream) -> io::Result<UnixStream> {
 
 /// Binds the allocation's abstract socket. Returns `None` if a scheduler already has it.
 pub fn bind_discovery_socket() -> io::Result<Option<UnixListener>> {
-    match UnixListener::bind_addr(&address()?) {
+    match UnixListener::bind_addr(&discovery_socket_address()?) {
         Err(error) if error.kind() == ErrorKind::AddrInUse => Ok(None),
         other => other.map(Some),
     }
 }
 
 /// Reads a client's request from a new connection to the discovery socket.
-pub fn request(stream: UnixStream) -> io::Result<(UnixStream, DiscoveryRequest)> {
+pub fn read_discovery_request(stream: UnixStream) -> io::Result<(UnixStream, DiscoveryRequest)> {
     let (mut stream, mut byte) = (require_same_user(stream)?, [0]);
     stream.read_exact(&mut byte)?;
     Ok((
@@ -84,14 +84,14 @@ pub fn request(stream: UnixStream) -> io::Result<(UnixStream, DiscoveryRequest)>
 
 /// Sends the scheduler's reply to a client of the discovery socket. Errors are ignored: a client that has gone needs
 /// none.
-pub fn answer(mut stream: &UnixStream, answer: &DiscoveryReply) {
+pub fn send_discovery_reply(mut stream: &UnixStream, answer: &DiscoveryReply) {
     let _ = stream.write_all(&<DiscoveryFormat as ByteLayout<DiscoveryReply>>::to_bytes(answer));
     let _ = stream.shutdown(Shutdown::Write);
 }
 
 /// Sends a request, and reads until the scheduler has answered or ended.
 fn send_request(request: DiscoveryRequest) -> io::Result<(UnixStream, Vec<u8>)> {
-    let (mut stream, mut bytes) = (require_same_user(UnixStream::connect_addr(&address()?)?)?, Vec::new());
+    let (mut stream, mut bytes) = (require_same_user(UnixStream::connect_addr(&discovery_socket_address()?)?)?, Vec::new());
     let _ = stream.write_all(&[request as u8]).and_then(|()| stream.read_to_end(&mut bytes));
     Ok((stream, bytes))
 }

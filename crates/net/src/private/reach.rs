@@ -5,7 +5,7 @@ use std::sync::mpsc::channel;
 use std::time::{Duration, Instant};
 
 /// How long a connection attempt to one host name or address runs alone before the next one is tried too.
-const HEAD_START: Duration = Duration::from_millis(100);
+const CONNECT_HEAD_START: Duration = Duration::from_millis(100);
 
 #[must_use]
 pub fn host_name() -> String {
@@ -38,7 +38,7 @@ pub fn connect_to_any(hosts: &[String], port: u16, timeout: Duration) -> Option<
             let mut addresses = (host.as_str(), port).to_socket_addrs().into_iter().flatten();
             let _ = sender.send(addresses.find_map(|to| TcpStream::connect_timeout(&to, timeout).ok()));
         });
-        if let Ok(Some(stream)) = receiver.recv_timeout(HEAD_START) {
+        if let Ok(Some(stream)) = receiver.recv_timeout(CONNECT_HEAD_START) {
             return Some(stream);
         }
     }

@@ -12,7 +12,7 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-const GREETING: &[u8] = b"dc-tunnel 1\n";
+const TUNNEL_GREETING: &[u8] = b"dc-tunnel 1\n";
 const FRAME_BYTES_MAX: usize = 64 << 10;
 /// The flow-control window of a tunnelled connection: how many bytes may be sent that the other side has not delivered
 /// yet.
@@ -46,7 +46,7 @@ pub struct AllowedTunnelPorts(Arc<Mutex<BTreeSet<u16>>>);
 
 impl AllowedTunnelPorts {
     pub fn allow(&self, port: u16) {
-        locked(&self.0).insert(port);
+        lock_ignoring_poison(&self.0).insert(port);
     }
 }
 
@@ -80,7 +80,7 @@ impl std::fmt::Debug for StdioTunnel {
 }
 
 /// Locks a mutex and ignores poisoning: no code panics while it holds one of the tunnel's locks.
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -102,7 +102,7 @@ impl StdioTunnel {
     /// Writes raw bytes to the tunnel's output. Errors are ignored: they mean that the other side has ended, which the
     /// tunnel's reader notices.
     pub fn write(&self, bytes: &[u8]) {
-        if let Some(out) = locked(&self.0.out).as_mut() {
+        if let Some(out) = lock_ignoring_poison(&self.0.out).as_mut() {
             let _ = out.write_all(bytes);
         }
     }
@@ -110,7 +110,7 @@ impl StdioTunnel {
     /// Closes the output, which ends the other side. Never blocks.
     pub fn close(&self) {
         let this = self.clone();
-        let _ = spawn_detached("tunnel", move || drop(locked(&this.0.out).take()));
+        let _ = spawn_detached("tunnel", move || drop(lock_ignoring_poison(&this.0.out).take()));
     }
 
     fn send(&self, kind: u8, number: u32, body: &[u8]) {
@@ -118,14 +118,14 @@ impl StdioTunnel {
     }
 
     fn update_state<T>(&self, change: impl FnOnce(&mut TunnelState) -> T) -> T {
-        let changed = change(&mut locked(&self.0.state));
+        let changed = change(&mut lock_ignoring_poison(&self.0.state));
         self.0.changed.notify_all();
         changed
     }
 
     fn wait(&self, timeout: Duration, is_met: impl Fn(&TunnelState) -> bool) -> MutexGuard<'_, TunnelState> {
         let keeps_waiting = |state: &mut TunnelState| !state.is_over && !is_met(state);
-        let waited = self.0.changed.wait_timeout_while(locked(&self.0.state), timeout, keeps_waiting);
+        let waited = self.0.changed.wait_timeout_while(lock_ignoring_poison(&self.0.state), timeout, keeps_waiting);
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
@@ -151,12 +151,12 @@ impl StdioTunnel {
 
     fn greet(&self, input: &mut impl BufRead) -> io::Result<()> {
         if self.0.side == TunnelSide::Node {
-            self.write(GREETING);
+            self.write(TUNNEL_GREETING);
             return Ok(());
         }
         let mut line = Vec::new();
-        while !line.ends_with(GREETING) {
-            line.drain(..line.len().saturating_sub(GREETING.len()));
+        while !line.ends_with(TUNNEL_GREETING) {
+            line.drain(..line.len().saturating_sub(TUNNEL_GREETING.len()));
             if input.take(FRAME_BYTES_MAX as u64).read_until(b'\n', &mut line)? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
@@ -189,7 +189,7 @@ impl StdioTunnel {
             (HELLO_FRAME, _) => self.update_state(|state| state.is_up = true),
             (OPEN_FRAME, &[low, high]) => {
                 let (port, inbox) = (u16::from_le_bytes([low, high]), self.open_inbox(number));
-                let is_allowed = locked(&self.0.ports.0).contains(&port);
+                let is_allowed = lock_ignoring_poison(&self.0.ports.0).contains(&port);
                 spawn_detached("tunnel", move || {
                     match is_allowed.then(|| TcpStream::connect((Ipv4Addr::LOCALHOST, port))) {
                         Some(Ok(socket)) => this.copy_both_ways(number, socket, inbox),
@@ -197,13 +197,13 @@ impl StdioTunnel {
                     }
                 })?;
             }
-            (DATA_FRAME, _) => drop(locked(&self.0.state).inboxes.get(&number).map(|inbox| inbox.send(body))),
+            (DATA_FRAME, _) => drop(lock_ignoring_poison(&self.0.state).inboxes.get(&number).map(|inbox| inbox.send(body))),
             (DELIVERED_FRAME, &[a, b, c, d]) => self.update_state(|state| {
                 if let Some(sent) = state.in_flight_bytes.get_mut(&number) {
                     *sent = sent.saturating_sub(u32::from_le_bytes([a, b, c, d]) as usize);
                 }
             }),
-            (CLOSE_FRAME, _) => drop(locked(&self.0.state).inboxes.remove(&number)),
+            (CLOSE_FRAME, _) => drop(lock_ignoring_poison(&self.0.state).inboxes.remove(&number)),
             (PROBE_FRAME, [low, high, hosts @ ..]) if self.0.side == TunnelSide::Node => {
                 let port = u16::from_le_bytes([*low, *high]);
                 let hosts: Vec<String> = String::from_utf8_lossy(hosts).lines().map(str::to_owned).collect();
@@ -259,7 +259,7 @@ impl StdioTunnel {
 
     /// Forwards each connection to `listener` through the tunnel, to `port` on the other side. Returns the listener's
     /// port.
-    pub fn forward(&self, listener: TcpListener, port: u16) -> io::Result<u16> {
+    pub fn forward_port(&self, listener: TcpListener, port: u16) -> io::Result<u16> {
         let (this, own) = (self.clone(), listener.local_addr()?.port());
         spawn_detached("tunnel", move || {
             for socket in listener.incoming() {
@@ -314,7 +314,7 @@ mod tests {
             });
         assert!(scheduler.is_up(Duration::from_secs(60)));
         let (server, port) = listener();
-        let entry = scheduler.forward(listener().0, port).unwrap();
+        let entry = scheduler.forward_port(listener().0, port).unwrap();
         let dial = || TcpStream::connect((Ipv4Addr::LOCALHOST, entry)).unwrap();
         assert_eq!(dial().read(&mut [0]).unwrap(), 0, "the port is not allowed");
         ports.allow(port);

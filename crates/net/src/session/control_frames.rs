@@ -1,8 +1,8 @@
 //! The session's control frames: greeting, joining, goodbye.
 
 use super::{LinkError, NotLeaderReason};
-use crate::frames::{FrameError, FrameHeader, FrameSender, cap};
-use crate::join::{ANSWER_BYTES_MAX, REQUEST_BYTES_MAX};
+use crate::frames::{FrameError, FrameHeader, FrameSender, check_body_length};
+use crate::join::{JOIN_ANSWER_BYTES_MAX, JOIN_REQUEST_BYTES_MAX};
 use dc_model::ProtocolVersions;
 
 pub(super) const HELLO_FRAME: u8 = 0xf0;
@@ -12,15 +12,15 @@ pub(super) const JOIN_REFUSED_FRAME: u8 = 0xf3;
 pub(super) const BYE_FRAME: u8 = 0xf4;
 pub(super) const REFUSED_FRAME: u8 = 0xf5;
 
-const MAGIC: &[u8; 4] = b"dc\0\x01";
+const GREETING_MAGIC: &[u8; 4] = b"dc\0\x01";
 /// Size limit of a greeting's body, in bytes. It leaves room for a later version's longer greeting.
 const HELLO_BYTES_MAX: u32 = 64;
 /// The longest goodbye text, in bytes.
-pub(super) const BYE_BYTES_MAX: usize = 256;
+pub(super) const GOODBYE_TEXT_BYTES_MAX: usize = 256;
 
 /// Checks whether a control frame (greeting, join, goodbye) is allowed from this sender at this point. `joins`: this
 /// side waits for the answer to its own join request.
-pub(super) fn check(head: FrameHeader, party: FrameSender, joins: bool) -> Result<(), FrameError> {
+pub(super) fn check_control_frame(head: FrameHeader, party: FrameSender, joins: bool) -> Result<(), FrameError> {
     let wrong = FrameError::FrameSender { kind: head.kind, party };
     let bytes_max = match head.kind {
         HELLO_FRAME => HELLO_BYTES_MAX,
@@ -31,16 +31,16 @@ pub(super) fn check(head: FrameHeader, party: FrameSender, joins: bool) -> Resul
                 FrameSender::Joiner | FrameSender::Node | FrameSender::Client | FrameSender::Submit
             ) =>
         {
-            REQUEST_BYTES_MAX as u32
+            JOIN_REQUEST_BYTES_MAX as u32
         }
-        JOINED_FRAME if joins => ANSWER_BYTES_MAX as u32,
+        JOINED_FRAME if joins => JOIN_ANSWER_BYTES_MAX as u32,
         JOIN_REFUSED_FRAME if joins => 1,
-        BYE_FRAME => BYE_BYTES_MAX as u32,
+        BYE_FRAME => GOODBYE_TEXT_BYTES_MAX as u32,
         REFUSED_FRAME if party != FrameSender::Joiner => 0,
         JOIN_FRAME | JOINED_FRAME | JOIN_REFUSED_FRAME | REFUSED_FRAME => return Err(wrong),
         kind => return Err(FrameError::Kind(kind)),
     };
-    cap(head.kind, head.body_bytes, bytes_max)
+    check_body_length(head.kind, head.body_bytes, bytes_max)
 }
 
 /// The first frame of each side: its protocol versions and, for a scheduler, whether it leads.
@@ -54,7 +54,7 @@ pub(super) struct SessionGreeting {
 
 impl SessionGreeting {
     pub(super) fn write(self, out: &mut Vec<u8>) {
-        out.extend_from_slice(MAGIC);
+        out.extend_from_slice(GREETING_MAGIC);
         out.extend_from_slice(&self.versions.newest.to_le_bytes());
         out.extend_from_slice(&self.versions.oldest.to_le_bytes());
         if self.epoch > 0 || self.not_leader.is_some() {
@@ -65,7 +65,7 @@ impl SessionGreeting {
 
     /// Decodes a greeting. Later versions may append fields; the first release has no `oldest`.
     pub(super) fn read(body: &[u8], ours: ProtocolVersions) -> Result<Self, LinkError> {
-        let rest = body.strip_prefix(MAGIC).ok_or(LinkError::Hello)?;
+        let rest = body.strip_prefix(GREETING_MAGIC).ok_or(LinkError::Hello)?;
         let (newest, rest) = rest.split_first_chunk::<2>().ok_or(LinkError::Hello)?;
         let (oldest, rest) = rest.split_first_chunk::<2>().unwrap_or((newest, &[]));
         let versions =

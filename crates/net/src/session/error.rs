@@ -86,7 +86,7 @@ impl LinkError {
 
     /// The error for a peer that does not accept this side's key. The peer says so by a refusal frame after the
     /// handshake, and by a TLS alert before.
-    pub(super) fn not_accepted(own: Option<KeyFingerprint>) -> Self {
+    pub(super) fn key_not_accepted(own: Option<KeyFingerprint>) -> Self {
         let alert = "CertificateUnknown".to_owned();
         own.map_or(Self::Closed, |own| Self::Alert { alert, own })
     }

@@ -10,7 +10,7 @@ impl LinkSession {
     /// has expired. On an error the session has failed, and its last message tells the other side.
     pub fn recheck(&mut self, peers: &TrustedPeers, wall_time: UnixSeconds) -> Result<(), LinkError> {
         let Some(PeerIdentity::Peer(peer)) = &self.identity else { return Ok(()) };
-        let refused = match peers.check(peer.fingerprint, &[peer.role], wall_time) {
+        let refused = match peers.check_key(peer.fingerprint, &[peer.role], wall_time) {
             Ok(found) if found == peer => return Ok(()),
             // The peer's name, owner or expiry has changed: it must reconnect to be treated accordingly.
             Ok(_) => KeyRejection::Unknown(peer.fingerprint),
@@ -28,7 +28,7 @@ impl LinkSession {
         wall_time: UnixSeconds,
     ) -> Result<(), LinkError> {
         let Some(PeerIdentity::Joiner(key)) = self.identity else { return Ok(()) };
-        match peers.check(key, roles, wall_time) {
+        match peers.check_key(key, roles, wall_time) {
             Ok(peer) => {
                 self.identity = Some(PeerIdentity::Peer(peer.clone()));
                 Ok(())

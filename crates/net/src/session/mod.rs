@@ -45,7 +45,7 @@ pub enum PeerIdentity {
 impl PeerIdentity {
     /// The sender class under which the frame rules treat this identity.
     #[must_use]
-    pub fn party(&self) -> FrameSender {
+    pub fn frame_sender(&self) -> FrameSender {
         match self {
             Self::Peer(peer) => peer.role.into(),
             Self::Local(_) => FrameSender::Local,
@@ -176,7 +176,7 @@ impl LinkSession {
         now_ns: u64,
         wall_time: UnixSeconds,
     ) -> Result<Self, LinkError> {
-        let admission = KeyAdmission::only(PeerRole::Scheduler, token.scheduler());
+        let admission = KeyAdmission::only_key(PeerRole::Scheduler, token.scheduler());
         let mut session = Self::dial(endpoint, admission, settings, now_ns, wall_time)?;
         session.joining = Some(PendingJoin { token, name });
         Ok(session)
@@ -296,7 +296,7 @@ fn tls_setup_error(error: rustls::Error) -> LinkError {
     LinkError::Tls(error.to_string())
 }
 
-fn from_io(error: &io::Error) -> LinkError {
+fn link_error_from_io(error: &io::Error) -> LinkError {
     match error.kind() {
         io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe | io::ErrorKind::WriteZero => {
             LinkError::Lost { partial: false }

@@ -1,10 +1,10 @@
 //! The receiving half of a session: the handshake, the greeting, and frames as events.
 
 use super::control_frames::SessionGreeting;
-use super::wire::{self, READ_BYTES};
+use super::wire::{self, SOCKET_READ_BYTES};
 use super::{
     LinkError, LinkEvent, LinkSession, PeerIdentity, SessionCloseState, SessionStage, control_frames,
-    escape_peer_text, from_io,
+    escape_peer_text, link_error_from_io,
 };
 use crate::frames::{FIRST_RESERVED_KIND, FrameHeader};
 use crate::join::{JoinChannelBinding, JoinGrant, JoinRefusal, JoinRequest};
@@ -15,9 +15,9 @@ use std::io::Read;
 /// The most bytes read in one call, so that one connection does not starve the others of an event loop.
 const READ_BUDGET_BYTES: usize = 256 << 10;
 /// Reading from the socket pauses once this many bytes of complete frames wait for the caller.
-const INBOX_BYTES: usize = 256 << 10;
+const INBOX_PAUSE_BYTES: usize = 256 << 10;
 /// Receiving this many bytes of an unfinished frame resets the idle timeout.
-const ACTIVITY_BYTES: usize = 64 << 10;
+const IDLE_RESET_BYTES: usize = 64 << 10;
 
 impl LinkSession {
     /// Whether to read from the socket: not while enough frames wait for the caller, and not after the end.
@@ -26,7 +26,7 @@ impl LinkSession {
         match self.stage {
             SessionStage::Failed(_) | SessionStage::Ended => false,
             _ => {
-                let full = self.inbox.len() >= INBOX_BYTES
+                let full = self.inbox.len() >= INBOX_PAUSE_BYTES
                     && !matches!(self.inbox.peek_header(), Ok(Some(head)) if !head.is_complete);
                 !full && !self.has_ended
             }
@@ -39,7 +39,7 @@ impl LinkSession {
     /// # Errors
     /// After an error, call [`LinkSession::on_writable`] once more to send the last message, then drop the session.
     pub fn on_readable(&mut self, io: &mut dyn Read, now_ns: u64) -> Result<(), LinkError> {
-        let mut piece = [0; READ_BYTES];
+        let mut piece = [0; SOCKET_READ_BYTES];
         let mut read_bytes = 0;
         while self.want_read() && read_bytes < READ_BUDGET_BYTES {
             match wire::retry_on_interrupt(|| io.read(&mut piece)) {
@@ -52,7 +52,7 @@ impl LinkSession {
                         return Ok(());
                     }
                 }
-                Err(error) => return self.fail(from_io(&error)),
+                Err(error) => return self.fail(link_error_from_io(&error)),
             }
         }
         Ok(())
@@ -63,7 +63,7 @@ impl LinkSession {
         self.check_failed()?;
         self.now_ns = now_ns;
         self.bytes_since_activity += bytes.len();
-        if self.bytes_since_activity >= ACTIVITY_BYTES && !self.is_unauthenticated() {
+        if self.bytes_since_activity >= IDLE_RESET_BYTES && !self.is_unauthenticated() {
             self.record_activity();
         }
         if let Err(error) = self.wire.feed(bytes, &mut self.inbox) {
@@ -113,9 +113,9 @@ impl LinkSession {
     fn checked_header(&self) -> Result<Option<FrameHeader>, LinkError> {
         let Some(identity) = &self.identity else { return Ok(None) };
         let Some(head) = self.inbox.peek_header()? else { return Ok(None) };
-        let party = identity.party();
+        let party = identity.frame_sender();
         if head.kind >= FIRST_RESERVED_KIND {
-            control_frames::check(head, party, self.joining.is_some())?;
+            control_frames::check_control_frame(head, party, self.joining.is_some())?;
         } else if let PeerIdentity::Joiner(key) = identity {
             // The joiner sent something other than a join request, so it considers itself a member of the cluster.
             return Err(KeyRejection::Unknown(*key).into());
@@ -160,7 +160,7 @@ impl LinkSession {
 
     /// Returns the value that binds a join request to this connection; it is the same on both ends.
     pub(crate) fn channel_binding(&self) -> Option<JoinChannelBinding> {
-        let (exporter, own) = (self.wire.exporter()?, self.own_fingerprint?);
+        let (exporter, own) = (self.wire.export_keying_material()?, self.own_fingerprint?);
         Some(match &self.identity {
             Some(PeerIdentity::Joiner(key)) => JoinChannelBinding { exporter, joiner: *key, server: own },
             Some(PeerIdentity::Peer(peer)) => {
@@ -233,7 +233,7 @@ impl LinkSession {
                 let code = body.first().and_then(|code| JoinRefusal::from_number(*code));
                 Err(code.unwrap_or(JoinRefusal::NotAccepted).into())
             }
-            control_frames::REFUSED_FRAME => Err(LinkError::not_accepted(self.own_fingerprint)),
+            control_frames::REFUSED_FRAME => Err(LinkError::key_not_accepted(self.own_fingerprint)),
             // A repeated greeting.
             _ => Err(LinkError::Hello),
         }

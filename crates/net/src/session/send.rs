@@ -1,7 +1,7 @@
 //! The sending half of a session: the queue of frames, and the orderly end.
 
 use super::{
-    FrameSendError, LinkError, LinkSession, SessionCloseState, SessionStage, control_frames, from_io,
+    FrameSendError, LinkError, LinkSession, SessionCloseState, SessionStage, control_frames, link_error_from_io,
 };
 use crate::frames::{FIRST_RESERVED_KIND, FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
 use crate::join::{JoinGrant, JoinRefusal};
@@ -104,7 +104,7 @@ impl LinkSession {
 
     pub(super) fn queue_goodbye(&mut self, text: &str) {
         self.closing = SessionCloseState::Queued;
-        let mut end = text.len().min(control_frames::BYE_BYTES_MAX);
+        let mut end = text.len().min(control_frames::GOODBYE_TEXT_BYTES_MAX);
         while !text.is_char_boundary(end) {
             end -= 1;
         }
@@ -177,7 +177,7 @@ impl LinkSession {
                 (self.is_closed_by_peer, self.stalled_ns) = (true, None);
                 Ok(())
             }
-            Err(error) => self.fail(from_io(&error)),
+            Err(error) => self.fail(link_error_from_io(&error)),
         }
     }
 }

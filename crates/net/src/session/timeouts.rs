@@ -12,7 +12,7 @@ impl LinkSession {
         let mut at = u64::MAX;
         if self.is_unauthenticated() {
             at = self.started_ns.saturating_add(self.settings.handshake_timeout_ns);
-        } else if self.is_waiting_for_more() {
+        } else if self.is_waiting_for_peer() {
             at = self.last_received_ns.saturating_add(self.settings.idle_timeout_ns);
         }
         if let Some(since) = self.stalled_ns {
@@ -23,7 +23,7 @@ impl LinkSession {
 
     /// Whether this side is waiting for the peer, so that the idle timeout applies: the session has not ended, and no
     /// complete frame waits to be taken.
-    fn is_waiting_for_more(&self) -> bool {
+    fn is_waiting_for_peer(&self) -> bool {
         self.stage != SessionStage::Ended
             && !matches!(self.inbox.peek_header(), Ok(Some(head)) if head.is_complete)
     }
@@ -38,7 +38,7 @@ impl LinkSession {
             if over(self.started_ns, self.settings.handshake_timeout_ns) {
                 return self.fail(LinkError::HandshakeTimeout);
             }
-        } else if self.is_waiting_for_more() && over(self.last_received_ns, idle_ns) {
+        } else if self.is_waiting_for_peer() && over(self.last_received_ns, idle_ns) {
             return self.fail(LinkError::Idle(idle_ns));
         }
         if self.stalled_ns.is_some_and(|since| over(since, idle_ns)) {

@@ -9,7 +9,7 @@ use rustls::{Connection, Error, ProtocolVersion};
 use std::io::{self, Read, Write};
 
 /// The most bytes read from a socket at once.
-pub(super) const READ_BYTES: usize = 32 << 10;
+pub(super) const SOCKET_READ_BYTES: usize = 32 << 10;
 /// The most bytes given to TLS at once; it buffers at most twice this.
 const ENCRYPT_CHUNK_BYTES: usize = 64 << 10;
 
@@ -37,7 +37,7 @@ impl SessionTransport {
         };
         while !bytes.is_empty() {
             let taken = connection.read_tls(&mut bytes).map_err(|error| LinkError::Tls(error.to_string()))?;
-            let state = connection.process_new_packets().map_err(|error| from_tls(error, verdict, *own))?;
+            let state = connection.process_new_packets().map_err(|error| link_error_from_tls(error, verdict, *own))?;
             let mut left = state.plaintext_bytes_to_read();
             while left > 0 {
                 let room = inbox.spare_capacity(left);
@@ -80,7 +80,7 @@ impl SessionTransport {
     }
 
     /// Exports keying material from TLS: a secret that only the two ends of this connection can derive.
-    pub(super) fn exporter(&self) -> Option<[u8; 32]> {
+    pub(super) fn export_keying_material(&self) -> Option<[u8; 32]> {
         let Self::Tls { connection, .. } = self else { return None };
         connection.export_keying_material([0; 32], crate::join::EXPORTER_LABEL, None).ok()
     }
@@ -143,7 +143,7 @@ pub(super) fn retry_on_interrupt(mut call: impl FnMut() -> io::Result<usize>) ->
     }
 }
 
-fn from_tls(error: Error, verdict: &SharedKeyVerdict, own: KeyFingerprint) -> LinkError {
+fn link_error_from_tls(error: Error, verdict: &SharedKeyVerdict, own: KeyFingerprint) -> LinkError {
     if let (Error::InvalidCertificate(_), Some(Err(refused))) = (&error, verdict.get()) {
         return refused.clone().into();
     }

@@ -80,7 +80,7 @@ fn a_known_key_in_another_role_is_refused_both_ways() {
         "{theirs:?}"
     );
     // The right role, but not the key that was dialled.
-    let admission = KeyAdmission::only(PeerRole::Scheduler, cluster.node.fingerprint());
+    let admission = KeyAdmission::only_key(PeerRole::Scheduler, cluster.node.fingerprint());
     let dialler = LinkSession::dial(&cluster.client, admission, settings(), 0, TODAY).unwrap();
     let (theirs, ..) = run_handshake(dialler, cluster.server());
     assert!(matches!(theirs, Some(LinkError::Refused(KeyRejection::Pinned { .. }))), "{theirs:?}");

@@ -155,8 +155,8 @@ impl DiskIo for FailingDisk {
     fn rename(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
         self.run(FileOp::Rename, Some(to), || RealDisk.rename(dir, from, to))
     }
-    fn rename_new(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
-        self.run(FileOp::RenameNew, Some(to), || RealDisk.rename_new(dir, from, to))
+    fn rename_noreplace(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
+        self.run(FileOp::RenameNew, Some(to), || RealDisk.rename_noreplace(dir, from, to))
     }
     fn remove(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<()> {
         self.run(FileOp::Remove, Some(name), || RealDisk.remove(dir, name))

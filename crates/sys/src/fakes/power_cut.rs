@@ -14,7 +14,7 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 /// The disk's atomic unit of writing.
-const BLOCK_BYTES: usize = 512;
+const DISK_BLOCK_BYTES: usize = 512;
 
 type PowerCutInodeId = usize;
 
@@ -74,7 +74,7 @@ impl PowerCutDisk {
     pub fn unsynced_changes(&self) -> usize {
         let of = |node: &PowerCutInode| match node {
             PowerCutInode::File { writes, .. } => {
-                writes.iter().map(|(_, bytes)| bytes.len().div_ceil(BLOCK_BYTES)).sum()
+                writes.iter().map(|(_, bytes)| bytes.len().div_ceil(DISK_BLOCK_BYTES)).sum()
             }
             PowerCutInode::Dir { changes, .. } => changes.len(),
         };
@@ -114,9 +114,9 @@ fn write_image(
         PowerCutInode::File { durable, writes } => {
             let mut bytes = durable.clone();
             for (offset, chunk) in writes {
-                for (index, block) in chunk.chunks(BLOCK_BYTES).enumerate() {
+                for (index, block) in chunk.chunks(DISK_BLOCK_BYTES).enumerate() {
                     if has_happened() {
-                        let from = *offset as usize + index * BLOCK_BYTES;
+                        let from = *offset as usize + index * DISK_BLOCK_BYTES;
                         bytes.resize(bytes.len().max(from + block.len()), 0);
                         bytes[from..from + block.len()].copy_from_slice(block);
                     }
@@ -185,7 +185,7 @@ impl PowerCutState {
     fn record_write(&mut self, file: BorrowedFd<'_>, offset: u64, bytes: Vec<u8>) -> nix::Result<()> {
         if let PowerCutInode::File { writes, .. } = self.inode_mut(file)? {
             // Split at the disk's block boundaries, so that each block is written whole or not at all.
-            let first = (BLOCK_BYTES - offset as usize % BLOCK_BYTES).min(bytes.len());
+            let first = (DISK_BLOCK_BYTES - offset as usize % DISK_BLOCK_BYTES).min(bytes.len());
             let (head, rest) = bytes.split_at(first);
             writes.push((offset, head.to_vec()));
             if !rest.is_empty() {
@@ -254,9 +254,9 @@ impl DiskIo for PowerCutDisk {
         RealDisk.rename(dir, from, to)?;
         state.record_rename(dir, from, to)
     }
-    fn rename_new(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
+    fn rename_noreplace(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
         let mut state = self.count_change()?;
-        RealDisk.rename_new(dir, from, to)?;
+        RealDisk.rename_noreplace(dir, from, to)?;
         state.record_rename(dir, from, to)
     }
     fn remove(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<()> {

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// How many temporary file names are tried before giving up; random 64-bit names collide only if taken on purpose.
-const TRIES_MAX: u32 = 16;
+const TEMP_NAME_TRIES_MAX: u32 = 16;
 
 #[derive(Debug)]
 pub struct AtomicFile {
@@ -42,7 +42,7 @@ impl AtomicFile {
             let tmp = OsString::from(format!("{TMP_PREFIX}{random:016x}"));
             match dir.disk().create(dir.as_fd(), &tmp, mode) {
                 Ok(fd) => return Ok(Self::from_parts(dir, tmp, fd, None)),
-                Err(Errno::EEXIST) if tries < TRIES_MAX => tries += 1,
+                Err(Errno::EEXIST) if tries < TEMP_NAME_TRIES_MAX => tries += 1,
                 Err(errno) => return Err(failed(errno)),
             }
         }
@@ -163,13 +163,13 @@ impl AtomicFile {
     /// # Errors
     /// When the sync, close, rename or directory sync fails. Until the rename the old file is untouched.
     pub fn commit(self, name: impl AsRef<OsStr>) -> Result<(), FileError> {
-        self.finish(name.as_ref(), true, true)
+        self.sync_and_rename(name.as_ref(), true, true)
     }
 
     /// Like [`AtomicFile::commit`], under the name given to [`AtomicFile::for_target`].
     pub fn commit_target(mut self) -> Result<(), FileError> {
         match self.target.take() {
-            Some(name) => self.finish(&name, true, true),
+            Some(name) => self.sync_and_rename(&name, true, true),
             None => Err(FileError {
                 op: FileOp::Rename,
                 path: self.dir.path().to_owned(),
@@ -180,13 +180,13 @@ impl AtomicFile {
 
     /// Makes the file durable under `name`, which must not be taken.
     pub fn commit_noreplace(self, name: impl AsRef<OsStr>) -> Result<(), FileError> {
-        self.finish(name.as_ref(), false, true)
+        self.sync_and_rename(name.as_ref(), false, true)
     }
 
     /// Like [`AtomicFile::commit_noreplace`], without the directory's sync: the caller must call [`OpenDir::sync`]
     /// before it acknowledges the file; one sync covers several entries.
     pub fn commit_noreplace_unsynced(self, name: impl AsRef<OsStr>) -> Result<(), FileError> {
-        self.finish(name.as_ref(), false, false)
+        self.sync_and_rename(name.as_ref(), false, false)
     }
 
     /// Renames the file to `name`, replacing an existing one, without any sync: for mere hints whose reader
@@ -202,7 +202,7 @@ impl AtomicFile {
         Ok(())
     }
 
-    fn finish(mut self, name: &OsStr, overwrite: bool, sync_dir: bool) -> Result<(), FileError> {
+    fn sync_and_rename(mut self, name: &OsStr, overwrite: bool, sync_dir: bool) -> Result<(), FileError> {
         let op = if overwrite { FileOp::Rename } else { FileOp::RenameNew };
         let dir = self.dir.clone();
         let name = dir.check_component(op, name)?;
@@ -215,7 +215,7 @@ impl AtomicFile {
             let rename = if overwrite {
                 dir.disk().rename(dir.as_fd(), &file.tmp, name)
             } else {
-                dir.disk().rename_new(dir.as_fd(), &file.tmp, name)
+                dir.disk().rename_noreplace(dir.as_fd(), &file.tmp, name)
             };
             rename.map_err(failed(op))
         };

@@ -176,7 +176,7 @@ impl OpenDir {
 
     /// The type of an entry; `None` when there is none. Symbolic links are not followed.
     pub fn kind(&self, name: impl AsRef<OsStr>) -> Result<Option<DirEntryKind>, FileError> {
-        Ok(self.stat(name.as_ref())?.map(|stat| kind_of(&stat)))
+        Ok(self.stat(name.as_ref())?.map(|stat| entry_kind_from_stat(&stat)))
     }
 
     /// Returns the length of the file `name` in this directory; `None` if there is no such entry.
@@ -213,7 +213,7 @@ impl OpenDir {
         let path = self.path_of(name);
         let failed = |errno| FileError::os(FileOp::SetLen, &path, errno);
         let fd = self.disk().open_to_write(self.as_fd(), name).map_err(failed)?;
-        if kind_of(&self.disk().stat(fd.as_fd()).map_err(failed)?) != DirEntryKind::File {
+        if entry_kind_from_stat(&self.disk().stat(fd.as_fd()).map_err(failed)?) != DirEntryKind::File {
             return Err(FileError { op: FileOp::SetLen, path, reason: FileErrorCause::NotRegular });
         }
         self.disk().set_len(fd.as_fd(), len_bytes).map_err(failed)
@@ -319,7 +319,7 @@ impl OpenDir {
     }
 }
 
-pub(super) fn kind_of(stat: &FileStat) -> DirEntryKind {
+pub(super) fn entry_kind_from_stat(stat: &FileStat) -> DirEntryKind {
     match SFlag::from_bits_truncate(stat.st_mode) & SFlag::S_IFMT {
         SFlag::S_IFREG => DirEntryKind::File,
         SFlag::S_IFDIR => DirEntryKind::OpenDir,

@@ -15,7 +15,7 @@ use std::path::Path;
 
 const _: () = assert!(size_of::<nix::libc::off_t>() == 8, "offsets beyond 2 GiB need a 64-bit off_t");
 
-const OPEN_DIR: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
+const OPEN_DIR_FLAGS: OFlag = OFlag::O_RDONLY.union(OFlag::O_DIRECTORY).union(OFlag::O_CLOEXEC);
 
 /// The file system calls that dc makes, one method each, so that tests can inject failures. Names are single
 /// components, relative to an open directory.
@@ -77,7 +77,7 @@ pub trait DiskIo: Send + Sync + fmt::Debug {
 
     /// Renames within a directory; `EEXIST` when the new name is taken. Where the file system cannot do that in one
     /// call, the file is linked to its new name and then loses the old one.
-    fn rename_new(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
+    fn rename_noreplace(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
         match nix::fcntl::renameat2(dir, from, dir, to, RenameFlags::RENAME_NOREPLACE) {
             Err(Errno::EINVAL | Errno::ENOSYS | Errno::EOPNOTSUPP) => {
                 nix::unistd::linkat(dir, from, dir, to, AtFlags::empty())?;
@@ -97,12 +97,12 @@ pub trait DiskIo: Send + Sync + fmt::Debug {
 
     /// Opens a directory by path; symbolic links are followed.
     fn open_dir(&self, path: &Path) -> nix::Result<OwnedFd> {
-        nix::fcntl::open(path, OPEN_DIR, Mode::empty())
+        nix::fcntl::open(path, OPEN_DIR_FLAGS, Mode::empty())
     }
 
     /// Opens a subdirectory of `dir`; a symbolic link is not followed.
     fn open_subdir(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<OwnedFd> {
-        nix::fcntl::openat(dir, name, OPEN_DIR | OFlag::O_NOFOLLOW, Mode::empty())
+        nix::fcntl::openat(dir, name, OPEN_DIR_FLAGS | OFlag::O_NOFOLLOW, Mode::empty())
     }
 
     /// Opens an existing file for reading; a link is not followed, and a pipe does not block.
@@ -146,7 +146,7 @@ pub trait DiskIo: Send + Sync + fmt::Debug {
     /// The names in a directory, in no order, without `.` and `..`.
     fn list(&self, dir: BorrowedFd<'_>) -> nix::Result<Vec<OsString>> {
         // Reopened, because duplicates of a descriptor share its position in the listing.
-        let mut open = nix::dir::Dir::openat(dir, ".", OPEN_DIR, Mode::empty())?;
+        let mut open = nix::dir::Dir::openat(dir, ".", OPEN_DIR_FLAGS, Mode::empty())?;
         let mut names = Vec::new();
         for entry in open.iter() {
             let entry = entry?;

@@ -27,7 +27,7 @@ pub use disk::{DiskIo, RealDisk};
 pub use error::{FileError, FileErrorCause, FileOp};
 pub use locked::LockedFile;
 pub use read_file::ReadOnlyFile;
-pub use space::{BackgroundSampler, used_percent};
+pub use space::{BackgroundSampler, disk_used_percent};
 
 /// Prefix of the names of unfinished files. They are never read; a crash may leave some.
 pub const TMP_PREFIX: &str = ".tmp-";

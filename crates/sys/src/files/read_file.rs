@@ -1,7 +1,7 @@
 //! A regular file open for reading. Its length is fixed when it is opened: bytes added later are not read,
 //! and an earlier end is an error, never a shorter file.
 
-use super::dir::kind_of;
+use super::dir::entry_kind_from_stat;
 use super::{DirEntryKind, FileError, FileErrorCause, FileOp, OpenDir};
 use nix::errno::Errno;
 use nix::sys::stat::FileStat;
@@ -22,7 +22,7 @@ impl ReadOnlyFile {
     pub fn from_file(dir: &OpenDir, file: std::fs::File, named: &Path) -> Result<Self, FileError> {
         let (fd, path) = (OwnedFd::from(file), named.to_owned());
         let stat = dir.disk().stat(fd.as_fd()).map_err(|errno| FileError::os(FileOp::Open, &path, errno))?;
-        if kind_of(&stat) != DirEntryKind::File {
+        if entry_kind_from_stat(&stat) != DirEntryKind::File {
             return Err(FileError { op: FileOp::Open, path, reason: FileErrorCause::NotRegular });
         }
         Ok(Self { dir: dir.clone(), fd, path, stat })
@@ -34,7 +34,7 @@ impl ReadOnlyFile {
         let failed = |op, errno| FileError::os(op, &path, errno);
         let fd = dir.disk().open(dir.as_fd(), name).map_err(|errno| failed(FileOp::Open, errno))?;
         let stat = dir.disk().stat(fd.as_fd()).map_err(|errno| failed(FileOp::Stat, errno))?;
-        if kind_of(&stat) != DirEntryKind::File {
+        if entry_kind_from_stat(&stat) != DirEntryKind::File {
             return Err(FileError { op: FileOp::Open, path, reason: FileErrorCause::NotRegular });
         }
         Ok(Self { dir: dir.clone(), fd, path, stat })

@@ -8,13 +8,13 @@ use std::time::Duration;
 /// Returns how full the file system of `path` is, in percent of its blocks or inodes, whichever is larger. Rounded up
 /// as by df: 1 to 100, or 0 if unknown.
 #[must_use]
-pub fn used_percent(path: &Path) -> u8 {
+pub fn disk_used_percent(path: &Path) -> u8 {
     let Ok(stat) = statvfs(path) else { return 0 };
-    let blocks = percent(stat.blocks().saturating_sub(stat.blocks_free()), stat.blocks_available());
-    blocks.max(percent(stat.files().saturating_sub(stat.files_free()), stat.files_available()))
+    let blocks = used_percent_rounded_up(stat.blocks().saturating_sub(stat.blocks_free()), stat.blocks_available());
+    blocks.max(used_percent_rounded_up(stat.files().saturating_sub(stat.files_free()), stat.files_available()))
 }
 
-fn percent(used: u64, available: u64) -> u8 {
+fn used_percent_rounded_up(used: u64, available: u64) -> u8 {
     match u128::from(used) + u128::from(available) {
         0 => 0,
         all => (100 * u128::from(used)).div_ceil(all).max(1) as u8,
@@ -53,6 +53,6 @@ mod tests {
     #[test]
     fn used_percent_is_rounded_up() {
         let cases = [(0, 0), (0, 9), (891, 109), (9, 0), (u64::MAX, u64::MAX)];
-        assert_eq!(cases.map(|(used, available)| super::percent(used, available)), [0, 1, 90, 100, 50]);
+        assert_eq!(cases.map(|(used, available)| super::used_percent_rounded_up(used, available)), [0, 1, 90, 100, 50]);
     }
 }

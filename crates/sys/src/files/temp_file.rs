@@ -10,7 +10,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// How often creating a target's temporary file is tried; each lost race against another writer of the same target
 /// costs a try.
-const TRIES_MAX: u32 = 16;
+const CREATE_TRIES_MAX: u32 = 16;
 
 /// A temporary file beside its target, open for writing.
 #[derive(Debug)]
@@ -30,16 +30,16 @@ pub(super) fn create_for_target(
     mode: u32,
 ) -> nix::Result<Option<TargetTempFile>> {
     let tmp = OsString::from(format!("{TMP_PREFIX}{:016x}", xxh3_64(target.as_bytes())));
-    for _ in 0..TRIES_MAX {
+    for _ in 0..CREATE_TRIES_MAX {
         match dir.disk().create(dir.as_fd(), &tmp, mode) {
-            Ok(fd) => match try_claim(dir, &tmp, &fd) {
-                Ok(TempFileClaim::Locked(lock)) => {
+            Ok(fd) => match try_lock_temp_file(dir, &tmp, &fd) {
+                Ok(TempFileLockOutcome::Locked(lock)) => {
                     return Ok(Some(TargetTempFile { tmp, fd, lock: Some(lock) }));
                 }
-                Ok(TempFileClaim::LocksUnsupported) => {
+                Ok(TempFileLockOutcome::LocksUnsupported) => {
                     return Ok(Some(TargetTempFile { tmp, fd, lock: None }));
                 }
-                Ok(TempFileClaim::Gone) => {}
+                Ok(TempFileLockOutcome::Gone) => {}
                 Err(errno) => {
                     // The first error is the one to report.
                     let _ = dir.disk().remove(dir.as_fd(), &tmp);
@@ -56,20 +56,20 @@ pub(super) fn create_for_target(
 
 /// The outcome of locking a file that was just created.
 #[derive(Debug)]
-enum TempFileClaim {
+enum TempFileLockOutcome {
     Locked(LockedFile),
     LocksUnsupported,
     /// Another writer mistook the file for a leftover before it was locked, and removed it.
     Gone,
 }
 
-fn try_claim(dir: &OpenDir, tmp: &OsStr, fd: &OwnedFd) -> nix::Result<TempFileClaim> {
+fn try_lock_temp_file(dir: &OpenDir, tmp: &OsStr, fd: &OwnedFd) -> nix::Result<TempFileLockOutcome> {
     let duplicate =
         fd.try_clone().map_err(|error| error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))?;
     match dir.disk().lock(duplicate) {
-        Ok(lock) if still_has_name(dir, tmp, fd.as_fd())? => Ok(TempFileClaim::Locked(lock)),
-        Ok(_) | Err((_, Errno::EWOULDBLOCK)) => Ok(TempFileClaim::Gone),
-        Err(_) => Ok(TempFileClaim::LocksUnsupported),
+        Ok(lock) if still_has_name(dir, tmp, fd.as_fd())? => Ok(TempFileLockOutcome::Locked(lock)),
+        Ok(_) | Err((_, Errno::EWOULDBLOCK)) => Ok(TempFileLockOutcome::Gone),
+        Err(_) => Ok(TempFileLockOutcome::LocksUnsupported),
     }
 }
 

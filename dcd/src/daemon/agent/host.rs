@@ -33,7 +33,7 @@ pub trait AgentHost {
 
     /// Checks dcsched's order to open a job, and adds this node's properties to `hello`, the first message for the
     /// job's starter.
-    fn prepare(
+    fn prepare_job(
         &mut self,
         id: u64,
         uid: u32,
@@ -50,7 +50,7 @@ pub trait AgentHost {
         job_dir: NodeJobDir,
     ) -> Option<Result<Self::StarterChannel, StarterConnectError>>;
     /// Whether a starter of dcd's own user holds its lock.
-    fn is_alive(&self, job_dir: &NodeJobDir) -> bool;
+    fn is_starter_alive(&self, job_dir: &NodeJobDir) -> bool;
     /// Starts cleaning up after a starter; `NodeAgent::on_cleaned_up` follows.
     fn clean_up(&mut self, cleanup: StarterCleanup);
 
@@ -59,7 +59,7 @@ pub trait AgentHost {
         false
     }
     /// The load average in hundredths, and the free memory in bytes.
-    fn load(&self) -> (u32, u64) {
+    fn load_and_free_memory(&self) -> (u32, u64) {
         (0, 0)
     }
     /// How full the disk of the jobs' directories is, in percent; 0: unknown.
@@ -72,24 +72,24 @@ pub trait AgentHost {
     }
     /// Stores what a message from dcsched announces: its journal position, the other nodes or the trusted keys. An
     /// error ends the connection.
-    fn store(&mut self, _message: ToNode) -> Result<(), String> {
+    fn store_announcement(&mut self, _message: ToNode) -> Result<(), String> {
         Ok(())
     }
     /// Returns orders that may go to the starter at once, or holds them for a later `NodeAgent::forward_orders`.
-    fn admit(&mut self, _job: JobUuid, orders: Vec<ToStarter>) -> Option<Vec<ToStarter>> {
+    fn admit_orders(&mut self, _job: JobUuid, orders: Vec<ToStarter>) -> Option<Vec<ToStarter>> {
         Some(orders)
     }
     /// Drops all orders that [`AgentHost::admit`] is holding.
-    fn drop_orders(&mut self) {}
+    fn drop_held_orders(&mut self) {}
     /// Called when an attempt has ended with a result, or has failed.
-    fn on_ended(&mut self, _job: JobUuid, _report: &FromStarter) {}
+    fn on_attempt_ended(&mut self, _job: JobUuid, _report: &FromStarter) {}
     /// Starts copying the checkpoints offered in a part of a gang's MPI fence; `NodeAgent::report` then forwards that
     /// part to dcsched.
     fn await_copies(&mut self, _job: JobUuid, _part: MpiFence) {}
     /// Called when dcsched closes a job.
     fn on_close(&mut self, _job: JobUuid, _remove: bool) {}
     /// Called when no process of the job is left.
-    fn on_gone(&mut self, _job: JobUuid) {}
+    fn on_job_gone(&mut self, _job: JobUuid) {}
     /// Whether the job's epilog is running. If so, `NodeAgent::open_again` follows.
     fn is_in_epilog(&self, _job: JobUuid) -> bool {
         false

@@ -21,7 +21,7 @@ impl<H: AgentHost> NodeAgent<H> {
         now: u64,
     ) {
         let uuid = hello.job;
-        let open = match host.prepare(id, uid, record, &mut hello) {
+        let open = match host.prepare_job(id, uid, record, &mut hello) {
             Ok(opening) => PendingJobOpen { opening, hello, orders: Vec::new() },
             Err(JobOpenRefusal { why, is_user_denied: of_user }) => {
                 warn!(job = %uuid, "cannot set up the job: {why}");
@@ -81,10 +81,10 @@ impl<H: AgentHost> NodeAgent<H> {
     }
 
     /// Handles messages from a starter, or the end of its connection.
-    pub fn on_received(&mut self, host: &mut H, uuid: JobUuid, now: u64) {
+    pub fn on_starter_messages(&mut self, host: &mut H, uuid: JobUuid, now: u64) {
         let Some(job) = self.jobs.get_mut(&uuid) else { return };
         let mut actions = Vec::new();
-        job.on_received(|job_dir| host.is_alive(job_dir), now, &mut actions);
+        job.on_received(|job_dir| host.is_starter_alive(job_dir), now, &mut actions);
         self.perform_actions(host, uuid, &mut actions, now);
     }
 
@@ -105,7 +105,7 @@ impl<H: AgentHost> NodeAgent<H> {
     }
 
     /// Sends a message to the job's user.
-    pub fn notify(&mut self, host: &mut H, uuid: JobUuid, text: String, now: u64) {
+    pub fn notify_job_user(&mut self, host: &mut H, uuid: JobUuid, text: String, now: u64) {
         self.report(host, uuid, &FromStarter::Notice { text }, now);
     }
 
@@ -116,7 +116,7 @@ impl<H: AgentHost> NodeAgent<H> {
 
     /// Handles dcsched's orders for a job's starter, which the [`AgentHost`] may delay.
     pub fn on_orders(&mut self, host: &mut H, uuid: JobUuid, orders: Vec<ToStarter>, now: u64) {
-        if let Some(orders) = host.admit(uuid, orders) {
+        if let Some(orders) = host.admit_orders(uuid, orders) {
             self.forward_orders(host, uuid, orders, now);
         }
     }
@@ -181,7 +181,7 @@ impl<H: AgentHost> NodeAgent<H> {
                 NodeJobAction::Leftovers(ends) => {
                     let left = super::leftovers::LeftoverJob { ends, since_ns: now, is_unused: false };
                     if matches!(self.link_state, SchedulerLinkState::Accepted { is_settled: true, .. }) {
-                        left.messages(uuid, now).iter().for_each(|message| self.send(host, message, now));
+                        left.messages_for_scheduler(uuid, now).iter().for_each(|message| self.send(host, message, now));
                     }
                     self.leftovers.insert(uuid, left);
                 }
@@ -193,7 +193,7 @@ impl<H: AgentHost> NodeAgent<H> {
                 }
                 NodeJobAction::Log(line) => warn!(job = %uuid, "{}", escape_controls(&line)),
                 NodeJobAction::CountSuccess => self.subtasks_done += 1,
-                NodeJobAction::AttemptEnded(report) => host.on_ended(uuid, &report),
+                NodeJobAction::AttemptEnded(report) => host.on_attempt_ended(uuid, &report),
                 NodeJobAction::SetPart(part) => host.await_copies(uuid, part),
                 NodeJobAction::RequestInput(action) => host.request_input(uuid, action),
                 NodeJobAction::ReconnectScheduler => {
@@ -204,7 +204,7 @@ impl<H: AgentHost> NodeAgent<H> {
         if self.jobs.get(&uuid).is_some_and(NodeJob::is_gone) {
             self.jobs.remove(&uuid);
             debug!(job = %uuid, "the job was removed from this node");
-            host.on_gone(uuid);
+            host.on_job_gone(uuid);
             self.open_again(host, uuid, now);
         }
     }

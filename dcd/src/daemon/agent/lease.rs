@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 /// Limit of unanswered heartbeats that are remembered.
-const UNANSWERED_MAX: usize = 64;
+const UNANSWERED_HEARTBEATS_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub struct NodeLease {
@@ -44,7 +44,7 @@ impl NodeLease {
     /// Records a heartbeat that is being sent, and returns its number.
     pub fn on_heartbeat(&mut self, now_ns: u64) -> u64 {
         self.last_heartbeat += 1;
-        if self.unanswered.len() == UNANSWERED_MAX {
+        if self.unanswered.len() == UNANSWERED_HEARTBEATS_MAX {
             self.unanswered.pop_front();
         }
         self.unanswered.push_back((self.last_heartbeat, now_ns));

@@ -16,7 +16,7 @@ pub struct LeftoverJob {
 }
 
 impl LeftoverJob {
-    pub fn messages(&self, job: JobUuid, now_ns: u64) -> Vec<FromNode> {
+    pub fn messages_for_scheduler(&self, job: JobUuid, now_ns: u64) -> Vec<FromNode> {
         let (mut attempts, mut reports) = (Vec::new(), Vec::new());
         for end in &self.ends {
             let FromStarter::Ended { subtask, attempt, .. } = *end else { continue };

@@ -134,8 +134,8 @@ impl<H: AgentHost> NodeAgent<H> {
     }
 
     /// The open connections to starters.
-    pub fn channels(&self) -> impl Iterator<Item = (JobUuid, &H::StarterChannel)> {
-        self.jobs.iter().filter_map(|(uuid, job)| Some((*uuid, job.control()?)))
+    pub fn starter_channels(&self) -> impl Iterator<Item = (JobUuid, &H::StarterChannel)> {
+        self.jobs.iter().filter_map(|(uuid, job)| Some((*uuid, job.starter_channel()?)))
     }
 
     /// Latest time to call [`NodeAgent::on_time`].
@@ -168,6 +168,6 @@ impl<H: AgentHost> NodeAgent<H> {
                 job.on_time(now, close_wait_ns, is_attached, actions)
             });
         }
-        self.maybe_settle(host, now);
+        self.maybe_send_inventory_complete(host, now);
     }
 }

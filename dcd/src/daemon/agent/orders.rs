@@ -42,7 +42,7 @@ pub fn decode_orders(frames: &[u8]) -> Result<Vec<ToStarter>, StarterOrderError>
             _ => return Err(StarterOrderError::NotAllowed),
         }
     }
-    if buffer.is_partial() { Err(StarterOrderError::Partial) } else { Ok(orders) }
+    if buffer.has_partial_frame() { Err(StarterOrderError::Partial) } else { Ok(orders) }
 }
 
 /// The first launch in an order that names CPUs which ranks may not use on this node.
@@ -86,7 +86,7 @@ pub fn decode_hello(frame: &[u8]) -> Result<Box<StarterHello>, DecodeError> {
         None => return Err(DecodeError::Truncated),
     };
     match hello {
-        ToStarter::Hello(hello) if !buffer.is_partial() => Ok(hello),
+        ToStarter::Hello(hello) if !buffer.has_partial_frame() => Ok(hello),
         _ => Err(DecodeError::Unknown("first message")),
     }
 }

@@ -7,7 +7,7 @@ use dc_model::syntax::escape::escape_controls;
 use tracing::{info, warn};
 
 /// Time after which the node tells dcsched that all its jobs are reported even if a starter has not answered, in ns.
-const SETTLE_TIMEOUT_NS: u64 = 30_000_000_000;
+const INVENTORY_TIMEOUT_NS: u64 = 30_000_000_000;
 
 impl<H: AgentHost> NodeAgent<H> {
     /// Closes the connection to dcsched.
@@ -28,10 +28,10 @@ impl<H: AgentHost> NodeAgent<H> {
             return;
         };
         *next_heartbeat_ns = now.saturating_add(*heartbeat_ns);
-        let ranks: usize = self.jobs.values().map(NodeJob::running).sum();
+        let ranks: usize = self.jobs.values().map(NodeJob::running_attempt_count).sum();
         let number = self.lease.on_heartbeat(now);
         self.jobs.values_mut().for_each(|job| job.on_heartbeat(number));
-        let (load_centi, memory_free_bytes) = host.load();
+        let (load_centi, memory_free_bytes) = host.load_and_free_memory();
         let heartbeat = FromNode::Heartbeat {
             number,
             load_centi,
@@ -63,7 +63,7 @@ impl<H: AgentHost> NodeAgent<H> {
     }
 
     /// Reports to dcsched, once per connection, that every job on this node has been reported.
-    pub(super) fn maybe_settle(&mut self, host: &mut H, now: u64) {
+    pub(super) fn maybe_send_inventory_complete(&mut self, host: &mut H, now: u64) {
         let SchedulerLinkState::Accepted { is_settled, settle_by_ns, .. } = &mut self.link_state else {
             return;
         };
@@ -74,7 +74,7 @@ impl<H: AgentHost> NodeAgent<H> {
             return;
         }
         *is_settled = true;
-        let left: Vec<_> = self.leftovers.iter().flat_map(|(job, left)| left.messages(*job, now)).collect();
+        let left: Vec<_> = self.leftovers.iter().flat_map(|(job, left)| left.messages_for_scheduler(*job, now)).collect();
         left.iter().for_each(|message| self.send(host, message, now));
         if !self.jobs.is_empty() {
             // The answer to this heartbeat resumes paused starters before the first launch reaches them.
@@ -91,7 +91,7 @@ impl<H: AgentHost> NodeAgent<H> {
     }
 
     /// Handles a failed hook: asks dcsched to drain the node.
-    pub fn on_unfit(&mut self, host: &mut H, reason: String, now: u64) {
+    pub fn request_drain(&mut self, host: &mut H, reason: String, now: u64) {
         self.unacked_hook_failure.get_or_insert((reason, None));
         self.send_heartbeat(host, now);
     }
@@ -107,7 +107,7 @@ impl<H: AgentHost> NodeAgent<H> {
         self.last_disconnect_reason = Some(why);
         self.link_state = SchedulerLinkState::Down;
         self.reopen.clear();
-        host.drop_orders();
+        host.drop_held_orders();
         self.jobs.values_mut().for_each(NodeJob::on_link_lost);
     }
 
@@ -133,7 +133,7 @@ impl<H: AgentHost> NodeAgent<H> {
             }
             ToNode::Terms(terms) => {
                 self.terms = terms;
-                self.jobs.values_mut().for_each(|job| job.on_terms(terms));
+                self.jobs.values_mut().for_each(|job| job.on_lease_terms(terms));
             }
             ToNode::Open { job, uid, record, hello, id } => match orders::decode_hello(&hello) {
                 Ok(hello) if hello.job == job => self.on_open(host, id, uid, record, hello, now),
@@ -158,7 +158,7 @@ impl<H: AgentHost> NodeAgent<H> {
             | ToNode::FetchCheckpoints { .. }
             | ToNode::Peers { .. }
             | ToNode::Keys { .. } => {
-                if let Err(why) = host.store(message) {
+                if let Err(why) = host.store_announcement(message) {
                     self.disconnect(host, why, now);
                 }
             }
@@ -201,10 +201,10 @@ impl<H: AgentHost> NodeAgent<H> {
             heartbeat_ns,
             next_heartbeat_ns: now,
             is_settled: false,
-            settle_by_ns: now.saturating_add(SETTLE_TIMEOUT_NS),
+            settle_by_ns: now.saturating_add(INVENTORY_TIMEOUT_NS),
         };
         info!(epoch, node, lease_ms, heartbeat_ms, "registered");
-        host.drop_orders();
+        host.drop_held_orders();
         self.jobs.values_mut().for_each(|job| job.on_link_up(now));
         self.send_heartbeat(host, now);
     }

@@ -75,7 +75,7 @@ impl EphemeralHost {
 
     /// Rewrites another node's loopback address so that this node can reach it. Loopback stands for the scheduler's
     /// host: the node runs there, or its tunnel ends there.
-    pub fn route(&mut self, node: &mut NodeAddress) {
+    pub fn rewrite_loopback_address(&mut self, node: &mut NodeAddress) {
         let Some(advertised) = node.address.parse::<SocketAddr>().ok().filter(|it| it.ip().is_loopback())
         else {
             return;
@@ -84,7 +84,7 @@ impl EphemeralHost {
             SchedulerRoute::AsAdvertised => advertised,
             SchedulerRoute::Direct(ip) => SocketAddr::new(*ip, advertised.port()),
             SchedulerRoute::Tunnelled(tunnel) => {
-                let open = || tunnel.forward(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, advertised.port());
+                let open = || tunnel.forward_port(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, advertised.port());
                 let Some(port) = self.forwarded.get(&advertised.port()).copied().or_else(|| open().ok())
                 else {
                     return;

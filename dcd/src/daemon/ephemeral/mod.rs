@@ -44,11 +44,11 @@ pub fn run(from: Option<&Path>) -> bool {
     let ended = try_run(from);
     // Slurm may have killed the scheduler on this host.
     PrivateDaemonDir::remove_stale();
-    ended.inspect_err(|why| report(true, why.to_string())).is_ok()
+    ended.inspect_err(|why| print_boot_report(true, why.to_string())).is_ok()
 }
 
-fn report(is_fatal: bool, text: String) {
-    let line = format!("{}\n", NodeBootReport { is_fatal, host: slurm::node(), text });
+fn print_boot_report(is_fatal: bool, text: String) {
+    let line = format!("{}\n", NodeBootReport { is_fatal, host: slurm::slurm_node_name(), text });
     let _ = io::stderr().write_all(line.as_bytes());
 }
 
@@ -70,7 +70,7 @@ fn try_run(from: Option<&Path>) -> Result<(), EphemeralNodeError> {
     };
     let (slot, tag) = match &boot.origin {
         NodeLaunchOrigin::Slurm { .. } => {
-            (boot.identities.iter().find(|slot| slot.host == slurm::node()), slurm::job())
+            (boot.identities.iter().find(|slot| slot.host == slurm::slurm_node_name()), slurm::slurm_job_id())
         }
         NodeLaunchOrigin::Host { required_paths, .. } => {
             check_paths_accessible(required_paths)?;
@@ -90,29 +90,29 @@ fn try_run(from: Option<&Path>) -> Result<(), EphemeralNodeError> {
         events.watch_stdin(tunnel.clone())?;
     }
     let (route, scheduler, own_host) = match boot.origin {
-        NodeLaunchOrigin::Slurm { is_lent: true, .. } => permanent_scheduler(&boot),
+        NodeLaunchOrigin::Slurm { is_lent: true, .. } => route_to_permanent_scheduler(&boot),
         _ => find_scheduler(&boot, tunnel)?,
     };
-    let mut settings = settings(&boot, slot, dir.path(), scheduler, own_host)?;
+    let mut settings = prepare_node_settings(&boot, slot, dir.path(), scheduler, own_host)?;
     let found = match boot.origin {
         NodeLaunchOrigin::Slurm { node_mib, cpu_mib, .. } => {
             settings.memory_max_bytes = slurm::memory_bytes(node_mib, cpu_mib);
             // Where Slurm confines nothing, its count is all that is known.
-            let cpus = found.topology.cpus().iter().take(slurm::cpus() as usize).collect();
+            let cpus = found.topology.cpus().iter().take(slurm::slurm_cpus_on_node() as usize).collect();
             found.restricted_to(&cpus)?
         }
-        NodeLaunchOrigin::Host { cores, .. } => first_cores(found, cores)?,
+        NodeLaunchOrigin::Host { cores, .. } => restrict_to_first_cores(found, cores)?,
     };
     let mut daemon = NodeDaemon::start(settings, found)?;
     HostPort::parse(&daemon.system.address).into_iter().for_each(|own| ports.allow(own.port));
     daemon.system.ephemeral_host = Some(EphemeralHost::new(&boot.origin, route, variables));
     let served = daemon.serve_ephemeral(&events, EphemeralLifetime::new(&boot.origin, from));
-    daemon.kill_all();
+    daemon.kill_all_jobs();
     let _ = dc_host::sweep::kill_descendants(&[]);
     Ok(served?)
 }
 
-fn first_cores(found: DiscoveredTopology, count: u32) -> Result<DiscoveredTopology, EphemeralNodeError> {
+fn restrict_to_first_cores(found: DiscoveredTopology, count: u32) -> Result<DiscoveredTopology, EphemeralNodeError> {
     let cores = found.topology.cores.iter().take(count as usize);
     let cpus: CpuSet = cores.flat_map(|core| core.cpus.iter()).collect();
     Ok(found.restricted_to(&cpus)?)
@@ -138,7 +138,7 @@ fn lock_host() {
     });
     if locked_receiver.recv_timeout(PREVIOUS_NODE_WAIT).is_err() {
         let text = "its cores are used by another dcrun --hostfile too, or under another name of this host";
-        report(false, text.to_owned());
+        print_boot_report(false, text.to_owned());
     }
 }
 
@@ -165,7 +165,7 @@ fn find_scheduler(
         let host = boot.hosts.first().map_or("", String::as_str);
         return Err(format!("cannot connect to port {} of {host}, where the scheduler is", boot.port).into());
     };
-    let port = tunnel.forward(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, boot.port)?;
+    let port = tunnel.forward_port(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, boot.port)?;
     let is_outward = |host: &&String| host.parse().is_ok_and(|ip: std::net::IpAddr| !ip.is_loopback());
     let hosts = private::local_host_addresses();
     let own =
@@ -174,7 +174,7 @@ fn find_scheduler(
 }
 
 /// Like [`find_scheduler`], but without connecting: a permanent scheduler may be down for a while.
-fn permanent_scheduler(boot: &NodeBootMessage) -> (SchedulerRoute, HostPort, String) {
+fn route_to_permanent_scheduler(boot: &NodeBootMessage) -> (SchedulerRoute, HostPort, String) {
     let at = HostPort { host: boot.hosts.first().cloned().unwrap_or_default(), port: boot.port };
     let source = |to: SocketAddr| {
         let any = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
@@ -188,7 +188,7 @@ fn permanent_scheduler(boot: &NodeBootMessage) -> (SchedulerRoute, HostPort, Str
 
 /// Writes an ephemeral node's key and peers file from its boot message, and builds its settings; everything else has
 /// its default.
-fn settings(
+fn prepare_node_settings(
     boot: &NodeBootMessage,
     slot: &NodeBootIdentity,
     dir: &Path,
@@ -196,7 +196,7 @@ fn settings(
     own_host: String,
 ) -> Result<NodeSettings, EphemeralNodeError> {
     let config = SiteConfig::parse(&dir.join("dc.toml"), boot.toml.as_bytes(), &UserDirs::default())?;
-    let node = config.node(&PeerName::parse(&slot.name)?, &own_host)?;
+    let node = config.node_settings(&PeerName::parse(&slot.name)?, &own_host)?;
     let (key, peers, state_dir) = (dir.join("key"), dir.join("peers"), dir.join("state"));
     for (path, text) in [(&key, &slot.key), (&peers, &boot.peers)] {
         private::write_secret(path, text).map_err(|error| format!("{}: {error}", escaped(path)))?;
@@ -212,7 +212,7 @@ fn settings(
             vec![dc_config::ServiceEndpoint::Tcp(at)]
         },
         peer: Some(PeerPortSettings {
-            listen: node.listen.addresses(),
+            listen: node.listen.socket_addresses(),
             advertised_host: own_host,
             advertised_port: None,
         }),

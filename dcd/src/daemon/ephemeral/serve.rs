@@ -24,9 +24,9 @@ const WATCHER_DISCONNECT_TIMEOUT_S: u32 = 1200;
 const SLURM_QUERY_INTERVAL_S: u32 = 20;
 /// Delay before a signal is forwarded. Where Slurm signals all processes of the step, starters have received it by
 /// then, and do not repeat it.
-const FORWARD_DELAY: Duration = Duration::from_millis(100);
+const SIGNAL_FORWARD_DELAY: Duration = Duration::from_millis(100);
 /// Signals that are not forwarded to ranks: they concern this process, or Slurm sends them around a suspension.
-const NOT_FORWARDED: [Signal; 6] =
+const SIGNALS_NOT_FORWARDED: [Signal; 6] =
     [Signal::SIGCONT, Signal::SIGTSTP, Signal::SIGTTIN, Signal::SIGTTOU, Signal::SIGPIPE, Signal::SIGXFSZ];
 
 #[derive(Clone, Copy, Debug)]
@@ -91,12 +91,12 @@ impl EphemeralEventSender {
         match Signal::try_from(i32::from(number)) {
             Ok(Signal::SIGCHLD) => return self.send(EphemeralEvent::ChildEnded),
             Ok(Signal::SIGTERM) => self.send(EphemeralEvent::Terminated),
-            Ok(signal) if NOT_FORWARDED.contains(&signal) => return,
+            Ok(signal) if SIGNALS_NOT_FORWARDED.contains(&signal) => return,
             _ => {}
         }
         let this = self.clone();
         let _ = spawn_detached("signal", move || {
-            std::thread::sleep(FORWARD_DELAY);
+            std::thread::sleep(SIGNAL_FORWARD_DELAY);
             this.send(EphemeralEvent::ForwardSignal(number));
         });
     }
@@ -142,7 +142,7 @@ impl EphemeralLifetime {
             .clone()
             .filter(|_| self.disconnected_s % SLURM_QUERY_INTERVAL_S == SLURM_QUERY_INTERVAL_S - 1)
         {
-            let _ = spawn_detached("squeue", move || slurm::requeue_if_lost(&host));
+            let _ = spawn_detached("squeue", move || slurm::requeue_if_batch_host_lost(&host));
         }
     }
 
@@ -178,7 +178,7 @@ impl NodeDaemon {
                     EphemeralEvent::ChildEnded => reap_orphans(),
                     EphemeralEvent::Terminated => {
                         lifetime.is_terminated = true;
-                        self.agent.on_unfit(&mut self.system, SIGTERM_DRAIN_REASON.to_owned(), now);
+                        self.agent.request_drain(&mut self.system, SIGTERM_DRAIN_REASON.to_owned(), now);
                     }
                     EphemeralEvent::ForwardSignal(signal)
                         if lifetime.is_in_step || signal == Signal::SIGTERM as u8 =>
@@ -202,7 +202,7 @@ impl NodeDaemon {
     fn signal_ranks(&mut self, signal: u8, now: u64) {
         for uuid in self.agent.jobs.keys().copied().collect::<Vec<_>>() {
             let attempts: Vec<_> =
-                self.agent.jobs.get(&uuid).into_iter().flat_map(|job| job.attempts()).collect();
+                self.agent.jobs.get(&uuid).into_iter().flat_map(|job| job.running_attempts()).collect();
             let orders = match signal == Signal::SIGTERM as u8 {
                 true => attempts
                     .into_iter()

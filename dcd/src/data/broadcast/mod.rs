@@ -12,7 +12,7 @@ use dc_net::Sha256;
 use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::clock;
 use dc_node_client::dial::dial;
-use dc_node_client::tree::{FileReceiveProgress, ForwardedFile, branches, send_to_branch, truncate_reason};
+use dc_node_client::tree::{FileReceiveProgress, ForwardedFile, split_into_branches, send_to_branch, truncate_reason};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -98,7 +98,7 @@ fn forward_to_branches<'a>(
     std::thread::scope(|scope| {
         let mut threads = Vec::new();
         let mut failed = Vec::new();
-        for branch in branches(below) {
+        for branch in split_into_branches(below) {
             let names: Vec<String> = branch.iter().map(|node| node.name.clone()).collect();
             let spawned =
                 std::thread::Builder::new().name("pass on".to_owned()).spawn_scoped(scope, move || {
@@ -125,7 +125,7 @@ fn forward_to_branches<'a>(
 }
 
 /// Sends a file to a peer that requests it.
-pub(super) fn send(
+pub(super) fn send_broadcast_file(
     channel: &mut BlockingConn<'_>,
     blobs: &BlobStore,
     hash: &[u8; 32],
@@ -137,7 +137,7 @@ pub(super) fn send(
 
 /// Makes sure that the broadcast file with this hash is on this node: if it is missing, the other nodes are asked one
 /// after another.
-pub(crate) fn ensure_local(
+pub(crate) fn ensure_file_is_local(
     blobs: &BlobStore,
     known_nodes: &KnownNodes,
     hash: &[u8; 32],
@@ -146,7 +146,7 @@ pub(crate) fn ensure_local(
         return Ok(());
     }
     let mut why = "no other node is known".to_owned();
-    for node in known_nodes.ring() {
+    for node in known_nodes.other_nodes_in_ring_order() {
         match fetch_from_node(blobs, known_nodes, &node, hash) {
             Ok(()) => return Ok(()),
             Err(error) => why = format!("{}: {error}", node.name),

@@ -153,7 +153,7 @@ impl JobCopyBacklog {
         self.lost_copies.clear();
     }
 
-    pub fn holders(&self) -> impl Iterator<Item = &str> {
+    pub fn nodes_with_copies(&self) -> impl Iterator<Item = &str> {
         self.holders.keys().map(String::as_str)
     }
 }

@@ -50,7 +50,7 @@ impl HeldCheckpointSets {
 
     /// Takes the MPI fence part that offers a checkpoint set to the gang's other nodes, once all files of the set are
     /// copied.
-    pub fn take_copied(&mut self) -> Option<MpiFence> {
+    pub fn take_copied_offer(&mut self) -> Option<MpiFence> {
         let offer = self.offer.as_ref()?;
         let is_held = |subtask: &SubtaskId| self.holders.contains_key(&(*subtask, offer.set));
         self.waiting.take_if(|_| offer.subtasks.iter().all(is_held))
@@ -72,9 +72,9 @@ mod tests {
         held.on_offer(SafeSetContribution { set, safe: None, subtasks: subtasks.to_vec() }, fence.clone());
         assert_eq!(held.take_due().len(), 2);
         held.on_copied(subtasks[0], set, "b");
-        assert_eq!(held.take_copied(), None);
+        assert_eq!(held.take_copied_offer(), None);
         held.on_copied(subtasks[1], set, "c");
-        assert_eq!(held.take_copied(), Some(fence));
+        assert_eq!(held.take_copied_offer(), Some(fence));
         held.on_nodes_changed(|node| node == "b");
         assert_eq!(held.take_due(), [CopyItem::Held { subtask: subtasks[1], restart: set, other: None }]);
     }

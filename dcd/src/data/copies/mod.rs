@@ -35,7 +35,7 @@ use std::time::Duration;
 use tracing::debug;
 
 /// Delay before connecting to another user's starter for its checkpoint reports: short jobs go without that.
-const SUBSCRIBE_DELAY: Duration = Duration::from_millis(500);
+const CHECKPOINT_SUBSCRIBE_DELAY: Duration = Duration::from_millis(500);
 
 /// Limit of queued checkpoint reports; above it the reporting starters have to wait.
 const QUEUED_REPORTS_MAX: usize = 4096;
@@ -128,7 +128,7 @@ impl CopyService {
     }
 
     /// Registers a job that is getting a starter here.
-    pub fn on_opening(&self, job_dir: &NodeJobDir) {
+    pub fn on_job_opening(&self, job_dir: &NodeJobDir) {
         self.notify_replicator(ReplicatorMessage::Job(
             job_dir.job(),
             (!job_dir.belongs_to_other_user()).then(|| job_dir.dir().to_owned()),
@@ -137,30 +137,30 @@ impl CopyService {
 
     /// Tells the copying thread if a job has checkpoints or results to preserve, so that its user is warned at once if
     /// no copies can be made.
-    pub fn on_record(&self, record: &JobRecord) {
-        if record.has_work_to_keep() {
+    pub fn on_job_record(&self, record: &JobRecord) {
+        if record.expects_checkpoints_or_results() {
             self.notify_replicator(ReplicatorMessage::Expected(record.uuid));
         }
     }
 
     /// Registers a job that an earlier dcd left here.
-    pub fn on_inherited(&self, job_dir: &NodeJobDir, has_starter: bool) {
+    pub fn on_job_inherited(&self, job_dir: &NodeJobDir, has_starter: bool) {
         self.notify_replicator(ReplicatorMessage::Inherited(job_dir.job()));
         if has_starter {
-            self.on_opening(job_dir);
-            self.on_starter(job_dir);
+            self.on_job_opening(job_dir);
+            self.on_starter_running(job_dir);
         }
     }
 
     /// Handles a running starter. Another user's starter is asked to report its checkpoints.
-    pub fn on_starter(&self, job_dir: &NodeJobDir) {
+    pub fn on_starter_running(&self, job_dir: &NodeJobDir) {
         let Some(replicator) = self.replicator.clone().filter(|_| job_dir.belongs_to_other_user()) else {
             return;
         };
         let job_dir = job_dir.clone();
         let subscribe = move || {
             loop {
-                std::thread::sleep(SUBSCRIBE_DELAY);
+                std::thread::sleep(CHECKPOINT_SUBSCRIBE_DELAY);
                 if !job_dir.dir().exists() {
                     return;
                 }
@@ -174,20 +174,20 @@ impl CopyService {
                 if !matches!(job_dir.liveness(), Ok(StarterLiveness::Alive)) {
                     return;
                 }
-                std::thread::sleep(SUBSCRIBE_DELAY);
+                std::thread::sleep(CHECKPOINT_SUBSCRIBE_DELAY);
             }
         };
         // If no thread can be started, this job's checkpoints are not copied.
         let _ = std::thread::Builder::new().name("checkpoints".to_owned()).spawn(subscribe);
     }
 
-    pub fn on_gang(&self, job: JobUuid, subtasks: Vec<SubtaskId>) {
+    pub fn on_gang_launch(&self, job: JobUuid, subtasks: Vec<SubtaskId>) {
         self.notify_replicator(ReplicatorMessage::Gang(job, subtasks));
     }
 
     /// Handles the part of an MPI fence in which a gang offers a checkpoint set. Returns the part if it need not wait
     /// for copies; otherwise [`CopyEvent::SetCopied`] delivers it later.
-    pub fn on_set_part(&self, job: JobUuid, mut fence: MpiFence) -> Option<MpiFence> {
+    pub fn on_safe_set_fence_part(&self, job: JobUuid, mut fence: MpiFence) -> Option<MpiFence> {
         let part = SafeSetContribution::decode_all(&fence.bytes).ok()?.pop()?;
         // The other nodes need not know the subtasks.
         fence.bytes = SafeSetContribution { subtasks: Vec::new(), ..part }.encode();
@@ -211,7 +211,7 @@ impl CopyService {
 
     /// Returns a fetcher of checkpoints from other nodes; `None` if copies are disabled, unless `always`.
     pub fn checkpoint_fetcher(&self, always: bool) -> Option<restore::CheckpointFetcher> {
-        let nodes = (always || self.is_enabled).then(|| self.known_nodes.ring())?;
+        let nodes = (always || self.is_enabled).then(|| self.known_nodes.other_nodes_in_ring_order())?;
         let (known_nodes, store, job_dirs) =
             (self.known_nodes.clone(), self.store.clone(), self.job_dirs.clone());
         Some(restore::CheckpointFetcher { known_nodes, nodes, store, job_dirs })

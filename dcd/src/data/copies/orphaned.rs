@@ -46,7 +46,7 @@ impl OrphanedCopies {
         }
         for ((job, lost), copies) in store.take_unpaired(|name| ring.iter().any(|node| node.name == name)) {
             let items =
-                copies.into_iter().flat_map(|copy| items_of(store, job, copy)).map(|item| (job, item));
+                copies.into_iter().flat_map(|copy| copy_items_of(store, job, copy)).map(|item| (job, item));
             for (_, item, outcome) in partners.send(ring, items.collect(), Some(store)) {
                 let copy = match item {
                     CopyItem::Checkpoint(subtask, _) | CopyItem::Held { subtask, .. } => {
@@ -71,13 +71,13 @@ impl OrphanedCopies {
     }
 }
 
-fn items_of(store: &CopyStore, job: JobUuid, copy: StoredCopy) -> Vec<CopyItem> {
+fn copy_items_of(store: &CopyStore, job: JobUuid, copy: StoredCopy) -> Vec<CopyItem> {
     match (copy, store.checkpoints_of(job)) {
         (StoredCopy::Result(subtask, attempt), _) => {
             vec![CopyItem::Result(FinishedResult { ran_ns: 0, subtask, attempt })]
         }
         (StoredCopy::Checkpoints(subtask), Some(copies)) => {
-            let held = copies.held(subtask).unwrap_or_default();
+            let held = copies.held_checkpoints(subtask).unwrap_or_default();
             let item = |restart| match held.contains(&restart) {
                 true => CopyItem::Held { subtask, restart, other: None },
                 false => CopyItem::Checkpoint(subtask, restart),

@@ -13,14 +13,14 @@ use dc_node_client::clock;
 use dc_node_client::dial::dial;
 use dc_spool::layout;
 use dc_starter::client::NodeJobDirs;
-use dc_starter::transfer::location::{CONNECT_TIMEOUT_NS, upload};
+use dc_starter::transfer::location::{CONNECT_TIMEOUT_NS, upload_file};
 use std::collections::VecDeque;
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use tracing::debug;
 
 /// How many nodes at most are tried as the destination of one copy.
-const TRIED_MAX: usize = 4;
+const PARTNERS_TRIED_MAX: usize = 4;
 
 /// Which node gets the copies of this node's checkpoints and results.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -62,8 +62,8 @@ impl PartnerNodes {
     }
 
     /// All other nodes in the order in which copies are offered to them: the partner, followed by its substitutes.
-    pub fn ring(&self) -> Vec<NodeAddress> {
-        let mut ring = self.known_nodes.ring();
+    pub fn partner_candidates(&self) -> Vec<NodeAddress> {
+        let mut ring = self.known_nodes.other_nodes_in_ring_order();
         if let CopyTarget::Named(named) = &self.target
             && let Some(at) = ring.iter().position(|node| node.name == *named)
         {
@@ -82,7 +82,7 @@ impl PartnerNodes {
     ) -> Vec<(JobUuid, CopyItem, CopyOutcome)> {
         let (tried, untried) = match self.target {
             CopyTarget::Nowhere(why) => (0, CopyOutcome::Refused(why.to_owned())),
-            _ => (TRIED_MAX, CopyOutcome::Unanswered(String::new())),
+            _ => (PARTNERS_TRIED_MAX, CopyOutcome::Unanswered(String::new())),
         };
         let mut all: Vec<_> = items.into_iter().map(|(job, item)| (job, item, untried.clone())).collect();
         for node in ring.iter().take(tried) {
@@ -131,7 +131,7 @@ impl PartnerNodes {
                 format!(
                     "{}/{}/{}",
                     layout::CHECKPOINT_DIR,
-                    layout::subtask_dir(subtask),
+                    layout::subtask_dir_name(subtask),
                     layout::checkpoint(restart)
                 )
             }
@@ -142,7 +142,7 @@ impl PartnerNodes {
         };
         let Ok((uid, bytes, file)) = self.open(job, &name, store) else { return Ok(false) };
         let (is_current, from) =
-            (channel.their_version() >= VERSION_7, self.known_nodes.own_name().to_owned());
+            (channel.peer_protocol_version() >= VERSION_7, self.known_nodes.own_name().to_owned());
         let put = |subtask, restart, from, retained, is_forwarded| DataRequest::PutCopy {
             job,
             subtask,
@@ -173,7 +173,7 @@ impl PartnerNodes {
                 ));
             }
         };
-        upload(channel, &request, &mut |take| {
+        upload_file(channel, &request, &mut |take| {
             let chunk = |at| read_or_zeroes(&file, at, (bytes - at).min(CHUNK_BYTES_MAX as u64) as usize);
             (0..bytes).step_by(CHUNK_BYTES_MAX).map(chunk).try_for_each(take)
         })?;
@@ -187,7 +187,7 @@ impl PartnerNodes {
         name: &str,
         store: Option<&CopyStore>,
     ) -> std::io::Result<(Option<u32>, u64, File)> {
-        let (job_dir, uid) = match store.map(|store| store.files_of(job)) {
+        let (job_dir, uid) = match store.map(|store| store.job_dir_and_owner(job)) {
             Some((job_dir, Some(ResultOwner::User(uid)))) => (job_dir, Some(uid)),
             Some((_, None)) if name.starts_with(layout::RESULT_DIR) => {
                 return Err(std::io::ErrorKind::NotFound.into());
@@ -207,7 +207,7 @@ impl PartnerNodes {
     /// Sends a message to these nodes, ignoring errors: copies that are not removed this way expire.
     pub fn send_to_nodes<'a>(&self, names: impl Iterator<Item = &'a str>, message: &DataRequest) {
         for name in names {
-            let Some(node) = self.known_nodes.ring().into_iter().find(|node| node.name == name) else {
+            let Some(node) = self.known_nodes.other_nodes_in_ring_order().into_iter().find(|node| node.name == name) else {
                 continue;
             };
             let _ = self.with_connection(&node, |channel| {

@@ -23,13 +23,13 @@ use std::path::PathBuf;
 use tracing::warn;
 
 /// Delay between a finished result and the batch (round) that copies it to the partner node, in ns.
-const ROUND_NS: u64 = 200_000_000;
+const RESULT_ROUND_DELAY_NS: u64 = 200_000_000;
 /// First and longest delay before copying is retried after no partner node has answered, in ns.
 const RETRY_DELAY_NS: [u64; 2] = [200_000_000, 10_000_000_000];
 /// How many consecutive rounds of copying no partner node may answer before users are warned.
-const UNANSWERED_MAX: u32 = 3;
+const UNANSWERED_ROUNDS_MAX: u32 = 3;
 /// Interval for reminding partners that a job is still needed, and for removing old copies, in ns.
-const REFRESH_NS: u64 = 3_600_000_000_000;
+const COPY_REFRESH_INTERVAL_NS: u64 = 3_600_000_000_000;
 
 #[derive(Default, Debug)]
 struct ReplicatedJob {
@@ -95,7 +95,7 @@ impl CopyReplicator {
             for message in self.mailbox.take() {
                 self.on_message(message);
             }
-            self.forget_inherited();
+            self.drop_copies_of_inherited_jobs();
             self.poll_checkpoint_changes();
             let now = clock::boottime_ns();
             if self.unanswered.is_none_or(|(_, again_at_ns)| now >= again_at_ns) {
@@ -105,9 +105,9 @@ impl CopyReplicator {
             self.forward_copied_offers();
             self.orphaned.replicate_if_due(&self.store, &self.partners, &self.ring, now);
             if now >= self.refresh_at_ns {
-                self.refresh_at_ns = now.saturating_add(REFRESH_NS);
+                self.refresh_at_ns = now.saturating_add(COPY_REFRESH_INTERVAL_NS);
                 self.store.remove_expired();
-                self.refresh();
+                self.refresh_remote_copies();
             }
             self.wait();
         }
@@ -116,11 +116,11 @@ impl CopyReplicator {
     fn wait(&mut self) {
         let now = clock::boottime_ns();
         let has_results = self.jobs.values().any(|job| job.backlog.has_results());
-        self.round_at_ns = has_results.then(|| self.round_at_ns.unwrap_or(now.saturating_add(ROUND_NS)));
+        self.round_at_ns = has_results.then(|| self.round_at_ns.unwrap_or(now.saturating_add(RESULT_ROUND_DELAY_NS)));
         let push_at_ns = self.unanswered.map(|(_, again_at_ns)| again_at_ns).or(self.round_at_ns);
         let poll_at_ns = self.refresh_at_ns.min(now.saturating_add(self.changes.next_scan_ns()));
         // Short subtasks must not wake this thread one by one: before a round their results stay in the mailbox.
-        let mail_at_ns = has_results.then(|| now.saturating_add(ROUND_NS));
+        let mail_at_ns = has_results.then(|| now.saturating_add(RESULT_ROUND_DELAY_NS));
         let at = [push_at_ns, mail_at_ns, self.orphaned.due_at_ns]
             .into_iter()
             .flatten()
@@ -133,17 +133,17 @@ impl CopyReplicator {
 
     fn forward_copied_offers(&mut self) {
         for (uuid, job) in &mut self.jobs {
-            if let Some(part) = job.backlog.held.take_copied() {
+            if let Some(part) = job.backlog.held.take_copied_offer() {
                 (self.notify)(*uuid, CopyEvent::SetCopied(part));
             }
         }
     }
 
     fn poll_checkpoint_changes(&mut self) {
-        self.changes.take_changed().into_iter().for_each(|key| self.on_changed(key));
+        self.changes.take_changed().into_iter().for_each(|key| self.on_checkpoint_changed(key));
     }
 
-    fn on_changed(&mut self, (job, subtask): WatchedSubtask) {
+    fn on_checkpoint_changed(&mut self, (job, subtask): WatchedSubtask) {
         self.with_open_job(job, |job| _ = job.backlog.changed.insert(subtask));
     }
 
@@ -157,7 +157,7 @@ impl CopyReplicator {
         match message {
             ReplicatorMessage::Peers => {
                 // The partner may have changed: it gets the newest checkpoints of all subtasks.
-                (self.ring, self.unanswered) = (self.partners.ring(), None);
+                (self.ring, self.unanswered) = (self.partners.partner_candidates(), None);
                 let is_present = |name: &str| self.ring.iter().any(|node| node.name == name);
                 self.jobs.values_mut().for_each(|job| job.backlog.on_nodes_changed(is_present));
                 self.orphaned.schedule_scan(clock::boottime_ns());
@@ -167,7 +167,7 @@ impl CopyReplicator {
                     .copied()
                     .collect::<Vec<_>>()
                     .into_iter()
-                    .for_each(|key| self.on_changed(key));
+                    .for_each(|key| self.on_checkpoint_changed(key));
             }
             ReplicatorMessage::Job(job, dir) => {
                 dir.iter().for_each(|dir| self.changes.open(job, dir.clone()));
@@ -201,7 +201,7 @@ impl CopyReplicator {
             ReplicatorMessage::NewCheckpoint(job, subtask, restart) => {
                 let is_open = self.jobs.get(&job).is_some_and(|job| job.is_open);
                 if is_open && self.reported.record((job, subtask), restart) {
-                    self.on_changed((job, subtask));
+                    self.on_checkpoint_changed((job, subtask));
                 }
             }
             ReplicatorMessage::Result(job, result) => {
@@ -222,15 +222,15 @@ impl CopyReplicator {
         let ReplicatedJob { mut backlog, is_inherited, .. } = self.jobs.remove(&job).unwrap_or_default();
         if remove {
             self.store.remove_job(job);
-            self.partners.send_to_nodes(backlog.holders(), &DataRequest::DropCopies { job });
+            self.partners.send_to_nodes(backlog.nodes_with_copies(), &DataRequest::DropCopies { job });
             self.to_forget.extend((is_inherited && !self.partners.are_disabled()).then_some(job));
-        } else if is_inherited || backlog.holders().next().is_some() {
+        } else if is_inherited || backlog.nodes_with_copies().next().is_some() {
             backlog.set_closed(true);
             self.jobs.insert(job, ReplicatedJob { backlog, is_inherited, ..ReplicatedJob::default() });
         }
     }
 
-    fn forget_inherited(&mut self) {
+    fn drop_copies_of_inherited_jobs(&mut self) {
         let Some(partner) = self.ring.first() else { return };
         for job in self.to_forget.drain(..) {
             self.partners.send_to_nodes([&*partner.name].into_iter(), &DataRequest::DropCopies { job });
@@ -239,7 +239,7 @@ impl CopyReplicator {
 
     /// Takes all checkpoints that are due to be copied, and the results if `with_results`; none if there is no other
     /// node.
-    fn take_due(&mut self, with_results: bool) -> Vec<(JobUuid, CopyItem)> {
+    fn take_due_copies(&mut self, with_results: bool) -> Vec<(JobUuid, CopyItem)> {
         let Some(partner) = self.ring.first() else { return Vec::new() };
         let (mut checkpoints, mut results) = (Vec::new(), Vec::new());
         for (uuid, job) in &mut self.jobs {
@@ -264,7 +264,7 @@ impl CopyReplicator {
     }
 
     fn send_due_copies(&mut self, with_results: bool) {
-        let due = self.take_due(with_results);
+        let due = self.take_due_copies(with_results);
         let rounds = self.unanswered.take().map_or(1, |(rounds, _)| rounds.saturating_add(1));
         for (uuid, item, outcome) in self.partners.send(&self.ring, due, None) {
             let Some(job) = self.jobs.get_mut(&uuid) else { continue };
@@ -279,7 +279,7 @@ impl CopyReplicator {
                     job.backlog.requeue(item);
                     let delay_ns = RETRY_DELAY_NS[1].min(RETRY_DELAY_NS[0] << (rounds - 1).min(16));
                     self.unanswered = Some((rounds, clock::boottime_ns().saturating_add(delay_ns)));
-                    (rounds >= UNANSWERED_MAX).then_some(why)
+                    (rounds >= UNANSWERED_ROUNDS_MAX).then_some(why)
                 }
             };
             if let Some(why) = failure.filter(|_| !std::mem::replace(&mut job.is_user_warned, true)) {
@@ -296,11 +296,11 @@ impl CopyReplicator {
     }
 
     /// Reminds the nodes with copies which jobs are still needed, and forgets closed jobs whose files are gone.
-    fn refresh(&mut self) {
+    fn refresh_remote_copies(&mut self) {
         self.jobs.retain(|uuid, job| job.is_open || self.job_dirs.open(*uuid).is_ok());
         for (uuid, job) in self.jobs.iter().filter(|(_, job)| job.is_open) {
             self.partners.send_to_nodes(
-                job.backlog.holders(),
+                job.backlog.nodes_with_copies(),
                 &DataRequest::ListCopies { job: *uuid, below: Vec::new() },
             );
         }

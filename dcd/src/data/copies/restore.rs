@@ -79,7 +79,7 @@ impl CheckpointFetcher {
                     return;
                 }
                 if restart.attempt < *below
-                    && self.fetch_one(&mut own, job, *subtask, *restart, nodes)
+                    && self.fetch_checkpoint(&mut own, job, *subtask, *restart, nodes)
                     && !all
                 {
                     break;
@@ -122,10 +122,10 @@ impl CheckpointFetcher {
             } {
                 let Some(node) = self.nodes.get(index) else { continue };
                 // A busy node may have the only copy: it is asked twice, unless it has left meanwhile.
-                let is_present = || self.known_nodes.ring().iter().any(|it| it.name == node.name);
+                let is_present = || self.known_nodes.other_nodes_in_ring_order().iter().any(|it| it.name == node.name);
                 let again =
-                    |error| if is_present() { self.list_on_node(node, job, launches) } else { Err(error) };
-                match self.list_on_node(node, job, launches).or_else(again) {
+                    |error| if is_present() { self.list_checkpoints_on_node(node, job, launches) } else { Err(error) };
+                match self.list_checkpoints_on_node(node, job, launches).or_else(again) {
                     Ok(list) => {
                         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);
                         for (subtask, restart) in list {
@@ -145,7 +145,7 @@ impl CheckpointFetcher {
         found.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn list_on_node(
+    fn list_checkpoints_on_node(
         &self,
         node: &NodeAddress,
         job: JobUuid,
@@ -160,7 +160,7 @@ impl CheckpointFetcher {
     }
 
     /// Fetches one checkpoint, from the copies on this node or from a node that has it.
-    fn fetch_one(
+    fn fetch_checkpoint(
         &self,
         own: &mut CheckpointLocation<'_>,
         job: JobUuid,

@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 /// The copies of a job's checkpoints and results are removed after this time without a request for them.
-const AGE_MAX: Duration = Duration::from_secs(24 * 3600);
+const UNUSED_COPY_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// The file that names who may fetch the results: a user id, or nothing where all jobs belong to one user.
 const OWNER_FILE: &str = "owner";
@@ -77,7 +77,7 @@ impl CopyStore {
     }
 
     /// Returns the directory with a job's copies, which is laid out like a job's own, and the owner of its results.
-    pub(super) fn files_of(&self, job: JobUuid) -> (NodeJobDir, Option<ResultOwner>) {
+    pub(super) fn job_dir_and_owner(&self, job: JobUuid) -> (NodeJobDir, Option<ResultOwner>) {
         (NodeJobDir::new(job, self.dir(job), None), self.owner(job))
     }
 
@@ -110,7 +110,7 @@ impl CopyStore {
 
     /// Sets which checkpoints of a subtask are protected from pruning when newer ones arrive; `adds`: in addition to
     /// the earlier list.
-    pub fn hold(
+    pub fn hold_checkpoints(
         &self,
         job: JobUuid,
         subtask: SubtaskId,
@@ -119,7 +119,7 @@ impl CopyStore {
     ) -> Result<(), FileError> {
         let copies = self.create_checkpoint_store(job)?;
         if adds {
-            held.extend(copies.held(subtask)?);
+            held.extend(copies.held_checkpoints(subtask)?);
             held.sort_unstable();
             held.dedup();
         }
@@ -169,7 +169,7 @@ impl CopyStore {
 
     /// The directory with the copies of a job's results; `None` if there are none.
     pub fn results_of(&self, job: JobUuid) -> Option<(NodeJobDir, ResultOwner)> {
-        let (dir, owner) = self.files_of(job);
+        let (dir, owner) = self.job_dir_and_owner(job);
         Some((dir, owner?))
     }
 
@@ -196,7 +196,7 @@ impl CopyStore {
         for entry in std::fs::read_dir(&self.root).into_iter().flatten().flatten() {
             let age = entry.metadata().and_then(|stat| stat.modified()).map(|at| now.duration_since(at));
             let is_job = entry.file_name().to_str().is_some_and(|name| JobUuid::parse(name).is_some());
-            if is_job && matches!(age, Ok(Ok(age)) if age > AGE_MAX) {
+            if is_job && matches!(age, Ok(Ok(age)) if age > UNUSED_COPY_AGE_MAX) {
                 let _ = Spool::remove_at(&entry.path(), &[OWNER_FILE]);
             }
         }

@@ -36,7 +36,7 @@ impl LaunchAdmission {
 
 impl Starter {
     /// Accepts, defers or rejects a request to launch an attempt; returns the launch if it is to be started at once.
-    pub(crate) fn admit(
+    pub(crate) fn admit_launch(
         &mut self,
         launch: Box<AttemptLaunch>,
     ) -> Result<Option<Box<AttemptLaunch>>, ClientGone> {
@@ -64,7 +64,7 @@ impl Starter {
             return false;
         }
         *fence = attempt;
-        if !self.use_lease() {
+        if !self.use_lease_for_launch() {
             self.report_unlaunched(launch, SIGKILL as u8);
             return false;
         }

@@ -36,7 +36,7 @@ pub struct LeftoverActivity {
 }
 
 impl LeftoverActivity {
-    pub fn postpone(&mut self, pause: Duration) {
+    pub fn shift_by_pause(&mut self, pause: Duration) {
         self.since += pause;
         self.last_checked += pause;
     }
@@ -73,7 +73,7 @@ impl Starter {
     pub(crate) fn transfer_orphans(&mut self, from: AttemptKey, to: AttemptKey) {
         let kin =
             OrphanContext { table: &self.table, job: self.job.as_ref().map(|job| job.uuid), launcher: None };
-        self.orphans.transfer(from, to, kin);
+        self.orphans.reassign_orphans(from, to, kin);
     }
 
     /// Whether leftover processes of an ended attempt are to be waited for.
@@ -114,10 +114,10 @@ impl Starter {
             job: self.job.as_ref().map(|job| job.uuid),
             launcher: self.gang.as_ref().and_then(crate::gang::LocalGang::launcher),
         };
-        self.orphans.kill_expired(kin);
+        self.orphans.kill_orphans_of_ended_attempts(kin);
     }
 
-    pub(crate) fn reap_leader(&mut self, key: AttemptKey) {
+    pub(crate) fn reap_main_process(&mut self, key: AttemptKey) {
         let Some(pid) = self.table.get(key).and_then(|entry| Some(entry.process?.pid)) else { return };
         let _ = reap(WaitTarget::Pid(pid));
         self.table.track_leftover_group(pid);

@@ -83,7 +83,7 @@ impl OrphanTracker {
     }
 
     /// Reassigns the orphans of one attempt to another.
-    pub fn transfer(&mut self, from: AttemptKey, to: AttemptKey, context: OrphanContext<'_>) {
+    pub fn reassign_orphans(&mut self, from: AttemptKey, to: AttemptKey, context: OrphanContext<'_>) {
         for (pid, _) in self
             .current_orphans(context)
             .into_iter()
@@ -94,7 +94,7 @@ impl OrphanTracker {
     }
 
     /// Kills the orphans whose attempt is over.
-    pub fn kill_expired(&mut self, context: OrphanContext<'_>) {
+    pub fn kill_orphans_of_ended_attempts(&mut self, context: OrphanContext<'_>) {
         for (pid, owner) in self.current_orphans(context) {
             let should_kill = match owner {
                 OrphanOwner::Attempt(key) => {
@@ -122,21 +122,21 @@ impl OrphanTracker {
         let children = self.children.read().unwrap_or_default().into_iter();
         let orphans = children
             .filter(|pid| context.table.find_by_pid(*pid).is_none() && context.launcher != Some(*pid));
-        orphans.map(|pid| (pid, *self.known.entry(pid).or_insert_with(|| owner(pid, context)))).collect()
+        orphans.map(|pid| (pid, *self.known.entry(pid).or_insert_with(|| find_orphan_owner(pid, context)))).collect()
     }
 }
 
-fn owner(pid: Pid, context: OrphanContext<'_>) -> OrphanOwner {
+fn find_orphan_owner(pid: Pid, context: OrphanContext<'_>) -> OrphanOwner {
     // The group is checked first: a process in the middle of an exec has no environment.
     if let Some(key) = getpgid(Some(pid)).ok().and_then(|group| context.table.find_by_group(group)) {
         return OrphanOwner::Attempt(key);
     }
-    match tag::read_tag(pid) {
+    match tag::read_job_tag(pid) {
         Some(tag::ProcessJobTag { job, subtask: Some(subtask), attempt: Some(attempt) })
             if Some(job) == context.job =>
         {
             context.table.find_attempt(subtask, attempt).map_or(OrphanOwner::Nobody, OrphanOwner::Attempt)
         }
-        _ => OrphanOwner::LaunchedUpTo(context.table.serial()),
+        _ => OrphanOwner::LaunchedUpTo(context.table.newest_serial()),
     }
 }

@@ -140,7 +140,7 @@ impl Starter {
                     self.on_attempt_event(key, AttemptEvent::Started);
                 }
                 if self.table.get(key).is_some_and(|entry| !entry.is_start_reported) {
-                    self.report_started(key);
+                    self.report_attempt_started(key);
                 }
                 PrelaunchExit::Exited
             }

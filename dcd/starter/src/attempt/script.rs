@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 
 /// Delay before a batch script's end report is saved to disk. Most reports are acknowledged sooner, and then cost no
 /// write.
-const END_SAVE_DELAY: Duration = Duration::from_millis(20);
+const END_REPORT_SAVE_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub struct BatchScriptState {
@@ -35,12 +35,12 @@ impl Starter {
         self.hello.as_ref().is_some_and(|hello| hello.host.is_script)
     }
 
-    pub(crate) fn on_remark(&mut self, subtask: SubtaskId, attempt: dc_model::Attempt, text: String) {
+    pub(crate) fn on_stderr_message(&mut self, subtask: SubtaskId, attempt: dc_model::Attempt, text: String) {
         // Reap first, so that an attempt that has already ended gets no message about being stopped.
         self.reap_exited_children();
         match self.table.find_attempt(subtask, attempt) {
             Some(key) if self.is_lingering_script(key) => {}
-            Some(key) => self.write_remark(key, &text),
+            Some(key) => self.write_to_script_stderr(key, &text),
             None => drop(self.scripts.remarks.insert(subtask, text)),
         }
     }
@@ -70,13 +70,13 @@ impl Starter {
         if is_script || text.is_some() {
             entry.stderr = stderr.try_clone_to_owned().ok().map(File::from);
         }
-        text.into_iter().for_each(|text| self.write_remark(key, &text));
+        text.into_iter().for_each(|text| self.write_to_script_stderr(key, &text));
         if let Some(entry) = self.table.get_mut(key).filter(|_| !is_script) {
             entry.stderr = None;
         }
     }
 
-    pub(crate) fn write_remark(&self, key: AttemptKey, text: &str) {
+    pub(crate) fn write_to_script_stderr(&self, key: AttemptKey, text: &str) {
         if let Some(mut stderr) = self.table.get(key).and_then(|entry| entry.stderr.as_ref()) {
             // A failed write is harmless: the job's state and the accounting record the same fact.
             let _ = stderr.write_all(format!("dc: {text}\n").as_bytes());
@@ -92,9 +92,9 @@ impl Starter {
             .tmpdirs
             .iter()
             .flat_map(ScriptTmpDirs::variable_names)
-            .for_each(|name| job.env.set_shared(name, None));
-        match tmpdir::create_for_step(hello) {
-            Ok(vars) => vars.into_iter().for_each(|(name, dir)| job.env.set_shared(name, Some(&dir))),
+            .for_each(|name| job.env.set_shared_path_var(name, None));
+        match tmpdir::create_step_tmpdir(hello) {
+            Ok(vars) => vars.into_iter().for_each(|(name, dir)| job.env.set_shared_path_var(name, Some(&dir))),
             Err(error) => self.control.send_notice(format!("cannot make the job's TMPDIR: {error}")),
         }
     }
@@ -125,18 +125,18 @@ impl Starter {
 
     /// Sets a timer to save a script's newest report to disk. That report is the end of an attempt that ended by
     /// itself.
-    pub(crate) fn schedule_save_ends(&mut self) {
+    pub(crate) fn schedule_end_report_save(&mut self) {
         if self.is_script() {
             self.timers.set(
-                Instant::now() + END_SAVE_DELAY,
-                StarterTimer::SaveEnds(self.control.ledger().next_seq() - 1),
+                Instant::now() + END_REPORT_SAVE_DELAY,
+                StarterTimer::SaveEnds(self.control.report_log().next_seq() - 1),
             );
         }
     }
 
     /// Saves all unacknowledged end reports, unless report `seq` is already acknowledged or saved.
-    pub(crate) fn save_ends(&mut self, seq: u64) {
-        let (Some(serve), ledger) = (&mut self.serve, self.control.ledger()) else { return };
+    pub(crate) fn save_end_reports(&mut self, seq: u64) {
+        let (Some(serve), ledger) = (&mut self.serve, self.control.report_log()) else { return };
         if seq <= ledger.acked_seq().max(serve.saved_seq) {
             return;
         }

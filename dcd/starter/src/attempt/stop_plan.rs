@@ -12,7 +12,7 @@ const MPI_LAUNCHER_PREFIXES: [&str; 8] =
 
 /// Names of programs that forward a stop signal to their children. An MPI launcher among the children would cut its
 /// ranks' grace period short.
-const SIGNAL_FORWARDERS: [&str; 3] = ["timeout", "make", "gmake"];
+const SIGNAL_FORWARDING_PROGRAMS: [&str; 3] = ["timeout", "make", "gmake"];
 
 #[must_use]
 pub fn is_mpi_launcher(process_name: &str) -> bool {
@@ -21,7 +21,7 @@ pub fn is_mpi_launcher(process_name: &str) -> bool {
 
 /// Names of pipeline programs that buffer data until their input ends. They catch a signal only to clean up, and then
 /// die of it.
-const BUFFERING_FILTERS: [&str; 9] =
+const BUFFERING_FILTER_PROGRAMS: [&str; 9] =
     ["gzip", "pigz", "bzip2", "pbzip2", "lbzip2", "xz", "zstd", "lz4", "sort"];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,7 +46,7 @@ impl StopPlan {
     /// Plans the stop of a process tree; `group` is the rank's process group.
     #[must_use]
     pub fn new(tree: &[TreeProcess], group: Pid) -> Self {
-        let is_filter = |at: usize| BUFFERING_FILTERS.contains(&&*tree[at].name);
+        let is_filter = |at: usize| BUFFERING_FILTER_PROGRAMS.contains(&&*tree[at].name);
         let survives = |at: usize| tree[at].survives_signal && !is_filter(at);
         let ancestors = |at: usize| std::iter::successors(tree[at].parent, |at| tree[*at].parent);
         let mut is_launcher = vec![false; tree.len()];
@@ -57,7 +57,7 @@ impl StopPlan {
 
         let mut forwards_to_launcher = vec![false; tree.len()];
         for at in (0..tree.len()).filter(|at| is_launcher[*at]).flat_map(ancestors) {
-            forwards_to_launcher[at] = SIGNAL_FORWARDERS.contains(&&*tree[at].name);
+            forwards_to_launcher[at] = SIGNAL_FORWARDING_PROGRAMS.contains(&&*tree[at].name);
         }
 
         // A program that handles the signal is responsible for its children outside the rank's group, as timeout(1)

@@ -34,7 +34,7 @@ impl Starter {
         let mut roots = self.attempt_processes(key);
         roots.retain(|pid| !spawned.contains(pid));
         let tree =
-            if i32::from(signal) == SIGCONT { Vec::new() } else { tree::snapshot_tree(&roots, signal) };
+            if i32::from(signal) == SIGCONT { Vec::new() } else { tree::snapshot_process_tree(&roots, signal) };
         let StopPlan { process_actions, awaited_programs } = StopPlan::new(&tree, group);
         let with = |requested: ProcessStopAction| {
             tree.iter()

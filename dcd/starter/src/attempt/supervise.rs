@@ -6,7 +6,7 @@ use super::table::{AttemptEndReport, AttemptKey, RankProcess};
 use crate::Starter;
 use crate::checkpoint::lookups::HelperEvent;
 use crate::job::nul_byte_error;
-use crate::persistent_worker::OutputIdentities;
+use crate::persistent_worker::OutputFileIds;
 use crate::resources::oom::{OomDetector, OomEvidence};
 use crate::stdio::pipes::DRAIN_TIMEOUT;
 use crate::stdio::setup::RankStdio;
@@ -39,7 +39,7 @@ pub(crate) struct PreparedLaunch<T> {
 
 /// What a launch adds to the job's environment and command line.
 #[derive(Debug)]
-pub(crate) struct LaunchStrings {
+pub(crate) struct LaunchArgsAndEnv {
     pub variables: Vec<CString>,
     args: Vec<CString>,
     /// Overrides the job's program.
@@ -74,20 +74,20 @@ impl Starter {
             }
             let left = entry.report.filter(|_| was == AttemptState::Leaving && state != was);
             for action in actions {
-                pending_event = self.perform_action(key, *action).or(pending_event);
+                pending_event = self.perform_attempt_action(key, *action).or(pending_event);
             }
             left.into_iter().for_each(|report| self.on_gang_rank_leftovers_ended(key, report));
         }
     }
 
     /// Carries out one action of the attempt state machine; returns the event that follows from it immediately, if any.
-    fn perform_action(&mut self, key: AttemptKey, action: AttemptAction) -> Option<AttemptEvent> {
+    fn perform_attempt_action(&mut self, key: AttemptKey, action: AttemptAction) -> Option<AttemptEvent> {
         match action {
             AttemptAction::Pick => return self.pick_checkpoint(key),
             // The ranks of a gang are launched together, when all are ready.
-            AttemptAction::Launch => return (!self.is_gang_member(key)).then(|| self.launch(key)),
+            AttemptAction::Launch => return (!self.is_gang_member(key)).then(|| self.launch_attempt(key)),
             AttemptAction::AwaitExec => return self.await_exec(key),
-            AttemptAction::ReportStarted => self.report_started(key),
+            AttemptAction::ReportStarted => self.report_attempt_started(key),
             AttemptAction::Signal => {
                 self.sample_usage(key);
                 self.send_stop_signal(key);
@@ -108,7 +108,7 @@ impl Starter {
                 }
                 self.kill_process_group(key);
             }
-            AttemptAction::Reap => self.reap_leader(key),
+            AttemptAction::Reap => self.reap_main_process(key),
             AttemptAction::Watch => self.watch_leftovers(key),
             AttemptAction::ReportIdle => self.report_idle_leftovers(key),
             AttemptAction::ReportOverdue => self.report_overdue_leftovers(key),
@@ -122,7 +122,7 @@ impl Starter {
                         Some(AttemptEndReport { stopped: true, ..AttemptEndReport::from_outcome(outcome) });
                 }
             }
-            AttemptAction::ReportEnded => self.report_ended(key),
+            AttemptAction::ReportEnded => self.report_attempt_ended(key),
         }
         None
     }
@@ -143,7 +143,7 @@ impl Starter {
         None
     }
 
-    fn launch(&mut self, key: AttemptKey) -> AttemptEvent {
+    fn launch_attempt(&mut self, key: AttemptKey) -> AttemptEvent {
         if let Some(event) = self.launch_in_predecessor(key) {
             return event;
         }
@@ -187,7 +187,7 @@ impl Starter {
         Ok(process)
     }
 
-    pub(crate) fn launch_strings(&self, key: AttemptKey) -> Result<LaunchStrings, ProcessLaunchError> {
+    pub(crate) fn launch_args_and_env(&self, key: AttemptKey) -> Result<LaunchArgsAndEnv, ProcessLaunchError> {
         let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else {
             return Err(UNKNOWN_ATTEMPT_ERROR);
         };
@@ -207,7 +207,7 @@ impl Starter {
                 }
             }
         }
-        Ok(LaunchStrings { variables: own, args, program })
+        Ok(LaunchArgsAndEnv { variables: own, args, program })
     }
 
     /// Prepares an attempt's pipes and everything else that its launch needs, and passes the launch plan to `how`,
@@ -218,13 +218,13 @@ impl Starter {
         how: impl FnOnce(&mut ProcessLauncher, &ProcessLaunchPlan<'_>) -> Result<T, ProcessLaunchError>,
     ) -> Result<PreparedLaunch<T>, ProcessLaunchError> {
         let tmpdir = self.make_tmpdir(key)?;
-        let LaunchStrings { variables: mut own, mut args, program } = self.launch_strings(key)?;
+        let LaunchArgsAndEnv { variables: mut own, mut args, program } = self.launch_args_and_env(key)?;
         own.extend(tmpdir);
         let stdio = self.set_up_stdio(key)?;
         self.table
             .get_mut(key)
             .into_iter()
-            .for_each(|entry| entry.outputs = OutputIdentities::from_stdio(&stdio));
+            .for_each(|entry| entry.outputs = OutputFileIds::from_stdio(&stdio));
         self.keep_stderr(key, stdio.stderr());
         self.assign_cgroup(key);
         self.watch_writes(key);
@@ -236,7 +236,7 @@ impl Starter {
         let plan = ProcessLaunchPlan {
             program: program.as_ref().unwrap_or(&job.program),
             argv: [if program.is_some() { &[] } else { &job.argv }, &args],
-            env: [job.env.shared(), &own],
+            env: [job.env.shared_vars(), &own],
             cwd: job.cwd.as_deref(),
             cgroup_join_files: entry.cgroup.as_ref().map_or(&[], |group| &group.join_files),
             cpus: if self.binds_cpus { &launch.cpus } else { &unbound },
@@ -280,7 +280,7 @@ impl Starter {
         }
     }
 
-    pub(crate) fn report_started(&mut self, key: AttemptKey) {
+    pub(crate) fn report_attempt_started(&mut self, key: AttemptKey) {
         self.schedule_binding_check(key);
         self.watch_for_mpi(key);
         if self.hello.as_ref().is_some_and(|hello| hello.options.watches_launchers) {
@@ -432,7 +432,7 @@ impl Starter {
         }
     }
 
-    fn report_ended(&mut self, key: AttemptKey) {
+    fn report_attempt_ended(&mut self, key: AttemptKey) {
         self.unblock_successor(key);
         let Some(mut entry) = self.table.remove(key) else { return };
         if entry.process.is_none() && self.protects_files() {
@@ -443,7 +443,7 @@ impl Starter {
         entry.end_message().iter().for_each(|message| self.control.send_end_report(message, ended()));
         if entry.report.as_ref().is_some_and(|report| !report.stopped) {
             self.output.on_natural_end();
-            self.schedule_save_ends();
+            self.schedule_end_report_save();
         }
         self.on_subtask_free(entry.launch.subtask);
     }
@@ -496,7 +496,7 @@ impl Starter {
         if let Some(entry) = self.table.get_mut(key) {
             let is_free = !entry.state.is_stopped_by_dc();
             let memory = self.oom_detector.as_mut().filter(|_| is_free);
-            let (outcome, memory_short) = outcome(end, entry.process, memory);
+            let (outcome, memory_short) = outcome_with_oom_check(end, entry.process, memory);
             // A shell continues after one of its commands was killed.
             let has_run_out = is_free
                 && (is_script || !outcome.is_success())
@@ -518,7 +518,7 @@ impl Starter {
         }
         let report = self.table.get(key).and_then(|entry| entry.report);
         if report.is_some_and(|report| report.outcome == Outcome::OutOfMemory) {
-            self.write_remark(key, "out of memory: a process of the script was killed; raise --mem");
+            self.write_to_script_stderr(key, "out of memory: a process of the script was killed; raise --mem");
         }
         let event = if self.has_leftovers_to_await(key) { AttemptEvent::Left } else { AttemptEvent::Exited };
         self.on_attempt_event(key, event);
@@ -549,7 +549,7 @@ impl Starter {
             StarterTimer::WorkerWaitTimeout(key) => self.dismiss_worker(key),
             StarterTimer::CreateCgroup => self.enter_job_cgroup(),
             StarterTimer::CheckCheckpoint(asked) => self.poll_checkpoint_request(asked, now),
-            StarterTimer::SaveEnds(seq) => self.save_ends(seq),
+            StarterTimer::SaveEnds(seq) => self.save_end_reports(seq),
             StarterTimer::Gang(serial, deadline) => self.on_gang_deadline(serial, deadline),
             StarterTimer::CheckBinding(key) => self.check_binding(key, now),
             StarterTimer::CheckMpiLaunchers => {
@@ -580,7 +580,7 @@ impl Starter {
                 self.on_attempt_event(key, AttemptEvent::Picked);
             }
             HelperEvent::SetPart { attempt, part } => self.send_safe_set_contribution(attempt, &part),
-            HelperEvent::PickedSets(sets) => self.on_sets_picked(sets),
+            HelperEvent::PickedSets(sets) => self.on_restart_sets_found(sets),
             HelperEvent::LastCheckpoint { key, checkpoint, age } => {
                 if let Some(report) = self.table.get_mut(key).and_then(|entry| entry.report.as_mut()) {
                     report.checkpoint = checkpoint;
@@ -614,7 +614,7 @@ impl Starter {
 
 /// Returns an attempt's outcome, and whether some other OOM kill happened meanwhile. A shell whose command was killed
 /// exits with 128 + 9, and so do programs that imitate shells.
-fn outcome(
+fn outcome_with_oom_check(
     end: ProcessTermination,
     process: Option<RankProcess>,
     memory: Option<&mut OomDetector>,

@@ -108,7 +108,7 @@ pub struct AttemptEntry {
     pub spawned_cpu_us: u64,
     /// The CPU time that a persistent worker used for earlier subtasks.
     pub cpu_before_us: u64,
-    pub outputs: crate::persistent_worker::OutputIdentities,
+    pub outputs: crate::persistent_worker::OutputFileIds,
     pub paused: Duration,
     /// Whether the attempt has written files, once that is decided.
     pub footprint: Option<FileFootprint>,
@@ -215,7 +215,7 @@ impl AttemptTable {
 
     /// The serial number (position in launch order) of the newest attempt.
     #[must_use]
-    pub fn serial(&self) -> u64 {
+    pub fn newest_serial(&self) -> u64 {
         self.serial
     }
 

@@ -22,7 +22,7 @@ impl Starter {
         Some(Duration::from_secs(entry.launch.resources.time_limit_s?.into()).saturating_sub(ran))
     }
 
-    pub(crate) fn on_time_limit(&mut self, seconds: u32) {
+    pub(crate) fn on_time_limit_changed(&mut self, seconds: u32) {
         for key in self.table.keys() {
             let Some(entry) = self.table.get_mut(key).filter(|entry| !entry.is_over_time_limit) else {
                 continue;
@@ -49,7 +49,7 @@ impl Starter {
         }
         entry.is_over_time_limit = true;
         entry.stop_signal = SIGTERM as u8;
-        self.write_remark(key, "the task has reached its time limit (-t), and is stopped");
+        self.write_to_script_stderr(key, "the task has reached its time limit (-t), and is stopped");
         self.on_attempt_event(key, AttemptEvent::Stop);
     }
 

@@ -171,13 +171,13 @@ impl CheckpointLookups {
             self.helper_events.send(HelperEvent::Notice(
                 "cannot start a thread to read checkpoints: none is used".to_owned(),
             ));
-            self.helper_events.send(empty_reply(&query));
+            self.helper_events.send(no_checkpoint_event(&query));
         }
     }
 }
 
 /// The event that answers a checkpoint query when no checkpoint was found.
-fn empty_reply(query: &CheckpointQuery) -> HelperEvent {
+fn no_checkpoint_event(query: &CheckpointQuery) -> HelperEvent {
     match query {
         CheckpointQuery::Pick { key, .. } => HelperEvent::Picked { key: *key, origin: None },
         CheckpointQuery::PickSet { .. } => HelperEvent::PickedSets(Vec::new()),
@@ -195,17 +195,17 @@ fn run_lookup_thread(
 ) {
     for query in queries {
         // Tried twice: a transient error must not make a rank start from scratch.
-        let found = run_query(spool, job, &query, helper_events)
-            .or_else(|_| run_query(spool, job, &query, helper_events));
+        let found = run_checkpoint_query(spool, job, &query, helper_events)
+            .or_else(|_| run_checkpoint_query(spool, job, &query, helper_events));
         let found = found.unwrap_or_else(|e| {
             helper_events.send(HelperEvent::Notice(format!("checkpoints cannot be read: {e}")));
-            empty_reply(&query)
+            no_checkpoint_event(&query)
         });
         helper_events.send(found);
     }
 }
 
-fn run_query(
+fn run_checkpoint_query(
     spool: &Path,
     job: JobUuid,
     query: &CheckpointQuery,
@@ -213,10 +213,10 @@ fn run_query(
 ) -> Result<HelperEvent, FileError> {
     let checkpoints = CheckpointStore::open(&OpenDir::open(spool)?, job)?;
     if let CheckpointQuery::PickSet { of, attempt, before } = query {
-        return pick_set(spool, &checkpoints, of, *attempt, *before, helper_events);
+        return find_gang_restart_sets(spool, &checkpoints, of, *attempt, *before, helper_events);
     }
     match *query {
-        CheckpointQuery::PickSet { .. } => Ok(empty_reply(query)),
+        CheckpointQuery::PickSet { .. } => Ok(no_checkpoint_event(query)),
         CheckpointQuery::Pick { key, subtask, attempt, before } => {
             // No attempt of the subtask is alive, so that its half-written files can be removed. Pruning
             // comes first, so that it cannot remove the checkpoint that is picked.
@@ -229,7 +229,7 @@ fn run_query(
             for line in &choice.skipped {
                 helper_events.send(HelperEvent::Notice(format!("subtask {subtask}: {line}")));
             }
-            Ok(HelperEvent::Picked { key, origin: origin(spool, choice) })
+            Ok(HelperEvent::Picked { key, origin: restart_checkpoint_from_choice(spool, choice) })
         }
         CheckpointQuery::LastCheckpoint { key, subtask, attempt, is_of_gang } => {
             // Most attempts write none, and listing names is cheap compared to verifying checkpoints.
@@ -241,7 +241,7 @@ fn run_query(
                 let choice = checkpoints.newest_valid(subtask, None, attempt.next())?;
                 checkpoint = choice.from.map(|found| found.restart).filter(is_own);
             }
-            let dir = spool.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(subtask));
+            let dir = spool.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir_name(subtask));
             let written =
                 checkpoint.and_then(|at| dir.join(layout::checkpoint(at)).metadata().ok()?.modified().ok());
             let age = written.map(|at| at.elapsed().unwrap_or_default());
@@ -252,7 +252,7 @@ fn run_query(
 
 /// Finds the newest checkpoint sets from which a gang can restart. All its ranks continue from one set, or all start
 /// from the beginning.
-fn pick_set(
+fn find_gang_restart_sets(
     spool: &Path,
     checkpoints: &CheckpointStore,
     of: &[(AttemptKey, SubtaskId)],
@@ -265,13 +265,13 @@ fn pick_set(
     if let Err(e) = checkpoints.remove_temp_files(&subtasks) {
         helper_events.send(HelperEvent::Notice(format!("checkpoints were not pruned: {e}")));
     }
-    let found = checkpoints.newest_sets(&subtasks, before, attempt)?;
+    let found = checkpoints.newest_checkpoint_sets(&subtasks, before, attempt)?;
     for line in found.skipped {
         helper_events.send(HelperEvent::Notice(line));
     }
     // The previous set is not passed to ranks: a single rank that used it would no longer match the others.
     let origin =
-        |from| origin(spool, CheckpointChoice { from: Some(from), older: None, skipped: Vec::new() });
+        |from| restart_checkpoint_from_choice(spool, CheckpointChoice { from: Some(from), older: None, skipped: Vec::new() });
     let of_set = |(restart, files): (Restart, Vec<ValidCheckpoint>)| {
         let origins = of.iter().zip(files).filter_map(|((key, _), from)| Some((*key, origin(from)?)));
         (restart, origins.collect())
@@ -279,7 +279,7 @@ fn pick_set(
     Ok(HelperEvent::PickedSets(found.sets.into_iter().map(of_set).collect()))
 }
 
-fn origin(spool: &Path, choice: CheckpointChoice) -> Option<RestartCheckpoint> {
+fn restart_checkpoint_from_choice(spool: &Path, choice: CheckpointChoice) -> Option<RestartCheckpoint> {
     let absolute = |path: PathBuf| if path.is_absolute() { path } else { spool.join(path) };
     let from = choice.from?;
     Some(RestartCheckpoint {

@@ -5,7 +5,7 @@
 use super::lookups::{CHECKPOINTS_KEPT, HelperEvent, HelperEventSender};
 use super::safe_sets::{SafeSetAgreement, SafeSetContribution};
 use dc_model::{JobUuid, SubtaskId};
-use dc_spool::checkpoint::{CheckpointStore, SETS_MAX};
+use dc_spool::checkpoint::{CheckpointStore, CHECKPOINT_SETS_MAX};
 use dc_spool::layout;
 use dc_sys::files::{FileError, OpenDir};
 use nix::errno::Errno;
@@ -24,16 +24,16 @@ use std::time::{Duration, Instant};
 const PRUNE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Interval at which checkpoint directories are polled after a disk error, or if inotify cannot watch them.
-const POLL_INTERVAL_MS: u16 = 10_000;
+const CHECKPOINT_DIR_POLL_INTERVAL_MS: u16 = 10_000;
 /// How long an exiting starter waits for the last pruning of checkpoints.
 const FINAL_PRUNE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The usual maximum delay until a checkpoint is copied to another node. A gang's checkpoint sets within this time of
 /// the newest are kept: one may be newer than the safe set.
-const COPY_LAG: Duration = Duration::from_secs(30);
+const CHECKPOINT_COPY_LAG: Duration = Duration::from_secs(30);
 /// Maximum number of a gang's recent checkpoint sets that are kept, besides the two that the safe-set agreement
 /// protects.
-const RECENT_SETS_MAX: usize = SETS_MAX - 2;
+const RECENT_CHECKPOINT_SETS_MAX: usize = CHECKPOINT_SETS_MAX - 2;
 
 /// What the pruner knows about a gang, whose checkpoints are kept or removed as whole sets: its subtasks on this node
 /// (none in other jobs), and the safe-set agreement.
@@ -57,34 +57,34 @@ impl GangCheckpointSets {
     ) -> Result<(), FileError> {
         let mut held = Vec::new();
         if let Some(agreement) = &mut self.agreement {
-            let sets = checkpoints.list_sets(&self.subtasks)?;
+            let sets = checkpoints.list_checkpoint_sets(&self.subtasks)?;
             let is_valid = |set| checkpoints.is_valid_set(&self.subtasks, set).unwrap_or(false);
             if let Some(part) = agreement.next_contribution(&self.subtasks, &sets, is_valid) {
                 helper_events.send(HelperEvent::SetPart { attempt: agreement.attempt, part });
             }
             held = agreement.protected_sets(&sets);
             // Sets that were completed since the list was made: one of them may be the next to offer.
-            let later = checkpoints.list_sets(&self.subtasks)?;
+            let later = checkpoints.list_checkpoint_sets(&self.subtasks)?;
             held.extend(later.into_iter().filter(|set| Some(set) > sets.last()));
         }
-        checkpoints.prune_sets(&self.subtasks, self.recent_sets_to_keep(spool, checkpoints), &held).map(drop)
+        checkpoints.prune_checkpoint_sets(&self.subtasks, self.recent_sets_to_keep(spool, checkpoints), &held).map(drop)
     }
 
     /// How many recent sets to keep: where copies are awaited, those within [`COPY_LAG`] of the newest, and one more.
     fn recent_sets_to_keep(&self, spool: &Path, checkpoints: &CheckpointStore) -> usize {
-        if self.agreement.as_ref().is_some_and(SafeSetAgreement::is_comparing) {
-            return RECENT_SETS_MAX;
+        if self.agreement.as_ref().is_some_and(SafeSetAgreement::is_comparing_newest_sets) {
+            return RECENT_CHECKPOINT_SETS_MAX;
         }
         let Some(first) = self.subtasks.first().filter(|_| self.awaits_copies) else {
             return CHECKPOINTS_KEPT;
         };
-        let dir = spool.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(*first));
+        let dir = spool.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir_name(*first));
         let written = |restart| dir.join(layout::checkpoint(restart)).metadata().ok()?.modified().ok();
         let times: Vec<_> =
             checkpoints.list(*first).unwrap_or_default().into_iter().filter_map(written).collect();
         let Some(newest) = times.last() else { return CHECKPOINTS_KEPT };
-        let recent = times.iter().filter(|at| newest.duration_since(**at).unwrap_or_default() < COPY_LAG);
-        (recent.count() + 1).clamp(CHECKPOINTS_KEPT, RECENT_SETS_MAX)
+        let recent = times.iter().filter(|at| newest.duration_since(**at).unwrap_or_default() < CHECKPOINT_COPY_LAG);
+        (recent.count() + 1).clamp(CHECKPOINTS_KEPT, RECENT_CHECKPOINT_SETS_MAX)
     }
 }
 
@@ -143,7 +143,7 @@ impl CheckpointPruner {
         self.send(PrunerMessage::SubtaskIdle(subtask));
     }
 
-    pub fn on_set_parts(&self, parts: Vec<SafeSetContribution>) {
+    pub fn on_safe_set_contributions(&self, parts: Vec<SafeSetContribution>) {
         self.send(PrunerMessage::SetParts(parts));
     }
 
@@ -191,13 +191,13 @@ struct PrunerThread {
 
 impl PrunerThread {
     fn run(mut self, queue: &Receiver<PrunerMessage>) {
-        match self.watch() {
+        match self.watch_checkpoint_root() {
             Ok(inotify) => self.inotify = Some(inotify),
             Err(e) => self
                 .helper_events
                 .send(HelperEvent::Notice(format!("checkpoints cannot be watched: {e}; polling instead"))),
         }
-        self.list_all();
+        self.watch_all_subtask_dirs();
         let (mut reported, mut is_last) = (false, false);
         loop {
             if let Err(e) = self.prune()
@@ -227,7 +227,7 @@ impl PrunerThread {
         }
     }
 
-    fn watch(&self) -> nix::Result<Inotify> {
+    fn watch_checkpoint_root(&self) -> nix::Result<Inotify> {
         let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
         inotify.add_watch(
             &self.spool.join(layout::CHECKPOINT_DIR),
@@ -238,7 +238,7 @@ impl PrunerThread {
 
     fn wait(&mut self) {
         let wakeup = PollFd::new(self.wakeup.as_fd(), PollFlags::POLLIN);
-        let later = PollTimeout::from(POLL_INTERVAL_MS);
+        let later = PollTimeout::from(CHECKPOINT_DIR_POLL_INTERVAL_MS);
         match &self.inotify {
             Some(inotify) => {
                 let timeout = if self.dirty.is_empty() { PollTimeout::NONE } else { later };
@@ -246,7 +246,7 @@ impl PrunerThread {
             }
             None => {
                 let _ = poll(&mut [wakeup], later);
-                self.list_all();
+                self.watch_all_subtask_dirs();
             }
         }
         let _ = self.wakeup.read();
@@ -311,12 +311,12 @@ impl PrunerThread {
 
     fn on_event(&mut self, event: &InotifyEvent) {
         if event.mask.contains(AddWatchFlags::IN_Q_OVERFLOW) {
-            return self.list_all();
+            return self.watch_all_subtask_dirs();
         }
         let name = event.name.as_deref().unwrap_or(OsStr::new(""));
         match self.watched.get(&event.wd) {
             Some(subtask) => {
-                if layout::parse_checkpoint(name).is_some() {
+                if layout::parse_checkpoint_file_name(name).is_some() {
                     self.dirty.insert(*subtask);
                 }
             }
@@ -326,7 +326,7 @@ impl PrunerThread {
 
     /// Watches the checkpoint directories of all subtasks and marks them for pruning: at the start, and when inotify
     /// events were lost.
-    fn list_all(&mut self) {
+    fn watch_all_subtask_dirs(&mut self) {
         let entries = std::fs::read_dir(self.spool.join(layout::CHECKPOINT_DIR));
         for entry in entries.into_iter().flatten().flatten() {
             self.watch_subtask(&entry.file_name());

@@ -22,7 +22,7 @@ pub struct PendingCheckpointRequest {
 }
 
 impl Starter {
-    pub(crate) fn on_save(&mut self, subtask: SubtaskId, attempt: Attempt, within_ms: u64) {
+    pub(crate) fn on_checkpoint_requested(&mut self, subtask: SubtaskId, attempt: Attempt, within_ms: u64) {
         let Some(key) = self.table.find_attempt(subtask, attempt) else { return };
         // A rank saves each of its subtasks, and the first one answers for all.
         let sharers = self.attempts_sharing_rank(key).unwrap_or(std::slice::from_ref(&key));

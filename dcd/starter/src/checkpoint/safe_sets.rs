@@ -126,7 +126,7 @@ impl SafeSetAgreement {
     /// Whether the nodes are comparing their newest checkpoint sets, so that any of the latest sets may turn out to be
     /// the next one to offer.
     #[must_use]
-    pub fn is_comparing(&self) -> bool {
+    pub fn is_comparing_newest_sets(&self) -> bool {
         matches!(self.phase, SafeSetPhase::Comparing(_))
     }
 

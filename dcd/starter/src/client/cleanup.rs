@@ -2,8 +2,8 @@
 //! its directory. A starter that exits normally kills everything it ever started, so that nothing is looked
 //! for.
 
-use super::lock::{StarterLock, open_dir, read_note};
-use super::{LOCK_FILE, SOCKET_FILE, StarterLiveness, liveness};
+use super::lock::{StarterLock, open_dir, read_cgroup_path};
+use super::{LOCK_FILE, SOCKET_FILE, StarterLiveness, starter_liveness};
 use dc_host::cgroup::group::JobCgroup;
 use dc_host::sweep::kill_job_processes_in;
 use dc_model::JobUuid;
@@ -20,12 +20,12 @@ use std::path::{Path, PathBuf};
 ///
 /// # Errors
 /// When processes cannot be listed, or some are stuck in the kernel (ETIMEDOUT).
-pub fn clean_up(job: JobUuid, dir: &Path) -> io::Result<usize> {
-    if liveness(dir)? == StarterLiveness::Absent {
+pub fn clean_up_dead_starter(job: JobUuid, dir: &Path) -> io::Result<usize> {
+    if starter_liveness(dir)? == StarterLiveness::Absent {
         return Ok(0);
     }
     let fd = open_dir(dir)?;
-    let group = read_note(&fd)?;
+    let group = read_cgroup_path(&fd)?;
     // The lock is held until cleanup is done, so that no other starter starts meanwhile.
     let Ok(_lock) = StarterLock::try_acquire(&fd)? else { return Ok(0) };
     let group = PathBuf::from(OsString::from_vec(group));
@@ -35,8 +35,8 @@ pub fn clean_up(job: JobUuid, dir: &Path) -> io::Result<usize> {
         true => JobCgroup::from_dir(group).kill()?,
         false => kill_job_processes_in(job, dir)?,
     };
-    let killed = killed + dc_host::cgroup::ranks::kill_leftover_groups(job, Some(dir))?;
-    crate::launch::tmpdir::remove_all(dir);
+    let killed = killed + dc_host::cgroup::ranks::kill_leftover_cgroups(job, Some(dir))?;
+    crate::launch::tmpdir::remove_job_tmpdirs(dir);
     for name in [SOCKET_FILE, LOCK_FILE] {
         match unlinkat(&fd, name, UnlinkatFlags::NoRemoveDir) {
             Ok(()) | Err(Errno::ENOENT) => {}

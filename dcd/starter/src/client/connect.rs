@@ -2,7 +2,7 @@
 //! that the length of the path does not matter.
 
 use super::SOCKET_FILE;
-use super::lock::{is_held, open_dir};
+use super::lock::{is_starter_lock_held, open_dir};
 use dc_model::codec::DecodeError;
 use dc_model::wire::{FrameBuffer, ToStarter};
 use nix::errno::Errno;
@@ -17,7 +17,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 use std::path::Path;
 use thiserror::Error;
 
-const READ_BYTES: usize = 64 << 10;
+const SOCKET_READ_BYTES: usize = 64 << 10;
 
 /// Why connecting to a starter failed.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -102,7 +102,7 @@ pub(super) fn connect_socket(dir: &Path) -> Result<OwnedFd, StarterConnectError>
         Err(Errno::EAGAIN) => return Err(StarterConnectError::NotReady { dir: name() }),
         Err(Errno::ENOENT | Errno::ECONNREFUSED) => {
             // A starter takes its lock first: if it is held, the starter will listen in a moment.
-            let held = is_held(&fd).map_err(|e| os(Errno::from_raw(e.raw_os_error().unwrap_or(0))))?;
+            let held = is_starter_lock_held(&fd).map_err(|e| os(Errno::from_raw(e.raw_os_error().unwrap_or(0))))?;
             let dir = name();
             return Err(match held {
                 Some(true) => StarterConnectError::NotReady { dir },
@@ -122,12 +122,12 @@ pub(super) fn connect_socket(dir: &Path) -> Result<OwnedFd, StarterConnectError>
 impl StarterConnection {
     /// Connects, and sends the first message.
     pub(super) fn connect(dir: &Path, first: &ToStarter) -> Result<Self, StarterConnectError> {
-        connect_socket(dir).map(|socket| Self::over(socket, first))
+        connect_socket(dir).map(|socket| Self::from_socket(socket, first))
     }
 
     /// Wraps a connected socket, and sends the first message. The socket may be blocking: each call passes
     /// MSG_DONTWAIT.
-    pub(super) fn over(socket: OwnedFd, first: &ToStarter) -> Self {
+    pub(super) fn from_socket(socket: OwnedFd, first: &ToStarter) -> Self {
         let mut wire = Self {
             socket,
             frames: FrameBuffer::default(),
@@ -135,7 +135,7 @@ impl StarterConnection {
             sent: 0,
             over: None,
             received_fd: None,
-            scratch: vec![0; READ_BYTES].into_boxed_slice(),
+            scratch: vec![0; SOCKET_READ_BYTES].into_boxed_slice(),
         };
         wire.send(first);
         wire.on_writable();
@@ -214,7 +214,7 @@ impl StarterConnection {
             }
         };
         for fd in fds {
-            self.received_fd = Some(dc_host::process::syscalls::take_ownership(fd));
+            self.received_fd = Some(dc_host::process::syscalls::own_received_fd(fd));
         }
         match bytes {
             0 => drop(self.over.get_or_insert(StarterDisconnect::Ended)),

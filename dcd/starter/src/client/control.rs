@@ -57,7 +57,7 @@ impl StarterControlClient {
     /// Wraps an existing connection, whose peer the caller has verified.
     #[must_use]
     pub fn from_socket(socket: OwnedFd, cursor: Option<ReportCursor>) -> Self {
-        let connection = StarterConnection::over(socket, &ToStarter::Open(StarterConnectionKind::Control));
+        let connection = StarterConnection::from_socket(socket, &ToStarter::Open(StarterConnectionKind::Control));
         Self { connection, cursor, seen_seq: None, version: 0, gpus: None }
     }
 
@@ -173,7 +173,7 @@ impl StarterControlClient {
 
     /// Takes the memfd in which ranks report their progress (`dc_spool::progress`). The descriptor arrives with the
     /// state, and the file is sized once the starter knows the job.
-    pub fn take_progress(&mut self) -> Option<OwnedFd> {
+    pub fn take_progress_memfd(&mut self) -> Option<OwnedFd> {
         self.connection.received_fd.take()
     }
 }

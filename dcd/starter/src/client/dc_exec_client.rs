@@ -78,7 +78,7 @@ impl DcExecClient {
         stderr: BorrowedFd<'_>,
     ) -> Result<Pid, DcExecClientError> {
         let first_lease_ms = u32::try_from(first_lease.as_millis()).unwrap_or(u32::MAX);
-        let request = DcExecRequest { digest, first_lease_ms, ..request(DcExecVerb::Start, user_job) };
+        let request = DcExecRequest { digest, first_lease_ms, ..new_job_request(DcExecVerb::Start, user_job) };
         let (pid, reply) = self.send_request(&request, stderr, None)?;
         match reply {
             DcExecOutcome::Started => Ok(pid),
@@ -99,7 +99,7 @@ impl DcExecClient {
     ) -> Result<Option<Pid>, DcExecClientError> {
         let signal = if does_kill { nix::libc::SIGKILL } else { 0 };
         let (pid, reply) = self.send_request(
-            &DcExecRequest { signal, ..request(DcExecVerb::Sweep, user_job) },
+            &DcExecRequest { signal, ..new_job_request(DcExecVerb::Sweep, user_job) },
             stderr,
             None,
         )?;
@@ -112,7 +112,7 @@ impl DcExecClient {
 
     /// Connects to the job's starter.
     pub fn connect(&self, user_job: UserJob) -> Result<UnixStream, DcExecClientError> {
-        let stream = UnixStream::from(self.call_for_fd(&request(DcExecVerb::Connect, user_job))?);
+        let stream = UnixStream::from(self.call_for_fd(&new_job_request(DcExecVerb::Connect, user_job))?);
         let peer = getsockopt(&stream, PeerCredentials).map_err(|errno| self.os_error(errno))?;
         match peer.uid() {
             found if found == user_job.uid => Ok(stream),
@@ -125,7 +125,7 @@ impl DcExecClient {
     /// # Errors
     /// When the file does not exist, or is not a regular file of the user.
     pub fn open(&self, user_job: UserJob, name: &str) -> Result<File, DcExecClientError> {
-        let request = DcExecRequest { name: name.to_owned(), ..request(DcExecVerb::Open, user_job) };
+        let request = DcExecRequest { name: name.to_owned(), ..new_job_request(DcExecVerb::Open, user_job) };
         self.call_for_fd(&request).map(File::from)
     }
 
@@ -140,7 +140,7 @@ impl DcExecClient {
         signal: i32,
         pidfd: Option<BorrowedFd<'_>>,
     ) -> Result<(), DcExecClientError> {
-        self.call(&DcExecRequest { signal, ..request(DcExecVerb::Kill, user_job) }, pidfd)
+        self.call(&DcExecRequest { signal, ..new_job_request(DcExecVerb::Kill, user_job) }, pidfd)
     }
 
     /// Sets which of these devices the job's processes may open.
@@ -152,7 +152,7 @@ impl DcExecClient {
         self.call(
             &DcExecRequest {
                 name: DeviceAccess::format_list(list),
-                ..request(DcExecVerb::Devices, user_job)
+                ..new_job_request(DcExecVerb::Devices, user_job)
             },
             None,
         )
@@ -163,7 +163,7 @@ impl DcExecClient {
     /// # Errors
     /// While processes of the job are running, or when something cannot be removed.
     pub fn remove(&self, user_job: UserJob) -> Result<(), DcExecClientError> {
-        self.call(&request(DcExecVerb::Remove, user_job), None)
+        self.call(&new_job_request(DcExecVerb::Remove, user_job), None)
     }
 
     fn call(&self, request: &DcExecRequest, pidfd: Option<BorrowedFd<'_>>) -> Result<(), DcExecClientError> {
@@ -233,7 +233,7 @@ impl DcExecClient {
     }
 }
 
-fn request(verb: DcExecVerb, user_job: UserJob) -> DcExecRequest {
+fn new_job_request(verb: DcExecVerb, user_job: UserJob) -> DcExecRequest {
     DcExecRequest::new(verb, user_job.uid, user_job.job.0)
 }
 

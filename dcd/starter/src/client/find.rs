@@ -1,7 +1,7 @@
 //! Finds the starters of this node: every job's directory is checked once, when dcd starts.
 
 use super::dc_exec_client::DcExecClient;
-use super::lock::{is_held, open_dir};
+use super::lock::{is_starter_lock_held, open_dir};
 use super::{LOCK_FILE, NodeJobDir, SOCKET_FILE};
 use dc_model::JobUuid;
 use nix::errno::Errno;
@@ -33,14 +33,14 @@ pub struct DiscoveredJobDir {
 /// Checks all directories in `jobs` that are named after a job, in the order of their names. If `jobs` does
 /// not exist, there are none.
 pub fn find_starters(jobs: &Path) -> io::Result<Vec<DiscoveredJobDir>> {
-    find_starters_with(jobs, None)
+    find_starters_with_dc_exec(jobs, None)
 }
 
 /// Like [`find_starters`], but uses dc-exec if dcd runs as its own user. Directories that dc-exec refuses are skipped.
 ///
 /// # Errors
 /// When a directory of this user cannot be checked.
-pub fn find_starters_with(jobs: &Path, exec: Option<&DcExecClient>) -> io::Result<Vec<DiscoveredJobDir>> {
+pub fn find_starters_with_dc_exec(jobs: &Path, exec: Option<&DcExecClient>) -> io::Result<Vec<DiscoveredJobDir>> {
     let entries = match std::fs::read_dir(jobs) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,
@@ -68,9 +68,9 @@ pub fn find_starters_with(jobs: &Path, exec: Option<&DcExecClient>) -> io::Resul
     Ok(found)
 }
 
-pub fn liveness(dir: &Path) -> io::Result<StarterLiveness> {
+pub fn starter_liveness(dir: &Path) -> io::Result<StarterLiveness> {
     let dir = open_dir(dir)?;
-    if is_held(&dir)? == Some(true) {
+    if is_starter_lock_held(&dir)? == Some(true) {
         return Ok(StarterLiveness::Alive);
     }
     // A starter that exits normally removes both files.

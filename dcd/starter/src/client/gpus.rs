@@ -3,7 +3,7 @@
 
 use super::dc_exec_client::{DcExecClient, UserJob};
 use dc_exec::DeviceAccess;
-use dc_model::node::gres::GPU;
+use dc_model::node::gres::GPU_KIND;
 use dc_model::wire::{FromStarter, StarterAttemptPhase, StarterHost, StarterState, ToStarter};
 use dc_model::{Attempt, GresDevice, SubtaskId};
 use std::collections::BTreeMap;
@@ -45,18 +45,18 @@ impl GpuAccessController {
             _ => return,
         };
         for launch in launches {
-            self.gpus_by_attempt.insert((launch.subtask, launch.attempt), gpus(&launch.resources.devices));
+            self.gpus_by_attempt.insert((launch.subtask, launch.attempt), gpu_indices(&launch.resources.devices));
         }
-        self.apply();
+        self.apply_gpu_access();
     }
 
     pub(super) fn on_state(&mut self, state: &StarterState) {
         let running = state.attempts.iter().filter(|known| known.phase != StarterAttemptPhase::Ended);
         self.gpus_by_attempt =
-            running.map(|known| ((known.subtask, known.attempt), gpus(&known.devices))).collect();
+            running.map(|known| ((known.subtask, known.attempt), gpu_indices(&known.devices))).collect();
         // A new starter's first launch follows at once.
         if state.job.is_some() {
-            self.apply();
+            self.apply_gpu_access();
         }
     }
 
@@ -64,11 +64,11 @@ impl GpuAccessController {
         if let FromStarter::Ended { subtask, attempt, .. } = report
             && self.gpus_by_attempt.remove(&(*subtask, *attempt)).is_some_and(|gpus| !gpus.is_empty())
         {
-            self.apply();
+            self.apply_gpu_access();
         }
     }
 
-    fn apply(&mut self) {
+    fn apply_gpu_access(&mut self) {
         let own: Vec<u32> = self.gpus_by_attempt.values().flatten().copied().collect();
         let access = |(index, &(major, minor))| DeviceAccess {
             is_allowed: own.contains(&index) || own.is_empty() && !self.denies_all_by_default,
@@ -86,6 +86,6 @@ impl GpuAccessController {
     }
 }
 
-fn gpus(devices: &[GresDevice]) -> Vec<u32> {
-    devices.iter().filter(|device| device.kind == GPU).map(|device| device.index).collect()
+fn gpu_indices(devices: &[GresDevice]) -> Vec<u32> {
+    devices.iter().filter(|device| device.kind == GPU_KIND).map(|device| device.index).collect()
 }

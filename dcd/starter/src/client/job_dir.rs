@@ -6,7 +6,7 @@ use super::connect::{StarterConnectError, connect_socket};
 use super::dc_exec_client::{DcExecClient, DcExecClientError, UserJob};
 use super::gpus::GpuAccessController;
 use super::start::{PendingStarter, StarterStartError};
-use super::{StarterLiveness, clean_up, liveness, sweep_helper};
+use super::{StarterLiveness, clean_up_dead_starter, starter_liveness, sweep_helper};
 use dc_exec::Stage;
 use dc_host::sweep::kill_job_processes_in;
 use dc_model::JobUuid;
@@ -131,8 +131,8 @@ impl NodeJobDir {
     /// Checks whether the job's starter is alive, dead or absent.
     pub fn liveness(&self) -> io::Result<StarterLiveness> {
         match &self.privileged {
-            None => liveness(&self.dir),
-            Some((exec, of)) => self.run_helper(exec, *of, false),
+            None => starter_liveness(&self.dir),
+            Some((exec, of)) => self.run_sweep_helper(exec, *of, false),
         }
     }
 
@@ -140,23 +140,23 @@ impl NodeJobDir {
     /// liveness afterwards.
     pub fn clean_up(&self, by_force: bool) -> io::Result<StarterLiveness> {
         let Some((exec, of)) = &self.privileged else {
-            if by_force && liveness(&self.dir)? == StarterLiveness::Alive {
+            if by_force && starter_liveness(&self.dir)? == StarterLiveness::Alive {
                 kill_job_processes_in(self.job, &self.dir)?;
             }
-            clean_up(self.job, &self.dir)?;
-            return liveness(&self.dir);
+            clean_up_dead_starter(self.job, &self.dir)?;
+            return starter_liveness(&self.dir);
         };
-        let found = self.run_helper(exec, *of, false)?;
+        let found = self.run_sweep_helper(exec, *of, false)?;
         if found == StarterLiveness::Absent || found == StarterLiveness::Alive && !by_force {
             return Ok(found);
         }
         // Processes that have cleared their environment are found by the control group, if there is one;
         // fails if there is none.
         let _ = exec.kill(*of, nix::libc::SIGKILL, None);
-        self.run_helper(exec, *of, true)
+        self.run_sweep_helper(exec, *of, true)
     }
 
-    fn run_helper(&self, exec: &DcExecClient, of: UserJob, does_kill: bool) -> io::Result<StarterLiveness> {
+    fn run_sweep_helper(&self, exec: &DcExecClient, of: UserJob, does_kill: bool) -> io::Result<StarterLiveness> {
         let other = |error: StarterStartError| io::Error::other(error.to_string());
         let mut is_there = true;
         let started = PendingStarter::spawn_with(|output| match exec.sweep(of, does_kill, output)? {

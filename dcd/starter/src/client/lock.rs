@@ -14,7 +14,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 /// Maximum number of bytes read from a starter's lock file: more than the cgroup path that it contains.
-const LOCK_NOTE_BYTES_MAX: u64 = 64 << 10;
+const LOCK_FILE_BYTES_MAX: u64 = 64 << 10;
 
 /// The held lock on a starter's directory.
 #[derive(Debug)]
@@ -63,7 +63,7 @@ impl StarterLock {
 
     /// Replaces the lock file's content with the path of the starter's cgroup, for whoever finds the lock released and
     /// cleans up.
-    pub fn write_note(&self, text: &[u8]) -> io::Result<()> {
+    pub fn write_cgroup_path(&self, text: &[u8]) -> io::Result<()> {
         self.file.set_len(0)?;
         self.file.write_all_at(text, 0)?;
         (&self.file).flush()
@@ -72,7 +72,7 @@ impl StarterLock {
 
 /// Whether the lock in this directory is held; `None` when there is no such file. Does not take the lock, so
 /// that a starter that starts at this moment is not turned away.
-pub(super) fn is_held(dir: impl AsFd) -> io::Result<Option<bool>> {
+pub(super) fn is_starter_lock_held(dir: impl AsFd) -> io::Result<Option<bool>> {
     let Some(file) = open_lock_file(dir)? else { return Ok(None) };
     let mut lock = whole_file_lock(libc::F_WRLCK);
     fcntl(&file, FcntlArg::F_OFD_GETLK(&mut lock))?;
@@ -80,10 +80,10 @@ pub(super) fn is_held(dir: impl AsFd) -> io::Result<Option<bool>> {
 }
 
 /// Reads the cgroup path that the last starter has written into the lock file.
-pub(super) fn read_note(dir: impl AsFd) -> io::Result<Vec<u8>> {
+pub(super) fn read_cgroup_path(dir: impl AsFd) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     if let Some(file) = open_lock_file(dir)? {
-        file.take(LOCK_NOTE_BYTES_MAX).read_to_end(&mut text)?;
+        file.take(LOCK_FILE_BYTES_MAX).read_to_end(&mut text)?;
     }
     Ok(text)
 }

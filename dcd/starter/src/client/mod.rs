@@ -28,15 +28,15 @@ pub mod saved_ends;
 mod start;
 pub mod sweep_helper;
 
-pub use cleanup::clean_up;
+pub use cleanup::clean_up_dead_starter;
 pub use connect::{StarterConnectError, StarterDisconnect};
 pub use control::{ReportCursor, StarterControlClient, StarterControlEvent};
-pub use find::{DiscoveredJobDir, StarterLiveness, find_starters, find_starters_with, liveness};
+pub use find::{DiscoveredJobDir, StarterLiveness, find_starters, find_starters_with_dc_exec, starter_liveness};
 pub use gpus::GpuAccessController;
 pub use job_dir::{NodeJobDir, NodeJobDirs};
 pub use lock::{StarterLock, StarterLockBusy};
 pub use output::{StarterOutputEvent, StarterOutputReader};
-pub use start::{PendingStarter, StarterStartError, start, start_with};
+pub use start::{PendingStarter, StarterStartError, start, start_with_binding_choice};
 
 /// The name of a starter's socket in its job's directory.
 pub const SOCKET_FILE: &str = "starter.sock";

@@ -43,7 +43,7 @@ impl StarterOutputReader {
     #[must_use]
     pub fn from_socket(socket: OwnedFd, received: Option<OutputPosition>) -> Self {
         Self {
-            connection: StarterConnection::over(
+            connection: StarterConnection::from_socket(
                 socket,
                 &ToStarter::Open(StarterConnectionKind::Output { received }),
             ),

@@ -7,26 +7,26 @@ use dc_sys::files::{FileError, OpenDir};
 use std::io::Read;
 use std::path::Path;
 
-pub const ENDS_FILE: &str = "ends";
+pub const END_REPORTS_FILE: &str = "ends";
 /// Maximum number of bytes read from the file of saved end reports: enough for all reports that a starter keeps.
-const ENDS_FILE_BYTES_MAX: u64 = 8 << 20;
+const END_REPORTS_FILE_BYTES_MAX: u64 = 8 << 20;
 
 /// Durably replaces the file of saved end reports.
 pub fn save(dir: &Path, ends: impl Iterator<Item = FromStarter>) -> Result<(), FileError> {
     let mut bytes = Vec::new();
     ends.for_each(|end| end.encode(&mut bytes));
-    OpenDir::open(dir)?.replace(ENDS_FILE, |file| file.write_all(&bytes))
+    OpenDir::open(dir)?.replace(END_REPORTS_FILE, |file| file.write_all(&bytes))
 }
 
 /// Loads the saved end reports, aged by the time since they were written. The user owns the file, so any other content
 /// is ignored.
 #[must_use]
 pub fn load(job_dir: &NodeJobDir) -> Vec<FromStarter> {
-    let Ok(file) = job_dir.open_in_job(ENDS_FILE) else { return Vec::new() };
+    let Ok(file) = job_dir.open_in_job(END_REPORTS_FILE) else { return Vec::new() };
     let age = file.metadata().ok().and_then(|it| it.modified().ok()?.elapsed().ok()).unwrap_or_default();
     let (mut bytes, mut frames, mut ends) = (Vec::new(), FrameBuffer::default(), Vec::new());
     // After an error, the complete frames before it count.
-    let _ = file.take(ENDS_FILE_BYTES_MAX).read_to_end(&mut bytes);
+    let _ = file.take(END_REPORTS_FILE_BYTES_MAX).read_to_end(&mut bytes);
     frames.push(&bytes);
     while let Ok(Some((kind, body))) = frames.next_frame()
         && let Ok(end @ FromStarter::Ended { .. }) = FromStarter::decode(kind, body)

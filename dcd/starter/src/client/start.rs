@@ -60,11 +60,11 @@ pub fn start(
     dir: &Path,
     first_lease: Duration,
 ) -> Result<PendingStarter, StarterStartError> {
-    start_with(exe, job, dir, first_lease, true)
+    start_with_binding_choice(exe, job, dir, first_lease, true)
 }
 
 /// Like [`start`]; `binds` is false if the CPUs are not this machine's, and then only appear in the ranks' environment.
-pub fn start_with(
+pub fn start_with_binding_choice(
     exe: &Path,
     job: JobUuid,
     dir: &Path,

@@ -2,7 +2,7 @@
 //! alive, or kills what a dead one left, and reports by its exit status. For a job of its own user dcd does this work
 //! itself.
 
-use super::{StarterLiveness, clean_up, liveness};
+use super::{StarterLiveness, clean_up_dead_starter, starter_liveness};
 use dc_host::sweep::kill_job_processes_in;
 use dc_model::{JobUuid, exit};
 use std::ffi::OsString;
@@ -48,10 +48,10 @@ pub fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
 
 fn check_or_kill(dir: &Path, job: JobUuid, does_kill: bool) -> io::Result<StarterLiveness> {
     if does_kill {
-        if liveness(dir)? == StarterLiveness::Alive {
+        if starter_liveness(dir)? == StarterLiveness::Alive {
             kill_job_processes_in(job, dir)?;
         }
-        clean_up(job, dir)?;
+        clean_up_dead_starter(job, dir)?;
     }
-    liveness(dir)
+    starter_liveness(dir)
 }

@@ -3,7 +3,7 @@
 //! Unsafe because bare numbers become owned descriptors: correct only once, at the very start of the process.
 #![allow(unsafe_code)]
 
-use dc_host::process::syscalls::close_from;
+use dc_host::process::syscalls::close_fds_from;
 use nix::fcntl::{FcntlArg, FdFlag, fcntl};
 use nix::sys::stat::{SFlag, fstat};
 use std::fs::File;
@@ -43,7 +43,7 @@ impl InheritedFds {
             }
             fcntl(borrowed, FcntlArg::F_SETFD(FdFlag::FD_CLOEXEC))?;
         }
-        close_from(PROGRESS_FD + 1)?;
+        close_fds_from(PROGRESS_FD + 1)?;
         let null = File::open("/dev/null")?;
         // SAFETY: standard input is open (Rust's runtime sees to it) and nothing here reads it.
         let mut stdin = std::mem::ManuallyDrop::new(unsafe { OwnedFd::from_raw_fd(0) });

@@ -4,19 +4,19 @@ use super::socket::ClientGone;
 use crate::attempt::state_machine::{AttemptEvent, AttemptState};
 use crate::attempt::table::{AttemptEntry, AttemptKey};
 use crate::job::StarterJob;
-use crate::{LAUNCHES_PER_ITERATION_MAX, MessageProgress, Starter, StarterExitReason};
+use crate::{LAUNCHES_PER_ITERATION_MAX, MessageBatchOutcome, Starter, StarterExitReason};
 use dc_model::wire::{AttemptLaunch, FromStarter, StarterHello, ToStarter};
 use dc_model::{Attempt, SubtaskId};
 use nix::libc::SIGKILL;
 
 impl Starter {
     /// Handles received messages, up to the limit for one loop iteration.
-    pub(crate) fn on_messages(&mut self) -> Result<MessageProgress, ClientGone> {
+    pub(crate) fn on_control_messages(&mut self) -> Result<MessageBatchOutcome, ClientGone> {
         let mut launches = 0;
         while launches < LAUNCHES_PER_ITERATION_MAX {
             let message = match self.control.next_message() {
                 Ok(Some(message)) => message,
-                Ok(None) => return Ok(MessageProgress::All),
+                Ok(None) => return Ok(MessageBatchOutcome::All),
                 // Nothing after an invalid message can be read.
                 Err(e) => return Err(self.reject_client(format!("the starter was sent a message that {e}"))),
             };
@@ -30,7 +30,7 @@ impl Starter {
                 ToStarter::Gang(mut gang) => {
                     gang.ranks.iter_mut().flatten().for_each(|launch| self.narrow_to_one_thread(launch));
                     if let Some(gang) = self.admit_gang(gang)? {
-                        self.on_gang(*gang);
+                        self.on_gang_launch(*gang);
                     }
                 }
                 ToStarter::Stop { subtask, attempt, signal } => self.on_stop(subtask, attempt, signal),
@@ -53,14 +53,14 @@ impl Starter {
                 ToStarter::Signal { signal, only, leaders_only, wants_checkpoint } => {
                     self.forward_signal(signal, only, leaders_only, wants_checkpoint);
                 }
-                ToStarter::FenceComplete(piece) => self.on_fence_piece(piece),
+                ToStarter::FenceComplete(piece) => self.on_fence_answer_chunk(piece),
                 ToStarter::FenceWanted(id) => {
                     self.on_fence_wanted(id);
-                    self.on_round_wanted(id);
+                    self.on_service_round_wanted(id);
                 }
                 ToStarter::FenceTooLarge(id) => self.on_fence_too_large(id),
                 ToStarter::KillAll if self.is_serving() => self.kill_all_and_keep_serving(),
-                ToStarter::KillAll => return Ok(MessageProgress::Exit(StarterExitReason::KillAll)),
+                ToStarter::KillAll => return Ok(MessageBatchOutcome::Exit(StarterExitReason::KillAll)),
                 ToStarter::Bye => self.on_bye(),
                 ToStarter::Ack { seq } => {
                     self.control
@@ -70,14 +70,14 @@ impl Starter {
                 ToStarter::Lease { until_boottime_ns } => self.renew_lease(until_boottime_ns),
                 ToStarter::LeaseTerms(terms) => self.on_lease_terms(terms),
                 ToStarter::Resume => self.on_resume(),
-                ToStarter::StderrNotice { subtask, attempt, text } => self.on_remark(subtask, attempt, text),
-                ToStarter::Save { subtask, attempt, within_ms } => self.on_save(subtask, attempt, within_ms),
-                ToStarter::TimeLimit { seconds } => self.on_time_limit(seconds),
-                ToStarter::Close => return Ok(MessageProgress::Exit(StarterExitReason::Closed)),
+                ToStarter::StderrNotice { subtask, attempt, text } => self.on_stderr_message(subtask, attempt, text),
+                ToStarter::Save { subtask, attempt, within_ms } => self.on_checkpoint_requested(subtask, attempt, within_ms),
+                ToStarter::TimeLimit { seconds } => self.on_time_limit_changed(seconds),
+                ToStarter::Close => return Ok(MessageBatchOutcome::Exit(StarterExitReason::Closed)),
                 _ => return Err(self.reject_client("a control connection does not take that message")),
             }
         }
-        Ok(MessageProgress::Partial)
+        Ok(MessageBatchOutcome::Partial)
     }
 
     fn on_stop(&mut self, subtask: SubtaskId, attempt: Attempt, signal: u8) {
@@ -114,7 +114,7 @@ impl Starter {
         let kill = i32::from(signal) == SIGKILL;
         self.on_gang_stopped(key, signal);
         self.on_attempt_event(key, if kill { AttemptEvent::Kill } else { AttemptEvent::Stop });
-        self.on_stop_while_drained(key);
+        self.on_stop_while_draining(key);
     }
 
     fn on_hello(&mut self, hello: &StarterHello) -> Result<(), ClientGone> {
@@ -160,7 +160,7 @@ impl Starter {
         if self.job.is_none() {
             return Err(self.reject_client("the starter was told to launch before it knew the job"));
         }
-        if let Some(launch) = self.admit(launch)? {
+        if let Some(launch) = self.admit_launch(launch)? {
             self.start_attempt(launch);
         }
         Ok(())
@@ -175,7 +175,7 @@ impl Starter {
             self.start_attempt(launch);
         }
         if let Some(gang) = self.next_deferred_gang() {
-            self.on_gang(*gang);
+            self.on_gang_launch(*gang);
         }
     }
 

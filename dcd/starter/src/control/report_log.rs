@@ -21,7 +21,7 @@ struct UnackedReport {
 impl UnackedReport {
     /// Returns the end report of an attempt that dc did not stop, with the time since then added in whole seconds: a
     /// shorter delay is not worth correcting in the accounting.
-    fn aged_end(&self) -> Option<FromStarter> {
+    fn end_report_with_age(&self) -> Option<FromStarter> {
         self.natural_end
             .clone()
             .map(|(end, since)| end.with_added_age(since.elapsed().as_secs() * 1_000_000_000))
@@ -90,7 +90,7 @@ impl ReportLog {
     }
 
     pub fn natural_ends(&self) -> impl Iterator<Item = FromStarter> {
-        self.unacked.iter().filter_map(UnackedReport::aged_end)
+        self.unacked.iter().filter_map(UnackedReport::end_report_with_age)
     }
 
     #[must_use]
@@ -128,7 +128,7 @@ impl ReportLog {
     /// The frames of all unacknowledged reports, in order.
     pub fn frames(&self) -> impl Iterator<Item = Vec<u8>> {
         (self.acked_seq + 1..).zip(&self.unacked).map(|(seq, report)| {
-            let Some(end) = report.aged_end() else { return report.frame.clone() };
+            let Some(end) = report.end_report_with_age() else { return report.frame.clone() };
             let mut frame = Vec::new();
             FromStarter::Numbered { seq, report: Box::new(end) }.encode(&mut frame);
             frame
@@ -136,7 +136,7 @@ impl ReportLog {
     }
 
     /// The attempts whose end reports are unacknowledged.
-    pub fn ended(&self) -> impl Iterator<Item = &StarterAttempt> {
+    pub fn unacked_ended_attempts(&self) -> impl Iterator<Item = &StarterAttempt> {
         self.unacked.iter().filter_map(|report| report.ended.as_ref())
     }
 
@@ -196,7 +196,7 @@ mod tests {
         assert_eq!(ledger.ack(2), Ok(None));
         assert_eq!(ledger.ack(1), Ok(None), "an older word changes nothing");
         assert_eq!(numbers(ledger.frames().collect::<Vec<_>>().iter().map(Vec::as_slice)), [3, 4, 5]);
-        assert_eq!(ledger.ended().collect::<Vec<_>>(), [&known(7)]);
+        assert_eq!(ledger.unacked_ended_attempts().collect::<Vec<_>>(), [&known(7)]);
         assert_eq!(numbers(ledger.end_frame(SubtaskId(7), Attempt(1)).into_iter()), [4]);
         assert_eq!(ledger.ack(5), Ok(None));
         assert!(ledger.is_empty() && ledger.end_frame(SubtaskId(7), Attempt(1)).is_none());

@@ -12,7 +12,7 @@ use std::io::IoSlice;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 
-const READ_BYTES: usize = 64 << 10;
+const SOCKET_READ_BYTES: usize = 64 << 10;
 
 /// The starter's end of the control socket, with its receive and send buffers and the log of unacknowledged reports.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl ControlSocket {
             frames: FrameBuffer::default(),
             send_buffer: Vec::new(),
             batching: SendBatching::default(),
-            scratch: vec![0; READ_BYTES].into_boxed_slice(),
+            scratch: vec![0; SOCKET_READ_BYTES].into_boxed_slice(),
             ledger: ReportLog::default(),
             fd_to_send: None,
         }
@@ -152,7 +152,7 @@ impl ControlSocket {
         pause.iter().for_each(|pause| pause.encode(&mut self.send_buffer));
         self.socket = Some(socket);
         self.frames = frames;
-        state.attempts.extend(self.ledger.ended().cloned());
+        state.attempts.extend(self.ledger.unacked_ended_attempts().cloned());
         (state.acked_seq, state.next_seq) = (self.ledger.acked_seq(), self.ledger.next_seq());
         state.attempts.sort_by_key(|known| (known.subtask, known.attempt));
         FromStarter::State(Box::new(state)).encode(&mut self.send_buffer);
@@ -200,7 +200,7 @@ impl ControlSocket {
     }
 
     #[must_use]
-    pub fn ledger(&self) -> &ReportLog {
+    pub fn report_log(&self) -> &ReportLog {
         &self.ledger
     }
 

@@ -21,7 +21,7 @@ use std::process::{Child, Command, Stdio};
 
 /// Runs the command of `dcrun --overlap`, and kills the processes it left behind. Returns the message with its exit
 /// status, for the caller to send.
-pub(super) fn run(
+pub(super) fn run_overlap_command(
     line: &mut BlockingConn<'_>,
     argv: &[Vec<u8>],
     ranks: &[SessionTargetProcess],
@@ -31,7 +31,7 @@ pub(super) fn run(
     let pids: Vec<String> = ranks.iter().map(|member| member.pid.to_string()).collect();
     let mut command = Command::new(program);
     command.args(words).env("DC_PIDS", pids.join(" ")).process_group(0);
-    let ended = match start(command) {
+    let ended = match spawn_overlap_command(command) {
         Ok((child, end)) => relay_streams(line, child, PipeReadEnd(Some(end))),
         Err(error) => {
             line.send(&DataReply::Stderr(
@@ -47,7 +47,7 @@ pub(super) fn run(
 }
 
 /// Starts the command of `dcrun --overlap`; returns the process, and a pipe that is closed when it exits.
-fn start(mut command: Command) -> io::Result<(Child, OwnedFd)> {
+fn spawn_overlap_command(mut command: Command) -> io::Result<(Child, OwnedFd)> {
     become_subreaper()?;
     let (end, held) = io::pipe()?;
     let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
@@ -74,7 +74,7 @@ fn relay_streams(
     loop {
         while let Some(message) = line.try_receive()? {
             match message {
-                DataRequest::Chunk(piece) => stdin.put(piece),
+                DataRequest::Chunk(piece) => stdin.set_next_piece(piece),
                 DataRequest::Written => is_free = true,
                 DataRequest::Signal(signal) if status.is_none() => {
                     let _ = signal_group(Pid::from_raw(child.id().cast_signed()), signal);
@@ -86,7 +86,7 @@ fn relay_streams(
         if let (Some(status), None, None, true) = (status, &stdout.0, &stderr.0, is_free) {
             return Ok(status);
         }
-        let awaited = [stdin.awaited(), stdout.awaited(is_free), stderr.awaited(is_free), end.awaited(true)];
+        let awaited = [stdin.poll_interest(), stdout.poll_interest(is_free), stderr.poll_interest(is_free), end.poll_interest(true)];
         let [takes_input, has_output, has_errors, has_ended] = line.poll(awaited, u64::MAX)?;
         // After an error no more input is requested.
         if takes_input && stdin.write() == Ok(true) {

@@ -16,7 +16,7 @@ use std::time::Duration;
 const DEBUGGER_TIMEOUT: Duration = Duration::from_secs(60);
 /// The job's environment variables that are removed for the debugger. With `DEBUGINFOD_URLS` it would wait for
 /// downloads.
-const NOT_INHERITED: [&str; 5] =
+const VARS_HIDDEN_FROM_DEBUGGER: [&str; 5] =
     ["LD_PRELOAD", "LD_LIBRARY_PATH", "PYTHONHOME", "PYTHONPATH", "DEBUGINFOD_URLS"];
 const GDB_SETTINGS: [&str; 4] =
     ["set auto-load off", "set width 0", "set print frame-arguments none", "set print address off"];
@@ -46,7 +46,7 @@ impl StackDebugger {
     }
 
     /// Takes a process's backtraces: at least one thread with frames, or the reason why there is none.
-    pub(super) fn threads(&self, pid: Pid) -> Result<Vec<ThreadStack>, String> {
+    pub(super) fn thread_stacks(&self, pid: Pid) -> Result<Vec<ThreadStack>, String> {
         let (Self::EuStack(program) | Self::Gdb(program)) = self;
         let mut command = Command::new(program);
         let read = match self {
@@ -61,8 +61,8 @@ impl StackDebugger {
             }
         };
         command.args(["-p", &pid.to_string()]).env("LC_ALL", "C");
-        NOT_INHERITED.iter().for_each(|name| _ = command.env_remove(name));
-        let output = run(command, pid).map_err(|error| format!("{}: {error}", program.display()))?;
+        VARS_HIDDEN_FROM_DEBUGGER.iter().for_each(|name| _ = command.env_remove(name));
+        let output = run_debugger(command, pid).map_err(|error| format!("{}: {error}", program.display()))?;
         let mut threads = read(&String::from_utf8_lossy(&output.stdout));
         threads.retain(|thread| !thread.frames.is_empty());
         threads.iter_mut().for_each(|thread| thread.frames.truncate(BACKTRACE_FRAMES_MAX));
@@ -77,7 +77,7 @@ impl StackDebugger {
     }
 }
 
-fn run(mut command: Command, target: Pid) -> io::Result<Output> {
+fn run_debugger(mut command: Command, target: Pid) -> io::Result<Output> {
     let was_stopped = is_stopped(target);
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let (pid, (sender, ended)) = (Pid::from_raw(child.id().cast_signed()), channel());

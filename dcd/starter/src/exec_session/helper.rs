@@ -20,7 +20,7 @@ pub(super) struct SessionTargetProcess {
     pub pid: Pid,
 }
 
-fn member(word: OsString) -> Option<SessionTargetProcess> {
+fn parse_target_process(word: OsString) -> Option<SessionTargetProcess> {
     let mut numbers = word.to_str()?.split(':').map(|number| number.parse::<u32>().ok());
     let mut next = || numbers.next().flatten();
     Some(SessionTargetProcess {
@@ -36,20 +36,20 @@ pub(crate) fn main(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     // Subtasks of a gang may share a process.
     let mut seen = HashSet::new();
     let ranks: Vec<SessionTargetProcess> =
-        args.filter_map(member).filter(|member| seen.insert(member.pid)).collect();
+        args.filter_map(parse_target_process).filter(|member| seen.insert(member.pid)).collect();
     // The client notices an error by the end of the connection.
-    ExitCode::from(serve(has_cores, &ranks).map_or(exit::DC_ERROR, |()| exit::OK))
+    ExitCode::from(serve_exec_session(has_cores, &ranks).map_or(exit::DC_ERROR, |()| exit::OK))
 }
 
-fn serve(has_cores: bool, ranks: &[SessionTargetProcess]) -> Result<(), BlockingConnError> {
+fn serve_exec_session(has_cores: bool, ranks: &[SessionTargetProcess]) -> Result<(), BlockingConnError> {
     let socket = std::io::stdin().as_fd().try_clone_to_owned();
     let mut conn =
         server_connection(socket.map_err(|error| BlockingConnError::Ended(error.to_string()))?.into())?;
     let mut line = BlockingConn::accepting(&mut conn, CONNECT_TIMEOUT_NS)?;
     let last = match line.receive(CONNECT_TIMEOUT_NS)? {
         DataRequest::Stacks { .. } => stacks::send_backtraces(&mut line, ranks)?,
-        DataRequest::Run { argv, .. } if has_cores => command::run(&mut line, &argv, ranks)?,
-        DataRequest::Items { job, is_framed, deaths_max } => match items::listen(job) {
+        DataRequest::Run { argv, .. } if has_cores => command::run_overlap_command(&mut line, &argv, ranks)?,
+        DataRequest::Items { job, is_framed, deaths_max } => match items::listen_for_supervisors(job) {
             Ok(listener) => return items::run_node_dispatcher(conn, &listener, is_framed, deaths_max),
             Err(error) => DataReply::Refused(format!("cannot listen for the job's workers: {error}")),
         },

@@ -58,7 +58,7 @@ fn socket_name(job: JobUuid) -> String {
     format!("dc-starter-{job}")
 }
 
-fn address(job: JobUuid) -> io::Result<SocketAddr> {
+fn socket_address(job: JobUuid) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(socket_name(job))
 }
 
@@ -76,7 +76,7 @@ pub fn is_running_locally(job: JobUuid) -> bool {
 /// # Errors
 /// When the job belongs to another user, or the connection fails.
 pub fn connect(job: JobUuid, runs_command: bool) -> io::Result<Option<LinkConn>> {
-    let socket = match UnixStream::connect_addr(&address(job)?) {
+    let socket = match UnixStream::connect_addr(&socket_address(job)?) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => return Ok(None),
         socket => socket?,
     };
@@ -91,7 +91,7 @@ impl Starter {
     /// Listens for exec sessions. The job runs even if that fails.
     pub(super) fn listen_for_exec_sessions(&mut self, job: JobUuid) {
         if !self.is_serving() {
-            let listener = address(job).and_then(|address| UnixListener::bind_addr(&address)).ok();
+            let listener = socket_address(job).and_then(|address| UnixListener::bind_addr(&address)).ok();
             self.exec_sessions.listener = listener.filter(|listener| listener.set_nonblocking(true).is_ok());
         }
     }
@@ -112,7 +112,7 @@ impl Starter {
     }
 
     pub(super) fn on_exec_session(&mut self, socket: &UnixStream) {
-        if let Err(error) = self.launch_helper(socket) {
+        if let Err(error) = self.launch_exec_session_helper(socket) {
             self.control
                 .send_notice(format!("cannot start a process for dcctl stacks or --overlap: {error}"));
         }
@@ -150,7 +150,7 @@ impl Starter {
         running
     }
 
-    fn launch_helper(&mut self, socket: &UnixStream) -> io::Result<()> {
+    fn launch_exec_session_helper(&mut self, socket: &UnixStream) -> io::Result<()> {
         let all = self.combined_rank_resources();
         let Some(job) = &self.job else { return Ok(()) };
         // The helper's arguments: whether the job has cores here, and RANK:SUBTASK:PID of each process.
@@ -172,7 +172,7 @@ impl Starter {
         let launched = self.launcher.launch(&ProcessLaunchPlan {
             program: c"/proc/self/exe",
             argv: [&argv, &[]],
-            env: [job.env.shared(), &own],
+            env: [job.env.shared_vars(), &own],
             cwd: None,
             cgroup_join_files: group.as_ref().map_or(&[], |group| &group.join_files),
             cpus: all.as_ref().filter(|_| self.binds_cpus).map_or(&unbound, |all| &all.cpus),

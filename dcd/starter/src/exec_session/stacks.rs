@@ -17,7 +17,7 @@ use std::time::Duration;
 const DEBUGGERS_MAX: usize = 8;
 /// How many times in a row a process must be found in an uninterruptible wait to count as stuck. No debugger is
 /// attached to it then, as it would hang too.
-const STUCK_CHECKS: usize = 10;
+const STUCK_CHECK_COUNT: usize = 10;
 const STUCK_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Sends the backtraces of all ranks and their descendants to the client, and returns the final reply for the caller to
@@ -77,7 +77,7 @@ fn process_state(pid: Pid) -> Option<char> {
 }
 
 fn is_stuck(pid: Pid) -> bool {
-    (0..STUCK_CHECKS).all(|look| {
+    (0..STUCK_CHECK_COUNT).all(|look| {
         std::thread::sleep(if look == 0 { Duration::ZERO } else { STUCK_CHECK_INTERVAL });
         process_state(pid) == Some('D')
     })
@@ -95,7 +95,7 @@ fn backtraces(
         let frame = format!("[uninterruptible wait in {}]", place.as_deref().unwrap_or("the kernel"));
         Ok(vec![ThreadStack { id: pid.as_raw(), frames: vec![frame] }])
     } else {
-        debugger.threads(pid)
+        debugger.thread_stacks(pid)
     };
     let (stacks, error) = match threads {
         Ok(threads) => {

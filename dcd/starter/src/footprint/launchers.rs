@@ -10,16 +10,16 @@ use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
 
-const INTERVAL_MIN: Duration = Duration::from_millis(100);
-const INTERVAL_MAX: Duration = Duration::from_secs(5);
+const LAUNCHER_SEARCH_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const LAUNCHER_SEARCH_INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The interval between searches for MPI launchers is at least this many times the CPU time of the previous search.
-const PAUSE_FACTOR: u32 = 200;
+const INTERVAL_PER_SEARCH_CPU_TIME: u32 = 200;
 
 fn cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).map(Duration::from).unwrap_or_default()
 }
 
-fn has_launcher(rank: Pid) -> bool {
+fn has_mpi_launcher(rank: Pid) -> bool {
     let name = |pid| std::fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     descendants(rank).into_iter().chain([rank]).any(|pid| is_mpi_launcher(&name(pid)))
 }
@@ -33,7 +33,7 @@ impl MpiLauncherWatch {
     /// Sets the timer of the first search for MPI launchers, unless a search is due already.
     pub(crate) fn start(&mut self, timers: &mut StarterTimers) {
         if !std::mem::replace(&mut self.has_timer, true) {
-            timers.set(Instant::now() + INTERVAL_MIN, StarterTimer::CheckMpiLaunchers);
+            timers.set(Instant::now() + LAUNCHER_SEARCH_INTERVAL_MIN, StarterTimer::CheckMpiLaunchers);
         }
     }
 
@@ -44,7 +44,7 @@ impl MpiLauncherWatch {
         for entry in table.values_mut().filter(|entry| entry.report.is_none() && entry.footprint.is_none()) {
             let Some(process) = entry.process else { continue };
             let age = now.saturating_duration_since(process.started_at);
-            if age >= INTERVAL_MIN / 2 && has_launcher(process.pid) {
+            if age >= LAUNCHER_SEARCH_INTERVAL_MIN / 2 && has_mpi_launcher(process.pid) {
                 entry.footprint = Some(FileFootprint::LaunchedMpi);
             } else {
                 youngest = Some(youngest.map_or(age, |youngest| youngest.min(age)));
@@ -53,7 +53,7 @@ impl MpiLauncherWatch {
         self.has_timer = youngest.is_some();
         if let Some(age) = youngest {
             let cost = cpu_time().saturating_sub(cpu_before);
-            let interval = (age / 4).clamp(INTERVAL_MIN, INTERVAL_MAX).max(cost * PAUSE_FACTOR);
+            let interval = (age / 4).clamp(LAUNCHER_SEARCH_INTERVAL_MIN, LAUNCHER_SEARCH_INTERVAL_MAX).max(cost * INTERVAL_PER_SEARCH_CPU_TIME);
             timers.set(now + interval, StarterTimer::CheckMpiLaunchers);
         }
     }

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 /// Interval at which killed processes are checked, until all are reaped.
 const REAP_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Timeout for deciding whether files were written: a process or a file system may hang.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
+const WRITE_SEARCH_TIMEOUT: Duration = Duration::from_secs(8);
 const BLOCK_BYTES: u64 = 512;
 
 /// Tracks whether any attempt has written files since this node was last idle.
@@ -92,7 +92,7 @@ impl Starter {
             } else {
                 watch.waiting.push(key);
                 let now = Instant::now();
-                watch.deadline.get_or_insert(now + SEARCH_TIMEOUT);
+                watch.deadline.get_or_insert(now + WRITE_SEARCH_TIMEOUT);
                 self.timers.set(now, StarterTimer::Footprint);
                 return true;
             };

@@ -10,7 +10,7 @@ const UNCACHED_FS_TYPES: [&str; 11] =
     ["gpfs", "beegfs", "wekafs", "panfs", "pvfs2", "dvs", "zfs", "9p", "virtiofs", "fuse", "fuseblk"];
 /// System directories, in which jobs keep no results.
 const SYSTEM_DIRS: [&str; 6] = ["/proc", "/sys", "/dev", "/run", "/var/lib/lxcfs", "/var/lib/kubelet"];
-const SHARED_MEMORY: &str = "/dev/shm";
+const SHARED_MEMORY_DIR: &str = "/dev/shm";
 
 #[derive(PartialEq, Eq, Default, Debug)]
 pub struct UncountedMounts {
@@ -28,9 +28,9 @@ impl UncountedMounts {
         for line in table.split(|byte| *byte == b'\n') {
             let fields: Vec<_> = line.split(|byte| *byte == b' ').collect();
             let [_, mount_point, kind, options, ..] = fields[..] else { continue };
-            let mount_point = unescaped(mount_point);
+            let mount_point = unescape_mount_path(mount_point);
             let is_of_system = SYSTEM_DIRS.iter().any(|dir| mount_point.starts_with(dir))
-                && !mount_point.starts_with(SHARED_MEMORY);
+                && !mount_point.starts_with(SHARED_MEMORY_DIR);
             if is_of_system || !options.starts_with(b"rw") {
                 continue;
             }
@@ -45,7 +45,7 @@ impl UncountedMounts {
 }
 
 /// Decodes the octal escapes that the mount table uses for white space and backslashes.
-fn unescaped(field: &[u8]) -> PathBuf {
+fn unescape_mount_path(field: &[u8]) -> PathBuf {
     let mut pieces = field.split(|byte| *byte == b'\\');
     let mut path = pieces.next().unwrap_or_default().to_vec();
     for (digits, rest) in pieces.filter_map(|piece| piece.split_at_checked(3)) {

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 /// Maximum number of directory entries that the search for changed files visits, because the other ranks wait for its
 /// result.
-const ENTRIES_MAX: usize = 20_000;
+const SEARCHED_ENTRIES_MAX: usize = 20_000;
 const ARGUMENT_PATHS_MAX: usize = 64;
 /// Name prefixes of shared memory and session files: of dc, MPI libraries, their transports, and OpenMP.
 const IGNORED_NAME_PREFIXES: [&str; 15] = [
@@ -213,7 +213,7 @@ impl ChangedFileWalk<'_> {
             };
             for entry in entries.flatten() {
                 self.entries += 1;
-                if self.entries > ENTRIES_MAX {
+                if self.entries > SEARCHED_ENTRIES_MAX {
                     return true;
                 }
                 let name = entry.file_name();

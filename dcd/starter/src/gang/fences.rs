@@ -70,7 +70,7 @@ impl FenceContributions {
 
     /// Adds a chunk of a fence's answer, and returns the whole answer after the last one. After a gap, chunks are
     /// dropped until they restart from the beginning.
-    fn on_piece(&mut self, piece: MpiFence) -> Option<MpiFence> {
+    fn on_answer_chunk(&mut self, piece: MpiFence) -> Option<MpiFence> {
         let pending = self.pending(piece.id)?;
         if piece.bytes_before == 0 {
             pending.answer.clear();
@@ -113,8 +113,8 @@ impl Starter {
         }
     }
 
-    pub(crate) fn on_fence_piece(&mut self, piece: MpiFence) {
-        if let Some(answer) = self.fence_parts.on_piece(piece) {
+    pub(crate) fn on_fence_answer_chunk(&mut self, piece: MpiFence) {
+        if let Some(answer) = self.fence_parts.on_answer_chunk(piece) {
             self.on_fenced(&answer);
         }
     }
@@ -169,11 +169,11 @@ mod tests {
             parts.on_deadline(id).map(|(part, wait)| (part.is_some(), wait.as_secs()))
         };
         assert_eq!([(); 5].map(|()| deadline(parts)), [1, 2, 4, 8, 8].map(|wait| Some((true, wait))));
-        assert_eq!(parts.on_piece(piece(0, "a", 2)), None);
+        assert_eq!(parts.on_answer_chunk(piece(0, "a", 2)), None);
         assert_eq!(deadline(parts), Some((false, 8)));
-        assert_eq!(parts.on_piece(piece(2, "c", 0)), None, "a piece was lost");
+        assert_eq!(parts.on_answer_chunk(piece(2, "c", 0)), None, "a piece was lost");
         assert_eq!(deadline(parts), Some((true, 8)));
-        assert_eq!(parts.on_piece(piece(0, "ab", 1)), None);
-        assert_eq!(parts.on_piece(piece(2, "c", 0)), Some(piece(0, "abc", 0)));
+        assert_eq!(parts.on_answer_chunk(piece(0, "ab", 1)), None);
+        assert_eq!(parts.on_answer_chunk(piece(2, "c", 0)), Some(piece(0, "abc", 0)));
     }
 }

@@ -4,7 +4,7 @@
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::InterfaceFlags;
 
-const HOST_ONLY_PREFIXES: [&str; 6] = ["docker", "virbr", "podman", "cni-podman", "lxcbr", "lxdbr"];
+const HOST_ONLY_INTERFACE_PREFIXES: [&str; 6] = ["docker", "virbr", "podman", "cni-podman", "lxcbr", "lxdbr"];
 
 #[derive(PartialEq, Eq, Debug)]
 pub struct MpiInterfaces {
@@ -31,7 +31,7 @@ impl MpiInterfaces {
         // Docker's networks are `br-` and twelve digits; other bridges with that prefix may be real networks.
         let is_dockers = |id: &str| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
         let (host_only, others): (Vec<_>, Vec<_>) = names.partition(|name| {
-            HOST_ONLY_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+            HOST_ONLY_INTERFACE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
                 || name.strip_prefix("br-").is_some_and(is_dockers)
         });
         let fastest =

@@ -45,9 +45,9 @@ impl Starter {
         let argv =
             launcher_command::launcher_argv(&what.launcher, what.family, &gang.programs, directory, &words)
                 .map_err(of_string)?;
-        let shared = job.env.shared();
-        let has = |name: &str| launcher_command::is_set(shared, name);
-        let mut env = launcher_command::variables(gang.spec.family, gang.directory.as_deref(), has);
+        let shared = job.env.shared_vars();
+        let has = |name: &str| launcher_command::is_env_var_set(shared, name);
+        let mut env = launcher_command::launcher_env_vars(gang.spec.family, gang.directory.as_deref(), has);
         env.push(format!("{GANG_VARIABLE}={}", gang.listener.address()));
         let env: Vec<CString> =
             env.into_iter().map(CString::new).collect::<Result<_, _>>().map_err(of_string)?;
@@ -72,7 +72,7 @@ impl Starter {
         let plan = ProcessLaunchPlan {
             program,
             argv: [argv, &[]],
-            env: [&launcher_command::without_overridden(job.env.shared(), env), env],
+            env: [&launcher_command::without_overridden(job.env.shared_vars(), env), env],
             // The server needs no directory; if the job's is missing, the ranks report that.
             cwd: job.cwd.as_deref().filter(|_| pmi.is_none()),
             cgroup_join_files: &[],

@@ -66,7 +66,7 @@ pub fn launcher_argv(
 }
 
 /// The environment variables that dc sets for the MPI launcher, which override the job's.
-pub fn variables(family: MpiFamily, directory: Option<&Path>, has: impl Fn(&str) -> bool) -> Vec<String> {
+pub fn launcher_env_vars(family: MpiFamily, directory: Option<&Path>, has: impl Fn(&str) -> bool) -> Vec<String> {
     let mut variables = Vec::new();
     match family {
         MpiFamily::OpenMpi => {
@@ -91,18 +91,18 @@ pub fn variables(family: MpiFamily, directory: Option<&Path>, has: impl Fn(&str)
     variables
 }
 
-fn name(variable: &CString) -> &[u8] {
+fn env_var_name(variable: &CString) -> &[u8] {
     variable.to_bytes().split(|byte| *byte == b'=').next().unwrap_or_default()
 }
 
-pub fn is_set(variables: &[CString], requested: &str) -> bool {
-    variables.iter().any(|variable| name(variable) == requested.as_bytes())
+pub fn is_env_var_set(variables: &[CString], requested: &str) -> bool {
+    variables.iter().any(|variable| env_var_name(variable) == requested.as_bytes())
 }
 
 /// The variables whose names are not in `overrides`.
 pub fn without_overridden(variables: &[CString], overrides: &[CString]) -> Vec<CString> {
-    let names: Vec<_> = overrides.iter().map(name).collect();
-    variables.iter().filter(|variable| !names.contains(&name(variable))).cloned().collect()
+    let names: Vec<_> = overrides.iter().map(env_var_name).collect();
+    variables.iter().filter(|variable| !names.contains(&env_var_name(variable))).cloned().collect()
 }
 
 pub fn without_misleading_vars(variables: &[CString]) -> Vec<CString> {
@@ -157,6 +157,6 @@ mod tests {
             line(MpiFamily::Mpich, &[0, 0, 1]),
             "/bin/x -n 2 -bind-to none -launcher fork -rmk user -hosts localhost /s rank : -n 1 /s rank"
         );
-        assert_eq!(variables(MpiFamily::Mpich, None, |name| name == "I_MPI_PIN"), ["MV2_ENABLE_AFFINITY=0"]);
+        assert_eq!(launcher_env_vars(MpiFamily::Mpich, None, |name| name == "I_MPI_PIN"), ["MV2_ENABLE_AFFINITY=0"]);
     }
 }

@@ -1,7 +1,7 @@
 //! The socket to which shims connect: abstract, for this user alone, and protected by a token that only the launcher's
 //! processes know.
 
-use crate::shim::protocol::{FromShim, MESSAGE_BYTES_MAX, TOKEN_BYTES};
+use crate::shim::protocol::{FromShim, SHIM_MESSAGE_BYTES_MAX, SHIM_TOKEN_BYTES};
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
 use nix::sys::socket::{
@@ -12,7 +12,7 @@ use std::fs::File;
 use std::io::{IoSlice, Read};
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
-const EVENTS_MAX: usize = 64;
+const EPOLL_EVENTS_MAX: usize = 64;
 /// Epoll tokens: the listening socket, the launcher's output, the PMIx server; connections use their index.
 const LISTENER_TOKEN: u64 = u64::MAX;
 const LAUNCHER_OUTPUT_TOKEN: u64 = u64::MAX - 1;
@@ -40,17 +40,17 @@ pub struct GangListener {
     /// `None` if there are no shims.
     listener: Option<OwnedFd>,
     connections: Vec<Option<OwnedFd>>,
-    pub token: [u8; TOKEN_BYTES],
+    pub token: [u8; SHIM_TOKEN_BYTES],
     name: String,
 }
 
 impl GangListener {
     /// Opens a listening socket for the shims of this many ranks.
     pub fn open(ranks: usize) -> nix::Result<Self> {
-        let mut random = [0; 2 * TOKEN_BYTES];
+        let mut random = [0; 2 * SHIM_TOKEN_BYTES];
         let drawn = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut random));
         drawn.map_err(|e| e.raw_os_error().map_or(Errno::EIO, Errno::from_raw))?;
-        let (token, rest) = random.split_first_chunk::<TOKEN_BYTES>().ok_or(Errno::EIO)?;
+        let (token, rest) = random.split_first_chunk::<SHIM_TOKEN_BYTES>().ok_or(Errno::EIO)?;
         let name = format!("dc-gang-{}", hex(rest));
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let listener = socket(AddressFamily::Unix, SockType::SeqPacket, flags, None)?;
@@ -69,12 +69,12 @@ impl GangListener {
             epoll,
             listener: None,
             connections: Vec::new(),
-            token: [0; TOKEN_BYTES],
+            token: [0; SHIM_TOKEN_BYTES],
             name: String::new(),
         })
     }
 
-    pub fn add_rank(&self, world: u32, slot: usize, socket: impl AsFd) -> nix::Result<()> {
+    pub fn watch_rank_socket(&self, world: u32, slot: usize, socket: impl AsFd) -> nix::Result<()> {
         self.epoll.add(
             socket,
             EpollEvent::new(EpollFlags::EPOLLIN, RANK_TOKEN_BASE | u64::from(world) << 32 | slot as u64),
@@ -87,7 +87,7 @@ impl GangListener {
         format!("{}:{}", self.name, hex(&self.token))
     }
 
-    pub fn add_server(&self, socket: impl AsFd) -> nix::Result<()> {
+    pub fn watch_pmix_socket(&self, socket: impl AsFd) -> nix::Result<()> {
         self.epoll.add(socket, EpollEvent::new(EpollFlags::EPOLLIN, PMIX_SERVER_TOKEN))
     }
 
@@ -109,7 +109,7 @@ impl GangListener {
 
     /// Returns the pending events, with at most one message per connection.
     pub fn take_events(&mut self) -> Vec<GangSocketEvent> {
-        let mut events = [EpollEvent::empty(); EVENTS_MAX];
+        let mut events = [EpollEvent::empty(); EPOLL_EVENTS_MAX];
         let ready = self.epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);
         let mut incoming = Vec::new();
         for event in &events[..ready] {
@@ -131,7 +131,7 @@ impl GangListener {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let Some(listener) = &self.listener else { return };
         while let Ok(fd) = accept4(listener.as_raw_fd(), flags) {
-            let connection = dc_host::process::syscalls::take_ownership(fd);
+            let connection = dc_host::process::syscalls::own_received_fd(fd);
             let peer = getsockopt(&connection, sockopt::PeerCredentials);
             if !peer.is_ok_and(|peer| peer.uid() == nix::unistd::geteuid().as_raw()) {
                 continue;
@@ -145,7 +145,7 @@ impl GangListener {
 
     fn receive(&mut self, index: usize) -> Option<GangSocketEvent> {
         let connection = self.connections.get(index)?.as_ref()?;
-        let mut bytes = [0; MESSAGE_BYTES_MAX];
+        let mut bytes = [0; SHIM_MESSAGE_BYTES_MAX];
         match recv(connection.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
             Err(Errno::EAGAIN | Errno::EINTR) => None,
             Ok(len) if len > 0 => {

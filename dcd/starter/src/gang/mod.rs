@@ -152,7 +152,7 @@ fn launch_failure(stage: LaunchStage, errno: Errno) -> Outcome {
 
 impl Starter {
     /// Handles a new gang: its checkpoints are picked first, all from one set.
-    pub(super) fn on_gang(&mut self, mut spec: wire::GangLaunch) {
+    pub(super) fn on_gang_launch(&mut self, mut spec: wire::GangLaunch) {
         self.drop_gang();
         let lists = std::mem::take(&mut spec.ranks);
         let is_native = spec.family.is_native();
@@ -166,7 +166,7 @@ impl Starter {
                 0
             };
             job.raise_nofile_for_sockets(u32::try_from(lists.len() + spawned).unwrap_or(u32::MAX));
-            job.env.set_ranks(spec.nodes.len() as u32);
+            job.env.set_rank_count(spec.nodes.len() as u32);
         }
         let listener = match if is_native {
             GangListener::for_native_ranks()
@@ -218,7 +218,7 @@ impl Starter {
             self.on_attempt_event(*key, AttemptEvent::Freed);
         }
         if attempt <= Attempt(1) {
-            return self.on_set_picked(Vec::new());
+            return self.on_checkpoint_set_chosen(Vec::new());
         }
         if let Some(job) = &mut self.job {
             job.start_pruner(self.lookups.event_sender());
@@ -234,7 +234,7 @@ impl Starter {
     fn report_gang_launch_failure(&mut self, lists: &[Vec<wire::AttemptLaunch>], errno: Errno) {
         for launch in lists.iter().flatten() {
             if let Some(key) = self.table.add(Box::new(launch.clone())) {
-                self.end_unstarted(key, launch_failure(LaunchStage::Launcher, errno), false);
+                self.end_unstarted_attempt(key, launch_failure(LaunchStage::Launcher, errno), false);
             }
         }
     }
@@ -259,7 +259,7 @@ impl Starter {
     }
 
     /// Starts the launcher or the ranks, once the checkpoint set is chosen.
-    pub(super) fn on_set_picked(&mut self, origins: Vec<(AttemptKey, RestartCheckpoint)>) {
+    pub(super) fn on_checkpoint_set_chosen(&mut self, origins: Vec<(AttemptKey, RestartCheckpoint)>) {
         if !self.gang.as_ref().is_some_and(|gang| gang.stage == GangStage::Picking) {
             return;
         }
@@ -275,7 +275,7 @@ impl Starter {
         let Some(gang) = &mut self.gang else { return };
         let started = match gang.spec.family {
             MpiFamily::OpenMpi | MpiFamily::Mpich => self.start_launcher(),
-            MpiFamily::Pmix => self.start_pmix(),
+            MpiFamily::Pmix => self.start_pmix_server(),
             MpiFamily::Pmi => {
                 gang.stage = GangStage::Running;
                 return self.start_kernels();
@@ -287,7 +287,7 @@ impl Starter {
     }
 
     /// Handles messages from shims, ranks, launcher and PMIx server.
-    pub(super) fn on_gang_ready(&mut self) {
+    pub(super) fn on_gang_sockets_readable(&mut self) {
         let Some(gang) = &mut self.gang else { return };
         for received in gang.listener.take_events() {
             match received {
@@ -325,7 +325,7 @@ impl Starter {
                     subtask_list::subtask_line(&entry.launch, entry.restart_checkpoint.as_ref())
                 })
                 .collect();
-            let file = memory_file(&text).map_err(gone)?;
+            let file = memfd_with_content(&text).map_err(gone)?;
             extra =
                 format!("DC_SUBTASK_FILE=/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()).into_bytes();
             gang.slots[slot].subtask_list = Some(file);
@@ -414,11 +414,11 @@ impl Starter {
         let Some(gang) = &mut self.gang else { return };
         gang.slots[slot].is_over = true;
         for key in gang.slots[slot].keys.clone() {
-            self.end_unstarted(key, outcome, stopped);
+            self.end_unstarted_attempt(key, outcome, stopped);
         }
     }
 
-    fn end_unstarted(&mut self, key: AttemptKey, outcome: Outcome, stopped: bool) {
+    fn end_unstarted_attempt(&mut self, key: AttemptKey, outcome: Outcome, stopped: bool) {
         let Some(entry) = self.table.get_mut(key).filter(|entry| entry.process.is_none()) else { return };
         if matches!(entry.state, AttemptState::Following | AttemptState::Picking) {
             entry.state = AttemptState::Launching;
@@ -503,7 +503,7 @@ impl Starter {
     fn forget_gang(&mut self) {
         self.read_launcher_output();
         let Some(gang) = self.gang.take() else { return };
-        self.job.iter_mut().for_each(|job| job.end_agreement());
+        self.job.iter_mut().for_each(|job| job.end_checkpoint_agreement());
         if gang.has_launcher_failed || gang.spec.verbose {
             for line in
                 String::from_utf8_lossy(&gang.launcher_output).lines().filter(|line| !line.trim().is_empty())
@@ -512,7 +512,7 @@ impl Starter {
             }
         }
         if gang.succeeded < gang.slots.len() {
-            shared_memory::remove_unused(Path::new("/dev/shm"), gang.started_at);
+            shared_memory::remove_unused_shm_files(Path::new("/dev/shm"), gang.started_at);
         }
         if let Some(directory) = gang.directory {
             let _ = std::fs::remove_dir_all(directory); // A later gang of the job tries again.
@@ -537,7 +537,7 @@ fn program_index(list: &[wire::AttemptLaunch]) -> u32 {
 }
 
 /// Creates a memfd with this content.
-fn memory_file(content: &[u8]) -> nix::Result<OwnedFd> {
+fn memfd_with_content(content: &[u8]) -> nix::Result<OwnedFd> {
     let file = memfd_create(c"dc-rank", MFdFlags::MFD_CLOEXEC)?;
     let mut rest = content;
     while !rest.is_empty() {

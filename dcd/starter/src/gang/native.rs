@@ -1,7 +1,7 @@
 //! Ranks of an MPI job that the starter launches itself. Each speaks PMI-1 with it over a socket.
 
 use super::interfaces::MpiInterfaces;
-use super::pmi::{PmiAction, PmiServer, group_number};
+use super::pmi::{PmiAction, PmiServer, fence_group_number};
 use super::pmix::PmixServerConnection;
 use super::requests::{GangRequests, MpiRequester};
 use super::spawned::{SpawnPlacement, SpawnedProcess};
@@ -9,7 +9,7 @@ use super::{GangDeadline, ProcessLaunchError, Starter, launcher_command};
 use crate::attempt::table::AttemptKey;
 use crate::checkpoint::lookups::PickedCheckpointSet;
 use crate::launch::compat_env;
-use crate::pmix::protocol::{JOB_WORLD, Member, MpiServiceReply, SpawnProgram, ToPmixServer};
+use crate::pmix::protocol::{JOB_WORLD_NUMBER, Member, MpiServiceReply, SpawnProgram, ToPmixServer};
 use crate::timers::StarterTimer;
 use dc_host::launch::{PMI_FD, ProcessLaunchPlan};
 use dc_host::process::syscalls::cpu_affinity;
@@ -29,10 +29,10 @@ use std::time::{Duration, Instant};
 const FINALIZE_BARRIER_TIMEOUT: Duration = Duration::from_millis(250);
 /// The default checkpoint budget for MPI jobs: all ranks wait for the slowest checkpoint, and write to the disks at the
 /// same time.
-const CHECKPOINT_BUDGET: (&str, &str) = ("DC_CHECKPOINT_PERCENT", "1");
-const LIBFABRIC_INTERFACE: [&str; 2] = ["FI_TCP_IFACE", "FI_SOCKETS_IFACE"];
-const ORTED_DIRECTORIES: [&str; 2] = ["OMPI_MCA_orte_tmpdir_base", "OMPI_MCA_btl_vader_backing_directory"];
-const READ_BYTES: usize = 4096;
+const DEFAULT_CHECKPOINT_BUDGET_VAR: (&str, &str) = ("DC_CHECKPOINT_PERCENT", "1");
+const LIBFABRIC_INTERFACE_VARS: [&str; 2] = ["FI_TCP_IFACE", "FI_SOCKETS_IFACE"];
+const ORTED_DIRECTORY_VARS: [&str; 2] = ["OMPI_MCA_orte_tmpdir_base", "OMPI_MCA_btl_vader_backing_directory"];
+const PMI_READ_BYTES: usize = 4096;
 
 /// An `MPI_COMM_WORLD`: that of the job's ranks, or a spawned one.
 #[derive(Debug)]
@@ -119,7 +119,7 @@ impl NativeGang {
         }
         let (name, universe_size) = (format!("dc-{}-{attempt}", hello.job), universe_size as u32);
         let mut server = PmiServer::new(name.clone(), here, programs.to_vec(), &gang.nodes);
-        server.set_universe(universe_size);
+        server.set_universe_size(universe_size);
         let node_count = gang.nodes.iter().max().map_or(1, |last| last + 1);
         Self {
             name,
@@ -129,7 +129,7 @@ impl NativeGang {
             interfaces: (node_count > 1).then(MpiInterfaces::find).flatten(),
             universe_size,
             mpi_mode: hello.options.mpi,
-            worlds: [(JOB_WORLD, MpiWorld::new(server, gang.nodes.clone()))].into(),
+            worlds: [(JOB_WORLD_NUMBER, MpiWorld::new(server, gang.nodes.clone()))].into(),
             spawned: Vec::new(),
             requests: GangRequests::new(may_oversubscribe),
             pmix: None,
@@ -141,7 +141,7 @@ impl NativeGang {
 
     /// The PMI server of the job's own ranks, as opposed to spawned ones.
     pub(super) fn job_pmi_server(&self) -> &PmiServer {
-        &self.worlds[&JOB_WORLD].pmi_server
+        &self.worlds[&JOB_WORLD_NUMBER].pmi_server
     }
 
     /// Whether MPI_Comm_spawn may start processes on this node.
@@ -150,12 +150,12 @@ impl NativeGang {
             NodeMpiHint::Oversubscribed => true,
             NodeMpiHint::WithoutSpawn | NodeMpiHint::Step | NodeMpiHint::StepWithoutPmi => false,
             NodeMpiHint::Unspecified | NodeMpiHint::Unexpected => {
-                self.universe_size as usize > self.worlds[&JOB_WORLD].rank_nodes.len()
+                self.universe_size as usize > self.worlds[&JOB_WORLD_NUMBER].rank_nodes.len()
             }
         }
     }
 
-    pub(super) fn with_slot(&mut self, who: Member, change: impl FnOnce(&mut PmiServer, usize)) {
+    pub(super) fn with_member_pmi_slot(&mut self, who: Member, change: impl FnOnce(&mut PmiServer, usize)) {
         if let Some(MpiWorld { pmi_server, .. }) = self.worlds.get_mut(&who.world)
             && let Some(slot) = pmi_server.slot_of_rank(who.rank)
         {
@@ -173,7 +173,7 @@ impl NativeGang {
     }
 
     fn rank_variables(&self, world: &MpiWorld, slot: usize, family: MpiFamily) -> Vec<Vec<u8>> {
-        let (mut variables, here) = (world.pmi_server.variables(slot), world.pmi_server.slot_count());
+        let (mut variables, here) = (world.pmi_server.pmi_env_vars(slot), world.pmi_server.slot_count());
         variables.extend([
             format!("PMI_FD={PMI_FD}"),
             format!("DC_NODEID={}", self.node),
@@ -191,7 +191,7 @@ impl NativeGang {
             variables.extend([
                 format!("OMPI_COMM_WORLD_RANK={}", world.pmi_server.rank_at(slot)),
                 format!("OMPI_COMM_WORLD_SIZE={}", world.rank_nodes.len()),
-                format!("OMPI_UNIVERSE_SIZE={}", world.pmi_server.universe()),
+                format!("OMPI_UNIVERSE_SIZE={}", world.pmi_server.universe_size()),
                 format!("OMPI_COMM_WORLD_LOCAL_RANK={slot}"),
                 format!("OMPI_COMM_WORLD_NODE_RANK={slot}"),
                 format!("OMPI_COMM_WORLD_LOCAL_SIZE={here}"),
@@ -234,7 +234,7 @@ impl Starter {
             return Err(launcher_error(Errno::ECHILD));
         };
         let native = gang.native.as_mut().ok_or(launcher_error(Errno::ECHILD))?;
-        gang.listener.add_rank(world, slot, &ours).map_err(launcher_error)?;
+        gang.listener.watch_rank_socket(world, slot, &ours).map_err(launcher_error)?;
         native.worlds.get_mut(&world).ok_or(launcher_error(Errno::ECHILD))?.sockets[slot] = Some(ours);
         // On one host MPICH's transport needs no port.
         let is_mpi = native.mpi_mode != NodeMpiHint::StepWithoutPmi;
@@ -243,11 +243,11 @@ impl Starter {
         let defaults = transports
             .into_iter()
             .chain(
-                native.interfaces.iter().flat_map(|it| LIBFABRIC_INTERFACE.map(|name| (name, &*it.fastest))),
+                native.interfaces.iter().flat_map(|it| LIBFABRIC_INTERFACE_VARS.map(|name| (name, &*it.fastest))),
             )
             .chain(launcher_command::DISABLE_MPI_BINDING_VARS)
-            .chain([CHECKPOINT_BUDGET])
-            .filter(|(name, _)| is_mpi && !launcher_command::is_set(job.env.shared(), name));
+            .chain([DEFAULT_CHECKPOINT_BUDGET_VAR])
+            .filter(|(name, _)| is_mpi && !launcher_command::is_env_var_set(job.env.shared_vars(), name));
         let defaults = defaults.map(|(name, value)| format!("{name}={value}").into_bytes());
         let mut own = native.rank_variables(&native.worlds[&world], slot, gang.spec.family);
         // Open MPI names its files by the host, which several nodes may share.
@@ -258,9 +258,9 @@ impl Starter {
                 job.env.allowed_cpus().len(),
             )
             .ok();
-            let unset = ORTED_DIRECTORIES
+            let unset = ORTED_DIRECTORY_VARS
                 .into_iter()
-                .filter(|name| !launcher_command::is_set(job.env.shared(), name));
+                .filter(|name| !launcher_command::is_env_var_set(job.env.shared_vars(), name));
             own.extend(
                 unset
                     .filter_map(|name| Some(format!("{name}={}", gang.directory.as_ref()?.display()).into())),
@@ -277,14 +277,14 @@ impl Starter {
         lead_key: AttemptKey,
         list: Vec<u8>,
     ) -> Result<(), ProcessLaunchError> {
-        let (socket, own) = self.connect_rank(JOB_WORLD, slot)?;
+        let (socket, own) = self.connect_rank(JOB_WORLD_NUMBER, slot)?;
         let (Some(gang), Some(job)) = (&self.gang, &self.job) else {
             return Err(launcher_error(Errno::ECHILD));
         };
         let native = gang.native.as_ref().ok_or(launcher_error(Errno::ECHILD))?;
         let (may_spawn, hint) = (native.may_spawn(), native.mpi_mode);
         let compat =
-            job.env.is_compat().then(|| compat_env::gang_vars(native.node, slot as u32, &gang.spec.nodes));
+            job.env.sets_compat_vars().then(|| compat_env::gang_vars(native.node, slot as u32, &gang.spec.nodes));
         let compat = to_cstrings(compat.unwrap_or_default());
         let own = [launcher_command::without_overridden(&own, &compat), compat, to_cstrings([list])].concat();
         let made = self.prepare_and_launch(lead_key, |launcher, plan| {
@@ -317,7 +317,7 @@ impl Starter {
         while let Some(world) = self.native_gang().and_then(|native| native.worlds.get_mut(&number))
             && let Some(socket) = world.sockets.get(slot).and_then(Option::as_ref)
         {
-            let mut bytes = [0; READ_BYTES];
+            let mut bytes = [0; PMI_READ_BYTES];
             let output = match recv(socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
                 Ok(count) if count > 0 => world.pmi_server.on_bytes(slot, &bytes[..count]),
                 Err(Errno::EINTR) => continue,
@@ -338,11 +338,11 @@ impl Starter {
             match action {
                 PmiAction::Reply(slot, text) => native.send_pmi_reply(world, slot, &text),
                 PmiAction::Fence { group, nodes, bytes } => {
-                    let of_gang = if world == JOB_WORLD { group } else { group_number(&format!("{world} {group}")) };
+                    let of_gang = if world == JOB_WORLD_NUMBER { group } else { fence_group_number(&format!("{world} {group}")) };
                     let bytes = if nodes == 1 { Vec::new() } else { bytes };
                     self.start_exchange(ExchangeWaiter::Pmi { world, group }, of_gang, nodes, bytes);
                 }
-                PmiAction::Abort(..) => self.on_abort(),
+                PmiAction::Abort(..) => self.on_mpi_abort(),
                 PmiAction::Init => self.kill_stranded_ranks(),
                 PmiAction::Request(slot, request) => self.submit_mpi_request(MpiRequester::Pmi { world, slot }, request),
                 PmiAction::UnsupportedVersion => self.control.send_notice(
@@ -364,7 +364,7 @@ impl Starter {
     /// Starts an all-gather of bytes between the nodes of a group, this one included. The waiter gets the bytes of all.
     pub(super) fn start_exchange(&mut self, waiter: ExchangeWaiter, group: u64, nodes: u32, bytes: Vec<u8>) {
         if nodes <= 1 {
-            return self.on_exchanged(waiter, &bytes);
+            return self.on_exchange_complete(waiter, &bytes);
         }
         if let Some(native) = self.native_gang() {
             native.waiters.insert(group, waiter);
@@ -376,18 +376,18 @@ impl Starter {
         if self.fence_parts.on_answer(fence.id)
             && let Some(waiter) = self.native_gang().and_then(|native| native.waiters.remove(&fence.id.group))
         {
-            self.on_exchanged(waiter, &fence.bytes);
+            self.on_exchange_complete(waiter, &fence.bytes);
         }
     }
 
-    fn on_exchanged(&mut self, waiter: ExchangeWaiter, bytes: &[u8]) {
+    fn on_exchange_complete(&mut self, waiter: ExchangeWaiter, bytes: &[u8]) {
         let Some(native) = self.native_gang() else { return };
         match waiter {
             ExchangeWaiter::CheckpointSets(sets) => {
                 let common = count_nodes_per_set(bytes).unwrap_or_default();
                 let set =
                     sets.into_iter().find(|(restart, _)| common.get(restart) == Some(&native.node_count));
-                self.on_set_picked(set.map(|(_, origins)| origins).unwrap_or_default());
+                self.on_checkpoint_set_chosen(set.map(|(_, origins)| origins).unwrap_or_default());
             }
             ExchangeWaiter::Pmi { world, group } => {
                 let mut actions = Vec::new();
@@ -404,7 +404,7 @@ impl Starter {
                 ticket,
                 reply: MpiServiceReply::Done(bytes.to_vec()),
             }),
-            ExchangeWaiter::ServiceRound => self.on_round(bytes),
+            ExchangeWaiter::ServiceRound => self.on_service_round_complete(bytes),
             ExchangeWaiter::SafeSet => self.on_safe_set_exchanged(bytes),
         }
     }
@@ -415,11 +415,11 @@ impl Starter {
     }
 
     /// Chooses the checkpoint set from which the gang restarts: with several nodes, the newest that all of them have.
-    pub(crate) fn on_sets_picked(&mut self, sets: Vec<PickedCheckpointSet>) {
+    pub(crate) fn on_restart_sets_found(&mut self, sets: Vec<PickedCheckpointSet>) {
         let Some(nodes) = self.native_gang().map(|native| native.node_count).filter(|nodes| *nodes > 1)
         else {
             return self
-                .on_set_picked(sets.into_iter().next().map(|(_, origins)| origins).unwrap_or_default());
+                .on_checkpoint_set_chosen(sets.into_iter().next().map(|(_, origins)| origins).unwrap_or_default());
         };
         let mut w = ByteWriter::new();
         w.u32(sets.len() as u32);
@@ -432,10 +432,10 @@ impl Starter {
 
     pub(super) fn abandon_finalize_barrier(&mut self) {
         let mut actions = Vec::new();
-        if let Some(world) = self.native_gang().and_then(|native| native.worlds.get_mut(&JOB_WORLD)) {
+        if let Some(world) = self.native_gang().and_then(|native| native.worlds.get_mut(&JOB_WORLD_NUMBER)) {
             world.pmi_server.abandon_finalize_barrier(&mut actions);
         }
-        self.perform_pmi_actions(JOB_WORLD, actions);
+        self.perform_pmi_actions(JOB_WORLD_NUMBER, actions);
     }
 }
 

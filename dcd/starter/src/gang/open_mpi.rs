@@ -8,7 +8,7 @@ use std::ffi::{CString, OsStr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-const INTERFACE_SETTINGS: [&str; 2] = ["btl_tcp_if_include", "btl_tcp_if_exclude"];
+const TCP_INTERFACE_MCA_PARAMS: [&str; 2] = ["btl_tcp_if_include", "btl_tcp_if_exclude"];
 
 #[derive(Debug)]
 pub struct OpenMpiContext<'a> {
@@ -26,9 +26,9 @@ pub struct OpenMpiContext<'a> {
     pub are_cpus_shared: bool,
 }
 
-pub fn settings(context: &OpenMpiContext<'_>) -> Vec<String> {
+pub fn open_mpi_env_vars(context: &OpenMpiContext<'_>) -> Vec<String> {
     let has = |names: &[&str]| {
-        names.iter().any(|name| launcher_command::is_set(context.env, &format!("OMPI_MCA_{name}")))
+        names.iter().any(|name| launcher_command::is_env_var_set(context.env, &format!("OMPI_MCA_{name}")))
     };
     let directory = context.directory.display();
     let key = u128::from_le_bytes(context.job.0) ^ u128::from(context.attempt.0);
@@ -51,7 +51,7 @@ pub fn settings(context: &OpenMpiContext<'_>) -> Vec<String> {
         set("mpi_yield_when_idle=1");
     }
     let may_choose_interfaces =
-        || !has(&INTERFACE_SETTINGS) && !parameter_files(context).any(|it| selects_interfaces(&it));
+        || !has(&TCP_INTERFACE_MCA_PARAMS) && !parameter_files(context).any(|it| selects_interfaces(&it));
     if !context.is_on_one_node {
         if let Some(interfaces) = context.interfaces.filter(|_| may_choose_interfaces()) {
             set(&format!("btl_tcp_if_exclude=127.0.0.1/8,sppp,{}", interfaces.host_only.join(",")));
@@ -81,5 +81,5 @@ fn parameter_files(context: &OpenMpiContext<'_>) -> impl Iterator<Item = PathBuf
 /// Whether a parameter file selects interfaces. Open MPI turns TCP off if interfaces are both included and excluded.
 fn selects_interfaces(file: &Path) -> bool {
     let text = std::fs::read_to_string(file).unwrap_or_default();
-    text.lines().any(|line| INTERFACE_SETTINGS.iter().any(|name| line.trim_start().starts_with(name)))
+    text.lines().any(|line| TCP_INTERFACE_MCA_PARAMS.iter().any(|name| line.trim_start().starts_with(name)))
 }

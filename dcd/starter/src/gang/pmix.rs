@@ -2,14 +2,14 @@
 
 use super::native::ExchangeWaiter;
 use super::open_mpi::{self, OpenMpiContext};
-use super::pmi::{MpiRankPhase, group_number};
+use super::pmi::{MpiRankPhase, fence_group_number};
 use super::requests::MpiRequester;
-use super::services::ServicePost;
+use super::services::MpiServicePost;
 use super::{GangStage, Starter, launcher_command, launcher_failure};
 use crate::STARTER_ROLE_ARG;
 use crate::pmix::protocol;
 use crate::pmix::protocol::{
-    FromPmixServer, JOB_WORLD, Member, PMIX_ROLE_ARG, PmixJobInfo, PmixWorldInfo, SESSION_DIR, ToPmixServer,
+    FromPmixServer, JOB_WORLD_NUMBER, Member, PMIX_ROLE_ARG, PmixJobInfo, PmixWorldInfo, SESSION_DIR, ToPmixServer,
 };
 use dc_model::wire::{FrameBuffer, MpiFence};
 use dc_model::{CpuSet, Outcome};
@@ -23,14 +23,14 @@ use std::os::unix::net::UnixStream;
 const PMIX_READ_BYTES: usize = 64 << 10;
 /// Environment variables that turn hwloc's discovery off in the PMIx server. libpmix has hwloc discover the machine,
 /// for devices that dc never asks it about; that would be most of its start.
-const SERVER_VARIABLES: [&CStr; 2] = [c"HWLOC_PLUGINS_PATH=/dev/null", c"HWLOC_COMPONENTS=no_os,stop"];
+const PMIX_SERVER_HWLOC_VARS: [&CStr; 2] = [c"HWLOC_PLUGINS_PATH=/dev/null", c"HWLOC_COMPONENTS=no_os,stop"];
 /// The number of ranks from which a job uses libpmix's shared-memory store. The store nearly halves the start of 64
 /// ranks, but keeps 8 MiB for each spawned world until the job ends.
-const SHARED_STORE_RANKS: usize = 16;
+const PMIX_SHARED_STORE_RANKS_MIN: usize = 16;
 /// The setting that lets libpmix use its shared-memory store, but excludes the stores of libpmix 5 and later, which
 /// Open MPI 4.1 does not know.
-const SHARED_STORE: &CStr = c"PMIX_MCA_gds=^shmem,shmem2,shmem3";
-const PLAIN_STORE: &CStr = c"PMIX_MCA_gds=hash";
+const PMIX_SHARED_STORE_SETTING: &CStr = c"PMIX_MCA_gds=^shmem,shmem2,shmem3";
+const PMIX_HASH_STORE_SETTING: &CStr = c"PMIX_MCA_gds=hash";
 /// The setting that makes MPI_Init of Open MPI fail when there is no PMIx server, by naming a component that does not
 /// exist. Without a server each rank would be 0 of 1.
 const NO_PMIX_SERVER_SETTING: &str = "OMPI_MCA_pml=dc_has_no_pmix_server";
@@ -47,7 +47,7 @@ pub struct PmixServerConnection {
 
 impl Starter {
     /// Starts the PMIx server; ranks are launched when it is ready.
-    pub(super) fn start_pmix(&mut self) -> Result<(), Outcome> {
+    pub(super) fn start_pmix_server(&mut self) -> Result<(), Outcome> {
         let (Some(gang), Some(job)) = (&mut self.gang, &self.job) else { return Ok(()) };
         let Some(native) = &mut gang.native else { return Ok(()) };
         gang.stage = GangStage::Assembling;
@@ -57,17 +57,17 @@ impl Starter {
         std::fs::create_dir(directory.join(SESSION_DIR)).map_err(launcher_failure)?;
         let (ours, peer_end) = UnixStream::pair().map_err(launcher_failure)?;
         ours.set_nonblocking(true).map_err(launcher_failure)?;
-        gang.listener.add_server(&ours).map_err(launcher_failure)?;
+        gang.listener.watch_pmix_socket(&ours).map_err(launcher_failure)?;
         let leads = gang.slots.iter().filter_map(|slot| self.table.get(*slot.keys.first()?));
         let cpus =
             leads.clone().fold(CpuSet::new(), |all, lead_key| all.union(job.env.cpus(&lead_key.launch)));
         let bound =
             leads.map(|lead_key| if self.binds_cpus { lead_key.launch.cpus.clone() } else { CpuSet::new() });
         let here = gang.programs.iter().copied().zip(bound).collect();
-        let settings = open_mpi::settings(&OpenMpiContext {
+        let settings = open_mpi::open_mpi_env_vars(&OpenMpiContext {
             job: job.uuid,
             attempt: native.attempt,
-            env: job.env.shared(),
+            env: job.env.shared_vars(),
             directory: &directory,
             library: &gang.spec.launcher,
             interfaces: native.interfaces.as_ref(),
@@ -99,30 +99,30 @@ impl Starter {
             is_working: true,
             settings,
         });
-        let store = if native.worlds[&JOB_WORLD].rank_nodes.len() < SHARED_STORE_RANKS {
-            PLAIN_STORE
+        let store = if native.worlds[&JOB_WORLD_NUMBER].rank_nodes.len() < PMIX_SHARED_STORE_RANKS_MIN {
+            PMIX_HASH_STORE_SETTING
         } else {
-            SHARED_STORE
+            PMIX_SHARED_STORE_SETTING
         };
-        let store = (!launcher_command::is_set(job.env.shared(), "PMIX_MCA_gds")).then_some(store);
-        let env: Vec<_> = SERVER_VARIABLES.into_iter().chain(store).map(CString::from).collect();
+        let store = (!launcher_command::is_env_var_set(job.env.shared_vars(), "PMIX_MCA_gds")).then_some(store);
+        let env: Vec<_> = PMIX_SERVER_HWLOC_VARS.into_iter().chain(store).map(CString::from).collect();
         self.spawn_launcher(&argv[0], &argv, &env, std::io::stderr().as_fd(), Some(peer_end.as_fd()))?;
         drop(peer_end);
         self.send_to_pmix(&ToPmixServer::PmixJobInfo(begin));
-        self.register_world(JOB_WORLD, here);
+        self.register_world_with_pmix(JOB_WORLD_NUMBER, here);
         Ok(())
     }
 
     /// Registers an `MPI_COMM_WORLD` with the PMIx server, with the program and CPUs of each local rank. Returns
     /// whether there is a server, whose reply launches the world.
-    pub(super) fn register_world(&mut self, number: u32, here: Vec<(u32, CpuSet)>) -> bool {
+    pub(super) fn register_world_with_pmix(&mut self, number: u32, here: Vec<(u32, CpuSet)>) -> bool {
         let Some(native) =
             self.native_gang().filter(|it| it.pmix.as_ref().is_some_and(|pmix| pmix.is_working))
         else {
             return false;
         };
         let (nodes, universe) =
-            (native.worlds[&number].rank_nodes.clone(), native.worlds[&number].pmi_server.universe());
+            (native.worlds[&number].rank_nodes.clone(), native.worlds[&number].pmi_server.universe_size());
         self.send_to_pmix(&ToPmixServer::PmixWorldInfo(PmixWorldInfo { number, nodes, here, universe }));
         true
     }
@@ -156,10 +156,10 @@ impl Starter {
                 if let Some(world) = native.worlds.get_mut(&world) {
                     world.pmix_variables = variables;
                 }
-                if world == JOB_WORLD { self.start_ranks() } else { self.launch_world(world) }
+                if world == JOB_WORLD_NUMBER { self.start_ranks() } else { self.launch_world(world) }
             }
             // The kernel may be a script in front of a program that speaks PMI-1.
-            FromPmixServer::Failed { world: JOB_WORLD, why } => {
+            FromPmixServer::Failed { world: JOB_WORLD_NUMBER, why } => {
                 native.pmix_error = Some(why);
                 if let Some(pmix) = &mut native.pmix {
                     (pmix.is_working, pmix.settings) = (false, vec![NO_PMIX_SERVER_SETTING.to_owned()]);
@@ -167,7 +167,7 @@ impl Starter {
                 self.start_ranks();
             }
             FromPmixServer::Failed { world, why } => {
-                self.post_to_services(ServicePost::Started { world, error: why })
+                self.post_to_services(MpiServicePost::Started { world, error: why })
             }
             FromPmixServer::Collective { ticket, name, mut members, bytes } => {
                 members.sort_unstable();
@@ -182,11 +182,11 @@ impl Starter {
                 };
                 let nodes = members.iter().flat_map(nodes_of).collect::<BTreeSet<_>>().len() as u32;
                 let is_of_job =
-                    name.is_empty() && members == [Member { world: JOB_WORLD, rank: Member::ALL }];
+                    name.is_empty() && members == [Member { world: JOB_WORLD_NUMBER, rank: Member::ALL }];
                 let group = if is_of_job {
                     MpiFence::ALL_RANKS_GROUP
                 } else {
-                    group_number(&format!("{name} {members:?}"))
+                    fence_group_number(&format!("{name} {members:?}"))
                 };
                 self.start_exchange(ExchangeWaiter::Pmix { ticket }, group, nodes, bytes);
             }
@@ -194,18 +194,18 @@ impl Starter {
                 self.submit_mpi_request(MpiRequester::Pmix { ticket }, request)
             }
             FromPmixServer::Addresses { of, reply } => {
-                self.post_to_services(ServicePost::Addresses { of, reply })
+                self.post_to_services(MpiServicePost::Addresses { of, reply })
             }
             FromPmixServer::Connected(who) => {
-                native.with_slot(who, |server, slot| server.set_phase(slot, MpiRankPhase::Initialized));
+                native.with_member_pmi_slot(who, |server, slot| server.set_phase(slot, MpiRankPhase::Initialized));
                 self.kill_stranded_ranks();
             }
             FromPmixServer::Finalized(who) => {
-                native.with_slot(who, |it, slot| it.set_phase(slot, MpiRankPhase::Finalized))
+                native.with_member_pmi_slot(who, |it, slot| it.set_phase(slot, MpiRankPhase::Finalized))
             }
             FromPmixServer::Aborted { who, code } => {
-                native.with_slot(who, |server, slot| server.set_aborted(slot, code));
-                self.on_abort();
+                native.with_member_pmi_slot(who, |server, slot| server.set_aborted(slot, code));
+                self.on_mpi_abort();
             }
         }
     }

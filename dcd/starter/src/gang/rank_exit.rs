@@ -4,7 +4,7 @@ use super::pmi::MpiRankPhase;
 use super::{GangDeadline, Starter};
 use crate::attempt::state_machine::AttemptState;
 use crate::attempt::table::AttemptKey;
-use crate::pmix::protocol::{JOB_WORLD, Member};
+use crate::pmix::protocol::{JOB_WORLD_NUMBER, Member};
 use crate::timers::StarterTimer;
 use dc_host::process::syscalls::signal_group;
 use dc_model::Outcome;
@@ -22,7 +22,7 @@ pub const STEP_FAILED_NOTICE: &str = "a task has ended inside MPI: the step is k
 impl Starter {
     /// Schedules the kill of a rank that called MPI_Abort. The delay lets another rank's failure, which may be the
     /// cause, be reported first.
-    pub(super) fn on_abort(&mut self) {
+    pub(super) fn on_mpi_abort(&mut self) {
         if let Some(gang) = &self.gang {
             self.timers.set(
                 Instant::now() + ABORT_KILL_DELAY,
@@ -58,8 +58,8 @@ impl Starter {
                 ));
             }
             native.killed_slots.insert(at);
-            let who = Member { world: JOB_WORLD, rank: native.job_pmi_server().rank_at(at) };
-            native.with_slot(who, |server, slot| server.set_aborted(slot, 1));
+            let who = Member { world: JOB_WORLD_NUMBER, rank: native.job_pmi_server().rank_at(at) };
+            native.with_member_pmi_slot(who, |server, slot| server.set_aborted(slot, 1));
             let _ = signal_group(process.pid, SIGKILL as u8);
         }
     }
@@ -70,7 +70,7 @@ impl Starter {
         let slot =
             self.gang.as_ref().and_then(|gang| gang.slots.iter().position(|slot| slot.keys.contains(&key)));
         let Some(slot) = slot else { return false };
-        self.read_pmi_messages(JOB_WORLD, slot);
+        self.read_pmi_messages(JOB_WORLD_NUMBER, slot);
         self.read_pmix_messages();
         let Some((gang, native)) = self.gang.as_ref().and_then(|gang| Some((gang, gang.native.as_ref()?)))
         else {
@@ -83,7 +83,7 @@ impl Starter {
 
     /// Ends the ranks that have called MPI_Abort.
     pub(super) fn kill_aborted_ranks(&mut self) {
-        self.end_aborted_spawned();
+        self.fail_host_of_aborted_spawn();
         let Some(gang) = &mut self.gang else { return };
         let Some(native) = &mut gang.native else { return };
         for (at, slot) in gang.slots.iter().enumerate().filter(|(_, slot)| !slot.is_over) {
@@ -113,7 +113,7 @@ impl Starter {
             return verdict;
         }
         // The rank's last messages may still be in the socket.
-        self.read_pmi_messages(JOB_WORLD, slot);
+        self.read_pmi_messages(JOB_WORLD_NUMBER, slot);
         self.read_pmix_messages();
         let Some(native) = self.gang.as_mut().and_then(|gang| gang.native.as_mut()) else { return outcome };
         let has_failed_early =
@@ -155,7 +155,7 @@ impl Starter {
 
 /// Whether an unreaped process never waited for a child, judging by its count of children's page faults.
 fn has_had_no_child(pid: Pid) -> bool {
-    const CHILDREN_FAULTS: usize = 8;
+    const CHILD_FAULTS_STAT_FIELD: usize = 8;
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-    stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(CHILDREN_FAULTS)) == Some("0")
+    stat.rsplit_once(") ").and_then(|(_, fields)| fields.split(' ').nth(CHILD_FAULTS_STAT_FIELD)) == Some("0")
 }

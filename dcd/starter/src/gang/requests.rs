@@ -3,11 +3,11 @@
 
 use super::native::ExchangeWaiter;
 use super::services::{
-    GangServices, MpiRequestId, RoundContribution, SPAWNED_PROCESSES_MAX, ServiceEffect, ServicePost,
+    GangServices, MpiRequestId, ServiceRoundContribution, SPAWNED_PROCESSES_MAX, MpiServiceEffect, MpiServicePost,
 };
 use super::{GangDeadline, Starter};
 use crate::pmix::protocol::{
-    JOB_WORLD, Member, MpiServiceReply, MpiServiceRequest, MpiWireFormat, ToPmixServer,
+    JOB_WORLD_NUMBER, Member, MpiServiceReply, MpiServiceRequest, MpiWireFormat, ToPmixServer,
 };
 use crate::timers::StarterTimer;
 use dc_model::codec::{ByteLayout, ByteReader, ByteWriter};
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 pub const SPAWN_FAILED_NOTICE: &str = "MPI_Comm_spawn fails";
 /// The fence group number of the exchanges (rounds) in which a gang's nodes share requests for name, spawn and address
 /// services.
-const ROUND_FENCE_GROUP: u64 = u64::MAX;
+const SERVICE_ROUND_FENCE_GROUP: u64 = u64::MAX;
 /// How long MPI_Comm_spawn waits for the cores of earlier spawned processes. They exit some time after they have
 /// disconnected.
 const SPAWN_CORES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,7 +39,7 @@ pub struct GangRequests {
     pending: BTreeMap<u32, (MpiRequester, MpiServiceRequest, Instant)>,
     last_number: u32,
     /// The requests and answers that this node contributes to the next round.
-    posts: Vec<ServicePost>,
+    posts: Vec<MpiServicePost>,
     rounds_started: u32,
     is_in_round: bool,
 }
@@ -66,25 +66,25 @@ impl Starter {
             self.native_gang().and_then(|native| native.requests.pending.get(&number))
         {
             let request = request.clone();
-            self.post_to_services(ServicePost::Request { number, request });
+            self.post_to_services(MpiServicePost::Request { number, request });
         }
     }
 
-    pub(super) fn post_to_services(&mut self, post: ServicePost) {
+    pub(super) fn post_to_services(&mut self, post: MpiServicePost) {
         if let Some(native) = self.native_gang() {
             native.requests.posts.push(post);
         }
-        self.run_rounds();
+        self.run_service_rounds();
     }
 
     /// Starts an exchange round between the gang's nodes if this node has service requests or answers to share. On a
     /// single node the round completes at once.
-    fn run_rounds(&mut self) {
+    fn run_service_rounds(&mut self) {
         while let Some(native) = self.native_gang()
             && !native.requests.is_in_round
             && !native.requests.posts.is_empty()
         {
-            let Some(id) = self.join_round() else { continue };
+            let Some(id) = self.join_service_round() else { continue };
             // A resent contribution makes the scheduler ask the other nodes at once.
             self.send_fence_contribution(id);
         }
@@ -92,45 +92,45 @@ impl Starter {
 
     /// Joins a round of service requests that another node may have started, when the scheduler asks for this node's
     /// contribution.
-    pub(crate) fn on_round_wanted(&mut self, id: MpiFenceId) {
+    pub(crate) fn on_service_round_wanted(&mut self, id: MpiFenceId) {
         if let Some(native) = self.native_gang()
             && !native.requests.is_in_round
             && id
                 == (MpiFenceId {
                     attempt: native.attempt,
-                    group: ROUND_FENCE_GROUP,
+                    group: SERVICE_ROUND_FENCE_GROUP,
                     number: native.requests.rounds_started + 1,
                 })
         {
-            self.join_round();
+            self.join_service_round();
         }
     }
 
     /// Sends this node's contribution to the next round of service requests; returns the ID of the exchange, if there
     /// are other nodes to wait for.
-    fn join_round(&mut self) -> Option<MpiFenceId> {
+    fn join_service_round(&mut self) -> Option<MpiFenceId> {
         let (spare, free) = self.spare_cores();
         let native = self.native_gang()?;
         let requests = &mut native.requests;
         let part =
-            RoundContribution { node: native.node, spare, free, posts: std::mem::take(&mut requests.posts) };
+            ServiceRoundContribution { node: native.node, spare, free, posts: std::mem::take(&mut requests.posts) };
         requests.is_in_round = true;
         requests.rounds_started += 1;
         if native.node_count == 1 {
-            self.apply_round(vec![part]);
+            self.apply_service_round(vec![part]);
             return None;
         }
         let (id, nodes) = (
-            MpiFenceId { attempt: native.attempt, group: ROUND_FENCE_GROUP, number: requests.rounds_started },
+            MpiFenceId { attempt: native.attempt, group: SERVICE_ROUND_FENCE_GROUP, number: requests.rounds_started },
             native.node_count,
         );
         let mut w = ByteWriter::new();
         MpiWireFormat::put(&part, &mut w);
-        self.start_exchange(ExchangeWaiter::ServiceRound, ROUND_FENCE_GROUP, nodes, w.bytes);
+        self.start_exchange(ExchangeWaiter::ServiceRound, SERVICE_ROUND_FENCE_GROUP, nodes, w.bytes);
         Some(id)
     }
 
-    pub(super) fn on_round(&mut self, bytes: &[u8]) {
+    pub(super) fn on_service_round_complete(&mut self, bytes: &[u8]) {
         let (r, mut parts) = (&mut ByteReader::new(bytes), Vec::new());
         while !r.rest().is_empty() {
             match MpiWireFormat::get(r) {
@@ -138,32 +138,32 @@ impl Starter {
                 Err(error) => return self.on_bad_exchange(error),
             }
         }
-        self.apply_round(parts);
-        self.run_rounds();
+        self.apply_service_round(parts);
+        self.run_service_rounds();
     }
 
     /// Applies all nodes' contributions to a completed round of service requests. New posts caused by its effects wait
     /// until all effects are carried out.
-    fn apply_round(&mut self, parts: Vec<RoundContribution>) {
+    fn apply_service_round(&mut self, parts: Vec<ServiceRoundContribution>) {
         let Some(native) = self.native_gang() else { return };
         let here = native.node;
-        for effect in native.requests.services.apply(parts) {
+        for effect in native.requests.services.apply_round(parts) {
             match effect {
-                ServiceEffect::Start { world, nodes, spawn } => self.start_world(world, nodes, spawn),
-                ServiceEffect::Fetch(of) => self.fetch_addresses(of),
-                ServiceEffect::Failed { ticket, world, error } => {
+                MpiServiceEffect::Start { world, nodes, spawn } => self.start_world(world, nodes, spawn),
+                MpiServiceEffect::Fetch(of) => self.fetch_addresses(of),
+                MpiServiceEffect::Failed { ticket, world, error } => {
                     self.kill_world(world);
                     if ticket.node == here {
                         self.refuse_spawn(ticket, &error);
                     }
                 }
-                ServiceEffect::Reply(ticket, reply) if ticket.node == here => {
+                MpiServiceEffect::Reply(ticket, reply) if ticket.node == here => {
                     self.reply_to_requester(ticket, reply)
                 }
-                ServiceEffect::NotEnoughCores { ticket, requested, spare, free } if ticket.node == here => {
+                MpiServiceEffect::NotEnoughCores { ticket, requested, spare, free } if ticket.node == here => {
                     self.on_spawn_lacks_cores(ticket, requested, spare, free);
                 }
-                ServiceEffect::Reply(..) | ServiceEffect::NotEnoughCores { .. } => {}
+                MpiServiceEffect::Reply(..) | MpiServiceEffect::NotEnoughCores { .. } => {}
             }
         }
         if let Some(native) = self.native_gang() {
@@ -176,7 +176,7 @@ impl Starter {
         match native.worlds.get(&of.world).and_then(|world| world.rank_nodes.get(of.rank as usize)) {
             Some(node) if *node == native.node => self.send_to_pmix(&ToPmixServer::Addresses(of)),
             Some(_) => {}
-            None => self.post_to_services(ServicePost::Addresses { of, reply: MpiServiceReply::NotFound }),
+            None => self.post_to_services(MpiServicePost::Addresses { of, reply: MpiServiceReply::NotFound }),
         }
     }
 
@@ -219,7 +219,7 @@ impl Starter {
     fn refuse_spawn(&mut self, ticket: MpiRequestId, why: &str) {
         self.control.send_notice(format!("{SPAWN_FAILED_NOTICE}: {why}"));
         let Some(native) = self.native_gang() else { return };
-        let is_alone = native.worlds[&JOB_WORLD].rank_nodes.len() == 1 && native.spawned.is_empty();
+        let is_alone = native.worlds[&JOB_WORLD_NUMBER].rank_nodes.len() == 1 && native.spawned.is_empty();
         match native.requests.pending.get(&ticket.number) {
             Some((_, MpiServiceRequest::MpiSpawnRequest(spawn), _)) if spawn.strands_others && !is_alone => {
                 self.fail_job()

@@ -10,7 +10,7 @@ impl Starter {
     pub(super) fn start_pruning(&mut self, from: Option<Restart>) {
         let Some(attempt) = self.native_gang().map(|native| native.attempt) else { return };
         let Some(job) = &mut self.job else { return };
-        job.start_agreement(SafeSetAgreement::new(attempt, from));
+        job.start_checkpoint_agreement(SafeSetAgreement::new(attempt, from));
         if attempt > Attempt(1) {
             job.start_pruner(self.lookups.event_sender());
         }
@@ -27,7 +27,7 @@ impl Starter {
 
     pub(super) fn on_safe_set_exchanged(&mut self, bytes: &[u8]) {
         match (SafeSetContribution::decode_all(bytes), &self.job) {
-            (Ok(parts), Some(job)) => job.pruner.on_set_parts(parts),
+            (Ok(parts), Some(job)) => job.pruner.on_safe_set_contributions(parts),
             (Err(error), _) => self.on_bad_exchange(error),
             (_, None) => {}
         }

@@ -7,7 +7,7 @@ use dc_model::layouts;
 use std::collections::BTreeMap;
 
 /// Maximum total size of the names and values that a job publishes with MPI_Publish_name, in bytes.
-const NAMES_BYTES_MAX: usize = 64 << 20;
+const PUBLISHED_NAMES_BYTES_MAX: usize = 64 << 20;
 /// Maximum number of processes that one MPI_Comm_spawn may start, even with --oversubscribe.
 pub const SPAWNED_PROCESSES_MAX: u64 = 4096;
 
@@ -19,7 +19,7 @@ pub struct MpiRequestId {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ServicePost {
+pub enum MpiServicePost {
     Request {
         number: u32,
         request: MpiServiceRequest,
@@ -36,24 +36,24 @@ pub enum ServicePost {
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct RoundContribution {
+pub struct ServiceRoundContribution {
     pub node: u32,
     /// The job's cores on the node beyond one for each rank; `free` counts those without a spawned process.
     pub spare: u32,
     pub free: u32,
-    pub posts: Vec<ServicePost>,
+    pub posts: Vec<MpiServicePost>,
 }
 
 layouts! { MpiWireFormat;
-    enum ServicePost: u8, "post" {
+    enum MpiServicePost: u8, "post" {
         1 => Request { number, request }, 2 => Started { world, error }, 3 => Addresses { of, reply },
     }
-    struct RoundContribution { node, spare, free, posts }
+    struct ServiceRoundContribution { node, spare, free, posts }
 }
 
 /// A result of a service round. All nodes compute the same effects, and each acts on those that concern it.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ServiceEffect {
+pub enum MpiServiceEffect {
     Reply(MpiRequestId, MpiServiceReply),
     /// Start a world, each rank on its node. Every node answers with [`ServicePost::Started`].
     Start {
@@ -103,7 +103,7 @@ impl GangServices {
         Self { may_oversubscribe, ..Self::default() }
     }
 
-    pub fn apply(&mut self, mut parts: Vec<RoundContribution>) -> Vec<ServiceEffect> {
+    pub fn apply_round(&mut self, mut parts: Vec<ServiceRoundContribution>) -> Vec<MpiServiceEffect> {
         parts.sort_by_key(|part| part.node);
         let posts: Vec<_> =
             parts.iter_mut().map(|part| (part.node, std::mem::take(&mut part.posts))).collect();
@@ -111,14 +111,14 @@ impl GangServices {
         for (node, posts) in posts {
             for post in posts {
                 match post {
-                    ServicePost::Request { number, request } => {
+                    MpiServicePost::Request { number, request } => {
                         self.on_request(MpiRequestId { node, number }, request, &mut parts, &mut effects);
                     }
-                    ServicePost::Started { world, error } => effects.extend(self.on_started(world, error)),
-                    ServicePost::Addresses { of, reply } => {
+                    MpiServicePost::Started { world, error } => effects.extend(self.on_world_started(world, error)),
+                    MpiServicePost::Addresses { of, reply } => {
                         let tickets = self.fetches.remove(&of).unwrap_or_default();
                         effects.extend(
-                            tickets.into_iter().map(|ticket| ServiceEffect::Reply(ticket, reply.clone())),
+                            tickets.into_iter().map(|ticket| MpiServiceEffect::Reply(ticket, reply.clone())),
                         );
                     }
                 }
@@ -131,16 +131,16 @@ impl GangServices {
         &mut self,
         ticket: MpiRequestId,
         request: MpiServiceRequest,
-        parts: &mut [RoundContribution],
-        effects: &mut Vec<ServiceEffect>,
+        parts: &mut [ServiceRoundContribution],
+        effects: &mut Vec<MpiServiceEffect>,
     ) {
-        let mut reply = |reply| effects.push(ServiceEffect::Reply(ticket, reply));
+        let mut reply = |reply| effects.push(MpiServiceEffect::Reply(ticket, reply));
         match request {
             MpiServiceRequest::Publish { name, .. } if self.names.contains_key(&name) => {
                 reply(MpiServiceReply::Exists)
             }
             MpiServiceRequest::Publish { name, value, .. }
-                if self.names_bytes + name.len() + value.len() > NAMES_BYTES_MAX =>
+                if self.names_bytes + name.len() + value.len() > PUBLISHED_NAMES_BYTES_MAX =>
             {
                 reply(MpiServiceReply::Failed);
             }
@@ -166,7 +166,7 @@ impl GangServices {
             MpiServiceRequest::MpiSpawnRequest(spawn) => effects.push(self.place_spawn(ticket, spawn, parts)),
             MpiServiceRequest::Addresses(of) => {
                 let tickets = self.fetches.entry(of).or_default();
-                effects.extend(tickets.is_empty().then_some(ServiceEffect::Fetch(of)));
+                effects.extend(tickets.is_empty().then_some(MpiServiceEffect::Fetch(of)));
                 tickets.push(ticket);
             }
         }
@@ -184,15 +184,15 @@ impl GangServices {
         &mut self,
         ticket: MpiRequestId,
         spawn: MpiSpawnRequest,
-        parts: &mut [RoundContribution],
-    ) -> ServiceEffect {
+        parts: &mut [ServiceRoundContribution],
+    ) -> MpiServiceEffect {
         let requested: u64 = spawn.programs.iter().map(|program| u64::from(program.count)).sum();
-        let sum = |of: fn(&RoundContribution) -> u32| parts.iter().map(|part| u64::from(of(part))).sum();
+        let sum = |of: fn(&ServiceRoundContribution) -> u32| parts.iter().map(|part| u64::from(of(part))).sum();
         let (spare, free) = (sum(|part| part.spare), sum(|part| part.free));
         if requested == 0
             || requested > if self.may_oversubscribe { SPAWNED_PROCESSES_MAX.max(free) } else { free }
         {
-            return ServiceEffect::NotEnoughCores { ticket, requested, spare, free };
+            return MpiServiceEffect::NotEnoughCores { ticket, requested, spare, free };
         }
         let first = parts.iter().position(|part| part.node == ticket.node).unwrap_or(0);
         let (count, mut shared, mut nodes) = (parts.len(), requested.saturating_sub(free), Vec::new());
@@ -206,10 +206,10 @@ impl GangServices {
         self.last_world += 1;
         self.starting
             .insert(self.last_world, StartingWorld { ticket, nodes_missing: count, error: String::new() });
-        ServiceEffect::Start { world: self.last_world, nodes, spawn }
+        MpiServiceEffect::Start { world: self.last_world, nodes, spawn }
     }
 
-    fn on_started(&mut self, world: u32, error: String) -> Option<ServiceEffect> {
+    fn on_world_started(&mut self, world: u32, error: String) -> Option<MpiServiceEffect> {
         let starting = self.starting.get_mut(&world)?;
         starting.nodes_missing -= 1;
         if starting.error.is_empty() {
@@ -220,8 +220,8 @@ impl GangServices {
         }
         let StartingWorld { ticket, error, .. } = self.starting.remove(&world)?;
         Some(match error.is_empty() {
-            true => ServiceEffect::Reply(ticket, MpiServiceReply::Spawned(world)),
-            false => ServiceEffect::Failed { ticket, world, error },
+            true => MpiServiceEffect::Reply(ticket, MpiServiceReply::Spawned(world)),
+            false => MpiServiceEffect::Failed { ticket, world, error },
         })
     }
 }
@@ -234,11 +234,11 @@ mod tests {
     const TICKET: MpiRequestId = MpiRequestId { node: 1, number: 7 };
 
     /// A round of three nodes with two spare cores each, in which node 1 posts.
-    fn run_round(services: &mut GangServices, free: [u32; 3], posts: &[ServicePost]) -> Vec<ServiceEffect> {
+    fn run_round(services: &mut GangServices, free: [u32; 3], posts: &[MpiServicePost]) -> Vec<MpiServiceEffect> {
         let posts = |node| if node == 1 { posts.to_vec() } else { Vec::new() };
         let part =
-            |node: u32| RoundContribution { node, spare: 2, free: free[node as usize], posts: posts(node) };
-        services.apply([2, 0, 1].map(part).into())
+            |node: u32| ServiceRoundContribution { node, spare: 2, free: free[node as usize], posts: posts(node) };
+        services.apply_round([2, 0, 1].map(part).into())
     }
 
     fn submit(
@@ -247,18 +247,18 @@ mod tests {
         request: MpiServiceRequest,
     ) -> Vec<(u32, MpiServiceReply)> {
         let reply = |effect| match effect {
-            ServiceEffect::Reply(ticket, reply) => (ticket.number, reply),
+            MpiServiceEffect::Reply(ticket, reply) => (ticket.number, reply),
             other => panic!("{other:?}"),
         };
-        run_round(services, [0; 3], &[ServicePost::Request { number, request }])
+        run_round(services, [0; 3], &[MpiServicePost::Request { number, request }])
             .into_iter()
             .map(reply)
             .collect()
     }
 
-    fn spawn(count: u32) -> ServicePost {
+    fn spawn(count: u32) -> MpiServicePost {
         let programs = vec![SpawnProgram { count, ..SpawnProgram::default() }];
-        ServicePost::Request {
+        MpiServicePost::Request {
             number: TICKET.number,
             request: MpiServiceRequest::MpiSpawnRequest(MpiSpawnRequest {
                 programs,
@@ -267,10 +267,10 @@ mod tests {
         }
     }
 
-    fn placements(effects: &[ServiceEffect]) -> Vec<&[u32]> {
+    fn placements(effects: &[MpiServiceEffect]) -> Vec<&[u32]> {
         effects
             .iter()
-            .map(|effect| if let ServiceEffect::Start { nodes, .. } = effect { &nodes[..] } else { &[] })
+            .map(|effect| if let MpiServiceEffect::Start { nodes, .. } = effect { &nodes[..] } else { &[] })
             .collect()
     }
 
@@ -300,7 +300,7 @@ mod tests {
         assert_eq!(placements(&effects), [&[1, 2][..], &[], &[2, 0, 0]]);
         assert_eq!(
             effects[1],
-            ServiceEffect::NotEnoughCores { ticket: TICKET, requested: 4, spare: 6, free: 3 }
+            MpiServiceEffect::NotEnoughCores { ticket: TICKET, requested: 4, spare: 6, free: 3 }
         );
     }
 
@@ -310,7 +310,7 @@ mod tests {
         assert_eq!(placements(&run_round(services, [2, 0, 0], &[spawn(6)])), [[1, 1, 2, 0, 0, 0]]);
         assert!(matches!(
             run_round(services, [0; 3], &[spawn(u32::MAX)])[..],
-            [ServiceEffect::NotEnoughCores { .. }]
+            [MpiServiceEffect::NotEnoughCores { .. }]
         ));
     }
 
@@ -318,13 +318,13 @@ mod tests {
     fn spawn_is_answered_after_all_nodes_report() {
         let services = &mut GangServices::new(false);
         run_round(services, [2; 3], &[spawn(1), spawn(1)]);
-        let started = |world, error: &str| ServicePost::Started { world, error: error.to_owned() };
+        let started = |world, error: &str| MpiServicePost::Started { world, error: error.to_owned() };
         assert_eq!(run_round(services, [0; 3], &[started(1, ""), started(2, "no file"), started(1, "")]), []);
         assert_eq!(
             run_round(services, [0; 3], &[started(1, ""), started(2, ""), started(2, "")]),
             [
-                ServiceEffect::Reply(TICKET, MpiServiceReply::Spawned(1)),
-                ServiceEffect::Failed { ticket: TICKET, world: 2, error: "no file".to_owned() }
+                MpiServiceEffect::Reply(TICKET, MpiServiceReply::Spawned(1)),
+                MpiServiceEffect::Failed { ticket: TICKET, world: 2, error: "no file".to_owned() }
             ]
         );
     }

@@ -11,14 +11,14 @@ use std::time::SystemTime;
 const SHM_FILE_PREFIXES: [&str; 3] = ["mpich_shar_tmp", "mpich_shm_", "ucx_shm_posix_"];
 
 /// Removes this user's MPI shared memory files that were written since the given time and that no process uses.
-pub fn remove_unused(directory: &Path, started: SystemTime) {
+pub fn remove_unused_shm_files(directory: &Path, started: SystemTime) {
     let is_new =
         |meta: Metadata| meta.uid() == geteuid().as_raw() && meta.modified().is_ok_and(|at| at >= started);
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let is_mpis = SHM_FILE_PREFIXES
             .iter()
             .any(|prefix| entry.file_name().as_bytes().starts_with(prefix.as_bytes()));
-        if is_mpis && entry.metadata().is_ok_and(is_new) && !is_used(&entry.path()) {
+        if is_mpis && entry.metadata().is_ok_and(is_new) && !is_open_or_mapped(&entry.path()) {
             let _ = fs::remove_file(entry.path()); // Another gang's starter may have been faster.
         }
     }
@@ -26,7 +26,7 @@ pub fn remove_unused(directory: &Path, started: SystemTime) {
 
 /// Whether any process has the file open or mapped. Descriptors are checked first: a rank of another job opens its
 /// file, maps it, and then closes it.
-fn is_used(path: &Path) -> bool {
+fn is_open_or_mapped(path: &Path) -> bool {
     let name = path.as_os_str().as_bytes();
     let has_open = |pid: Pid| {
         let mut descriptors = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
@@ -54,7 +54,7 @@ mod tests {
         // mknod opens no descriptor, which a child of another test could inherit.
         files.iter().for_each(|file| mknod(file, SFlag::S_IFREG, Mode::S_IRWXU, 0).unwrap());
         let _open = fs::File::open(&files[2]).unwrap();
-        remove_unused(&directory, SystemTime::UNIX_EPOCH);
+        remove_unused_shm_files(&directory, SystemTime::UNIX_EPOCH);
         assert_eq!(files.map(|file| file.exists()), [false, false, true, true]);
     }
 }

@@ -1,7 +1,7 @@
 //! Ranks under an MPI's own launcher. The launcher starts a shim for each rank, which connects to the starter; the
 //! kernels start when all shims are connected.
 
-use super::{GangStage, Starter, launch_failure, memory_file};
+use super::{GangStage, Starter, launch_failure, memfd_with_content};
 use crate::attempt::state_machine::AttemptEvent;
 use crate::attempt::table::AttemptKey;
 use crate::shim::protocol::{FromShim, LAUNCH_MESSAGE, REAP_MESSAGE, ShimLaunchSpec};
@@ -100,7 +100,7 @@ impl Starter {
             entry.direct_files = made.stdio.direct_files;
         }
         let streams = made.stdio.streams;
-        let sent = memory_file(&orders.unwrap_or_default().encode()).and_then(|file| {
+        let sent = memfd_with_content(&orders.unwrap_or_default().encode()).and_then(|file| {
             let mut fds = vec![file.as_fd()];
             fds.extend(files.iter().map(AsFd::as_fd));
             self.gang.as_ref().ok_or(Errno::ECHILD)?.listener.send(connection, LAUNCH_MESSAGE, &fds)

@@ -3,10 +3,10 @@
 
 use super::native::MpiWorld;
 use super::pmi::{MpiRankPhase, PmiServer};
-use super::services::ServicePost;
+use super::services::MpiServicePost;
 use super::{LocalGang, Starter, launcher_command};
 use crate::attempt::table::{AttemptEntry, AttemptKey};
-use crate::pmix::protocol::{JOB_WORLD, Member, MpiSpawnRequest, SpawnProgram};
+use crate::pmix::protocol::{JOB_WORLD_NUMBER, Member, MpiSpawnRequest, SpawnProgram};
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan};
 use dc_host::process::syscalls::{
     ProcessTermination, WaitTarget, child_usage, reap, signal_group, signal_process,
@@ -141,8 +141,8 @@ impl Starter {
         let mut server =
             PmiServer::new(format!("{}-{number}", native.name), ranks, programs.clone(), &own_nodes);
         // With --oversubscribe the processes may be more than the cores.
-        server.set_universe(
-            native.universe_size.max((native.worlds[&JOB_WORLD].rank_nodes.len() + nodes.len()) as u32),
+        server.set_universe_size(
+            native.universe_size.max((native.worlds[&JOB_WORLD_NUMBER].rank_nodes.len() + nodes.len()) as u32),
         );
         server.set_spawned(spawn.values);
         let bound =
@@ -153,11 +153,11 @@ impl Starter {
         let has_hosts = world.unlaunched.len() == programs.len();
         native.worlds.insert(number, world);
         if !has_hosts {
-            self.post_to_services(ServicePost::Started {
+            self.post_to_services(MpiServicePost::Started {
                 world: number,
                 error: "the job's ranks are ending".to_owned(),
             });
-        } else if !self.register_world(number, bound) {
+        } else if !self.register_world_with_pmix(number, bound) {
             self.launch_world(number);
         }
     }
@@ -176,7 +176,7 @@ impl Starter {
             })
         };
         let error = unlaunched.iter().enumerate().try_for_each(launch).err().unwrap_or_default();
-        self.post_to_services(ServicePost::Started { world, error });
+        self.post_to_services(MpiServicePost::Started { world, error });
     }
 
     fn launch_spawned(
@@ -204,7 +204,7 @@ impl Starter {
                 .then(|| string(format!("DC_CPUS={}", place.cpus).as_bytes()))
                 .transpose()?,
         );
-        let mut env = job.env.shared().to_vec();
+        let mut env = job.env.shared_vars().to_vec();
         let yields = Vec::from_iter(place.is_shared.then(|| c"OMPI_MCA_mpi_yield_when_idle=1".to_owned()));
         for layer in [yields, of_host, strings(&program.env)?, own] {
             env = [launcher_command::without_overridden(&env, &layer), layer].concat();
@@ -213,7 +213,7 @@ impl Starter {
         let directory = (!program.directory.is_empty()).then(|| string(&program.directory)).transpose()?;
         let path = env.iter().find_map(|variable| variable.to_bytes().strip_prefix(b"PATH="));
         let launched = self.launcher.launch(&ProcessLaunchPlan {
-            program: &string(resolve_program(program, path.unwrap_or_default()).as_os_str().as_bytes())?,
+            program: &string(find_spawn_program(program, path.unwrap_or_default()).as_os_str().as_bytes())?,
             argv: [&[string(&program.name)?], &strings(&program.args)?],
             env: [&env, &[]],
             cwd: directory.as_deref().or(job.cwd.as_deref()),
@@ -268,7 +268,7 @@ impl Starter {
     }
 
     /// Fails the rank that hosts a spawned process which has called MPI_Abort.
-    pub(super) fn end_aborted_spawned(&mut self) {
+    pub(super) fn fail_host_of_aborted_spawn(&mut self) {
         let Some(native) = self.native_gang() else { return };
         let abort = |it: &SpawnedProcess| {
             Some((it.clone(), native.worlds[&it.member.world].pmi_server.abort_code(it.slot)?))
@@ -369,7 +369,7 @@ impl Starter {
 
 /// Finds the file of a program for MPI_Comm_spawn: as named if the name has a slash, else in the spawn request's path,
 /// in `path`, or in its working directory.
-fn resolve_program(program: &SpawnProgram, path: &[u8]) -> PathBuf {
+fn find_spawn_program(program: &SpawnProgram, path: &[u8]) -> PathBuf {
     let as_path = |bytes| Path::new(OsStr::from_bytes(bytes));
     let name = as_path(&program.name);
     if program.name.contains(&b'/') {

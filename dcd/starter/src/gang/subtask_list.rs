@@ -11,20 +11,20 @@ pub fn subtask_line(launch: &AttemptLaunch, origin: Option<&RestartCheckpoint>) 
     let block = launch.block.map_or("-".to_owned(), |block| block.to_string());
     let mut subtask_line = format!("{}\t{}\t{block}\t", launch.subtask, launch.cells).into_bytes();
     match origin {
-        Some(origin) => escape(origin.path.as_os_str().as_bytes(), &mut subtask_line),
+        Some(origin) => append_escaped_field(origin.path.as_os_str().as_bytes(), &mut subtask_line),
         None => subtask_line.push(b'-'),
     }
     for entry in &launch.args {
         if let SubtaskArgEntry::Argument(arg) = SubtaskArgEntry::from(&entry[..]) {
             subtask_line.push(b'\t');
-            escape(arg, &mut subtask_line);
+            append_escaped_field(arg, &mut subtask_line);
         }
     }
     subtask_line.push(b'\n');
     subtask_line
 }
 
-fn escape(text: &[u8], subtask_line: &mut Vec<u8>) {
+fn append_escaped_field(text: &[u8], subtask_line: &mut Vec<u8>) {
     for byte in text {
         match byte {
             b'\t' => subtask_line.extend(b"\\t"),

@@ -27,10 +27,10 @@ use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
 /// The argument that makes the starter's program act as a worker supervisor.
 pub(super) const SUPERVISOR_ROLE_ARG: &str = "keep";
-const START: u8 = b'S';
-const RELEASE: u8 = b'R';
-const SIGNALLED: u32 = 0x100;
-const STOPPED: u32 = 0x200;
+const START_WORKER_COMMAND: u8 = b'S';
+const RELEASE_RANK_COMMAND: u8 = b'R';
+const WORKER_SIGNALLED_FLAG: u32 = 0x100;
+const RANK_STOPPED_REPORT: u32 = 0x200;
 
 /// The program and arguments of a job's ranks.
 pub(super) fn rank_command(hello: &StarterHello) -> Result<(CString, Vec<CString>), NulError> {
@@ -51,7 +51,7 @@ fn dispatcher_address(job: impl Display) -> io::Result<SocketAddr> {
     SocketAddr::from_abstract_name(format!("dc-items-{job}-{node}-{}", nix::unistd::getppid()))
 }
 
-pub(super) fn listen(job: impl Display) -> io::Result<UnixListener> {
+pub(super) fn listen_for_supervisors(job: impl Display) -> io::Result<UnixListener> {
     let listener = UnixListener::bind_addr(&dispatcher_address(job)?)?;
     listener.set_nonblocking(true)?;
     Ok(listener)

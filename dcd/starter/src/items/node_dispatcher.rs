@@ -1,7 +1,7 @@
 //! The node dispatcher's event loop, between dcrun's connection and the workers' pipes.
 
 use super::worker_slot::WorkerSlot;
-use super::{STOPPED, same_user_peer};
+use super::{RANK_STOPPED_REPORT, same_user_peer};
 use dc_items::ItemFormat;
 use dc_items::node_dispatcher::{NodeDispatcher, NodeDispatcherActions, NodeDispatcherEvent};
 use dc_net::LinkConn;
@@ -18,7 +18,7 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
-const READ_BYTES: usize = 64 << 10;
+const WORKER_OUTPUT_READ_BYTES: usize = 64 << 10;
 
 struct NodeDispatcherLoop {
     dispatcher: NodeDispatcher,
@@ -50,7 +50,7 @@ pub(crate) fn run_node_dispatcher(
         out: NodeDispatcherActions::default(),
         slots: BTreeMap::new(),
         unidentified: Vec::new(),
-        scratch: vec![0; READ_BYTES],
+        scratch: vec![0; WORKER_OUTPUT_READ_BYTES],
         started_at: Instant::now(),
         now_ns: 0,
     };
@@ -59,7 +59,7 @@ pub(crate) fn run_node_dispatcher(
         table.apply_commands().unwrap_or_else(|errno| table.fail(errno.desc()));
         dcrun_link.send(&mut table.out.to_dispatcher)?;
         let mut ready =
-            table.wait([dcrun_link.interest(), PollFd::new(listener.as_fd(), PollFlags::POLLIN)]).into_iter();
+            table.wait([dcrun_link.poll_interest(), PollFd::new(listener.as_fd(), PollFlags::POLLIN)]).into_iter();
         let mut next = || ready.next().unwrap_or(false);
         let (is_dcrun_ready, has_arrival) = (next(), next());
         for id in table.slots.keys().copied().collect::<Vec<_>>() {
@@ -133,7 +133,7 @@ impl NodeDispatcherLoop {
             };
             if let Some(pid) = same_user_peer(&socket) {
                 // This process was given the CPUs of the ranks that ran at its start.
-                let _ = share_cpus(pid);
+                let _ = add_cpu_affinity_of(pid);
                 self.unidentified.push(WorkerSlot::new(socket, pid));
             }
         }
@@ -171,10 +171,10 @@ impl NodeDispatcherLoop {
         while left > 0 {
             left = self.read_worker_output(id).map_or(0, |count| left.saturating_sub(count));
         }
-        if let Some(end) = self.slots.get_mut(&id).and_then(|slot| slot.end(report)) {
+        if let Some(end) = self.slots.get_mut(&id).and_then(|slot| slot.close_ended_worker(report)) {
             self.step(NodeDispatcherEvent::Ended(id, end));
         }
-        if report.is_none_or(|report| report == STOPPED) && self.slots.remove(&id).is_some() {
+        if report.is_none_or(|report| report == RANK_STOPPED_REPORT) && self.slots.remove(&id).is_some() {
             self.out.orders.retain(|(to, _)| *to != id);
             self.step(NodeDispatcherEvent::Left(id));
         }
@@ -199,7 +199,7 @@ impl NodeDispatcherLoop {
 }
 
 /// Adds another process's CPUs to this process's CPU affinity.
-fn share_cpus(other: Pid) -> nix::Result<()> {
+fn add_cpu_affinity_of(other: Pid) -> nix::Result<()> {
     let (mut own, peer_end) = (sched_getaffinity(Pid::from_raw(0))?, sched_getaffinity(other)?);
     (0..CpuSet::count()).filter(|cpu| peer_end.is_set(*cpu) == Ok(true)).try_for_each(|cpu| own.set(cpu))?;
     sched_setaffinity(Pid::from_raw(0), &own)

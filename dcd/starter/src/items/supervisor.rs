@@ -1,8 +1,8 @@
 //! A rank of `dcrun --items`: runs one worker after another, with the rank's cores, limits and standard error.
 
-use super::{RELEASE, SIGNALLED, START, STOPPED, dispatcher_address, same_user_peer};
+use super::{RELEASE_RANK_COMMAND, WORKER_SIGNALLED_FLAG, START_WORKER_COMMAND, RANK_STOPPED_REPORT, dispatcher_address, same_user_peer};
 use dc_host::process::syscalls::{
-    ProcessTermination, WaitTarget, reap, reap_blocking, signal_process, take_ownership,
+    ProcessTermination, WaitTarget, reap, reap_blocking, signal_process, own_received_fd,
 };
 use dc_model::exit;
 use dc_sys::files::escaped;
@@ -47,7 +47,7 @@ pub(crate) fn run_supervisor(args: impl Iterator<Item = OsString>) -> ExitCode {
     let _ = nix::sys::prctl::set_name(c"dc-keeper");
     let result = WorkerSupervisor::new(args).map_err(supervisor_error).and_then(|mut supervisor| {
         loop {
-            let (dispatcher, term) = (connect()?, SigSet::from(Signal::SIGTERM));
+            let (dispatcher, term) = (connect_to_node_dispatcher()?, SigSet::from(Signal::SIGTERM));
             term.thread_block().map_err(supervisor_error)?;
             let is_released = supervisor.serve(&dispatcher);
             term.thread_unblock().map_err(supervisor_error)?;
@@ -70,7 +70,7 @@ fn supervisor_error(error: impl std::fmt::Display) -> SupervisorFailure {
     (exit::DC_ERROR, format!("cannot supervise the worker: {error}"))
 }
 
-fn connect() -> Result<UnixStream, SupervisorFailure> {
+fn connect_to_node_dispatcher() -> Result<UnixStream, SupervisorFailure> {
     let variable = |name| std::env::var(name).map_err(supervisor_error);
     let address = dispatcher_address(variable("DC_JOB_UUID")?).map_err(supervisor_error)?;
     let subtask: u32 = variable("DC_SUBTASK")?.parse().map_err(supervisor_error)?;
@@ -115,13 +115,13 @@ impl WorkerSupervisor {
             let _ = poll(&mut fds, PollTimeout::NONE);
             if fds[0].any() == Some(true) {
                 match receive_command(dispatcher).as_ref().map(|(word, fds)| (*word, &fds[..])) {
-                    Some((START, [input, output])) => self.worker = Some(self.start_worker(input, output)?),
-                    other => return Ok(matches!(other, Some((RELEASE, _)))),
+                    Some((START_WORKER_COMMAND, [input, output])) => self.worker = Some(self.start_worker(input, output)?),
+                    other => return Ok(matches!(other, Some((RELEASE_RANK_COMMAND, _)))),
                 }
             }
             while let Ok(Some(info)) = self.signals.read_signal() {
                 if info.ssi_signo == Signal::SIGTERM as u32 {
-                    terminate(dispatcher, Pid::from_raw(info.ssi_pid as i32));
+                    terminate_by_sigterm(dispatcher, Pid::from_raw(info.ssi_pid as i32));
                 }
             }
             let Some((_, end)) = self.worker.and_then(|pid| reap(WaitTarget::Pid(pid)).ok()?) else {
@@ -130,7 +130,7 @@ impl WorkerSupervisor {
             self.worker = None;
             let report = match end {
                 ProcessTermination::Exited(status) => u32::from(status),
-                ProcessTermination::Signalled(signal) => SIGNALLED | u32::from(signal),
+                ProcessTermination::Signalled(signal) => WORKER_SIGNALLED_FLAG | u32::from(signal),
             };
             if dispatcher.write_all(&report.to_le_bytes()).is_err() {
                 return Ok(false);
@@ -166,9 +166,9 @@ impl WorkerSupervisor {
 
 /// Terminates the supervisor by SIGTERM. If the starter sent the signal, as in a preemption, first tells the node
 /// dispatcher that no item is to blame.
-fn terminate(mut dispatcher: &UnixStream, sender: Pid) {
+fn terminate_by_sigterm(mut dispatcher: &UnixStream, sender: Pid) {
     if sender == getppid() {
-        let _ = dispatcher.write_all(&STOPPED.to_le_bytes());
+        let _ = dispatcher.write_all(&RANK_STOPPED_REPORT.to_le_bytes());
     }
     let _ = raise(Signal::SIGTERM).and_then(|()| SigSet::from(Signal::SIGTERM).thread_unblock());
 }
@@ -181,7 +181,7 @@ fn receive_command(dispatcher: &UnixStream) -> Option<(u8, Vec<OwnedFd>)> {
     let message = recvmsg::<UnixAddr>(dispatcher.as_raw_fd(), &mut slices, Some(&mut space), flags).ok()?;
     for control in message.cmsgs().ok()? {
         if let ControlMessageOwned::ScmRights(received) = control {
-            fds.extend(received.into_iter().map(take_ownership));
+            fds.extend(received.into_iter().map(own_received_fd));
         }
     }
     (message.bytes == 1).then(|| (word[0], fds))

@@ -1,7 +1,7 @@
 //! The node dispatcher's handles of one rank: the supervisor's connection, and the pipes of its worker.
 
 use super::idle::{self, WorkerActivity};
-use super::{RELEASE, SIGNALLED, START, STOPPED};
+use super::{RELEASE_RANK_COMMAND, WORKER_SIGNALLED_FLAG, START_WORKER_COMMAND, RANK_STOPPED_REPORT};
 use dc_host::process::syscalls::bytes_readable;
 use dc_items::frame::ItemByteQueue;
 use dc_items::node_dispatcher::{DrainPollSchedule, ItemWorkerExit, ItemWorkerOrder, WorkerRankOutcome};
@@ -17,7 +17,7 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::UnixStream;
 
 /// How long a worker may sleep without answering before it is offered another item, in nanoseconds.
-const SLEEP_NS_MAX: u64 = 10_000_000_000;
+const WORKER_SLEEP_NS_MAX: u64 = 10_000_000_000;
 
 #[derive(Debug)]
 pub(super) struct WorkerSlot {
@@ -71,7 +71,7 @@ impl WorkerSlot {
     pub fn apply_command(&mut self, order: ItemWorkerOrder) -> nix::Result<()> {
         match (order, &mut self.pipes) {
             (ItemWorkerOrder::Start, _) => self.start_worker()?,
-            (ItemWorkerOrder::Release, _) => self.send_command(RELEASE, &[])?,
+            (ItemWorkerOrder::Release, _) => self.send_command(RELEASE_RANK_COMMAND, &[])?,
             (ItemWorkerOrder::Items(run), Some(pipes)) => pipes.unwritten.push(run.bytes()),
             (ItemWorkerOrder::Note(bytes), Some(pipes)) => pipes.unwritten.push(&bytes),
             (ItemWorkerOrder::Close, Some(pipes)) => pipes.should_close_input = true,
@@ -85,7 +85,7 @@ impl WorkerSlot {
             (pipe2(OFlag::O_CLOEXEC)?, pipe2(OFlag::O_CLOEXEC)?);
         fcntl(&input, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         fcntl(&output, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
-        self.send_command(START, &[peer_end.as_raw_fd(), their_output.as_raw_fd()])?;
+        self.send_command(START_WORKER_COMMAND, &[peer_end.as_raw_fd(), their_output.as_raw_fd()])?;
         self.pipes = Some(WorkerPipes {
             input: Some(input),
             peer_end,
@@ -145,13 +145,13 @@ impl WorkerSlot {
 
     /// Closes the pipes of a worker that has ended, and returns how it ended. `report` is the exit report of its
     /// supervisor, `None` if that is gone too.
-    pub fn end(&mut self, report: Option<u32>) -> Option<ItemWorkerExit> {
+    pub fn close_ended_worker(&mut self, report: Option<u32>) -> Option<ItemWorkerExit> {
         let unread_bytes = self.unread_bytes() as u64;
         self.pipes.take()?;
         let (rank, is_signal, code) = match report {
             None => (WorkerRankOutcome::Killed, true, Signal::SIGKILL as u8),
-            Some(STOPPED) => (WorkerRankOutcome::Stopped, true, Signal::SIGTERM as u8),
-            Some(report) => (WorkerRankOutcome::Alive, report >= SIGNALLED, report as u8),
+            Some(RANK_STOPPED_REPORT) => (WorkerRankOutcome::Stopped, true, Signal::SIGTERM as u8),
+            Some(report) => (WorkerRankOutcome::Alive, report >= WORKER_SIGNALLED_FLAG, report as u8),
         };
         let text = match Signal::try_from(i32::from(code)) {
             _ if rank == WorkerRankOutcome::Killed => "killed with its rank".to_owned(),
@@ -177,7 +177,7 @@ impl WorkerSlot {
             WorkerActivity::Idle => true,
             WorkerActivity::Sleeping => {
                 pipes.always_sleeps |= pipes.offered_ns.is_some_and(|at| at == watch.since_ns);
-                pipes.offered_ns = (now_ns - watch.since_ns > SLEEP_NS_MAX).then_some(now_ns);
+                pipes.offered_ns = (now_ns - watch.since_ns > WORKER_SLEEP_NS_MAX).then_some(now_ns);
                 pipes.always_sleeps || pipes.offered_ns.is_some()
             }
         };

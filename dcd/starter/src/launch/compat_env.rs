@@ -37,7 +37,7 @@ pub(crate) fn shared_vars(ranks: u32, place: &StarterPlacement) -> Vec<NumericVa
 }
 
 /// The variables of other launchers (Slurm, Open MPI, PMI, Flux) that are specific to one rank.
-pub(crate) fn own(rank: u32, local: u32, cores: u32, nodes: u32) -> Vec<NumericVar> {
+pub(crate) fn per_rank_vars(rank: u32, local: u32, cores: u32, nodes: u32) -> Vec<NumericVar> {
     let ranks = RANK_VARS.into_iter().map(|name| (name, rank));
     let local_ranks = LOCAL_RANK_VARS.into_iter().map(|name| (name, local));
     // Nodes may join while the job runs.
@@ -47,7 +47,7 @@ pub(crate) fn own(rank: u32, local: u32, cores: u32, nodes: u32) -> Vec<NumericV
 
 /// Variables with the rank count of each node in Slurm's notation, such as `2(x3),1`.
 pub(crate) fn tasks_per_node_vars(counts: impl IntoIterator<Item = u32>) -> Vec<String> {
-    let list = dc_model::slurm::format_counts(counts);
+    let list = dc_model::slurm::format_per_node_counts(counts);
     TASKS_PER_NODE_VARS.iter().map(|name| format!("{name}={list}")).collect()
 }
 

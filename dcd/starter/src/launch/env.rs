@@ -4,7 +4,7 @@
 use super::position::NodePosition;
 use super::{compat_env, python_path};
 use dc_host::devices::{GPU_SELECTOR_VARIABLES, INTEL_SELECTOR_VARIABLE, gpu_selector_variable};
-use dc_model::node::gres::GPU;
+use dc_model::node::gres::GPU_KIND;
 use dc_model::wire::{AttemptLaunch, LaunchResources, OpenMpSetup, StarterHello, StarterHost};
 use dc_model::{CpuSet, Restart};
 use std::ffi::{CString, NulError, OsStr};
@@ -72,7 +72,7 @@ impl RankEnvironment {
     /// # Errors
     /// When a string holds a zero byte.
     pub fn new(hello: &StarterHello, host: &str, pid: u32, allowed_cpus: CpuSet) -> Result<Self, NulError> {
-        let (compat, env) = (hello.options.compat_env, hello.variables());
+        let (compat, env) = (hello.options.compat_env, hello.rank_environment());
         let is_own = |var: &&Vec<u8>| {
             let name = var.split(|b| *b == b'=').next().unwrap_or_default();
             PER_SUBTASK_VARS.iter().any(|own| own.as_bytes() == name)
@@ -92,7 +92,7 @@ impl RankEnvironment {
         let is_users = hello.env.iter().any(|var| sets_openmp(var));
         let openmp = if is_users { OpenMpSetup::Unchanged } else { hello.openmp };
         let position = NodePosition::new(hello, host);
-        let place = position.place();
+        let place = position.placement();
         for text in [
             format!("DC_JOB_ID={}", place.job),
             format!("DC_JOB_UUID={}", hello.job),
@@ -111,7 +111,7 @@ impl RankEnvironment {
         }
         let selects = |var: &CString| {
             !hello.host.gpus.is_empty()
-                && GPU_SELECTOR_VARIABLES.iter().any(|name| value(var, name).is_some())
+                && GPU_SELECTOR_VARIABLES.iter().any(|name| env_var_value(var, name).is_some())
         };
         let (user_gpu_selection, shared) = shared.into_iter().partition(selects);
         Ok(Self {
@@ -136,7 +136,7 @@ impl RankEnvironment {
     }
 
     /// Replaces or removes a variable of all ranks.
-    pub fn set_shared(&mut self, name: &str, path: Option<&Path>) {
+    pub fn set_shared_path_var(&mut self, name: &str, path: Option<&Path>) {
         self.shared.retain(|var| var.as_bytes().split(|byte| *byte == b'=').next() != Some(name.as_bytes()));
         self.shared.extend(path.and_then(|path| path_var(name, path)));
     }
@@ -152,12 +152,12 @@ impl RankEnvironment {
     }
 
     /// Preloads the library that measures time outside MPI; the error is a message for the user.
-    pub fn add_mpi_time(&mut self) -> Result<(), String> {
-        super::mpi_time::preload(&mut self.shared)
+    pub fn preload_mpi_time_library(&mut self) -> Result<(), String> {
+        super::mpi_time::add_to_ld_preload(&mut self.shared)
     }
 
     /// Sets the variables with the local and the total rank count: an MPI job may restart with another size.
-    pub fn set_ranks(&mut self, ranks: u32) {
+    pub fn set_rank_count(&mut self, ranks: u32) {
         for var in &mut self.shared {
             let name = var.to_str().ok().and_then(|text| text.split_once('=')).map_or("", |(name, _)| name);
             let is_count = matches!(name, "DC_NTASKS" | "DC_LOCAL_NTASKS")
@@ -175,18 +175,18 @@ impl RankEnvironment {
 
     #[must_use]
     pub fn node_name(&self) -> &[u8] {
-        &self.position.place().host
+        &self.position.placement().host
     }
 
     /// Whether ranks also get the variables of other launchers (Slurm, Open MPI, PMI, Flux).
     #[must_use]
-    pub fn is_compat(&self) -> bool {
+    pub fn sets_compat_vars(&self) -> bool {
         self.compat
     }
 
     /// The variables shared by all ranks.
     #[must_use]
-    pub fn shared(&self) -> &[CString] {
+    pub fn shared_vars(&self) -> &[CString] {
         &self.shared
     }
 
@@ -204,14 +204,14 @@ impl RankEnvironment {
             set(format!("DC_GRES_{}={}", same[0].kind.to_uppercase(), indices.join(",")))?;
         }
         let gpus: Vec<usize> =
-            given.devices.iter().filter(|it| it.kind == GPU).map(|it| it.index as usize).collect();
+            given.devices.iter().filter(|it| it.kind == GPU_KIND).map(|it| it.index as usize).collect();
         let among =
             |all: &[&str]| gpus.iter().filter_map(|gpu| all.get(*gpu).copied()).collect::<Vec<_>>().join(",");
         let ids: Vec<&str> = self.host.gpus.iter().map(|gpu| &*gpu.id).collect();
         // The other selection variables are omitted: a runtime would apply them on top of the first.
         if self.host.hides_gpus || !among(&ids).is_empty() {
             // Intel's cards are known by number only.
-            let outer = self.user_gpu_selection.iter().find_map(|var| value(var, INTEL_SELECTOR_VARIABLE));
+            let outer = self.user_gpu_selection.iter().find_map(|var| env_var_value(var, INTEL_SELECTOR_VARIABLE));
             let numbers = ids.iter().all(|id| id.parse::<u32>().is_ok()).then(|| ids.clone());
             let of_intel =
                 outer.map(|list| list.split(',').collect()).filter(|list: &Vec<_>| list.len() == ids.len());
@@ -243,7 +243,7 @@ impl RankEnvironment {
         let mut set = |text: String| CString::new(text).map(|var| own.push(var));
         set(format!("DC_RANK={}", launch.rank))?;
         set(format!("DC_LOCALID={local}"))?;
-        set(format!("DC_NNODES={}", self.position.nodes()))?;
+        set(format!("DC_NNODES={}", self.position.node_count()))?;
         set(format!("DC_SUBTASK={}", launch.subtask))?;
         set(format!("DC_ATTEMPT={}", launch.attempt))?;
         set(format!("DC_CELLS={}", launch.cells))?;
@@ -252,12 +252,12 @@ impl RankEnvironment {
             set(format!("DC_BLOCK={block}"))?;
         }
         if self.compat {
-            for (name, value) in compat_env::own(launch.rank.0, local, launch.cores, self.position.nodes()) {
+            for (name, value) in compat_env::per_rank_vars(launch.rank.0, local, launch.cores, self.position.node_count()) {
                 set(format!("{name}={value}"))?;
             }
             // How many ranks other nodes can have is not known here: taken to be as many.
-            let nodes = self.position.nodes() as usize;
-            compat_env::tasks_per_node_vars(std::iter::repeat_n(self.position.place().ranks_max, nodes))
+            let nodes = self.position.node_count() as usize;
+            compat_env::tasks_per_node_vars(std::iter::repeat_n(self.position.placement().ranks_max, nodes))
                 .into_iter()
                 .try_for_each(&mut set)?;
         }
@@ -285,7 +285,7 @@ pub(crate) fn path_var(name: &str, path: &Path) -> Option<CString> {
 }
 
 /// The value of a variable, if it has this name.
-fn value<'a>(var: &'a CString, name: &str) -> Option<&'a str> {
+fn env_var_value<'a>(var: &'a CString, name: &str) -> Option<&'a str> {
     var.to_str().ok()?.strip_prefix(name)?.strip_prefix('=')
 }
 

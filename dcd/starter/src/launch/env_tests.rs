@@ -43,7 +43,7 @@ fn launch(cpus: &str, cores: u32) -> AttemptLaunch {
 fn rank_env(hello: &StarterHello, launch: &AttemptLaunch, origin: Option<&RestartCheckpoint>) -> Vec<String> {
     let env = RankEnvironment::new(hello, "node7", 77, CpuSet::parse("0-7").unwrap()).unwrap();
     let own = env.launch_vars(launch, 0, origin).unwrap();
-    env.shared().iter().chain(&own).map(|var| var.to_str().unwrap().to_owned()).collect()
+    env.shared_vars().iter().chain(&own).map(|var| var.to_str().unwrap().to_owned()).collect()
 }
 
 #[test]

@@ -11,8 +11,8 @@ const LD_PRELOAD_PREFIX: &[u8] = b"LD_PRELOAD=";
 ///
 /// # Errors
 /// A message for the user, if the library cannot be preloaded.
-pub fn preload(vars: &mut Vec<CString>) -> Result<(), String> {
-    let library = std::env::current_exe().ok().and_then(|program| find_library(&program));
+pub fn add_to_ld_preload(vars: &mut Vec<CString>) -> Result<(), String> {
+    let library = std::env::current_exe().ok().and_then(|program| find_mpi_time_library(&program));
     let library =
         library.ok_or(format!("time outside MPI is not measured: {MPI_TIME_LIBRARY} is not installed"))?;
     let library = library.as_os_str().as_bytes();
@@ -29,7 +29,7 @@ pub fn preload(vars: &mut Vec<CString>) -> Result<(), String> {
 }
 
 /// Finds libdcmpitime.so relative to PREFIX/bin/dcrun, PREFIX/libexec/dc/dc-starter, or a program in a build directory.
-fn find_library(program: &Path) -> Option<PathBuf> {
+fn find_mpi_time_library(program: &Path) -> Option<PathBuf> {
     let directory = program.parent()?;
     let installed = directory.parent().map(|prefix| prefix.join("libexec/dc"));
     [directory.to_owned()]

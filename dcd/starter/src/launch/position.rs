@@ -55,13 +55,13 @@ impl NodePosition {
 
     /// The job's number, this node's name, its index and how many ranks it can have at once.
     #[must_use]
-    pub fn place(&self) -> &StarterPlacement {
+    pub fn placement(&self) -> &StarterPlacement {
         &self.place
     }
 
     /// How many nodes the job has had so far.
     #[must_use]
-    pub fn nodes(&self) -> u32 {
+    pub fn node_count(&self) -> u32 {
         self.nodes.len() as u32
     }
 

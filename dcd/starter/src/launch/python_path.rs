@@ -9,7 +9,7 @@ const PYTHONPATH_PREFIX: &[u8] = b"PYTHONPATH=";
 /// Finds the directory of the Python module dcspool in the installation of `program`: PREFIX/bin/dcrun or
 /// PREFIX/libexec/dc/dc-starter.
 #[must_use]
-pub fn module_dir(program: &Path) -> Option<PathBuf> {
+pub fn dcspool_module_dir(program: &Path) -> Option<PathBuf> {
     let mut places = program.ancestors().skip(2).take(2).map(|prefix| prefix.join("lib/dc/python"));
     places.find(|module_dir| module_dir.join("dcspool.py").is_file())
 }
@@ -50,7 +50,7 @@ mod tests {
     fn module_dir_is_found_in_own_installation() {
         let dir = tempfile::tempdir().unwrap();
         let module = dir.path().join("lib/dc/python");
-        let from = |program: &str| module_dir(&dir.path().join(program));
+        let from = |program: &str| dcspool_module_dir(&dir.path().join(program));
         assert_eq!(from("bin/dcrun"), None);
         std::fs::create_dir_all(&module).unwrap();
         std::fs::write(module.join("dcspool.py"), "").unwrap();

@@ -11,7 +11,7 @@ const PATH_PREFIX: &[u8] = b"PATH=";
 const PATH_DEFAULT: &[u8] = b"/usr/local/bin:/usr/bin:/bin";
 
 /// Returns the directory of Slurm's commands: that of this installation, or else one created in the spool.
-pub fn commands_dir(spool: &Path) -> io::Result<PathBuf> {
+pub fn slurm_commands_dir(spool: &Path) -> io::Result<PathBuf> {
     commands_dir_for_program(&std::env::current_exe()?, spool)
 }
 

@@ -6,7 +6,7 @@
 //! the job's directory, and removes these runs at its end. If that starter dies, its clean-up follows the link.
 
 use dc_model::job::Array;
-use dc_model::node::tmpdir::{FALLBACK_BASE, KEEP_TMPDIR_VARIABLE, TMPDIR_VARIABLES, env_value};
+use dc_model::node::tmpdir::{FALLBACK_TMPDIR_BASE, KEEP_TMPDIR_VARIABLE, TMPDIR_VARIABLES, env_value};
 use dc_model::wire::{AttemptLaunch, StarterHello};
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, Permissions};
@@ -29,18 +29,18 @@ pub struct ScriptTmpDirs {
     removals: Vec<JoinHandle<()>>,
 }
 
-fn path(bytes: &[u8]) -> &Path {
+fn path_from_bytes(bytes: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(bytes))
 }
 
 fn run_list_path(top: &Path, node: &[u8]) -> PathBuf {
-    top.join(path(&[b"@", node].concat()))
+    top.join(path_from_bytes(&[b"@", node].concat()))
 }
 
 /// Returns the directory that lists a node's TMPDIRs, and its fallback path for when its base directory cannot be used.
 fn with_fallback(list: &Path) -> [PathBuf; 2] {
     let base = list.ancestors().nth(2).and_then(|base| list.strip_prefix(base).ok());
-    [list.to_owned(), Path::new(FALLBACK_BASE).join(base.unwrap_or(list))]
+    [list.to_owned(), Path::new(FALLBACK_TMPDIR_BASE).join(base.unwrap_or(list))]
 }
 
 /// Creates a private directory; returns whether it is new. One that belongs to another user is an error.
@@ -93,11 +93,11 @@ fn existing_lists(list: &Path) -> impl Iterator<Item = PathBuf> {
 }
 
 /// Removes the temporary directories that the job with this directory has on this node.
-pub fn remove_all(job_dir: &Path) {
-    fs::read_link(job_dir.join(RUN_LIST_LINK)).iter().for_each(|list| remove_listed(list));
+pub fn remove_job_tmpdirs(job_dir: &Path) {
+    fs::read_link(job_dir.join(RUN_LIST_LINK)).iter().for_each(|list| remove_listed_tmpdirs(list));
 }
 
-fn remove_listed(list: &Path) {
+fn remove_listed_tmpdirs(list: &Path) {
     for list in existing_lists(list) {
         for run_name in fs::read_dir(&list).into_iter().flatten().flatten() {
             remove_tree(&list.with_file_name(run_name.file_name()));
@@ -112,9 +112,9 @@ impl ScriptTmpDirs {
     /// Sets up the TMPDIRs of a script whose starter has `job_dir`; `None` if the job is no script.
     pub fn new(hello: &StarterHello, job_dir: &Path) -> Option<Self> {
         let place = hello.placement.as_ref().filter(|_| hello.host.is_script)?;
-        let base = env_value(&hello.env, "TMPDIR").map(path).filter(|base| base.is_absolute());
+        let base = env_value(&hello.env, "TMPDIR").map(path_from_bytes).filter(|base| base.is_absolute());
         let top = format!("dc-{}-{:.8}", place.job, hello.job.to_string());
-        let run_list = run_list_path(&base.unwrap_or(FALLBACK_BASE.as_ref()).join(top), &place.host);
+        let run_list = run_list_path(&base.unwrap_or(FALLBACK_TMPDIR_BASE.as_ref()).join(top), &place.host);
         // An earlier starter may have created the link.
         let _ = symlink(&run_list, job_dir.join(RUN_LIST_LINK));
         Some(Self {
@@ -147,7 +147,7 @@ impl ScriptTmpDirs {
 
     pub fn finish(self) {
         self.removals.into_iter().for_each(|removal| drop(removal.join()));
-        remove_listed(&self.run_list);
+        remove_listed_tmpdirs(&self.run_list);
     }
 }
 
@@ -157,10 +157,10 @@ fn run_name(launch: &AttemptLaunch) -> String {
 }
 
 /// Creates the TMPDIR that a step inherited from its script; returns the variables that name it.
-pub fn create_for_step(hello: &StarterHello) -> io::Result<Vec<(&'static str, PathBuf)>> {
+pub fn create_step_tmpdir(hello: &StarterHello) -> io::Result<Vec<(&'static str, PathBuf)>> {
     let inherited = env_value(&hello.env, TMPDIR_VARIABLES[0]).filter(|_| !hello.host.is_script);
     let (Some(place), Some(given)) = (&hello.placement, inherited) else { return Ok(Vec::new()) };
-    let (Some(top), Some(run_name)) = (path(given).parent(), path(given).file_name()) else {
+    let (Some(top), Some(run_name)) = (path_from_bytes(given).parent(), path_from_bytes(given).file_name()) else {
         return Ok(Vec::new());
     };
     let dir = create_run_dir(&run_list_path(top, &place.host), run_name)?;
@@ -191,9 +191,9 @@ mod tests {
             fs::set_permissions(locked, Permissions::from_mode(0o500)).unwrap();
             job_dir
         });
-        remove_all(&b);
+        remove_job_tmpdirs(&b);
         assert!(top.join("a/locked").exists() && !top.join("b").exists());
-        remove_all(&a);
+        remove_job_tmpdirs(&a);
         assert!(!top.exists() && a.join(RUN_LIST_LINK).is_symlink());
     }
 }

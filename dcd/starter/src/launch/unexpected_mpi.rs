@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 pub const UNEXPECTED_MPI_NOTICE: &str = "the ranks load an MPI, and each of them is rank 0 of 1 here: --mpi=native starts them as one \
                           MPI job, --mpi=none says that they are meant to be alone";
-const FIRST_CHECK_DELAY: Duration = Duration::from_millis(20);
-const INTERVAL_MAX: Duration = Duration::from_secs(30);
+const FIRST_MPI_LIBRARY_CHECK_DELAY: Duration = Duration::from_millis(20);
+const MPI_LIBRARY_CHECK_INTERVAL_MAX: Duration = Duration::from_secs(30);
 const MPI_LIBRARIES: [&str; 4] = ["/libmpi.so", "/libmpich.so", "/libmpi_abi.so", "/libmpi_cray.so"];
 /// Programs that start MPI jobs of their own.
 const MPI_LAUNCHERS: [&str; 7] = ["mpirun", "mpiexec", "orterun", "prterun", "srun", "dcrun", "dcmpiexec"];
@@ -20,7 +20,7 @@ impl Starter {
     pub(crate) fn watch_for_mpi(&mut self, key: AttemptKey) {
         let is_wanted = self.hello.as_ref().is_some_and(|hello| hello.options.mpi == NodeMpiHint::Unexpected);
         if is_wanted && !std::mem::replace(&mut self.has_watched_for_mpi, true) {
-            self.timers.set(Instant::now() + FIRST_CHECK_DELAY, StarterTimer::CheckMpiLibraries(key));
+            self.timers.set(Instant::now() + FIRST_MPI_LIBRARY_CHECK_DELAY, StarterTimer::CheckMpiLibraries(key));
         }
     }
 
@@ -47,7 +47,7 @@ impl Starter {
             return self.control.send_notice(UNEXPECTED_MPI_NOTICE);
         }
         let interval =
-            (now.saturating_duration_since(process.started_at) / 4).clamp(FIRST_CHECK_DELAY, INTERVAL_MAX);
+            (now.saturating_duration_since(process.started_at) / 4).clamp(FIRST_MPI_LIBRARY_CHECK_DELAY, MPI_LIBRARY_CHECK_INTERVAL_MAX);
         self.timers.set(now + interval, StarterTimer::CheckMpiLibraries(key));
     }
 }

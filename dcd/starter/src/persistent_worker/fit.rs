@@ -43,9 +43,9 @@ impl From<FileStat> for OutputFileId {
 
 /// The device and inode numbers of the files that an attempt was given as standard output and error.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct OutputIdentities([Option<OutputFileId>; 2]);
+pub struct OutputFileIds([Option<OutputFileId>; 2]);
 
-impl OutputIdentities {
+impl OutputFileIds {
     pub fn from_stdio(ends: &RankStdio) -> Self {
         Self([ends.stdout(), ends.stderr()].map(|fd| fstat(fd).ok().map(OutputFileId::from)))
     }
@@ -86,7 +86,7 @@ impl Starter {
         let (pid, outputs) = (entry.process?.pid, entry.outputs);
         let reads_nothing =
             || std::fs::read_link(format!("/proc/{pid}/fd/0")).is_ok_and(|it| it == Path::new("/dev/null"));
-        if OutputIdentities::from_process(pid) != outputs || !(self.has_input(key) || reads_nothing()) {
+        if OutputFileIds::from_process(pid) != outputs || !(self.has_input(key) || reads_nothing()) {
             return Some(WorkerReuseObstacle::Redirected);
         }
         let roots = self.attempt_processes(key).into_iter();

@@ -4,17 +4,17 @@
 
 mod fit;
 
-pub(super) use fit::OutputIdentities;
+pub(super) use fit::OutputFileIds;
 
 use super::Starter;
 use super::timers::StarterTimer;
 use crate::attempt::state_machine::{AttemptEvent, AttemptState};
 use crate::attempt::table::{AttemptEndReport, AttemptKey, RankProcess};
 use dc_host::launch::ProcessLaunchError;
-use dc_host::process::syscalls::take_ownership;
+use dc_host::process::syscalls::own_received_fd;
 use dc_model::wire::{AttemptLaunch, AttemptUsage, FromStarter};
 use dc_model::{JobUuid, Outcome};
-use dc_spool::kernel::next::{NEXT_ANSWER_BYTES_MAX, SubtaskDoneMessage, encode_env_changes, socket_name};
+use dc_spool::kernel::next::{NEXT_ANSWER_BYTES_MAX, SubtaskDoneMessage, encode_env_changes, next_subtask_socket_name};
 use fit::WorkerReuseObstacle;
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 
 /// How long a process waits in `dc_next` for the scheduler's answer, which a restart of a daemon may lose.
 const NEXT_SUBTASK_TIMEOUT: Duration = Duration::from_secs(5);
-const EVENTS_MAX: usize = 64;
+const EPOLL_EVENTS_MAX: usize = 64;
 /// The listener's token in the epoll set; a connection's is its pid.
 const LISTENER_TOKEN: u64 = 0;
 const SOCKET_FLAGS: SockFlag = SockFlag::SOCK_CLOEXEC.union(SockFlag::SOCK_NONBLOCK);
@@ -60,7 +60,7 @@ impl PersistentWorkers {
         let open = || {
             let progress = format!("/proc/{}/fd/{}", std::process::id(), super::PROGRESS_FD);
             let listener = socket(AddressFamily::Unix, SockType::SeqPacket, SOCKET_FLAGS, None)?;
-            bind(listener.as_raw_fd(), &UnixAddr::new_abstract(&socket_name(job, progress.as_ref()))?)?;
+            bind(listener.as_raw_fd(), &UnixAddr::new_abstract(&next_subtask_socket_name(job, progress.as_ref()))?)?;
             listen(&listener, Backlog::MAXCONN)?;
             let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
             epoll.add(&listener, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER_TOKEN))?;
@@ -91,7 +91,7 @@ impl PersistentWorkers {
 impl Starter {
     pub(super) fn on_workers_ready(&mut self) {
         let Some((epoll, _)) = &self.persistent_workers.sockets else { return };
-        let mut events = [EpollEvent::empty(); EVENTS_MAX];
+        let mut events = [EpollEvent::empty(); EPOLL_EVENTS_MAX];
         let ready = epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);
         for event in &events[..ready] {
             match event.data() {
@@ -104,7 +104,7 @@ impl Starter {
     fn accept_worker(&mut self) {
         let Some((_, listener)) = &self.persistent_workers.sockets else { return };
         let socket = match accept4(listener.as_raw_fd(), SOCKET_FLAGS) {
-            Ok(fd) => take_ownership(fd),
+            Ok(fd) => own_received_fd(fd),
             Err(Errno::EMFILE | Errno::ENFILE) => {
                 // The listener would stay readable, and the loop would spin.
                 self.persistent_workers
@@ -132,7 +132,7 @@ impl Starter {
         // The exec of a prelaunched process may not have been noticed yet.
         self.on_attempt_event(key, AttemptEvent::Freed);
         self.poll_pending_execs();
-        let (Ok(strings), Some((epoll, _))) = (self.launch_strings(key), &self.persistent_workers.sockets)
+        let (Ok(strings), Some((epoll, _))) = (self.launch_args_and_env(key), &self.persistent_workers.sockets)
         else {
             return;
         };
@@ -244,7 +244,7 @@ impl Starter {
         ahead: AttemptKey,
         key: AttemptKey,
     ) -> Result<AttemptEvent, ProcessLaunchError> {
-        let variables = self.launch_strings(key)?.variables;
+        let variables = self.launch_args_and_env(key)?.variables;
         let Some(PersistentWorker { variables: old, done: Some((requested_at, done)), .. }) =
             self.persistent_workers.by_pid.get(&pid)
         else {
@@ -284,7 +284,7 @@ impl Starter {
         self.table.set_process(key, RankProcess { pid, started_at: Instant::now(), streams: ends.streams });
         if let Some(entry) = self.table.get_mut(key) {
             (entry.outputs, entry.direct_files) =
-                (OutputIdentities::from_stdio(&ends), ends.direct_files.clone());
+                (OutputFileIds::from_stdio(&ends), ends.direct_files.clone());
             (entry.cgroup, entry.cpu_before_us) = (group, done.cpu_us);
         }
         drop(ends);

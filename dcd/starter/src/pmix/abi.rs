@@ -3,7 +3,7 @@
 //! Unsafe because it reads the unions and pointers of a C library.
 #![allow(unsafe_code)]
 
-use super::protocol::{JOB_WORLD, Member};
+use super::protocol::{JOB_WORLD_NUMBER, Member};
 use nix::libc::{c_char, c_int, c_void};
 use std::ffi::CStr;
 
@@ -104,7 +104,7 @@ pub type PmixLookupCallback = extern "C" fn(c_int, *const PmixPublishedData, usi
 pub type PmixSpawnCallback = extern "C" fn(c_int, *const c_char, *mut c_void);
 
 /// Copies a C string into a fixed-size array, truncating it if necessary.
-pub fn characters<const N: usize>(text: &[u8]) -> [c_char; N] {
+pub fn to_c_array<const N: usize>(text: &[u8]) -> [c_char; N] {
     let mut all = [0; N];
     for (place, byte) in all.iter_mut().take(N - 1).zip(text) {
         *place = *byte as c_char;
@@ -120,14 +120,14 @@ impl PmixProc {
     /// Builds the PMIx name of a process. `job` is the namespace of the job's own ranks; that of a spawned world has
     /// its number added.
     pub fn new(job: &str, Member { world, rank }: Member) -> Self {
-        let nspace = if world == JOB_WORLD { job.to_owned() } else { format!("{job}-{world}") };
-        Self { nspace: characters(nspace.as_bytes()), rank }
+        let nspace = if world == JOB_WORLD_NUMBER { job.to_owned() } else { format!("{job}-{world}") };
+        Self { nspace: to_c_array(nspace.as_bytes()), rank }
     }
 
     /// Converts to a world and rank; `None` for a process of another job.
     pub fn member(&self, job: &str) -> Option<Member> {
         let world = match String::from_utf8(from_c_array(&self.nspace)).ok()?.strip_prefix(job)? {
-            "" => JOB_WORLD,
+            "" => JOB_WORLD_NUMBER,
             number => number.strip_prefix('-')?.parse().ok()?,
         };
         Some(Member { world, rank: self.rank })
@@ -149,8 +149,8 @@ impl PmixValue {
         // SAFETY: the kind names the member of the union.
         unsafe {
             match self.kind {
-                STRING => Some(string(self.data.text)),
-                BYTES => Some(slice(self.data.bytes.start, self.data.bytes.len).to_vec()),
+                STRING => Some(copy_c_string(self.data.text)),
+                BYTES => Some(slice_or_empty(self.data.bytes.start, self.data.bytes.len).to_vec()),
                 _ => None,
             }
         }
@@ -159,7 +159,7 @@ impl PmixValue {
 
 impl PmixInfo {
     pub fn new(key: &str, kind: u16, set: impl FnOnce(&mut PmixValueData)) -> Self {
-        Self { key: characters(key.as_bytes()), flags: 0, value: PmixValue::new(kind, set) }
+        Self { key: to_c_array(key.as_bytes()), flags: 0, value: PmixValue::new(kind, set) }
     }
 
     pub fn text(key: &str, text: &CStr) -> Self {
@@ -181,26 +181,26 @@ pub fn find_info<'a>(infos: &'a [PmixInfo], key: &str) -> Option<&'a PmixValue> 
 
 /// # Safety
 /// `start` is null, or points to `len` items that outlive the result.
-pub unsafe fn slice<'a, T>(start: *const T, len: usize) -> &'a [T] {
+pub unsafe fn slice_or_empty<'a, T>(start: *const T, len: usize) -> &'a [T] {
     // SAFETY: not null, so the caller guarantees `len` items.
     if start.is_null() { &[] } else { unsafe { std::slice::from_raw_parts(start, len) } }
 }
 
 /// # Safety
 /// `text` is null or a C string.
-pub unsafe fn string(text: *const c_char) -> Vec<u8> {
+pub unsafe fn copy_c_string(text: *const c_char) -> Vec<u8> {
     // SAFETY: not null, so the caller guarantees a C string.
     if text.is_null() { Vec::new() } else { unsafe { CStr::from_ptr(text) }.to_bytes().to_vec() }
 }
 
 /// # Safety
 /// `list` is null, or a list of C strings that ends with null.
-pub unsafe fn strings(mut list: *const *const c_char) -> Vec<Vec<u8>> {
+pub unsafe fn copy_c_string_list(mut list: *const *const c_char) -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     // SAFETY: the loop stops at the null that the caller guarantees.
     unsafe {
         while !list.is_null() && !(*list).is_null() {
-            all.push(string(*list));
+            all.push(copy_c_string(*list));
             list = list.add(1);
         }
     }
@@ -220,9 +220,9 @@ mod tests {
 
     #[test]
     fn namespace_round_trips_world_number() {
-        for member in [Member { world: JOB_WORLD, rank: 3 }, Member { world: 12, rank: Member::ALL }] {
+        for member in [Member { world: JOB_WORLD_NUMBER, rank: 3 }, Member { world: 12, rank: Member::ALL }] {
             assert_eq!(PmixProc::new("dc-1", member).member("dc-1"), Some(member));
         }
-        assert_eq!(PmixProc::new("dc-12", Member { world: JOB_WORLD, rank: 0 }).member("dc-1"), None);
+        assert_eq!(PmixProc::new("dc-12", Member { world: JOB_WORLD_NUMBER, rank: 0 }).member("dc-1"), None);
     }
 }

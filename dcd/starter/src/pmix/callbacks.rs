@@ -6,11 +6,11 @@
 use super::abi::{
     BYTES, DATA_ARRAY, ERROR, EXISTS, NOT_FOUND, NOT_SUPPORTED, PROC, PmixApp, PmixByteObject, PmixDataArray,
     PmixInfo, PmixInfoCallback, PmixLookupCallback, PmixModexCallback, PmixOpCallback, PmixProc,
-    PmixPublishedData, PmixSpawnCallback, PmixValue, SIZE, STRING, SUCCEEDED, SUCCESS, characters, find_info,
-    slice, string, strings,
+    PmixPublishedData, PmixSpawnCallback, PmixValue, SIZE, STRING, SUCCEEDED, SUCCESS, to_c_array, find_info,
+    slice_or_empty, copy_c_string, copy_c_string_list,
 };
 use super::protocol::{
-    FromPmixServer, JOB_WORLD, Member, MpiServiceReply, MpiServiceRequest, MpiSpawnRequest, SpawnProgram,
+    FromPmixServer, JOB_WORLD_NUMBER, Member, MpiServiceReply, MpiServiceRequest, MpiSpawnRequest, SpawnProgram,
     encode,
 };
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
@@ -25,7 +25,7 @@ use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 pub const CALLBACK_TABLE_LEN: usize = 64;
 const GROUP_CONSTRUCT: c_int = 0;
 const PERSIST_FIRST_READ: u8 = 1;
-const GROUP_DATA: &str = "pmix.grp.endpt";
+const GROUP_ENDPOINT_DATA_KEY: &str = "pmix.grp.endpt";
 
 /// The libpmix callback that completes a rank's pending call, by kind of call.
 enum PmixCompletion {
@@ -97,7 +97,7 @@ fn nspace() -> &'static str {
     SHARED.get().map_or("", |shared| &shared.nspace)
 }
 
-fn member(who: &PmixProc) -> Option<Member> {
+fn to_world_member(who: &PmixProc) -> Option<Member> {
     who.member(nspace())
 }
 
@@ -116,27 +116,27 @@ fn start_call(
     SUCCESS
 }
 
-fn request(completion: PmixCompletion, callback_data: *mut c_void, request: MpiServiceRequest) -> c_int {
+fn send_service_request(completion: PmixCompletion, callback_data: *mut c_void, request: MpiServiceRequest) -> c_int {
     start_call(completion, callback_data, |ticket| FromPmixServer::MpiServiceRequest { ticket, request })
 }
 
-fn members(procs: &[PmixProc]) -> Option<Vec<Member>> {
-    procs.iter().map(member).collect()
+fn to_world_members(procs: &[PmixProc]) -> Option<Vec<Member>> {
+    procs.iter().map(to_world_member).collect()
 }
 
 extern "C" fn on_connected(who: &PmixProc) -> c_int {
-    member(who).into_iter().for_each(|who| send_to_starter(&FromPmixServer::Connected(who)));
+    to_world_member(who).into_iter().for_each(|who| send_to_starter(&FromPmixServer::Connected(who)));
     SUCCEEDED
 }
 
 extern "C" fn on_finalized(who: &PmixProc) -> c_int {
-    member(who).into_iter().for_each(|who| send_to_starter(&FromPmixServer::Finalized(who)));
+    to_world_member(who).into_iter().for_each(|who| send_to_starter(&FromPmixServer::Finalized(who)));
     SUCCEEDED
 }
 
 /// Reports a rank's MPI_Abort to the starter. The rank waits for an answer, but is killed before it gets one.
 extern "C" fn on_abort(who: &PmixProc, _: *mut c_void, code: c_int) -> c_int {
-    member(who).into_iter().for_each(|who| send_to_starter(&FromPmixServer::Aborted { who, code }));
+    to_world_member(who).into_iter().for_each(|who| send_to_starter(&FromPmixServer::Aborted { who, code }));
     SUCCESS
 }
 
@@ -151,8 +151,8 @@ extern "C" fn on_fence(
     callback_data: *mut c_void,
 ) -> c_int {
     // SAFETY: the library gives arrays with their lengths.
-    let (procs, bytes) = unsafe { (slice(procs, count), slice(data, len).to_vec()) };
-    let Some(members) = members(procs) else { return NOT_FOUND };
+    let (procs, bytes) = unsafe { (slice_or_empty(procs, count), slice_or_empty(data, len).to_vec()) };
+    let Some(members) = to_world_members(procs) else { return NOT_FOUND };
     let name = String::new();
     start_call(PmixCompletion::Bytes(done), callback_data, |ticket| FromPmixServer::Collective {
         ticket,
@@ -172,7 +172,7 @@ extern "C" fn on_connect(
     callback_data: *mut c_void,
 ) -> c_int {
     // SAFETY: libpmix passes `count` processes.
-    let Some(members) = members(unsafe { slice(procs, count) }) else { return NOT_FOUND };
+    let Some(members) = to_world_members(unsafe { slice_or_empty(procs, count) }) else { return NOT_FOUND };
     let (name, bytes) = ("connect".to_owned(), Vec::new());
     start_call(PmixCompletion::Done(done), callback_data, |ticket| FromPmixServer::Collective {
         ticket,
@@ -198,10 +198,10 @@ extern "C" fn on_group(
     }
     // SAFETY: arrays come with their lengths; the name and the values are the library's.
     let (name, procs, data) = unsafe {
-        let data = find_info(slice(infos, info_count), GROUP_DATA).and_then(|value| value.bytes());
-        (string(name), slice(procs, count), data.unwrap_or_default())
+        let data = find_info(slice_or_empty(infos, info_count), GROUP_ENDPOINT_DATA_KEY).and_then(|value| value.bytes());
+        (copy_c_string(name), slice_or_empty(procs, count), data.unwrap_or_default())
     };
-    let (Some(members), Some(shared)) = (members(procs), SHARED.get()) else { return NOT_FOUND };
+    let (Some(members), Some(shared)) = (to_world_members(procs), SHARED.get()) else { return NOT_FOUND };
     start_call(PmixCompletion::Group(done, procs.to_vec()), callback_data, |ticket| {
         let mut w = ByteWriter::new();
         w.u64((u64::from(shared.node) + 1) << 32 | u64::from(ticket));
@@ -218,8 +218,8 @@ extern "C" fn on_addresses_wanted(
     done: PmixModexCallback,
     callback_data: *mut c_void,
 ) -> c_int {
-    member(of).map_or(NOT_FOUND, |of| {
-        request(PmixCompletion::Bytes(done), callback_data, MpiServiceRequest::Addresses(of))
+    to_world_member(of).map_or(NOT_FOUND, |of| {
+        send_service_request(PmixCompletion::Bytes(done), callback_data, MpiServiceRequest::Addresses(of))
     })
 }
 
@@ -232,7 +232,7 @@ extern "C" fn on_publish(
     callback_data: *mut c_void,
 ) -> c_int {
     // SAFETY: libpmix passes `count` infos.
-    let infos = unsafe { slice(infos, count) };
+    let infos = unsafe { slice_or_empty(infos, count) };
     let mut names = infos.iter().filter(|info| !info.key().starts_with(b"pmix."));
     let (Some(info), None) = (names.next(), names.next()) else { return NOT_SUPPORTED };
     // SAFETY: the values are the library's; a persistence is one byte.
@@ -242,7 +242,7 @@ extern "C" fn on_publish(
     };
     let Some(bytes) = bytes else { return NOT_SUPPORTED };
     let value = [&[info.value.kind as u8], &bytes[..]].concat();
-    request(
+    send_service_request(
         PmixCompletion::Done(done),
         callback_data,
         MpiServiceRequest::Publish { name: info.key(), value, is_once },
@@ -258,10 +258,10 @@ extern "C" fn on_lookup(
     callback_data: *mut c_void,
 ) -> c_int {
     // SAFETY: arrays come with their lengths; the names end with null.
-    let (names, infos) = unsafe { (strings(names), slice(infos, count)) };
+    let (names, infos) = unsafe { (copy_c_string_list(names), slice_or_empty(infos, count)) };
     let Ok([name]) = <[_; 1]>::try_from(names) else { return NOT_SUPPORTED };
     let waits = find_info(infos, "pmix.wait").is_some();
-    request(
+    send_service_request(
         PmixCompletion::Lookup(done, name.clone()),
         callback_data,
         MpiServiceRequest::Lookup { name, waits },
@@ -277,8 +277,8 @@ extern "C" fn on_unpublish(
     callback_data: *mut c_void,
 ) -> c_int {
     // SAFETY: libpmix ends the names with null.
-    let Ok([name]) = <[_; 1]>::try_from(unsafe { strings(names) }) else { return NOT_SUPPORTED };
-    request(PmixCompletion::Done(done), callback_data, MpiServiceRequest::Unpublish { name })
+    let Ok([name]) = <[_; 1]>::try_from(unsafe { copy_c_string_list(names) }) else { return NOT_SUPPORTED };
+    send_service_request(PmixCompletion::Done(done), callback_data, MpiServiceRequest::Unpublish { name })
 }
 
 extern "C" fn on_spawn(
@@ -294,25 +294,25 @@ extern "C" fn on_spawn(
     let spawn = unsafe {
         let text = |infos: &[PmixInfo], key: &str| find_info(infos, key).and_then(|value| value.bytes());
         let program = |app: &PmixApp| SpawnProgram {
-            name: string(app.cmd),
-            args: strings(app.argv).into_iter().skip(1).collect(),
+            name: copy_c_string(app.cmd),
+            args: copy_c_string_list(app.argv).into_iter().skip(1).collect(),
             count: u32::try_from(app.maxprocs).unwrap_or(0),
-            env: strings(app.env),
-            directory: text(slice(app.infos, app.info_count), "pmix.wdir").unwrap_or_else(|| string(app.cwd)),
+            env: copy_c_string_list(app.env),
+            directory: text(slice_or_empty(app.infos, app.info_count), "pmix.wdir").unwrap_or_else(|| copy_c_string(app.cwd)),
             path: Vec::new(),
         };
         MpiSpawnRequest {
-            programs: slice(apps, count).iter().map(program).collect(),
+            programs: slice_or_empty(apps, count).iter().map(program).collect(),
             values: Vec::new(),
             // Since version 5 Open MPI names itself "ompi5".
-            strands_others: text(slice(infos, info_count), "pmix.pers").is_none_or(|name| name == b"ompi"),
+            strands_others: text(slice_or_empty(infos, info_count), "pmix.pers").is_none_or(|name| name == b"ompi"),
         }
     };
-    request(PmixCompletion::Spawn(done), callback_data, MpiServiceRequest::MpiSpawnRequest(spawn))
+    send_service_request(PmixCompletion::Spawn(done), callback_data, MpiServiceRequest::MpiSpawnRequest(spawn))
 }
 
 /// Lends a value to libpmix, which calls the returned function with the pointer once it has finished with it.
-fn lend<T>(value: Box<T>) -> (Option<super::abi::PmixReleaseCallback>, *mut c_void) {
+fn lend_to_libpmix<T>(value: Box<T>) -> (Option<super::abi::PmixReleaseCallback>, *mut c_void) {
     extern "C" fn release<T>(value: *mut c_void) {
         // SAFETY: made below, and given back once.
         drop(unsafe { Box::from_raw(value.cast::<T>()) });
@@ -336,11 +336,11 @@ pub fn complete_call(ticket: u32, reply: MpiServiceReply) {
     let Some((completion, callback_data)) = call else { return };
     let callback_data = callback_data as *mut c_void;
     let (status, mut bytes, world) = match reply {
-        MpiServiceReply::Done(bytes) => (SUCCESS, bytes, JOB_WORLD),
+        MpiServiceReply::Done(bytes) => (SUCCESS, bytes, JOB_WORLD_NUMBER),
         MpiServiceReply::Spawned(world) => (SUCCESS, Vec::new(), world),
-        MpiServiceReply::NotFound => (NOT_FOUND, Vec::new(), JOB_WORLD),
-        MpiServiceReply::Exists => (EXISTS, Vec::new(), JOB_WORLD),
-        MpiServiceReply::Failed => (ERROR, Vec::new(), JOB_WORLD),
+        MpiServiceReply::NotFound => (NOT_FOUND, Vec::new(), JOB_WORLD_NUMBER),
+        MpiServiceReply::Exists => (EXISTS, Vec::new(), JOB_WORLD_NUMBER),
+        MpiServiceReply::Failed => (ERROR, Vec::new(), JOB_WORLD_NUMBER),
     };
     let first = PmixProc::new(nspace(), Member { world, rank: 0 });
     match completion {
@@ -350,7 +350,7 @@ pub fn complete_call(ticket: u32, reply: MpiServiceReply) {
         }
         PmixCompletion::Bytes(done) => {
             let (start, len) = (bytes.as_ptr(), bytes.len());
-            let (release, lent) = lend(Box::new(bytes));
+            let (release, lent) = lend_to_libpmix(Box::new(bytes));
             done(status, if len == 0 { null() } else { start }, len, callback_data, release, lent);
         }
         PmixCompletion::Lookup(done, _) if bytes.is_empty() => done(status, null(), 0, callback_data),
@@ -361,7 +361,7 @@ pub fn complete_call(ticket: u32, reply: MpiServiceReply) {
             let value = PmixValue::new(if kind == STRING { STRING } else { BYTES }, |data| {
                 data.bytes = PmixByteObject { start: bytes.as_ptr(), len };
             });
-            done(status, &PmixPublishedData { by: first, key: characters(&name), value }, 1, callback_data);
+            done(status, &PmixPublishedData { by: first, key: to_c_array(&name), value }, 1, callback_data);
         }
         PmixCompletion::Group(done, procs) => {
             let (SUCCESS, Ok((number, data))) = (status, decode_group(&bytes)) else {
@@ -377,10 +377,10 @@ pub fn complete_call(ticket: u32, reply: MpiServiceReply) {
                 // The library frees these bytes, with the C allocator that Rust uses too.
                 let data = data.leak();
                 let bytes = PmixByteObject { start: data.as_ptr(), len: data.len() };
-                infos.push(PmixInfo::new(GROUP_DATA, BYTES, |it| it.bytes = bytes));
+                infos.push(PmixInfo::new(GROUP_ENDPOINT_DATA_KEY, BYTES, |it| it.bytes = bytes));
             }
             let (start, count) = (infos.as_ptr(), infos.len());
-            let (release, lent) = lend(Box::new((infos, members, procs)));
+            let (release, lent) = lend_to_libpmix(Box::new((infos, members, procs)));
             done(SUCCESS, start, count, callback_data, release, lent);
         }
     }

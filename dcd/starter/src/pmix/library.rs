@@ -5,7 +5,7 @@
 
 use super::abi::{
     DATA_ARRAY, INFO, PROC_RANK, PmixDataArray, PmixInfo, PmixOpCallback, PmixProc, SUCCEEDED, SUCCESS,
-    UINT16, slice, strings,
+    UINT16, slice_or_empty, copy_c_string_list,
 };
 use super::callbacks::CALLBACK_TABLE_LEN;
 use super::protocol::{FromPmixServer, Member, MpiServiceReply, PmixJobInfo, PmixWorldInfo, SESSION_DIR};
@@ -19,10 +19,10 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::ptr::null_mut;
 
-const LIBRARY: &CStr = c"libpmix.so.2";
-const VERSION_MIN: u32 = 3;
+const LIBPMIX_SONAME: &CStr = c"libpmix.so.2";
+const LIBPMIX_VERSION_MIN: u32 = 3;
 /// The prefix that marks a list of hosts or ranks as plain text for libpmix (since version 4).
-const PLAIN_LIST: &str = "raw:";
+const PLAIN_LIST_PREFIX: &str = "raw:";
 
 type PmixInitFn =
     unsafe extern "C" fn(*const [*const c_void; CALLBACK_TABLE_LEN], *const PmixInfo, usize) -> c_int;
@@ -64,7 +64,7 @@ fn c_string(bytes: &[u8]) -> Result<CString, String> {
     CString::new(bytes).map_err(|_| "a name has a zero byte".to_owned())
 }
 
-fn check(what: &str, status: c_int) -> Result<(), String> {
+fn check_pmix_status(what: &str, status: c_int) -> Result<(), String> {
     match status {
         SUCCESS | SUCCEEDED => Ok(()),
         status => Err(format!("{what} of libpmix fails with {status}")),
@@ -76,27 +76,27 @@ fn encode_list(generate: PmixGenerateFn, list: &[u8]) -> Result<CString, String>
     let (text, mut made) = (c_string(list)?, null_mut());
     // SAFETY: the function takes a C string, and makes one.
     let made = unsafe {
-        check("PMIx_generate", generate(text.as_ptr(), &raw mut made))?;
+        check_pmix_status("PMIx_generate", generate(text.as_ptr(), &raw mut made))?;
         CStr::from_ptr(made)
     };
     // Long lists are compressed, with zero bytes in them.
     if made.to_bytes().starts_with(b"blob") {
-        return c_string(&[PLAIN_LIST.as_bytes(), list].concat());
+        return c_string(&[PLAIN_LIST_PREFIX.as_bytes(), list].concat());
     }
     Ok(made.to_owned())
 }
 
 /// Loads the job's own libpmix, whose path may be empty; else the system's.
-fn load(own: &[u8]) -> Result<LoadedLibrary, String> {
+fn load_libpmix(own: &[u8]) -> Result<LoadedLibrary, String> {
     let mut refusal = None;
-    for file in [own, LIBRARY.to_bytes()].into_iter().filter(|file| !file.is_empty()) {
+    for file in [own, LIBPMIX_SONAME.to_bytes()].into_iter().filter(|file| !file.is_empty()) {
         match LoadedLibrary::open_global("libpmix", Path::new(OsStr::from_bytes(file))) {
             Ok(library) => return Ok(library),
             Err(LibraryLoadError::Refused(reason)) => refusal = refusal.or(Some(reason)),
             Err(LibraryLoadError::NotFound) => {}
         }
     }
-    let name = LIBRARY.to_string_lossy();
+    let name = LIBPMIX_SONAME.to_string_lossy();
     Err(refusal
         .map_or(format!("{name} is not installed"), |reason| format!("{name} cannot be loaded: {reason}")))
 }
@@ -104,7 +104,7 @@ fn load(own: &[u8]) -> Result<LoadedLibrary, String> {
 impl PmixLibrary {
     pub fn init(job: PmixJobInfo, socket: UnixStream) -> Result<Self, String> {
         let functions = callbacks::init_callbacks(&job.nspace, job.node, socket);
-        let library = load(&job.library)?;
+        let library = load_libpmix(&job.library)?;
         let find =
             |name: &CStr| library.symbol(name).ok_or(format!("libpmix has no {}", name.to_string_lossy()));
         let directory = c_string(job.directory.as_os_str().as_bytes())?;
@@ -115,9 +115,9 @@ impl PmixLibrary {
             let version = CStr::from_ptr(version()).to_string_lossy().into_owned();
             let major =
                 version.split(|c: char| !c.is_ascii_digit()).find_map(|word| word.parse::<u32>().ok());
-            if major.is_none_or(|major| major < VERSION_MIN) {
+            if major.is_none_or(|major| major < LIBPMIX_VERSION_MIN) {
                 return Err(format!(
-                    "libpmix says that it is {version}, and dc needs version {VERSION_MIN} or later"
+                    "libpmix says that it is {version}, and dc needs version {LIBPMIX_VERSION_MIN} or later"
                 ));
             }
             let init: PmixInitFn = std::mem::transmute(find(c"PMIx_server_init")?);
@@ -126,7 +126,7 @@ impl PmixLibrary {
                 PmixInfo::text("pmix.sys.tmpdir", &directory),
                 PmixInfo::text("pmix.hname", &host),
             ];
-            check("PMIx_server_init", init(&raw const functions, settings.as_ptr(), settings.len()))?;
+            check_pmix_status("PMIx_server_init", init(&raw const functions, settings.as_ptr(), settings.len()))?;
             let regex: PmixGenerateFn = std::mem::transmute(find(c"PMIx_generate_regex")?);
             let ppn: PmixGenerateFn = std::mem::transmute(find(c"PMIx_generate_ppn")?);
             let register_world: PmixRegisterNspaceFn =
@@ -184,16 +184,16 @@ impl PmixLibrary {
         let status = unsafe {
             (self.register_world)(first.nspace.as_ptr(), here, infos.as_ptr(), infos.len(), None, null_mut())
         };
-        check("PMIx_server_register_nspace", status)?;
+        check_pmix_status("PMIx_server_register_nspace", status)?;
         let (uid, gid) = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
         let register = |who: PmixProc| {
             let mut environment = std::ptr::null();
             // SAFETY: as above; the library makes a list that ends with null.
             unsafe {
                 let status = (self.register_rank)(&raw const who, uid, gid, null_mut(), None, null_mut());
-                check("PMIx_server_register_client", status)?;
-                check("PMIx_server_setup_fork", (self.setup_fork)(&raw const who, &raw mut environment))?;
-                Ok(strings(environment))
+                check_pmix_status("PMIx_server_register_client", status)?;
+                check_pmix_status("PMIx_server_setup_fork", (self.setup_fork)(&raw const who, &raw mut environment))?;
+                Ok(copy_c_string_list(environment))
             }
         };
         ranks_of(self.job.node).map(process).map(register).collect()
@@ -239,7 +239,7 @@ impl PmixLibrary {
     pub fn send_addresses(&self, of: Member) {
         extern "C" fn send(status: c_int, data: *const u8, len: usize, of: Box<Member>) {
             // SAFETY: the library gives bytes with their length.
-            let bytes = unsafe { slice(data, len) }.to_vec();
+            let bytes = unsafe { slice_or_empty(data, len) }.to_vec();
             let reply =
                 if status == SUCCESS { MpiServiceReply::Done(bytes) } else { MpiServiceReply::NotFound };
             callbacks::send_to_starter(&FromPmixServer::Addresses { of: *of, reply });

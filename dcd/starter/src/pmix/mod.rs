@@ -9,7 +9,7 @@ mod locality;
 pub mod protocol;
 
 use dc_host::launch::PMI_FD;
-use dc_host::process::syscalls::take_ownership;
+use dc_host::process::syscalls::own_received_fd;
 use dc_model::wire::FrameBuffer;
 use library::PmixLibrary;
 use protocol::{FromPmixServer, ToPmixServer};
@@ -18,12 +18,12 @@ use std::os::unix::net::UnixStream;
 use std::process::ExitCode;
 use std::sync::mpsc::{Receiver, channel};
 
-const READ_BYTES: usize = 64 << 10;
+const SOCKET_READ_BYTES: usize = 64 << 10;
 
 /// The entry point when the first argument is [`protocol::PMIX_ROLE_ARG`].
 #[must_use]
 pub fn main() -> ExitCode {
-    serve(&UnixStream::from(take_ownership(PMI_FD)))
+    serve(&UnixStream::from(own_received_fd(PMI_FD)))
         .map_or(ExitCode::from(dc_model::exit::DC_ERROR), |()| ExitCode::SUCCESS)
 }
 
@@ -54,7 +54,7 @@ fn serve(socket: &UnixStream) -> std::io::Result<()> {
 /// otherwise deadlock.
 fn start_reader(mut socket: UnixStream) -> std::io::Result<Receiver<ToPmixServer>> {
     let (sender, messages) = channel();
-    let (mut frames, mut bytes, mut message) = (FrameBuffer::default(), vec![0; READ_BYTES], Vec::new());
+    let (mut frames, mut bytes, mut message) = (FrameBuffer::default(), vec![0; SOCKET_READ_BYTES], Vec::new());
     std::thread::Builder::new().spawn(move || -> Option<()> {
         loop {
             match socket.read(&mut bytes) {

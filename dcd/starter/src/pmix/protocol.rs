@@ -10,7 +10,7 @@ pub const PMIX_ROLE_ARG: &str = "pmix";
 /// The name of Open MPI's session directory, within the directory for libpmix's files.
 pub const SESSION_DIR: &str = "session";
 /// The number that identifies the `MPI_COMM_WORLD` of the job's own ranks. Spawned worlds get the following numbers.
-pub const JOB_WORLD: u32 = 0;
+pub const JOB_WORLD_NUMBER: u32 = 0;
 
 /// A process, by its `MPI_COMM_WORLD` and its rank there.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

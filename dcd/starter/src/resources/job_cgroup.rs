@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// How long a job must have run before its cgroup is created.
 const CGROUP_CREATION_DELAY: Duration = Duration::from_secs(1);
 /// Maximum number of passes that move newly found processes into the job's cgroup.
-const MIGRATION_ROUNDS_MAX: usize = 64;
+const CGROUP_MIGRATION_ROUNDS_MAX: usize = 64;
 
 impl Starter {
     /// Schedules the creation of the job's cgroup. Called once the job is known.
@@ -46,7 +46,7 @@ impl Starter {
         }
         let dir = group.dir().as_os_str().as_bytes().to_vec();
         let mut taken = HashSet::new();
-        for _ in 0..MIGRATION_ROUNDS_MAX {
+        for _ in 0..CGROUP_MIGRATION_ROUNDS_MAX {
             let unmoved: Vec<Pid> =
                 children::descendants(me).into_iter().filter(|pid| taken.insert(*pid)).collect();
             if unmoved.is_empty() {

@@ -3,7 +3,7 @@
 //! are checked only when a rank died of a SIGKILL that dc did not send.
 
 use dc_host::cgroup::own::{CgroupVersion, own_cgroup_dir};
-use dc_host::cgroup::ranks::oom_kills;
+use dc_host::cgroup::ranks::read_oom_kill_count;
 use nix::unistd::Pid;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Seek, SeekFrom};
@@ -52,7 +52,7 @@ impl OomCounter {
         self.last > self.explained && since <= self.increased_at
     }
 
-    fn consume_one(&mut self) {
+    fn mark_one_kill_explained(&mut self) {
         self.explained = (self.explained + 1).min(self.last);
     }
 }
@@ -71,7 +71,7 @@ impl OomDetector {
     #[must_use]
     pub fn watch() -> Self {
         let group = cgroup_oom_file().and_then(|path| {
-            let count = oom_kills(&path)?;
+            let count = read_oom_kill_count(&path)?;
             Some((path, OomCounter::new(count)))
         });
         Self {
@@ -90,12 +90,12 @@ impl OomDetector {
         {
             return OomEvidence::Nothing;
         }
-        self.read_log();
+        self.read_kernel_log();
         let at = died.and_then(|pid| {
             self.logged_victims.iter().position(|logged_victim| *logged_victim == pid.as_raw())
         });
         let in_group = match &mut self.group {
-            Some((path, count)) => oom_kills(path).is_some_and(|now| count.has_increased(now, since)),
+            Some((path, count)) => read_oom_kill_count(path).is_some_and(|now| count.has_increased(now, since)),
             None => false,
         };
         // A log that names only other processes is counter-evidence; one that names none may have lost lines.
@@ -109,12 +109,12 @@ impl OomDetector {
             (None, None) => drop(self.logged_victims.pop()),
             _ => {}
         }
-        self.node.iter_mut().for_each(OomCounter::consume_one);
-        self.group.iter_mut().for_each(|(_, count)| count.consume_one());
+        self.node.iter_mut().for_each(OomCounter::mark_one_kill_explained);
+        self.group.iter_mut().for_each(|(_, count)| count.mark_one_kill_explained());
         OomEvidence::ThisProcess
     }
 
-    fn read_log(&mut self) {
+    fn read_kernel_log(&mut self) {
         let Some(log) = &mut self.log else { return };
         let mut line = [0; 8192];
         for _ in 0..LOG_LINES_PER_READ_MAX {
@@ -122,7 +122,7 @@ impl OomDetector {
                 Ok(0) => return,
                 Ok(bytes) => {
                     let text = String::from_utf8_lossy(&line[..bytes]);
-                    if let Some(pid) = logged_victim(&text).filter(|pid| !self.logged_victims.contains(pid))
+                    if let Some(pid) = parse_oom_victim(&text).filter(|pid| !self.logged_victims.contains(pid))
                         && self.logged_victims.len() < LOGGED_VICTIMS_MAX
                     {
                         self.logged_victims.push(pid);
@@ -138,7 +138,7 @@ impl OomDetector {
 }
 
 /// Parses the pid of an OOM victim from a line of the kernel log.
-fn logged_victim(line: &str) -> Option<i32> {
+fn parse_oom_victim(line: &str) -> Option<i32> {
     let number = |text: &str| {
         let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
         text[..end].parse().ok()
@@ -163,7 +163,7 @@ fn open_kernel_log() -> Option<File> {
 }
 
 fn node_oom_kills() -> Option<u64> {
-    oom_kills("/proc/vmstat".as_ref())
+    read_oom_kill_count("/proc/vmstat".as_ref())
 }
 
 /// The file with the OOM counter of this process's cgroup, or of the nearest ancestor that accounts memory.
@@ -184,12 +184,12 @@ mod tests {
     #[test]
     fn oom_victim_is_parsed_from_kernel_log() {
         let line = "3,1017,95,-;Memory cgroup out of memory: Killed process 4242 (hog) total-vm:9kB, UID:0";
-        assert_eq!(logged_victim(line), Some(4242));
+        assert_eq!(parse_oom_victim(line), Some(4242));
         let line =
             "6,9,5,-;oom-kill:constraint=CONSTRAINT_MEMCG,cpuset=/,task_memcg=/x,task=a,pid=7,pid=77,uid=0";
-        assert_eq!(logged_victim(line), Some(77));
+        assert_eq!(parse_oom_victim(line), Some(77));
         for line in ["", "6,1,2,-;eth0: link up, pid=9", "6,1,2,-;Killed process x", "no semicolon pid=3"] {
-            assert_eq!(logged_victim(line), None, "{line}");
+            assert_eq!(parse_oom_victim(line), None, "{line}");
         }
     }
 
@@ -199,11 +199,11 @@ mod tests {
         let since = Instant::now();
         assert!(!count.has_increased(5, since));
         assert!(count.has_increased(7, since));
-        count.consume_one();
+        count.mark_one_kill_explained();
         assert!(count.has_increased(7, since), "two rises, one death");
         let later = Instant::now() + Duration::from_secs(1);
         assert!(!count.has_increased(7, later), "who came later did not die of it");
-        count.consume_one();
+        count.mark_one_kill_explained();
         assert!(!count.has_increased(7, since));
     }
 

@@ -9,7 +9,7 @@ use std::collections::HashSet;
 use std::path::{Path, PathBuf};
 
 /// Maximum number of passes over the process tree to stop processes that were forked meanwhile.
-const PASSES_MAX: usize = 64;
+const STOP_PASSES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub struct RankFreezer {
@@ -28,10 +28,10 @@ impl RankFreezer {
     /// Stops all descendants. Parents are stopped first and continued last, so that shells do not see their children
     /// stop.
     pub fn stop_descendants(&mut self) {
-        for _ in 0..PASSES_MAX {
+        for _ in 0..STOP_PASSES_MAX {
             let count = self.stopped.len();
             for pid in children::descendants(getpid()) {
-                if !activity::is_stopped(pid) && signal(pid, SIGSTOP) {
+                if !activity::is_stopped(pid) && signal_descendant(pid, SIGSTOP) {
                     self.stopped.insert(pid);
                 }
             }
@@ -49,7 +49,7 @@ impl RankFreezer {
         let stopped = std::mem::take(&mut self.stopped);
         if !stopped.is_empty() {
             for pid in children::descendants(getpid()).into_iter().rev().filter(|pid| stopped.contains(pid)) {
-                signal(pid, SIGCONT);
+                signal_descendant(pid, SIGCONT);
             }
         }
     }
@@ -57,7 +57,7 @@ impl RankFreezer {
 
 /// Signals a descendant. The pid may have been reused, so the process is opened first and its ancestry checked
 /// afterwards.
-fn signal(pid: Pid, signal: i32) -> bool {
+fn signal_descendant(pid: Pid, signal: i32) -> bool {
     PidFd::open(pid).is_ok_and(|process| {
         let mut ancestors = std::iter::successors(children::parent_of(pid), |pid| children::parent_of(*pid));
         ancestors.any(|ancestor| ancestor == getpid()) && process.signal(signal).is_ok()

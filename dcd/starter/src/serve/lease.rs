@@ -18,7 +18,7 @@ pub const REPORT_RETENTION_LEASES: u32 = 10;
 /// The minimum time for which reports are retained, however short leases are.
 const REPORT_RETENTION_MIN: Duration = Duration::from_secs(1);
 
-const INSTANT_NS_MAX: i64 = 100 * 365 * 24 * 3600 * 1_000_000_000;
+const TIMER_INSTANT_NS_MAX: i64 = 100 * 365 * 24 * 3600 * 1_000_000_000;
 
 named_enum! {
     StarterLeaseState {
@@ -125,7 +125,7 @@ impl StarterLease {
     ///
     /// # Errors
     /// When no timer or thread is available.
-    pub fn await_first(first: Duration) -> nix::Result<Self> {
+    pub fn new_provisional(first: Duration) -> nix::Result<Self> {
         let timer =
             TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_CLOEXEC | TimerFlags::TFD_NONBLOCK)?;
         let expiry_ns = boottime_ns().saturating_add(nanoseconds(first));
@@ -216,7 +216,7 @@ impl StarterLease {
         if is_new {
             (self.received_expiry_ns, self.expiry_ns) = (until_ns, until_ns);
             self.length = Duration::from_nanos(until_ns.saturating_sub(now_ns));
-            self.suspension.set_lease(nanoseconds(self.length));
+            self.suspension.set_lease_length(nanoseconds(self.length));
         }
         is_new
     }
@@ -230,14 +230,14 @@ impl StarterLease {
 
     /// Sets the timer to the end of the lease.
     pub fn arm_for_expiry(&self) {
-        self.set(self.expiry_ns);
+        self.set_timer_at(self.expiry_ns);
         self.watchdog.arm(self.expiry_ns, self.terms.on_expiry);
     }
 
     /// Sets the lease's timer to the outage limit: the end of the time for which ranks may outlive an expired lease.
     pub fn arm_for_outage_limit(&self) {
         let bound_ns = boottime_ns().saturating_add(self.terms.outage_max_ns);
-        self.set(bound_ns);
+        self.set_timer_at(bound_ns);
         self.watchdog.arm(bound_ns, LeaseExpiryAction::Kill);
     }
 
@@ -245,17 +245,17 @@ impl StarterLease {
     pub fn arm_for_report_retention(&self) {
         self.watchdog.disarm();
         let retention = self.length.saturating_mul(REPORT_RETENTION_LEASES).max(REPORT_RETENTION_MIN);
-        self.set(boottime_ns().saturating_add(nanoseconds(retention)));
+        self.set_timer_at(boottime_ns().saturating_add(nanoseconds(retention)));
     }
 
-    fn set(&self, until_ns: u64) {
+    fn set_timer_at(&self, until_ns: u64) {
         set_timer(&self.timer, until_ns);
     }
 }
 
 /// Sets a timer to an instant of its own clock, capped at a hundred years of uptime.
 pub fn set_timer(timer: &TimerFd, at_ns: u64) {
-    let at = TimeSpec::nanoseconds(i64::try_from(at_ns).unwrap_or(i64::MAX).min(INSTANT_NS_MAX));
+    let at = TimeSpec::nanoseconds(i64::try_from(at_ns).unwrap_or(i64::MAX).min(TIMER_INSTANT_NS_MAX));
     // Fails only for invalid times, and this one is capped.
     let _ = timer.set(Expiration::OneShot(at), TimerSetTimeFlags::TFD_TIMER_ABSTIME);
 }

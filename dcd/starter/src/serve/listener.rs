@@ -24,8 +24,8 @@ use thiserror::Error;
 /// Maximum number of connections that have not sent their first message yet; above it the oldest is closed.
 const UNIDENTIFIED_CONNECTIONS_MAX: usize = 8;
 const LISTEN_BACKLOG: i32 = 16;
-const READ_BYTES: usize = 4096;
-const EVENTS_MAX: usize = 16;
+const FIRST_MESSAGE_READ_BYTES: usize = 4096;
+const EPOLL_EVENTS_MAX: usize = 16;
 const LISTENER_TOKEN: u64 = u64::MAX;
 /// The epoll token of the lease's timer, which wakes the loop by the same descriptor.
 pub const LEASE_TIMER_TOKEN: u64 = u64::MAX - 1;
@@ -114,13 +114,13 @@ impl StarterListener {
     }
 
     /// Writes the path of the job's cgroup into the lock file, for whoever finds this starter dead.
-    pub fn write_lock_note(&self, text: &[u8]) {
-        let _ = self.lock.write_note(text);
+    pub fn write_cgroup_to_lock_file(&self, text: &[u8]) {
+        let _ = self.lock.write_cgroup_path(text);
     }
 
     /// The connections that have sent their first message since the last call.
     pub fn take_connections(&mut self) -> Vec<IncomingStarterConnection> {
-        let mut events = [EpollEvent::empty(); EVENTS_MAX];
+        let mut events = [EpollEvent::empty(); EPOLL_EVENTS_MAX];
         let count = self.epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);
         let mut incoming = Vec::new();
         for event in &events[..count] {
@@ -136,12 +136,12 @@ impl StarterListener {
     fn accept(&mut self) {
         let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
         let fd = match accept4(self.listener.as_raw_fd(), flags) {
-            Ok(fd) => dc_host::process::syscalls::take_ownership(fd),
+            Ok(fd) => dc_host::process::syscalls::own_received_fd(fd),
             Err(Errno::EMFILE | Errno::ENFILE) => {
                 self.unidentified.clear();
                 self.spare_fd = None;
                 if let Ok(fd) = accept4(self.listener.as_raw_fd(), flags) {
-                    drop(dc_host::process::syscalls::take_ownership(fd));
+                    drop(dc_host::process::syscalls::own_received_fd(fd));
                 }
                 self.spare_fd = File::open("/dev/null").ok();
                 return;
@@ -166,7 +166,7 @@ impl StarterListener {
     fn read_first_message(&mut self, token: u64) -> Option<IncomingStarterConnection> {
         let at = self.unidentified.iter().position(|unidentified| unidentified.token == token)?;
         let unidentified = &mut self.unidentified[at];
-        let mut bytes = [0; READ_BYTES];
+        let mut bytes = [0; FIRST_MESSAGE_READ_BYTES];
         match recv(unidentified.socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
             Err(Errno::EAGAIN | Errno::EINTR) => return None,
             Ok(count) if count > 0 => unidentified.frames.push(&bytes[..count]),
@@ -189,10 +189,10 @@ impl StarterListener {
             Ok(ToStarter::Open(StarterConnectionKind::Output { received })) => {
                 Some(IncomingStarterConnection::Output(socket, frames, received))
             }
-            Ok(ToStarter::Open(StarterConnectionKind::Data)) if !frames.is_partial() => {
+            Ok(ToStarter::Open(StarterConnectionKind::Data)) if !frames.has_partial_frame() => {
                 Some(IncomingStarterConnection::Data(socket))
             }
-            Ok(ToStarter::Open(StarterConnectionKind::ExecSession)) if !frames.is_partial() => {
+            Ok(ToStarter::Open(StarterConnectionKind::ExecSession)) if !frames.has_partial_frame() => {
                 Some(IncomingStarterConnection::ExecSession(socket))
             }
             Ok(_) => send_refusal(&socket, "the first message must say what the connection is for"),

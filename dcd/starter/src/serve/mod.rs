@@ -70,7 +70,7 @@ impl ServingState {
 
     /// Records the cgroup in the lock file, for whoever finds this starter dead.
     pub(super) fn record_cgroup(&self, dir: &[u8]) {
-        self.listener.write_lock_note(dir);
+        self.listener.write_cgroup_to_lock_file(dir);
     }
 
     pub(super) fn close(self) {
@@ -105,7 +105,7 @@ impl Starter {
                 IncomingStarterConnection::Output(socket, frames, have) => {
                     self.output.attach_reader(socket, frames, have)
                 }
-                IncomingStarterConnection::Data(socket) => transfer::serve(socket, &dir),
+                IncomingStarterConnection::Data(socket) => transfer::serve_data_connection(socket, &dir),
                 IncomingStarterConnection::ExecSession(socket) => self.on_exec_session(&socket),
             }
         }
@@ -126,7 +126,7 @@ impl Starter {
                 lease::StarterLeaseAction::Pause => {
                     serve.lease.arm_for_outage_limit();
                     let pauses = serve.lease.terms().on_expiry == LeaseExpiryAction::Pause;
-                    self.drop_unstarted();
+                    self.drop_unstarted_attempts();
                     if pauses {
                         self.pause_ranks();
                     }
@@ -149,14 +149,14 @@ impl Starter {
     pub(super) fn kill_all_and_keep_serving(&mut self) {
         // Attempts that have ended by themselves do not count as killed.
         self.reap_exited_children();
-        self.stop_all(SIGKILL as u8);
+        self.stop_all_attempts(SIGKILL as u8);
         // Processes that have left their group are still descendants.
         kill_descendants_once();
         self.orphans.request_scan();
         self.cancel_all_deferred();
     }
 
-    pub(super) fn stop_all(&mut self, signal: u8) {
+    pub(super) fn stop_all_attempts(&mut self, signal: u8) {
         // Prelaunched attempts are stopped first: they would start when their predecessor is killed.
         let (held, others): (Vec<_>, Vec<_>) = self
             .table
@@ -178,7 +178,7 @@ impl Starter {
     }
 
     /// Whether a serving starter has neither a lease nor a client.
-    pub(super) fn is_cut_off(&self) -> bool {
+    pub(super) fn has_no_lease_or_client(&self) -> bool {
         self.is_serving() && self.is_lease_over() && self.control.socket().is_none()
     }
 
@@ -212,7 +212,7 @@ impl Starter {
     }
 
     /// Whether the starter's lease lets a new attempt start. If so, records that the job uses this node again.
-    pub(super) fn use_lease(&mut self) -> bool {
+    pub(super) fn use_lease_for_launch(&mut self) -> bool {
         self.serve.as_mut().is_none_or(|serve| {
             let is_held = serve.lease.allows_launch();
             serve.has_lost_ranks &= !is_held;
@@ -247,7 +247,7 @@ impl Starter {
     pub(super) fn lease_exit_reason(&mut self, is_idle: bool) -> Option<StarterExitReason> {
         // Without its socket no client can ever connect again.
         if let Some(serve) = &self.serve
-            && (serve.is_terminated || self.is_cut_off() && serve.listener.is_removed())
+            && (serve.is_terminated || self.has_no_lease_or_client() && serve.listener.is_removed())
         {
             if serve.lease.has_lapsed() {
                 self.on_lease_event(lease::StarterLeaseEvent::RanOut);
@@ -266,7 +266,7 @@ impl Starter {
     }
 
     /// Whether the ranks' output will never be read: the job ended without this node, and no reader is attached.
-    pub(super) fn is_abandoned(&self) -> bool {
+    pub(super) fn is_output_abandoned(&self) -> bool {
         self.serve.as_ref().is_some_and(|serve| serve.has_lost_ranks) && self.output.socket().is_none()
     }
 }

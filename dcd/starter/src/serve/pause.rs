@@ -20,7 +20,7 @@ pub struct LeasePause {
 
 impl Starter {
     /// Ends the attempts that have not started: they must not start without a lease.
-    pub(super) fn drop_unstarted(&mut self) {
+    pub(super) fn drop_unstarted_attempts(&mut self) {
         self.reap_exited_children();
         for key in self.table.keys() {
             let state = self.table.get(key).map(|entry| entry.state);
@@ -72,7 +72,7 @@ impl Starter {
             let Some(entry) = self.table.get_mut(key) else { continue };
             entry.paused += length;
             entry.process.iter_mut().for_each(|process| process.started_at += length);
-            entry.leftovers.iter_mut().for_each(|left| left.postpone(length));
+            entry.leftovers.iter_mut().for_each(|left| left.shift_by_pause(length));
         }
         self.report_pause();
     }

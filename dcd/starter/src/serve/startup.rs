@@ -10,7 +10,7 @@ use super::listener::{LEASE_TIMER_TOKEN, StarterListenError, StarterListener};
 use crate::client::{FIRST_LEASE_OPTION, RECORD_BINDINGS_OPTION, SERVE_ROLE_ARG};
 use crate::control::inherited_fds::PROGRESS_FD;
 use crate::{ControlSocket, OutputSocket, Starter};
-use dc_host::process::syscalls::{ProcessTermination, WaitTarget, close_from, reap, reap_blocking};
+use dc_host::process::syscalls::{ProcessTermination, WaitTarget, close_fds_from, reap, reap_blocking};
 use dc_model::exit;
 use dc_spool::layout;
 use nix::errno::Errno;
@@ -85,7 +85,7 @@ fn os_error(what: &'static str) -> impl Fn(Errno) -> ServeStartupError {
 }
 
 fn daemonize_and_serve(request: &ServeArgs) -> Result<ExitCode, ServeStartupError> {
-    close_from(PROGRESS_FD - 2).map_err(|e| ServeStartupError::Os("close_range", e))?;
+    close_fds_from(PROGRESS_FD - 2).map_err(|e| ServeStartupError::Os("close_range", e))?;
     // Reserves the progress file's descriptor number; the file is created when the job is known.
     let progress = reserve_progress_fd().map_err(os_error("dup"))?;
     let (ready_reader, ready_writer) = pipe2(OFlag::O_CLOEXEC).map_err(os_error("pipe"))?;
@@ -124,7 +124,7 @@ fn daemonize_and_serve(request: &ServeArgs) -> Result<ExitCode, ServeStartupErro
             dup2_stderr(&null).map_err(os_error("dup2"))?;
             let _ = write(&ready_writer, &[1]);
             drop((ready_writer, null));
-            starter.serve();
+            starter.run_event_loop_in_thread();
             Ok(ExitCode::SUCCESS)
         }
     }
@@ -151,7 +151,7 @@ fn create_starter(request: &ServeArgs, progress: OwnedFd) -> Result<Starter, Ser
     let mut starter =
         Starter::new(control, output, progress).map_err(|e| ServeStartupError::Os("the beginning", e))?;
     // After the starter has blocked signals, so that the lease's threads receive none.
-    let lease = StarterLease::await_first(request.first_lease).map_err(os_error("timerfd"))?;
+    let lease = StarterLease::new_provisional(request.first_lease).map_err(os_error("timerfd"))?;
     listener.watch(lease.timer(), LEASE_TIMER_TOKEN).map_err(os_error("epoll"))?;
     starter.binds_cpus = request.binds;
     starter.serve = Some(Box::new(ServingState::new(dir, listener, lease, starter_inc)));

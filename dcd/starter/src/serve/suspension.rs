@@ -5,7 +5,7 @@ use super::lease::boottime_ns;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-const TICK: Duration = Duration::from_secs(1);
+const SUSPENSION_TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The gap between two ticks of the detector's thread above which this process counts as having been suspended, in
 /// nanoseconds.
 const SUSPENSION_GAP_NS: u64 = 6_000_000_000;
@@ -33,14 +33,14 @@ impl SuspensionDetector {
         let ticking = suspension.clone();
         std::thread::Builder::new().name("suspension".to_owned()).spawn(move || {
             loop {
-                std::thread::sleep(TICK);
+                std::thread::sleep(SUSPENSION_TICK_INTERVAL);
                 ticking.extension_until_ns();
             }
         })?;
         Ok(suspension)
     }
 
-    pub fn set_lease(&self, lease_ns: u64) {
+    pub fn set_lease_length(&self, lease_ns: u64) {
         if let Some(times) = &self.0 {
             times.lock().unwrap_or_else(PoisonError::into_inner).lease_ns = lease_ns;
         }

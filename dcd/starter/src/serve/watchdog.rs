@@ -18,7 +18,7 @@ use std::time::Duration;
 const EVENT_LOOP_GRACE: Duration = Duration::from_millis(250);
 /// Interval at which the watchdog repeats killing or pausing, to catch processes created meanwhile.
 const ENFORCE_INTERVAL: Duration = Duration::from_millis(50);
-const STACK_BYTES: usize = 256 << 10;
+const WATCHDOG_STACK_BYTES: usize = 256 << 10;
 
 #[derive(Debug)]
 struct WatchdogShared {
@@ -48,7 +48,7 @@ impl LeaseWatchdog {
             freezer: Mutex::default(),
             suspension,
         });
-        let thread = std::thread::Builder::new().name("lease".to_owned()).stack_size(STACK_BYTES);
+        let thread = std::thread::Builder::new().name("lease".to_owned()).stack_size(WATCHDOG_STACK_BYTES);
         let its = Arc::clone(&shared);
         thread.spawn(move || its.run()).map_err(|_| Errno::EAGAIN)?;
         Ok(Self { shared })
@@ -79,14 +79,14 @@ impl WatchdogShared {
                 Ok(_) | Err(Errno::EINTR) => {}
                 Err(_) => return,
             }
-            while self.enforce() {
+            while self.enforce_deadline() {
                 std::thread::sleep(ENFORCE_INTERVAL);
             }
         }
     }
 
     /// Kills or pauses the ranks if the deadline has passed; returns whether it has.
-    fn enforce(&self) -> bool {
+    fn enforce_deadline(&self) -> bool {
         let deadline = lock(&self.deadline);
         let Some((_, on_end)) = deadline.filter(|(at_ns, _)| *at_ns <= boottime_ns()) else { return false };
         match on_end {

@@ -17,7 +17,7 @@ use nix::sys::socket::{
     socket,
 };
 use protocol::{
-    FromShim, GANG_VARIABLE, LAUNCH_MESSAGE, PRTE_LAUNCHER_VARS, REAP_MESSAGE, ShimLaunchSpec, TOKEN_BYTES,
+    FromShim, GANG_VARIABLE, LAUNCH_MESSAGE, PRTE_LAUNCHER_VARS, REAP_MESSAGE, ShimLaunchSpec, SHIM_TOKEN_BYTES,
 };
 use std::ffi::{CString, OsString};
 use std::fs::File;
@@ -38,7 +38,7 @@ const RANK_VARIABLES: [(&str, &str); 4] = [
 #[must_use]
 pub fn main() -> ExitCode {
     // The exit status is not the kernel's, since launchers react to it: the starter gets the kernel's status.
-    match serve() {
+    match run_shim() {
         Ok(()) => ExitCode::SUCCESS,
         Err(errno) => {
             // Goes to the launcher's output, which the starter shows when ranks are missing.
@@ -53,18 +53,18 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn serve() -> nix::Result<()> {
+fn run_shim() -> nix::Result<()> {
     // Signals from the launcher are blocked: the starter signals the kernel itself.
     let mask = SigSet::thread_get_mask()?;
     SigSet::all().thread_block()?;
     let (name, token) = starter_address().ok_or(Errno::EINVAL)?;
-    let (rank, size) = rank().ok_or(Errno::ENOMSG)?;
+    let (rank, size) = rank_and_size_from_env().ok_or(Errno::ENOMSG)?;
     let flags = SockFlag::SOCK_CLOEXEC;
     let starter = socket(AddressFamily::Unix, SockType::SeqPacket, flags, None)?;
     connect(starter.as_raw_fd(), &UnixAddr::new_abstract(&name)?)?;
     send_to_starter(&starter, &FromShim::Hello { token, rank, size })?;
     let Some((spec, streams)) = receive_launch_spec(&starter)? else { return Ok(()) };
-    let launched = match launch(&spec, streams, &mask) {
+    let launched = match launch_kernel(&spec, streams, &mask) {
         Ok(launched) => launched,
         Err(refused) => {
             send_to_starter(&starter, &FromShim::Refused(refused))?;
@@ -131,7 +131,7 @@ fn send_to_starter(starter: &OwnedFd, message: &FromShim) -> nix::Result<()> {
 }
 
 /// Reads the name of the starter's socket and the shim's authentication token from `DC_GANG`.
-fn starter_address() -> Option<(Vec<u8>, [u8; TOKEN_BYTES])> {
+fn starter_address() -> Option<(Vec<u8>, [u8; SHIM_TOKEN_BYTES])> {
     let text = std::env::var(GANG_VARIABLE).ok()?;
     let (name, token) = text.split_once(':')?;
     let token: Vec<u8> = (0..token.len() / 2)
@@ -141,7 +141,7 @@ fn starter_address() -> Option<(Vec<u8>, [u8; TOKEN_BYTES])> {
 }
 
 /// Reads this process's MPI rank and the number of ranks (0 if unknown) from the launcher's environment variables.
-fn rank() -> Option<(u32, u32)> {
+fn rank_and_size_from_env() -> Option<(u32, u32)> {
     let number = |name: &str| std::env::var(name).ok()?.parse().ok();
     RANK_VARIABLES.iter().find_map(|(rank, size)| Some((number(rank)?, number(size).unwrap_or(0))))
 }
@@ -162,7 +162,7 @@ fn receive_launch_spec(starter: &OwnedFd) -> nix::Result<Option<(ShimLaunchSpec,
     let (bytes, mut fds) = (message.bytes, Vec::new());
     for control in message.cmsgs()? {
         if let ControlMessageOwned::ScmRights(received) = control {
-            fds.extend(received.into_iter().map(dc_host::process::syscalls::take_ownership));
+            fds.extend(received.into_iter().map(dc_host::process::syscalls::own_received_fd));
         }
     }
     if bytes == 0 || word[0] != LAUNCH_MESSAGE || fds.len() < 3 {
@@ -175,7 +175,7 @@ fn receive_launch_spec(starter: &OwnedFd) -> nix::Result<Option<(ShimLaunchSpec,
     Ok(ShimLaunchSpec::decode(&held).ok().map(|spec| (spec, fds)))
 }
 
-fn launch(
+fn launch_kernel(
     spec: &ShimLaunchSpec,
     streams: Vec<OwnedFd>,
     signal_mask: &SigSet,

@@ -9,7 +9,7 @@ use dc_model::{CpuSet, LaunchStage};
 use nix::unistd::Pid;
 
 /// Maximum size of a datagram between a shim and the starter, in bytes.
-pub const MESSAGE_BYTES_MAX: usize = 16 << 10;
+pub const SHIM_MESSAGE_BYTES_MAX: usize = 16 << 10;
 /// The variable with the starter's address for shims: the socket's name and the token, in hexadecimal.
 pub const GANG_VARIABLE: &str = "DC_GANG";
 /// Settings that Open MPI 5's launcher takes only from its environment: directory and host file. Not passed on to
@@ -17,14 +17,14 @@ pub const GANG_VARIABLE: &str = "DC_GANG";
 pub const PRTE_LAUNCHER_VARS: [&str; 2] = ["PRTE_MCA_prte_tmpdir_base", "PRTE_MCA_prte_default_hostfile"];
 /// The starter's first argument that makes it a shim.
 pub const SHIM_ROLE_ARG: &str = "rank";
-pub const TOKEN_BYTES: usize = 16;
+pub const SHIM_TOKEN_BYTES: usize = 16;
 
 /// Messages from a shim to its starter.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FromShim {
     Hello {
         /// Proves that the shim was started by this starter's launcher.
-        token: [u8; TOKEN_BYTES],
+        token: [u8; SHIM_TOKEN_BYTES],
         /// The shim's MPI rank.
         rank: u32,
         /// The number of ranks in MPI.
@@ -188,7 +188,7 @@ mod tests {
             bound_cpus: Some(CpuSet::from_iter([1, 70])),
         };
         for message in [
-            FromShim::Hello { token: [7; TOKEN_BYTES], rank: 1, size: 2 },
+            FromShim::Hello { token: [7; SHIM_TOKEN_BYTES], rank: 1, size: 2 },
             FromShim::Started(launched),
             FromShim::Refused(ProcessLaunchError { stage: LaunchStage::Exec, errno: 2 }),
             FromShim::Ended(ProcessTermination::Exited(3), AttemptUsage::default()),

@@ -19,9 +19,9 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
 
-const READ_BYTES: usize = LINE_BYTES_MAX;
+const PIPE_READ_BYTES: usize = LINE_BYTES_MAX;
 /// The stack size of a drain thread: small, because its read buffers are on the heap.
-const STACK_BYTES: usize = 256 << 10;
+const DRAIN_THREAD_STACK_BYTES: usize = 256 << 10;
 
 /// Why a rank's output could not be stored.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -111,7 +111,7 @@ impl OutputDrains {
             remaining_bytes: None,
             is_truncated: false,
         };
-        let thread = std::thread::Builder::new().name("drain".to_owned()).stack_size(STACK_BYTES);
+        let thread = std::thread::Builder::new().name("drain".to_owned()).stack_size(DRAIN_THREAD_STACK_BYTES);
         let run = move || {
             let file = if let DrainTarget::File(file, _) = &target { Some(Arc::clone(file)) } else { None };
             let failed = drain.run(target).err();
@@ -230,7 +230,7 @@ impl DrainThread {
         if let DrainTarget::File(file, mark) = &target {
             file.start_stream(mark.as_deref())?;
         }
-        let mut scratch = vec![0; READ_BYTES];
+        let mut scratch = vec![0; PIPE_READ_BYTES];
         while let Some(count) = self.read_chunk(&mut scratch) {
             self.handle_chunk(&mut target, &scratch[..count])?;
         }

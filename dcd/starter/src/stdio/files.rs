@@ -175,7 +175,7 @@ impl StreamFiles {
     fn expand_name(&self, pattern: &FilePattern, launch: &AttemptLaunch) -> Result<Vec<u8>, StreamFileError> {
         let index = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
         // The scheduler numbers a step and its nodes.
-        let number = |name| dc_model::args::variable(&launch.args, name)?.parse().ok();
+        let number = |name| dc_model::args::variable_value(&launch.args, name)?.parse().ok();
         let (step, node) =
             (number("SLURM_STEP_ID").unwrap_or(0), number("SLURM_NODEID").unwrap_or(self.names.node));
         let names = PatternValues { task: index, step, node, ..self.names.clone() };
@@ -186,7 +186,7 @@ impl StreamFiles {
     /// The files of a launch's output streams, and whether the rank writes each directly.
     pub fn output_paths(&self, launch: &AttemptLaunch) -> impl Iterator<Item = (std::path::PathBuf, bool)> {
         let file = |pattern| {
-            Some((path(&self.expand_name(pattern, launch).ok()?).to_owned(), self.is_direct(pattern)))
+            Some((path_from_bytes(&self.expand_name(pattern, launch).ok()?).to_owned(), self.is_direct(pattern)))
         };
         self.stdout.iter().chain(&self.stderr).filter_map(file)
     }
@@ -282,7 +282,7 @@ impl StreamFiles {
                 Arc::clone(&self.is_lock_error_reported),
             )
         });
-        let cursor = if file_lock.is_some() { LineCursor::Start } else { cursor(&fd, name) };
+        let cursor = if file_lock.is_some() { LineCursor::Start } else { line_cursor_at_file_end(&fd, name) };
         let label = self.plan.label.then(|| super::label::label_width(self.ranks));
         let file = Arc::new(SharedOutputFile::new(name, label, fd, cursor, file_lock));
         self.shared.retain(|_, file| file.strong_count() > 0);
@@ -317,20 +317,20 @@ fn file_type(mode: u32) -> SFlag {
     SFlag::from_bits_truncate(mode) & SFlag::S_IFMT
 }
 
-fn path(name: &[u8]) -> &Path {
+fn path_from_bytes(name: &[u8]) -> &Path {
     Path::new(OsStr::from_bytes(name))
 }
 
 /// The flags for opening any stream file. They include O_NONBLOCK, because opening a named pipe must not wait for its
 /// other end.
-const OPEN_FLAGS: OFlag = OFlag::O_CLOEXEC.union(OFlag::O_NOCTTY).union(OFlag::O_NONBLOCK);
+const STREAM_FILE_OPEN_FLAGS: OFlag = OFlag::O_CLOEXEC.union(OFlag::O_NOCTTY).union(OFlag::O_NONBLOCK);
 
 fn open_for_writing(name: &[u8], truncate: bool) -> Result<OwnedFd, StreamFileError> {
     let failed = |errno| StreamFileError::new("open", name, errno);
-    let mut flags = OPEN_FLAGS | OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_APPEND;
+    let mut flags = STREAM_FILE_OPEN_FLAGS | OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_APPEND;
     flags.set(OFlag::O_TRUNC, truncate);
     let mode = Mode::from_bits_truncate(0o666);
-    open(path(name), flags, mode).map_err(failed)
+    open(path_from_bytes(name), flags, mode).map_err(failed)
 }
 
 /// Makes writes blocking, as programs expect.
@@ -354,7 +354,7 @@ fn open_direct(
     }
     if let Some(mark) = mark {
         let mut line = Vec::new();
-        cursor(&fd, name).terminate_line(&mut line);
+        line_cursor_at_file_end(&fd, name).terminate_line(&mut line);
         line.extend_from_slice(mark.as_bytes());
         match write_all(&fd, &line) {
             Ok(()) | Err(Errno::EAGAIN) => {}
@@ -371,7 +371,7 @@ pub(crate) fn is_modified_before(stat: &FileStat, since_ns: u64) -> bool {
     file_type(stat.st_mode) == SFlag::S_IFREG && stat.st_size > 0 && written_ns < i128::from(since_ns)
 }
 
-fn cursor(fd: &OwnedFd, name: &[u8]) -> LineCursor {
+fn line_cursor_at_file_end(fd: &OwnedFd, name: &[u8]) -> LineCursor {
     let len = fstat(fd)
         .ok()
         .filter(|stat| file_type(stat.st_mode) == SFlag::S_IFREG)
@@ -384,14 +384,14 @@ fn cursor(fd: &OwnedFd, name: &[u8]) -> LineCursor {
 
 /// Opens the same file for reading; `None` if the name belongs to another file by now.
 fn reopen_for_reading(fd: &OwnedFd, name: &[u8]) -> Option<File> {
-    let file = open(path(name), OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty()).ok()?;
+    let file = open(path_from_bytes(name), STREAM_FILE_OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty()).ok()?;
     let (own, found) = (fstat(fd).ok()?, fstat(&file).ok()?);
     ((own.st_dev, own.st_ino) == (found.st_dev, found.st_ino)).then(|| file.into())
 }
 
 fn open_for_reading(name: &[u8], offset: u64) -> Result<OwnedFd, StreamFileError> {
     let failed = |errno| StreamFileError::new("open", name, errno);
-    let fd = open(path(name), OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty()).map_err(failed)?;
+    let fd = open(path_from_bytes(name), STREAM_FILE_OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty()).map_err(failed)?;
     match file_type(fstat(&fd).map_err(failed)?.st_mode) {
         SFlag::S_IFREG | SFlag::S_IFCHR | SFlag::S_IFBLK => {}
         SFlag::S_IFDIR => return Err(failed(Errno::EISDIR)),

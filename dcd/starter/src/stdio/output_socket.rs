@@ -10,10 +10,10 @@ use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
 
 /// The number of queued output bytes above which the ranks' pipes are left unread.
-const QUEUED_BYTES_MAX: usize = 256 << 10;
-const READ_BYTES: usize = 4096;
+const QUEUED_OUTPUT_BYTES_MAX: usize = 256 << 10;
+const ACK_READ_BYTES: usize = 4096;
 /// The size of the length field that precedes each output frame, in bytes.
-const LEN_BYTES: usize = 4;
+const FRAME_LENGTH_FIELD_BYTES: usize = 4;
 
 /// The socket that carries the ranks' output, with its queue of frames.
 #[derive(Debug, Default)]
@@ -83,7 +83,7 @@ impl OutputSocket {
 
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.buffer.len() - self.delivered >= QUEUED_BYTES_MAX
+        self.buffer.len() - self.delivered >= QUEUED_OUTPUT_BYTES_MAX
     }
 
     #[must_use]
@@ -130,7 +130,7 @@ impl OutputSocket {
 
     /// Frees delivered bytes, in batches.
     fn free_delivered(&mut self) {
-        if self.delivered < self.buffer.len() && self.delivered < QUEUED_BYTES_MAX {
+        if self.delivered < self.buffer.len() && self.delivered < QUEUED_OUTPUT_BYTES_MAX {
             return;
         }
         self.buffer.drain(..self.delivered);
@@ -184,7 +184,7 @@ impl OutputSocket {
     /// Reads acknowledgements, or notices that the reader is gone.
     pub fn receive(&mut self) {
         let Some(socket) = &self.socket else { return };
-        let mut bytes = [0; READ_BYTES];
+        let mut bytes = [0; ACK_READ_BYTES];
         match recv(socket.as_raw_fd(), &mut bytes, MsgFlags::MSG_DONTWAIT) {
             Ok(count) if count > 0 => self.frames.push(&bytes[..count]),
             Err(Errno::EAGAIN | Errno::EINTR) => return,
@@ -220,8 +220,8 @@ impl OutputSocket {
             .ok_or(OutputProtocolError("the offset is beyond the end of the output"))?;
         let mut at = self.delivered;
         while at < until {
-            let len = self.buffer[at..].first_chunk::<LEN_BYTES>().map_or(0, |len| u32::from_le_bytes(*len));
-            at += LEN_BYTES + len as usize;
+            let len = self.buffer[at..].first_chunk::<FRAME_LENGTH_FIELD_BYTES>().map_or(0, |len| u32::from_le_bytes(*len));
+            at += FRAME_LENGTH_FIELD_BYTES + len as usize;
         }
         if at != until {
             return Err(OutputProtocolError("an offset within a frame"));

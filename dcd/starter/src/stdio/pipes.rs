@@ -21,10 +21,10 @@ use std::time::{Duration, Instant};
 
 /// How long other processes may hold a rank's output stream open after the rank has ended.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
-const READ_BYTES: usize = 64 << 10;
+const PIPE_READ_BYTES: usize = 64 << 10;
 /// An upper bound on the bytes that Linux buffers in a pseudo-terminal, which cannot be asked how much it holds.
 const TERMINAL_BYTES_MAX: usize = 256 << 10;
-const EVENTS_MAX: usize = 64;
+const EPOLL_EVENTS_MAX: usize = 64;
 
 new_key_type! {
     /// Identifies a stream; never reused.
@@ -93,7 +93,7 @@ pub struct OutputPipes {
 impl OutputPipes {
     pub fn new() -> nix::Result<Self> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
-        let scratch = vec![0; READ_BYTES].into_boxed_slice();
+        let scratch = vec![0; PIPE_READ_BYTES].into_boxed_slice();
         Ok(Self { epoll, streams: SlotMap::with_key(), scratch, unbuffered: false })
     }
 
@@ -199,7 +199,7 @@ impl OutputPipes {
 
     /// Reads each readable pipe once, until the output queue is full.
     pub fn on_readable(&mut self, out: &mut OutputSocket) {
-        let mut events = [EpollEvent::empty(); EVENTS_MAX];
+        let mut events = [EpollEvent::empty(); EPOLL_EVENTS_MAX];
         let ready = self.epoll.wait(&mut events, EpollTimeout::ZERO).unwrap_or(0);
         for event in &events[..ready] {
             if out.is_full() {
@@ -249,8 +249,8 @@ impl OutputPipes {
     fn read(&mut self, key: StreamKey, out: &mut OutputSocket) {
         let Some(stream) = self.streams.get_mut(key) else { return };
         let room = match stream.phase {
-            PipePhase::Flushing => stream.remaining_bytes.min(READ_BYTES),
-            PipePhase::Held | PipePhase::HeldAtEof | PipePhase::Open | PipePhase::Draining => READ_BYTES,
+            PipePhase::Flushing => stream.remaining_bytes.min(PIPE_READ_BYTES),
+            PipePhase::Held | PipePhase::HeldAtEof | PipePhase::Open | PipePhase::Draining => PIPE_READ_BYTES,
         };
         let bytes = match read(&stream.pipe, &mut self.scratch[..room]) {
             Ok(0) => return self.on_eof(key, out),

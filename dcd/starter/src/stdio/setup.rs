@@ -244,7 +244,7 @@ impl Starter {
     }
 
     /// Limits how long an ended attempt's output may still take to reach the disk, when dcrun stops that attempt.
-    pub(crate) fn on_stop_while_drained(&mut self, key: AttemptKey) {
+    pub(crate) fn on_stop_while_draining(&mut self, key: AttemptKey) {
         let waits = self.table.get(key).is_some_and(|entry| entry.state == AttemptState::Looking);
         if waits && self.drains.is_draining(key) {
             self.timers.set(Instant::now() + DRAIN_TIMEOUT, StarterTimer::ThreadDrainTimeout(key));

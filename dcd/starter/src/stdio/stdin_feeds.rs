@@ -19,11 +19,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The initial size of a rank's stdin pipe. Linux rounds it up to one page, so the pipe becomes writable only when
 /// everything in it was read.
-const PIPE_BYTES: usize = 4096;
+const SMALL_PIPE_BYTES: usize = 4096;
 /// The number of bytes after which a rank's stdin pipe is enlarged, so as not to wait for the rank at each page.
 const SMALL_PIPE_UNTIL_BYTES: u64 = 1 << 20;
 const LARGE_PIPE_BYTES: usize = 64 << 10;
-const STACK_BYTES: usize = 128 << 10;
+const FEED_THREAD_STACK_BYTES: usize = 128 << 10;
 
 /// The threads that write standard input from dcrun into ranks' pipes, by attempt. Closing a thread's channel ends that
 /// rank's input.
@@ -44,7 +44,7 @@ impl StdinPipe {
     /// Writes as much as the pipe takes.
     fn write(&self, bytes: &[u8]) -> nix::Result<usize> {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
-        let bytes_max = if *written < SMALL_PIPE_UNTIL_BYTES { PIPE_BYTES } else { LARGE_PIPE_BYTES };
+        let bytes_max = if *written < SMALL_PIPE_UNTIL_BYTES { SMALL_PIPE_BYTES } else { LARGE_PIPE_BYTES };
         let count = write(&self.write_end, &bytes[..bytes.len().min(bytes_max)])?;
         let was_exact = *written < SMALL_PIPE_UNTIL_BYTES;
         *written += count as u64;
@@ -78,11 +78,11 @@ impl StdinFeeds {
     pub fn start(&mut self, key: AttemptKey, helper_events: HelperEventSender) -> nix::Result<OwnedFd> {
         let (read, write_end) = pipe2(OFlag::O_CLOEXEC)?;
         // A larger pipe would only make the count of bytes read less exact.
-        let _ = fcntl(&write_end, FcntlArg::F_SETPIPE_SZ(PIPE_BYTES as i32));
+        let _ = fcntl(&write_end, FcntlArg::F_SETPIPE_SZ(SMALL_PIPE_BYTES as i32));
         fcntl(&write_end, FcntlArg::F_SETFL(OFlag::O_NONBLOCK))?;
         let pipe = Arc::new(StdinPipe { write_end, written: Mutex::new(0) });
         let (peer_end, (feed, pieces)) = (Arc::clone(&pipe), channel());
-        let thread = std::thread::Builder::new().name("feed".to_owned()).stack_size(STACK_BYTES);
+        let thread = std::thread::Builder::new().name("feed".to_owned()).stack_size(FEED_THREAD_STACK_BYTES);
         thread
             .spawn(move || run_feed_thread(key, &peer_end, &pieces, &helper_events))
             .map_err(|_| Errno::EAGAIN)?;

@@ -112,7 +112,7 @@ impl CheckpointWatcher {
     }
 
     fn watch_subtask(&mut self, job: JobUuid, ckpt: &Path, subtask: SubtaskId) {
-        let dir = ckpt.join(layout::subtask_dir(subtask));
+        let dir = ckpt.join(layout::subtask_dir_name(subtask));
         if let Some(watch) = self.add_watch(&dir, AddWatchFlags::IN_MOVED_TO) {
             self.watched.insert(watch, (job, Some(subtask)));
         }
@@ -135,7 +135,7 @@ impl CheckpointWatcher {
         }
         let name = event.name.as_deref().unwrap_or_default();
         match self.watched.get(&event.wd).copied() {
-            Some((job, Some(subtask))) if layout::parse_checkpoint(name).is_some() => {
+            Some((job, Some(subtask))) if layout::parse_checkpoint_file_name(name).is_some() => {
                 self.changed.insert((job, subtask));
             }
             Some((job, None)) => {

@@ -1,7 +1,7 @@
 //! Answers requests for checkpoints, in dcd and in a starter: list, send, store.
 
 use super::location::{CheckpointLocation, LISTED_PER_SUBTASK_MAX, PieceSink, oldest_and_newest};
-use dc_model::cluster::data::{CHUNK_BYTES_MAX, COPIES_MAX, DataReply, DataRequest};
+use dc_model::cluster::data::{CHUNK_BYTES_MAX, CHECKPOINT_COPIES_MAX, DataReply, DataRequest};
 use dc_model::{Attempt, Restart, SubtaskId};
 use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::clock;
@@ -32,7 +32,7 @@ pub fn list_checkpoints(
     let newest = (0..LISTED_PER_SUBTASK_MAX).flat_map(|age| {
         found.iter().filter_map(move |(subtask, all)| Some((*subtask, *all.iter().nth_back(age)?)))
     });
-    line.send(&DataReply::Copies(newest.take(COPIES_MAX).collect()))
+    line.send(&DataReply::Copies(newest.take(CHECKPOINT_COPIES_MAX).collect()))
 }
 
 /// Sends a checkpoint from the first location that has it.
@@ -75,7 +75,7 @@ pub fn read_in_pieces(
 }
 
 /// Receives a checkpoint from the connection and stores it.
-pub fn store(
+pub fn receive_checkpoint(
     line: &mut BlockingConn<'_>,
     mut incoming: IncomingCheckpoint,
     bytes: u64,

@@ -3,19 +3,19 @@
 
 use super::handlers::read_in_pieces;
 use crate::client::NodeJobDir;
-use dc_model::cluster::data::{COPIES_MAX, DataReply, DataRequest};
+use dc_model::cluster::data::{CHECKPOINT_COPIES_MAX, DataReply, DataRequest};
 use dc_model::codec::DecodeError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_net::LinkConn;
 use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::client::NodeDialTarget;
 use dc_node_client::dial::dial;
-use dc_spool::checkpoint::{CheckpointStore, SETS_MAX};
+use dc_spool::checkpoint::{CheckpointStore, CHECKPOINT_SETS_MAX};
 use dc_sys::files::OpenDir;
 use std::path::Path;
 
 /// Maximum number of checkpoints per subtask in a listing of a job's checkpoints.
-pub const LISTED_PER_SUBTASK_MAX: usize = 2 * SETS_MAX;
+pub const LISTED_PER_SUBTASK_MAX: usize = 2 * CHECKPOINT_SETS_MAX;
 pub const CONNECT_TIMEOUT_NS: u64 = 2_000_000_000;
 /// How long to wait for a peer's list of checkpoints, in ns.
 const LIST_TIMEOUT_NS: u64 = 5_000_000_000;
@@ -35,7 +35,7 @@ pub enum CheckpointLocation<'a> {
     Remote(JobUuid, BlockingConn<'a>),
 }
 
-fn refused(error: impl ToString) -> BlockingConnError {
+fn refusal_error(error: impl ToString) -> BlockingConnError {
     BlockingConnError::Refused(error.to_string())
 }
 
@@ -43,7 +43,7 @@ fn refused(error: impl ToString) -> BlockingConnError {
 /// on its node has many, and its gang's sets are the oldest.
 pub(super) fn oldest_and_newest(mut all: Vec<Restart>) -> Vec<Restart> {
     if all.len() > LISTED_PER_SUBTASK_MAX {
-        all.drain(SETS_MAX..all.len() - SETS_MAX);
+        all.drain(CHECKPOINT_SETS_MAX..all.len() - CHECKPOINT_SETS_MAX);
     }
     all
 }
@@ -67,7 +67,7 @@ impl<'a> CheckpointLocation<'a> {
         if !job_dir.belongs_to_other_user() {
             return CheckpointLocation::from_local_dir(job_dir.dir(), job_dir.job());
         }
-        let line = BlockingConn::dialled(conn.insert(super::dial(job_dir)?), CONNECT_TIMEOUT_NS)?;
+        let line = BlockingConn::dialled(conn.insert(super::open_data_connection(job_dir)?), CONNECT_TIMEOUT_NS)?;
         Ok(Self::Remote(job_dir.job(), line))
     }
 
@@ -77,8 +77,8 @@ impl<'a> CheckpointLocation<'a> {
         job: JobUuid,
         conn: &'a mut Option<LinkConn>,
     ) -> Result<Self, BlockingConnError> {
-        let at = at.ok_or_else(|| refused("its address or key is not known"))?;
-        let conn = conn.insert(dial(&at).map_err(refused)?);
+        let at = at.ok_or_else(|| refusal_error("its address or key is not known"))?;
+        let conn = conn.insert(dial(&at).map_err(refusal_error)?);
         Ok(Self::Remote(job, BlockingConn::dialled(conn, CONNECT_TIMEOUT_NS)?))
     }
 
@@ -93,7 +93,7 @@ impl<'a> CheckpointLocation<'a> {
 impl CheckpointLocation<'_> {
     /// The checkpoints in a job's directory.
     pub fn from_local_dir(dir: &Path, job: JobUuid) -> Result<Self, BlockingConnError> {
-        OpenDir::open(dir).and_then(|dir| CheckpointStore::open(&dir, job)).map(Self::Local).map_err(refused)
+        OpenDir::open(dir).and_then(|dir| CheckpointStore::open(&dir, job)).map(Self::Local).map_err(refusal_error)
     }
 
     /// Lists the checkpoints of each subtask from attempts before the given one; at most [`LISTED_PER_SUBTASK_MAX`] for
@@ -114,7 +114,7 @@ impl CheckpointLocation<'_> {
                 }
             }
             Self::Remote(job, line) => {
-                for below in below.chunks(COPIES_MAX / LISTED_PER_SUBTASK_MAX) {
+                for below in below.chunks(CHECKPOINT_COPIES_MAX / LISTED_PER_SUBTASK_MAX) {
                     line.send(&DataRequest::ListCopies { job: *job, below: below.to_vec() })?;
                     match line.receive(LIST_TIMEOUT_NS)? {
                         DataReply::Copies(list) => found.extend(list),
@@ -165,13 +165,13 @@ impl CheckpointLocation<'_> {
     ) -> Result<(), BlockingConnError> {
         match self {
             Self::Local(own) => {
-                let mut incoming = own.receive(subtask, restart, bytes).map_err(refused)?;
-                send_pieces(&mut |piece| incoming.append(&piece).map_err(refused))?;
-                incoming.finish().map_err(refused)
+                let mut incoming = own.receive(subtask, restart, bytes).map_err(refusal_error)?;
+                send_pieces(&mut |piece| incoming.append(&piece).map_err(refusal_error))?;
+                incoming.finish().map_err(refusal_error)
             }
             Self::Remote(job, line) => {
                 let (job, from, retained) = (*job, String::new(), Vec::new());
-                upload(
+                upload_file(
                     line,
                     &DataRequest::PutCopy {
                         job,
@@ -191,7 +191,7 @@ impl CheckpointLocation<'_> {
 
 /// Offers a file to the peer with `request`, and sends its pieces if the peer lacks it. A refusal leaves the connection
 /// usable, unless it comes from `send_pieces`.
-pub fn upload(
+pub fn upload_file(
     line: &mut BlockingConn<'_>,
     request: &DataRequest,
     send_pieces: PieceSource<'_>,

@@ -12,8 +12,8 @@ pub mod location;
 use crate::client::NodeJobDir;
 use changes::CheckpointWatcher;
 use dc_model::cluster::MessageKindSpec;
-use dc_model::cluster::data::{DataReply, DataRequest, FROM_DATA, TO_DATA};
-use dc_model::cluster::peer::{FROM_PEER, TO_PEER};
+use dc_model::cluster::data::{DataReply, DataRequest, DATA_REQUEST_KINDS, DATA_REPLY_KINDS};
+use dc_model::cluster::peer::{FROM_PEER_KINDS, TO_PEER_KINDS};
 use dc_model::codec::DecodeError;
 use dc_model::wire::{StarterConnectionKind, ToStarter};
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
@@ -44,11 +44,11 @@ fn connection_error(why: impl ToString) -> BlockingConnError {
 
 /// Wraps the starter's side of a data connection.
 pub(super) fn server_connection(socket: UnixStream) -> Result<LinkConn, BlockingConnError> {
-    local_connection(socket, PEER_PORT_CLIENTS, [FROM_PEER, FROM_DATA])
+    local_connection(socket, PEER_PORT_CLIENTS, [FROM_PEER_KINDS, DATA_REQUEST_KINDS])
 }
 
 pub(super) fn client_connection(socket: UnixStream) -> Result<LinkConn, BlockingConnError> {
-    local_connection(socket, PEER_PORT_SERVERS, [TO_PEER, TO_DATA])
+    local_connection(socket, PEER_PORT_SERVERS, [TO_PEER_KINDS, DATA_REPLY_KINDS])
 }
 
 fn local_connection(
@@ -64,11 +64,11 @@ fn local_connection(
 }
 
 /// Connects to the starter of another user's job.
-pub fn dial(job_dir: &NodeJobDir) -> Result<LinkConn, BlockingConnError> {
-    open(job_dir, StarterConnectionKind::Data)
+pub fn open_data_connection(job_dir: &NodeJobDir) -> Result<LinkConn, BlockingConnError> {
+    open_starter_connection(job_dir, StarterConnectionKind::Data)
 }
 
-pub fn open(job_dir: &NodeJobDir, opening: StarterConnectionKind) -> Result<LinkConn, BlockingConnError> {
+pub fn open_starter_connection(job_dir: &NodeJobDir, opening: StarterConnectionKind) -> Result<LinkConn, BlockingConnError> {
     let mut socket = UnixStream::from(job_dir.connect().map_err(connection_error)?);
     let mut first = Vec::new();
     ToStarter::Open(opening).encode(&mut first);
@@ -84,7 +84,7 @@ pub fn open(job_dir: &NodeJobDir, opening: StarterConnectionKind) -> Result<Link
 }
 
 /// Serves a data connection in a new thread of the starter, until the connection ends.
-pub fn serve(socket: UnixStream, dir: &Path) {
+pub fn serve_data_connection(socket: UnixStream, dir: &Path) {
     let dir = dir.to_owned();
     // If no thread can be started the connection closes, and the client retries.
     let _ = std::thread::Builder::new().name("data".to_owned()).spawn(move || try_serve(socket, &dir));
@@ -125,7 +125,7 @@ fn handle_request(
                 return Ok(());
             };
             match own.receive(subtask, restart, bytes) {
-                Ok(incoming) => handlers::store(line, incoming, bytes),
+                Ok(incoming) => handlers::receive_checkpoint(line, incoming, bytes),
                 Err(error) => line.send(&DataReply::Refused(error.to_string())),
             }
         }
@@ -158,11 +158,11 @@ fn receive_file(
 ///
 /// # Errors
 /// When a file is missing or the starter refuses it.
-pub fn put_files<'a>(
+pub fn send_files_to_starter<'a>(
     job_dir: &NodeJobDir,
     files: impl Iterator<Item = (&'a str, Option<ReadOnlyFile>)>,
 ) -> Result<(), BlockingConnError> {
-    let mut conn = dial(job_dir)?;
+    let mut conn = open_data_connection(job_dir)?;
     let mut line = BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS)?;
     for (name, file) in files {
         // The file was evicted from the store in the meantime.
@@ -196,7 +196,7 @@ fn stream_checkpoint_changes(
     loop {
         let below: Vec<(SubtaskId, Attempt)> =
             changes.take_changed().into_iter().map(|(_, subtask)| (subtask, Attempt(u32::MAX))).collect();
-        for below in below.chunks(dc_model::cluster::data::COPIES_MAX / location::LISTED_PER_SUBTASK_MAX) {
+        for below in below.chunks(dc_model::cluster::data::CHECKPOINT_COPIES_MAX / location::LISTED_PER_SUBTASK_MAX) {
             handlers::list_checkpoints(line, &mut [CheckpointLocation::from_local_dir(dir, job)?], below)?;
         }
         line.wait(changes.as_fd(), changes.next_scan_ns())?;
@@ -219,7 +219,7 @@ fn try_receive_changes(
     job_dir: &NodeJobDir,
     mut on_checkpoint: impl FnMut(SubtaskId, Restart),
 ) -> Result<Infallible, BlockingConnError> {
-    let mut conn = dial(job_dir)?;
+    let mut conn = open_data_connection(job_dir)?;
     let mut line = BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS)?;
     line.send(&DataRequest::WatchCopies { job: job_dir.job() })?;
     loop {

@@ -2,7 +2,7 @@
 //! started, by process id. Every wait has a deadline and says what it waited for.
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
-use dc_model::cluster::node::{FROM_NODE, FromNode, HeldAttempt, NodeRegisterMessage, ToNode};
+use dc_model::cluster::node::{FROM_NODE_KINDS, FromNode, HeldAttempt, NodeRegisterMessage, ToNode};
 use dc_model::job::JobRecord;
 use dc_model::wire::{
     AttemptLaunch, FrameBuffer, FromStarter, OutputSink, StarterHello, StreamPlan, ToStarter,
@@ -55,7 +55,7 @@ pub struct FakeNodeScheduler {
 }
 
 fn settings() -> LinkSettings {
-    dc_test_support::link::settings(&[FrameSender::Node, FrameSender::Local], &[FROM_NODE])
+    dc_test_support::link::settings(&[FrameSender::Node, FrameSender::Local], &[FROM_NODE_KINDS])
 }
 
 pub fn name(text: &str) -> PeerName {
@@ -501,7 +501,7 @@ impl Drop for DcdProcess {
         for entry in jobs {
             if let Some(job) = entry.file_name().to_str().and_then(JobUuid::parse) {
                 let _ = dc_host::sweep::kill_job_processes_in(job, &entry.path());
-                let _ = dc_starter::client::clean_up(job, &entry.path());
+                let _ = dc_starter::client::clean_up_dead_starter(job, &entry.path());
             }
         }
     }

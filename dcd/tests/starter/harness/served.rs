@@ -239,7 +239,7 @@ impl ServingStarterHarness {
     /// Waits until the starter has ended and removed its files.
     pub fn wait_gone(&self) {
         proc::until("the starter's end", || !process::is_alive(self.pid));
-        assert_eq!(client::liveness(&self.dir).unwrap(), StarterLiveness::Absent);
+        assert_eq!(client::starter_liveness(&self.dir).unwrap(), StarterLiveness::Absent);
     }
 
     pub fn kill_starter(&self) {
@@ -258,7 +258,7 @@ impl Drop for StarterCloseGuard {
         if let Ok(mut control) = StarterControlClient::connect(&self.0, None) {
             control.send(&ToStarter::Close);
             within(DEADLINE, || {
-                (client::liveness(&self.0).ok() != Some(StarterLiveness::Alive)).then_some(())
+                (client::starter_liveness(&self.0).ok() != Some(StarterLiveness::Alive)).then_some(())
             });
         }
     }
@@ -266,7 +266,7 @@ impl Drop for StarterCloseGuard {
 
 impl Drop for ServingStarterHarness {
     fn drop(&mut self) {
-        if client::liveness(&self.dir).ok() == Some(StarterLiveness::Alive) {
+        if client::starter_liveness(&self.dir).ok() == Some(StarterLiveness::Alive) {
             if let Ok(mut control) = StarterControlClient::connect(&self.dir, None) {
                 control.send(&ToStarter::Close);
             }
@@ -274,7 +274,7 @@ impl Drop for ServingStarterHarness {
                 let _ = signal_process(Pid::from_raw(self.pid), 9);
             }
         }
-        let _ = client::clean_up(self.uuid, &self.dir);
+        let _ = client::clean_up_dead_starter(self.uuid, &self.dir);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use dc_cli::columns::TableColumn;
 use dc_model::Outcome;
-use dc_model::cluster::query::accounting::{AccountingEntry, AccountingTotals, NOT_ENDED};
+use dc_model::cluster::query::accounting::{AccountingEntry, AccountingTotals, NOT_ENDED_MS};
 use dc_model::format::format_padded_clock;
 use dc_model::format::format_short_memory;
 use jiff::Timestamp;
@@ -24,7 +24,7 @@ pub const JOB_COLUMNS: &[TableColumn<AccountingEntry>] = &[
     TableColumn::left_aligned("constraint", |it| it.features.clone()),
     TableColumn::left_aligned("kernel", |it| it.kernel.clone()),
     TableColumn::left_aligned("state", |it| it.state.clone()),
-    TableColumn::numeric("exitcode", exit_code),
+    TableColumn::numeric("exitcode", format_exit_code),
     TableColumn::left_aligned("submit", |it| format_unless_zero(it.submitted_ms, format_local_date)),
     TableColumn::left_aligned("start", |it| format_unless_zero(it.started_ms, format_local_date)),
     TableColumn::left_aligned("end", |it| format_local_date(it.ended_ms)),
@@ -98,9 +98,9 @@ fn format_unless_zero(value: u64, show: fn(u64) -> String) -> String {
     if value == 0 { String::new() } else { show(value) }
 }
 
-fn exit_code(job: &AccountingEntry) -> String {
+fn format_exit_code(job: &AccountingEntry) -> String {
     match Outcome::Exited(job.status as u8).signal() {
-        _ if job.ended_ms == NOT_ENDED => String::new(),
+        _ if job.ended_ms == NOT_ENDED_MS => String::new(),
         Some(signal) => format!("0:{signal}"),
         None => format!("{}:0", job.status),
     }

@@ -10,7 +10,7 @@ use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, to_js
 use clap::Parser;
 use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
-use dc_model::cluster::query::accounting::{AccountingEntry, AccountingRow, AccountingTotals, NOT_ENDED};
+use dc_model::cluster::query::accounting::{AccountingEntry, AccountingRow, AccountingTotals, NOT_ENDED_MS};
 use dc_model::syntax::escape::escape_controls;
 use serde_json::{Map, Value, json};
 
@@ -89,7 +89,7 @@ pub struct DcacctCli {
 /// Runs `dcacct` and returns its exit status.
 pub fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let named = cli.jobs.as_deref().map(selection::AcctJobSelection::parse).transpose()?.unwrap_or_default();
-    let query = query::build_query(&cli, &named, &jiff::Zoned::now())?;
+    let query = query::build_accounting_query(&cli, &named, &jiff::Zoned::now())?;
     let dial = || {
         cli.sched
             .connect()
@@ -102,7 +102,7 @@ pub fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
         let (mut sums, keys) =
             (dial()?.accounting_sums(query)?, select_columns(columns::SUM_COLUMNS, &keys)?);
         sums.sort_by_cached_key(|sum| keys.iter().map(|key| (key.format_cell)(sum)).collect::<Vec<_>>());
-        let all = || to_json_line(&json!({"v": 1, "sums": sums.iter().map(json_object).collect::<Vec<_>>()}));
+        let all = || to_json_line(&json!({"v": 1, "sums": sums.iter().map(accounting_row_to_json).collect::<Vec<_>>()}));
         printer.print_raw(&if cli.json { all()? } else { cli.render_rows(&columns, &sums)? })?;
         return Ok(0);
     }
@@ -181,7 +181,7 @@ impl DcacctCli {
     }
 }
 
-fn json_object<R: AccountingRow>(row: &R) -> Value {
+fn accounting_row_to_json<R: AccountingRow>(row: &R) -> Value {
     let (numbers, texts) = row.fields();
     let values = numbers.into_iter().map(Value::from).chain(texts.into_iter().map(Value::from));
     R::NUMBER_FIELDS
@@ -194,13 +194,13 @@ fn json_object<R: AccountingRow>(row: &R) -> Value {
 }
 
 fn job_to_json(job: &AccountingEntry) -> Value {
-    let mut object = json_object(job);
+    let mut object = accounting_row_to_json(job);
     for name in ["parent", "submitted_ms", "started_ms", "limit_ms", "balance_permille"] {
         if object[name] == 0 {
             object[name] = Value::Null;
         }
     }
-    if job.ended_ms == NOT_ENDED {
+    if job.ended_ms == NOT_ENDED_MS {
         (object["ended_ms"], object["status"]) = (Value::Null, Value::Null);
     }
     if job.tasks.is_empty() {

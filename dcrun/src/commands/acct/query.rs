@@ -3,12 +3,12 @@
 use super::DcacctCli;
 use super::selection::AcctJobSelection;
 use crate::commands::{CliError, begin_time, filter, queue};
-use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED};
+use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
 use dc_sys::files::escaped;
 use jiff::civil::{DateTime, Time};
 use jiff::{SignedDuration, Timestamp, Zoned};
 
-pub fn build_query(
+pub fn build_accounting_query(
     cli: &DcacctCli,
     named: &AcctJobSelection,
     now: &Zoned,
@@ -26,7 +26,7 @@ pub fn build_query(
     };
     let start = cli.starttime.as_deref().or((is_list && cli.endtime.is_none()).then_some("today"));
     let from_ms = start.map_or(Ok(0), |given| ms("-S", given))?;
-    let until_ms = cli.endtime.as_deref().map_or(Ok(NOT_ENDED), |given| ms("-E", given))?;
+    let until_ms = cli.endtime.as_deref().map_or(Ok(NOT_ENDED_MS), |given| ms("-E", given))?;
     if until_ms <= from_ms {
         return Err(CliError::message("-E must be later than -S; a date alone is the start of that day"));
     }
@@ -59,12 +59,12 @@ fn parse_states(given: &str) -> Result<Vec<String>, CliError> {
         "pr" => "preempted",
         word => word,
     });
-    Ok(queue::states(&own.collect::<Vec<_>>().join(","))?.into_iter().collect())
+    Ok(queue::parse_job_states(&own.collect::<Vec<_>>().join(","))?.into_iter().collect())
 }
 
 pub fn parse_query_time(given: &str, now: &Zoned) -> Option<Timestamp> {
     if let Some(span) = given.strip_prefix("now-") {
-        return now.timestamp().checked_sub(SignedDuration::from_secs(begin_time::parse_seconds(span)?)).ok();
+        return now.timestamp().checked_sub(SignedDuration::from_secs(begin_time::parse_duration_seconds(span)?)).ok();
     }
     if let Ok(with_offset) = given.parse() {
         return Some(with_offset);

@@ -14,8 +14,8 @@ pub struct AcctJobSelection {
 impl AcctJobSelection {
     pub fn parse(given: &str) -> Result<Self, CliError> {
         let mut selection = Self::default();
-        for word in filter::split_list(given) {
-            match filter::array_tasks(word)? {
+        for word in filter::split_comma_list(given) {
+            match filter::parse_array_tasks(word)? {
                 Some((job, tasks)) => selection.array_tasks.entry(job).or_default().extend(tasks.indices()),
                 None => drop(selection.whole_jobs.insert(filter::parse_job_id(word)?)),
             }

@@ -1,6 +1,6 @@
 //! `dcbatch -a`: job arrays. The tasks of an array are the subtasks of one job.
 
-use dc_model::args::VARIABLE_MARK;
+use dc_model::args::VARIABLE_ENTRY_PREFIX;
 use dc_model::cluster::SUBMIT_BYTES_MAX;
 use dc_model::job::{Array, JobSubtasks};
 use dc_model::{Subtask, SubtaskArgs, SubtaskId};
@@ -27,7 +27,7 @@ impl BatchArray {
         let limited = given.rsplit_once('%').and_then(|(tasks, limit)| Some((tasks, limit.parse().ok()?)));
         let (tasks, limit) = limited.unwrap_or((given, 0));
         let (indices, line_variables) = match tasks.strip_prefix('@') {
-            Some(path) => read_task_file(path).and_then(|bytes| lines(&bytes)).map_err(wrong)?,
+            Some(path) => read_task_file(path).and_then(|bytes| parse_task_lines(&bytes)).map_err(wrong)?,
             None => (Array::parse(tasks).map_err(|error| wrong(error.to_string()))?, Vec::new()),
         };
         Ok(Self { indices, concurrency_limit: (limit > 0).then_some(limit), line_variables })
@@ -73,7 +73,7 @@ fn read_task_file(path: &str) -> Result<Vec<u8>, String> {
 }
 
 /// Makes one array task of each non-blank line of a task file, with the line number as its index.
-fn lines(bytes: &[u8]) -> Result<(Array, Vec<SubtaskArgs>), String> {
+fn parse_task_lines(bytes: &[u8]) -> Result<(Array, Vec<SubtaskArgs>), String> {
     let (mut indices, mut lines) = (Vec::new(), Vec::new());
     for (number, line) in (1..).zip(dc_lists::decoded(bytes).split(|byte| *byte == b'\n')) {
         let line = line.strip_suffix(b"\r").unwrap_or(line);
@@ -84,7 +84,7 @@ fn lines(bytes: &[u8]) -> Result<(Array, Vec<SubtaskArgs>), String> {
         }
         if !line.trim_ascii().is_empty() {
             indices.push(number);
-            lines.push(SubtaskArgs::from_iter([[&[VARIABLE_MARK][..], b"DC_ARRAY_LINE=", line].concat()]));
+            lines.push(SubtaskArgs::from_iter([[&[VARIABLE_ENTRY_PREFIX][..], b"DC_ARRAY_LINE=", line].concat()]));
         }
     }
     if lines.is_empty() {
@@ -99,11 +99,11 @@ mod tests {
 
     #[test]
     fn array_file_lines_keep_their_numbers_and_text() {
-        let (indices, texts) = lines(b"\xef\xbb\xbfa b\r\n \r\n'$x'").unwrap();
+        let (indices, texts) = parse_task_lines(b"\xef\xbb\xbfa b\r\n \r\n'$x'").unwrap();
         assert_eq!(indices.indices().collect::<Vec<_>>(), [1, 3]);
         let texts: Vec<_> = texts.iter().flat_map(SubtaskArgs::iter).collect();
         assert_eq!(texts, [&b"\0DC_ARRAY_LINE=a b"[..], b"\0DC_ARRAY_LINE='$x'"]);
-        assert!(lines(b"\n\n").unwrap_err().contains("empty"));
-        assert!(lines(b"one\nt\0o\n").unwrap_err().starts_with("line 2 "));
+        assert!(parse_task_lines(b"\n\n").unwrap_err().contains("empty"));
+        assert!(parse_task_lines(b"one\nt\0o\n").unwrap_err().starts_with("line 2 "));
     }
 }

@@ -23,14 +23,14 @@ pub struct BatchLayout {
     fitting_node_count: u32,
 }
 
-pub fn count(option: &str, given: Option<&str>) -> Result<Option<u32>, String> {
+pub fn parse_count_option(option: &str, given: Option<&str>) -> Result<Option<u32>, String> {
     let Some(given) = given else { return Ok(None) };
     let number = given.parse().ok().filter(|number| (1..=COUNT_MAX).contains(number));
     let wrong = || format!("{option} {}: wanted a number from 1 to {COUNT_MAX}", given.escape_debug());
     number.map(Some).ok_or_else(wrong)
 }
 
-pub fn bytes(option: &str, given: Option<&str>) -> Result<Option<u64>, String> {
+pub fn parse_size_option(option: &str, given: Option<&str>) -> Result<Option<u64>, String> {
     let read = |given: &str| {
         size::parse(given).map_err(|error| format!("{option} {}: {error}", given.escape_debug()))
     };
@@ -42,9 +42,9 @@ fn cores_for_memory(node: &NodeRow, mem_bytes: u64) -> u32 {
     (u128::from(mem_bytes) * u128::from(node.cores)).div_ceil(u128::from(node.memory_bytes.max(1))) as u32
 }
 
-pub fn range(given: &str) -> Result<(u32, u32), String> {
+pub fn parse_node_count_range(given: &str) -> Result<(u32, u32), String> {
     let (min, max) = given.split_once('-').unwrap_or((given, given));
-    match (count("-N", Some(min)), count("-N", Some(max))) {
+    match (parse_count_option("-N", Some(min)), parse_count_option("-N", Some(max))) {
         (Ok(Some(min)), Ok(Some(max))) if min <= max => Ok((min, max)),
         _ => Err(format!("-N {}: wanted a number of nodes, or MIN-MAX", given.escape_debug())),
     }
@@ -63,7 +63,7 @@ fn parse_known_hosts(option: &str, given: Option<&str>, nodes: &[NodeRow]) -> Re
 }
 
 /// Returns the counted resources (GRES) that a script needs on each node, for `nodes` nodes with `tasks` tasks each.
-pub fn resources(options: &BatchOptions, nodes: u32, tasks: u32) -> Result<GresCounts, String> {
+pub fn resources_per_node(options: &BatchOptions, nodes: u32, tasks: u32) -> Result<GresCounts, String> {
     let (mut most, mut model) = (None, None);
     for (option, given, times, divisor) in [
         ("--gpus-per-node", &options.gpus_per_node, 1, 1),
@@ -78,7 +78,7 @@ pub fn resources(options: &BatchOptions, nodes: u32, tasks: u32) -> Result<GresC
                 given.escape_debug()
             ));
         }
-        let number = count(option, Some(number).filter(|number| *number != "0"))?;
+        let number = parse_count_option(option, Some(number).filter(|number| *number != "0"))?;
         most = most.max(number.map(|number| number.saturating_mul(times).div_ceil(divisor)));
     }
     let gpus = most.map(|most| format!("{}{most}", model.unwrap_or_default()));
@@ -86,7 +86,7 @@ pub fn resources(options: &BatchOptions, nodes: u32, tasks: u32) -> Result<GresC
 }
 
 /// Formats counted resources as a suffix such as ` and gpu:2`, for a message about a script's request.
-fn suffix(resources: &GresCounts) -> String {
+fn format_resources_suffix(resources: &GresCounts) -> String {
     if resources.is_empty() { String::new() } else { format!(" and {resources}") }
 }
 
@@ -126,7 +126,7 @@ impl BatchLayout {
     }
 
     /// Describes the script's tasks, nodes and cores in a sentence for the user.
-    pub fn describe(&self) -> String {
+    pub fn describe_allocation(&self) -> String {
         let count = |count: u32, what: &str| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
         let nodes = count(self.allocation.nodes.nodes_min, "node");
         let cores = match self.allocation.cores {
@@ -136,25 +136,25 @@ impl BatchLayout {
         format!(
             "{} would get {nodes} with {cores}{} each",
             count(self.tasks, "task"),
-            suffix(&self.allocation.resources)
+            format_resources_suffix(&self.allocation.resources)
         )
     }
 
     /// Computes the nodes, cores and memory that dcbatch's options ask for, given the cluster's `nodes`. If there are
     /// no nodes, the scheduler lets the script wait.
     pub fn from_options(options: &BatchOptions, nodes: &[NodeRow]) -> Result<Self, String> {
-        let tasks = count("-n", options.ntasks.as_deref())?;
-        let cores = count("-c", options.cpus_per_task.as_deref())?.unwrap_or(1);
-        let per_node = count("--ntasks-per-node", options.ntasks_per_node.as_deref())?;
-        let range = options.nodes.as_deref().map(range).transpose()?;
+        let tasks = parse_count_option("-n", options.ntasks.as_deref())?;
+        let cores = parse_count_option("-c", options.cpus_per_task.as_deref())?.unwrap_or(1);
+        let per_node = parse_count_option("--ntasks-per-node", options.ntasks_per_node.as_deref())?;
+        let range = options.nodes.as_deref().map(parse_node_count_range).transpose()?;
         let time = options.time.as_deref().map(|given| {
             given
                 .parse::<timespec::TimeLimit>()
                 .map_err(|error| format!("-t {}: {error}", given.escape_debug()))
         });
         let (time, mem_bytes) =
-            (time.transpose()?.unwrap_or_default(), bytes("--mem", options.mem.as_deref())?);
-        let core_bytes = bytes("--mem-per-cpu", options.mem_per_cpu.as_deref())?.unwrap_or(0);
+            (time.transpose()?.unwrap_or_default(), parse_size_option("--mem", options.mem.as_deref())?);
+        let core_bytes = parse_size_option("--mem-per-cpu", options.mem_per_cpu.as_deref())?.unwrap_or(0);
         // As in Slurm, --mem=0 is all memory.
         let is_whole = options.exclusive || mem_bytes == Some(0);
         let mem_bytes = mem_bytes.unwrap_or(0);
@@ -201,7 +201,7 @@ impl BatchLayout {
                 allowed.iter().partition(|node| is_large(node, mem_bytes));
             let for_mem = large.iter().map(|node| cores_for_memory(node, mem_bytes)).max().unwrap_or(0);
             let needs = each.saturating_mul(cores).max(for_mem);
-            let resources = resources(options, count, each)?;
+            let resources = resources_per_node(options, count, each)?;
             let has = |node: &NodeRow| {
                 resources.iter().all(|(kind, count)| node.resources.get(kind) >= Some(count))
             };
@@ -225,7 +225,7 @@ impl BatchLayout {
             if core_bytes == 0 { String::new() } else { format!(" and {}", size::format_size(bytes_for(1))) };
         Err(format!(
             "{all} tasks of {cores} cores{memory}{} do not fit: there are {} nodes for it, the largest with {most} cores; see dcinfo -o name,cores,memory,resources",
-            suffix(&resources(options, min, all.div_ceil(min))?),
+            format_resources_suffix(&resources_per_node(options, min, all.div_ceil(min))?),
             sizes.len()
         ))
     }

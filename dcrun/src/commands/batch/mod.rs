@@ -14,7 +14,7 @@ mod variables;
 mod wait;
 
 pub use record::login_environment;
-pub use sbatch_compat::ALWAYS_EXPORTED;
+pub use sbatch_compat::ALWAYS_EXPORTED_VARIABLES;
 pub use stored::build_stored_job;
 pub use wait::wait_until_ended;
 
@@ -74,14 +74,14 @@ pub fn run(cli: DcbatchCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliE
     let file = cli.script.first().map(Path::new);
     let script = match &cli.wrap {
         Some(command) => BatchScript::from_wrap_command(command),
-        None => BatchScript::from_file(file, script::read(file)?)?,
+        None => BatchScript::from_file(file, script::read_script(file)?)?,
     };
     let (header, ignored) = script.supported_options()?;
     if !ignored.is_empty() {
         let list = ignored.join(", ");
         printer.print_error(&format!("{}: ignored, dc has no such options: {list}", script.name))?;
     }
-    for warning in sbatch_compat::warnings(&script.text) {
+    for warning in sbatch_compat::ignored_directive_warnings(&script.text) {
         printer.print_error(&format!("{}: {warning}", script.name))?;
     }
     // The last of repeated options wins, so the script's options go before the command line's.
@@ -134,7 +134,7 @@ pub(crate) fn submit_script(
         UserDirs::from_variables(|name| vars.iter().find(|var| var.0 == name).map(|var| var.1.clone()));
     let lists = options.nodelist.iter().chain(&options.exclude);
     let named = super::filter::expand_hosts(lists).unwrap_or_default();
-    let target = cli.sched.target_in(&user_dirs)?;
+    let target = cli.sched.scheduler_target_for_dirs(&user_dirs)?;
     let (mut connection, nodes) = SchedulerConnection::retry_until_answered(
         None,
         &target,
@@ -156,8 +156,8 @@ pub(crate) fn submit_script(
         warnings = downgrade_to_version_5(options, &mut request)?;
     }
     if let Some((given, ns)) = options.begin.as_ref().zip(request.resource_request.waits.begin_ns.as_mut()) {
-        *ns = super::begin_time::encode_for_version(
-            super::begin_time::relative_to_delay(given, *ns),
+        *ns = super::begin_time::encode_begin_for_version(
+            super::begin_time::relative_begin_to_delay(given, *ns),
             connection.version(),
         );
     }
@@ -165,7 +165,7 @@ pub(crate) fn submit_script(
     let times = array.map(|array| {
         format!(", {} times, at most {} at once", array.indices.count(), layout.max_concurrent_tasks(&array))
     });
-    let summary = layout.describe() + &times.unwrap_or_default();
+    let summary = layout.describe_allocation() + &times.unwrap_or_default();
     if cli.test_only {
         warnings.extend(connection.test_submission(resource_request, record)?);
         return Ok(BatchSubmitResult { id: None, summary, warnings, target });

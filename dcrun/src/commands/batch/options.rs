@@ -57,16 +57,16 @@ pub struct BatchOptions {
     #[arg(long, value_name = "EVENTS", value_parser = |text: &str| MailEvents::parse(text).ok_or("wanted BEGIN, END, FAIL or ALL"))]
     pub mail_type: Option<MailEvents>,
     /// Its address [default: the user]
-    #[arg(long, value_name = "ADDRESS", value_parser = parse_note)]
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_annotation)]
     pub mail_user: Option<String>,
     /// Signal the script's steps so long before the time limit; with B: the script itself
-    #[arg(long, value_name = "[B:]SIG[@SECONDS]", value_parser = signal)]
+    #[arg(long, value_name = "[B:]SIG[@SECONDS]", value_parser = parse_signal_option)]
     pub signal: Option<TimeLimitWarning>,
     /// Any text, kept with the job
-    #[arg(long, value_name = "TEXT", value_parser = parse_note)]
+    #[arg(long, value_name = "TEXT", value_parser = parse_annotation)]
     pub comment: Option<String>,
     /// A label, kept with the job
-    #[arg(long, value_name = "TEXT", value_parser = parse_note)]
+    #[arg(long, value_name = "TEXT", value_parser = parse_annotation)]
     pub wckey: Option<String>,
     /// Only these nodes
     #[arg(short = 'w', long, value_name = "NODES")]
@@ -107,7 +107,7 @@ pub struct BatchOptions {
     #[arg(long, value_name = "COUNT", value_parser = value_parser!(u32).range(1..))]
     pub cpus_per_gpu: Option<u32>,
     /// Use one hardware thread of each core, or with multithread all
-    #[arg(long, value_name = "HINT", value_parser = hint)]
+    #[arg(long, value_name = "HINT", value_parser = parse_hint_option)]
     pub hint: Option<String>,
     /// With 1, the same as --hint=nomultithread
     #[arg(long, value_name = "COUNT")]
@@ -169,24 +169,24 @@ impl BatchOptions {
     }
 }
 
-fn hint(text: &str) -> Result<String, String> {
+fn parse_hint_option(text: &str) -> Result<String, String> {
     const HINTS: [&str; 4] = ["nomultithread", "compute_bound", "memory_bound", "multithread"];
     let known = HINTS.into_iter().find(|hint| hint.eq_ignore_ascii_case(text));
     known.map(str::to_owned).ok_or_else(|| format!("wanted one of {}", HINTS.join(", ")))
 }
 
-fn parse_note(text: &str) -> Result<String, String> {
+fn parse_annotation(text: &str) -> Result<String, String> {
     let fits = text.len() <= ANNOTATION_BYTES_MAX;
     fits.then(|| text.to_owned()).ok_or_else(|| format!("wanted {ANNOTATION_BYTES_MAX} bytes at most"))
 }
 
 /// Parses `--signal`. Slurm's `R:` flag lets a job overlap a reservation that may start late; dc has no such
 /// reservations and ignores it.
-fn signal(text: &str) -> Result<TimeLimitWarning, &'static str> {
+fn parse_signal_option(text: &str) -> Result<TimeLimitWarning, &'static str> {
     let (flags, rest) = text.split_once(':').unwrap_or(("", text));
     let flags = flags.to_ascii_uppercase();
     let warning =
-        crate::run::request::warning(rest).ok().filter(|_| flags.chars().all(|flag| "BR".contains(flag)));
+        crate::run::request::parse_time_limit_warning(rest).ok().filter(|_| flags.chars().all(|flag| "BR".contains(flag)));
     let warning = warning.ok_or("wanted a signal and up to 65535 seconds, as in USR1@60 or B:USR1@60")?;
     Ok(TimeLimitWarning { leaders_only: flags.contains('B'), ..warning })
 }

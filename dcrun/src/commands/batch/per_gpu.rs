@@ -3,16 +3,16 @@
 use super::layout::BatchLayout;
 use super::options::BatchOptions;
 use dc_model::cluster::NodeRow;
-use dc_model::node::gres::GPU;
+use dc_model::node::gres::GPU_KIND;
 use dc_model::syntax::size;
 
 /// Turns `--ntasks-per-gpu`, `--cpus-per-gpu` and `--mem-per-gpu` into `-n`, `-c` and `--mem`, and returns the new
 /// options with their layout. The error is a one-line message.
-pub fn layout(options: &BatchOptions, nodes: &[NodeRow]) -> Result<(BatchOptions, BatchLayout), String> {
+pub fn resolve_per_gpu_options(options: &BatchOptions, nodes: &[NodeRow]) -> Result<(BatchOptions, BatchLayout), String> {
     let mut options = options.clone();
     let mut layout = BatchLayout::from_options(&options, nodes)?;
     let on_node = |layout: &BatchLayout, option: &str| {
-        let gpus = layout.allocation.resources.get(GPU).map(u64::from);
+        let gpus = layout.allocation.resources.get(GPU_KIND).map(u64::from);
         gpus.ok_or_else(|| format!("{option} needs GPUs: add --gpus or --gres"))
     };
     if let Some(each) = options.ntasks_per_gpu {
@@ -56,8 +56,8 @@ mod tests {
         let resources = dc_model::GresCounts::parse("gpu:4").unwrap();
         let node = NodeRow { cores: 32, memory_bytes: 256 << 30, resources, ..NodeRow::default() };
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let (_, it) = layout(&super::super::options::parse(&words)?, &[node.clone(), node])?;
-        let gpus = it.allocation.resources.get(GPU).unwrap_or(0);
+        let (_, it) = resolve_per_gpu_options(&super::super::options::parse(&words)?, &[node.clone(), node])?;
+        let gpus = it.allocation.resources.get(GPU_KIND).unwrap_or(0);
         let [nodes, tasks, cores, gpus] =
             [it.allocation.nodes.nodes_min, it.tasks, it.allocation.cores, gpus].map(u64::from);
         Ok([nodes, tasks, cores, gpus, it.mem_bytes >> 30])

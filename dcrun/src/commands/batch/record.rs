@@ -47,7 +47,7 @@ pub struct SubmitContext {
 }
 
 /// Builds the shell code that stores the script in a file and then executes its interpreter.
-fn bootstrap_code(script: &BatchScript, exports: &str) -> Vec<u8> {
+fn bootstrap_shell_code(script: &BatchScript, exports: &str) -> Vec<u8> {
     if script.is_wrapped {
         return [exports.as_bytes(), &script.text].concat();
     }
@@ -72,7 +72,7 @@ fn bootstrap_code(script: &BatchScript, exports: &str) -> Vec<u8> {
 
 /// Chooses the shell that runs [`bootstrap_code`], and its option. dash drops variables whose names it could not set
 /// itself, such as exported functions. bash keeps them, and with `-p` does not even read them.
-fn shell(script: &BatchScript, env: &[(OsString, OsString)]) -> (&'static str, &'static str) {
+fn choose_bootstrap_shell(script: &BatchScript, env: &[(OsString, OsString)]) -> (&'static str, &'static str) {
     let is_plain = |name: &[u8]| {
         !name.first().is_some_and(u8::is_ascii_digit)
             && name.iter().all(|it| it.is_ascii_alphanumeric() || *it == b'_')
@@ -123,7 +123,7 @@ fn script_environment(
     name: &str,
 ) -> Result<Vec<(OsString, OsString)>, CliError> {
     let mut vars = super::variables::inherited_variables(&from.vars);
-    super::sbatch_compat::apply_export(options.export.as_deref().unwrap_or("ALL"), &mut vars)
+    super::sbatch_compat::apply_export_option(options.export.as_deref().unwrap_or("ALL"), &mut vars)
         .map_err(CliError::message)?;
     // `--export=NAME` may have named one of the variables that dc sets for a script.
     vars.retain(|(name, _)| !is_script_job_variable(name));
@@ -135,7 +135,7 @@ fn script_environment(
         vars.push((name.into(), value));
     };
     set("SLURM_SUBMIT_DIR", from.cwd.clone().into());
-    super::variables::request_variables(options, layout, name)
+    super::variables::slurm_request_variables(options, layout, name)
         .into_iter()
         .for_each(|(name, value)| set(name, value.into()));
     // The script may change its directory, so relative paths must be made absolute.
@@ -172,7 +172,7 @@ pub fn build_job_record(
         exports += &format!("unset {};", OPENMP_VARIABLES.join(" "));
     }
     exports.extend(array.map(BatchArray::export_command));
-    let text = bootstrap_code(script, &exports);
+    let text = bootstrap_shell_code(script, &exports);
     if text.len() >= ARGUMENT_BYTES_MAX {
         return Err(CliError::message(format!(
             "{}: the script takes {} bytes, and a job has room for {ARGUMENT_BYTES_MAX}: have it read long data from a file",
@@ -194,7 +194,7 @@ pub fn build_job_record(
     let whole = layout.allocation.cores == 0;
     let uuid = new_uuid().map_err(|error| CliError::message(format!("cannot generate a job id: {error}")))?;
     let name = |arg: &OsString| arg.as_bytes().to_vec();
-    let (shell, option) = shell(script, &env);
+    let (shell, option) = choose_bootstrap_shell(script, &env);
     let argv = [b"sh".to_vec(), option.into(), text, script.name.clone().into_bytes()];
     let each = Subtask { mem_bytes: layout.mem_bytes, ..Subtask::unnamed(1, layout.allocation.cores.max(1)) };
     let task_ns = layout.allocation.time_limit_ns.filter(|_| array.is_some());
@@ -234,7 +234,7 @@ pub fn build_job_record(
     };
     let argv = argv.into_iter().chain(args.iter().map(name)).collect();
     let cwd = from.cwd.join(options.chdir.as_deref().unwrap_or_default());
-    let record = JobBuilder::new(uuid, dc_sys::hash::identify(Path::new(shell))?, argv, cwd)
+    let record = JobBuilder::new(uuid, dc_sys::hash::identify_file(Path::new(shell))?, argv, cwd)
         .name(Some(job_name.clone()))
         .environment_and_limits(&env, dc_host::limits::current_limits())
         .options(job_options)
@@ -273,7 +273,7 @@ mod tests {
             let mut command = Command::new(SH_PATH);
             command
                 .arg("-c")
-                .arg(OsStr::from_bytes(&bootstrap_code(&script, "export N=4;")))
+                .arg(OsStr::from_bytes(&bootstrap_shell_code(&script, "export N=4;")))
                 .args(["job", "a b", "c"]);
             let done = command.env("DC_SPOOL", dir.path()).env("DC_JOB_ID", "7").output().unwrap();
             assert!(done.stderr.is_empty(), "{done:?}");

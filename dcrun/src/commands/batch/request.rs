@@ -33,9 +33,9 @@ impl BatchRequest {
             .policy
             .resolve(options.queue.as_deref(), options.account.as_deref())
             .map_err(CliError::message)?;
-        let waits = waits(options).map_err(CliError::message)?;
+        let waits = parse_start_conditions(options).map_err(CliError::message)?;
         let array = options.array.as_deref().map(BatchArray::parse).transpose().map_err(CliError::message)?;
-        let (options, layout) = per_gpu::layout(options, nodes).map_err(CliError::message)?;
+        let (options, layout) = per_gpu::resolve_per_gpu_options(options, nodes).map_err(CliError::message)?;
         remove_outer_job_variables(&mut from.vars, &options);
         let keeps_tmpdir = exports_tmpdir(&from.vars, &options);
         let (mut record, mut inputs) =
@@ -69,14 +69,14 @@ impl BatchRequest {
             policy,
             inputs: inputs.encode(),
             waits,
-            annotations: job_notes(script, &options),
+            annotations: job_annotations(script, &options),
             ..layout.resource_request(array.as_ref())
         };
         Ok(Self { record, resource_request, layout, array })
     }
 }
 
-fn waits(options: &BatchOptions) -> Result<Waits, String> {
+fn parse_start_conditions(options: &BatchOptions) -> Result<Waits, String> {
     let read = |given: &str| Waits::parse(given).map_err(|error| format!("-d {}: {error}", escaped(given)));
     let begin = options.begin.as_deref().map(|given| begin_time::parse_begin_time(given, &Zoned::now()));
     Ok(Waits {
@@ -87,7 +87,7 @@ fn waits(options: &BatchOptions) -> Result<Waits, String> {
     })
 }
 
-fn job_notes(script: &BatchScript, options: &BatchOptions) -> Option<Box<JobAnnotations>> {
+fn job_annotations(script: &BatchScript, options: &BatchOptions) -> Option<Box<JobAnnotations>> {
     let job_notes = JobAnnotations {
         comment: options.comment.clone().unwrap_or_default(),
         wckey: options.wckey.clone().unwrap_or_default(),

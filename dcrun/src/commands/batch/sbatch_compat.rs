@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 /// Variables that a script keeps whatever `--export` says: those of a login, and those that locate the cluster.
-pub const ALWAYS_EXPORTED: [&str; 8] = [
+pub const ALWAYS_EXPORTED_VARIABLES: [&str; 8] = [
     "HOME",
     "USER",
     "LOGNAME",
@@ -15,10 +15,10 @@ pub const ALWAYS_EXPORTED: [&str; 8] = [
 ];
 
 /// Applies `--export` to `vars`. The error is a one-line message.
-pub fn apply_export(given: &str, vars: &mut Vec<(OsString, OsString)>) -> Result<(), String> {
+pub fn apply_export_option(given: &str, vars: &mut Vec<(OsString, OsString)>) -> Result<(), String> {
     let items: Vec<&str> = given.split(',').collect();
     if !items.iter().any(|item| item.eq_ignore_ascii_case("all")) {
-        vars.retain(|(name, _)| ALWAYS_EXPORTED.iter().chain(&items).any(|exported| name == exported));
+        vars.retain(|(name, _)| ALWAYS_EXPORTED_VARIABLES.iter().chain(&items).any(|exported| name == exported));
     }
     for item in items {
         let (name, value) = item.split_once('=').map_or((item, None), |(name, value)| (name, Some(value)));
@@ -41,7 +41,7 @@ fn is_variable_name_char(c: char) -> bool {
 }
 
 /// Returns warnings about a script's directives that dc ignores: `#PBS` lines, and directives below the first command.
-pub fn warnings(text: &[u8]) -> Vec<String> {
+pub fn ignored_directive_warnings(text: &[u8]) -> Vec<String> {
     let text = String::from_utf8_lossy(text);
     let mut warnings = Vec::new();
     let has_mark =

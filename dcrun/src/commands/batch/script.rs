@@ -33,13 +33,13 @@ pub enum DirectivePrefix {
     Sbatch,
 }
 
-fn name(file: Option<&Path>) -> String {
+fn script_name(file: Option<&Path>) -> String {
     let name = file.map_or("stdin".as_ref(), |path| path.file_name().unwrap_or(path.as_os_str()));
     name.to_string_lossy().into_owned()
 }
 
 /// Reads a script from a file, or from standard input if there is none.
-pub fn read(file: Option<&Path>) -> Result<Vec<u8>, CliError> {
+pub fn read_script(file: Option<&Path>) -> Result<Vec<u8>, CliError> {
     let source: Box<dyn Read> = match file {
         Some(path) => Box::new(File::open(path).map_err(|error| {
             let status =
@@ -53,7 +53,7 @@ pub fn read(file: Option<&Path>) -> Result<Vec<u8>, CliError> {
     };
     let mut text = Vec::new();
     let read = source.take(SCRIPT_READ_BYTES_MAX).read_to_end(&mut text);
-    read.map_err(|error| CliError::message(format!("{}: {error}", escaped(&name(file)))))?;
+    read.map_err(|error| CliError::message(format!("{}: {error}", escaped(&script_name(file)))))?;
     Ok(text)
 }
 
@@ -63,7 +63,7 @@ impl BatchScript {
         let path = file.filter(|path| path.is_file()).and_then(|path| std::path::absolute(path).ok());
         let path =
             path.map(|path| path.display().to_string()).filter(|path| path.len() <= ANNOTATION_BYTES_MAX);
-        Ok(Self { path: path.unwrap_or_default(), ..Self::parse(name(file), text)? })
+        Ok(Self { path: path.unwrap_or_default(), ..Self::parse(script_name(file), text)? })
     }
 
     /// Makes a script from the command of `--wrap`.
@@ -165,7 +165,7 @@ impl BatchScript {
 }
 
 /// Splits a line into words with shell quoting, up to a comment. Returns `None` if a quote is not closed.
-pub fn words(line: &str) -> Option<Vec<String>> {
+pub fn split_shell_words(line: &str) -> Option<Vec<String>> {
     split_words(line, false)
 }
 
@@ -237,7 +237,7 @@ mod tests {
 
     #[test]
     fn directive_words_follow_shell_quoting() {
-        let read = |line: &str| words(line).map(|words| words.join("|"));
+        let read = |line: &str| split_shell_words(line).map(|words| words.join("|"));
         assert_eq!(read(" -o a\\ b  \"c 'd\\\"\" e#f #g ''"), Some("-o|a b|c 'd\"|e#f".to_owned()));
         assert_eq!(
             (read(""), read("''"), read("'"), read("\\")),

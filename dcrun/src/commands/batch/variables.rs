@@ -4,7 +4,7 @@
 use super::layout::BatchLayout;
 use super::options::BatchOptions;
 use dc_client::environment::{is_script_job_variable, strip_outer_rank_variables};
-use dc_model::slurm::{format_counts, spread_tasks};
+use dc_model::slurm::{format_per_node_counts, spread_tasks};
 use nix::unistd::{getgid, gethostname, getuid};
 use std::ffi::OsString;
 
@@ -23,7 +23,7 @@ pub fn inherited_variables(vars: &[(OsString, OsString)]) -> Vec<(OsString, OsSt
     inherited
 }
 
-pub fn request_variables(
+pub fn slurm_request_variables(
     options: &BatchOptions,
     layout: &BatchLayout,
     name: &str,
@@ -50,13 +50,13 @@ pub fn request_variables(
     }
     let is_whole = layout.allocation.cores == 0;
     if has_tasks || !is_whole {
-        variables.push(("SLURM_TASKS_PER_NODE", format_counts(tasks())));
+        variables.push(("SLURM_TASKS_PER_NODE", format_per_node_counts(tasks())));
     }
     if !is_whole {
         let each: u32 = options.cpus_per_task.as_ref().and_then(|it| it.parse().ok()).unwrap_or(1);
         let cpus = || tasks().map(|tasks| tasks.saturating_mul(each));
-        variables.push(("SLURM_CPUS_ON_NODE", format_counts(cpus().take(1))));
-        variables.push(("SLURM_JOB_CPUS_PER_NODE", format_counts(cpus())));
+        variables.push(("SLURM_CPUS_ON_NODE", format_per_node_counts(cpus().take(1))));
+        variables.push(("SLURM_JOB_CPUS_PER_NODE", format_per_node_counts(cpus())));
     }
     let megabytes = |given: &Option<String>| {
         Some((dc_model::syntax::size::parse(given.as_ref()?).ok()? >> 20).to_string())

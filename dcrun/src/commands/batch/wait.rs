@@ -41,7 +41,7 @@ pub fn wait_until_ended(
             match update {
                 SubscriptionUpdate::Ended(status) => {
                     subscription.close();
-                    let known = if status == 0 { None } else { fetch_failure(&target, id) };
+                    let known = if status == 0 { None } else { fetch_job_failure(&target, id) };
                     let (script_status, reason) = known.unwrap_or((status, String::new()));
                     return Ok(BatchJobEnd { status, script_status, reason });
                 }
@@ -61,7 +61,7 @@ pub fn wait_until_ended(
 }
 
 /// Fetches [`BatchJobEnd::script_status`] and [`BatchJobEnd::reason`] for a failed job.
-fn fetch_failure(target: &SchedulerTarget, id: u64) -> Option<(u8, String)> {
+fn fetch_job_failure(target: &SchedulerTarget, id: u64) -> Option<(u8, String)> {
     let list = |connection: &mut SchedulerConnection| connection.list_jobs(vec![id], true, &());
     let (mut connection, mut rows) =
         SchedulerConnection::retry_until_answered(None, target, REQUEST_RETRY_TIMEOUT, &(), list).ok()?;

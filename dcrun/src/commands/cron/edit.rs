@@ -1,6 +1,6 @@
 //! `dccron -e`: opens the cron table in the user's editor. An edit that cannot be installed is kept in its file.
 
-use super::{DccronCli, read};
+use super::{DccronCli, read_cron_table};
 use crate::commands::{CliError, CommandPrinter};
 use dc_sys::files::escaped;
 use std::fs::File;
@@ -24,7 +24,7 @@ pub fn edit_table(cli: &DccronCli, text: &str, printer: &mut CommandPrinter<'_>)
     let written = File::from(fd).write_all(before.as_bytes()).map_err(failed);
     let is_written = written.is_ok();
     match written.and_then(|()| edit_until_installed(cli, &path, before, printer)) {
-        Err(why) if is_written && read(&path).ok().is_none_or(|text| text != before) => {
+        Err(why) if is_written && read_cron_table(&path).ok().is_none_or(|text| text != before) => {
             Err(CliError::message(format!("{why}; your edit is kept in {}", escaped(&path))))
         }
         done => {
@@ -54,7 +54,7 @@ fn edit_until_installed(
                 escaped(&editor)
             )));
         }
-        let installed = read(path).and_then(|text| {
+        let installed = read_cron_table(path).and_then(|text| {
             if text == before { printer.print_error("no changes") } else { cli.install_table(text, printer) }
         });
         let (Err(why), true) = (&installed, io::stdin().is_terminal()) else { return installed };

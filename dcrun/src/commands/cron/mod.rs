@@ -7,7 +7,7 @@ use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, batch
 use clap::Parser;
 use dc_client::{SchedulerConnection, enrol_for_nodes};
 use dc_model::cluster::FromClient;
-use dc_model::cluster::cron::{CronEntry, CronRequest, CronTable, TABLE_BYTES_MAX, TEXT_BYTES_MAX};
+use dc_model::cluster::cron::{CronEntry, CronRequest, CronTable, CRON_TABLE_BYTES_MAX, CRON_TEXT_BYTES_MAX};
 use dc_model::codec::ByteWriter;
 use dc_sys::files::escaped;
 use jiff::tz::TimeZone;
@@ -62,7 +62,7 @@ pub struct DccronCli {
 /// Runs `dccron` and returns its exit status.
 pub fn run(cli: DccronCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     if let Some(file) = &cli.file {
-        let installed = read(file).and_then(|text| cli.install_table(text, printer));
+        let installed = read_cron_table(file).and_then(|text| cli.install_table(text, printer));
         return installed.map(|()| 0).map_err(|why| CliError::message(format!("{}: {why}", escaped(file))));
     }
     let uid = match filter::parse_users(cli.user.as_deref(), false)? {
@@ -88,17 +88,17 @@ pub fn run(cli: DccronCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
     Ok(0)
 }
 
-fn read(file: &Path) -> Result<String, CliError> {
+fn read_cron_table(file: &Path) -> Result<String, CliError> {
     let mut bytes = Vec::new();
-    let mut take = |source: &mut dyn Read| source.take(TEXT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
+    let mut take = |source: &mut dyn Read| source.take(CRON_TEXT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
     let read = if file == Path::new("-") {
         take(&mut io::stdin())
     } else {
         File::open(file).and_then(|mut it| take(&mut it))
     };
-    if read.map_err(|error| CliError::message(error.to_string()))? > TEXT_BYTES_MAX {
+    if read.map_err(|error| CliError::message(error.to_string()))? > CRON_TEXT_BYTES_MAX {
         return Err(CliError::message(format!(
-            "a table has at most {TEXT_BYTES_MAX} bytes: move long commands into scripts"
+            "a table has at most {CRON_TEXT_BYTES_MAX} bytes: move long commands into scripts"
         )));
     }
     let text = String::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
@@ -116,7 +116,7 @@ fn base_environment() -> BTreeMap<OsString, OsString> {
 impl DccronCli {
     /// Sends a request about a cron table to the scheduler, and returns the table's previous text.
     fn send_cron_request(&self, action: CronRequest) -> Result<String, CliError> {
-        let mut connection = dc_client::SchedulerConnection::connect(&self.sched.target()?)?;
+        let mut connection = dc_client::SchedulerConnection::connect(&self.sched.scheduler_target()?)?;
         connection.require_batch_support()?;
         Ok(connection.request_text(|request| FromClient::Cron { request, action })?)
     }
@@ -134,7 +134,7 @@ impl DccronCli {
         if !ignored.is_empty() {
             printer.print_error(&format!("ignored, dc has no such options: {}", ignored.join(", ")))?;
         }
-        let target = self.sched.target()?;
+        let target = self.sched.scheduler_target()?;
         let mut connection = SchedulerConnection::connect(&target)?;
         connection.require_batch_support()?;
         let nodes = connection.all_nodes(&())?;
@@ -164,9 +164,9 @@ impl DccronCli {
         connection.close();
         let mut w = ByteWriter::new();
         table.encode(&mut w);
-        if w.bytes.len() > TABLE_BYTES_MAX {
+        if w.bytes.len() > CRON_TABLE_BYTES_MAX {
             return Err(CliError::message(format!(
-                "its jobs take more than {TABLE_BYTES_MAX} bytes: set long variables in scripts"
+                "its jobs take more than {CRON_TABLE_BYTES_MAX} bytes: set long variables in scripts"
             )));
         }
         self.send_cron_request(CronRequest::Install(table)).map(drop)

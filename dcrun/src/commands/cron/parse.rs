@@ -2,7 +2,7 @@
 
 use crate::commands::batch::options;
 use crate::commands::batch::options::BatchOptions;
-use crate::commands::batch::script::words;
+use crate::commands::batch::script::split_shell_words;
 use dc_model::cluster::cron::{CRON_ENTRIES_MAX, CronEntry, CronOverlap};
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -66,7 +66,7 @@ impl CronTableParser {
         match (split_first_word(line), parse_assignment(line)) {
             ((mark @ ("#DC" | "#SCRON"), rest), _) => {
                 self.options_line = Some(number);
-                let words = self.extract_cron_options(words(rest).ok_or("a quote is not closed")?)?;
+                let words = self.extract_cron_options(split_shell_words(rest).ok_or("a quote is not closed")?)?;
                 let words = if mark == "#DC" {
                     words
                 } else {

@@ -34,7 +34,7 @@ impl<'a> BacktraceTree<'a> {
         self.roots.is_empty()
     }
 
-    pub(crate) fn add(&mut self, host: &'a str, backtrace: ThreadBacktrace) {
+    pub(crate) fn add_backtrace(&mut self, host: &'a str, backtrace: ThreadBacktrace) {
         let ThreadBacktrace { rank, subtask, pid, program, is_main, frames, error } = backtrace;
         let process = BacktraceProcess { rank: rank.0, subtask: subtask.0, host, pid };
         let error = (!error.is_empty()).then(|| format!("[no backtrace: {error}]"));
@@ -55,15 +55,15 @@ impl<'a> BacktraceTree<'a> {
             vec![format!("{title}: {count} rank{s} on {}", format_hosts(all().map(|it| it.host)))];
         for ((is_other_thread, program), root) in &self.roots {
             let threads = if *is_other_thread { ", other threads" } else { "" };
-            lines.extend([String::new(), format!("{}: {program}{threads}", root.header())]);
-            root.write(1, &mut lines);
+            lines.extend([String::new(), format!("{}: {program}{threads}", root.format_header())]);
+            root.append_lines(1, &mut lines);
         }
         lines
     }
 }
 
 impl BacktraceBranch<'_> {
-    fn header(&self) -> String {
+    fn format_header(&self) -> String {
         let ranks: BTreeSet<u32> = self.processes.iter().map(|it| it.rank).collect();
         let subtasks: BTreeSet<u32> = self.processes.iter().map(|it| it.subtask).collect();
         let s = if ranks.len() == 1 { "" } else { "s" };
@@ -78,17 +78,17 @@ impl BacktraceBranch<'_> {
         header
     }
 
-    fn write(&self, depth: usize, lines: &mut Vec<String>) {
+    fn append_lines(&self, depth: usize, lines: &mut Vec<String>) {
         let mut inner: Vec<_> = self.callees.iter().collect();
         inner.sort_by_key(|(_, branch)| branch.processes.first());
         for (frame, branch) in inner {
             let is_fork = self.callees.len() > 1 || branch.processes != self.processes;
             if is_fork {
-                lines.push(format!("{}{}:", "  ".repeat(depth), branch.header()));
+                lines.push(format!("{}{}:", "  ".repeat(depth), branch.format_header()));
             }
             let depth = depth + usize::from(is_fork);
             lines.push(format!("{}{frame}", "  ".repeat(depth)));
-            branch.write(depth, lines);
+            branch.append_lines(depth, lines);
         }
     }
 }
@@ -131,7 +131,7 @@ mod tests {
             let (program, error) = ("ring".to_owned(), String::new());
             let (subtask, pid, frames) =
                 (SubtaskId(rank), 100 + rank, frames.split(' ').map(Into::into).collect());
-            tree.add(
+            tree.add_backtrace(
                 host,
                 ThreadBacktrace { rank: Rank(rank), subtask, pid, program, is_main, frames, error },
             );

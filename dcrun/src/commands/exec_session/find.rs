@@ -10,7 +10,7 @@ use dc_client::report::JobRunState;
 use dc_client::{SchedulerConnection, SchedulerTarget, enrol_for_nodes};
 use dc_model::cluster::JobRow;
 use dc_model::cluster::client::JobRef;
-use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED};
+use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
 use dc_model::job::Array;
 use dc_model::syntax::shell::quoted;
 use dc_model::{JobUuid, SubtaskId};
@@ -25,11 +25,11 @@ pub(super) fn find_named_jobs(sched: &SchedulerArgs, word: &OsStr) -> Result<Vec
     let text = word.to_str().unwrap_or_default();
     let (number, _) = text.split_once('_').unwrap_or((text, ""));
     if let Ok(id) = number.parse() {
-        let tasks = filter::array_tasks(text)?.map(|(_, tasks)| tasks);
-        return find_at_schedulers(sched, JobRef::Id(id), &format!("job {text}"), tasks.as_ref());
+        let tasks = filter::parse_array_tasks(text)?.map(|(_, tasks)| tasks);
+        return find_job_at_schedulers(sched, JobRef::Id(id), &format!("job {text}"), tasks.as_ref());
     }
     if let Some(uuid) = JobUuid::parse(text) {
-        return find_by_uuid(sched, uuid, format!("job {uuid}"));
+        return find_job_by_uuid(sched, uuid, format!("job {uuid}"));
     }
     let not_a_job = |error: &dyn std::fmt::Display| {
         let text = format!("{} is not the number, uuid or directory of a job: {error}", quoted(word));
@@ -37,7 +37,7 @@ pub(super) fn find_named_jobs(sched: &SchedulerArgs, word: &OsStr) -> Result<Vec
     };
     let dir = OpenDir::open(Path::new(word)).map_err(|error| not_a_job(&error))?;
     let record = dc_spool::job::load(&dir).map_err(|error| not_a_job(&error))?;
-    find_by_uuid(sched, record.uuid, format!("the job in {}", quoted(word)))
+    find_job_by_uuid(sched, record.uuid, format!("the job in {}", quoted(word)))
 }
 
 /// Returns the jobs that `dcrun --list` shows as running.
@@ -46,7 +46,7 @@ pub(super) fn find_jobs_started_here(sched: &SchedulerArgs) -> Result<Vec<ExecTa
     for past in history::list_jobs(&ProcessEnv::capture()?) {
         let is_running = past.progress.is_some_and(|progress| progress.state == JobRunState::Running);
         let Some(uuid) = JobUuid::parse(&past.uuid).filter(|_| is_running) else { continue };
-        match find_by_uuid(sched, uuid, format!("the job in {}", quoted(&past.spool))) {
+        match find_job_by_uuid(sched, uuid, format!("the job in {}", quoted(&past.spool))) {
             Ok(found) => jobs.extend(found),
             // The job is still waiting, or has just ended.
             Err(CliError::WithStatus(..)) => {}
@@ -57,20 +57,20 @@ pub(super) fn find_jobs_started_here(sched: &SchedulerArgs) -> Result<Vec<ExecTa
     if jobs.is_empty() { Err(CliError::WithStatus(EXIT_PARTIAL_FAILURE, none.to_owned())) } else { Ok(jobs) }
 }
 
-fn find_by_uuid(sched: &SchedulerArgs, uuid: JobUuid, title: String) -> Result<Vec<ExecTargetJob>, CliError> {
+fn find_job_by_uuid(sched: &SchedulerArgs, uuid: JobUuid, title: String) -> Result<Vec<ExecTargetJob>, CliError> {
     if !dc_starter::exec_session::is_running_locally(uuid) {
-        return find_at_schedulers(sched, JobRef::Uuid(uuid), &title, None);
+        return find_job_at_schedulers(sched, JobRef::Uuid(uuid), &title, None);
     }
     Ok(vec![ExecTargetJob {
         uuid,
         title,
-        hosts: vec![ExecTargetHost { name: history::host(), node: None }],
+        hosts: vec![ExecTargetHost { name: history::local_host_name(), node: None }],
         tasks: None,
     }])
 }
 
 /// Returns the sockets of the private schedulers that dcrun started. Inside a Slurm job, only those of that job.
-fn private_sockets() -> Vec<PathBuf> {
+fn private_scheduler_sockets() -> Vec<PathBuf> {
     let tag = std::env::var("SLURM_JOB_ID").map(|id| format!("{id}.")).unwrap_or_default();
     let sockets = dc_net::private::PrivateDaemonDir::list(&tag).map(|directory| directory.join("socket"));
     sockets.filter(|socket| socket.exists()).collect()
@@ -78,20 +78,20 @@ fn private_sockets() -> Vec<PathBuf> {
 
 /// Returns `target` set up with the user's key of a private scheduler, if such a key lies beside the scheduler's
 /// socket. Otherwise returns it unchanged.
-fn with_private_key(target: SchedulerTarget) -> SchedulerTarget {
+fn with_private_scheduler_key(target: SchedulerTarget) -> SchedulerTarget {
     let socket = PathBuf::from(target.display_address());
     let has_key = socket.is_absolute() && socket.with_file_name("client/key").exists();
-    if has_key { crate::run::backend::cluster::private_target(target, &socket) } else { target }
+    if has_key { crate::run::backend::cluster::mark_target_private(target, &socket) } else { target }
 }
 
-fn find_at_schedulers(
+fn find_job_at_schedulers(
     sched: &SchedulerArgs,
     which: JobRef,
     title: &str,
     tasks: Option<&Array>,
 ) -> Result<Vec<ExecTargetJob>, CliError> {
     let ask = |target: SchedulerTarget| {
-        let target = with_private_key(target);
+        let target = with_private_scheduler_key(target);
         let mut connection = SchedulerConnection::connect(&target)?;
         let ids = if let JobRef::Id(id) = which { vec![id] } else { Vec::new() };
         let is_it = |row: &JobRow| [JobRef::Id(row.id), JobRef::Uuid(row.uuid)].contains(&which);
@@ -99,11 +99,11 @@ fn find_at_schedulers(
             connection.list_jobs(ids, false, &())?.into_iter().find(|row| is_it(row) && row.status.is_none());
         Ok::<_, CliError>(row.map(|row| (target, connection, row)))
     };
-    let configured = sched.find_target(&dc_config::UserDirs::from_environment())?.map_or(Ok(None), ask);
-    let sockets = private_sockets().into_iter().filter(|_| sched.sched.is_none());
+    let configured = sched.find_scheduler_target(&dc_config::UserDirs::from_environment())?.map_or(Ok(None), ask);
+    let sockets = private_scheduler_sockets().into_iter().filter(|_| sched.sched.is_none());
     // Ignore errors: a socket may belong to another host, or to a scheduler that was killed.
     let private = sockets.filter_map(|socket| {
-        ask(SchedulerArgs { sched: Some(socket.to_str()?.to_owned()), outage_wait: None }.target().ok()?)
+        ask(SchedulerArgs { sched: Some(socket.to_str()?.to_owned()), outage_wait: None }.scheduler_target().ok()?)
             .ok()
             .flatten()
     });
@@ -147,8 +147,8 @@ fn job_and_its_steps(
     let nodes: BTreeMap<_, _> = nodes.iter().map(|node| (&node.name, node)).collect();
     let query = AccountingQuery {
         ids: vec![row.id],
-        start_key: [NOT_ENDED, 0, 0],
-        until_ms: NOT_ENDED,
+        start_key: [NOT_ENDED_MS, 0, 0],
+        until_ms: NOT_ENDED_MS,
         ..AccountingQuery::default()
     };
     let entries = connection.accounting_entries(query)?.into_iter();

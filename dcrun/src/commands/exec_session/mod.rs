@@ -50,7 +50,7 @@ impl ExecTargetHost {
         let mut conn = self.connect(job, runs_command)?;
         let line = BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS);
         let mut line = line.map_err(|error| format!("cannot connect: {error}"))?;
-        if line.their_version() < VERSION_6 {
+        if line.peer_protocol_version() < VERSION_6 {
             return Err("its dcd is of an older release: upgrade it".to_owned());
         }
         let result = exchange(&mut line);

@@ -9,7 +9,7 @@ use crate::{error, messages, signals};
 use clap::CommandFactory;
 use clap::parser::ValueSource;
 use dc_client::InterruptSource;
-use dc_model::cluster::data::RUN_BYTES_MAX;
+use dc_model::cluster::data::RUN_REQUEST_BYTES_MAX;
 use dc_model::cluster::{DataReply, DataRequest};
 use dc_model::codec::DecodeError;
 use dc_model::exit;
@@ -24,25 +24,25 @@ use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStringExt;
 
 /// The dcrun options that may be combined with `--overlap`, by their field names.
-const ALLOWED_OPTIONS: [&str; 6] = ["overlap", "kernel", "nodelist", "pty", "sched", "quiet"];
+const OVERLAP_ALLOWED_OPTIONS: [&str; 6] = ["overlap", "kernel", "nodelist", "pty", "sched", "quiet"];
 
 /// Runs `dcrun --overlap` and returns dcrun's exit status.
 pub fn run(cli: DcrunArgs, signals: &SignalReceiver) -> u8 {
-    try_run(cli, signals).unwrap_or_else(|failed| {
+    try_run_overlap(cli, signals).unwrap_or_else(|failed| {
         pty::restore_terminal();
         failed.to_string().lines().for_each(messages::print_message);
         error::map_exit_status(exit::DC_ERROR)
     })
 }
 
-fn check_options() -> Result<(), CliError> {
+fn check_overlap_options() -> Result<(), CliError> {
     let command = DcrunArgs::command();
     let given = command
         .clone()
         .try_get_matches_from(launcher_options::translate_options(std::env::args_os().collect())?)?;
     let other = command.get_arguments().find(|option| {
         let id = option.get_id().as_str();
-        !ALLOWED_OPTIONS.contains(&id) && given.value_source(id) == Some(ValueSource::CommandLine)
+        !OVERLAP_ALLOWED_OPTIONS.contains(&id) && given.value_source(id) == Some(ValueSource::CommandLine)
     });
     other.and_then(clap::Arg::get_long).map_or(Ok(()), |name| {
         Err(CliError::message(format!(
@@ -51,8 +51,8 @@ fn check_options() -> Result<(), CliError> {
     })
 }
 
-fn try_run(cli: DcrunArgs, signals: &SignalReceiver) -> Result<u8, CliError> {
-    check_options()?;
+fn try_run_overlap(cli: DcrunArgs, signals: &SignalReceiver) -> Result<u8, CliError> {
+    check_overlap_options()?;
     if cli.kernel.is_empty() {
         return Err(CliError::message(
             "--overlap needs a command after the job, as in: dcrun --overlap 12 ps x",
@@ -73,10 +73,10 @@ fn try_run(cli: DcrunArgs, signals: &SignalReceiver) -> Result<u8, CliError> {
     let mut status = exit::OK;
     for (job, host) in &chosen {
         let request = DataRequest::Run { job: job.uuid, argv: argv.clone() };
-        if request.body().len() > RUN_BYTES_MAX {
+        if request.body().len() > RUN_REQUEST_BYTES_MAX {
             return Err(CliError::message(format!(
                 "the command exceeds {} KiB: use a script",
-                RUN_BYTES_MAX >> 10
+                RUN_REQUEST_BYTES_MAX >> 10
             )));
         }
         let stdin = if chosen.len() > 1 {
@@ -121,7 +121,7 @@ fn select_hosts<'a>(
 /// Returns the standard input for the command that `dcrun --overlap` runs. If dcrun is in the background there is none,
 /// because reading its terminal would stop it.
 fn command_stdin() -> io::Result<Option<OwnedFd>> {
-    if pty::is_enabled() {
+    if pty::is_pty_enabled() {
         let (reader, mut writer) = io::pipe()?;
         let keys = || {
             let mut keys = [0; 4096];
@@ -164,8 +164,8 @@ fn relay_streams(
     loop {
         while let Some(message) = line.try_receive()? {
             match message {
-                DataReply::Chunk(piece) => outputs[0].put(piece),
-                DataReply::Stderr(piece) => outputs[1].put(piece),
+                DataReply::Chunk(piece) => outputs[0].set_next_piece(piece),
+                DataReply::Stderr(piece) => outputs[1].set_next_piece(piece),
                 DataReply::Written => is_free = true,
                 DataReply::Exited(status) => {
                     return Ok(OverlapCommandEnd { status, skips_remaining_hosts: is_signalled });
@@ -175,7 +175,7 @@ fn relay_streams(
             }
         }
         let signal_fd = Some((signals.as_fd(), PollFlags::POLLIN));
-        let awaited = [outputs[0].awaited(), outputs[1].awaited(), stdin.awaited(is_free), signal_fd];
+        let awaited = [outputs[0].poll_interest(), outputs[1].poll_interest(), stdin.poll_interest(is_free), signal_fd];
         let [takes_output, takes_errors, has_input, has_signal] = line.poll(awaited, u64::MAX)?;
         for (output, _) in outputs.iter_mut().zip([takes_output, takes_errors]).filter(|it| it.1) {
             match output.write() {

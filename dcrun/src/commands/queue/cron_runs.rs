@@ -15,7 +15,7 @@ const FOOTER_RUNS_MAX: u32 = 5;
 
 const NEXT_RUN_COLUMNS: &[TableColumn<NextCronRun>] = &[
     TableColumn::left_aligned("next", |it| {
-        next_run_time(it).map(|at| ListingTime::now_local().clock_at(at.as_second())).unwrap_or_default()
+        next_run_time(it).map(|at| ListingTime::now_local().format_clock_at(at.as_second())).unwrap_or_default()
     }),
     TableColumn::left_aligned("name", |it| it.name.clone()),
     TableColumn::left_aligned("user", owner_name),
@@ -45,7 +45,7 @@ fn fetch_next_runs(
     count_max: u32,
 ) -> Result<Vec<NextCronRun>, CliError> {
     let uids = filter::parse_users(cli.user.as_deref(), cli.me)?.into_iter().flatten().collect();
-    Ok(connection.next_runs(uids, count_max)?)
+    Ok(connection.next_cron_runs(uids, count_max)?)
 }
 
 /// Formats the next runs of recurring jobs as a footer for dcqueue's job list. Empty if that list is filtered by job,

@@ -14,13 +14,13 @@ use dc_model::cluster::JobRow;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-fn all_states() -> Vec<&'static str> {
+fn all_job_state_names() -> Vec<&'static str> {
     JobState::all().map(JobState::word).collect()
 }
 
 /// Parses a comma-separated list of job states. `failed` also selects `out-of-memory`, `node-failed` and `preempted`.
-pub(in crate::commands) fn states(given: &str) -> Result<BTreeSet<String>, CliError> {
-    let mut states = filter::words(given, "job", &all_states())?;
+pub(in crate::commands) fn parse_job_states(given: &str) -> Result<BTreeSet<String>, CliError> {
+    let mut states = filter::parse_state_list(given, "job", &all_job_state_names())?;
     if states.contains(JobEndState::Failed.as_str()) {
         states.extend(
             [JobEndState::OutOfMemory, JobEndState::NodeFailed, JobEndState::Preempted]
@@ -30,7 +30,7 @@ pub(in crate::commands) fn states(given: &str) -> Result<BTreeSet<String>, CliEr
     Ok(states)
 }
 
-pub(in crate::commands) fn state(row: &JobRow) -> &'static str {
+pub(in crate::commands) fn job_state_name(row: &JobRow) -> &'static str {
     JobState::from_row(row).word()
 }
 
@@ -47,18 +47,18 @@ const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
     TableColumn::numeric("id", |l| l.row.id.to_string()),
     TableColumn::left_aligned("name", |l| l.row.name.clone()),
     TableColumn::left_aligned("user", |l| l.user.clone()),
-    TableColumn::left_aligned("state", |l| state(&l.row).to_owned()),
+    TableColumn::left_aligned("state", |l| job_state_name(&l.row).to_owned()),
     TableColumn::numeric("ranks", |l| l.row.ranks.to_string()),
     TableColumn::numeric("cores", |l| l.row.cores.to_string()),
     TableColumn::numeric("nodes", |l| l.row.nodes.to_string()),
     TableColumn::numeric("cells", |l| format!("{}/{}", l.row.cells_done, l.row.cells)),
     TableColumn::numeric("subtasks", |l| format!("{}/{}", l.row.subtasks_done, l.row.subtasks)),
     TableColumn::numeric("time", |l| format_duration(l.row.ran_ms)),
-    TableColumn::left_aligned("end", |l| l.now.clock_ahead(l.row.left_ms)),
+    TableColumn::left_aligned("end", |l| l.now.format_clock_ahead(l.row.left_ms)),
     TableColumn::left_aligned("reason", |l| l.row.reason.clone()),
     TableColumn::numeric("left", |l| format_duration(l.row.left_ms)),
     TableColumn::left_aligned("started", |l| {
-        l.now.clock_ago(l.row.ran_ms.filter(|_| l.row.status.is_none()))
+        l.now.format_clock_ago(l.row.ran_ms.filter(|_| l.row.status.is_none()))
     }),
     TableColumn::numeric("status", |l| l.row.status.map(|status| status.to_string()).unwrap_or_default()),
     TableColumn::left_aligned("queue", |l| l.queue.clone()),
@@ -106,7 +106,7 @@ impl<'a> DcqueueJobFilter<'a> {
         let is_all = cli.all || states == Some("all");
         let states = match states {
             None | Some("all") => None,
-            Some(given) => Some(self::states(given)?),
+            Some(given) => Some(self::parse_job_states(given)?),
         };
         let names_ended = states
             .as_ref()
@@ -132,7 +132,7 @@ impl<'a> DcqueueJobFilter<'a> {
         rows.retain(|row| {
             self.users.as_ref().is_none_or(|users| users.contains(&row.uid))
                 && self.name.is_none_or(|name| name == row.name)
-                && self.states.as_ref().is_none_or(|states| states.contains(state(row)))
+                && self.states.as_ref().is_none_or(|states| states.contains(job_state_name(row)))
         });
         rows.sort_by_key(|row| row.id);
         rows.dedup_by_key(|row| row.id);
@@ -147,7 +147,7 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
     watch::show(&cli.list, printer, |printer| {
         let mut connection = cli.sched.connect()?;
         let (rows, absent) = job_filter.fetch_jobs(&mut connection)?;
-        let labels = connection.job_labels(&rows)?;
+        let labels = connection.job_queues_and_accounts(&rows)?;
         let has = |list: &Option<String>, names: &str| {
             list.as_ref().is_none_or(|list| list.split(',').any(|it| names.split(',').any(|name| it == name)))
         };
@@ -175,13 +175,13 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
         }
         let mut text = table::render_table(&columns, &lines, !cli.list.noheader);
         if !cli.list.noheader {
-            let count = |word: &'static str| (lines.iter().filter(|l| state(&l.row) == word).count(), word);
+            let count = |word: &'static str| (lines.iter().filter(|l| job_state_name(&l.row) == word).count(), word);
             text += &format!(
                 "{}\n",
                 format_state_summary(
                     "job",
                     lines.len(),
-                    &all_states().into_iter().map(count).collect::<Vec<_>>()
+                    &all_job_state_names().into_iter().map(count).collect::<Vec<_>>()
                 )
             );
             text += &super::cron_runs::next_runs_footer(cli, &mut connection)?;
@@ -250,8 +250,8 @@ mod tests {
     #[test]
     fn ended_job_state_follows_exit_status() {
         let states = [None, Some(0), Some(3), Some(143), Some(124)]
-            .map(|status| state(&line(1, status).row).to_owned());
+            .map(|status| job_state_name(&line(1, status).row).to_owned());
         assert_eq!(states, ["running", "completed", "failed", "cancelled", "timeout"]);
-        assert!(states.iter().all(|state| super::states(state).is_ok()));
+        assert!(states.iter().all(|state| super::parse_job_states(state).is_ok()));
     }
 }

@@ -4,7 +4,7 @@ mod cron_runs;
 mod jobs;
 mod subtasks;
 
-pub(super) use jobs::{state, states};
+pub(super) use jobs::{job_state_name, parse_job_states};
 
 use super::{CliError, CommandPrinter, ListOutputArgs, SchedulerArgs};
 use clap::Parser;

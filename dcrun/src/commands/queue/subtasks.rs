@@ -32,8 +32,8 @@ const SUBTASK_COLUMNS: &[TableColumn<DcqueueSubtaskRow>] = &[
     }),
     TableColumn::numeric("rank", |l| l.row.rank.map(|rank| rank.0.to_string()).unwrap_or_default()),
     TableColumn::left_aligned("node", |l| l.row.node.clone()),
-    TableColumn::left_aligned("started", |l| l.now.clock_ago(l.row.ran_ms)),
-    TableColumn::left_aligned("end", |l| l.now.clock_ahead(l.row.left_ms)),
+    TableColumn::left_aligned("started", |l| l.now.format_clock_ago(l.row.ran_ms)),
+    TableColumn::left_aligned("end", |l| l.now.format_clock_ahead(l.row.left_ms)),
     TableColumn::numeric("time", |l| format_duration(l.row.ran_ms)),
     TableColumn::numeric("left", |l| format_duration(l.row.left_ms)),
 ];
@@ -83,7 +83,7 @@ impl<'a> DcqueueSubtaskJson<'a> {
 }
 
 /// Parses a job's number or uuid.
-fn job_selector(given: &str) -> Result<JobRef, CliError> {
+fn parse_job_ref(given: &str) -> Result<JobRef, CliError> {
     match (given.parse(), JobUuid::parse(given)) {
         (Ok(id), _) => Ok(JobRef::Id(id)),
         (_, Some(uuid)) => Ok(JobRef::Uuid(uuid)),
@@ -100,9 +100,9 @@ pub(super) fn list_subtasks(
     let columns = select_columns(SUBTASK_COLUMNS, names)?;
     let states = match cli.states.as_deref() {
         None | Some("all") => None,
-        Some(given) => Some(filter::words(given, "subtask", &SubtaskState::ALL.map(SubtaskState::word))?),
+        Some(given) => Some(filter::parse_state_list(given, "subtask", &SubtaskState::ALL.map(SubtaskState::word))?),
     };
-    let one = job.map(job_selector).transpose()?;
+    let one = job.map(parse_job_ref).transpose()?;
     let job_filter = DcqueueJobFilter::from_cli(cli, None)?;
     watch::show(&cli.list, printer, |printer| {
         let mut connection = cli.sched.connect()?;

@@ -49,7 +49,7 @@ pub enum MergeVerdict {
 
 /// Progress of writing the remaining output after the job's end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum DrainState {
+pub enum OutputDrainState {
     Busy,
     /// All output is written.
     Done,
@@ -81,15 +81,15 @@ pub trait Backend: JobControl {
     }
 
     /// Returns where the merge finds the results of these subtasks, or how it fetches them.
-    fn results(&mut self, parts: &[MergePart]) -> ResultLocation;
+    fn locate_results(&mut self, parts: &[MergePart]) -> ResultLocation;
 
     /// The soft and hard limits on open files for a merge command, if they differ from this process's.
-    fn files_max(&self) -> Option<(u64, u64)> {
+    fn open_file_limits(&self) -> Option<(u64, u64)> {
         None
     }
 
     /// Returns the connector for reaching the cluster's nodes; `None` for a local job.
-    fn reach(&self) -> Option<Arc<dyn NodeConnector>> {
+    fn node_connector(&self) -> Option<Arc<dyn NodeConnector>> {
         None
     }
 
@@ -104,13 +104,13 @@ pub trait Backend: JobControl {
     fn resume_command(&self) -> String;
 
     /// The command line with which the user can list the job's subtasks.
-    fn list_command(&self) -> String;
+    fn list_subtasks_command(&self) -> String;
 
     /// Notifies the back end that the job ended with this status, so its starters may exit.
     fn close(&mut self, status: u8);
 
     /// Handles pending input after the job's end, in place of [`Backend::turn`]. Returns whether all output is written.
-    fn drain(&mut self) -> DrainState;
+    fn drain_remaining_output(&mut self) -> OutputDrainState;
 
     /// Whether the user was told that one Ctrl-C ends the wait for output.
     fn has_announced_output_wait(&self) -> bool {

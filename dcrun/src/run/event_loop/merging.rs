@@ -1,22 +1,22 @@
 //! Runs the merge in its own thread, and applies its outcome to the job.
 
 use super::{Backend, MergeVerdict, ResultLocation, RunLoop};
-use crate::run::merge::{MergeFailure, MergeOutcome, ResultMerger, parts, table_for_job};
+use crate::run::merge::{MergeFailure, MergeOutcome, ResultMerger, merge_parts_of_job, table_for_job};
 use crate::run::ui::reporter::{AttachRole, Reporter, ReporterMessage};
 use dc_merge::MergePart;
 use dc_model::{SubtaskId, exit};
 use dcsched_core::job::JobPhase;
 
 /// Maximum number of subtasks named in the message about results that the merge has refused.
-const REFUSED_SHOWN_MAX: usize = 10;
+const REFUSED_SUBTASKS_SHOWN_MAX: usize = 10;
 
 impl<B: Backend> RunLoop<B> {
     /// Starts a thread that merges results into all of the job's merge targets: the results in `only`, or else all.
     pub(super) fn start_merge(&mut self, only: Option<Vec<MergePart>>) {
-        let files_max = self.backend.files_max();
+        let files_max = self.backend.open_file_limits();
         let reporter = self.backend.reporter();
         let (record, entries) = (&reporter.record, &reporter.job.durable().subtasks);
-        let (is_complete, parts) = (only.is_none(), only.unwrap_or_else(|| parts(record, entries)));
+        let (is_complete, parts) = (only.is_none(), only.unwrap_or_else(|| merge_parts_of_job(record, entries)));
         let (job, sheet, targets) =
             (record.uuid, table_for_job(record, entries), record.options.merges.clone());
         let (blocks, command_context) =
@@ -25,7 +25,7 @@ impl<B: Backend> RunLoop<B> {
         // Another merge may follow one that has refused or lost results.
         let may_repeat = reporter.run_options.partial || reporter.job.should_name_nodes();
         let domain = if may_repeat { self.domain.clone() } else { self.domain.take() };
-        let results = self.backend.results(&parts);
+        let results = self.backend.locate_results(&parts);
         let merge = move |dir| {
             ResultMerger {
                 dir,
@@ -77,19 +77,19 @@ impl<B: Backend> RunLoop<B> {
                 if refused.is_empty() {
                     MergeVerdict::Merged(result.map_or_else(|failed| failed.status, |_| exit::OK))
                 } else {
-                    reporter.print(refused_text(&refused, self.is_resumable));
+                    reporter.print(refused_results_message(&refused, self.is_resumable));
                     MergeVerdict::Refused(refused)
                 }
             }
             MergeOutcome::Lost(subtasks, why) if !recomputes => {
-                reporter.print(format!("cannot merge: {} lost: {why}", results_are(subtasks.len())));
+                reporter.print(format!("cannot merge: {} lost: {why}", result_count_phrase(subtasks.len())));
                 MergeVerdict::Refused(subtasks)
             }
             MergeOutcome::Lost(subtasks, why) => {
                 let all = if reporter.job.spec().is_gang() { "; all ranks run again" } else { "" };
                 reporter.print_unless_quiet(format!(
                     "{} lost and computed again: {why}{all}",
-                    results_are(subtasks.len())
+                    result_count_phrase(subtasks.len())
                 ));
                 MergeVerdict::Lost(subtasks)
             }
@@ -107,13 +107,13 @@ fn is_watcher_local_failure(reporter: &Reporter, failed: &MergeFailure) -> bool 
         && (is_local || crate::run::ui::console::is_stdout_closed())
 }
 
-pub(super) fn results_are(count: usize) -> String {
+pub(super) fn result_count_phrase(count: usize) -> String {
     if count == 1 { "1 result is".to_owned() } else { format!("{count} results are") }
 }
 
 /// Formats the message about subtask results that the merge has refused.
-fn refused_text(subtasks: &[SubtaskId], is_resumable: bool) -> String {
-    let shown: Vec<String> = subtasks.iter().take(REFUSED_SHOWN_MAX).map(SubtaskId::to_string).collect();
+fn refused_results_message(subtasks: &[SubtaskId], is_resumable: bool) -> String {
+    let shown: Vec<String> = subtasks.iter().take(REFUSED_SUBTASKS_SHOWN_MAX).map(SubtaskId::to_string).collect();
     let more = subtasks.len() - shown.len();
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let plural = if subtasks.len() > 1 { "s" } else { "" };

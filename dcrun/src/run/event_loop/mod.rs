@@ -8,7 +8,7 @@ mod partial;
 mod requeue;
 mod shutdown;
 
-pub use backend::{Backend, DrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary};
+pub use backend::{Backend, OutputDrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary};
 
 use super::history::HistoryWriter;
 use super::items::ItemPumpHandle;
@@ -82,7 +82,7 @@ pub fn print_startup_warnings(prepared: &PreparedJob, run_options: &RunOptions, 
         );
     }
     if let Some(plan) = prediction.plan.as_ref().filter(|_| prepared.has_costs) {
-        show::balance::lines(plan, record.subtasks.len())
+        show::balance::balance_lines(plan, record.subtasks.len())
             .iter()
             .for_each(|text| messages::print_message(text));
     }
@@ -96,7 +96,7 @@ pub fn print_startup_warnings(prepared: &PreparedJob, run_options: &RunOptions, 
 ///
 /// # Errors
 /// If a thread or descriptor cannot be created.
-pub fn run<B: Backend>(
+pub fn run_job_to_end<B: Backend>(
     session: DcrunSession<'_>,
     start: RunSetup,
     make: impl FnOnce(Reporter) -> std::io::Result<B>,
@@ -106,7 +106,7 @@ pub fn run<B: Backend>(
     print_startup_warnings(&prepared, &run_options, is_resumable);
     let is_requeued = at.var("SLURM_RESTART_COUNT").is_some_and(|count| !count.is_empty() && count != "0");
     let begins_anew = is_requeued && !run_options.continues && prepared.account.next_run() <= 1;
-    if begins_anew && prepared.record.has_work_to_keep() && run_options.verbosity > Verbosity::Quiet {
+    if begins_anew && prepared.record.expects_checkpoints_or_results() && run_options.verbosity > Verbosity::Quiet {
         messages::print_message(
             "the batch script was requeued, and this job starts from its beginning: with --continue DIR it keeps its \
              checkpoints and results",
@@ -168,9 +168,9 @@ pub fn run<B: Backend>(
     let (requeues, of_job) = (reporter.is_requeue_due, reporter.job.end_state());
     let status = run.shut_down(finish);
     if requeues && status != exit::OK && requeue::should_requeue(&spool, at) {
-        slurm_job::requeue();
+        slurm_job::requeue_batch_job();
     } else if let Some(notify) = notify {
-        notify.send(status, of_job);
+        notify.run_and_report(status, of_job);
     }
     Ok(status)
 }
@@ -183,15 +183,15 @@ impl<B: Backend> RunLoop<B> {
                 Some(LoopAction::Merge) => self.start_merge(None),
                 None => {}
             }
-            items::update_pump(&mut self.backend);
-            self.wait();
-            self.handle_messages().into_iter().for_each(|end| self.on_merged(end));
+            items::update_item_pump(&mut self.backend);
+            self.wait_for_events();
+            self.handle_thread_messages().into_iter().for_each(|end| self.on_merged(end));
             while let Some(signal) = self.signals.next() {
                 let action = self.backend.reporter().on_signal(signal);
                 self.backend.on_signal_action(action, signal);
             }
             reporter::poll_time_limit(&mut self.backend);
-            reporter::poll_step(&mut self.backend);
+            reporter::poll_srun_step(&mut self.backend);
             if let Some(due) = self.backend.reporter().poll_timers() {
                 self.backend.refresh_progress();
                 self.backend.reporter().report_progress(due);
@@ -200,10 +200,10 @@ impl<B: Backend> RunLoop<B> {
     }
 
     /// Waits for input of any kind, or for the next deadline.
-    fn wait(&mut self) {
+    fn wait_for_events(&mut self) {
         let reporter = self.backend.reporter();
         let (now_ns, front_due_ns, mailbox) =
-            (reporter.now_ns(), reporter.due_ns(), reporter.mailbox.clone());
+            (reporter.now_ns(), reporter.next_deadline_ns(), reporter.mailbox.clone());
         let mut fds =
             [mailbox.as_fd(), self.signals.as_fd()].map(|fd| PollFd::new(fd, PollFlags::POLLIN)).to_vec();
         let due_ns = self.backend.add_poll_fds(&mut fds).into_iter().chain(front_due_ns).min();
@@ -214,7 +214,7 @@ impl<B: Backend> RunLoop<B> {
     }
 
     /// Handles messages from other threads. Returns the merge's outcome, if it is among them.
-    fn handle_messages(&mut self) -> Option<MergeOutcome> {
+    fn handle_thread_messages(&mut self) -> Option<MergeOutcome> {
         let (mut notices, mut merged) = (Vec::new(), None);
         self.backend.reporter().mailbox.drain(&mut notices);
         for notice in notices {

@@ -1,11 +1,11 @@
 //! `--partial`: merges the available results although subtasks have failed. The journal does not record this merge: a
 //! resume runs the failed subtasks again, and merges all results.
 
-use super::merging::results_are;
+use super::merging::result_count_phrase;
 use super::{Backend, RunLoop};
-use crate::run::merge::{MergeOutcome, parts};
+use crate::run::merge::{MergeOutcome, merge_parts_of_job};
 use crate::run::ui::reporter::Reporter;
-use crate::run::ui::show::failure::outcome;
+use crate::run::ui::show::failure::describe_outcome;
 use crate::signals::SignalAction;
 use dc_merge::MergePart;
 use dc_model::args::SubtaskArgEntry;
@@ -20,7 +20,7 @@ const LISTED_SUBTASKS_MAX: usize = 100;
 
 impl<B: Backend> RunLoop<B> {
     /// Whether `--partial` was given, a result is missing, and the way the job ended leaves time for a merge.
-    pub(super) fn is_partial_due(&mut self, status: u8) -> bool {
+    pub(super) fn is_partial_merge_due(&mut self, status: u8) -> bool {
         let reporter = self.backend.reporter();
         let leaves_time =
             matches!(reporter.stop_reason, None | Some(StopReason::SubtaskFailed | StopReason::TimeLimit));
@@ -32,7 +32,7 @@ impl<B: Backend> RunLoop<B> {
 
     /// Merges the available results and lists the missing ones.
     pub(super) fn merge_partial(&mut self) {
-        let lister = self.backend.list_command();
+        let lister = self.backend.list_subtasks_command();
         let reporter = self.backend.reporter();
         let (mut there, missing) = partition_by_result(reporter);
         reporter.print(format!(
@@ -54,7 +54,7 @@ impl<B: Backend> RunLoop<B> {
                 MergeOutcome::Lost(mut lost, why) => {
                     self.backend
                         .reporter()
-                        .print(format!("{} lost, and missing too: {why}", results_are(lost.len())));
+                        .print(format!("{} lost, and missing too: {why}", result_count_phrase(lost.len())));
                     lost.sort_unstable();
                     there.retain(|part| lost.binary_search(&part.subtask).is_err());
                 }
@@ -64,7 +64,7 @@ impl<B: Backend> RunLoop<B> {
 
     fn await_merge(&mut self) -> MergeOutcome {
         loop {
-            if let Some(end) = self.handle_messages() {
+            if let Some(end) = self.handle_thread_messages() {
                 return end;
             }
             while let Some(signal) = self.signals.next() {
@@ -83,8 +83,8 @@ impl<B: Backend> RunLoop<B> {
                 }
             }
             // Keep reading the scheduler's updates, which say which nodes are lost.
-            self.backend.drain();
-            self.wait();
+            self.backend.drain_remaining_output();
+            self.wait_for_events();
         }
     }
 }
@@ -97,7 +97,7 @@ fn partition_by_result(reporter: &Reporter) -> (Vec<MergePart>, Vec<MergePart>) 
         part.committed.is_some()
             && matches!(phase, Some(SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed))
     };
-    parts(&reporter.record, entries).into_iter().partition(is_there)
+    merge_parts_of_job(&reporter.record, entries).into_iter().partition(is_there)
 }
 
 /// Describes a subtask without a result: how it ended, and its arguments.
@@ -105,7 +105,7 @@ fn describe_missing_subtask(reporter: &Reporter, id: SubtaskId) -> String {
     let entry = reporter.job.durable().subtasks.get(id.index());
     let how = match entry.and_then(|entry| entry.last_outcome) {
         Some(last) if last.is_success() => "left no result".to_owned(),
-        Some(last) => outcome(last),
+        Some(last) => describe_outcome(last),
         None => "did not finish".to_owned(),
     };
     let subtask = reporter.record.subtasks.get(id);

@@ -39,9 +39,9 @@ pub(super) fn should_requeue(directory: &Path, at: &ProcessEnv) -> bool {
 fn has_progressed(directory: &Path, runs: usize) -> Option<bool> {
     let dir = OpenDir::open(directory).ok()?;
     let uuid = dc_spool::job::load(&dir).ok()?.uuid;
-    let records = dc_spool::journal::read_all(&dir, uuid).ok()?.records;
+    let records = dc_spool::journal::read_whole_journal(&dir, uuid).ok()?.records;
     let all: Vec<_> = records.split_inclusive(|(_, record)| matches!(record, Record::Ended { .. })).collect();
-    if crate::run::items::last_run(&dir).is_some_and(|run| run as usize + runs > all.len()) {
+    if crate::run::items::last_run_with_answers(&dir).is_some_and(|run| run as usize + runs > all.len()) {
         return Some(true);
     }
     // Each subtask's first attempt in these runs, and the step that it resumed from.

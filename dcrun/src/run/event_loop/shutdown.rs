@@ -1,7 +1,7 @@
 //! The end of a run: the rest of the output, a partial merge, the job's files, the last messages.
 
 use super::learn::report_saved_times;
-use super::{Backend, DrainState, RunEnd, RunExitSummary, RunLoop};
+use super::{Backend, OutputDrainState, RunEnd, RunExitSummary, RunLoop};
 use crate::messages;
 use crate::run::input::StdinForwarder;
 use crate::signals::{SignalAction, suspend_self, with_signals_unblocked};
@@ -45,7 +45,7 @@ impl<B: Backend> RunLoop<B> {
 
     /// Finishes a job that has ended. Returns dcrun's status, and whether output was dropped.
     fn end_job(&mut self, job_status: u8) -> (u8, bool) {
-        let is_partial = self.is_partial_due(job_status);
+        let is_partial = self.is_partial_merge_due(job_status);
         let reporter = self.backend.reporter();
         let merges = reporter.job.spec().has_merge() && !is_partial;
         reporter.explain_exit_status(job_status, merges);
@@ -89,12 +89,12 @@ impl<B: Backend> RunLoop<B> {
             && cut.is_none()
             && reporter.record.options.failure.protects_files
         {
-            reporter.print(crate::run::ui::show::failure::RESUME_OVERWRITES);
+            reporter.print(crate::run::ui::show::failure::RESUME_OVERWRITES_WARNING);
         }
         if cut.is_some() {
             // The console may wait for a reader.
-            messages::print_if_writable("not all output was read, and the rest is lost");
-            advice.iter().for_each(|text| messages::print_if_writable(text));
+            messages::print_message_if_writable("not all output was read, and the rest is lost");
+            advice.iter().for_each(|text| messages::print_message_if_writable(text));
         } else {
             advice.into_iter().for_each(|text| reporter.print(text));
         }
@@ -104,7 +104,7 @@ impl<B: Backend> RunLoop<B> {
     /// Waits until all output is written. Returns the signal that interrupted the wait, if any.
     fn drain_output(&mut self) -> Option<u8> {
         loop {
-            self.handle_messages().into_iter().for_each(|end| self.on_merged(end));
+            self.handle_thread_messages().into_iter().for_each(|end| self.on_merged(end));
             while let Some(signal) = self.signals.next() {
                 match self.backend.reporter().on_signal(signal) {
                     SignalAction::PrintStatus if self.backend.has_announced_output_wait() => {
@@ -121,10 +121,10 @@ impl<B: Backend> RunLoop<B> {
                     | SignalAction::KillNow => return Some(signal),
                 }
             }
-            match self.backend.drain() {
-                DrainState::Busy => self.wait(),
-                DrainState::Done => return None,
-                DrainState::Interrupted(signal) => return Some(signal),
+            match self.backend.drain_remaining_output() {
+                OutputDrainState::Busy => self.wait_for_events(),
+                OutputDrainState::Done => return None,
+                OutputDrainState::Interrupted(signal) => return Some(signal),
             }
         }
     }

@@ -80,7 +80,7 @@ fn write_cell_ranks(
             open.insert(at, next);
         }
         for (block, line) in &open {
-            for run in domain.row_runs(y, block.x0..block.x1) {
+            for run in domain.effective_runs_in_row(y, block.x0..block.x1) {
                 for _ in run {
                     out.write_all(line.as_bytes())?;
                 }

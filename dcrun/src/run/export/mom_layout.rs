@@ -8,14 +8,14 @@ use std::ops::Range;
 /// The minimum side length of a MOM tile, in cells. MOM's halo must fit into it.
 pub const TILE_SIDE_MIN: u32 = 4;
 /// The largest number of ranks for which a MOM tile layout is searched.
-pub const RANKS_MAX: u32 = 1 << 14;
+pub const LAYOUT_RANKS_MAX: u32 = 1 << 14;
 /// The most cells of a grid for which a MOM layout is computed. Its summed-area table takes 4 bytes per cell.
-pub const CELLS_MAX: u64 = 1 << 28;
+pub const GRID_CELLS_MAX: u64 = 1 << 28;
 /// The halo width in cells, the same as MOM6 uses. A tile with sea within this distance is not masked, because its halo
 /// reads those cells.
-const HALO: u32 = 2;
+const HALO_WIDTH_CELLS: u32 = 2;
 /// Cells that the halos on both sides add to a tile's side when sizes are compared.
-const HALO_MARGIN: u64 = 2 * TILE_SIDE_MIN as u64;
+const HALO_MARGIN_CELLS: u64 = 2 * TILE_SIDE_MIN as u64;
 /// A tile's longer side is at most this many times its shorter one, where any layout allows it.
 const TILE_ASPECT_MAX: u64 = 4;
 
@@ -80,7 +80,7 @@ pub struct SeaCellTable {
 impl SeaCellTable {
     pub fn from_domain(domain: &Domain) -> Result<Self, PlanExportError> {
         let (nx, ny) = (domain.nx(), domain.ny());
-        if u64::from(nx) * u64::from(ny) > CELLS_MAX {
+        if u64::from(nx) * u64::from(ny) > GRID_CELLS_MAX {
             return Err(PlanExportError::TooLarge);
         }
         let width = nx as usize + 1;
@@ -96,7 +96,7 @@ impl SeaCellTable {
         Ok(Self { nx, ny, sums })
     }
 
-    fn count(&self, xs: &Range<u32>, ys: &Range<u32>) -> u32 {
+    fn count_sea_cells(&self, xs: &Range<u32>, ys: &Range<u32>) -> u32 {
         let at = |x: u32, y: u32| self.sums[y as usize * (self.nx as usize + 1) + x as usize];
         at(xs.end, ys.end) + at(xs.start, ys.start) - at(xs.start, ys.end) - at(xs.end, ys.start)
     }
@@ -104,15 +104,15 @@ impl SeaCellTable {
     /// Whether there is sea in a tile or within its halo. The grid may be closed in x, and folded at its last row, as
     /// global ones are: what is beyond those edges counts too.
     fn has_sea_nearby(&self, xs: &Range<u32>, ys: &Range<u32>) -> bool {
-        let rows = ys.start.saturating_sub(HALO)..(ys.end + HALO).min(self.ny);
-        let columns = xs.start.saturating_sub(HALO)..(xs.end + HALO).min(self.nx);
-        let west = self.nx.saturating_sub(HALO.saturating_sub(xs.start))..self.nx;
-        let east = 0..(xs.end + HALO).saturating_sub(self.nx).min(self.nx);
-        if [&columns, &west, &east].into_iter().any(|columns| self.count(columns, &rows) > 0) {
+        let rows = ys.start.saturating_sub(HALO_WIDTH_CELLS)..(ys.end + HALO_WIDTH_CELLS).min(self.ny);
+        let columns = xs.start.saturating_sub(HALO_WIDTH_CELLS)..(xs.end + HALO_WIDTH_CELLS).min(self.nx);
+        let west = self.nx.saturating_sub(HALO_WIDTH_CELLS.saturating_sub(xs.start))..self.nx;
+        let east = 0..(xs.end + HALO_WIDTH_CELLS).saturating_sub(self.nx).min(self.nx);
+        if [&columns, &west, &east].into_iter().any(|columns| self.count_sea_cells(columns, &rows) > 0) {
             return true;
         }
-        let fold = self.ny.saturating_sub((ys.end + HALO).saturating_sub(self.ny))..self.ny;
-        self.count(&(self.nx - columns.end..self.nx - columns.start), &fold) > 0
+        let fold = self.ny.saturating_sub((ys.end + HALO_WIDTH_CELLS).saturating_sub(self.ny))..self.ny;
+        self.count_sea_cells(&(self.nx - columns.end..self.nx - columns.start), &fold) > 0
     }
 
     /// Builds the MOM layout of `nx` by `ny` tiles. Returns `None` if a tile would be empty, or if more than `most`
@@ -143,10 +143,10 @@ impl SeaCellTable {
 
     /// Returns the layout for exactly `ranks` ranks whose largest tile, including its halo, is smallest.
     pub fn best_layout(&self, ranks: u32) -> Result<MomLayout, PlanExportError> {
-        if ranks > RANKS_MAX {
+        if ranks > LAYOUT_RANKS_MAX {
             return Err(PlanExportError::TooLarge);
         }
-        let sea = u64::from(self.count(&(0..self.nx), &(0..self.ny)));
+        let sea = u64::from(self.count_sea_cells(&(0..self.nx), &(0..self.ny)));
         let mut choices = Vec::new();
         for nx in 1..=(self.nx / TILE_SIDE_MIN).max(1) {
             for ny in ranks.div_ceil(nx)..=(self.ny / TILE_SIDE_MIN).max(1) {
@@ -156,7 +156,7 @@ impl SeaCellTable {
                     break;
                 }
                 let is_long = width.max(height) > TILE_ASPECT_MAX * width.min(height);
-                choices.push((is_long, (width + HALO_MARGIN) * (height + HALO_MARGIN), nx, ny));
+                choices.push((is_long, (width + HALO_MARGIN_CELLS) * (height + HALO_MARGIN_CELLS), nx, ny));
             }
         }
         choices.sort_unstable();

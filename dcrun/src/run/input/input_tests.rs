@@ -14,7 +14,7 @@ fn input(only: Option<u32>, kept_bytes_max: u64) -> StdinForwarder {
 fn request_input(input: &mut StdinForwarder, subtask: u32, at: u64) -> (Vec<u8>, Option<InputContinuation>) {
     input.on_input_request(SubtaskId(subtask), Attempt(1), at, 4);
     let (mut all, mut last) = (Vec::new(), None);
-    input.serve(|message| {
+    input.send_to_waiting_ranks(|message| {
         if let ToStarter::Input { subtask: s, bytes, then, .. } = message
             && s.0 == subtask
         {
@@ -29,7 +29,7 @@ fn request_input(input: &mut StdinForwarder, subtask: u32, at: u64) -> (Vec<u8>,
 #[test]
 fn stdin_is_read_on_demand() {
     let mut input = input(Some(0), 100);
-    input.serve(|_| true);
+    input.send_to_waiting_ranks(|_| true);
     assert!(!input.is_read_pending);
     assert_eq!(request_input(&mut input, 0, 0), (vec![], None));
     assert!(input.is_read_pending);
@@ -43,7 +43,7 @@ fn stdin_is_read_on_demand() {
     input.on_read(Ok(Vec::new()));
     assert_eq!(request_input(&mut input, 0, 6), (vec![], Some(InputContinuation::End)));
     // Another attempt gets all of it again, with its end.
-    input.on_ended(Some(SubtaskId(0)));
+    input.on_rank_ended(Some(SubtaskId(0)));
     assert_eq!(request_input(&mut input, 0, 0).0, b"abcd");
     assert_eq!(request_input(&mut input, 0, 6).1, Some(InputContinuation::End));
 }
@@ -52,12 +52,12 @@ fn stdin_is_read_on_demand() {
 fn input_beyond_buffer_limit_cannot_be_replayed() {
     let mut input = input(Some(0), 8);
     for start in [0, 4, 8] {
-        assert!(!input.is_lost_for(SubtaskId(0)));
+        assert!(!input.is_input_lost_for(SubtaskId(0)));
         request_input(&mut input, 0, start);
         input.on_read(Ok(b"abcd".to_vec()));
         assert_eq!(request_input(&mut input, 0, start).0, b"abcd");
     }
-    assert!(input.is_lost_for(SubtaskId(0)) && !input.is_lost_for(SubtaskId(1)));
+    assert!(input.is_input_lost_for(SubtaskId(0)) && !input.is_input_lost_for(SubtaskId(1)));
     assert!(input.pieces.is_empty(), "what it has taken is of no use to anybody");
     assert_eq!(request_input(&mut input, 0, 0).1, Some(InputContinuation::Lost));
 }
@@ -78,7 +78,7 @@ fn ranks_read_stdin_independently() {
     }
     assert_eq!(input.end_offset - input.start_offset, 8, "no more than the cap");
     assert_eq!(request_input(&mut input, 1, 4).1, Some(InputContinuation::Lost));
-    assert!(input.is_lost_for(SubtaskId(7)));
+    assert!(input.is_input_lost_for(SubtaskId(7)));
 }
 
 #[test]
@@ -95,5 +95,5 @@ fn zero_buffer_limit_still_delivers_input() {
     request_input(&mut input, 0, 0);
     input.on_read(Ok(b"ab".to_vec()));
     assert_eq!(request_input(&mut input, 0, 0).0, b"ab", "it is sent before it is dropped");
-    assert!(input.is_lost_for(SubtaskId(0)));
+    assert!(input.is_input_lost_for(SubtaskId(0)));
 }

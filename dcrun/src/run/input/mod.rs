@@ -111,7 +111,7 @@ impl StdinForwarder {
     /// Whether the beginning of this subtask's stdin was dropped from the buffer, so that another attempt would get
     /// different input.
     #[must_use]
-    pub fn is_lost_for(&self, subtask: SubtaskId) -> bool {
+    pub fn is_input_lost_for(&self, subtask: SubtaskId) -> bool {
         self.start_offset > 0 && self.source.is_relayed_to(subtask)
     }
 
@@ -128,7 +128,7 @@ impl StdinForwarder {
     }
 
     /// Forgets a rank that has ended; `None` forgets all ranks.
-    pub fn on_ended(&mut self, subtask: Option<SubtaskId>) {
+    pub fn on_rank_ended(&mut self, subtask: Option<SubtaskId>) {
         super::pty::restore_terminal();
         match subtask {
             Some(subtask) => drop(self.consumers.remove(&subtask)),
@@ -156,7 +156,7 @@ impl StdinForwarder {
 
     /// Sends input to waiting ranks until `send` reports a full queue, and reads more once a rank has consumed
     /// everything. Returns whether the queue was full.
-    pub fn serve(&mut self, mut send: impl FnMut(&ToStarter) -> bool) -> bool {
+    pub fn send_to_waiting_ranks(&mut self, mut send: impl FnMut(&ToStarter) -> bool) -> bool {
         let mut wanted_bytes = None;
         let mut has_queue_room = true;
         for (subtask, consumer) in &mut self.consumers {
@@ -190,7 +190,7 @@ impl StdinForwarder {
                 has_queue_room = send(&message(bytes, InputContinuation::More));
             }
         }
-        self.trim();
+        self.trim_buffer();
         if let (Some(room), false, None) = (wanted_bytes, self.is_read_pending, self.ended) {
             self.request_read(room);
         }
@@ -199,7 +199,7 @@ impl StdinForwarder {
 
     /// Drops buffered stdin above the limit, but none that a rank is waiting for. Other ranks that are behind lose the
     /// dropped input.
-    fn trim(&mut self) {
+    fn trim_buffer(&mut self) {
         let waits = |consumer: &&StdinConsumer| consumer.room > 0 && !consumer.ended;
         let held = self
             .consumers
@@ -252,14 +252,14 @@ fn run_stdin_thread(
 ) {
     // Otherwise reading a terminal in the background would stop all of dcrun.
     let _ = SigSet::from_iter([Signal::SIGTTIN]).thread_block();
-    let is_pty = super::pty::is_enabled();
+    let is_pty = super::pty::is_pty_enabled();
     for room in read_requests {
         let read = if is_pty {
-            super::pty::next_input_frames(|| read_once(room))
+            super::pty::next_input_frames(|| read_stdin_once(room))
         } else if leaves_unread {
             peek_stdin_pipe(room)
         } else {
-            read_once(room)
+            read_stdin_once(room)
         };
         let is_end = read.as_ref().map_or(true, Vec::is_empty);
         read_callback(read);
@@ -309,7 +309,7 @@ fn peek_stdin_pipe(room: usize) -> io::Result<Vec<u8>> {
     }
 }
 
-fn read_once(room: usize) -> io::Result<Vec<u8>> {
+fn read_stdin_once(room: usize) -> io::Result<Vec<u8>> {
     let stdin = io::stdin();
     let is_terminal = isatty(&stdin).unwrap_or(false);
     let mut bytes = vec![0; room];

@@ -36,7 +36,7 @@ pub enum AnswerLookup {
 }
 
 impl AnswerLogSegment {
-    fn read_head(&self, at: u64) -> Result<Option<AnswerRecordHeader>, FileError> {
+    fn read_record_header(&self, at: u64) -> Result<Option<AnswerRecordHeader>, FileError> {
         let (mut head, left) = ([0; RECORD_HEADER_BYTES], self.file.len_bytes().saturating_sub(at));
         let Some(room) = left.checked_sub(RECORD_HEADER_BYTES as u64) else { return Ok(None) };
         self.file.read_exact_at(&mut head, at)?;
@@ -45,7 +45,7 @@ impl AnswerLogSegment {
 
     /// Reads the answer record at this file offset; `None` if there is no intact one.
     fn read_record(&self, at: u64) -> Result<Option<(AnswerRecordHeader, Vec<u8>)>, FileError> {
-        let Some(head) = self.read_head(at)? else { return Ok(None) };
+        let Some(head) = self.read_record_header(at)? else { return Ok(None) };
         let mut answers = vec![0; head.bytes as usize];
         self.file.read_exact_at(&mut answers, at + RECORD_HEADER_BYTES as u64)?;
         Ok(head.is_intact(&answers).then_some((head, answers)))
@@ -56,7 +56,7 @@ impl AnswerLogSegment {
             if let Some(at) = self.skipped_offsets.remove(&first) {
                 return self.read_record(at);
             }
-            let Some(head) = self.read_head(self.read_offset)? else { return Ok(None) };
+            let Some(head) = self.read_record_header(self.read_offset)? else { return Ok(None) };
             self.skipped_offsets.entry(head.first).or_insert(self.read_offset);
             self.read_offset = next_record_offset(self.read_offset, &head);
         }
@@ -67,21 +67,21 @@ fn next_record_offset(at: u64, head: &AnswerRecordHeader) -> u64 {
     at + RECORD_HEADER_BYTES as u64 + u64::from(head.bytes)
 }
 
-fn numbers(dir: &OpenDir) -> Result<Vec<u32>, FileError> {
-    Ok(dir.list()?.iter().filter_map(|entry| layout::parse_answers(&entry.name)).collect())
+fn list_segment_numbers(dir: &OpenDir) -> Result<Vec<u32>, FileError> {
+    Ok(dir.list()?.iter().filter_map(|entry| layout::parse_answer_log_file_name(&entry.name)).collect())
 }
 
 /// The number of the job's last run that has logged an answer to an item.
-pub fn last_run(dir: &OpenDir) -> Option<u32> {
-    numbers(dir).ok()?.into_iter().max()
+pub fn last_run_with_answers(dir: &OpenDir) -> Option<u32> {
+    list_segment_numbers(dir).ok()?.into_iter().max()
 }
 
 impl AnswerLog {
     pub fn open(directory: &Path) -> Result<Self, FileError> {
         let dir = OpenDir::open(directory)?;
-        let numbers = numbers(&dir)?;
+        let numbers = list_segment_numbers(&dir)?;
         let open = |number: &u32| {
-            let file = dir.open_file(layout::answers(*number))?;
+            let file = dir.open_file(layout::answer_log_file_name(*number))?;
             Ok(AnswerLogSegment {
                 file,
                 read_offset: SEGMENT_HEADER_BYTES as u64,
@@ -144,7 +144,7 @@ pub struct AnswerLogWriter {
 impl AnswerLogWriter {
     pub fn append(&mut self, records: &[u8]) -> Result<(), FileError> {
         if self.file.is_none() {
-            let file = AppendOnlyFile::create(&self.dir, layout::answers(self.number), layout::FILE_MODE)?;
+            let file = AppendOnlyFile::create(&self.dir, layout::answer_log_file_name(self.number), layout::FILE_MODE)?;
             self.file.insert(file).append(&segment_header(self.job.0))?;
         }
         self.file.as_mut().map_or(Ok(()), |file| file.append(records))
@@ -156,7 +156,7 @@ impl AnswerLogWriter {
 
     /// Removes the answer log segments of all runs.
     pub fn remove_all(self) -> Result<(), FileError> {
-        numbers(&self.dir)?.into_iter().try_for_each(|it| self.dir.remove(layout::answers(it)).map(drop))?;
+        list_segment_numbers(&self.dir)?.into_iter().try_for_each(|it| self.dir.remove(layout::answer_log_file_name(it)).map(drop))?;
         self.dir.sync()
     }
 }

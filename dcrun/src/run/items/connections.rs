@@ -95,7 +95,7 @@ impl ItemConnections {
     }
 
     /// Handles a failed connection to a node by scheduling a reconnect, with backoff.
-    pub fn on_failed(&mut self, node: u32, why: &str) -> ItemDisconnect {
+    pub fn on_connection_failed(&mut self, node: u32, why: &str) -> ItemDisconnect {
         let Some(link) = self.links.get_mut(&node) else { return ItemDisconnect { node, message: None } };
         let (now, name) = (Instant::now(), &link.site.name);
         let message = match link.failing_since {
@@ -131,7 +131,7 @@ impl ItemConnections {
             let (site, job, request) = (link.site.clone(), self.job, self.request.clone());
             let commands = self.commands.clone();
             let work = move || {
-                commands.push(ItemPumpCommand::Dialled(site.node, dial(&site, job, &request).map(Box::new)))
+                commands.push(ItemPumpCommand::Dialled(site.node, connect_to_node_dispatcher(&site, job, &request).map(Box::new)))
             };
             if let Err(error) = std::thread::Builder::new().name("dial".to_owned()).spawn(work) {
                 self.commands.push(ItemPumpCommand::Dialled(link.site.node, Err(error.to_string())));
@@ -164,7 +164,7 @@ impl ItemConnections {
             *failing_since = None;
             take(bytes);
         });
-        received.err().map(|error| self.on_failed(node, &error.to_string()))
+        received.err().map(|error| self.on_connection_failed(node, &error.to_string()))
     }
 
     /// Sends and drains each node's buffer. Returns the connections that failed.
@@ -177,11 +177,11 @@ impl ItemConnections {
                 );
             }
         }
-        failed.into_iter().map(|(node, error)| self.on_failed(node, &error.to_string())).collect()
+        failed.into_iter().map(|(node, error)| self.on_connection_failed(node, &error.to_string())).collect()
     }
 }
 
-fn dial(site: &ItemNode, job: JobUuid, request: &DataRequest) -> Result<LinkConn, String> {
+fn connect_to_node_dispatcher(site: &ItemNode, job: JobUuid, request: &DataRequest) -> Result<LinkConn, String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let mut conn = match &site.route {
         None => dc_starter::exec_session::connect(job, true)
@@ -191,7 +191,7 @@ fn dial(site: &ItemNode, job: JobUuid, request: &DataRequest) -> Result<LinkConn
             .map_err(|e| text(&e))?,
     };
     let mut line = BlockingConn::dialled(&mut conn, CONNECT_TIMEOUT_NS).map_err(|e| text(&e))?;
-    if line.their_version() < VERSION_6 {
+    if line.peer_protocol_version() < VERSION_6 {
         return Err("its dcd is of an older release: upgrade it".to_owned());
     }
     line.send(request).map_err(|e| text(&e))?;

@@ -8,7 +8,7 @@ mod pump;
 mod source;
 mod writer;
 
-pub use answer_log::last_run;
+pub use answer_log::last_run_with_answers;
 
 use super::event_loop::Backend;
 use super::request::Verbosity;
@@ -32,7 +32,7 @@ use std::time::Duration;
 
 /// Worker deaths beyond this number are counted but not printed.
 const WORKER_DEATHS_SHOWN_MAX: u64 = 10;
-const CONTENT_CHARS_SHOWN: usize = 100;
+const ITEM_CHARS_SHOWN_MAX: usize = 100;
 
 /// A message from the item pump to the event loop.
 #[derive(Debug)]
@@ -108,13 +108,13 @@ impl ItemPumpHandle {
         self.commands.push(ItemPumpCommand::Close { has_succeeded: status == dc_model::exit::OK });
     }
 
-    pub fn is_settled(&self) -> bool {
+    pub fn has_finished_output(&self) -> bool {
         self.is_complete.is_some()
     }
 
     /// Returns dcrun's exit status for an `--items` job that has ended with `status`. Failed or unanswered items turn
     /// it into a failure.
-    pub fn status(&self, status: u8, stopped_for: Option<StopReason>) -> u8 {
+    pub fn final_exit_status(&self, status: u8, stopped_for: Option<StopReason>) -> u8 {
         match (self.status, stopped_for) {
             (Some(own), None | Some(StopReason::Error)) => own,
             _ if status == dc_model::exit::OK && self.is_complete != Some(true) => dc_model::exit::DC_ERROR,
@@ -207,8 +207,8 @@ pub fn cancel_orphaned_job(
 }
 
 /// Tells the item pump if the job's nodes have changed or the job is being stopped.
-pub fn update_pump(backend: &mut impl Backend) {
-    let reach = backend.reach();
+pub fn update_item_pump(backend: &mut impl Backend) {
+    let reach = backend.node_connector();
     let Reporter { items: Some(items), job, stop_reason, .. } = backend.reporter() else { return };
     if stop_reason.is_some() && !std::mem::replace(&mut items.is_stopped, true) {
         items.commands.push(ItemPumpCommand::Stop);
@@ -216,7 +216,7 @@ pub fn update_pump(backend: &mut impl Backend) {
     if items.seq == Some(job.seq()) {
         return;
     }
-    let nodes: BTreeSet<u32> = job.all_running().iter().map(|lane| lane.node).collect();
+    let nodes: BTreeSet<u32> = job.all_running_attempts().iter().map(|lane| lane.node).collect();
     let site = |node: &u32| {
         let route = match &reach {
             Some(reach) => Some((job.node(*node)?.clone(), Arc::clone(reach))),
@@ -254,8 +254,8 @@ pub fn on_pump_event(backend: &mut impl Backend, event: ItemPumpEvent) {
         ItemPumpEvent::Dispatcher(dispatcher::ItemDispatcherNotice::SetAside { item, content, why }) => {
             let (name, content) = (items.format.item_name(item), String::from_utf8_lossy(&content));
             let shown: String =
-                content.chars().take(CONTENT_CHARS_SHOWN).flat_map(char::escape_debug).collect();
-            let more = if content.chars().count() > CONTENT_CHARS_SHOWN { "..." } else { "" };
+                content.chars().take(ITEM_CHARS_SHOWN_MAX).flat_map(char::escape_debug).collect();
+            let more = if content.chars().count() > ITEM_CHARS_SHOWN_MAX { "..." } else { "" };
             reporter.emit_event(|| JsonEvent::SetAside { item, why: &why });
             return reporter
                 .print(format!("{name} kills its worker ({why}) and is set aside: \"{shown}{more}\""));

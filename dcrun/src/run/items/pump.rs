@@ -25,7 +25,7 @@ use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-const HELD_BYTES_MAX: usize = 64 << 20;
+const DISPATCHER_HELD_BYTES_MAX: usize = 64 << 20;
 
 pub enum ItemPumpCommand {
     /// Sets the list of all nodes that run the job's ranks.
@@ -87,7 +87,7 @@ impl ItemPump {
             Ok(mut pump) => {
                 while !(pump.is_closed && pump.is_settled) {
                     pump.dispatch();
-                    pump.wait();
+                    pump.wait_for_events();
                 }
             }
             Err(text) => [fault_message(text), ItemPumpEvent::Settled { is_complete: false }.into()]
@@ -128,7 +128,7 @@ impl ItemPump {
                 format,
                 is_unordered,
                 is_logged,
-                held_bytes_max: HELD_BYTES_MAX,
+                held_bytes_max: DISPATCHER_HELD_BYTES_MAX,
             }),
             actions: ItemDispatcherActions::default(),
             source,
@@ -148,7 +148,7 @@ impl ItemPump {
         })
     }
 
-    fn step(&mut self, event: ItemDispatcherEvent<'_>) {
+    fn step_dispatcher(&mut self, event: ItemDispatcherEvent<'_>) {
         self.dispatcher.step(event, &mut self.actions);
     }
 
@@ -158,18 +158,18 @@ impl ItemPump {
             text,
             voids_log: false,
         });
-        self.step(ItemDispatcherEvent::Stop);
+        self.step_dispatcher(ItemDispatcherEvent::Stop);
     }
 
     /// Dispatches new items and passes on the answers.
     fn dispatch(&mut self) {
-        self.step(ItemDispatcherEvent::Written(self.written_bytes.swap(0, Ordering::Relaxed)));
+        self.step_dispatcher(ItemDispatcherEvent::Written(self.written_bytes.swap(0, Ordering::Relaxed)));
         self.links.poll_timers().into_iter().for_each(|down| self.on_disconnect(down));
         // Dispatching makes room for input that has already been read.
         while {
-            self.take_input();
+            self.feed_input_to_dispatcher();
             let wanted_none = !self.dispatcher.needs_input();
-            self.step(ItemDispatcherEvent::Dispatch);
+            self.step_dispatcher(ItemDispatcherEvent::Dispatch);
             wanted_none && self.dispatcher.needs_input()
         } {}
         let counts = self.dispatcher.counts();
@@ -178,17 +178,17 @@ impl ItemPump {
         }
         let total = if counts.has_input_ended { counts.read } else { self.source.estimated_total() };
         *self.item_progress.lock().unwrap_or_else(PoisonError::into_inner) = ItemProgress { counts, total };
-        self.write();
+        self.send_answers_to_writer();
         for event in take(&mut self.actions.notices) {
             match event {
                 dispatcher::ItemDispatcherNotice::Finished { status: 0 } => {
-                    self.end(AnswerOutputEnd::Complete)
+                    self.finish_answer_output(AnswerOutputEnd::Complete)
                 }
                 dispatcher::ItemDispatcherNotice::Fault { voids_log: true, .. } => {
-                    self.end(AnswerOutputEnd::Invalid)
+                    self.finish_answer_output(AnswerOutputEnd::Invalid)
                 }
                 dispatcher::ItemDispatcherNotice::Finished { .. }
-                | dispatcher::ItemDispatcherNotice::Fault { .. } => self.end(AnswerOutputEnd::Partial),
+                | dispatcher::ItemDispatcherNotice::Fault { .. } => self.finish_answer_output(AnswerOutputEnd::Partial),
                 dispatcher::ItemDispatcherNotice::WorkerDied { .. }
                 | dispatcher::ItemDispatcherNotice::SetAside { .. } => {}
             }
@@ -200,30 +200,30 @@ impl ItemPump {
         }
     }
 
-    fn take_input(&mut self) {
+    fn feed_input_to_dispatcher(&mut self) {
         while self.dispatcher.needs_input() {
             match self.source.next() {
-                Ok(Some(event)) => self.step(event),
+                Ok(Some(event)) => self.step_dispatcher(event),
                 Ok(None) => return,
                 Err(text) => self.fail(text),
             }
         }
     }
 
-    fn write(&mut self) {
+    fn send_answers_to_writer(&mut self) {
         let (log, output) = (take(&mut self.actions.log), take(&mut self.actions.output));
         if let Some(writer) = self.writer.as_ref().filter(|_| !log.is_empty() || !output.is_empty()) {
             // A writer that has failed reports that itself.
             let _ = writer.send(AnswerWriterCommand::Write {
                 log,
                 output,
-                wakes: self.dispatcher.is_backlogged(),
+                wakes: self.dispatcher.is_output_backlogged(),
             });
         }
     }
 
-    fn end(&mut self, end: AnswerOutputEnd) {
-        self.write();
+    fn finish_answer_output(&mut self, end: AnswerOutputEnd) {
+        self.send_answers_to_writer();
         self.is_ending = true;
         self.writer
             .take()
@@ -231,10 +231,10 @@ impl ItemPump {
             .for_each(|writer| drop(writer.send(AnswerWriterCommand::AnswerOutputEnd(end))));
     }
 
-    fn wait(&mut self) {
+    fn wait_for_events(&mut self) {
         let readable = |fd| PollFd::new(fd, PollFlags::POLLIN);
         let (nodes, mut fds): (Vec<u32>, Vec<_>) =
-            self.links.connected().map(|(node, it)| (node, it.interest())).unzip();
+            self.links.connected().map(|(node, it)| (node, it.poll_interest())).unzip();
         fds.push(readable(self.commands.as_fd()));
         fds.extend(self.dispatcher.needs_input().then(|| readable(self.source.as_fd())));
         let left = self
@@ -263,7 +263,7 @@ impl ItemPump {
     }
 
     fn on_disconnect(&mut self, down: ItemDisconnect) {
-        self.step(ItemDispatcherEvent::NodeLost(down.node));
+        self.step_dispatcher(ItemDispatcherEvent::NodeLost(down.node));
         down.message
             .filter(|_| !self.is_ending)
             .into_iter()
@@ -272,7 +272,7 @@ impl ItemPump {
 
     fn stop(&mut self) {
         self.is_ending = true;
-        self.step(ItemDispatcherEvent::Stop);
+        self.step_dispatcher(ItemDispatcherEvent::Stop);
     }
 
     fn on_command(&mut self, order: ItemPumpCommand) {
@@ -284,7 +284,7 @@ impl ItemPump {
             ItemPumpCommand::Close { has_succeeded: false } => {
                 self.is_closed = true;
                 self.stop();
-                self.end(AnswerOutputEnd::Partial);
+                self.finish_answer_output(AnswerOutputEnd::Partial);
             }
             ItemPumpCommand::Dialled(node, Ok(conn)) => {
                 if let Some(name) = self.links.on_dialled(node, *conn) {
@@ -292,7 +292,7 @@ impl ItemPump {
                 }
             }
             ItemPumpCommand::Dialled(node, Err(why)) => {
-                let down = self.links.on_failed(node, &why);
+                let down = self.links.on_connection_failed(node, &why);
                 self.on_disconnect(down);
             }
             ItemPumpCommand::Wake => {}
@@ -310,7 +310,7 @@ impl ItemPump {
             Err(AnswerWriteError::Other(text)) => self.notices.push(fault_message(text)),
         }
         (self.is_settled, self.is_ending) = (true, true);
-        self.step(if is_complete { ItemDispatcherEvent::Release } else { ItemDispatcherEvent::Stop });
+        self.step_dispatcher(if is_complete { ItemDispatcherEvent::Release } else { ItemDispatcherEvent::Stop });
         self.notices.push(ItemPumpEvent::Settled { is_complete }.into());
     }
 }

@@ -14,7 +14,7 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-const READ_BYTES: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 
 /// An answer log record whose items are being reread from the input, to verify their hash.
 struct ReplayedAnswers {
@@ -59,7 +59,7 @@ impl ItemReader {
             name,
             format,
             read_bytes: 0,
-            scratch: vec![0; READ_BYTES],
+            scratch: vec![0; READ_BUFFER_BYTES],
             input: ItemInputParser::new(format),
             log,
             replay: None,
@@ -83,13 +83,13 @@ impl ItemReader {
     /// Estimates the total number of items; 0 if unknown.
     pub fn estimated_total(&self) -> u64 {
         let all =
-            u128::from(self.input.position()) * u128::from(self.len_bytes.unwrap_or(0).max(self.read_bytes));
+            u128::from(self.input.next_item_number()) * u128::from(self.len_bytes.unwrap_or(0).max(self.read_bytes));
         all.checked_div(self.read_bytes.into()).filter(|_| self.len_bytes.is_some()).unwrap_or(0) as u64
     }
 
     /// Returns the next event for the dispatcher; `None` if more input must be read first.
     pub fn next(&mut self) -> Result<Option<ItemDispatcherEvent<'static>>, String> {
-        let position = self.input.position();
+        let position = self.input.next_item_number();
         let until = match (&self.replay, &mut self.log) {
             (Some(replay), _) => Some(replay.head.first + replay.head.count),
             (None, None) => None,

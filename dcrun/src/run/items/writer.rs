@@ -48,7 +48,7 @@ pub enum AnswerWriteError {
     Other(String),
 }
 
-fn other_error(error: impl ToString) -> AnswerWriteError {
+fn other_write_error(error: impl ToString) -> AnswerWriteError {
     AnswerWriteError::Other(error.to_string())
 }
 
@@ -79,10 +79,10 @@ impl AnswerSink {
         if own_descriptor::resolve_descriptor(path).is_some()
             || path.metadata().is_ok_and(|meta| !meta.is_file())
         {
-            let file = own_descriptor::open_for_writing(path).map_err(|error| cannot_write(path, &error))?;
+            let file = own_descriptor::open_for_writing(path).map_err(|error| write_error_for_path(path, &error))?;
             return Ok(Self::Stream(path.to_owned(), file));
         }
-        AtomicFile::for_target(path).map(Self::File).map_err(other_error)
+        AtomicFile::for_target(path).map(Self::File).map_err(other_write_error)
     }
 
     fn write(&mut self, bytes: &[u8]) -> Result<(), AnswerWriteError> {
@@ -92,14 +92,14 @@ impl AnswerSink {
             Self::Console(pass) => pass
                 .write(false, bytes, MAILBOX_RECHECK_INTERVAL, || Ok(()))
                 .map_err(|_| AnswerWriteError::Console),
-            Self::Stream(path, file) => file.write_all(bytes).map_err(|error| cannot_write(path, &error)),
-            Self::File(file) => file.append(bytes).map_err(other_error),
+            Self::Stream(path, file) => file.write_all(bytes).map_err(|error| write_error_for_path(path, &error)),
+            Self::File(file) => file.append(bytes).map_err(other_write_error),
         }
     }
 }
 
-fn cannot_write(path: &Path, error: &io::Error) -> AnswerWriteError {
-    other_error(format!("cannot write {}: {error}", escaped(path)))
+fn write_error_for_path(path: &Path, error: &io::Error) -> AnswerWriteError {
+    other_write_error(format!("cannot write {}: {error}", escaped(path)))
 }
 
 impl AnswerWriter {
@@ -119,7 +119,7 @@ impl AnswerWriter {
             match commands.recv_timeout(wait) {
                 Ok(AnswerWriterCommand::Write { log, output, wakes }) => {
                     if let Some(appender) = self.log.as_mut().filter(|_| !log.is_empty()) {
-                        appender.append(&log).map_err(other_error)?;
+                        appender.append(&log).map_err(other_write_error)?;
                         sync_at.get_or_insert_with(|| Instant::now() + SYNC_INTERVAL);
                     }
                     target.write(&output)?;
@@ -133,15 +133,15 @@ impl AnswerWriter {
                 Err(RecvTimeoutError::Disconnected) => break AnswerOutputEnd::Partial,
             }
             if sync_at.take_if(|at| *at <= Instant::now()).is_some() {
-                self.log.iter().try_for_each(AnswerLogWriter::sync).map_err(other_error)?;
+                self.log.iter().try_for_each(AnswerLogWriter::sync).map_err(other_write_error)?;
             }
         };
         let close = |log: AnswerLogWriter| {
             if end == AnswerOutputEnd::Invalid { log.remove_all() } else { log.sync() }
         };
-        self.log.take().map_or(Ok(()), close).map_err(other_error)?;
+        self.log.take().map_or(Ok(()), close).map_err(other_write_error)?;
         if let (AnswerSink::File(file), AnswerOutputEnd::Complete) = (target, end) {
-            file.commit_target().map_err(other_error)?;
+            file.commit_target().map_err(other_write_error)?;
         }
         Ok(end)
     }

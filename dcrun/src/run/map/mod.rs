@@ -12,7 +12,7 @@ use std::path::PathBuf;
 
 const STAGES_SCRIPT: &str = include_str!("stages.sh");
 /// The shell that runs the map and reduce pipelines. They need `pipefail`, which /bin/sh may lack.
-const BASH: &str = "/bin/bash";
+const BASH_PATH: &str = "/bin/bash";
 const COUNT_REDUCER: &str = "count";
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, clap::Args)]
@@ -94,7 +94,7 @@ pub fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSource>, 
         })
     };
     let piece_bytes = piece.as_ref().map(bytes).transpose()?;
-    let words = [BASH, "-c", r#"eval "$DC_MAP_SCRIPT"; map_piece "$@""#, "map"].map(OsString::from);
+    let words = [BASH_PATH, "-c", r#"eval "$DC_MAP_SCRIPT"; map_piece "$@""#, "map"].map(OsString::from);
     let kernel = words.into_iter().chain([mapper.clone(), combiner]).collect();
     if reduce.is_none() && cli.merge.is_empty() {
         cli.merge.push("concat:-".into());
@@ -116,5 +116,5 @@ pub fn script_env_var(work: &SubtaskSource) -> Option<(OsString, OsString)> {
 /// The program and arguments that sort standard input, and run this reducer on it.
 pub fn reduce_command(reducer: &OsStr) -> Vec<Vec<u8>> {
     let script = format!("{STAGES_SCRIPT}reduce \"$1\"");
-    [BASH.as_bytes(), b"-c", script.as_bytes(), b"reduce", reducer.as_bytes()].map(<[u8]>::to_vec).to_vec()
+    [BASH_PATH.as_bytes(), b"-c", script.as_bytes(), b"reduce", reducer.as_bytes()].map(<[u8]>::to_vec).to_vec()
 }

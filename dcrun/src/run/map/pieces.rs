@@ -4,7 +4,7 @@
 use crate::run::prepare::JobSetupError;
 use crate::run::request::COUNT_MAX;
 use dc_model::Subtask;
-use dc_model::args::VARIABLE_MARK;
+use dc_model::args::VARIABLE_ENTRY_PREFIX;
 use nix::libc::O_NONBLOCK;
 use std::fs::{File, Metadata};
 use std::io::{self, BufRead, BufReader, Seek, SeekFrom};
@@ -48,9 +48,9 @@ pub fn split_into_pieces(
         let name = file.as_os_str().as_bytes();
         let is_packed = COMPRESSED_EXTENSIONS.iter().any(|ending| name.ends_with(ending.as_bytes()));
         let (most, cost) = if is_packed { (u64::MAX, COMPRESSION_RATIO) } else { (piece_bytes, 1) };
-        let named = [&[VARIABLE_MARK], "DC_MAP_FILE=".as_bytes(), name].concat();
+        let named = [&[VARIABLE_ENTRY_PREFIX], "DC_MAP_FILE=".as_bytes(), name].concat();
         let path = cwd.join(file).as_os_str().as_bytes().to_vec();
-        for (offset, bytes) in ranges(BufReader::new(opened), meta.len(), most).map_err(unreadable(file))? {
+        for (offset, bytes) in piece_ranges(BufReader::new(opened), meta.len(), most).map_err(unreadable(file))? {
             let numbers = [offset, bytes, meta.len()].map(|number| number.to_string());
             let numbers = numbers.into_iter().chain([meta.mtime().to_string()]).map(String::into_bytes);
             let args = [named.clone(), path.clone()].into_iter().chain(numbers).collect();
@@ -81,7 +81,7 @@ fn open_input_file(file: &Path, cwd: &Path) -> io::Result<(File, Metadata)> {
 
 /// Returns the offset and length of each piece of a file. A piece has `piece_bytes` bytes plus the rest of its last
 /// line. An empty file has one piece.
-fn ranges(mut file: impl BufRead + Seek, length: u64, piece_bytes: u64) -> io::Result<Vec<(u64, u64)>> {
+fn piece_ranges(mut file: impl BufRead + Seek, length: u64, piece_bytes: u64) -> io::Result<Vec<(u64, u64)>> {
     let (mut ranges, mut offset) = (Vec::new(), 0_u64);
     loop {
         let mut end = offset.saturating_add(piece_bytes);
@@ -105,13 +105,13 @@ mod tests {
     fn pieces_are_whole_lines_and_cover_the_file() {
         for text in ["", "\n", "a", "a\n\n\nbc\na long line\nd", "ab\ncd\nef\n"] {
             for piece_bytes in [1, 2, 3, 4, 7, u64::MAX] {
-                let ranges = ranges(io::Cursor::new(text), text.len() as u64, piece_bytes).unwrap();
+                let ranges = piece_ranges(io::Cursor::new(text), text.len() as u64, piece_bytes).unwrap();
                 let pieces: Vec<&str> =
                     ranges.iter().map(|(at, n)| &text[*at as usize..][..*n as usize]).collect();
                 assert_eq!(pieces.concat(), text);
                 assert!(pieces.iter().rev().skip(1).all(|piece| piece.ends_with('\n')), "{pieces:?}");
             }
         }
-        assert_eq!(ranges(io::Cursor::new("ab\ncd\nef\n"), 9, 3).unwrap(), [(0, 3), (3, 3), (6, 3)]);
+        assert_eq!(piece_ranges(io::Cursor::new("ab\ncd\nef\n"), 9, 3).unwrap(), [(0, 3), (3, 3), (6, 3)]);
     }
 }

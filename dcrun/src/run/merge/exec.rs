@@ -25,7 +25,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 /// The longest time between two checks of a running merge command, in milliseconds. Its exit is noticed at once.
-const COMMAND_POLL_MS: u16 = 60_000;
+const MERGE_COMMAND_POLL_MS: u16 = 60_000;
 
 /// The context in which a merge command starts, apart from the variables that describe the results.
 #[derive(Clone, Debug)]
@@ -129,7 +129,7 @@ pub fn run_merge_command(
     stopper: &MergeStopper,
 ) -> Result<(), MergeFailure> {
     let listing = dc_merge::list_results(parts, results).map_err(MergeFailure::from_merge_error)?;
-    let list = memory_file(&listing.text)
+    let list = memfd_with_text(&listing.text)
         .map_err(|e| MergeFailure::from_io_error("keep the list of results", &e))?;
     let merge_vars = [
         ("DC_MERGE_LIST", format!("/proc/{}/fd/{}", std::process::id(), list.as_raw_fd()).into_bytes()),
@@ -138,11 +138,11 @@ pub fn run_merge_command(
         ("DC_MERGE_BYTES", listing.bytes.to_string().into_bytes()),
     ];
     let merge_vars = merge_vars.into_iter().map(|(name, value)| [name.as_bytes(), b"=", &value].concat());
-    let env = c_strings(context.env.iter().cloned().chain(merge_vars))?;
-    let program = c_strings(words.first().cloned())?.pop().unwrap_or_default();
+    let env = to_c_strings(context.env.iter().cloned().chain(merge_vars))?;
+    let program = to_c_strings(words.first().cloned())?.pop().unwrap_or_default();
     words[0] = words[0].rsplit(|byte| *byte == b'/').next().unwrap_or_default().to_vec();
-    let argv = c_strings(words)?;
-    let cwd = c_strings([context.cwd.clone()])?;
+    let argv = to_c_strings(words)?;
+    let cwd = to_c_strings([context.cwd.clone()])?;
     let (input, mut feed) = io::pipe().map_err(|e| MergeFailure::from_io_error("make a pipe", &e))?;
     let mut launcher =
         ProcessLauncher::new().map_err(|e| MergeFailure::from_io_error("start a command", &e.into()))?;
@@ -203,20 +203,20 @@ fn wait_for_command(pid: Pid, stopper: &MergeStopper) -> Option<ProcessTerminati
     let fd = PidFd::open(pid).ok();
     while let Ok(None) = peek_exited_child(WaitTarget::Pid(pid)) {
         match &fd {
-            Some(fd) => fd.wait_for_exit(COMMAND_POLL_MS),
+            Some(fd) => fd.wait_for_exit(MERGE_COMMAND_POLL_MS),
             None => std::thread::park_timeout(std::time::Duration::from_millis(100)),
         }
     }
     stopper.kill_group_and_reap(pid)
 }
 
-fn memory_file(text: &str) -> io::Result<File> {
+fn memfd_with_text(text: &str) -> io::Result<File> {
     let mut file = File::from(memfd_create("dc-merge", MFdFlags::MFD_CLOEXEC)?);
     file.write_all(text.as_bytes())?;
     Ok(file)
 }
 
-fn c_strings(all: impl IntoIterator<Item = Vec<u8>>) -> Result<Vec<CString>, MergeFailure> {
+fn to_c_strings(all: impl IntoIterator<Item = Vec<u8>>) -> Result<Vec<CString>, MergeFailure> {
     let c_strings = all.into_iter().map(CString::new).collect::<Result<Vec<_>, _>>();
     c_strings.map_err(|e| MergeFailure::from_io_error("start a command", &e.into()))
 }

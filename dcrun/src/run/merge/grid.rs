@@ -1,6 +1,6 @@
 //! Merges results onto the domain's grid, in the target's format.
 
-use super::{MergeFailure, MergedTarget, NPY_NOTE, ResultMerger, has_extension};
+use super::{MergeFailure, MergedTarget, NPY_FORMAT_NOTE, ResultMerger, has_extension};
 use dc_domain::file::DomainFile;
 use dc_merge::{FillValue, GridFormat, GridMergeReport, MergePart, NetCdfOutput};
 use dc_model::exit;
@@ -23,7 +23,7 @@ impl ResultMerger {
         let fill = target.fill.as_deref().map(str::parse::<FillValue>).transpose();
         let fill = fill.map_err(grid_failure)?;
         let netcdf = match target.kind {
-            MergeKind::GridNetCdf => Some(netcdf(domain_file, target.variable.as_deref())?),
+            MergeKind::GridNetCdf => Some(netcdf_output_metadata(domain_file, target.variable.as_deref())?),
             _ => None,
         };
         let format = match (target.kind, &netcdf) {
@@ -49,8 +49,8 @@ impl ResultMerger {
                     .map(|(wanted, given)| format!("its variable is {given}: {wanted} is a coordinate"));
                 notes.reduce(|all, note| format!("{all}; {note}"))
             }
-            GridFormat::Npy => (!has_extension(&target.path, "npy")).then(|| NPY_NOTE.to_owned()),
-            GridFormat::Raw | GridFormat::Pgm => note(format, &report),
+            GridFormat::Npy => (!has_extension(&target.path, "npy")).then(|| NPY_FORMAT_NOTE.to_owned()),
+            GridFormat::Raw | GridFormat::Pgm => grid_layout_note(format, &report),
         };
         Ok(MergedTarget::File(target.path.clone(), note))
     }
@@ -61,15 +61,15 @@ fn grid_failure(why: impl std::fmt::Display) -> MergeFailure {
 }
 
 /// Builds the NetCDF metadata of a merged grid file from the domain's file.
-fn netcdf(domain_file: &DomainFile, names: Option<&str>) -> Result<NetCdfOutput, MergeFailure> {
+fn netcdf_output_metadata(domain_file: &DomainFile, names: Option<&str>) -> Result<NetCdfOutput, MergeFailure> {
     let (frame, source) = domain_file
-        .frame()
+        .netcdf_output_layout()
         .map_err(|error| grid_failure(format!("{}: {error}", escaped(&domain_file.file.path))))?;
-    Ok(NetCdfOutput::new(frame, source, names.and_then(NetCdfOutput::names).unwrap_or_default()))
+    Ok(NetCdfOutput::new(frame, source, names.and_then(NetCdfOutput::parse_variable_names).unwrap_or_default()))
 }
 
 /// Returns a note for the user on the layout or scale of a merged grid, if its file format does not record them.
-fn note(format: GridFormat, report: &GridMergeReport) -> Option<String> {
+fn grid_layout_note(format: GridFormat, report: &GridMergeReport) -> Option<String> {
     let GridMergeReport { dtype, nx, ny, values_per_cell, scale, .. } = report;
     match (format, scale) {
         (GridFormat::Raw, _) => {

@@ -6,7 +6,7 @@ mod stream;
 mod table;
 
 use dc_domain::file::DomainFile;
-use dc_merge::{MergeError, MergePart, ReductionOp, ReductionReport, ResultStreamError, TableSheet};
+use dc_merge::{MergeError, MergePart, ReductionOp, ReductionReport, ResultStreamError, TableMergeInput};
 use dc_model::job::{JobRecord, MergeKind, MergeTarget};
 use dc_model::{SubtaskId, exit};
 use dc_spool::result::ResultStore;
@@ -25,7 +25,7 @@ pub struct ResultMerger {
     pub job: dc_model::JobUuid,
     pub parts: Vec<MergePart>,
     /// The table's rows, if a table is requested, including subtasks without a result.
-    pub sheet: Option<TableSheet>,
+    pub sheet: Option<TableMergeInput>,
     pub targets: Vec<MergeTarget>,
     pub domain: Option<DomainFile>,
     /// How many of the job's subtasks, counted from the first, are blocks of `domain`.
@@ -92,7 +92,7 @@ impl MergeFailure {
 
 /// Lists what a merge of the job consists of: each subtask with a nonzero cost, and its committed result if it has one.
 #[must_use]
-pub fn parts(record: &JobRecord, entries: &[DurableSubtaskState]) -> Vec<MergePart> {
+pub fn merge_parts_of_job(record: &JobRecord, entries: &[DurableSubtaskState]) -> Vec<MergePart> {
     let all = record.subtasks.iter().zip(entries).enumerate();
     all.filter(|(_, (subtask, _))| subtask.cells > 0)
         .map(|(id, (subtask, entry))| {
@@ -181,7 +181,7 @@ impl ResultMerger {
     }
 
     fn open_stream(&self, path: &Path) -> Result<Option<stream::MergeOutputStream<'_>>, MergeFailure> {
-        let stream = stream::open(path, &self.command_context.console, &self.stopper);
+        let stream = stream::open_output_stream(path, &self.command_context.console, &self.stopper);
         stream.map_err(|error| MergeFailure::from_io_error(&format!("open {}", escaped(path)), &error))
     }
 
@@ -214,7 +214,7 @@ impl ResultMerger {
         let order = if dtype.bytes() > 1 { ", little-endian" } else { "" };
         let note = match is_raw {
             true => Some(format!("{} values of {dtype}{order}", shape.join(" x "))),
-            false => (!has_extension(path, "npy")).then(|| NPY_NOTE.to_owned()),
+            false => (!has_extension(path, "npy")).then(|| NPY_FORMAT_NOTE.to_owned()),
         };
         Ok(MergedTarget::File(path.to_owned(), note))
     }
@@ -235,7 +235,7 @@ impl ResultMerger {
 }
 
 /// The note for the user about a merged file that is in NumPy's format but lacks the `.npy` extension.
-const NPY_NOTE: &str = "an .npy array";
+const NPY_FORMAT_NOTE: &str = "an .npy array";
 
 fn has_extension(path: &Path, wanted: &str) -> bool {
     path.extension().is_some_and(|ending| ending.eq_ignore_ascii_case(wanted))

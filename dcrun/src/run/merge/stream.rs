@@ -33,27 +33,27 @@ enum MergeStreamSink<'a> {
 ///
 /// # Errors
 /// If the stream cannot be opened, or the job is stopped before it has a reader.
-pub fn open<'a>(
+pub fn open_output_stream<'a>(
     path: &Path,
     console: &'a ConsoleWriter,
     stopper: &'a MergeStopper,
 ) -> io::Result<Option<MergeOutputStream<'a>>> {
     let sink = match own_descriptor::resolve_descriptor(path) {
         Some(number @ (1 | 2)) => MergeStreamSink::Console(console, number == 2),
-        Some(_) => MergeStreamSink::File(open_when_read(path, stopper)?),
+        Some(_) => MergeStreamSink::File(open_when_reader_present(path, stopper)?),
         None => {
             let kind = std::fs::metadata(path).ok().map(|meta| meta.file_type());
             if !kind.is_some_and(|kind| kind.is_fifo() || kind.is_char_device()) {
                 return Ok(None);
             }
-            MergeStreamSink::File(open_when_read(path, stopper)?)
+            MergeStreamSink::File(open_when_reader_present(path, stopper)?)
         }
     };
     Ok(Some(MergeOutputStream { sink, stopper }))
 }
 
 /// Opens a stream for writing. While a named pipe has no reader, retries until the job is stopped.
-fn open_when_read(path: &Path, stopper: &MergeStopper) -> io::Result<File> {
+fn open_when_reader_present(path: &Path, stopper: &MergeStopper) -> io::Result<File> {
     loop {
         let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
         match File::options().append(true).custom_flags(flags).open(path) {

@@ -1,7 +1,7 @@
 //! Builds the columns that a merged table has besides the results: each subtask's parameters, or its number and name,
 //! and its outcome.
 
-use dc_merge::{MergePart, SubtaskTableRow, TableSheet};
+use dc_merge::{MergePart, SubtaskTableRow, TableMergeInput};
 use dc_model::args;
 use dc_model::job::{JobRecord, JobSubtasks, MergeKind};
 use dc_model::{Subtask, SubtaskArgs, SubtaskId};
@@ -9,17 +9,17 @@ use dcsched_core::job::DurableSubtaskState;
 use std::borrow::Cow;
 
 /// Prefix of the environment variables that hold parameters.
-const PARAM_PREFIX: &[u8] = b"DC_PARAM_";
+const PARAM_VARIABLE_PREFIX: &[u8] = b"DC_PARAM_";
 
 /// Builds the rows for the job's `table:` merge, in the order of its subtasks; `None` if the job has no such merge.
 #[must_use]
-pub fn table_for_job(record: &JobRecord, entries: &[DurableSubtaskState]) -> Option<TableSheet> {
+pub fn table_for_job(record: &JobRecord, entries: &[DurableSubtaskState]) -> Option<TableMergeInput> {
     let has_table = record.options.merges.iter().any(|merge| merge.kind == MergeKind::Table);
     has_table.then(|| build_table(&record.subtasks, entries))
 }
 
-fn build_table(subtasks: &JobSubtasks, entries: &[DurableSubtaskState]) -> TableSheet {
-    let parameters = parameters(subtasks);
+fn build_table(subtasks: &JobSubtasks, entries: &[DurableSubtaskState]) -> TableMergeInput {
+    let parameters = parameter_names(subtasks);
     // A `mem` parameter alone does not identify a row.
     let has_number = parameters.iter().all(|name| name.eq_ignore_ascii_case(b"mem"));
     let has_name = has_number || subtasks.iter().any(|subtask| subtask.name.is_some());
@@ -29,30 +29,30 @@ fn build_table(subtasks: &JobSubtasks, entries: &[DurableSubtaskState]) -> Table
     let rows = (0..).map(SubtaskId).zip(subtasks.iter().zip(entries)).map(|(id, (subtask, entry))| {
         let number = has_number.then(|| id.to_string().into_bytes());
         let name = has_name.then(|| subtask.name.as_deref().unwrap_or_default().as_bytes().to_vec());
-        let values = values(subtask).map(|(_, value)| value.to_vec());
+        let values = parameter_values(subtask).map(|(_, value)| value.to_vec());
         SubtaskTableRow {
             part: MergePart::new(id, subtask, entry.result.as_deref().map(|meta| (entry.attempt, *meta))),
             values: number.into_iter().chain(name).chain(values).collect::<SubtaskArgs>(),
             failed: failure_reason(subtask, entry),
         }
     });
-    TableSheet { columns, rows: rows.collect() }
+    TableMergeInput { columns, rows: rows.collect() }
 }
 
 /// Returns the names of the subtasks' parameters. For old job records they are taken from the `DC_PARAM_` variables,
 /// since nothing else stores them.
-fn parameters(subtasks: &JobSubtasks) -> Vec<Vec<u8>> {
+fn parameter_names(subtasks: &JobSubtasks) -> Vec<Vec<u8>> {
     match (subtasks.parameters(), subtasks.get(SubtaskId(0))) {
-        ([], Some(first)) => values(first).map(|(name, _)| name.to_vec()).collect(),
+        ([], Some(first)) => parameter_values(first).map(|(name, _)| name.to_vec()).collect(),
         (names, _) => names.to_vec(),
     }
 }
 
 /// Iterates over a subtask's parameters, as pairs of upper-case name and value.
-fn values(subtask: &Subtask) -> impl Iterator<Item = (&[u8], &[u8])> {
+fn parameter_values(subtask: &Subtask) -> impl Iterator<Item = (&[u8], &[u8])> {
     subtask.args.iter().filter_map(|entry| {
         let args::SubtaskArgEntry::Variable(variable) = entry.into() else { return None };
-        let parameter = variable.strip_prefix(PARAM_PREFIX)?;
+        let parameter = variable.strip_prefix(PARAM_VARIABLE_PREFIX)?;
         let (name, value) = parameter.split_at_checked(parameter.iter().position(|byte| *byte == b'=')?)?;
         Some((name, value.get(1..)?))
     })

@@ -1,10 +1,10 @@
 //! Prepares a new or resumed job for a scheduler. With `--continue`, the nodes keep its checkpoints and results in a
 //! shared directory and dcrun keeps the journal there, so it can be resumed without this scheduler and these nodes.
 
-use super::draft::{CheckedJobFiles, ExecutionSite, JobDraft, uuid};
+use super::draft::{CheckedJobFiles, ExecutionSite, JobDraft, generate_job_uuid};
 use super::files::{broadcast, stdin};
 use super::resume::{
-    ResumeOutcome, ResumeOverrides, apply_run_options, check_domain, has_costs, open_and_lock_job,
+    ResumeOutcome, ResumeOverrides, apply_run_options, check_domain_unchanged, has_costs, open_and_lock_job,
     prepare_resumed_run, replay_job,
 };
 use super::{
@@ -51,7 +51,7 @@ impl PreparedClusterJob {
 ///
 /// # Errors
 /// If the request is invalid.
-pub fn prepare_new(
+pub fn prepare_new_cluster_job(
     job: &NewJobRequest,
     directory: Option<&Path>,
     nodes: &[NodeRow],
@@ -60,7 +60,7 @@ pub fn prepare_new(
 ) -> Result<PreparedClusterJob, JobSetupError> {
     let offer = ClusterOffer::new(nodes, &job.nodes.node_request)?;
     let mut draft = JobDraft::new(
-        uuid()?,
+        generate_job_uuid()?,
         job,
         CheckedJobFiles::for_run(job, run_options, at)?,
         run_options,
@@ -68,8 +68,8 @@ pub fn prepare_new(
         ExecutionSite::Cluster(&offer),
     )?;
     let record = &mut draft.record;
-    record.options.streams = streams(std::mem::take(&mut record.options.streams), job.nodes.detach);
-    let mut files = broadcast::name(&job.nodes.bcast, &at.cwd, record)?;
+    record.options.streams = adapt_streams_for_detach(std::mem::take(&mut record.options.streams), job.nodes.detach);
+    let mut files = broadcast::add_files_to_record(&job.nodes.bcast, &at.cwd, record)?;
     broadcast::use_copied_programs(record, &files);
     let (source, kept_bytes) = draft.stdin_source(at)?;
     let input = (stdin::relay_for_cluster(source)?, kept_bytes);
@@ -102,7 +102,7 @@ pub fn prepare_new(
 ///
 /// # Errors
 /// If the job cannot be resumed. It is then unchanged.
-pub fn resume(
+pub fn resume_from_directory(
     directory: &Path,
     changes: ResumeOverrides<'_>,
     (nodes, request): (&[NodeRow], &NodeRequest),
@@ -111,19 +111,19 @@ pub fn resume(
 ) -> Result<ResumeOutcome<PreparedClusterJob>, JobSetupError> {
     let ResumedSpool { spool, job: record, replay } =
         open_and_lock_job(directory, changes.merges, run_options, at)?;
-    let mut job = replay_job(spec(&record), &record, &replay, &spool)?;
+    let mut job = replay_job(cluster_job_spec(&record), &record, &replay, &spool)?;
     let phase = job.durable().phase;
     if phase == JobPhase::Ended(exit::OK) && changes.merges.is_empty() {
         return Ok(ResumeOutcome::Succeeded { name: record.name });
     }
-    let files = broadcast::ensure_copies(spool.dir(), &record, changes.files)?;
-    let account = super::resume::past_runs::account(&record, &replay);
+    let files = broadcast::ensure_broadcast_copies(spool.dir(), &record, changes.files)?;
+    let account = super::resume::past_runs::report_builder_from_journal(&record, &replay);
     let prepared =
         prepare_next_run(record, account, job.durable(), changes, (nodes, request), run_options, at)?;
     // After the end of a run the journal has all attempts.
     let is_complete = matches!(phase, JobPhase::Ended(_));
     let used = if is_complete { Vec::new() } else { used_attempts(spool.dir()).map_err(SpoolError::File)? };
-    let (mut writer, mut actions) = (spool.next_epoch(&replay)?, Vec::new());
+    let (mut writer, mut actions) = (spool.start_next_epoch(&replay)?, Vec::new());
     let state = job.hand_over(&used, &mut actions);
     let records: Vec<(u64, Record)> = actions
         .into_iter()
@@ -150,9 +150,9 @@ pub fn resume_from_scheduler_state(
     let of_array = record.options.array.as_ref().map(|_| record.env.clone());
     apply_run_options(&mut record, changes.merges, run_options, at)?;
     record.env = of_array.unwrap_or(record.env);
-    let account = account_of_state(&record, &state, state.epoch.div_ceil(2));
+    let account = report_builder_from_state(&record, &state, state.epoch.div_ceil(2));
     let prepared = prepare_next_run(record, account, &state, changes, (nodes, request), run_options, at)?;
-    let state = Job::from_durable(spec(&prepared.record), state).into_resume_state();
+    let state = Job::from_durable(cluster_job_spec(&prepared.record), state).into_resume_state();
     Ok(PreparedClusterJob { prepared, node_request: request.clone(), state, home: None, files: Vec::new() })
 }
 
@@ -163,17 +163,17 @@ pub fn prepare_attach(
     before: Option<&DurableJobState>,
     run_options: &mut RunOptions,
 ) -> Result<PreparedJob, JobSetupError> {
-    run_options.inherit(&record.options);
+    run_options.inherit_from_job(&record.options);
     // Only the dcrun that reads the items dispatches them.
     record.options.items = None;
     // This dcrun does not know when the time limit started counting.
     run_options.warning = None;
     let merges_grid = record.options.merges.iter().any(|merge| merge.kind.is_grid());
     Ok(PreparedJob {
-        domain: if merges_grid { check_domain(&record, false)? } else { None },
+        domain: if merges_grid { check_domain_unchanged(&record, false)? } else { None },
         has_costs: has_costs(&record),
         account: match before {
-            Some(state) => account_of_state(&record, state, state.epoch / 2),
+            Some(state) => report_builder_from_state(&record, state, state.epoch / 2),
             None => JobReportBuilder::for_job(&record),
         },
         record,
@@ -186,13 +186,13 @@ pub fn prepare_attach(
 
 /// The spec of a job whose ranks a scheduler places.
 #[must_use]
-pub fn spec(record: &JobRecord) -> JobSpec {
+pub fn cluster_job_spec(record: &JobRecord) -> JobSpec {
     JobSpec::from_record(record, Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() })
 }
 
 /// Builds the job's report figures from a saved state and the number of earlier runs. Each run but the first has two
 /// epochs: that of the hand-over to the scheduler, and the scheduler's.
-fn account_of_state(record: &JobRecord, state: &DurableJobState, runs: u64) -> JobReportBuilder {
+fn report_builder_from_state(record: &JobRecord, state: &DurableJobState, runs: u64) -> JobReportBuilder {
     let mut account = JobReportBuilder::for_job(record);
     account.restore_snapshot(state);
     account.add_runs(runs);
@@ -215,13 +215,13 @@ fn prepare_next_run(
 }
 
 /// Default output file pattern of a detached job, which may never have a dcrun to show its output.
-const DETACHED_OUTPUT: &[u8] = b"dc-%j.out";
+const DETACHED_OUTPUT_PATTERN: &[u8] = b"dc-%j.out";
 
 /// Sets the streams of a detached job, which can use neither dcrun's stdin nor its output.
-fn streams(mut streams: StreamOptions, detach: bool) -> StreamOptions {
+fn adapt_streams_for_detach(mut streams: StreamOptions, detach: bool) -> StreamOptions {
     if detach {
         streams.original_stdin = OriginalStdin::Nothing;
-        let file = || Some(OutputTarget::File(DETACHED_OUTPUT.to_vec()));
+        let file = || Some(OutputTarget::File(DETACHED_OUTPUT_PATTERN.to_vec()));
         streams.stderr = streams.stderr.or_else(file);
         if !streams.result_stdout {
             streams.stdout = streams.stdout.or_else(file);
@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn detached_job_output_defaults_to_a_file() {
         let of = |streams: StreamOptions| {
-            let built = super::streams(streams, true);
+            let built = super::adapt_streams_for_detach(streams, true);
             (built.stdout, built.stderr)
         };
         let file = |name: &str| Some(OutputTarget::File(name.into()));
@@ -250,6 +250,6 @@ mod tests {
             (nowhere.clone(), nowhere)
         );
         assert_eq!(of(StreamOptions { result_stdout: true, ..given() }), (None, file("dc-%j.out")));
-        assert_eq!(super::streams(given(), false), given());
+        assert_eq!(super::adapt_streams_for_detach(given(), false), given());
     }
 }

@@ -1,12 +1,12 @@
 //! Builds a new job from the request and its files. Shared by local runs, cluster runs and plans.
 
-use super::files::directories::default_directory;
+use super::files::directories::default_job_directory;
 use super::files::{broadcast, merge_target, stdin};
 use super::kernel::program;
 use super::resources::machine::LocalMachine;
 use super::work::{BuiltSubtasks, build_subtasks};
 use super::{
-    ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction, inputs, kernel,
+    ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction, build_run_inputs, kernel,
     learned, mpi,
 };
 use crate::messages;
@@ -50,12 +50,12 @@ impl CheckedJobFiles {
         at: &ProcessEnv,
     ) -> Result<Self, JobSetupError> {
         let path = find_kernel(job, at)?;
-        let cwd = rank_directory(job, at)?;
-        let merges = merge_targets(job, run_options, at, Some(&path), &cwd)?;
-        let kernel = hash::identify(&path).map_err(SpoolError::File)?;
+        let cwd = rank_working_directory(job, at)?;
+        let merges = resolve_merge_targets(job, run_options, at, Some(&path), &cwd)?;
+        let kernel = hash::identify_file(&path).map_err(SpoolError::File)?;
         let behind = program::find_wrapped_program(&job.kernel, &cwd);
-        let mpi = mpi::decide_job(job, &path, behind.as_deref(), at, &cwd)?;
-        let programs = program::other_programs(job, &cwd).map(|path| hash::identify(&path));
+        let mpi = mpi::decide_job_launch(job, &path, behind.as_deref(), at, &cwd)?;
+        let programs = program::other_programs(job, &cwd).map(|path| hash::identify_file(&path));
         let programs = programs.collect::<Result<_, _>>().map_err(SpoolError::File)?;
         Ok(Self { kernel, has_kernel: true, programs, cwd, merges, mpi })
     }
@@ -68,17 +68,17 @@ impl CheckedJobFiles {
         at: &ProcessEnv,
     ) -> Result<Self, JobSetupError> {
         let path = find_kernel(job, at).ok();
-        let kernel = path.as_ref().and_then(|path| hash::identify(path).ok());
+        let kernel = path.as_ref().and_then(|path| hash::identify_file(path).ok());
         let typed = job.kernel.first().map_or_else(|| PathBuf::from("job"), PathBuf::from);
-        let cwd = rank_directory(job, at)?;
+        let cwd = rank_working_directory(job, at)?;
         Ok(Self {
             has_kernel: kernel.is_some(),
             kernel: kernel.unwrap_or_else(|| hash::identify_bytes(&typed, &[])),
             programs: program::other_programs(job, &cwd)
-                .filter_map(|path| hash::identify(&path).ok())
+                .filter_map(|path| hash::identify_file(&path).ok())
                 .collect(),
-            merges: merge_targets(job, run_options, at, path.as_deref(), &cwd)?,
-            mpi: mpi::decide_command(job, &path.unwrap_or_default(), at, &cwd).unwrap_or_default(),
+            merges: resolve_merge_targets(job, run_options, at, path.as_deref(), &cwd)?,
+            mpi: mpi::decide_command_launch(job, &path.unwrap_or_default(), at, &cwd).unwrap_or_default(),
             cwd,
         })
     }
@@ -120,7 +120,7 @@ impl JobDraft {
         if run_options.verbosity > Verbosity::Quiet {
             built.notes.iter().for_each(|note| messages::print_message(note));
         }
-        let (argv, environment) = (built.argv(&job), environment(&job, &cwd, at));
+        let (argv, environment) = (built.argv(&job), rank_environment(&job, &cwd, at));
         let BuiltSubtasks { subtasks, ranks, domain, list, piped_domain, better_split, .. } = built;
         let protection = match job.work {
             SubtaskSource::Commands { .. } => mpi::protection_of_commands(&job, &subtasks, at, &cwd),
@@ -133,7 +133,7 @@ impl JobDraft {
             .name(job.name.clone())
             .programs(programs)
             .environment_and_limits(&environment.vars, at.limits.clone())
-            .options(options(&job, ranks, merges))
+            .options(job_record_options(&job, ranks, merges))
             .subtasks_and_domain(subtasks, domain.as_ref().map(DomainFile::identity))
             .build();
         let cores = &mut || match &mut site {
@@ -177,7 +177,7 @@ impl JobDraft {
     ) -> Result<OwnedJobDirectory, JobSetupError> {
         let path = match named {
             Some(directory) => at.cwd.join(directory),
-            None => default_directory(&self.record.name, self.record.uuid, |name| {
+            None => default_job_directory(&self.record.name, self.record.uuid, |name| {
                 at.var(name).map(OsStr::to_owned)
             })?,
         };
@@ -209,7 +209,7 @@ impl JobDraft {
     ) -> PreparedJob {
         let Self { job, record, domain, environment, mpi, .. } = self;
         PreparedJob {
-            inputs: inputs(&record, run_options, mpi.launcher.as_ref(), stdin),
+            inputs: build_run_inputs(&record, run_options, mpi.launcher.as_ref(), stdin),
             account: JobReportBuilder::for_job(&record),
             has_costs: job.work.has_costs(),
             warnings: mpi.warning.into_iter().chain(openmp_mismatch_warning(&environment, &job)).collect(),
@@ -222,11 +222,11 @@ impl JobDraft {
 
     /// Returns the source of the ranks' stdin, and how many bytes of it are buffered for restarted attempts.
     pub fn stdin_source(&self, at: &ProcessEnv) -> Result<(StdinSource, u64), JobSetupError> {
-        Ok((stdin::source(&self.record, false)?, stdin::parse_buffer_bytes(at.var("DC_STDIN_KEEP"))?))
+        Ok((stdin::rank_stdin_source(&self.record, false)?, stdin::parse_buffer_bytes(at.var("DC_STDIN_KEEP"))?))
     }
 }
 
-pub(super) fn uuid() -> Result<JobUuid, JobSetupError> {
+pub(super) fn generate_job_uuid() -> Result<JobUuid, JobSetupError> {
     dc_client::new_uuid().map_err(JobSetupError::system("generate a job id"))
 }
 
@@ -264,17 +264,17 @@ pub(super) fn spans_nodes(job: &NewJobRequest) -> bool {
 fn find_kernel(job: &NewJobRequest, at: &ProcessEnv) -> Result<PathBuf, JobSetupError> {
     let name = job.kernel.first().map_or(OsStr::new(""), |name| name.as_os_str());
     kernel::check_arguments(job.kernel.get(1..).unwrap_or_default())?;
-    Ok(kernel::find(name, at.var("PATH"), &at.cwd)?)
+    Ok(kernel::find_executable(name, at.var("PATH"), &at.cwd)?)
 }
 
-fn rank_directory(job: &NewJobRequest, at: &ProcessEnv) -> Result<PathBuf, JobSetupError> {
+fn rank_working_directory(job: &NewJobRequest, at: &ProcessEnv) -> Result<PathBuf, JobSetupError> {
     let Some(directory) = &job.chdir else { return Ok(at.cwd.clone()) };
     let path = at.cwd.join(directory);
     let checked = std::fs::read_dir(&path).map(drop).and_then(|()| std::fs::canonicalize(&path));
     checked.map_err(|source| JobSetupError::Directory { path, source })
 }
 
-fn merge_targets(
+fn resolve_merge_targets(
     job: &NewJobRequest,
     run_options: &RunOptions,
     at: &ProcessEnv,
@@ -283,10 +283,10 @@ fn merge_targets(
 ) -> Result<Vec<MergeTarget>, JobSetupError> {
     let used = merge_target::files_of_new_job(job, run_options, kernel, &at.cwd, ranks_at);
     super::files::items::check_item_files(&job.options, used.clone())?;
-    merge_target::resolve_and_check(&job.options.merges, run_options.fill.as_ref(), &at.cwd, &used)
+    merge_target::resolve_and_check_targets(&job.options.merges, run_options.fill.as_ref(), &at.cwd, &used)
 }
 
-fn environment(job: &NewJobRequest, cwd: &Path, at: &ProcessEnv) -> InheritedEnvironment {
+fn rank_environment(job: &NewJobRequest, cwd: &Path, at: &ProcessEnv) -> InheritedEnvironment {
     let mut environment = strip_outer_rank_variables(at.vars.iter().cloned());
     environment.vars.extend(crate::run::map::script_env_var(&job.work));
     if job.chdir.is_some() {
@@ -300,8 +300,8 @@ fn environment(job: &NewJobRequest, cwd: &Path, at: &ProcessEnv) -> InheritedEnv
 }
 
 /// Builds the options stored in the job record: those that the user gave, and those derived from them.
-fn options(job: &NewJobRequest, ranks: u32, merges: Vec<MergeTarget>) -> JobOptions {
-    let streams = StreamOptions { original_stdin: stdin::found(&job.options), ..job.options.streams.clone() };
+fn job_record_options(job: &NewJobRequest, ranks: u32, merges: Vec<MergeTarget>) -> JobOptions {
+    let streams = StreamOptions { original_stdin: stdin::detect_original_stdin(&job.options), ..job.options.streams.clone() };
     // Other ranks do not wait for each other: as many run as there are cores.
     let ranks_min = job.options.ranks_min.filter(|_| job.options.mpi.is_some());
     JobOptions { ranks, ranks_min, merges, streams, ..job.options.clone() }

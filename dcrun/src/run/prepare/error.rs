@@ -203,10 +203,10 @@ pub enum JobSetupError {
 
 impl JobSetupError {
     #[must_use]
-    pub fn status(&self) -> u8 {
+    pub fn exit_status(&self) -> u8 {
         match self {
-            Self::Kernel(error) => error.status(),
-            Self::Mpi(error) => error.status(),
+            Self::Kernel(error) => error.exit_status(),
+            Self::Mpi(error) => error.exit_status(),
             _ => exit::DC_ERROR,
         }
     }

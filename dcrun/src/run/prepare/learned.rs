@@ -29,7 +29,7 @@ const LEARNED_RUN_NS_MIN: u64 = 100_000_000;
 const PRIOR_OBSERVATIONS_MAX: u64 = 16;
 /// The most cells of a domain that is kept in memory for saving timings at the end of the run. A larger domain is read
 /// again.
-const COPIED_CELLS_MAX: u64 = 1 << 24;
+const COPIED_DOMAIN_CELLS_MAX: u64 = 1 << 24;
 /// Name of the directory that stores kernel timings, beside the job directories.
 const COST_DIR_NAME: &str = "cost";
 
@@ -94,9 +94,9 @@ impl KernelTimingStore {
     #[must_use]
     pub fn load(record: &JobRecord, domain: Option<&Domain>, topology: &Topology, at: &ProcessEnv) -> Self {
         let dir = cost_directory(at);
-        let kernel = kernel(record);
+        let kernel = hash_job_programs(record);
         let unit = CostUnit::from_record(record);
-        let (shape, old) = (shape(topology), arguments(record));
+        let (shape, old) = (describe_node_hardware(topology), hash_job_arguments(record));
         let arguments = unit.key(old);
         let read = |kernel| dir.as_ref().map_or(Ok(None), |dir| dir.read(kernel));
         let (found, read_error) = match read(kernel) {
@@ -105,12 +105,12 @@ impl KernelTimingStore {
         };
         // The node is identified only if times are stored: otherwise the job starts sooner.
         let timings = found.and_then(|cost| {
-            let node = node(&shape);
+            let node = node_speed_key(&shape);
             closest_timings(&cost, unit, &[CostKey { node, arguments }, CostKey { node, arguments: old }])
         });
         let times = SubtaskTimesFile::for_job(record, at);
         let copy = domain
-            .filter(|it| times::grid(record).is_some() && it.full_block().area() <= COPIED_CELLS_MAX)
+            .filter(|it| times::job_grid_identity(record).is_some() && it.full_block().area() <= COPIED_DOMAIN_CELLS_MAX)
             .cloned();
         let mut learning = Self {
             dir,
@@ -137,8 +137,8 @@ impl KernelTimingStore {
             Some(Err(error)) if self.timings.is_none() => return self.error = Some(error),
             _ => return,
         };
-        let Some(subtask_ns) = times::predict(&found, record, domain) else { return };
-        let source = match (found.node_key == node(&self.shape), found.arguments_key == self.arguments) {
+        let Some(subtask_ns) = times::predict_subtask_times(&found, record, domain) else { return };
+        let source = match (found.node_key == node_speed_key(&self.shape), found.arguments_key == self.arguments) {
             (true, true) => PredictionSource::Same,
             (true, false) => PredictionSource::OtherArguments,
             (false, _) => PredictionSource::OtherNode,
@@ -176,8 +176,8 @@ impl KernelTimingStore {
         else {
             return Ok(());
         };
-        let key = CostKey { node: node(&self.shape), arguments: self.arguments };
-        dir.add(self.kernel, key, measured.sums(), now_s())
+        let key = CostKey { node: node_speed_key(&self.shape), arguments: self.arguments };
+        dir.add(self.kernel, key, measured.sums(), now_unix_s())
     }
 }
 
@@ -186,7 +186,7 @@ fn cost_directory(at: &ProcessEnv) -> Option<CostDir> {
         .map(|state| CostDir::new(state.join(COST_DIR_NAME)))
 }
 
-fn now_s() -> u64 {
+fn now_unix_s() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
@@ -262,11 +262,11 @@ fn closest_timings(cost: &KernelCost, unit: CostUnit, keys: &[CostKey]) -> Optio
 
 /// Hashes what determines a node's speed: its name, its topology and its processor. A name alone says little where
 /// containers get a new one each time, and a processor alone says little where two nodes share a home directory.
-fn node(shape: &str) -> u64 {
+fn node_speed_key(shape: &str) -> u64 {
     hash64(format!("{shape}\n{}", processor_id()).as_bytes())
 }
 
-fn shape(topology: &Topology) -> String {
+fn describe_node_hardware(topology: &Topology) -> String {
     format!(
         "{}\n{} cores, {} threads, {} NUMA domains",
         topology.host,
@@ -277,7 +277,7 @@ fn shape(topology: &Topology) -> String {
 }
 
 /// Hashes the programs that the job's run times depend on: the kernel, and all other programs that ranks run.
-fn kernel(record: &JobRecord) -> ContentHash {
+fn hash_job_programs(record: &JobRecord) -> ContentHash {
     if record.programs.is_empty() {
         return record.kernel.hash;
     }
@@ -287,7 +287,7 @@ fn kernel(record: &JobRecord) -> ContentHash {
 }
 
 /// Hashes the arguments that all subtasks share, and the cores per subtask.
-fn arguments(record: &JobRecord) -> u64 {
+fn hash_job_arguments(record: &JobRecord) -> u64 {
     let mut bytes = Vec::with_capacity(256);
     for arg in record.argv.iter().skip(1) {
         bytes.extend_from_slice(arg);

@@ -15,16 +15,16 @@ pub mod step;
 mod work;
 
 pub use error::JobSetupError;
-pub use files::directories::{cache_directory, default_directory, state_directory};
+pub use files::directories::{cache_directory, default_job_directory, state_directory};
 pub use files::outputs::truncate_shared_outputs;
 pub use files::stdin::is_stdin_missed;
 pub use mpi::gather::GatherProgram;
 pub use mpi::{find_mpmd_programs, parse_mpi_timeout};
-pub use new::{PlannedJob, new, plan_only};
+pub use new::{PlannedJob, new, plan_without_running};
 pub use resources::claim::HostClaim;
 pub use resources::machine::{LocalMachine, PrelaunchedStarter};
 pub use resources::offer::ClusterOffer;
-pub use resume::past_runs::read_account;
+pub use resume::past_runs::read_job_report_data;
 pub use resume::same_job::check_same_job;
 pub use resume::{ResumeOutcome, ResumeOverrides, resume};
 
@@ -124,13 +124,13 @@ pub struct ReadyLocalJob {
 }
 
 /// Lists the MPIs on this machine, and which one the kernel uses.
-pub fn mpi_list(kernel: Option<&OsStr>, at: &ProcessEnv) -> Result<Vec<String>, JobSetupError> {
-    let program = kernel.map(|name| kernel::find(name, at.var("PATH"), &at.cwd)).transpose()?;
+pub fn list_mpi_installations(kernel: Option<&OsStr>, at: &ProcessEnv) -> Result<Vec<String>, JobSetupError> {
+    let program = kernel.map(|name| kernel::find_executable(name, at.var("PATH"), &at.cwd)).transpose()?;
     Ok(mpi::describe_installed_mpis(program.as_deref(), at))
 }
 
 /// Builds the inputs of this run that are not part of the job record, such as the MPI launcher and the stdin source.
-fn inputs(
+fn build_run_inputs(
     record: &JobRecord,
     run_options: &RunOptions,
     launcher: Option<&mpi::MpiLauncher>,

@@ -4,7 +4,7 @@
 //! The job exists once its file `job` has been renamed into place. Only then are its cores chosen among the host's
 //! other dcruns, and claimed.
 
-use super::draft::{CheckedJobFiles, ExecutionSite, JobDraft, spans_nodes, uuid};
+use super::draft::{CheckedJobFiles, ExecutionSite, JobDraft, spans_nodes, generate_job_uuid};
 use super::files::broadcast;
 use super::learned::{self, KernelTimingStore};
 use super::plan::{JobPlan, PredictionCores, predict_on_identical_nodes};
@@ -37,19 +37,19 @@ pub fn new(
     at: &ProcessEnv,
     machine: &mut LocalMachine,
 ) -> Result<ReadyLocalJob, JobSetupError> {
-    let uuid = uuid()?;
+    let uuid = generate_job_uuid()?;
     if job.work == SubtaskSource::Plain && job.options.items.is_none() {
         // If nothing else determines the number of ranks, the starter need not wait for the rest.
         machine.prelaunch_starter(job.ranks.unwrap_or(1), uuid)?;
     }
-    let built = make_job(uuid, job, directory, run_options, at, machine);
+    let built = build_local_job(uuid, job, directory, run_options, at, machine);
     if built.is_err() {
         machine.discard_starter();
     }
     built
 }
 
-fn make_job(
+fn build_local_job(
     uuid: JobUuid,
     job: &NewJobRequest,
     directory: Option<&Path>,
@@ -65,11 +65,11 @@ fn make_job(
         at,
         ExecutionSite::Local(machine),
     )?;
-    let files = broadcast::name(&job.nodes.bcast, &at.cwd, &mut draft.record)?;
+    let files = broadcast::add_files_to_record(&job.nodes.bcast, &at.cwd, &mut draft.record)?;
     let record = &draft.record;
-    let inventory = fit::check_inventory(record)?;
+    let inventory = fit::check_device_inventory(record)?;
     if fit::needs_fit_check(record) {
-        fit::check_fit(
+        fit::check_fits_machine(
             &mut JobSpec::from_record(record, machine.topology()?),
             record,
             machine.is_real_machine(),
@@ -89,7 +89,7 @@ fn make_job(
     let home = draft.create_directory(directory, &files, at)?;
     let record = &draft.record;
     let others =
-        machine.topology().and_then(|topology| Ok((topology, machine.starter(record.options.ranks, uuid)?)));
+        machine.topology().and_then(|topology| Ok((topology, machine.take_or_launch_starter(record.options.ranks, uuid)?)));
     let (topology, starter) = match others {
         Ok(others) => others,
         Err(error) => {
@@ -125,7 +125,7 @@ pub struct PlannedJob {
 ///
 /// # Errors
 /// If the request is invalid.
-pub fn plan_only(
+pub fn plan_without_running(
     job: &NewJobRequest,
     offer: Option<&ClusterOffer>,
     run_options: &RunOptions,
@@ -194,8 +194,8 @@ fn spec_for_plan(
     at: &ProcessEnv,
 ) -> Result<JobSpec, JobSetupError> {
     let mut spec = JobSpec::from_record(record, machine.topology()?);
-    fit::check_fit(&mut spec, record, machine.is_real_machine())?;
-    let inventory = fit::check_inventory(record)?;
+    fit::check_fits_machine(&mut spec, record, machine.is_real_machine())?;
+    let inventory = fit::check_device_inventory(record)?;
     spec.devices = inventory.devices;
     if spec.is_gang() && !spans_nodes(job) {
         spec.options.ranks = mpi::check_gang(&spec)?;

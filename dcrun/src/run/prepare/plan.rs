@@ -138,7 +138,7 @@ impl<'a> PredictionCores<'a> {
     /// unknown here.
     #[must_use]
     pub fn for_cluster(record: &JobRecord, nodes: &[NodeRow], request: &NodeRequest) -> Self {
-        let mut spec = super::cluster::spec(record);
+        let mut spec = super::cluster::cluster_job_spec(record);
         (spec.options.bind, spec.options.resources) = (Some(CpuBind::None), GresCounts::NONE);
         let is_on_one = spec.is_gang() && !spec.may_span_nodes();
         let nodes = &nodes[..nodes.len().min(if is_on_one { 1 } else { spec.options.ranks as usize })];
@@ -154,7 +154,7 @@ impl<'a> PredictionCores<'a> {
             Some(&spec).filter(|spec| spec.may_span_nodes() && request.nodes_min > 1).and_then(min_gang_shape)
         {
             let spread = GangShape { extra_ranks_per_core: spec.ranks_per_core.saturating_sub(1), ..spread };
-            ranks_max = spread.distribute_over(&cores, request).0.into_iter().map(Some).collect();
+            ranks_max = spread.distribute_over_nodes(&cores, request).0.into_iter().map(Some).collect();
         }
         let part = |((number, node), ranks_max): ((u32, &NodeRow), Option<u32>)| {
             let cores = node.cores.max(1);
@@ -185,7 +185,7 @@ impl<'a> PredictionCores<'a> {
         }
     }
 
-    fn count(&self) -> u32 {
+    fn core_count(&self) -> u32 {
         let topologies = self.node_shares.iter().map(|part| &part.topology).chain([&self.spec.topology]);
         topologies.fold(0, |sum, topology| sum.saturating_add(topology.cores.len() as u32))
     }
@@ -198,7 +198,7 @@ impl<'a> PredictionCores<'a> {
 
     /// How many subtasks can run at once, if each needs the most cores of any and the mean memory.
     #[must_use]
-    pub fn slots(&self) -> u32 {
+    pub fn concurrent_subtasks_max(&self) -> u32 {
         let live = || self.spec.needs.iter().filter(|need| need.cells > 0);
         let cores = live().map(|need| need.cores.max(1)).max().unwrap_or(1);
         let memory: u128 = live().map(|need| u128::from(need.mem_bytes)).sum();
@@ -208,7 +208,7 @@ impl<'a> PredictionCores<'a> {
 
     /// How many ranks run at once: all of them for an MPI job, and otherwise as many as subtasks fit on the cores.
     fn concurrent_ranks(&self) -> u32 {
-        if self.spec.is_gang() { self.spec.options.ranks } else { self.slots() }
+        if self.spec.is_gang() { self.spec.options.ranks } else { self.concurrent_subtasks_max() }
     }
 
     /// Simulates the job's run and returns its plan. Time is counted in cells, and also in ns if there are timings from
@@ -216,24 +216,24 @@ impl<'a> PredictionCores<'a> {
     #[must_use]
     pub fn predict(&self, better_split: Option<u32>, timings: Option<&KernelTimings>) -> JobPlan {
         let gang = self.spec.is_gang().then(|| plan_gang_members(&self.spec, &self.node_shares)).flatten();
-        self.predict_with(gang.as_deref(), better_split, timings)
+        self.predict_with_gang(gang.as_deref(), better_split, timings)
     }
 
-    fn predict_with(
+    fn predict_with_gang(
         &self,
         gang: Option<&[GangMember]>,
         better_split: Option<u32>,
         timings: Option<&KernelTimings>,
     ) -> JobPlan {
-        let costs = costs(&self.spec);
+        let costs = subtask_costs_in_cells(&self.spec);
         let time = |id: SubtaskId| costs[id.index()].cells.div_ceil(costs[id.index()].cores.max(1).into());
         let mut plan =
-            plan_in_cells(self, &costs, better_split, play(self, gang, PlacementTable::default(), time));
+            plan_in_cells(self, &costs, better_split, simulate_run(self, gang, PlacementTable::default(), time));
         if let Some(timings) = timings {
             let needs = &self.spec.needs;
             let subtask_ns: Vec<u64> =
-                (0..).zip(needs).map(|(id, need)| subtask_ns(timings, id, *need)).collect();
-            let timed = play(self, gang, std::mem::take(&mut plan.placements), |id| subtask_ns[id.index()]);
+                (0..).zip(needs).map(|(id, need)| predict_subtask_ns(timings, id, *need)).collect();
+            let timed = simulate_run(self, gang, std::mem::take(&mut plan.placements), |id| subtask_ns[id.index()]);
             let core_ns = subtask_ns.iter().zip(needs).map(|(ns, need)| ns.saturating_mul(need.cores.into()));
             (plan.assignments, plan.placements) = (timed.assignments, timed.places);
             plan.forecast = Some(TimeForecast {
@@ -248,18 +248,18 @@ impl<'a> PredictionCores<'a> {
 
     /// Estimates the time that the subtasks in `left` take, in ns, without a simulation: the mean load per slot, but at
     /// least the longest subtask. Used for jobs whose plan is not shown.
-    fn predict_roughly(&self, left: impl Iterator<Item = SubtaskId>, timings: &KernelTimings) -> u64 {
+    fn estimate_time_left_ns(&self, left: impl Iterator<Item = SubtaskId>, timings: &KernelTimings) -> u64 {
         let times =
-            left.filter_map(|id| Some(subtask_ns(timings, id.index(), *self.spec.needs.get(id.index())?)));
+            left.filter_map(|id| Some(predict_subtask_ns(timings, id.index(), *self.spec.needs.get(id.index())?)));
         let (sum, longest) = times.fold((0, 0), |(sum, longest), ns| (sum + u128::from(ns), ns.max(longest)));
-        let mean = u64::try_from(sum.div_ceil(self.slots().into())).unwrap_or(u64::MAX);
+        let mean = u64::try_from(sum.div_ceil(self.concurrent_subtasks_max().into())).unwrap_or(u64::MAX);
         mean.max(longest).saturating_add(timings.extra_ns)
     }
 }
 
 /// Returns the subtasks' costs in cells. If they have measured times, those are used, scaled to the same total of
 /// cells.
-fn costs(spec: &JobSpec) -> Cow<'_, [SubtaskNeed]> {
+fn subtask_costs_in_cells(spec: &JobSpec) -> Cow<'_, [SubtaskNeed]> {
     let mut costs = spec.weighted_needs();
     if let Cow::Owned(costs) = &mut costs {
         let sum = |needs: &[SubtaskNeed]| needs.iter().map(|need| need.cells as f64).sum::<f64>();
@@ -276,7 +276,7 @@ pub fn predict_on_identical_nodes(
     request: &NodeRequest,
     timings: Option<&KernelTimings>,
 ) -> Option<JobPlan> {
-    Some(PredictionCores::local(spec).predict_with(Some(&plan_gang(spec, request)?), None, timings))
+    Some(PredictionCores::local(spec).predict_with_gang(Some(&plan_gang(spec, request)?), None, timings))
 }
 
 impl RunPrediction {
@@ -287,7 +287,7 @@ impl RunPrediction {
         at: &ProcessEnv,
     ) -> Self {
         // A worker's time depends on the input, and says nothing about the next job.
-        if cores.count() == 0 || draft.record.options.items.is_some() {
+        if cores.core_count() == 0 || draft.record.options.items.is_some() {
             return Self::default();
         }
         let domain = draft.domain.as_ref().map(|found| &found.domain);
@@ -300,7 +300,7 @@ impl RunPrediction {
         let all = (0..draft.record.subtasks.len()).map(SubtaskId);
         let predicted_ns = match plan.as_ref().and_then(|plan| plan.forecast.as_ref()) {
             Some(forecast) => Some(forecast.makespan_ns),
-            None => timings.map(|timings| cores.predict_roughly(all, timings)),
+            None => timings.map(|timings| cores.estimate_time_left_ns(all, timings)),
         };
         Self { plan, learning: Some(learning), predicted_ns }
     }
@@ -318,17 +318,17 @@ impl RunPrediction {
         let learning = KernelTimingStore::load(record, None, &cores.timing_topology(), at);
         let left = (0..).map(SubtaskId).zip(&state.subtasks).filter(|(_, entry)| entry.is_unfinished());
         let left = left.map(|(id, _)| id);
-        let predicted_ns = learning.timings.as_ref().map(|timings| cores.predict_roughly(left, timings));
+        let predicted_ns = learning.timings.as_ref().map(|timings| cores.estimate_time_left_ns(left, timings));
         Self { plan: None, learning: Some(learning), predicted_ns }
     }
 }
 
-fn subtask_ns(timings: &KernelTimings, subtask: usize, need: SubtaskNeed) -> u64 {
+fn predict_subtask_ns(timings: &KernelTimings, subtask: usize, need: SubtaskNeed) -> u64 {
     let by_cells = || timings.model.predict_ns(need.cells / u64::from(need.cores.max(1)));
     if need.cells == 0 { 0 } else { timings.subtask_ns.get(subtask).copied().or_else(by_cells).unwrap_or(0) }
 }
 
-fn play(
+fn simulate_run(
     cores: &PredictionCores<'_>,
     gang: Option<&[GangMember]>,
     places: PlacementTable,
@@ -338,7 +338,7 @@ fn play(
     let order = longest_first_order(spec.weighted_needs().iter().map(|need| (need.cells, need.cores)));
     let mut play = PlanSimulation::new(cores, places);
     match gang {
-        Some(members) => members.iter().cloned().for_each(|member| play.start_member(member, &time)),
+        Some(members) => members.iter().cloned().for_each(|member| play.start_gang_member(member, &time)),
         None => play.run_all(OrderedSubtasks { order: &order, needs: &spec.needs }, time),
     }
     play
@@ -358,9 +358,9 @@ fn plan_in_cells(
     let dearest = real().max().unwrap_or(0) as f64;
     let used = play.peak_cores;
     JobPlan {
-        cores: cores.count(),
+        cores: cores.core_count(),
         ranks: spec.options.ranks,
-        slots: cores.slots().max(play.peak_ranks),
+        slots: cores.concurrent_subtasks_max().max(play.peak_ranks),
         cells_total,
         balance: if mean > 0.0 { dearest / mean } else { 1.0 },
         is_by_time: spec.expected_ns(0).is_some(),
@@ -431,7 +431,7 @@ impl PlanSimulation {
                 Some(slot) => {
                     ready.remove(slot.position, part(&self.allocator, slot.subtask));
                     let takes = time(slot.subtask);
-                    self.start(slot, takes);
+                    self.start_subtask(slot, takes);
                 }
                 None if self.finish_next_subtask() => {}
                 None => return,
@@ -440,7 +440,7 @@ impl PlanSimulation {
     }
 
     /// Simulates the start of an MPI rank, which holds its cores from the beginning for all its subtasks.
-    fn start_member(&mut self, member: GangMember, time: impl Fn(SubtaskId) -> u64) {
+    fn start_gang_member(&mut self, member: GangMember, time: impl Fn(SubtaskId) -> u64) {
         let times = member.subtasks.iter().map(|subtask| time(*subtask));
         self.last_end = self.last_end.max(times.fold(0, u64::saturating_add));
         self.peak_ranks += 1;
@@ -453,7 +453,7 @@ impl PlanSimulation {
         }
     }
 
-    fn start(&mut self, slot: SlotAssignment, time: u64) {
+    fn start_subtask(&mut self, slot: SlotAssignment, time: u64) {
         let end = self.now.saturating_add(time);
         self.last_end = self.last_end.max(end);
         self.cores_in_use += slot.placement.cores.len() as u64;
@@ -489,7 +489,7 @@ mod tests {
 
     fn spec(cells: &[u64], ranks: u32, cores: u32) -> JobSpec {
         let needs = cells.iter().map(|cells| SubtaskNeed { cells: *cells, cores: 1, mem_bytes: 0 }).collect();
-        JobSpec { topology: Topology::uniform(cores, cores, cores), ..JobSpec::plain(needs, ranks) }
+        JobSpec { topology: Topology::uniform(cores, cores, cores), ..JobSpec::with_defaults(needs, ranks) }
     }
 
     #[test]
@@ -567,7 +567,7 @@ mod tests {
         near(forecast.subtask_ns[0], 1_020_000);
         assert_eq!(forecast.subtask_ns[4], 0);
         let left = (0..5).map(SubtaskId);
-        let roughly = PredictionCores::local(&spec).predict_roughly(left, &timings(1_000_000, 10));
+        let roughly = PredictionCores::local(&spec).estimate_time_left_ns(left, &timings(1_000_000, 10));
         near(roughly, (4 * 1_000_000 + 4000 * 10) / 2);
     }
 }

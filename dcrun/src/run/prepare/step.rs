@@ -5,7 +5,7 @@ use super::cluster::PreparedClusterJob;
 use super::files::stdin;
 use super::mpi::{self, MpiLauncher};
 use super::{
-    JobSetupError, PreparedJob, ProcessEnv, RunPrediction, draft, inputs, kernel, truncate_shared_outputs,
+    JobSetupError, PreparedJob, ProcessEnv, RunPrediction, draft, build_run_inputs, kernel, truncate_shared_outputs,
 };
 use crate::run::request::RunOptions;
 use dc_client::JobBuilder;
@@ -32,7 +32,7 @@ pub struct SrunStepRequest {
 /// directory.
 #[must_use]
 pub fn find_task_program(name: &OsString, cwd: &Path, at: &ProcessEnv) -> PathBuf {
-    kernel::find(name, at.var("PATH"), cwd).unwrap_or_else(|_| cwd.join(name))
+    kernel::find_executable(name, at.var("PATH"), cwd).unwrap_or_else(|_| cwd.join(name))
 }
 
 /// # Errors
@@ -58,20 +58,20 @@ pub fn prepare_step(
     options.mpi = Some(launcher.family);
     // The other ranks of an MPI program would wait for one that has failed.
     options.failure.keep_going = !is_mpi;
-    options.streams.original_stdin = stdin::found(&options);
+    options.streams.original_stdin = stdin::detect_original_stdin(&options);
     let subtasks = JobSubtasks::uniform(options.ranks, 1, options.cores).unwrap_or_default();
     let argv = argv.into_iter().map(OsStringExt::into_vec).collect();
-    let record = JobBuilder::new(draft::uuid()?, dc_sys::hash::identify_bytes(&path, &[]), argv, cwd)
+    let record = JobBuilder::new(draft::generate_job_uuid()?, dc_sys::hash::identify_bytes(&path, &[]), argv, cwd)
         .name(Some(name))
         .environment_and_limits(&vars, at.limits.clone())
         .options(options)
         .subtasks_and_domain(subtasks, None)
         .build();
-    let mut inputs = inputs(
+    let mut inputs = build_run_inputs(
         &record,
         run_options,
         Some(&launcher),
-        stdin::relay_for_cluster(stdin::source(&record, false)?)?,
+        stdin::relay_for_cluster(stdin::rank_stdin_source(&record, false)?)?,
     );
     if record.options.node.open_mode != Some(OutputOpenMode::Append) {
         inputs.since_ns = truncate_shared_outputs(

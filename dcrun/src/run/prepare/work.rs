@@ -68,7 +68,7 @@ pub fn build_subtasks(
     topology: TopologyProvider<'_>,
 ) -> Result<BuiltSubtasks, JobSetupError> {
     let mut is_first = true;
-    let mut built = mpi::make_programs(job, |job| {
+    let mut built = mpi::build_mpmd_subtasks(job, |job| {
         let (built, is_first) = (build_for_program(job, cwd, topology)?, std::mem::take(&mut is_first));
         match built.domain.as_ref().filter(|found| !is_first && found.domain.mesh_order().is_some()) {
             Some(found) => Err(JobSetupError::Domain {
@@ -78,11 +78,11 @@ pub fn build_subtasks(
             None => Ok(built),
         }
     })?;
-    if auto_cores::is_requested(job) {
+    if auto_cores::uses_auto_cores(job) {
         let here = [allowed_cores(job, &topology()?)];
         auto_cores::assign_cores(job, &mut built, if nodes.is_empty() { &here } else { nodes });
     }
-    Ok(BuiltSubtasks { subtasks: with_memory(built.subtasks, job.memory)?, ..built })
+    Ok(BuiltSubtasks { subtasks: apply_default_memory(built.subtasks, job.memory)?, ..built })
 }
 
 fn build_for_program(
@@ -91,7 +91,7 @@ fn build_for_program(
     topology: TopologyProvider<'_>,
 ) -> Result<BuiltSubtasks, JobSetupError> {
     match &job.work {
-        SubtaskSource::Plain => build_plain(job, topology),
+        SubtaskSource::Plain => build_plain_subtasks(job, topology),
         SubtaskSource::List { file, columns } => {
             let (path, bytes) = read_list(file, cwd)?;
             let extension = path.extension().and_then(OsStr::to_str);
@@ -151,7 +151,7 @@ fn build_for_program(
 }
 
 /// Applies the default memory to subtasks that do not specify their own.
-fn with_memory(subtasks: JobSubtasks, memory: SubtaskMemory) -> Result<JobSubtasks, JobSetupError> {
+fn apply_default_memory(subtasks: JobSubtasks, memory: SubtaskMemory) -> Result<JobSubtasks, JobSetupError> {
     if memory == SubtaskMemory::PerSubtask(0) {
         return Ok(subtasks);
     }
@@ -167,9 +167,9 @@ fn with_memory(subtasks: JobSubtasks, memory: SubtaskMemory) -> Result<JobSubtas
 
 type TopologyProvider<'a> = &'a mut dyn FnMut() -> Result<Topology, JobSetupError>;
 
-fn build_plain(job: &NewJobRequest, topology: TopologyProvider<'_>) -> Result<BuiltSubtasks, JobSetupError> {
+fn build_plain_subtasks(job: &NewJobRequest, topology: TopologyProvider<'_>) -> Result<BuiltSubtasks, JobSetupError> {
     if job.options.cores > 1 {
-        check_cores(job, &topology()?)?;
+        check_cores_per_subtask(job, &topology()?)?;
     }
     let ranks = match job.ranks {
         Some(ranks) => ranks,
@@ -185,7 +185,7 @@ fn allowed_cores(job: &NewJobRequest, topology: &Topology) -> u32 {
     count_units(topology, job.options.bind.as_ref().unwrap_or(&CpuBind::Core))
 }
 
-fn check_cores(job: &NewJobRequest, topology: &Topology) -> Result<(), JobSetupError> {
+fn check_cores_per_subtask(job: &NewJobRequest, topology: &Topology) -> Result<(), JobSetupError> {
     let allowed = allowed_cores(job, topology) as usize;
     if job.options.cores as usize <= allowed {
         return Ok(());
@@ -234,10 +234,10 @@ fn build_from_list(
 /// Iterates over a list while freeing it in chunks, so that a long list is never in memory twice.
 fn drain_in_chunks(mut list: Vec<Subtask>) -> impl Iterator<Item = Subtask> {
     // Small enough not to fragment the heap.
-    const CHUNK_LEN: usize = 1 << 10;
+    const SUBTASKS_PER_CHUNK: usize = 1 << 10;
     let mut pieces = Vec::new();
-    while list.len() > CHUNK_LEN {
-        pieces.push(list.split_off(list.len() - CHUNK_LEN));
+    while list.len() > SUBTASKS_PER_CHUNK {
+        pieces.push(list.split_off(list.len() - SUBTASKS_PER_CHUNK));
         list.shrink_to_fit();
     }
     pieces.push(list);
@@ -251,10 +251,10 @@ const LIST_CORES_REMEDY: &str = "-c or in the list, where an argument that is a 
 /// Reads a subtask list from a file or from stdin. Returns its name for messages, and its bytes.
 fn read_list(file: &Path, cwd: &Path) -> Result<(PathBuf, Vec<u8>), JobSetupError> {
     if file.as_os_str() == "-" {
-        return Ok(("standard input".into(), with_signals_unblocked(read_stdin)?));
+        return Ok(("standard input".into(), with_signals_unblocked(read_list_from_stdin)?));
     }
     let file = cwd.join(file);
-    let bytes = with_signals_unblocked(|| read(&file))?;
+    let bytes = with_signals_unblocked(|| read_user_file(&file))?;
     Ok((file, bytes))
 }
 
@@ -266,12 +266,12 @@ fn build_from_domain(
     topology: TopologyProvider<'_>,
 ) -> Result<BuiltSubtasks, JobSetupError> {
     let piped_domain = std::fs::metadata(file).is_ok_and(|meta| !meta.is_file());
-    let piped_domain = piped_domain.then(|| with_signals_unblocked(|| read(file))).transpose()?;
+    let piped_domain = piped_domain.then(|| with_signals_unblocked(|| read_user_file(file))).transpose()?;
     let mesh =
-        file::mesh(file, piped_domain.as_deref(), meaning, selection).map_err(domain_file_error(file))?;
+        file::read_mesh(file, piped_domain.as_deref(), meaning, selection).map_err(domain_file_error(file))?;
     let mut ranks = || {
         let topology = topology()?;
-        check_cores(job, &topology)?;
+        check_cores_per_subtask(job, &topology)?;
         let fitting = (allowed_cores(job, &topology) / job.options.cores).max(1);
         Ok::<_, JobSetupError>((job.ranks.unwrap_or(fitting), fitting))
     };
@@ -287,7 +287,7 @@ fn build_from_domain(
     let notes = found.notes.iter().map(|note| format!("{}: {note}", escaped(file))).collect();
     let (ranks, fitting) = ranks()?;
     let slots = if job.options.oversubscribe { ranks } else { ranks.min(fitting) };
-    let (pieces, better_split) = pieces(&found.domain, split, job, slots)?;
+    let (pieces, better_split) = split_domain_into_blocks(&found.domain, split, job, slots)?;
     let subtasks = pieces.iter().map(|piece| Subtask {
         block: Some(piece.block),
         args: halo_variables(job.halo, piece.block, &found.domain),
@@ -305,7 +305,7 @@ fn build_from_domain(
 
 /// Splits the domain into blocks. Also returns a block count with a shorter predicted run time, if there is one. Tiles
 /// are cut exactly as requested.
-fn pieces(
+fn split_domain_into_blocks(
     domain: &Domain,
     split: DomainSplit,
     job: &NewJobRequest,
@@ -366,7 +366,7 @@ pub(super) fn halo_variables(halo: Option<HaloSpec>, block: GridBlock, domain: &
             ("DC_HALO_BLOCK", halo.expand_block(block, domain.nx(), domain.ny()).to_string()),
         ]
     };
-    let mark = char::from(dc_model::args::VARIABLE_MARK);
+    let mark = char::from(dc_model::args::VARIABLE_ENTRY_PREFIX);
     halo.into_iter().flat_map(both).map(|(name, value)| format!("{mark}{name}={value}")).collect()
 }
 
@@ -382,7 +382,7 @@ pub(super) fn have_halo(subtasks: &JobSubtasks) -> bool {
 }
 
 /// Reads a subtask list from standard input. Fails if that is a terminal.
-fn read_stdin() -> Result<Vec<u8>, JobSetupError> {
+fn read_list_from_stdin() -> Result<Vec<u8>, JobSetupError> {
     let mut stdin = std::io::stdin().lock();
     if stdin.is_terminal() {
         return Err(JobSetupError::ListFromTerminal);
@@ -395,6 +395,6 @@ fn read_stdin() -> Result<Vec<u8>, JobSetupError> {
 }
 
 /// Reads the whole of a file that the user has named.
-pub fn read(path: &Path) -> Result<Vec<u8>, JobSetupError> {
+pub fn read_user_file(path: &Path) -> Result<Vec<u8>, JobSetupError> {
     std::fs::read(path).map_err(|source| JobSetupError::Read { path: path.to_owned(), source })
 }

@@ -4,7 +4,7 @@ use super::RequestError;
 use crate::run::cli::DcrunArgs;
 
 /// Rejects options about running a job, which have no meaning for `--report` or `--list`.
-pub(super) fn check_report(cli: &DcrunArgs, what: &'static str) -> Result<(), RequestError> {
+pub(super) fn check_report_options(cli: &DcrunArgs, what: &'static str) -> Result<(), RequestError> {
     let others = [
         ("--list", cli.list && cli.report.is_some()),
         ("--spool", cli.spool.is_some()),
@@ -20,7 +20,7 @@ pub(super) fn check_report(cli: &DcrunArgs, what: &'static str) -> Result<(), Re
 }
 
 /// Rejects, with `--attach`, options about how a job runs. The dcrun that submitted the job has decided that.
-pub(super) fn check_attach(cli: &DcrunArgs) -> Result<(), RequestError> {
+pub(super) fn check_attach_options(cli: &DcrunArgs) -> Result<(), RequestError> {
     let others =
         [("--report", cli.report.is_some()), ("--local", cli.local), ("--signal", cli.signal.is_some())];
     match run_only_options(cli).chain(others).chain(start_only_options(cli)).find(|(_, given)| *given) {
@@ -30,7 +30,7 @@ pub(super) fn check_attach(cli: &DcrunArgs) -> Result<(), RequestError> {
 }
 
 /// Rejects, with `--resume`, options that were fixed when the job was started.
-pub(super) fn check_resume(cli: &DcrunArgs) -> Result<(), RequestError> {
+pub(super) fn check_resume_options(cli: &DcrunArgs) -> Result<(), RequestError> {
     if !cli.kernel.is_empty() {
         return Err(RequestError::KernelWithResume);
     }

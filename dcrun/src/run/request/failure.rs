@@ -13,14 +13,14 @@ const DEFAULT_WARNING_LEAD: Duration = Duration::from_secs(60);
 pub const WARNING_S_MAX: u64 = 65_535;
 pub const SIGNAL_MAX: u8 = 64;
 
-pub fn restart_on(given: Option<&str>) -> Result<RestartCauseSet, RequestError> {
+pub fn parse_restart_on(given: Option<&str>) -> Result<RestartCauseSet, RequestError> {
     let Some(given) = given else { return Ok(RestartCauseSet::default()) };
     RestartCauseSet::parse(given)
         .map_err(|word| RequestError::RestartOn { given: given.to_owned(), word: word.clone() })
 }
 
 /// Parses `--retry-mem` and `--retry-time`.
-pub fn growth(cli: &DcrunArgs) -> Result<RetryGrowth, RequestError> {
+pub fn parse_retry_growth(cli: &DcrunArgs) -> Result<RetryGrowth, RequestError> {
     let factor = |option, given: &Option<String>, default| {
         let Some(given) = given.clone() else { return Ok(default) };
         let permille = given.parse::<f64>().map_or(0, |factor| (factor * 1000.0).round() as u32);
@@ -40,7 +40,7 @@ pub fn growth(cli: &DcrunArgs) -> Result<RetryGrowth, RequestError> {
 }
 
 /// Whether other subtasks continue after one fails permanently: `--keep-going`, `--partial`, or srun's `-K0`.
-pub fn keep_going(cli: &DcrunArgs) -> Result<bool, RequestError> {
+pub fn parse_keep_going(cli: &DcrunArgs) -> Result<bool, RequestError> {
     let keep_going = cli.keep_going || cli.partial;
     let given = cli.kill_on_bad_exit.as_ref();
     // `-K 1 kernel` runs a kernel named 1: srun reads it so as well, and it is a common mistake.
@@ -58,7 +58,7 @@ pub fn keep_going(cli: &DcrunArgs) -> Result<bool, RequestError> {
 }
 
 /// Parses `--signal`: `[B:]SIG[@SECONDS]`.
-pub fn warning(given: &str) -> Result<TimeLimitWarning, RequestError> {
+pub fn parse_time_limit_warning(given: &str) -> Result<TimeLimitWarning, RequestError> {
     let bad = || RequestError::Signal { given: given.to_owned() };
     let (leaders_only, rest) = match given.strip_prefix("B:") {
         Some(rest) => (true, rest),
@@ -77,7 +77,7 @@ pub fn warning(given: &str) -> Result<TimeLimitWarning, RequestError> {
 }
 
 /// Checks that the warning signal of `--signal` has a time limit to precede, and is not due before the job starts.
-pub fn check_warning(warning: Option<TimeLimitWarning>, limit: Option<Duration>) -> Result<(), RequestError> {
+pub fn check_time_limit_warning(warning: Option<TimeLimitWarning>, limit: Option<Duration>) -> Result<(), RequestError> {
     let Some(warning) = warning else { return Ok(()) };
     let before = Duration::from_millis(warning.before_ms);
     match limit {
@@ -112,27 +112,27 @@ mod tests {
             ("34@1", 34, false, 1000),
         ] {
             let wanted = TimeLimitWarning { signal, leaders_only, before_ms };
-            assert_eq!(warning(text), Ok(wanted), "{text}");
+            assert_eq!(parse_time_limit_warning(text), Ok(wanted), "{text}");
         }
         for text in ["", "@60", "USR3@60", "0@1", "65@1", "USR1@", "USR1@1m", "USR1@65536", "R:USR1", "B:"] {
-            assert_eq!(warning(text), Err(RequestError::Signal { given: text.to_owned() }), "{text:?}");
+            assert_eq!(parse_time_limit_warning(text), Err(RequestError::Signal { given: text.to_owned() }), "{text:?}");
         }
     }
 
     #[test]
     fn warning_signal_must_fall_between_start_and_limit() {
-        let warning = warning("USR1@60").unwrap();
+        let warning = parse_time_limit_warning("USR1@60").unwrap();
         let limit = |s| Some(Duration::from_secs(s));
-        assert_eq!(check_warning(Some(warning), limit(61)), Ok(()));
-        assert!(check_warning(Some(warning), limit(60)).is_err());
-        assert!(check_warning(Some(warning), None).is_err());
-        assert_eq!(check_warning(None, None), Ok(()));
+        assert_eq!(check_time_limit_warning(Some(warning), limit(61)), Ok(()));
+        assert!(check_time_limit_warning(Some(warning), limit(60)).is_err());
+        assert!(check_time_limit_warning(Some(warning), None).is_err());
+        assert_eq!(check_time_limit_warning(None, None), Ok(()));
     }
 
     #[test]
     fn restart_on_selects_retry_causes() {
-        assert!(restart_on(None).unwrap().contains(RestartCause::Signal));
-        assert!(!restart_on(Some("exit")).unwrap().contains(RestartCause::Signal));
-        assert!(restart_on(Some("oom")).is_err());
+        assert!(parse_restart_on(None).unwrap().contains(RestartCause::Signal));
+        assert!(!parse_restart_on(Some("exit")).unwrap().contains(RestartCause::Signal));
+        assert!(parse_restart_on(Some("oom")).is_err());
     }
 }

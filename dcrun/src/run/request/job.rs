@@ -1,9 +1,9 @@
 //! A new job, as its command line describes it.
 
-use super::work::{SubtaskSource, columns, parse_domain_arg, split};
+use super::work::{SubtaskSource, parse_column_renames, parse_domain_arg, parse_split_option};
 use super::{
     ClusterOptions, DcrunTask, MpmdProgram, RESTARTS_MAX, RequestError, RunOptions, SubtaskMemory,
-    check_merges, cost, failure, items, merges, nodes, parse_count, parse_digits, placement, streams,
+    check_merges, cost, failure, items, parse_merge_targets, nodes, parse_count, parse_digits, placement, streams,
 };
 use crate::run::cli::DcrunArgs;
 use dc_domain::HaloSpec;
@@ -59,7 +59,7 @@ pub struct NewJobRequest {
     pub nodes: ClusterOptions,
 }
 
-fn mpi(given: Option<&str>) -> Result<MpiLaunchMode, RequestError> {
+fn parse_mpi_launch_mode(given: Option<&str>) -> Result<MpiLaunchMode, RequestError> {
     match given {
         None | Some("auto") => Ok(MpiLaunchMode::Auto),
         Some("exec") => Ok(MpiLaunchMode::Exec(None)),
@@ -89,7 +89,7 @@ pub(super) fn parse_new_job_task(
         cli.kernel = SHELL_PREFIX.map(OsString::from).to_vec();
     }
     let pieces = crate::run::map::expand_map_options(&mut cli)?;
-    let columns = cli.columns.as_deref().map(columns).transpose()?.unwrap_or_default();
+    let columns = cli.columns.as_deref().map(parse_column_renames).transpose()?.unwrap_or_default();
     if cli.mpi.as_deref() == Some("list") {
         return Ok(DcrunTask::MpiList { kernel: cli.kernel.into_iter().next() });
     }
@@ -97,19 +97,19 @@ pub(super) fn parse_new_job_task(
         return Err(RequestError::NoKernel);
     }
     let items = items::parse_items_options(&mut cli, run_options)?;
-    let (ranks_min, ranks) = ranks(cli.ntasks.as_deref())?;
-    let (cores, auto_cores) = cores(cli.cores.as_deref())?;
-    let merges = merges(&cli)?;
+    let (ranks_min, ranks) = parse_rank_range(cli.ntasks.as_deref())?;
+    let (cores, auto_cores) = parse_cores_option(cli.cores.as_deref())?;
+    let merges = parse_merge_targets(&cli)?;
     let streams = streams::parse_stream_options(&cli, &merges)?;
-    let keep_going = failure::keep_going(&cli)?;
-    let growth = failure::growth(&cli)?;
+    let keep_going = failure::parse_keep_going(&cli)?;
+    let growth = failure::parse_retry_growth(&cli)?;
     let nodes = nodes::nodes(&cli)?;
     let split_options = cost::parse_split_options(&mut cli)?;
     let work = match (cli.domain, cli.subtasks) {
         _ if cli.commands.is_some() => SubtaskSource::Commands { file: cli.commands.unwrap_or_default() },
         (Some(given), _) => {
             let (meaning, file, selection) = parse_domain_arg(given)?;
-            SubtaskSource::Domain { file, meaning, selection, split: split(cli.split.as_deref())? }
+            SubtaskSource::Domain { file, meaning, selection, split: parse_split_option(cli.split.as_deref())? }
         }
         (None, Some(file)) => SubtaskSource::List { file, columns },
         (None, None) => {
@@ -123,21 +123,21 @@ pub(super) fn parse_new_job_task(
     if let Some(name) = cli.job_name.as_ref().filter(|name| !dc_lists::is_valid_name(name.as_bytes())) {
         return Err(RequestError::Name { given: name.clone() });
     }
-    let (bind, bind_verbose) = placement::bind(cli.bind.as_deref())?;
+    let (bind, bind_verbose) = placement::parse_bind_option(cli.bind.as_deref())?;
     let mut options = JobOptions {
         ranks_min,
         cores,
         bind,
         bind_verbose,
-        distribution: placement::distribution(cli.distribution.as_deref())?,
+        distribution: placement::parse_distribution_option(cli.distribution.as_deref())?,
         oversubscribe: cli.oversubscribe,
         resources: dc_model::GresCounts::from_options(cli.gpus.as_deref(), cli.gres.as_deref())
             .map_err(RequestError::Resources)?,
         merges,
         streams,
         failure: FailurePolicy {
-            restarts: restarts(cli.restarts.as_deref())?,
-            restart_on: failure::restart_on(cli.restart_on.as_deref())?,
+            restarts: parse_restart_count(cli.restarts.as_deref())?,
+            restart_on: failure::parse_restart_on(cli.restart_on.as_deref())?,
             growth,
             keep_going,
             ..FailurePolicy::default()
@@ -147,7 +147,7 @@ pub(super) fn parse_new_job_task(
     items::apply_items_options(items, &mut options);
     options.node.compat_env = cli.compat_env;
     options.node.mpi_time = cli.cost.mpi_time || split_options.is_learned || run_options.save_cost.is_some();
-    run_options.apply(&mut options);
+    run_options.apply_to_job(&mut options);
     let has_option =
         [&cli.restarts, &cli.restart_on, &cli.retry_mem, &cli.retry_time].iter().any(|it| it.is_some());
     let allows_restarts = options.failure.restarts > 0 && options.failure.restart_on != RestartCauseSet::NONE;
@@ -166,7 +166,7 @@ pub(super) fn parse_new_job_task(
         name: cli.job_name,
         chdir: cli.chdir,
         memory: placement::parse_memory(cli.mem.as_deref(), cli.mem_per_cpu.as_deref())?,
-        mpi: mpi(cli.mpi.as_deref())?,
+        mpi: parse_mpi_launch_mode(cli.mpi.as_deref())?,
     };
     let Some(format) = cli.plan else {
         return Ok(DcrunTask::Run { job, spool: cli.spool });
@@ -181,13 +181,13 @@ pub(super) fn parse_new_job_task(
 }
 
 /// Parses `-c`. Returns the cores per subtask, and whether `auto` may add more by cost.
-pub(super) fn cores(given: Option<&str>) -> Result<(u32, bool), RequestError> {
+pub(super) fn parse_cores_option(given: Option<&str>) -> Result<(u32, bool), RequestError> {
     let is_auto = given == Some("auto");
     Ok((parse_count("-c", given.filter(|_| !is_auto), RequestError::ZeroCores)?.unwrap_or(1), is_auto))
 }
 
 /// Parses `-n`: the minimum number of ranks, if a range is given, and the maximum.
-fn ranks(given: Option<&str>) -> Result<(Option<u32>, Option<u32>), RequestError> {
+fn parse_rank_range(given: Option<&str>) -> Result<(Option<u32>, Option<u32>), RequestError> {
     match given.filter(|given| given.trim_start_matches('-').contains('-')) {
         None => Ok((None, parse_count("-n", given, RequestError::ZeroRanks)?)),
         Some(given) => match nodes::parse_min_max(given) {
@@ -197,7 +197,7 @@ fn ranks(given: Option<&str>) -> Result<(Option<u32>, Option<u32>), RequestError
     }
 }
 
-pub(super) fn restarts(given: Option<&str>) -> Result<u32, RequestError> {
+pub(super) fn parse_restart_count(given: Option<&str>) -> Result<u32, RequestError> {
     let Some(given) = given else { return Ok(FailurePolicy::default().restarts) };
     match parse_digits(given) {
         Some(n) if n <= u64::from(RESTARTS_MAX) => Ok(n as u32),

@@ -25,7 +25,7 @@ pub(super) fn parse_merge_target(given: &OsStr) -> Result<MergeTarget, RequestEr
     let is_stdout = target == b"-" && kind != b"exec";
     let path = if is_stdout { Path::new("/dev/stdout") } else { Path::new(OsStr::from_bytes(target)) };
     let (path, variable) = match kind {
-        b"grid" => variable(path).map_err(|name| RequestError::MergeVariable { name })?,
+        b"grid" => split_netcdf_variables(path).map_err(|name| RequestError::MergeVariable { name })?,
         _ => (path, None),
     };
     let ending = path.extension().map(|ending| ending.to_string_lossy().to_ascii_lowercase());
@@ -73,7 +73,7 @@ pub(super) fn parse_merge_target(given: &OsStr) -> Result<MergeTarget, RequestEr
 ///
 /// # Errors
 /// The text after the colon, if it is not a valid list of variables.
-fn variable(path: &Path) -> Result<(&Path, Option<String>), String> {
+fn split_netcdf_variables(path: &Path) -> Result<(&Path, Option<String>), String> {
     let bytes = path.as_os_str().as_bytes();
     let Some(at) = bytes.windows(4).rposition(|end| end.eq_ignore_ascii_case(b".nc:")).filter(|at| *at > 0)
     else {
@@ -81,7 +81,7 @@ fn variable(path: &Path) -> Result<(&Path, Option<String>), String> {
     };
     let (file, names) =
         (Path::new(OsStr::from_bytes(&bytes[..at + 3])), String::from_utf8_lossy(&bytes[at + 4..]));
-    match dc_merge::NetCdfOutput::names(&names) {
+    match dc_merge::NetCdfOutput::parse_variable_names(&names) {
         Some(_) => Ok((file, Some(names.into_owned()))),
         None if names.split('[').next().is_some_and(|name| name.contains(['.', '/'])) => Ok((path, None)),
         None => Err(names.into_owned()),

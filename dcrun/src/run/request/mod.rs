@@ -15,17 +15,17 @@ mod streams;
 mod work;
 
 pub use error::RequestError;
-pub use failure::{check_warning, warning};
+pub use failure::{check_time_limit_warning, parse_time_limit_warning};
 pub use job::{MpiLaunchMode, NewJobRequest};
 pub use merge::check_merges;
-pub use mpmd::{MpmdProgram, split_parts};
+pub use mpmd::{MpmdProgram, split_mpmd_programs};
 pub use nodes::{ClusterOptions, SchedulerChoice, adapt_to_single_machine};
 pub use placement::SubtaskMemory;
 pub use run_options::{GRACE_S_MAX, RunOptions, Verbosity, parse_grace, parse_run_options};
 pub use work::{DomainSplit, SubtaskSource};
 
 use super::cli::{DcrunArgs, PlanFormat};
-use conflicts::{check_report, check_resume};
+use conflicts::{check_report_options, check_resume_options};
 use dc_model::cluster::client::JobRef;
 use dc_model::job::MergeTarget;
 use job::parse_new_job_task;
@@ -127,30 +127,30 @@ impl DcrunRequest {
         let may_be_number = cli.attach.is_none() && cli.hosts.hostfile.is_none();
         if let Some(id) = absent.and_then(|given| parse_digits(given.to_str()?)).filter(|_| may_be_number) {
             let detach = std::mem::take(&mut cli.detach);
-            check_resume(&cli)?;
-            let task = DcrunTask::ResumeJob { id, force: cli.force, merges: merges(&cli)?, detach };
+            check_resume_options(&cli)?;
+            let task = DcrunTask::ResumeJob { id, force: cli.force, merges: parse_merge_targets(&cli)?, detach };
             return Ok(Self { run_options, sched, task });
         }
         let task = match (&cli.report, &cli.resume) {
             _ if cli.attach.is_some() => {
-                conflicts::check_attach(&cli)?;
+                conflicts::check_attach_options(&cli)?;
                 DcrunTask::Attach(nodes::parse_job_selector(cli.attach.as_deref().unwrap_or_default())?)
             }
             (Some(spool), _) => {
-                check_report(&cli, "--report")?;
+                check_report_options(&cli, "--report")?;
                 DcrunTask::Report { spool: spool.clone() }
             }
             _ if cli.list => {
-                check_report(&cli, "--list")?;
+                check_report_options(&cli, "--list")?;
                 DcrunTask::List
             }
             (None, Some(spool)) => {
-                check_resume(&cli)?;
-                let (spool, force, merges) = (spool.clone(), cli.force, merges(&cli)?);
+                check_resume_options(&cli)?;
+                let (spool, force, merges) = (spool.clone(), cli.force, parse_merge_targets(&cli)?);
                 DcrunTask::Resume { spool, force, merges, nodes: ClusterOptions::default(), typed: None }
             }
             (None, None) => {
-                check_warning(run_options.warning, run_options.time_limit)?;
+                check_time_limit_warning(run_options.warning, run_options.time_limit)?;
                 parse_new_job_task(cli, &run_options)?
             }
         };
@@ -163,7 +163,7 @@ fn has_job_record(dir: &Path) -> bool {
     dir.join(dc_spool::layout::JOB_FILE).exists()
 }
 
-fn merges(cli: &DcrunArgs) -> Result<Vec<MergeTarget>, RequestError> {
+fn parse_merge_targets(cli: &DcrunArgs) -> Result<Vec<MergeTarget>, RequestError> {
     cli.merge
         .iter()
         .map(|given| merge::parse_merge_target(given))

@@ -1,6 +1,6 @@
 //! The other programs of an MPI job, as mpirun takes them: `dcrun -n 32 ./ocean : -n 16 ./atm`.
 
-use super::job::cores;
+use super::job::parse_cores_option;
 use super::work::parse_domain_arg;
 use super::{COUNT_MAX, DomainSplit, NewJobRequest, RequestError, SubtaskSource, parse_count};
 use crate::error::DcrunError;
@@ -33,10 +33,10 @@ pub struct MpmdProgram {
 ///
 /// # Errors
 /// If an option or a program is missing or wrong.
-pub fn split_parts(job: &mut NewJobRequest) -> Result<(), DcrunError> {
+pub fn split_mpmd_programs(job: &mut NewJobRequest) -> Result<(), DcrunError> {
     let (mut rest, mut ranks) = (split_off_after_colon(&mut job.kernel), u64::from(job.ranks.unwrap_or(1)));
     while let Some(words) = rest {
-        let (mut part, is_last) = part(words)?;
+        let (mut part, is_last) = parse_mpmd_program(words)?;
         rest = if is_last { None } else { split_off_after_colon(&mut part.kernel) };
         if part.kernel.is_empty() {
             return Err(RequestError::NoProgram.into());
@@ -76,7 +76,7 @@ fn split_off_after_colon(words: &mut Vec<OsString>) -> Option<Vec<OsString>> {
 
 /// Parses one program of an MPMD job with its options. Also returns whether any later `:` is an argument of this
 /// program.
-fn part(words: Vec<OsString>) -> Result<(MpmdProgram, bool), DcrunError> {
+fn parse_mpmd_program(words: Vec<OsString>) -> Result<(MpmdProgram, bool), DcrunError> {
     let args = translate_options(std::iter::once("dcrun".into()).chain(words).collect())?;
     let command = DcrunArgs::command();
     let given = command.clone().try_get_matches_from(&args)?;
@@ -89,7 +89,7 @@ fn part(words: Vec<OsString>) -> Result<(MpmdProgram, bool), DcrunError> {
     }
     let cli = DcrunArgs::parse_args(args)?;
     let ranks = parse_count("-n", cli.ntasks.as_deref(), RequestError::ZeroRanks)?.unwrap_or(1);
-    let (cores, auto_cores) = cores(cli.cores.as_deref())?;
+    let (cores, auto_cores) = parse_cores_option(cli.cores.as_deref())?;
     let work = match cli.domain.map(parse_domain_arg).transpose()? {
         Some((meaning, file, selection)) => {
             SubtaskSource::Domain { file, meaning, selection, split: DomainSplit::Default }

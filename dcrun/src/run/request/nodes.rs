@@ -11,7 +11,7 @@ use dc_model::syntax::hostlist;
 use std::path::PathBuf;
 
 /// Limit on the names that a host list may expand to.
-const HOSTS_MAX: usize = 1 << 16;
+const HOST_LIST_NAMES_MAX: usize = 1 << 16;
 
 /// Which scheduler places the ranks.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -48,7 +48,7 @@ pub(super) fn parse_scheduler_choice(cli: &DcrunArgs) -> Result<SchedulerChoice,
         _ if cli.local => SchedulerChoice::Local,
         (Some(address), _) => SchedulerChoice::Address(address.clone()),
         (None, Some(file)) => {
-            let (hosts_min, _) = cli.nodes.as_deref().map_or(Ok((0, 0)), range)?;
+            let (hosts_min, _) = cli.nodes.as_deref().map_or(Ok((0, 0)), parse_node_range)?;
             SchedulerChoice::Hostfile(HostfileRequest {
                 file: file.clone(),
                 agent: cli.hosts.agent.clone(),
@@ -61,7 +61,7 @@ pub(super) fn parse_scheduler_choice(cli: &DcrunArgs) -> Result<SchedulerChoice,
 }
 
 pub(super) fn nodes(cli: &DcrunArgs) -> Result<ClusterOptions, RequestError> {
-    let (nodes_min, nodes_max) = cli.nodes.as_deref().map_or(Ok((0, 0)), range)?;
+    let (nodes_min, nodes_max) = cli.nodes.as_deref().map_or(Ok((0, 0)), parse_node_range)?;
     let per_node = super::parse_count(
         "--ntasks-per-node",
         cli.ntasks_per_node.as_deref(),
@@ -76,7 +76,7 @@ pub(super) fn nodes(cli: &DcrunArgs) -> Result<ClusterOptions, RequestError> {
             except: cli.exclude.as_deref().map_or(Ok(Vec::new()), |list| parse_host_list("-x", list))?,
             exclusive: cli.exclusive,
         },
-        dependencies: cli.dependency.as_deref().map_or(Ok(Waits::default()), waits)?,
+        dependencies: cli.dependency.as_deref().map_or(Ok(Waits::default()), parse_dependencies)?,
         detach: cli.detach,
         bcast: cli.bcast.clone(),
         site_option: [
@@ -89,12 +89,12 @@ pub(super) fn nodes(cli: &DcrunArgs) -> Result<ClusterOptions, RequestError> {
     })
 }
 
-fn waits(given: &str) -> Result<Waits, RequestError> {
+fn parse_dependencies(given: &str) -> Result<Waits, RequestError> {
     let wrong = |why: String| RequestError::Hosts { option: "-d", given: given.to_owned(), why };
     Waits::parse(given).map_err(|error| wrong(error.to_string()))
 }
 
-fn range(given: &str) -> Result<(u32, u32), RequestError> {
+fn parse_node_range(given: &str) -> Result<(u32, u32), RequestError> {
     parse_min_max(given).ok_or_else(|| RequestError::Nodes { given: given.to_owned() })
 }
 
@@ -112,7 +112,7 @@ fn parse_host_list(option: &'static str, given: &str) -> Result<Vec<String>, Req
         return Err(RequestError::ExportForExclude { given: given.to_owned() });
     }
     let wrong = |why: String| RequestError::Hosts { option, given: given.to_owned(), why };
-    let mut names = hostlist::parse(given, HOSTS_MAX).map_err(|error| wrong(error.to_string()))?;
+    let mut names = hostlist::parse(given, HOST_LIST_NAMES_MAX).map_err(|error| wrong(error.to_string()))?;
     if let Some(long) = names.iter().find(|name| name.len() > NODE_NAME_BYTES_MAX) {
         return Err(wrong(format!(
             "a node's name has at most {NODE_NAME_BYTES_MAX} bytes, not {}",

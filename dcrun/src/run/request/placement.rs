@@ -24,14 +24,14 @@ impl SubtaskMemory {
 }
 
 /// Parses `--bind`: the binding, if given, and whether to report it.
-pub(super) fn bind(given: Option<&str>) -> Result<(Option<CpuBind>, bool), RequestError> {
+pub(super) fn parse_bind_option(given: Option<&str>) -> Result<(Option<CpuBind>, bool), RequestError> {
     let Some(given) = given else { return Ok((None, false)) };
     let binding = bind::parse(given)
         .map_err(|error| RequestError::Bind { given: given.to_owned(), why: error.to_string() })?;
     Ok((Some(binding.bind), binding.verbose))
 }
 
-pub(super) fn distribution(given: Option<&str>) -> Result<RankDistribution, RequestError> {
+pub(super) fn parse_distribution_option(given: Option<&str>) -> Result<RankDistribution, RequestError> {
     let Some(given) = given else { return Ok(RankDistribution::Cost) };
     distribution::parse(given)
         .map_err(|error| RequestError::Distribution { given: given.to_owned(), why: error.to_string() })

@@ -75,7 +75,7 @@ impl RunOptions {
     }
 
     /// Inherits the settings from the job's start that this run does not override.
-    pub fn inherit(&mut self, options: &JobOptions) {
+    pub fn inherit_from_job(&mut self, options: &JobOptions) {
         self.label |= options.label;
         self.unbuffered |= options.streams.unbuffered;
         self.keep |= options.keep;
@@ -88,7 +88,7 @@ impl RunOptions {
     }
 
     /// Writes this run's settings into a job's options.
-    pub fn apply(&self, options: &mut JobOptions) {
+    pub fn apply_to_job(&self, options: &mut JobOptions) {
         options.label = self.label;
         options.streams.unbuffered = self.unbuffered;
         options.keep = self.keep;
@@ -127,13 +127,13 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         time_limit: time_limit.flatten(),
         subtask_time_s: parse_subtask_time(cli.subtask_time.as_deref())?,
         grace: grace.map(parse_grace).transpose()?,
-        warning: cli.signal.as_deref().map(failure::warning).transpose()?,
+        warning: cli.signal.as_deref().map(failure::parse_time_limit_warning).transpose()?,
         keep: cli.keep,
         fill: cli.fill.clone(),
         partial: cli.partial,
         dies_with_parent: cli.die_with_parent,
         notify: cli.notify.clone(),
-        gathers_by_mpi: gathers_by_mpi(cli.gather.as_deref())?,
+        gathers_by_mpi: parse_gather_option(cli.gather.as_deref())?,
         continues: false,
         requeues: cli.requeue,
         save_cost: cli.cost.save_cost.clone(),
@@ -166,7 +166,7 @@ fn parse_subtask_time(given: Option<&str>) -> Result<Option<u32>, RequestError> 
     Ok(limit.map(|limit| u32::try_from(limit.unwrap_or_default().as_secs()).unwrap_or(u32::MAX)))
 }
 
-fn gathers_by_mpi(given: Option<&str>) -> Result<Option<bool>, RequestError> {
+fn parse_gather_option(given: Option<&str>) -> Result<Option<bool>, RequestError> {
     match given {
         None | Some("auto") => Ok(None),
         Some("direct") => Ok(Some(false)),

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
 /// The value of `-o`, `-e` or `-i` that means no file.
-const NO_FILE: &[u8] = b"none";
+const NO_FILE_KEYWORD: &[u8] = b"none";
 const DEV_NULL: &[u8] = b"/dev/null";
 
 /// Parses the stream options.
@@ -28,7 +28,7 @@ pub(super) fn parse_stream_options(
     if result_stdout && merges.iter().any(|merge| merge.kind.is_grid()) {
         return Err(RequestError::ResultWithGridMerge);
     }
-    let stdin = cli.input.as_ref().map(input).transpose()?.unwrap_or_default();
+    let stdin = cli.input.as_ref().map(parse_input_option).transpose()?.unwrap_or_default();
     let is_list = cli.subtasks.as_ref().is_some_and(|file| file.as_os_str() == "-");
     let stdin = match stdin {
         StdinOption::Default if is_list => StdinOption::Nowhere,
@@ -46,7 +46,7 @@ pub(super) fn parse_stream_options(
     })
 }
 
-fn pattern(option: &'static str, given: &OsString) -> Result<Vec<u8>, RequestError> {
+fn parse_file_pattern(option: &'static str, given: &OsString) -> Result<Vec<u8>, RequestError> {
     let bad = |why| RequestError::Pattern { option, given: given.to_string_lossy().into_owned(), why };
     FilePattern::parse(given.as_bytes()).map_err(bad)?;
     Ok(given.as_bytes().to_vec())
@@ -54,19 +54,19 @@ fn pattern(option: &'static str, given: &OsString) -> Result<Vec<u8>, RequestErr
 
 fn parse_output(option: &'static str, given: &OsString) -> Result<OutputTarget, RequestError> {
     match given.as_bytes() {
-        NO_FILE | DEV_NULL => Ok(OutputTarget::Nowhere),
-        _ => Ok(OutputTarget::File(pattern(option, given)?)),
+        NO_FILE_KEYWORD | DEV_NULL => Ok(OutputTarget::Nowhere),
+        _ => Ok(OutputTarget::File(parse_file_pattern(option, given)?)),
     }
 }
 
-fn input(given: &OsString) -> Result<StdinOption, RequestError> {
+fn parse_input_option(given: &OsString) -> Result<StdinOption, RequestError> {
     let number = given.to_str().and_then(parse_digits);
     match (given.as_bytes(), number) {
-        (NO_FILE | DEV_NULL, _) => Ok(StdinOption::Nowhere),
+        (NO_FILE_KEYWORD | DEV_NULL, _) => Ok(StdinOption::Nowhere),
         (b"all", _) => Ok(StdinOption::OwnForAll),
         (_, Some(rank)) if rank < u64::from(super::COUNT_MAX) => Ok(StdinOption::Own(rank as u32)),
         (_, Some(_)) => Err(RequestError::InputRank { given: given.to_string_lossy().into_owned() }),
-        _ => Ok(StdinOption::File(pattern("-i", given)?)),
+        _ => Ok(StdinOption::File(parse_file_pattern("-i", given)?)),
     }
 }
 
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn input() {
+    fn parse_input_option() {
         let of = |line| parse_line(line).map(|s| s.stdin);
         assert_eq!(of("k"), Ok(StdinOption::Default));
         assert_eq!(of("-i none k"), Ok(StdinOption::Nowhere));

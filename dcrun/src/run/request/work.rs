@@ -54,7 +54,7 @@ pub enum DomainSplit {
 }
 
 /// Parses `--columns`: comma-separated OURS=THEIRS pairs.
-pub(super) fn columns(given: &str) -> Result<Vec<(String, String)>, RequestError> {
+pub(super) fn parse_column_renames(given: &str) -> Result<Vec<(String, String)>, RequestError> {
     let pair = |pair: &str| {
         let (ours, theirs) = pair.split_once('=').map(|(ours, theirs)| (ours.trim(), theirs.trim()))?;
         let is_known = ["name", "cells", "cores", "mem", "args"].contains(&ours);
@@ -82,7 +82,7 @@ pub(super) fn parse_domain_arg(
     Ok((meaning, file, selection))
 }
 
-pub(super) fn split(given: Option<&str>) -> Result<DomainSplit, RequestError> {
+pub(super) fn parse_split_option(given: Option<&str>) -> Result<DomainSplit, RequestError> {
     match given {
         None => Ok(DomainSplit::Default),
         Some("auto") => Ok(DomainSplit::Auto),

@@ -376,7 +376,7 @@ struct EventEnvelope<'a> {
 
 /// Encodes an event as one JSON line. `t_ns` is the time since the start of the run; plans have none.
 #[must_use]
-pub fn json_line(event: &JsonEvent<'_>, t_ns: Option<u64>) -> Vec<u8> {
+pub fn encode_json_line(event: &JsonEvent<'_>, t_ns: Option<u64>) -> Vec<u8> {
     // Serializing plain structs into memory cannot fail.
     let mut json_line =
         serde_json::to_vec(&EventEnvelope { v: EVENT_SCHEMA_VERSION, event, t_ns }).unwrap_or_default();
@@ -386,18 +386,18 @@ pub fn json_line(event: &JsonEvent<'_>, t_ns: Option<u64>) -> Vec<u8> {
 
 /// Converts a block to `[x0, y0, x1, y1]`.
 #[must_use]
-pub fn block(block: GridBlock) -> [u32; 4] {
+pub fn block_to_json(block: GridBlock) -> [u32; 4] {
     [block.x0, block.y0, block.x1, block.y1]
 }
 
 #[must_use]
-pub fn cpus(cpus: &CpuSet) -> Vec<u32> {
+pub fn cpus_to_json(cpus: &CpuSet) -> Vec<u32> {
     cpus.iter().collect()
 }
 
 /// The signal that ended an attempt.
 #[must_use]
-pub fn signal(outcome: Outcome) -> Option<u8> {
+pub fn terminating_signal(outcome: Outcome) -> Option<u8> {
     match outcome {
         Outcome::Signalled(signal) => Some(signal),
         _ => None,

@@ -3,7 +3,7 @@
 use super::*;
 
 fn encode_to_string(event: &JsonEvent<'_>, t_ns: Option<u64>) -> String {
-    String::from_utf8(json_line(event, t_ns)).unwrap()
+    String::from_utf8(encode_json_line(event, t_ns)).unwrap()
 }
 
 #[test]
@@ -40,9 +40,9 @@ fn plan_events_have_stable_json() {
         id: 3,
         name: "a\"b\n".to_owned(),
         cells: 25,
-        block: Some(block(GridBlock { x0: 0, y0: 1, x1: 2, y1: 3 })),
+        block: Some(block_to_json(GridBlock { x0: 0, y0: 1, x1: 2, y1: 3 })),
         rank: Some(1),
-        cpus: cpus(&CpuSet::from_iter([0, 2])),
+        cpus: cpus_to_json(&CpuSet::from_iter([0, 2])),
         predicted_ns: None,
     };
     assert_eq!(

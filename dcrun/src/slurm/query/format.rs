@@ -59,7 +59,7 @@ pub fn escape_for_terminal(text: String) -> String {
 
 impl<R> SlurmOutputFormat<R> {
     /// Parses a `-o` format such as `%.18i %j`. `what` names the kind of row in error messages.
-    pub fn parse_letters(
+    pub fn parse_letter_format(
         given: &str,
         fields: &'static [SlurmFormatField<R>],
         what: &str,
@@ -67,7 +67,7 @@ impl<R> SlurmOutputFormat<R> {
         if given == "%all" {
             let all: Vec<_> =
                 fields.iter().filter(|it| it.letter != ' ').map(|it| format!("%{}", it.letter)).collect();
-            return Self::parse_letters(&all.join("|"), fields, what);
+            return Self::parse_letter_format(&all.join("|"), fields, what);
         }
         let mut pieces = given.split('%');
         let prefix = pieces.next().unwrap_or_default().to_owned();
@@ -83,13 +83,13 @@ impl<R> SlurmOutputFormat<R> {
     }
 
     /// Parses a `-O` format such as `JobID:.12|,Name`.
-    pub fn parse_names(
+    pub fn parse_name_format(
         given: &str,
         fields: &'static [SlurmFormatField<R>],
         what: &str,
     ) -> Result<Self, CliError> {
         if given.eq_ignore_ascii_case("all") {
-            return Self::parse_letters("%all", fields, what);
+            return Self::parse_letter_format("%all", fields, what);
         }
         let column = |item: &str| {
             let (name, (is_right_aligned, width, suffix)) = match item.split_once(':') {
@@ -194,14 +194,14 @@ mod tests {
             format.write_header(&mut out).and_then(|()| format.write_row(&mut out, &row)).unwrap();
             String::from_utf8(out).ok()
         };
-        let short = |given| draw(SlurmOutputFormat::parse_letters(given, FIELDS, "job"), "ocean");
+        let short = |given| draw(SlurmOutputFormat::parse_letter_format(given, FIELDS, "job"), "ocean");
         assert_eq!(short("x%5i y%.3j%%i %").unwrap(), "xJOBID yNAMJOBID \nx1     yoce1 \n");
         assert_eq!(short("%all").unwrap(), "NAME|JOBID\nocean|1\n");
         for bad in ["%1 %i", "%é", "%99999999999999999999i", "%."] {
             assert_eq!(short(bad), None, "{bad}");
         }
         let long =
-            draw(SlurmOutputFormat::parse_names("jobid,name:.3x,NAME:\x1f,Name:", FIELDS, "job"), "é\nab");
+            draw(SlurmOutputFormat::parse_name_format("jobid,name:.3x,NAME:\x1f,Name:", FIELDS, "job"), "é\nab");
         assert_eq!(
             long.unwrap(),
             format!("{:20}NAMxNAME\x1fNAME\n{:20}é\\nxé\\nab\x1fé\\nab\n", "JOBID", "1")

@@ -44,7 +44,7 @@ impl SlurmJobIdFilter {
     /// Parses lists of Slurm job ids into a filter. The error is the first invalid word.
     pub fn parse<'a>(lists: impl IntoIterator<Item = &'a String>) -> Result<Self, &'a str> {
         let mut ids = Self::default();
-        for word in lists.into_iter().flat_map(|list| list.split_whitespace()).flat_map(filter::split_list) {
+        for word in lists.into_iter().flat_map(|list| list.split_whitespace()).flat_map(filter::split_comma_list) {
             let id = SlurmJobSpec::parse(word).ok_or(word)?;
             ids.0.entry(id.job).or_default().push(id);
         }
@@ -54,14 +54,14 @@ impl SlurmJobIdFilter {
     /// Splits the filter in two: one with the ids of jobs and tasks, and one with the ids of steps.
     pub fn split_off_steps(&self) -> [Self; 2] {
         let mut both = [Self::default(), Self::default()];
-        for id in self.all() {
+        for id in self.job_specs() {
             both[usize::from(id.step.is_some())].0.entry(id.job).or_default().push(id.clone());
         }
         both
     }
 
     /// Returns a filter that accepts every job named in this one, with all its tasks and steps.
-    pub fn whole_jobs(&self) -> Self {
+    pub fn widen_to_whole_jobs(&self) -> Self {
         Self(
             self.0
                 .keys()
@@ -83,7 +83,7 @@ impl SlurmJobIdFilter {
         self.0.keys().copied().collect()
     }
 
-    pub fn all(&self) -> impl Iterator<Item = &SlurmJobSpec> {
+    pub fn job_specs(&self) -> impl Iterator<Item = &SlurmJobSpec> {
         self.0.values().flatten()
     }
 
@@ -119,7 +119,7 @@ pub fn single_task_index(tasks: Option<&Array>) -> Option<u32> {
 /// Formats tasks as `3,5,7-9`. Only a long list with a constant stride is written as `1-99:2`.
 pub fn format_task_list(tasks: &Array) -> String {
     if tasks.step() > 1 && tasks.count() > UNABBREVIATED_TASKS_MAX {
-        return tasks.items().map(|(_, text)| text).collect();
+        return tasks.formatted_ranges().map(|(_, text)| text).collect();
     }
     crate::commands::cancel::number_ranges(tasks.indices().map(u64::from))
 }

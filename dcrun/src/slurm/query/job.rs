@@ -5,9 +5,9 @@ use super::state::{PENDING, SlurmJobState};
 use super::values::{self, SlurmSizeUnit};
 use dc_cli::CliError;
 use dc_client::SchedulerConnection;
-use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, NOT_ENDED};
+use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, NOT_ENDED_MS};
 use dc_model::cluster::query::detail::{
-    ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED,
+    ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED_REASON,
 };
 use dc_model::cluster::{Hold, NodeRequest};
 use dc_model::job::Array;
@@ -28,7 +28,7 @@ pub struct SlurmJobRow {
 }
 
 /// Fetches from the scheduler the jobs that `selection` and `ids` accept, as Slurm's rows, without steps.
-pub fn list(
+pub fn fetch_job_rows(
     connection: &mut SchedulerConnection,
     setup: ClusterInfo,
     selection: JobDetailFilter,
@@ -69,7 +69,7 @@ pub fn fetch_recent_jobs(
 ) -> Result<Vec<SlurmJobRow>, CliError> {
     let now_ms = if setup.now_ms > 0 { setup.now_ms } else { jiff::Timestamp::now().as_millisecond() as u64 };
     let oldest_ms = now_ms.saturating_sub(setup.min_job_age_ms);
-    let mut jobs = list(connection, setup, selection, ids)?;
+    let mut jobs = fetch_job_rows(connection, setup, selection, ids)?;
     jobs.retain(|job| !job.state.has_ended() || job.run.ended_ms == 0 || job.run.ended_ms >= oldest_ms);
     Ok(jobs)
 }
@@ -86,7 +86,7 @@ pub fn is_any_job_known(
         return Ok(!rows.is_empty());
     }
     let selection = JobDetailFilter { include_ended: true, ..JobDetailFilter::default() };
-    Ok(!fetch_recent_jobs(connection, setup, selection, &ids.whole_jobs())?.is_empty())
+    Ok(!fetch_recent_jobs(connection, setup, selection, &ids.widen_to_whole_jobs())?.is_empty())
 }
 
 /// Fetches the accounting entries of any number of jobs, in several queries if needed.
@@ -116,7 +116,7 @@ fn add_ended_from_accounting(
     }
     let ids = jobs.keys().copied().collect();
     let query =
-        AccountingQuery { ids, without_steps: true, until_ms: NOT_ENDED, ..AccountingQuery::default() };
+        AccountingQuery { ids, without_steps: true, until_ms: NOT_ENDED_MS, ..AccountingQuery::default() };
     // A task that changed its state between the two answers is listed in the earlier state.
     let open: BTreeMap<u64, BTreeSet<u32>> = jobs
         .iter()
@@ -143,7 +143,7 @@ fn add_ended_from_accounting(
                 nodes,
                 cores: entry.cores.max(1) as u32,
                 started_ms: entry.started_ms,
-                ended_ms: if entry.ended_ms == NOT_ENDED { 0 } else { entry.ended_ms },
+                ended_ms: if entry.ended_ms == NOT_ENDED_MS { 0 } else { entry.ended_ms },
                 elapsed_ms: entry.elapsed_ms,
                 restarts: entry.restarts as u32,
                 state: entry.state,
@@ -170,7 +170,7 @@ pub fn step_label(number: Option<u32>, id: u64) -> String {
 }
 
 /// Fetches the unfinished steps of these jobs, or of all jobs if `ids` is empty.
-pub fn steps(connection: &mut SchedulerConnection, ids: Vec<u64>) -> Result<Vec<SlurmStepRow>, CliError> {
+pub fn fetch_job_steps(connection: &mut SchedulerConnection, ids: Vec<u64>) -> Result<Vec<SlurmStepRow>, CliError> {
     let all =
         connection.job_details(JobDetailFilter { ids, include_steps: true, ..JobDetailFilter::default() })?;
     let steps = all.into_iter().filter_map(|detail| {
@@ -187,7 +187,7 @@ pub fn node_request(job: &JobDetail) -> &NodeRequest {
 
 /// Returns the number of nodes that a job, or each task of an array, requests.
 pub fn requested_node_count(job: &JobDetail) -> u32 {
-    let lanes = if job.is_array { job.resource_request.policy().lanes_or(job.ranks) } else { 1 };
+    let lanes = if job.is_array { job.resource_request.policy().array_lanes_or(job.ranks) } else { 1 };
     (node_request(job).nodes_min / lanes).max(1)
 }
 
@@ -297,7 +297,7 @@ impl SlurmJobRow {
     pub fn task_counts(&self) -> Option<(u32, u32)> {
         let (tasks, cores) = self.detail.files.as_ref()?.tasks?;
         let default_tasks =
-            if super::job_fields::is_script(self) { self.node_count() } else { self.detail.ranks };
+            if super::job_fields::is_batch_script(self) { self.node_count() } else { self.detail.ranks };
         Some((if tasks == 0 { default_tasks } else { tasks }, cores.max(1)))
     }
 
@@ -330,7 +330,7 @@ impl SlurmJobRow {
     /// When the job became eligible to run and waited only for cores, in ms since 1970; 0 while something else blocks
     /// it.
     pub fn eligible_ms(&self) -> u64 {
-        let is_blocked = ["JobHeldUser", "JobHeldAdmin", "Dependency", NEVER_SATISFIED, "JobArrayTaskLimit"]
+        let is_blocked = ["JobHeldUser", "JobHeldAdmin", "Dependency", NEVER_SATISFIED_REASON, "JobArrayTaskLimit"]
             .contains(&self.reason());
         if is_blocked { 0 } else { self.detail.submitted_ms.max(self.detail.begin_ms) }
     }
@@ -339,10 +339,10 @@ impl SlurmJobRow {
         self.detail.limit_ms.saturating_sub(self.run.elapsed_ms / 1000 * 1000)
     }
 
-    pub fn dependency(&self) -> String {
+    pub fn format_dependency(&self) -> String {
         let waits = &self.detail.resource_request.waits;
         let singleton = (waits.is_singleton && self.reason() == "Dependency").then(|| "singleton".to_owned());
-        let state_suffix = if self.reason() == NEVER_SATISFIED { "(failed)" } else { "(unfulfilled)" };
+        let state_suffix = if self.reason() == NEVER_SATISFIED_REASON { "(failed)" } else { "(unfulfilled)" };
         let all = waits.after.iter().map(ToString::to_string).chain(singleton);
         values::text_or(
             &all.map(|item| item + state_suffix).collect::<Vec<_>>().join(if waits.is_any {
@@ -354,11 +354,11 @@ impl SlurmJobRow {
         )
     }
 
-    pub fn memory(&self) -> String {
+    pub fn format_memory(&self) -> String {
         values::format_size(self.detail.resource_request.scheduling.mem_bytes, 'M', self.unit)
     }
 
-    pub fn tres(&self) -> String {
+    pub fn format_tres(&self) -> String {
         let nodes = u64::from(self.node_count());
         let mem_bytes = self.detail.resource_request.scheduling.mem_bytes.saturating_mul(nodes);
         values::format_tres(self.run.cores.into(), mem_bytes, nodes, &self.detail.resources, self.unit)

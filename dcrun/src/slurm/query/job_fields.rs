@@ -12,7 +12,7 @@ pub const FIELDS_NEEDING_FILES: &[&str] =
     &["Command", "WorkDir", "StdIn", "StdOut", "StdErr", "NumTasks", "cpus-per-task"];
 const NOT_AVAILABLE: &str = "N/A";
 
-fn note_or_null(job: &SlurmJobRow, text: fn(&JobAnnotations) -> &String) -> String {
+fn annotation_or_null(job: &SlurmJobRow, text: fn(&JobAnnotations) -> &String) -> String {
     text_or(job.detail.resource_request.annotations.as_deref().map_or("", |notes| text(notes)), NULL_TEXT)
 }
 
@@ -28,30 +28,30 @@ fn always_not_available(_: &SlurmJobRow) -> String {
     NOT_AVAILABLE.to_owned()
 }
 
-fn gres(job: &SlurmJobRow) -> String {
+fn format_job_gres(job: &SlurmJobRow) -> String {
     let all = job.detail.resources.iter().map(|(name, count)| format!("gres:{name}:{count}"));
     text_or(&all.collect::<Vec<_>>().join(","), NOT_AVAILABLE)
 }
 
-fn command(job: &SlurmJobRow) -> String {
-    if is_script(job) {
-        return note_or_null(job, |notes| &notes.command);
+fn format_command(job: &SlurmJobRow) -> String {
+    if is_batch_script(job) {
+        return annotation_or_null(job, |notes| &notes.command);
     }
     text_or(job.detail.files.as_ref().map_or("", |files| &files.program), NULL_TEXT)
 }
 
-fn work_dir(job: &SlurmJobRow) -> String {
+fn format_work_dir(job: &SlurmJobRow) -> String {
     text_or(job.detail.files.as_ref().map_or("", |files| &files.cwd), NULL_TEXT)
 }
 
-fn over_subscribe(job: &SlurmJobRow) -> String {
+fn format_over_subscribe(job: &SlurmJobRow) -> String {
     let resource_request = &job.detail.resource_request;
     let is_exclusive = resource_request.nodes.exclusive
         || resource_request.own_allocation.as_ref().is_some_and(|holds| holds.cores == 0);
     if is_exclusive { "NO" } else { "OK" }.to_owned()
 }
 
-pub fn is_script(job: &SlurmJobRow) -> bool {
+pub fn is_batch_script(job: &SlurmJobRow) -> bool {
     job.detail.is_array || job.detail.resource_request.own_allocation.is_some()
 }
 
@@ -61,11 +61,11 @@ fn nodes_or_reason(job: &SlurmJobRow) -> String {
     if has_reason { format!("({})", job.reason()) } else { job.node_list() }
 }
 
-fn end_time(job: &SlurmJobRow) -> String {
+fn format_end_time(job: &SlurmJobRow) -> String {
     format_date(job.end_ms(), if job.run.started_ms > 0 { "NONE" } else { NOT_AVAILABLE })
 }
 
-fn pending_s(job: &SlurmJobRow) -> String {
+fn format_pending_seconds(job: &SlurmJobRow) -> String {
     let until =
         if job.state == PENDING { jiff::Timestamp::now().as_millisecond() as u64 } else { job.start_ms() };
     (until.saturating_sub(job.detail.submitted_ms) / 1000).to_string()
@@ -73,24 +73,24 @@ fn pending_s(job: &SlurmJobRow) -> String {
 
 pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field('a', "Account", "ACCOUNT", |it| text_or(&it.detail.resource_request.scheduling.account, NULL_TEXT)),
-    field('b', "tres-per-node", "TRES_PER_NODE", gres),
+    field('b', "tres-per-node", "TRES_PER_NODE", format_job_gres),
     field('c', "MinCpus", "MIN_CPUS", |it| it.run.cores.div_ceil(it.node_count()).to_string()),
     field('d', "MinTmpDisk", "MIN_TMP_DISK", always_zero),
-    field('e', "EndTime", "END_TIME", end_time),
+    field('e', "EndTime", "END_TIME", format_end_time),
     field('f', "Feature", "FEATURES", |it| {
         text_or(&it.detail.resource_request.policy().constraint.to_string(), NULL_TEXT)
     }),
     field('g', "GroupName", "GROUP", |it| look_up_user(it.detail.uid).group),
-    field('h', "OverSubscribe", "OVER_SUBSCRIBE", over_subscribe),
+    field('h', "OverSubscribe", "OVER_SUBSCRIBE", format_over_subscribe),
     field('i', "JobArrayID", "JOBID", SlurmJobRow::display_id),
     field('j', "Name", "NAME", |it| it.detail.name.clone()),
-    field('k', "Comment", "COMMENT", |it| note_or_null(it, |notes| &notes.comment)),
+    field('k', "Comment", "COMMENT", |it| annotation_or_null(it, |notes| &notes.comment)),
     field('l', "TimeLimit", "TIME_LIMIT", |it| format_time_limit(it.detail.limit_ms, format_clock)),
-    field('m', "MinMemory", "MIN_MEMORY", SlurmJobRow::memory),
+    field('m', "MinMemory", "MIN_MEMORY", SlurmJobRow::format_memory),
     field('n', "ReqNodes", "REQ_NODES", |it| {
         format_host_list(job::node_request(&it.detail).only.iter().map(String::as_str))
     }),
-    field('o', "Command", "COMMAND", command),
+    field('o', "Command", "COMMAND", format_command),
     field('p', "Priority", "PRIORITY", |it| format!("{:.14}", it.priority() as f64 / f64::from(u32::MAX))),
     field('q', "QOS", "QOS", |it| it.detail.resource_request.policy().qos_name().to_owned()),
     field('r', "Reason", "REASON", |it| it.reason().to_owned()),
@@ -100,7 +100,7 @@ pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field('v', "Reservation", "RESERVATION", |it| {
         text_or(&it.detail.resource_request.policy().reservation, NULL_TEXT)
     }),
-    field('w', "WCKey", "WCKEY", |it| note_or_null(it, |notes| &notes.wckey)),
+    field('w', "WCKey", "WCKEY", |it| annotation_or_null(it, |notes| &notes.wckey)),
     field('x', "ExcNodes", "EXC_NODES", |it| {
         format_host_list(job::node_request(&it.detail).except.iter().map(String::as_str))
     }),
@@ -110,7 +110,7 @@ pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field('B', "BatchHost", "EXEC_HOST", |it| text_or(it.first_node(), "n/a")),
     field('C', "NumCPUs", "CPUS", |it| it.run.cores.to_string()),
     field('D', "NumNodes", "NODES", |it| it.node_count().to_string()),
-    field('E', "Dependency", "DEPENDENCY", SlurmJobRow::dependency),
+    field('E', "Dependency", "DEPENDENCY", SlurmJobRow::format_dependency),
     field('F', "ArrayJobID", "ARRAY_JOB_ID", |it| it.detail.id.to_string()),
     field('G', "GroupID", "GROUP", |it| look_up_user(it.detail.uid).gid.to_string()),
     field('H', "Sockets", "SOCKETS_PER_NODE", always_asterisk),
@@ -141,13 +141,13 @@ pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     }),
     field('X', "CoreSpec", "CORE_SPEC", always_not_available),
     field('Y', "SchedNodes", "SCHEDNODES", |_| NULL_TEXT.to_owned()),
-    field('Z', "WorkDir", "WORK_DIR", work_dir),
-    field(' ', "BatchFlag", "BATCH_FLAG", |it| u8::from(is_script(it)).to_string()),
+    field('Z', "WorkDir", "WORK_DIR", format_work_dir),
+    field(' ', "BatchFlag", "BATCH_FLAG", |it| u8::from(is_batch_script(it)).to_string()),
     field(' ', "Cluster", "CLUSTER", |it| it.setup.name.clone()),
     field(' ', "Deadline", "DEADLINE", always_not_available),
     field(' ', "EligibleTime", "ELIGIBLE_TIME", |it| format_date(it.eligible_ms(), NOT_AVAILABLE)),
-    field(' ', "exit_code", "EXIT_CODE", |it| it.state.exit_code(it.run.status, it.run.signal)),
-    field(' ', "Gres", "TRES_PER_NODE", gres),
+    field(' ', "exit_code", "EXIT_CODE", |it| it.state.format_exit_code(it.run.status, it.run.signal)),
+    field(' ', "Gres", "TRES_PER_NODE", format_job_gres),
     field(' ', "HetJobID", "HET_JOB_ID", always_not_available),
     field(' ', "HetJobOffset", "HET_JOB_OFFSET", always_not_available),
     field(' ', "MaxCPUs", "MAX_CPUS", |it| it.run.cores.to_string()),
@@ -158,14 +158,14 @@ pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field(' ', "cpus-per-task", "CPUS_PER_TASK", |it| {
         it.task_counts().map_or(NOT_AVAILABLE.to_owned(), |it| it.1.to_string())
     }),
-    field(' ', "PendingTime", "PENDING_TIME", pending_s),
+    field(' ', "PendingTime", "PENDING_TIME", format_pending_seconds),
     field(' ', "Requeue", "REQUEUE", |it| u8::from(!it.detail.resource_request.no_requeue).to_string()),
     field(' ', "RestartCnt", "RESTART_COUNT", |it| it.run.restarts.to_string()),
     field(' ', "StdErr", "STDERR", |it| it.stream_path(|files| &files.stderr)),
     field(' ', "StdIn", "STDIN", |it| it.stream_path(|files| &files.stdin)),
     field(' ', "StdOut", "STDOUT", |it| it.stream_path(|files| &files.stdout)),
-    field(' ', "tres", "TRES_ALLOC", SlurmJobRow::tres),
-    field(' ', "tres-alloc", "TRES_ALLOC", SlurmJobRow::tres),
+    field(' ', "tres", "TRES_ALLOC", SlurmJobRow::format_tres),
+    field(' ', "tres-alloc", "TRES_ALLOC", SlurmJobRow::format_tres),
     field(' ', "tres-per-job", "TRES_PER_JOB", always_not_available),
     field(' ', "tres-per-task", "TRES_PER_TASK", always_not_available),
 ];

@@ -184,7 +184,7 @@ impl SinfoNodeGroup {
         format!("{min}{}", if min < max { "+" } else { "" })
     }
 
-    fn cores(&self) -> String {
+    fn format_cores(&self) -> String {
         self.format_minimum(|row| row.cores.into())
     }
 
@@ -207,17 +207,17 @@ fn format_load_range(group: &SinfoNodeGroup) -> String {
     if min == max { format_load(min) } else { format!("{}-{}", format_load(min), format_load(max)) }
 }
 
-fn features(group: &SinfoNodeGroup) -> String {
+fn format_features(group: &SinfoNodeGroup) -> String {
     group.common_value(|node| text_or(&node.features, NULL_TEXT))
 }
 
 pub const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     field('a', "Available", "AVAIL", |it| if it.queue.opens_ms == 0 { "up" } else { "down" }.to_owned()),
-    field('b', "features_act", "ACTIVE_FEATURES", features),
-    field('c', "CPUs", "CPUS", SinfoNodeGroup::cores),
+    field('b', "features_act", "ACTIVE_FEATURES", format_features),
+    field('c', "CPUs", "CPUS", SinfoNodeGroup::format_cores),
     field('d', "Disk", "TMP_DISK", |_| "0".to_owned()),
     field('e', "FreeMem", "FREE_MEM", |_| "N/A".to_owned()),
-    field('f', "Features", "AVAIL_FEATURES", features),
+    field('f', "Features", "AVAIL_FEATURES", format_features),
     field('g', "Groups", "GROUPS", |_| "all".to_owned()),
     field('h', "OverSubscribe", "OVERSUBSCRIBE", |_| "NO".to_owned()),
     field('l', "Time", "TIMELIMIT", |it| it.queue.time_max_ms.map_or("infinite".to_owned(), format_clock)),
@@ -232,7 +232,7 @@ pub const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     }),
     field('u', "User", "USER", |_| "Unknown".to_owned()),
     field('w', "Weight", "WEIGHT", |_| "1".to_owned()),
-    field('z', "SocketCoreThread", "S:C:T", |it| format!("1:{}:1", it.cores())),
+    field('z', "SocketCoreThread", "S:C:T", |it| format!("1:{}:1", it.format_cores())),
     field('A', "NodeAI", "NODES(A/I)", |it| it.counts_by_state(false)[..2].join("/")),
     field('B', "MaxCPUsPerNode", "MAX_CPUS_PER_NODE", |_| "UNLIMITED".to_owned()),
     field('C', "CPUsState", "CPUS(A/I/O/T)", |it| it.counts_by_state(true).join("/")),
@@ -258,7 +258,7 @@ pub const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     field('U', "UserLong", "USER", |_| "Unknown".to_owned()),
     field('V', "Cluster", "CLUSTER", |it| it.setup.name.clone()),
     field('X', "Sockets", "SOCKETS", |_| "1".to_owned()),
-    field('Y', "Cores", "CORES", SinfoNodeGroup::cores),
+    field('Y', "Cores", "CORES", SinfoNodeGroup::format_cores),
     field('Z', "Threads", "THREADS", |_| "1".to_owned()),
     field(' ', "GresUsed", "GRES_USED", |it| it.common_value(SinfoNode::gres_used)),
     field(' ', "StateComplete", "STATECOMPLETE", |it| it.common_value(SinfoNode::complete_state)),

@@ -14,7 +14,7 @@ use clap::Parser;
 use dc_cli::CliError;
 use dc_client::SchedulerConnection;
 use dc_model::cluster::PolicyRequest;
-use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT_ENDED};
+use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT_ENDED_MS};
 use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::job::Array;
 use dc_model::syntax::escape::escaped;
@@ -139,14 +139,14 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     let cluster: Rc<str> = setup.name.as_str().into();
     // Query the scheduler before the accounting database, so that a job that starts in between is in one of the
     // answers.
-    let open = job::list(&mut connection, setup.clone(), selection.clone(), &ids)?;
-    let mut entries = accounted_jobs(&mut connection, &selection, &ids, window)?;
+    let open = job::fetch_job_rows(&mut connection, setup.clone(), selection.clone(), &ids)?;
+    let mut entries = fetch_accounted_jobs(&mut connection, &selection, &ids, window)?;
     add_unstarted_jobs(&mut entries, &open);
     let mut known: BTreeMap<u64, Rc<SlurmJobRow>> =
         open.into_iter().map(|job| (job.detail.id, Rc::new(job))).collect();
     if table.has_any_field(FIELDS_NEEDING_SCHEDULER) || selection.include_files {
         let ended =
-            job::list(&mut connection, setup, JobDetailFilter { include_ended: true, ..selection }, &ids)?;
+            job::fetch_job_rows(&mut connection, setup, JobDetailFilter { include_ended: true, ..selection }, &ids)?;
         ended.into_iter().for_each(|job| _ = known.entry(job.detail.id).or_insert_with(|| Rc::new(job)));
     }
     let unit = match cli.units.as_deref().and_then(|given| given.chars().next()) {
@@ -207,7 +207,7 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
 }
 
 /// Fetches the accounting entries of jobs and tasks, without steps and array totals.
-fn accounted_jobs(
+fn fetch_accounted_jobs(
     connection: &mut SchedulerConnection,
     selection: &JobDetailFilter,
     ids: &SlurmJobIdFilter,
@@ -244,7 +244,7 @@ fn entry_from_job(job: &SlurmJobRow) -> AccountingEntry {
         id: detail.id,
         uid: detail.uid.into(),
         submitted_ms: detail.submitted_ms,
-        ended_ms: NOT_ENDED,
+        ended_ms: NOT_ENDED_MS,
         limit_ms: detail.limit_ms,
         cores: job.run.cores.into(),
         asked_bytes: scheduling.mem_bytes,
@@ -279,7 +279,7 @@ fn fetch_step_entries(
         let query = AccountingQuery {
             ids: ids.into_iter().collect(),
             positions: vec![0],
-            until_ms: NOT_ENDED,
+            until_ms: NOT_ENDED_MS,
             ..AccountingQuery::default()
         };
         let mut all = job::fetch_accounting_entries(connection, &query)?;
@@ -335,10 +335,10 @@ fn was_in_state(
         PENDING => {
             now == PENDING
                 || entry.started_ms >= from
-                || entry.started_ms == 0 && entry.ended_ms >= from && entry.ended_ms != NOT_ENDED
+                || entry.started_ms == 0 && entry.ended_ms >= from && entry.ended_ms != NOT_ENDED_MS
         }
         RUNNING => (1..until).contains(&entry.started_ms),
-        _ => now == wanted && (entry.ended_ms < until || until == NOT_ENDED),
+        _ => now == wanted && (entry.ended_ms < until || until == NOT_ENDED_MS),
     }
 }
 
@@ -374,7 +374,7 @@ impl SacctCli {
         let until =
             match self.endtime.as_deref().or(self.starttime.as_deref().filter(|_| self.state.is_some())) {
                 // The scheduler's clock may be ahead of this host's.
-                None | Some("now") => NOT_ENDED,
+                None | Some("now") => NOT_ENDED_MS,
                 Some(given) => ms(given)? + 1000,
             };
         if until <= from {

@@ -8,7 +8,7 @@ use super::values::{
     self, NULL_TEXT, SlurmSizeUnit, format_date, format_size, format_time_limit, look_up_user,
 };
 use dc_model::cluster::PolicyRequest;
-use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED};
+use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::cluster::query::detail::JobRecordDetail;
 use dc_model::format::format_padded_clock;
 use dc_model::job::Array;
@@ -43,7 +43,7 @@ impl SacctRow {
         self.step.iter().fold(id, |id, step| format!("{id}.{step}"))
     }
 
-    fn id(&self) -> String {
+    fn format_id(&self) -> String {
         self.append_step_label(match (&self.tasks, self.single_task_index()) {
             (None, _) => self.id.to_string(),
             (_, Some(task)) => format!("{}_{task}", self.id),
@@ -90,7 +90,7 @@ impl SacctRow {
         self.entry.nodes.max(asked.unwrap_or(1).into())
     }
 
-    fn cores(&self) -> String {
+    fn format_cores(&self) -> String {
         self.entry.cores.to_string()
     }
 
@@ -103,7 +103,7 @@ impl SacctRow {
         self.entry.asked_bytes.saturating_mul(self.node_count())
     }
 
-    fn tres(&self) -> String {
+    fn format_tres(&self) -> String {
         let resources = self.job.as_ref().map(|job| job.detail.resources.clone());
         let accounted = || {
             GresCounts::parse(&format!("gpu:{}", self.entry.gpus / self.node_count()))
@@ -120,7 +120,7 @@ impl SacctRow {
     }
 
     fn max_rss(&self) -> String {
-        let is_known = self.entry.ended_ms != NOT_ENDED;
+        let is_known = self.entry.ended_ms != NOT_ENDED_MS;
         if is_known {
             self.only_for_step(format_size(self.entry.peak_bytes, 'K', self.unit))
         } else {
@@ -147,15 +147,15 @@ fn format_cpu_time(ms: u64) -> String {
     }
 }
 
-fn exit_code(row: &SacctRow) -> String {
+fn format_exit_code(row: &SacctRow) -> String {
     if row.is_stopped_step() {
         "0:15".to_owned()
     } else {
-        row.state.exit_code(row.entry.status as u8, row.entry.signal as u8)
+        row.state.format_exit_code(row.entry.status as u8, row.entry.signal as u8)
     }
 }
 
-fn node_list(row: &SacctRow) -> String {
+fn format_node_list(row: &SacctRow) -> String {
     values::text_or(&values::format_host_list(row.entry.nodelist.split_terminator(',')), "None assigned")
 }
 
@@ -167,9 +167,9 @@ fn not_measured(_: &SacctRow) -> String {
 pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("Account", 10, |it| it.entry.account.clone()),
     field("AdminComment", 15, not_measured),
-    field("AllocCPUS", 10, SacctRow::cores),
+    field("AllocCPUS", 10, SacctRow::format_cores),
     field("AllocNodes", 10, |it| it.entry.nodes.to_string()),
-    field("AllocTRES", 10, |it| if it.entry.started_ms > 0 { it.tres() } else { String::new() }),
+    field("AllocTRES", 10, |it| if it.entry.started_ms > 0 { it.format_tres() } else { String::new() }),
     field("AveCPU", 10, |it| {
         it.only_for_step(format_padded_clock(it.entry.cpu_ms / it.entry.subtasks.max(1)))
     }),
@@ -191,10 +191,10 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
         format_date(it.job.as_ref().map_or(it.entry.submitted_ms, |job| job.eligible_ms()), "Unknown")
     }),
     field("End", 19, |it| format_date(it.entry.ended_ms, "Unknown")),
-    field("ExitCode", 8, exit_code),
+    field("ExitCode", 8, format_exit_code),
     field("GID", 6, |it| it.only_for_job(look_up_user(it.entry.uid as u32).gid)),
     field("Group", 9, |it| it.only_for_job(look_up_user(it.entry.uid as u32).group)),
-    field("JobID", -12, SacctRow::id),
+    field("JobID", -12, SacctRow::format_id),
     field("JobIDRaw", -12, |it| {
         it.append_step_label(slurm::job_id(it.id, it.single_task_index()).to_string())
     }),
@@ -207,9 +207,9 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("MaxRSSNode", 10, not_measured),
     field("MaxRSSTask", 10, not_measured),
     field("MaxVMSize", 10, not_measured),
-    field("NCPUS", 10, SacctRow::cores),
+    field("NCPUS", 10, SacctRow::format_cores),
     field("NNodes", 8, |it| it.node_count().to_string()),
-    field("NodeList", 15, node_list),
+    field("NodeList", 15, format_node_list),
     field("NTasks", 8, |it| it.only_for_step(it.entry.subtasks)),
     field("Partition", 10, |it| it.only_for_job(super::partition_name(&it.entry.queue))),
     field("Planned", 10, |it| it.only_for_job(format_padded_clock(it.waited_ms()))),
@@ -226,7 +226,7 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("ReqCPUS", 8, |it| it.requested_cores().to_string()),
     field("ReqMem", 10, |it| it.only_for_job(format_size(it.mem_bytes(), 'M', it.unit))),
     field("ReqNodes", 8, |it| it.node_count().to_string()),
-    field("ReqTRES", 10, |it| it.only_for_job(it.tres())),
+    field("ReqTRES", 10, |it| it.only_for_job(it.format_tres())),
     field("Reservation", 20, |it| it.only_for_job(&it.entry.reservation)),
     field("Reserved", 10, |it| it.only_for_job(format_padded_clock(it.waited_ms()))),
     field("Restarts", 8, |it| it.only_for_job(it.entry.restarts)),

@@ -86,18 +86,18 @@ type ScancelErrors = Vec<(String, String)>;
 
 pub fn run(mut cli: ScancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     cli.apply_env_defaults();
-    let ended = cancel_selected(&cli, printer);
+    let ended = cancel_selected_jobs(&cli, printer);
     report_outage(ended, printer, |outage| {
         if !cli.has_only_job_ids() {
             return failed_call_message("slurm_load_jobs error")(outage);
         }
-        let words = cli.jobs.iter().flat_map(|list| list.split_whitespace()).flat_map(filter::split_list);
+        let words = cli.jobs.iter().flat_map(|list| list.split_whitespace()).flat_map(filter::split_comma_list);
         let line = |id| format!("scancel: error: Kill job error on job id {}: {outage}\n", escaped(id));
         (words.map(line).collect(), outage.exit_status())
     })
 }
 
-fn cancel_selected(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+fn cancel_selected_jobs(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let ids = SlurmJobIdFilter::parse(&cli.jobs)
         .map_err(|word| CliError::message(format!("Invalid job id {}", escaped(word))))?;
     let signal = match cli
@@ -145,7 +145,7 @@ fn cancel_selected(cli: &ScancelCli, printer: &mut CommandPrinter<'_>) -> Result
         }
         let selection =
             JobDetailFilter { names: cli.name.iter().cloned().collect(), ..JobDetailFilter::default() };
-        let mut jobs = job::list(&mut connection, setup.clone(), selection, ids)?;
+        let mut jobs = job::fetch_job_rows(&mut connection, setup.clone(), selection, ids)?;
         found.extend(jobs.iter().map(|job| job.detail.id));
         jobs.retain(|job| {
             uids.as_ref().is_none_or(|uids| uids.contains(&job.detail.uid))
@@ -274,7 +274,7 @@ impl ScancelCli {
             return Ok(errors);
         }
         let mut steps = BTreeMap::<_, Vec<_>>::new();
-        for step in job::steps(connection, ids.job_ids())? {
+        for step in job::fetch_job_steps(connection, ids.job_ids())? {
             if ids.accepts_step(step.job, step.task, &step.label) && (self.full || !self.batch) {
                 steps.entry((step.job, step.task)).or_default().push(step.detail.id);
             }
@@ -283,12 +283,12 @@ impl ScancelCli {
             let (id, task) = (job.detail.id, job.single_task_index());
             if job.state == PENDING {
                 let is_named =
-                    ids.all().any(|it| it.job == id && (it.tasks.is_some() || !job.detail.is_array));
+                    ids.job_specs().any(|it| it.job == id && (it.tasks.is_some() || !job.detail.is_array));
                 errors.extend(is_named.then(|| (job.display_id(), "Job is pending execution".to_owned())));
                 continue;
             }
             let is_whole = ids.accepts_step(id, task, "");
-            let has_script = super::job_fields::is_script(job);
+            let has_script = super::job_fields::is_batch_script(job);
             let mut own = steps.remove(&(id, task)).unwrap_or_default();
             if !ids.selects_only_some_tasks(id) {
                 own.extend(steps.remove(&(id, None)).unwrap_or_default());

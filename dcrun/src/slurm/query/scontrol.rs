@@ -87,16 +87,16 @@ pub fn run(cli: ScontrolCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     let held = |held| Change { held: Some(held), ..Change::default() };
     let change = |printer: &mut CommandPrinter<'_>, more: &str, change: Change| {
         let ended = cli.change_jobs(rest, printer, |_| Ok(change.clone()));
-        report_outage(ended, printer, |_| (outage_lines(rest, more), SLURM_EXIT_ERROR))
+        report_outage(ended, printer, |_| (format_unchanged_job_errors(rest, more), SLURM_EXIT_ERROR))
     };
     let suspend_error = format!("slurm_suspend error: {UNANSWERED_CHANGE_MESSAGE}\n");
     match expand_keyword(command, SCONTROL_COMMANDS) {
-        Some("show") => cli.show(rest, printer),
+        Some("show") => cli.run_show(rest, printer),
         Some("hold" | "uhold") => change(printer, &suspend_error, held(Hold::ByUser)),
         Some("release") => change(printer, &suspend_error, held(Hold::No)),
         Some("requeue") => change(printer, "", Change { requeue: true, ..Change::default() }),
         Some("requeuehold") => change(printer, "", Change { requeue: true, ..held(Hold::ByUser) }),
-        Some("update") => cli.update(rest, printer),
+        Some("update") => cli.run_update(rest, printer),
         Some("ping") => cli.ping(printer),
         Some("reconfigure") => {
             cli.send_request(printer, "slurm_reconfigure error", |request| FromClient::Reload { request })
@@ -110,8 +110,8 @@ pub fn run(cli: ScontrolCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
 
 /// Formats Slurm's error line for each job in `words` that a scheduler outage left unchanged. The text `more` follows
 /// each line.
-fn outage_lines(words: &[String], more: &str) -> String {
-    let jobs = words.iter().flat_map(|list| filter::split_list(list));
+fn format_unchanged_job_errors(words: &[String], more: &str) -> String {
+    let jobs = words.iter().flat_map(|list| filter::split_comma_list(list));
     let jobs = jobs.map(|word| word.split_once('=').map_or(word, |(_, value)| value));
     jobs.map(|job| format!("{UNANSWERED_CHANGE_MESSAGE} for job {}\n{more}", escaped(job))).collect()
 }
@@ -125,7 +125,7 @@ fn show_hosts(entity: &str, given: Option<String>, printer: &mut CommandPrinter<
             .map_err(|why| CliError::message(format!("{}: {why}", escaped(&list))))?;
     }
     let lists: Vec<String> =
-        list.split_whitespace().flat_map(filter::split_list).map(str::to_owned).collect();
+        list.split_whitespace().flat_map(filter::split_comma_list).map(str::to_owned).collect();
     let names = filter::expand_hosts(&lists)?;
     match entity {
         _ if names.is_empty() => return Err(CliError::message("host list is empty")),
@@ -162,7 +162,7 @@ impl ScontrolCli {
         report_outage(sent.map(|_| 0), printer, failed_call_message(call))
     }
 
-    fn show(&self, words: &[String], printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    fn run_show(&self, words: &[String], printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         let Some((first, rest)) = words.split_first() else {
             return print_unprefixed_error(printer, "too few arguments for keyword:show");
         };
@@ -233,7 +233,7 @@ impl ScontrolCli {
                         &format!("slurm_load_jobs error: {INVALID_JOB_ID_MESSAGE}"),
                     );
                 }
-                (jobs.iter().map(show::job).collect(), "No jobs in the system")
+                (jobs.iter().map(show::job_record).collect(), "No jobs in the system")
             }
             "nodes" | "nodename" => {
                 let (partitions, mut nodes) = node_fields::fetch_partitions(&mut connection, setup)?;
@@ -243,7 +243,7 @@ impl ScontrolCli {
                     return printer.print_line(&format!("Node {name} not found")).map(|()| SLURM_EXIT_ERROR);
                 }
                 nodes.retain(|node| names.is_empty() || names.contains(&node.row.name));
-                (nodes.iter().map(|node| show::node(node, &partitions)).collect(), "No nodes in the system")
+                (nodes.iter().map(|node| show::node_record(node, &partitions)).collect(), "No nodes in the system")
             }
             "partitions" | "partitionname" => {
                 let mut partitions = node_fields::fetch_partitions(&mut connection, setup)?.0;
@@ -277,7 +277,7 @@ impl ScontrolCli {
 
     fn ping(&self, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         let answer = self.common.connect_within(None);
-        let place = self.common.sched.target().map(|target| match &answer {
+        let place = self.common.sched.scheduler_target().map(|target| match &answer {
             Ok((leader, _)) if target.has_failover() => leader.place().to_owned(),
             _ => target.display_address(),
         });
@@ -302,7 +302,7 @@ impl ScontrolCli {
         let (mut connection, setup) = self.common.connect()?;
         crate::signals::block_sigterm_inside_job();
         let mut status = 0;
-        for word in words.iter().flat_map(|list| filter::split_list(list)) {
+        for word in words.iter().flat_map(|list| filter::split_comma_list(list)) {
             let (key, value) = word.split_once('=').unwrap_or(("job", word));
             let (mut selection, mut ids) = (JobDetailFilter::default(), Ok(SlurmJobIdFilter::default()));
             let value = value.to_owned();
@@ -316,9 +316,9 @@ impl ScontrolCli {
             let errors = match ids {
                 Err(_) => vec![INVALID_JOB_ID_MESSAGE.to_owned()],
                 Ok(ids) => {
-                    let jobs = job::list(&mut connection, setup.clone(), selection, &ids)?;
+                    let jobs = job::fetch_job_rows(&mut connection, setup.clone(), selection, &ids)?;
                     match jobs.is_empty() {
-                        false => apply_change(&mut connection, &jobs, &ids, &change_of)?,
+                        false => apply_job_change(&mut connection, &jobs, &ids, &change_of)?,
                         true if !ids.is_empty()
                             && job::is_any_job_known(&mut connection, setup.clone(), &ids)? =>
                         {
@@ -342,7 +342,7 @@ impl ScontrolCli {
         Ok(status)
     }
 
-    fn update(&self, words: &[String], printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    fn run_update(&self, words: &[String], printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         let (mut settings, mut words) = (Vec::new(), words.iter());
         while let Some(word) = words.next() {
             // `update job 12 …` is read as `job=12`.
@@ -396,16 +396,16 @@ impl ScontrolCli {
                 let value =
                     if key == "timelimit" { resolve_relative_limit(job, value)? } else { value.clone() };
                 let value = if key == "dependency" && value == "0" { "" } else { &value };
-                change::parse_setting(change, &format!("{key}={value}"))
+                change::parse_update_setting(change, &format!("{key}={value}"))
             })
         });
-        report_outage(ended, printer, |_| (outage_lines(&jobs, ""), SLURM_EXIT_ERROR))
+        report_outage(ended, printer, |_| (format_unchanged_job_errors(&jobs, ""), SLURM_EXIT_ERROR))
     }
 }
 
 /// Sends the scheduler a change for each job that one scontrol argument selects. Returns the reasons why some were not
 /// changed.
-fn apply_change(
+fn apply_job_change(
     connection: &mut SchedulerConnection,
     jobs: &[SlurmJobRow],
     ids: &SlurmJobIdFilter,
@@ -432,7 +432,7 @@ fn apply_change(
         let sent = change.map(|mut change| {
             change.begin_ns = change
                 .begin_ns
-                .map(|ns| crate::commands::begin_time::encode_for_version(ns, connection.version()));
+                .map(|ns| crate::commands::begin_time::encode_begin_for_version(ns, connection.version()));
             connection.request_text(|request| FromClient::Change {
                 request,
                 jobs: vec![id],

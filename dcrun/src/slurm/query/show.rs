@@ -2,7 +2,7 @@
 
 use super::format::escape_for_terminal;
 use super::job::SlurmJobRow;
-use super::job_fields::is_script;
+use super::job_fields::is_batch_script;
 use super::node_fields::{SinfoNode, SinfoNodeGroup, format_gres, format_load};
 use super::values::{self, NULL_TEXT, SlurmSizeUnit, format_date, format_time_limit, look_up_user, text_or};
 use crate::commands::CommandPrinter;
@@ -27,7 +27,7 @@ pub fn print_record(
     Ok(write!(printer.out, "{}{end}", lines.join(between))?)
 }
 
-pub fn job(job: &SlurmJobRow) -> ScontrolRecord {
+pub fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
     let (detail, run, user) = (&job.detail, &job.run, look_up_user(job.detail.uid));
     let text = |letter| job.field_text(letter);
     let when = |ms| format_date(ms, "Unknown");
@@ -43,13 +43,13 @@ pub fn job(job: &SlurmJobRow) -> ScontrolRecord {
         format!("JobId={} {}JobName={}", job.raw_id(), array.unwrap_or_default(), detail.name),
         format!("UserId={}({}) GroupId={}({})", user.name, detail.uid, user.group, user.gid),
         format!("Priority={} Nice=0 Account={} QOS={}", job.priority(), text('a'), text('q')),
-        format!("JobState={} Reason={} Dependency={}", job.state.long_name, job.reason(), job.dependency()),
+        format!("JobState={} Reason={} Dependency={}", job.state.long_name, job.reason(), job.format_dependency()),
         format!(
             "Requeue={} Restarts={} BatchFlag={} Reboot=0 ExitCode={}",
             u8::from(!detail.resource_request.no_requeue),
             run.restarts,
-            u8::from(is_script(job)),
-            job.state.exit_code(run.status, run.signal)
+            u8::from(is_batch_script(job)),
+            job.state.format_exit_code(run.status, run.signal)
         ),
         format!(
             "RunTime={} TimeLimit={} TimeMin=N/A",
@@ -69,8 +69,8 @@ pub fn job(job: &SlurmJobRow) -> ScontrolRecord {
     lines.extend(optional("BatchHost", text('B')));
     lines.extend([
         format!("NumNodes={} NumCPUs={}{}", job.node_count(), run.cores, tasks.unwrap_or_default()),
-        format!("TRES={}", job.tres()),
-        format!("MinCPUsNode={} MinMemoryNode={} MinTmpDiskNode=0", text('c'), job.memory()),
+        format!("TRES={}", job.format_tres()),
+        format!("MinCPUsNode={} MinMemoryNode={} MinTmpDiskNode=0", text('c'), job.format_memory()),
         format!("Features={} DelayBoot=00:00:00", text('f')),
     ]);
     lines.extend(optional("Reservation", text('v')));
@@ -101,7 +101,7 @@ fn format_device_tres<'a>(all: impl Iterator<Item = &'a GresCounts>) -> String {
     sums.iter().map(|(name, count)| format!(",gres/{name}={count}")).collect()
 }
 
-pub fn node(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> ScontrolRecord {
+pub fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> ScontrolRecord {
     let (row, features) = (&node.row, text_or(&node.features, NULL_TEXT));
     let (name, cores) = (&row.name, row.cores);
     let own = partitions.iter().filter(|it| it.nodes.iter().any(|other| other.row.name == *name));

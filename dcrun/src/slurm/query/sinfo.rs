@@ -108,7 +108,7 @@ pub fn run(mut cli: SinfoCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cl
         return Err(CliError::message(format!("Bad state string: \"{}\"", escaped(word))));
     }
     let call = if cli.reservation { "slurm_load_reservations" } else { "slurm_load_partitions" };
-    show_once_or_repeat(cli.iterate, call, printer, |printer| cli.show(printer))
+    show_once_or_repeat(cli.iterate, call, printer, |printer| cli.print_listing(printer))
 }
 
 fn is_in_state(node: &SinfoNode, state: &str) -> bool {
@@ -133,7 +133,7 @@ impl SinfoCli {
         }
     }
 
-    fn show(&self, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
+    fn print_listing(&self, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         let (mut connection, setup) = self.common.connect()?;
         if self.reservation {
             return show::print_reservation_table(
@@ -147,12 +147,12 @@ impl SinfoCli {
         let node_width = nodes.iter().map(|node| node.row.name.len()).fold(9, usize::max);
         let queue_width = partitions.iter().map(|it| it.partition_name().len() + 1).fold(9, usize::max);
         let format = match (&self.format, &self.fields) {
-            (None, Some(given)) => SlurmOutputFormat::parse_names(given, SINFO_FIELDS, "node")?,
+            (None, Some(given)) => SlurmOutputFormat::parse_name_format(given, SINFO_FIELDS, "node")?,
             (given, _) => {
                 let given = given.as_deref().unwrap_or(self.default_format());
                 let given =
                     given.replace("#N", &format!("{node_width}N")).replace("#P", &format!("{queue_width}P"));
-                SlurmOutputFormat::parse_letters(
+                SlurmOutputFormat::parse_letter_format(
                     &given.replace("#R", &format!("{queue_width}R")),
                     SINFO_FIELDS,
                     "node",

@@ -136,16 +136,16 @@ impl SqueueCli {
         self.array |= std::env::var_os("SQUEUE_ARRAY").is_some();
     }
 
-    fn format<R>(
+    fn output_format<R>(
         &self,
         default_format: &str,
         fields: &'static [SlurmFormatField<R>],
         what: &str,
     ) -> Result<SlurmOutputFormat<R>, CliError> {
         match (&self.format, &self.fields) {
-            (None, Some(given)) => SlurmOutputFormat::parse_names(given, fields, what),
+            (None, Some(given)) => SlurmOutputFormat::parse_name_format(given, fields, what),
             (given, _) => {
-                SlurmOutputFormat::parse_letters(given.as_deref().unwrap_or(default_format), fields, what)
+                SlurmOutputFormat::parse_letter_format(given.as_deref().unwrap_or(default_format), fields, what)
             }
         }
     }
@@ -193,7 +193,7 @@ impl SqueueCli {
         } else {
             DEFAULT_FORMAT
         };
-        let format = self.format(default_format, SQUEUE_FIELDS, "job")?;
+        let format = self.output_format(default_format, SQUEUE_FIELDS, "job")?;
         let sort = self.sort.as_deref().or(self.start.then_some("S"));
         let sort = sort.map(|given| SlurmSortKeys::parse(given, SQUEUE_FIELDS)).transpose()?;
         let states = self
@@ -204,7 +204,7 @@ impl SqueueCli {
             .transpose();
         let states = states
             .map_err(|word| CliError::message(format!("Invalid job state specified: {}", escaped(word))))?;
-        let is_single = ids.all().count() == 1;
+        let is_single = ids.job_specs().count() == 1;
         let (mut connection, setup) =
             self.common.connect_within(Some(if is_single { LONG_OUTAGE_TIMEOUT } else { OUTAGE_TIMEOUT }))?;
         let nodes = self.selected_nodes(&mut connection)?;
@@ -252,11 +252,11 @@ impl SqueueCli {
         if [&self.states, &self.qos, &self.reservation, &self.licenses].iter().any(|it| it.is_some()) {
             return Err(CliError::message("steps cannot be selected by state, QOS, reservation or licenses"));
         }
-        let format = self.format(STEPS_FORMAT, STEP_FIELDS, "job step")?;
+        let format = self.output_format(STEPS_FORMAT, STEP_FIELDS, "job step")?;
         let sort = SlurmSortKeys::parse(self.sort.as_deref().unwrap_or("P,i"), STEP_FIELDS)?;
         let (mut connection, setup) = self.common.connect_within(Some(LONG_OUTAGE_TIMEOUT))?;
         let nodes = self.selected_nodes(&mut connection)?;
-        let mut steps = job::steps(&mut connection, ids.job_ids())?;
+        let mut steps = job::fetch_job_steps(&mut connection, ids.job_ids())?;
         steps.retain(|step| {
             let scheduling = &step.detail.resource_request.scheduling;
             ids.accepts_step(step.job, step.task, &step.label)

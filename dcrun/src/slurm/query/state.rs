@@ -1,7 +1,7 @@
 //! Slurm's job states and reasons.
 
 use super::comma_list_items;
-use dc_model::cluster::query::detail::NEVER_SATISFIED;
+use dc_model::cluster::query::detail::NEVER_SATISFIED_REASON;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SlurmJobState {
@@ -13,7 +13,7 @@ pub struct SlurmJobState {
     end_reason: Option<&'static str>,
 }
 
-const fn state(
+const fn define_job_state(
     long_name: &'static str,
     short_name: &'static str,
     dc_states: &'static [&'static str],
@@ -22,16 +22,16 @@ const fn state(
     SlurmJobState { long_name, short_name, dc_states, end_reason }
 }
 
-pub const PENDING: SlurmJobState = state("PENDING", "PD", &["waiting"], None);
-pub const RUNNING: SlurmJobState = state("RUNNING", "R", &["running", "merging"], None);
-pub const STOPPED: SlurmJobState = state("STOPPED", "ST", &["suspended"], None);
-pub const COMPLETING: SlurmJobState = state("COMPLETING", "CG", &["stopping"], None);
-pub const CANCELLED: SlurmJobState = state("CANCELLED", "CA", &["cancelled"], Some("None"));
-pub const COMPLETED: SlurmJobState = state("COMPLETED", "CD", &["completed"], Some("None"));
-pub const FAILED: SlurmJobState = state("FAILED", "F", &["failed"], Some("NonZeroExitCode"));
-pub const TIMEOUT: SlurmJobState = state("TIMEOUT", "TO", &["timeout"], Some("TimeLimit"));
+pub const PENDING: SlurmJobState = define_job_state("PENDING", "PD", &["waiting"], None);
+pub const RUNNING: SlurmJobState = define_job_state("RUNNING", "R", &["running", "merging"], None);
+pub const STOPPED: SlurmJobState = define_job_state("STOPPED", "ST", &["suspended"], None);
+pub const COMPLETING: SlurmJobState = define_job_state("COMPLETING", "CG", &["stopping"], None);
+pub const CANCELLED: SlurmJobState = define_job_state("CANCELLED", "CA", &["cancelled"], Some("None"));
+pub const COMPLETED: SlurmJobState = define_job_state("COMPLETED", "CD", &["completed"], Some("None"));
+pub const FAILED: SlurmJobState = define_job_state("FAILED", "F", &["failed"], Some("NonZeroExitCode"));
+pub const TIMEOUT: SlurmJobState = define_job_state("TIMEOUT", "TO", &["timeout"], Some("TimeLimit"));
 pub const OUT_OF_MEMORY: SlurmJobState =
-    state("OUT_OF_MEMORY", "OOM", &["out-of-memory"], Some("OutOfMemory"));
+    define_job_state("OUT_OF_MEMORY", "OOM", &["out-of-memory"], Some("OutOfMemory"));
 
 /// All Slurm job states, including those that no dc job can have, because state filters accept them too.
 const ALL_JOB_STATES: &[SlurmJobState] = &[
@@ -44,27 +44,27 @@ const ALL_JOB_STATES: &[SlurmJobState] = &[
     FAILED,
     TIMEOUT,
     OUT_OF_MEMORY,
-    state("NODE_FAIL", "NF", &["node-failed"], Some("NodeDown")),
-    state("PREEMPTED", "PR", &["preempted"], Some("None")),
-    state("BOOT_FAIL", "BF", &[], None),
-    state("CONFIGURING", "CF", &[], None),
-    state("DEADLINE", "DL", &[], None),
-    state("REQUEUED", "RQ", &[], None),
-    state("REQUEUE_FED", "RF", &[], None),
-    state("REQUEUE_HOLD", "RH", &[], None),
-    state("RESIZING", "RS", &[], None),
-    state("RESV_DEL_HOLD", "RD", &[], None),
-    state("REVOKED", "RV", &[], None),
-    state("SIGNALING", "SI", &[], None),
-    state("SPECIAL_EXIT", "SE", &[], None),
-    state("STAGE_OUT", "SO", &[], None),
-    state("SUSPENDED", "S", &[], None),
+    define_job_state("NODE_FAIL", "NF", &["node-failed"], Some("NodeDown")),
+    define_job_state("PREEMPTED", "PR", &["preempted"], Some("None")),
+    define_job_state("BOOT_FAIL", "BF", &[], None),
+    define_job_state("CONFIGURING", "CF", &[], None),
+    define_job_state("DEADLINE", "DL", &[], None),
+    define_job_state("REQUEUED", "RQ", &[], None),
+    define_job_state("REQUEUE_FED", "RF", &[], None),
+    define_job_state("REQUEUE_HOLD", "RH", &[], None),
+    define_job_state("RESIZING", "RS", &[], None),
+    define_job_state("RESV_DEL_HOLD", "RD", &[], None),
+    define_job_state("REVOKED", "RV", &[], None),
+    define_job_state("SIGNALING", "SI", &[], None),
+    define_job_state("SPECIAL_EXIT", "SE", &[], None),
+    define_job_state("STAGE_OUT", "SO", &[], None),
+    define_job_state("SUSPENDED", "S", &[], None),
 ];
 
 impl SlurmJobState {
     /// Maps the name of a dc job state, and the cause of the job's end, to a Slurm state.
     pub fn from_dc_state(word: &str, cause: &str) -> Self {
-        if word == "failed" && cause == NEVER_SATISFIED {
+        if word == "failed" && cause == NEVER_SATISFIED_REASON {
             return CANCELLED;
         }
         ALL_JOB_STATES.iter().copied().find(|state| state.dc_states.contains(&word)).unwrap_or(FAILED)
@@ -93,7 +93,7 @@ impl SlurmJobState {
     }
 
     /// Formats the exit code as `STATUS:SIGNAL`.
-    pub fn exit_code(self, status: u8, signal: u8) -> String {
+    pub fn format_exit_code(self, status: u8, signal: u8) -> String {
         match self {
             FAILED if signal > 0 => format!("0:{signal}"),
             FAILED => format!("{status}:0"),

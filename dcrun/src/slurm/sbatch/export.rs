@@ -1,6 +1,6 @@
 //! Slurm's meaning of `--export`: without ALL, a script starts from a login environment.
 
-use crate::commands::batch::ALWAYS_EXPORTED;
+use crate::commands::batch::ALWAYS_EXPORTED_VARIABLES;
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
@@ -14,12 +14,12 @@ pub fn exported_environment(
     own: Vec<(OsString, OsString)>,
 ) -> Vec<(OsString, OsString)> {
     let Some(given) = given.filter(|given| !given.eq_ignore_ascii_case("all")) else { return own };
-    let (items, own) = (items(given), ExportedVariables::from_iter(own));
+    let (items, own) = (split_export_list(given), ExportedVariables::from_iter(own));
     let has = |word: &str| items.iter().any(|item| item.eq_ignore_ascii_case(word));
     let mut vars = own.clone();
     if !has("all") {
         vars.retain(|name, _| {
-            name.as_bytes().starts_with(b"SLURM_") || ALWAYS_EXPORTED.iter().any(|retained| name == retained)
+            name.as_bytes().starts_with(b"SLURM_") || ALWAYS_EXPORTED_VARIABLES.iter().any(|retained| name == retained)
         });
         let login = if has("nil") { ExportedVariables::new() } else { login_shell_variables(&own) };
         vars.extend(login);
@@ -35,7 +35,7 @@ pub fn exported_environment(
 }
 
 /// Splits the value of `--export` at the commas outside quotes. The quotes are kept.
-pub fn items(list: &str) -> Vec<&str> {
+pub fn split_export_list(list: &str) -> Vec<&str> {
     let mut quote = None;
     let separates = |c| {
         if matches!(c, '"' | '\'') && quote.take_if(|open| *open == c).is_none() {

@@ -27,14 +27,14 @@ pub fn main() -> ExitCode {
     let ended =
         run(&mut CommandPrinter { name: COMMAND_NAME, out: &mut out }).map_err(|failed| match failed {
             CliError::Other(_) => {
-                error(format!("Batch job submission failed: {}", outage::failure_message(&failed)))
+                slurm_error(format!("Batch job submission failed: {}", outage::failure_message(&failed)))
             }
             other => other,
         });
     dc_cli::finish_command(COMMAND_NAME, &mut out, ended)
 }
 
-pub(super) fn error(text: impl AsRef<str>) -> CliError {
+pub(super) fn slurm_error(text: impl AsRef<str>) -> CliError {
     CliError::WithStatus(1, text.as_ref().lines().map(|line| format!("error: {line}\n")).collect())
 }
 
@@ -42,7 +42,7 @@ pub(super) fn bad_option_error(text: impl std::fmt::Display) -> CliError {
     CliError::WithStatus(EXIT_BAD_OPTION, format!("error: {text}"))
 }
 
-fn command() -> Command {
+fn sbatch_clap_command() -> Command {
     with_slurm_only_options(DcbatchCli::command().name(COMMAND_NAME))
 }
 
@@ -53,10 +53,10 @@ pub(super) fn with_slurm_only_options(command: Command) -> Command {
         let has_value = !arg.is_positional() && arg.get_action().takes_values();
         if has_value && !arg.is_require_equals_set() { arg.allow_hyphen_values(true) } else { arg }
     };
-    command.disable_version_flag(true).mut_args(any_value).args(slurm_only::clap_args())
+    command.disable_version_flag(true).mut_args(any_value).args(slurm_only::slurm_only_clap_args())
 }
 
-fn parse(
+fn parse_sbatch_words(
     command: &mut Command,
     words: impl IntoIterator<Item = OsString>,
 ) -> Result<ArgMatches, clap::Error> {
@@ -64,9 +64,9 @@ fn parse(
 }
 
 fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-    let command = &mut command();
+    let command = &mut sbatch_clap_command();
     let typed: Vec<OsString> = std::env::args_os().skip(1).collect();
-    let first = match parse(command, typed.clone()) {
+    let first = match parse_sbatch_words(command, typed.clone()) {
         Err(help) if !help.use_stderr() => return output.print_raw(&help.render().to_string()).map(|()| 0),
         parsed => parsed.map_err(|error| bad_option_error(options::clap_error_line(&error)))?,
     };
@@ -80,18 +80,18 @@ fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     }
     let script = read_script(&DcbatchCli::from_arg_matches(&first)?)?;
     let header = directive_words(command, &script)?;
-    let words = header.iter().map(Into::into).chain(variables::option_words(std::env::var_os)).chain(typed);
+    let words = header.iter().map(Into::into).chain(variables::options_from_environment(std::env::var_os)).chain(typed);
     let matches =
-        parse(command, words).map_err(|error| bad_option_error(options::clap_error_line(&error)))?;
+        parse_sbatch_words(command, words).map_err(|error| bad_option_error(options::clap_error_line(&error)))?;
     let mut cli = DcbatchCli::from_arg_matches(&matches)?;
-    let mut warnings = slurm_only::check_options(&matches, &mut cli.options)?;
+    let mut warnings = slurm_only::check_slurm_only_options(&matches, &mut cli.options)?;
     if !matches.contains_id("ignore-pbs") {
         warnings.extend(check_foreign_directives(&script, header.is_empty())?);
     }
-    warnings.extend(translate::translate_options(&mut cli.options, &script.name)?);
+    warnings.extend(translate::translate_sbatch_options(&mut cli.options, &script.name)?);
     cli.sched.outage_wait =
         Some(if cli.test_only { outage::LONG_OUTAGE_TIMEOUT } else { outage::OUTAGE_TIMEOUT });
-    let cluster = cluster(&matches, &cli)?;
+    let cluster = requested_cluster_name(&matches, &cli)?;
     let vars = export::exported_environment(cli.options.export.take().as_deref(), batch::login_environment());
     let submitted = batch::submit_script(&cli, &script, vars);
     if let Some(outage) =
@@ -123,7 +123,7 @@ fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
             let warn_outage =
                 || dc_cli::print_error_line(COMMAND_NAME, &format!("{retrying}: {}", SchedulerOutage::DOWN));
             Ok(batch::wait_until_ended(submitted.target, id, warn_outage)
-                .map_err(|why| error(why.to_string()))?
+                .map_err(|why| slurm_error(why.to_string()))?
                 .script_status)
         }
         None => Ok(0),
@@ -135,20 +135,20 @@ fn read_script(cli: &DcbatchCli) -> Result<BatchScript, CliError> {
         return Ok(BatchScript::from_wrap_command(command));
     }
     let file = cli.script.first().map(resolve_script_path);
-    let text = script::read(file.as_deref()).map_err(|failed| match cli.script.first() {
-        Some(given) => error(format!("Unable to open file {}", escaped(given))),
-        None => error(failed.to_string()),
+    let text = script::read_script(file.as_deref()).map_err(|failed| match cli.script.first() {
+        Some(given) => slurm_error(format!("Unable to open file {}", escaped(given))),
+        None => slurm_error(failed.to_string()),
     })?;
     if text.trim_ascii().is_empty() {
-        return Err(error("Batch script is empty!"));
+        return Err(slurm_error("Batch script is empty!"));
     }
     if !text.starts_with(b"#!") {
-        return Err(error(
+        return Err(slurm_error(
             "This does not look like a batch script.  The first\n\
              line must start with #! followed by the path to an interpreter.\nFor instance: #!/bin/sh",
         ));
     }
-    let script = BatchScript::from_file(file.as_deref(), text).map_err(|why| error(why.to_string()))?;
+    let script = BatchScript::from_file(file.as_deref(), text).map_err(|why| slurm_error(why.to_string()))?;
     Ok(if file.is_some() { script } else { BatchScript { name: COMMAND_NAME.to_owned(), ..script } })
 }
 
@@ -164,7 +164,7 @@ fn resolve_script_path(given: &OsString) -> PathBuf {
 fn directive_words(command: &mut Command, script: &BatchScript) -> Result<Vec<String>, CliError> {
     let checked = script.directive_words(true, |_: DirectivePrefix, words| {
         let matches =
-            parse(command, words.iter().map(Into::into)).map_err(|error| options::clap_error_line(&error))?;
+            parse_sbatch_words(command, words.iter().map(Into::into)).map_err(|error| options::clap_error_line(&error))?;
         match matches.get_raw("script").and_then(|mut words| words.next()) {
             Some(word) => Err(format!("Invalid directive found in batch script: {}", escaped(word))),
             None => Ok(words),
@@ -179,14 +179,14 @@ fn check_foreign_directives(script: &BatchScript, is_alone: bool) -> Result<Opti
         |mark: &&str| script.leading_comment_lines(true).any(|(_, line)| line.starts_with(mark.as_bytes()));
     match ["#PBS ", "#BSUB "].into_iter().find(has) {
         Some(mark) if is_alone => {
-            Err(error(format!("{mark}lines are not read: write #SBATCH lines, or give --ignore-pbs")))
+            Err(slurm_error(format!("{mark}lines are not read: write #SBATCH lines, or give --ignore-pbs")))
         }
         mark => Ok(mark.map(|mark| format!("only the #SBATCH lines count, not the {mark}lines"))),
     }
 }
 
 /// Checks `--clusters`, and returns the cluster's name if that option was given.
-fn cluster(matches: &ArgMatches, cli: &DcbatchCli) -> Result<Option<String>, CliError> {
+fn requested_cluster_name(matches: &ArgMatches, cli: &DcbatchCli) -> Result<Option<String>, CliError> {
     let Some(given) = matches.get_one::<String>("clusters").filter(|given| !given.is_empty()) else {
         return Ok(None);
     };
@@ -195,7 +195,7 @@ fn cluster(matches: &ArgMatches, cli: &DcbatchCli) -> Result<Option<String>, Cli
         return Ok(Some(own));
     }
     let given = escaped(given);
-    Err(error(format!(
+    Err(slurm_error(format!(
         "'{given}' is an invalid entry for --clusters: this is cluster {own}; DC_SCHED names another"
     )))
 }
@@ -205,12 +205,12 @@ mod tests {
     use super::*;
 
     fn options(text: &str) -> Result<options::BatchOptions, String> {
-        let command = &mut command();
+        let command = &mut sbatch_clap_command();
         let script = BatchScript::parse("job".to_owned(), format!("#!/bin/sh\n{text}").into()).unwrap();
         let words = directive_words(command, &script).map_err(|failed| failed.to_string())?;
-        let matches = parse(command, words.into_iter().map(Into::into)).unwrap();
+        let matches = parse_sbatch_words(command, words.into_iter().map(Into::into)).unwrap();
         let mut options = DcbatchCli::from_arg_matches(&matches).unwrap().options;
-        slurm_only::check_options(&matches, &mut options).map_err(|failed| failed.to_string())?;
+        slurm_only::check_slurm_only_options(&matches, &mut options).map_err(|failed| failed.to_string())?;
         Ok(options)
     }
 

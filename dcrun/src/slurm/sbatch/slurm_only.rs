@@ -1,6 +1,6 @@
 //! The sbatch options that dcbatch lacks, and how each is handled.
 
-use super::error;
+use super::slurm_error;
 use crate::commands::batch::options::BatchOptions;
 use clap::{Arg, ArgAction, ArgMatches};
 use dc_cli::CliError;
@@ -80,7 +80,7 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("uid", None, Value, Refused),
 ];
 
-pub fn clap_args() -> impl Iterator<Item = Arg> {
+pub fn slurm_only_clap_args() -> impl Iterator<Item = Arg> {
     SLURM_ONLY_OPTIONS.iter().map(|&(name, letter, arity, support)| {
         let arg = Arg::new(name).long(name).short(letter).action(ArgAction::Set);
         let arg = if let Implemented(help) = support { arg.help(help) } else { arg.hide(true) };
@@ -94,7 +94,7 @@ pub fn clap_args() -> impl Iterator<Item = Arg> {
 
 /// Applies sbatch's `--nodefile` and rejects the sbatch options that dc does not support. Returns a warning for options
 /// without effect.
-pub fn check_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result<Vec<String>, CliError> {
+pub fn check_slurm_only_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result<Vec<String>, CliError> {
     let given = |wanted: SbatchOptionSupport| {
         let named = SLURM_ONLY_OPTIONS
             .iter()
@@ -102,13 +102,13 @@ pub fn check_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result
         named.map(|(name, ..)| format!("--{name}")).collect::<Vec<_>>()
     };
     if let Some(option) = given(Refused).first() {
-        return Err(error(format!("{option} is not supported by dc: see dcbatch(1)")));
+        return Err(slurm_error(format!("{option} is not supported by dc: see dcbatch(1)")));
     }
     let lists = [&mut options.nodelist, &mut options.exclude];
     for (list, file) in lists.into_iter().zip([matches.get_one::<String>("nodefile"), None]) {
         if let Some(file) = file.or(list.as_ref().filter(|given| given.contains('/'))) {
             let text =
-                std::fs::read_to_string(file).map_err(|why| error(format!("{}: {why}", escaped(file))))?;
+                std::fs::read_to_string(file).map_err(|why| slurm_error(format!("{}: {why}", escaped(file))))?;
             let names = text.lines().flat_map(|line| line.split('#').next()).flat_map(str::split_whitespace);
             *list = Some(names.collect::<Vec<_>>().join(","));
         }

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 const NO_ARRAY_INDEX: u32 = u32::MAX - 1;
 
 /// Rewrites sbatch's option values for dcbatch. May return a warning.
-pub fn translate_options(options: &mut BatchOptions, script: &str) -> Result<Option<String>, CliError> {
+pub fn translate_sbatch_options(options: &mut BatchOptions, script: &str) -> Result<Option<String>, CliError> {
     options.is_slurm = true;
     let BatchOptions { queue, account, dependency, array, gres, nodelist, exclude, policy, .. } = options;
     let of_policy = [&mut policy.constraint, &mut policy.qos, &mut policy.reservation, &mut policy.licenses];
@@ -31,11 +31,11 @@ pub fn translate_options(options: &mut BatchOptions, script: &str) -> Result<Opt
     for given in [&mut options.output, &mut options.error, &mut options.input].into_iter().flatten() {
         *given = translate_file_pattern(given, name, is_array);
     }
-    nodes(options)
+    translate_node_count(options)
 }
 
 /// Adjusts `-N` to Slurm's rules: `-w` requests all its nodes, and every node needs a task.
-fn nodes(options: &mut BatchOptions) -> Result<Option<String>, CliError> {
+fn translate_node_count(options: &mut BatchOptions) -> Result<Option<String>, CliError> {
     let named = BTreeSet::from_iter(filter::expand_hosts(&options.nodelist)?).len();
     if named > 0 {
         options.nodes.get_or_insert(named.to_string());
@@ -111,7 +111,7 @@ mod tests {
         let nodes = |line: &str| {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
             let mut options = crate::commands::batch::options::parse(&words).unwrap();
-            translate_options(&mut options, "job").ok().and(options.nodes)
+            translate_sbatch_options(&mut options, "job").ok().and(options.nodes)
         };
         let lines = ["-w a,b,a", "-w n[1-3] -N 1-4", "-w a,b -n 1", "-N 3 -n 2", "-w a,b -N 1"];
         assert_eq!(lines.map(|line| nodes(line).unwrap()), ["2", "3-4", "1", "2", "1"]);

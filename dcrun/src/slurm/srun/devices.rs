@@ -3,10 +3,10 @@
 use super::job::EnclosingJob;
 use super::options::SrunCli;
 use super::plan::SrunStepPlan;
-use crate::commands::batch::layout::{bytes, resources};
+use crate::commands::batch::layout::{parse_size_option, resources_per_node};
 use dc_model::GresCounts;
 use dc_model::cluster::StepRequest;
-use dc_model::node::gres::GPU;
+use dc_model::node::gres::GPU_KIND;
 
 /// The maximum number of `--gpu-bind` masks per node. With more tasks, the masks repeat.
 const GPU_MASKS_MAX: u32 = 4096;
@@ -19,7 +19,7 @@ pub fn apply_per_gpu_counts(cli: &mut SrunCli, job: &EnclosingJob) -> Result<(),
     }
     let gpus = |cli: &SrunCli| {
         let plan = SrunStepPlan::new(&SrunCli { overcommit: true, ..cli.clone() }, job)?;
-        let on_node = resources(&cli.options, plan.nodes.nodes_min, plan.max_tasks_per_node())?.get(GPU);
+        let on_node = resources_per_node(&cli.options, plan.nodes.nodes_min, plan.max_tasks_per_node())?.get(GPU_KIND);
         Ok::<_, String>((on_node, plan))
     };
     if let (Some(each), None) = (options.ntasks_per_gpu, &options.ntasks)
@@ -50,10 +50,10 @@ pub fn fill_step_request(
     if !names_gpus && !cli.external_launcher {
         options.gpus_per_task = options.gpus_per_task.or(job.gpus_per_task.clone());
     }
-    let all = resources(&options, plan.nodes.nodes_min, tasks)?;
-    let gpus = if names_gpus || options.gpus_per_task.is_some() { all.get(GPU) } else { job.gpus_on_node };
+    let all = resources_per_node(&options, plan.nodes.nodes_min, tasks)?;
+    let gpus = if names_gpus || options.gpus_per_task.is_some() { all.get(GPU_KIND) } else { job.gpus_on_node };
     step_request.mem_bytes =
-        memory_limit(cli, job, u64::from(tasks) * u64::from(plan.cores_per_task), gpus.unwrap_or(0))?;
+        step_memory_limit(cli, job, u64::from(tasks) * u64::from(plan.cores_per_task), gpus.unwrap_or(0))?;
     let by_count = options.ntasks_per_gpu.map(|tasks| format!("single:{tasks}"));
     let per_task = options.gpus_per_task.as_ref().and_then(|given| given.rsplit(':').next());
     let binding = match options.gpu_bind.clone().or(by_count) {
@@ -74,12 +74,12 @@ pub fn fill_step_request(
 }
 
 /// Returns the step's memory limit per node; 0 means the job's limit.
-fn memory_limit(cli: &SrunCli, job: &EnclosingJob, cores: u64, gpus: u32) -> Result<u64, String> {
+fn step_memory_limit(cli: &SrunCli, job: &EnclosingJob, cores: u64, gpus: u32) -> Result<u64, String> {
     let options = &cli.options;
     let times = |each: Option<u64>, count: u64| each.map(|each| each.saturating_mul(count));
-    let asked = bytes("--mem", options.mem.as_deref())?
-        .or(times(bytes("--mem-per-cpu", options.mem_per_cpu.as_deref())?, cores))
-        .or(times(bytes("--mem-per-gpu", options.mem_per_gpu.as_deref())?, gpus.into()))
+    let asked = parse_size_option("--mem", options.mem.as_deref())?
+        .or(times(parse_size_option("--mem-per-cpu", options.mem_per_cpu.as_deref())?, cores))
+        .or(times(parse_size_option("--mem-per-gpu", options.mem_per_gpu.as_deref())?, gpus.into()))
         .unwrap_or(0);
     match job.mem_bytes.is_some_and(|most| asked > most) {
         true => Err("Memory specification can not be satisfied".to_owned()),
@@ -142,8 +142,8 @@ mod tests {
         };
         let (cli, mut step_request) = (cli(line), StepRequest::default());
         let own = fill_step_request(&cli, &job, &SrunStepPlan::new(&cli, &job)?, &mut step_request)?;
-        let shared = step_request.resources.map(|all| all.get(GPU).unwrap_or(0));
-        Ok(format!("{:?} {shared:?} {:?}", own.get(GPU), step_request.gpu_masks))
+        let shared = step_request.resources.map(|all| all.get(GPU_KIND).unwrap_or(0));
+        Ok(format!("{:?} {shared:?} {:?}", own.get(GPU_KIND), step_request.gpu_masks))
     }
 
     #[test]

@@ -7,7 +7,7 @@ use dc_model::syntax::hostlist;
 
 const NODES_MAX: usize = 1 << 16;
 /// The environment variables that list the enclosing job's nodes and the cores on each.
-pub const REQUIRED_VARIABLES: [&str; 2] = ["DC_JOB_NODELIST", "SLURM_JOB_CPUS_PER_NODE"];
+pub const JOB_NODE_VARIABLES: [&str; 2] = ["DC_JOB_NODELIST", "SLURM_JOB_CPUS_PER_NODE"];
 
 #[derive(Clone, Default, Debug)]
 pub struct EnclosingJob {
@@ -29,9 +29,9 @@ impl EnclosingJob {
     pub fn from_env(process_env: &ProcessEnv, rows: &[NodeRow]) -> Result<Self, String> {
         let text = |name: &str| process_env.var(name).and_then(|it| it.to_str());
         let number = |name: &str| text(name)?.parse::<u32>().ok().filter(|number| *number > 0);
-        let [names, cpus] = REQUIRED_VARIABLES.map(text);
+        let [names, cpus] = JOB_NODE_VARIABLES.map(text);
         let names = names.and_then(|list| hostlist::parse(list, NODES_MAX).ok());
-        let cpus = cpus.and_then(|list| slurm::parse_counts(list, NODES_MAX));
+        let cpus = cpus.and_then(|list| slurm::parse_per_node_counts(list, NODES_MAX));
         let (mut names, mut cpus) =
             names.zip(cpus).ok_or("DC_JOB_NODELIST or SLURM_JOB_CPUS_PER_NODE is unset or invalid")?;
         // A job holds whole nodes, or equally many cores on each.

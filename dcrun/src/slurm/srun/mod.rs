@@ -9,7 +9,7 @@ mod step;
 
 use super::allocation::HeldAllocation;
 use super::command_line::{self, unsupported_error};
-use super::sbatch::{bad_option_error, error};
+use super::sbatch::{bad_option_error, slurm_error};
 use super::{allocation, outage};
 use crate::messages;
 use crate::run::backend::cluster;
@@ -43,7 +43,7 @@ fn run() -> Result<u8, CliError> {
         .flatten()
     {
         let why = std::process::Command::new(&real).args(std::env::args_os().skip(1)).exec();
-        return Err(error(format!("{}: {why}", real.display())));
+        return Err(slurm_error(format!("{}: {why}", real.display())));
     }
     let Some((mut cli, warnings)) =
         options::parse_srun_options(std::env::args_os().skip(1), |name| std::env::var(name).ok())?
@@ -76,7 +76,7 @@ fn run() -> Result<u8, CliError> {
         .and_then(|id| id.to_str()?.parse().ok());
     let Some(id) = explicit_job_id(&cli, &process_env)?.or(own) else {
         if process_env.var(ALLOCATION_VARIABLE).is_some() && process_env.var(DC_JOB_ID_VARIABLE).is_none() {
-            return Err(error("this script has no SLURM_JOB_ID: submit it again, to an upgraded scheduler"));
+            return Err(slurm_error("this script has no SLURM_JOB_ID: submit it again, to an upgraded scheduler"));
         }
         let allocation = HeldAllocation::acquire(
             &split_off_job_options(&mut cli),
@@ -96,19 +96,19 @@ fn run() -> Result<u8, CliError> {
         return Err(unsupported_error("-d, --begin or --hold for a step"));
     }
     // Programs such as Snakemake remove most of Slurm's variables before they call srun.
-    let is_described = job::REQUIRED_VARIABLES.iter().all(|name| process_env.var(name).is_some());
+    let is_described = job::JOB_NODE_VARIABLES.iter().all(|name| process_env.var(name).is_some());
     if Some(id) != own || !is_described {
-        let variables = allocation::variables(&allocation::target(&process_env, None)?, id, &signals)
+        let variables = allocation::fetch_job_variables(&allocation::find_scheduler_for_allocation(&process_env, None)?, id, &signals)
             .map_err(|why| {
-                error(format!(
+                slurm_error(format!(
                     "Unable to confirm allocation for job {id}: {}",
                     outage::failure_message(&why.into())
                 ))
             })?;
         if Some(id) == own {
-            process_env.vars.retain(|(name, _)| !job::REQUIRED_VARIABLES.iter().any(|it| name == it));
+            process_env.vars.retain(|(name, _)| !job::JOB_NODE_VARIABLES.iter().any(|it| name == it));
             process_env.vars.extend(
-                variables.into_iter().filter(|(name, _)| job::REQUIRED_VARIABLES.iter().any(|it| name == it)),
+                variables.into_iter().filter(|(name, _)| job::JOB_NODE_VARIABLES.iter().any(|it| name == it)),
             );
         } else {
             allocation::enter_job_environment(&mut process_env, &variables);
@@ -154,14 +154,14 @@ fn run_step(
     process_env: &ProcessEnv,
     signals: SignalReceiver,
 ) -> Result<u8, CliError> {
-    let target = allocation::target(process_env, Some(split_job_id(id).0))?;
+    let target = allocation::find_scheduler_for_allocation(process_env, Some(split_job_id(id).0))?;
     exclude_nodes_lacking_features(&mut cli, &target, process_env, &signals)?;
     let (label, unbuffered, time) = (cli.label, cli.unbuffered, cli.options.time.clone());
     let run_options = request::parse_run_options(
         &crate::run::cli::DcrunArgs { label, unbuffered, time, ..Default::default() },
         process_env.var("DC_GRACE"),
     );
-    let mut run_options = run_options.map_err(|why| error(why.to_string()))?;
+    let mut run_options = run_options.map_err(|why| slurm_error(why.to_string()))?;
     run_options.warning = cli.options.signal.filter(|_| run_options.time_limit.is_some());
     let session = DcrunSession {
         run_options,
@@ -188,7 +188,7 @@ fn run_step(
                 } else {
                     &why
                 };
-                error(format!("Unable to create step for job {id}: {why}"))
+                slurm_error(format!("Unable to create step for job {id}: {why}"))
             }
             other => other,
         }
@@ -208,7 +208,7 @@ fn exclude_nodes_lacking_features(
     let queue = process_env.var("SLURM_JOB_PARTITION").and_then(|it| it.to_str());
     let (scheduling, policy) = asked
         .resolve(queue, process_env.var("SLURM_JOB_ACCOUNT").and_then(|it| it.to_str()))
-        .map_err(error)?;
+        .map_err(slurm_error)?;
     let ask = |connection: &mut SchedulerConnection| {
         connection.queue_nodes(&scheduling, policy.as_deref(), &[], signals)
     };
@@ -220,7 +220,7 @@ fn exclude_nodes_lacking_features(
         ask,
     )?;
     let all =
-        job::EnclosingJob::from_env(process_env, &[]).map_err(error)?.nodes.into_iter().map(|(name, _)| name);
+        job::EnclosingJob::from_env(process_env, &[]).map_err(slurm_error)?.nodes.into_iter().map(|(name, _)| name);
     let lacking = all.filter(|name| matching.iter().all(|row| row.name != *name));
     let excluded: Vec<String> = cli.options.exclude.take().into_iter().chain(lacking).collect();
     cli.options.exclude = Some(excluded.join(",")).filter(|list| !list.is_empty());

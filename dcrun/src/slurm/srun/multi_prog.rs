@@ -4,7 +4,7 @@ use dc_model::job::Array;
 
 /// Builds the shell script that runs each of `tasks` tasks' program from a `--multi-prog` file. The script's arguments
 /// are appended to each program's. The error is a one-line message.
-pub fn script(file: &str, tasks: u32) -> Result<String, String> {
+pub fn build_multi_prog_script(file: &str, tasks: u32) -> Result<String, String> {
     let (mut script, mut is_given) = ("case $SLURM_PROCID in\n".to_owned(), vec![false; tasks as usize]);
     for line in
         file.replace("\\\n", "").lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with('#'))
@@ -46,7 +46,7 @@ mod tests {
     #[test]
     fn multi_prog_uses_first_matching_line_per_task() {
         let wanted = "case $SLURM_PROCID in\n1) exec 'a' '1/0' '$x y' \"$@\";;\n0) exec 'b' \"$@\";;\nesac";
-        assert_eq!(script("# c\n1 a %t/%o '$x y'\n* b\n", 2).as_deref(), Ok(wanted));
-        assert!(script("0 a", 2).unwrap_err().ends_with("task 1") && script("0-2 a", 2).is_err());
+        assert_eq!(build_multi_prog_script("# c\n1 a %t/%o '$x y'\n* b\n", 2).as_deref(), Ok(wanted));
+        assert!(build_multi_prog_script("0 a", 2).unwrap_err().ends_with("task 1") && build_multi_prog_script("0-2 a", 2).is_err());
     }
 }

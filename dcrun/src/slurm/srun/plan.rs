@@ -2,7 +2,7 @@
 
 use super::job::EnclosingJob;
 use super::options::SrunCli;
-use crate::commands::batch::layout::{count, range};
+use crate::commands::batch::layout::{parse_count_option, parse_node_count_range};
 use crate::commands::filter;
 use dc_model::cluster::NodeRequest;
 use dc_model::syntax::bind;
@@ -32,7 +32,7 @@ impl SrunStepPlan {
     pub fn new(cli: &SrunCli, job: &EnclosingJob) -> Result<Self, String> {
         let options = &cli.options;
         let (tasks, asked_nodes, warning) = task_and_node_counts(cli, job)?;
-        let (plane, distribution) = distribution(options.distribution.as_deref().unwrap_or("block"))?;
+        let (plane, distribution) = parse_distribution(options.distribution.as_deref().unwrap_or("block"))?;
         let runs = slurm::task_runs(tasks, asked_nodes, plane);
         let each = slurm::tasks_per_node(&runs);
         let (nodes, most) = (each.len() as u32, each.iter().copied().max().unwrap_or(1));
@@ -43,7 +43,7 @@ impl SrunStepPlan {
             u64::from(tasks) * u64::from(cores) <= job.cores
                 && u64::from(most) * u64::from(cores) <= largest.into()
         };
-        let asked = count("-c", options.cpus_per_task.as_deref())?;
+        let asked = parse_count_option("-c", options.cpus_per_task.as_deref())?;
         let least = asked.or(job.cpus_per_task.filter(|cores| fits(*cores))).unwrap_or(1);
         let shares_cores = !fits(least);
         if shares_cores && (!cli.overcommit || least > largest) {
@@ -76,7 +76,7 @@ impl SrunStepPlan {
 
     /// Parses srun's `--cpu-bind` for this step. Slurm's CPUs are cores here, and a `map_cpu` or `mask_cpu` list
     /// restarts on each node.
-    pub fn binding(&self, given: Option<&str>) -> Result<bind::CpuBindOption, String> {
+    pub fn parse_cpu_binding(&self, given: Option<&str>) -> Result<bind::CpuBindOption, String> {
         let Some(given) = given else { return Ok(bind::CpuBindOption::default()) };
         let known = given.replace("rank_ldom", "ldoms").replace("rank", "cores");
         let mut binding =
@@ -103,12 +103,12 @@ fn expand_host_option(list: &Option<String>) -> Result<Vec<String>, String> {
 /// Returns the step's task count, its node count, and possibly a warning.
 fn task_and_node_counts(cli: &SrunCli, job: &EnclosingJob) -> Result<(u32, u32, Option<String>), String> {
     let options = &cli.options;
-    let tasks = count("-n", options.ntasks.as_deref())?;
-    let per_node = count("--ntasks-per-node", options.ntasks_per_node.as_deref())?;
+    let tasks = parse_count_option("-n", options.ntasks.as_deref())?;
+    let per_node = parse_count_option("--ntasks-per-node", options.ntasks_per_node.as_deref())?;
     let excluded = expand_host_option(&options.exclude)?;
     let left = job.nodes.iter().skip(cli.relative.unwrap_or(0)).filter(|(name, _)| !excluded.contains(name));
     let left = left.count() as u32;
-    let asked = options.nodes.as_deref().map(range).transpose()?;
+    let asked = options.nodes.as_deref().map(parse_node_count_range).transpose()?;
     if let Some((min, _)) = asked.filter(|(min, _)| *min as usize > job.nodes.len()) {
         return Err(format!("Only allocated {} nodes asked for {min}", job.nodes.len()));
     }
@@ -153,7 +153,7 @@ fn candidate_nodes<'a>(
 }
 
 /// Parses `-m` into the plane size and the distribution within a node.
-fn distribution(given: &str) -> Result<(u32, RankDistribution), String> {
+fn parse_distribution(given: &str) -> Result<(u32, RankDistribution), String> {
     let wrong =
         || format!("-m {}: wanted block, cyclic or plane=SIZE, then :block or :cyclic", given.escape_debug());
     let lower = given.to_ascii_lowercase();
@@ -202,7 +202,7 @@ pub(super) mod tests {
         let plan = SrunStepPlan::new(&cli(line), &job())?;
         Ok(format!(
             "{} x{} of {}",
-            slurm::format_counts(plan.tasks_per_node()),
+            slurm::format_per_node_counts(plan.tasks_per_node()),
             plan.cores_per_task,
             plan.nodes.only.concat()
         ))
@@ -258,7 +258,7 @@ pub(super) mod tests {
         assert_eq!(kills, [None, Some(1), Some(0), Some(1), Some(0)]);
         assert_eq!(cli("-ul --cpu_bind=q prog -l -n 2").command, ["prog", "-l", "-n", "2"]);
         let masks =
-            SrunStepPlan::new(&cli("-n5"), &job()).unwrap().binding(Some("v,map_cpu:3,1,2")).unwrap().bind;
+            SrunStepPlan::new(&cli("-n5"), &job()).unwrap().parse_cpu_binding(Some("v,map_cpu:3,1,2")).unwrap().bind;
         assert_eq!(masks, bind::parse("map_cpu:3,1,3,1,3").unwrap().bind);
     }
 }

@@ -1,12 +1,12 @@
 //! Builds the job of an srun step from srun's options.
 
 use super::super::command_line::unsupported_error;
-use super::super::sbatch::error;
+use super::super::sbatch::slurm_error;
 use super::job::EnclosingJob;
 use super::options::SrunCli;
 use super::plan::SrunStepPlan;
 use super::{devices, multi_prog};
-use crate::commands::batch::ALWAYS_EXPORTED;
+use crate::commands::batch::ALWAYS_EXPORTED_VARIABLES;
 use crate::messages;
 use crate::run::prepare::cluster::PreparedClusterJob;
 use crate::run::prepare::step::SrunStepRequest;
@@ -19,7 +19,7 @@ use dc_client::environment::strip_outer_rank_variables;
 use dc_model::CpuBind;
 use dc_model::cluster::{NodeRow, StepRequest};
 use dc_model::job::{FailurePolicy, JobOptions, NodeMpiHint, OutputTarget, StdinOption, StreamOptions};
-use dc_model::slurm::{format_counts, split_job_id};
+use dc_model::slurm::{format_per_node_counts, split_job_id};
 use dc_model::syntax::pattern::FilePattern;
 use dc_sys::files::escaped;
 use nix::unistd::{getpgrp, tcgetpgrp};
@@ -50,7 +50,7 @@ pub fn build_step_job(
     let job = EnclosingJob::from_env(process_env, rows).map_err(CliError::message)?;
     devices::apply_per_gpu_counts(&mut cli, &job).map_err(CliError::message)?;
     let plan = SrunStepPlan::new(&cli, &job)
-        .map_err(|why| if why.starts_with("Only") { error(why) } else { CliError::message(why) })?;
+        .map_err(|why| if why.starts_with("Only") { slurm_error(why) } else { CliError::message(why) })?;
     plan.warning
         .iter()
         .filter(|_| !cli.quiet)
@@ -63,7 +63,7 @@ pub fn build_step_job(
     };
     let resources =
         devices::fill_step_request(&cli, &job, &plan, &mut step_request).map_err(CliError::message)?;
-    let binding = plan.binding(cli.cpu_bind.as_deref()).map_err(error)?;
+    let binding = plan.parse_cpu_binding(cli.cpu_bind.as_deref()).map_err(slurm_error)?;
     let is_fixed = matches!(binding.bind, CpuBind::Fixed(_));
     let mut options = JobOptions {
         is_step: true,
@@ -90,8 +90,8 @@ pub fn build_step_job(
     let mut argv = cli.command.clone();
     if cli.multi_prog {
         let text = std::fs::read_to_string(&argv[0]).map_err(|why| why.to_string());
-        let script = text.and_then(|text| multi_prog::script(&text, plan.tasks));
-        let script = script.map_err(|why| error(format!("{}: {why}", escaped(&argv[0]))))?;
+        let script = text.and_then(|text| multi_prog::build_multi_prog_script(&text, plan.tasks));
+        let script = script.map_err(|why| slurm_error(format!("{}: {why}", escaped(&argv[0]))))?;
         argv.splice(..1, ["/bin/sh", "-c", &script, "srun"].map(OsString::from));
     }
     if cli.pty && io::stdin().is_terminal() {
@@ -102,7 +102,7 @@ pub fn build_step_job(
     } else if cli.pty {
         messages::print_message("error: Not using a pseudo-terminal, disregarding --pty option");
     }
-    run_options.apply(&mut options);
+    run_options.apply_to_job(&mut options);
     run_options.verbosity = Verbosity::Quiet;
     run_options.step = Some(SrunStepOptions {
         request: step_request.into(),
@@ -135,7 +135,7 @@ fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<St
         let text =
             if given.contains('\\') { given.replace('\\', "").replace('%', "%%") } else { given.to_owned() };
         let pattern = FilePattern::parse(text.as_bytes())
-            .map_err(|why| error(format!("{option} {}: {why}", escaped(given))))?;
+            .map_err(|why| slurm_error(format!("{option} {}: {why}", escaped(given))))?;
         Ok::<_, CliError>(pattern.for_script_step(job, task, name))
     };
     let output = |option: &str, given: &str| match given {
@@ -169,20 +169,20 @@ fn task_environment(
 ) -> Vec<(OsString, OsString)> {
     let mut vars: BTreeMap<OsString, OsString> =
         strip_outer_rank_variables(process_env.vars.iter().cloned()).vars.into_iter().collect();
-    let items = super::super::sbatch::export::items(cli.options.export.as_deref().unwrap_or("ALL"));
+    let items = super::super::sbatch::export::split_export_list(cli.options.export.as_deref().unwrap_or("ALL"));
     if !items.iter().any(|item| item.eq_ignore_ascii_case("all")) {
         let is_jobs = |name: &OsString| {
             [&b"SLURM"[..], b"DC_", b"TMPDIR"].iter().any(|it| name.as_bytes().starts_with(it))
         };
         vars.retain(|name, _| {
-            is_jobs(name) || ALWAYS_EXPORTED.iter().chain(&items).any(|preserved| name == preserved)
+            is_jobs(name) || ALWAYS_EXPORTED_VARIABLES.iter().chain(&items).any(|preserved| name == preserved)
         });
     }
     vars.extend(
         items.iter().filter_map(|item| item.split_once('=')).map(|(name, value)| (name.into(), value.into())),
     );
     vars.remove(std::ffi::OsStr::new("SLURM_GPUS_ON_NODE"));
-    let (options, each) = (&cli.options, format_counts(plan.tasks_per_node()));
+    let (options, each) = (&cli.options, format_per_node_counts(plan.tasks_per_node()));
     let (tasks, nodes) = (plan.tasks.to_string(), plan.nodes.nodes_min.to_string());
     let preserved_or = |name: &'static str, own: &String| {
         let preserved =

@@ -254,7 +254,7 @@ impl Cluster {
     /// Handles one event and appends the resulting actions to `out`, in order. `now` must never decrease.
     pub fn step(&mut self, now: Tick, event: ClusterEvent, out: &mut Vec<ClusterAction>) {
         self.leases.renew_after_suspension(now, &self.config);
-        self.advance_clock(now, out);
+        self.advance_queue_clock(now, out);
         let is_contact = matches!(
             event,
             ClusterEvent::Start | ClusterEvent::Registered(_) | ClusterEvent::Heartbeat { .. }
@@ -269,13 +269,13 @@ impl Cluster {
         match event {
             ClusterEvent::Start => self.on_start(now, out),
             ClusterEvent::Deadline => {}
-            ClusterEvent::Resumed { last, is_guessed } => self.on_resumed(now, last, is_guessed, out),
-            ClusterEvent::Booted { node, at } => self.on_booted(node, at, out),
+            ClusterEvent::Resumed { last, is_guessed } => self.on_scheduler_resumed(now, last, is_guessed, out),
+            ClusterEvent::Booted { node, at } => self.on_node_booted(node, at, out),
             ClusterEvent::Stalled => self.on_outage_over(now),
-            ClusterEvent::Policy(rules) => self.on_policy(rules.0, rules.1, out),
+            ClusterEvent::Policy(rules) => self.on_policy_changed(rules.0, rules.1, out),
             ClusterEvent::Durable { seq } => self.on_durable(now, seq, out),
             ClusterEvent::DiskSpace { has_space } => self.on_disk_space(has_space),
-            ClusterEvent::Registered(registration) => self.on_registered(now, *registration, out),
+            ClusterEvent::Registered(registration) => self.on_node_registered(now, *registration, out),
             ClusterEvent::AttemptsListed { node, job, starter, held } => {
                 self.on_attempts_listed(now, node, job, starter, held, out)
             }
@@ -283,7 +283,7 @@ impl Cluster {
             ClusterEvent::Heartbeat { node, number } => self.on_heartbeat(now, node, number, out),
             ClusterEvent::NodeDisconnected { node } => self.on_node_disconnected(now, node, out),
             ClusterEvent::StarterReport { node, job, starter, seq, report } => {
-                self.on_report(now, node, job, (starter, seq), *report, out);
+                self.on_starter_report(now, node, job, (starter, seq), *report, out);
             }
             ClusterEvent::StarterClosed { node, job, asked } => {
                 self.on_starter_closed(now, node, job, asked, out);
@@ -311,11 +311,11 @@ impl Cluster {
             ClusterEvent::Change { job, change } => self.on_change(now, job, change, out),
             ClusterEvent::Checkpoints { job, progress, polls_for_checkpoints } => {
                 self.record_kernel_uses_dc(now, job, &progress, out);
-                self.on_checkpoints(now, job, &progress, polls_for_checkpoints);
+                self.on_checkpoint_counts(now, job, &progress, polls_for_checkpoints);
             }
             ClusterEvent::TimeAxis { boot, offset_ns } => {
                 if self.durable.axis != Some((boot, offset_ns)) {
-                    self.commit(ClusterRecord::Axis { boot, offset_ns }, out);
+                    self.commit_record(ClusterRecord::Axis { boot, offset_ns }, out);
                 }
             }
             ClusterEvent::Horizon { job, left_ns } => {
@@ -364,7 +364,7 @@ impl Cluster {
         let ended =
             self.ended_jobs.first().map(|(since, _)| since.saturating_add(self.config.ended_retention_ns));
         let [ended, begin] =
-            [ended, self.dependencies.next_start_time()].map(|due| due.filter(|_| !self.is_time_guessed()));
+            [ended, self.dependencies.next_start_time()].map(|due| due.filter(|_| !self.is_outage_length_estimated()));
         [
             self.leases.next_expiry(),
             self.job_deadlines.first().map(|(due, _)| *due),
@@ -382,7 +382,7 @@ impl Cluster {
     fn on_deadlines(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         while let Some(node) = self.leases.pop_expired(now) {
             if self.should_extend_expired_leases(now) {
-                self.leases.grant(now, node, self.config.lease_ns, &self.config);
+                self.leases.grant_lease(now, node, self.config.lease_ns, &self.config);
             } else {
                 self.on_lease_ended(now, node, out);
             }
@@ -402,14 +402,14 @@ impl Cluster {
     }
 
     /// Applies a record to the durable state and appends it to the journal.
-    fn commit(&mut self, record: ClusterRecord, out: &mut Vec<ClusterAction>) {
+    fn commit_record(&mut self, record: ClusterRecord, out: &mut Vec<ClusterAction>) {
         let updated = self.durable.apply_record(&record, |_, _| None);
         assert!(updated.is_ok(), "the core proposed what cannot stand: {record:?}");
-        self.append(record, 0, out);
+        self.append_to_journal(record, 0, out);
     }
 
     /// Appends an already applied record to the journal.
-    fn append(&mut self, record: ClusterRecord, job_seq: u64, out: &mut Vec<ClusterAction>) {
+    fn append_to_journal(&mut self, record: ClusterRecord, job_seq: u64, out: &mut Vec<ClusterAction>) {
         self.seq += 1;
         out.push(ClusterAction::Append { seq: self.seq, job_seq, record });
     }

@@ -20,7 +20,7 @@ impl CorePool {
         let mem_bytes = need.mem_bytes.min(self.memory.node_left_bytes());
         let memory =
             self.memory.split_over_domains(mem_bytes, &self.domains_of(&units), true).unwrap_or_default();
-        Some(self.occupy(units, memory, need))
+        Some(self.occupy_units(units, memory, need))
     }
 
     /// Releases all cores without a rank, and returns their ascending indices into [`Topology::cores`]. If ranks are

@@ -29,17 +29,17 @@ impl CorePool {
             self.is_available(unit)
                 && hint.excluded_domain.is_none_or(|domain| domain as usize != unit.domain)
         };
-        let anywhere = || self.choose_among(need, hint, &is_available).ok_or(PlacementShortage::Cores);
+        let anywhere = || self.choose_units_among(need, hint, &is_available).ok_or(PlacementShortage::Cores);
         if need.mem_bytes == 0 {
             return Ok((anywhere()?, Vec::new()));
         }
         if self.needs_several_domains(need) {
             let units = anywhere()?;
-            let memory = self.memory_for(&units, need, true).ok_or(PlacementShortage::Memory)?;
+            let memory = self.memory_for_units(&units, need, true).ok_or(PlacementShortage::Memory)?;
             return Ok((units, memory));
         }
         // Prefer one domain with enough free memory; otherwise use several that each have their share free.
-        let units = match self.choose_domain(need, hint, &is_available) {
+        let units = match self.choose_units_in_one_domain(need, hint, &is_available) {
             Some(units) => units,
             // A single core cannot span domains, so the domains with enough memory have no free core.
             None if need.cores <= 1 => {
@@ -48,12 +48,12 @@ impl CorePool {
             }
             None => anywhere()?,
         };
-        let memory = self.memory_for(&units, need, false).ok_or(PlacementShortage::Memory)?;
+        let memory = self.memory_for_units(&units, need, false).ok_or(PlacementShortage::Memory)?;
         Ok((units, memory))
     }
 
     /// Chooses units within one NUMA domain that has enough free memory.
-    fn choose_domain(
+    fn choose_units_in_one_domain(
         &self,
         need: SubtaskNeed,
         hint: &PlacementHint<'_>,
@@ -73,11 +73,11 @@ impl CorePool {
             let with_memory = hint.domains.iter().copied().filter(has_enough_memory);
             with_memory.into_iter().find(|domain| level(*domain).is_some())?
         };
-        self.choose_among(need, hint, &|unit| unit.domain == domain as usize && is_available(unit))
+        self.choose_units_among(need, hint, &|unit| unit.domain == domain as usize && is_available(unit))
     }
 
     /// Chooses a subtask's cores or hardware threads among those that `is_available` accepts.
-    fn choose_among(
+    fn choose_units_among(
         &self,
         need: SubtaskNeed,
         hint: &PlacementHint<'_>,
@@ -174,7 +174,7 @@ impl CorePool {
         let mut chosen: Vec<u32> =
             open().filter(|(_, unit)| unit.occupancy() < level).map(|(index, _)| index).collect();
         let more = wanted.saturating_sub(chosen.len() as u32);
-        for group in self.choose_groups(cells, more, &|unit| unit.occupancy() == level && is_available(unit))
+        for group in self.choose_cache_groups(cells, more, &|unit| unit.occupancy() == level && is_available(unit))
         {
             let left = (wanted as usize).saturating_sub(chosen.len());
             let here = open().filter(|(_, unit)| unit.group == group && unit.occupancy() == level);
@@ -190,7 +190,7 @@ impl CorePool {
     }
 
     /// The cache groups from which to take `wanted` available units, best first.
-    fn choose_groups(&self, cells: u64, wanted: u32, is_available: &dyn Fn(&CpuUnit) -> bool) -> Vec<usize> {
+    fn choose_cache_groups(&self, cells: u64, wanted: u32, is_available: &dyn Fn(&CpuUnit) -> bool) -> Vec<usize> {
         let mut in_group = vec![0u32; self.cache_groups.len()];
         let mut in_domain = vec![0u32; self.domains.len()];
         let mut domain_of = vec![0usize; self.cache_groups.len()];

@@ -19,7 +19,7 @@ impl CorePool {
         let devices = || PoolDevices {
             per_rank: per_rank.clone(),
             free: devices.to_vec(),
-            slots: per_rank.times_in(devices),
+            slots: per_rank.times_fitting_in(devices),
         };
         self.devices = (!per_rank.is_empty()).then(|| Box::new(devices()));
         self
@@ -28,10 +28,10 @@ impl CorePool {
     /// Whether enough devices are free for one more rank.
     #[must_use]
     pub fn has_free_devices(&self) -> bool {
-        self.devices.as_ref().is_none_or(|devices| devices.per_rank.times_in(&devices.free) > 0)
+        self.devices.as_ref().is_none_or(|devices| devices.per_rank.times_fitting_in(&devices.free) > 0)
     }
 
-    pub(super) fn device_slots(&self) -> u32 {
+    pub(super) fn max_ranks_by_devices(&self) -> u32 {
         self.devices.as_ref().map_or(u32::MAX, |devices| devices.slots)
     }
 

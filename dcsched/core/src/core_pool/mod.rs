@@ -216,7 +216,7 @@ impl CorePool {
         } else {
             self.memory.fitting_count(need.mem_bytes)
         };
-        u32::try_from(by_cores.min(by_memory)).unwrap_or(u32::MAX).min(self.device_slots())
+        u32::try_from(by_cores.min(by_memory)).unwrap_or(u32::MAX).min(self.max_ranks_by_devices())
     }
 
     /// Free capacity for ranks: a core counts once for each rank that it can still take.
@@ -239,7 +239,7 @@ impl CorePool {
 
     /// The largest free memory of any NUMA domain, in bytes.
     #[must_use]
-    pub fn domain_left_bytes(&self) -> u64 {
+    pub fn max_domain_free_bytes(&self) -> u64 {
         (0..self.domains.len() as u32).map(|domain| self.memory.left_bytes(domain)).max().unwrap_or(0)
     }
 
@@ -275,13 +275,13 @@ impl CorePool {
 
     /// The NUMA domain of a placement's first core.
     #[must_use]
-    pub fn domain_of(&self, placement: &RankPlacement) -> u32 {
+    pub fn domain_of_placement(&self, placement: &RankPlacement) -> u32 {
         placement.cores.first().map_or(0, |index| self.units[*index as usize].domain as u32)
     }
 
     /// How many of a placement's cores are in a NUMA domain.
     #[must_use]
-    pub fn cores_in(&self, placement: &RankPlacement, domain: u32) -> u32 {
+    pub fn core_count_in_domain(&self, placement: &RankPlacement, domain: u32) -> u32 {
         let is_in = |index: &&u32| self.units[**index as usize].domain == domain as usize;
         placement.cores.iter().filter(is_in).count() as u32
     }
@@ -307,7 +307,7 @@ impl CorePool {
             Some(units) => self.choose_exact_units(units, need)?,
             None => self.choose_units(need, hint)?,
         };
-        Ok(self.occupy(units, memory, need))
+        Ok(self.occupy_units(units, memory, need))
     }
 
     /// Whether each of these units can take another rank.
@@ -320,7 +320,7 @@ impl CorePool {
         unit.ranks < self.ranks_per_core && !unit.is_released
     }
 
-    fn occupy(&mut self, units: Vec<u32>, memory: Vec<(u32, u64)>, need: SubtaskNeed) -> RankPlacement {
+    fn occupy_units(&mut self, units: Vec<u32>, memory: Vec<(u32, u64)>, need: SubtaskNeed) -> RankPlacement {
         let share = load_per_core(need.cells, units.len() as u32);
         for index in &units {
             let unit = &mut self.units[*index as usize];
@@ -367,7 +367,7 @@ impl CorePool {
         if !self.are_available(units) {
             return Err(PlacementShortage::Cores);
         }
-        let memory = self.memory_for(units, need, true).ok_or(PlacementShortage::Memory)?;
+        let memory = self.memory_for_units(units, need, true).ok_or(PlacementShortage::Memory)?;
         Ok((units.to_vec(), memory))
     }
 
@@ -382,7 +382,7 @@ impl CorePool {
 
     /// The memory that a launch on these units takes from each NUMA domain, if enough is free. With `may_spill`, other
     /// domains supply what exceeds the capacity of a single domain or the shares of several.
-    fn memory_for(&self, units: &[u32], need: SubtaskNeed, may_spill: bool) -> Option<Vec<(u32, u64)>> {
+    fn memory_for_units(&self, units: &[u32], need: SubtaskNeed, may_spill: bool) -> Option<Vec<(u32, u64)>> {
         let counts = self.domains_of(units);
         let fits_alone = match counts.as_slice() {
             [(domain, _)] => self.memory.capacity_bytes(*domain) >= need.mem_bytes,

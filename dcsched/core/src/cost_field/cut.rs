@@ -54,7 +54,7 @@ pub fn split_by_cost_field(
     let of = |pieces: Vec<DomainBlock>| pieces.iter().map(|piece| piece.block).collect::<Vec<_>>();
     // Lazy, because the search takes much longer than everything else here.
     let fresh =
-        LazyCell::new(|| splitter.split_bounded(plain.len() as u32, constraints.area_max).ok().map(of));
+        LazyCell::new(|| splitter.split_with_max_area(plain.len() as u32, constraints.area_max).ok().map(of));
     let is_within = |blocks: &[GridBlock], permille: u128| {
         let fits = blocks.iter().all(|block| constraints.area_max.is_none_or(|most| block.area() <= most));
         let own = time(blocks) * 1000;
@@ -75,7 +75,7 @@ pub fn split_by_cost_field(
 fn last_split(measurements: &KernelMeasurements, domain: &Domain) -> Option<Vec<GridBlock>> {
     let mut last: Vec<_> =
         measurements.runs.last()?.iter().flat_map(|timing| timing.blocks.iter().copied()).collect();
-    let covered = last.iter().map(|block| domain.effective_in(*block)).sum::<u64>();
+    let covered = last.iter().map(|block| domain.effective_cells_in(*block)).sum::<u64>();
     // Blocks that have an order of cuts do not overlap.
     (covered == domain.effective_cells() && sort_by_cut_order(&mut last)).then_some(last)
 }

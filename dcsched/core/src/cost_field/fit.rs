@@ -29,23 +29,23 @@ pub(super) fn fit_cost_field(domain: &Domain, runs: &[Vec<RankTiming>], noise: f
     let blocks = runs.iter().flatten().map(|timing| timing.blocks.len()).sum::<usize>() / runs.len().max(1);
     let across = (blocks.isqrt() as u32).clamp(4, 20);
     for tile in [(nx, ny.div_ceil(32 * across)), (nx.div_ceil(32 * across), ny)] {
-        let mut problem = problem(domain, runs, tile);
-        let is_near = problem.solve(&ONE_AXIS_PRIOR.smooth(), noise) < 2.0 * noise + 0.1;
+        let mut problem = build_fit_problem(domain, runs, tile);
+        let is_near = problem.solve(&ONE_AXIS_PRIOR.smooth_prior(), noise) < 2.0 * noise + 0.1;
         if is_near && problem.solve(&ONE_AXIS_PRIOR, noise) < 2.0 * noise {
-            return fitted(&problem, runs, tile, false);
+            return cost_field_from_solution(&problem, runs, tile, false);
         }
     }
     // Squares, unless the grid is narrower than those.
     let tiles = u64::from(10 * across).pow(2);
     let side = (domain.full_block().area() / tiles).isqrt() as u32 + 1;
     let tile = (side.max(nx.div_ceil(tiles as u32)), side.max(ny.div_ceil(tiles as u32)));
-    let mut problem = problem(domain, runs, tile);
-    problem.solve(&TWO_AXIS_PRIOR.smooth(), noise);
+    let mut problem = build_fit_problem(domain, runs, tile);
+    problem.solve(&TWO_AXIS_PRIOR.smooth_prior(), noise);
     let residual = problem.solve(&TWO_AXIS_PRIOR, noise);
-    fitted(&problem, runs, tile, residual > 3.0 * noise + 0.05)
+    cost_field_from_solution(&problem, runs, tile, residual > 3.0 * noise + 0.05)
 }
 
-fn problem(domain: &Domain, runs: &[Vec<RankTiming>], tile: (u32, u32)) -> CostFitProblem {
+fn build_fit_problem(domain: &Domain, runs: &[Vec<RankTiming>], tile: (u32, u32)) -> CostFitProblem {
     let (columns, rows) = (domain.nx().div_ceil(tile.0) as usize, domain.ny().div_ceil(tile.1) as usize);
     // A single run cannot distinguish start-up time from cheap cells.
     let ranks = runs.last().map_or(1, Vec::len) as f64;
@@ -70,7 +70,7 @@ fn problem(domain: &Domain, runs: &[Vec<RankTiming>], tile: (u32, u32)) -> CostF
     }
 }
 
-fn fitted(
+fn cost_field_from_solution(
     problem: &CostFitProblem,
     runs: &[Vec<RankTiming>],
     tile_size: (u32, u32),

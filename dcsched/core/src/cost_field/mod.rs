@@ -24,7 +24,7 @@ pub const COST_FIELD_CELLS_MAX: u64 = 1 << 28;
 
 /// Adds a run's timings to a kernel's measurements, and refits the cost field if it does not explain them.
 pub fn learn_from_run(measurements: &mut KernelMeasurements, domain: &Domain, mut run: Vec<RankTiming>) {
-    let verdict = noise::assess_run(measurements, domain, &mut run);
+    let verdict = noise::assess_run_noise(measurements, domain, &mut run);
     measurements.add_run(run);
     measurements.noise_permille = (verdict.noise * 1000.0).round() as u32;
     if verdict.is_explained || domain.full_block().area() > COST_FIELD_CELLS_MAX {

@@ -22,7 +22,7 @@ pub(super) struct RunNoiseVerdict {
 
 /// Compares a run with the cost field: estimates its noise, decides whether the field explains it, and marks the
 /// timings that may come from a slow core.
-pub(super) fn assess_run(
+pub(super) fn assess_run_noise(
     measurements: &KernelMeasurements,
     domain: &Domain,
     run: &mut [RankTiming],
@@ -32,7 +32,7 @@ pub(super) fn assess_run(
     let excess = centred_on_median(
         run.iter().map(|it| (it.ns.max(1) as f64 / rate.estimate_ns(&it.blocks).max(1.0)).ln()).collect(),
     );
-    let neighbours = neighbours(domain, run);
+    let neighbours = adjacent_timings(domain, run);
     let last = measurements.runs.last().map_or(&[][..], Vec::as_slice);
     let repeated = noise_between_runs(last, run);
     // For blocks that were never measured the field is only a guess, so a difference is more often its error than
@@ -116,7 +116,7 @@ fn noise_between_runs(last: &[RankTiming], run: &[RankTiming]) -> Option<f64> {
 }
 
 /// For each timing of a run, the indices of the timings of adjacent blocks, found on a raster of 16 points per block.
-fn neighbours(domain: &Domain, run: &[RankTiming]) -> Vec<BTreeSet<usize>> {
+fn adjacent_timings(domain: &Domain, run: &[RankTiming]) -> Vec<BTreeSet<usize>> {
     let side = 4 * (run.len().isqrt() + 1);
     let point =
         |at: u32, length: u32| (u64::from(at.min(length)) * side as u64).div_ceil(length.into()) as usize;

@@ -25,7 +25,7 @@ pub(super) struct CostFieldPrior {
 
 impl CostFieldPrior {
     /// The prior for a first, smooth solution.
-    pub fn smooth(&self) -> Self {
+    pub fn smooth_prior(&self) -> Self {
         Self { power: 2.0, rounds: 4, ..*self }
     }
 }
@@ -79,13 +79,13 @@ impl CostFitProblem {
                 *log += (step - mean).clamp(-LOG_STEP_MAX, LOG_STEP_MAX);
             }
         }
-        let (_, residuals) = self.linearised();
-        (dot(&residuals, &residuals) / residuals.len().max(1) as f64).sqrt()
+        let (_, residuals) = self.linearised_equations();
+        (dot_product(&residuals, &residuals) / residuals.len().max(1) as f64).sqrt()
     }
 
     /// Linearises the fit at the current costs. Returns for each equation the share of each unknown in its time, and
     /// its residual.
-    fn linearised(&self) -> (Vec<Vec<(usize, f64)>>, Vec<f64>) {
+    fn linearised_equations(&self) -> (Vec<Vec<(usize, f64)>>, Vec<f64>) {
         let costs: Vec<f64> = self.log_costs.iter().map(|log| log.exp()).collect();
         let of_row = |row: &TimingEquation| {
             let sum: f64 = row.costs.iter().map(|(at, count)| count * costs[*at]).sum();
@@ -93,12 +93,12 @@ impl CostFitProblem {
             (shares.collect::<Vec<_>>(), row.log_ns - sum.ln())
         };
         let (shares, mut residuals): (_, Vec<f64>) = self.rows.iter().map(of_row).unzip();
-        self.centre(&mut residuals);
+        self.subtract_run_means(&mut residuals);
         (shares, residuals)
     }
 
     /// Subtracts from each equation's value the mean of its run, because runs may differ by any factor.
-    fn centre(&self, values: &mut [f64]) {
+    fn subtract_run_means(&self, values: &mut [f64]) {
         let mut sums = vec![(0.0, 0.0); self.runs];
         for (row, value) in self.rows.iter().zip(&*values) {
             sums[row.run] = (sums[row.run].0 + value, sums[row.run].1 + 1.0);
@@ -116,7 +116,7 @@ impl CostFitProblem {
             .collect();
         let is_profile = columns == 1 || columns == tiles;
         if !is_profile {
-            slopes = blurred(&slopes, columns);
+            slopes = box_blur(&slopes, columns);
         }
         let (length, factor) =
             if is_profile { (tiles as f64, tiles as f64) } else { ((tiles as f64).sqrt(), 1.0) };
@@ -129,7 +129,7 @@ impl CostFitProblem {
 
     /// The change of `log_costs` that approximately minimises the linearised problem.
     fn gauss_newton_step(&self, prior: &CostFieldPrior, noise: f64) -> Vec<f64> {
-        let (ties, (shares, residuals)) = (self.smoothness_weights(prior, noise), self.linearised());
+        let (ties, (shares, residuals)) = (self.smoothness_weights(prior, noise), self.linearised_equations());
         let (count, damping) = (self.log_costs.len(), STARTUP_DAMPING * noise * noise);
         let spread = |values: &[f64], out: &mut [f64]| {
             for (shares, value) in shares.iter().zip(values) {
@@ -153,7 +153,7 @@ impl CostFitProblem {
         for _ in 0..prior.steps {
             let scaled: Vec<f64> =
                 rest.iter().zip(&diagonal).map(|(rest, diagonal)| rest / diagonal).collect();
-            let size = dot(&rest, &scaled);
+            let size = dot_product(&rest, &scaled);
             direction.iter_mut().zip(scaled).for_each(|(old, new)| *old = new + size / size_before * *old);
             size_before = size;
             ties.penalty_gradient(&direction, &mut effect);
@@ -161,9 +161,9 @@ impl CostFitProblem {
             let change =
                 |shares: &Vec<(usize, f64)>| shares.iter().map(|(at, share)| share * direction[*at]).sum();
             let mut changes: Vec<f64> = shares.iter().map(change).collect();
-            self.centre(&mut changes);
+            self.subtract_run_means(&mut changes);
             spread(&changes, &mut effect);
-            let length = size / dot(&direction, &effect);
+            let length = size / dot_product(&direction, &effect);
             if size < 1e-14 || !length.is_finite() {
                 break;
             }
@@ -177,7 +177,7 @@ impl CostFitProblem {
 }
 
 /// Blurs a grid of values: each becomes the mean of itself and the eight around it.
-fn blurred(values: &[f64], columns: usize) -> Vec<f64> {
+fn box_blur(values: &[f64], columns: usize) -> Vec<f64> {
     let around = |at: usize, end: usize| at.saturating_sub(1)..end.min(at + 2);
     let mean = |i: usize| {
         let (xs, ys) = (around(i % columns, columns), around(i / columns, values.len() / columns));
@@ -187,6 +187,6 @@ fn blurred(values: &[f64], columns: usize) -> Vec<f64> {
     (0..values.len()).map(mean).collect()
 }
 
-fn dot(a: &[f64], b: &[f64]) -> f64 {
+fn dot_product(a: &[f64], b: &[f64]) -> f64 {
     a.iter().zip(b).map(|(a, b)| a * b).sum()
 }

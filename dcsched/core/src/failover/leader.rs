@@ -24,7 +24,7 @@ impl LeaderLease {
 
     /// Extends the leader's lease after a commit was confirmed. `sent` is the time of the commit's first try, since
     /// that try may be the one that was applied.
-    pub fn on_confirmed(&mut self, sent: Tick) {
+    pub fn on_commit_confirmed(&mut self, sent: Tick) {
         self.sent = self.sent.max(sent);
     }
 
@@ -59,7 +59,7 @@ pub struct IsolationDetector {
 impl IsolationDetector {
     /// Whether a node counts as silent. A node that has not registered with this leader gets more time.
     #[must_use]
-    pub fn is_silent(timing: FailoverTiming, silence_ns: u64, is_registered: bool) -> bool {
+    pub fn is_node_silent(timing: FailoverTiming, silence_ns: u64, is_registered: bool) -> bool {
         silence_ns > if is_registered { timing.lease_ns() } else { 2 * timing.takeover_ns }
     }
 

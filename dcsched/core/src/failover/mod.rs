@@ -8,7 +8,7 @@ mod standby;
 mod tests;
 
 pub use leader::{IsolationDetector, IsolationVerdict, LeaderLease};
-pub use retention::{LogRetentionLimits, LogRetentionPlan, plan_retention};
+pub use retention::{LogRetentionLimits, LogRetentionPlan, plan_log_retention};
 pub use standby::{LocalJournalState, Standby, StandbyFault, StandbyStep};
 
 use dc_model::Tick;

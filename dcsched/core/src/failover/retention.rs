@@ -29,7 +29,7 @@ pub struct LogRetentionPlan {
 }
 
 #[must_use]
-pub fn plan_retention(
+pub fn plan_log_retention(
     limits: LogRetentionLimits,
     head: &LogHead,
     reports: &[FailoverMemberReport],

@@ -70,7 +70,7 @@ impl Standby {
     }
 
     /// Decides the next step from the log head that was just read. `now` must be taken after the answer has arrived.
-    pub fn on_head(&mut self, now: Tick, head: Option<&LogHead>, own: LocalJournalState) -> StandbyStep {
+    pub fn on_log_head(&mut self, now: Tick, head: Option<&LogHead>, own: LocalJournalState) -> StandbyStep {
         if self.last_head.as_ref().map(|(seen, _)| seen) != head {
             if let Some(head) =
                 head.filter(|head| self.last_head.as_ref().is_none_or(|(seen, _)| seen.run_id != head.run_id))
@@ -108,7 +108,7 @@ impl Standby {
     }
 
     /// Returns how many of an entry's leading records the local journal already has.
-    pub fn overlap(own: LocalJournalState, entry: CommitSpan) -> Result<u64, StandbyFault> {
+    pub fn records_already_applied(own: LocalJournalState, entry: CommitSpan) -> Result<u64, StandbyFault> {
         let Some(overlap) = own.position.record.checked_sub(entry.before.record) else {
             return Err(StandbyFault::Gap);
         };
@@ -130,7 +130,7 @@ impl Standby {
 
     /// A lower bound for the current time on the scheduler's axis.
     #[must_use]
-    pub fn tick_min(&self, now: Tick) -> Tick {
+    pub fn current_tick_min(&self, now: Tick) -> Tick {
         let of_head =
             |(head, since): &(LogHead, Tick)| head.end.tick.saturating_add(now.saturating_sub(*since));
         self.last_head.as_ref().filter(|_| self.head().is_some()).map_or(0, of_head)
@@ -139,7 +139,7 @@ impl Standby {
     /// Builds the log head that makes this member the leader, including the record that opens its epoch. A new log
     /// starts at `first_epoch` or later. Returns `None` if the epochs are used up.
     #[must_use]
-    pub fn claim(&self, own: LocalJournalState, first_epoch: u32, tick: Tick) -> Option<LogHead> {
+    pub fn claim_leadership(&self, own: LocalJournalState, first_epoch: u32, tick: Tick) -> Option<LogHead> {
         let old = self.head();
         let epoch = own.position.epoch.checked_add(1)?.max(if old.is_some() { 0 } else { first_epoch });
         let position = JournalPosition { epoch, record: own.position.record + 1 };

@@ -59,7 +59,7 @@ fn standby_step_after_first_read_of_log_head() {
         (released("b"), own(at(5, 99), true), StandbyStep::Read),
         (released("c"), own(at(5, 100), true), StandbyStep::Wait),
     ] {
-        assert_eq!(standby().on_head(7 * SECOND_NS, head.as_ref(), own), step, "{head:?} {own:?}");
+        assert_eq!(standby().on_log_head(7 * SECOND_NS, head.as_ref(), own), step, "{head:?} {own:?}");
     }
 }
 
@@ -76,16 +76,16 @@ fn standby_waits_for_longer_of_both_takeover_times() {
         (8 * SECOND_NS, &slow, StandbyStep::Wait),
         (9 * SECOND_NS, &slow, StandbyStep::Claim),
     ] {
-        assert_eq!(it.on_head(now, Some(head), own), step, "{now}");
+        assert_eq!(it.on_log_head(now, Some(head), own), step, "{now}");
     }
-    assert_eq!(it.tick_min(9 * SECOND_NS), 55 * SECOND_NS);
-    let claim = it.claim(own, 1000, 56 * SECOND_NS).unwrap();
+    assert_eq!(it.current_tick_min(9 * SECOND_NS), 55 * SECOND_NS);
+    let claim = it.claim_leadership(own, 1000, 56 * SECOND_NS).unwrap();
     assert_eq!(
         (claim.end.position, claim.end.bytes, claim.isolated_members),
         (at(6, 101), 1000, first.isolated_members)
     );
-    assert_eq!(standby().claim(own, 1000, 0).unwrap().end.position, at(1000, 101));
-    assert_eq!(standby().claim(LocalJournalState { position: at(u32::MAX, 1), ..own }, 0, 0), None);
+    assert_eq!(standby().claim_leadership(own, 1000, 0).unwrap().end.position, at(1000, 101));
+    assert_eq!(standby().claim_leadership(LocalJournalState { position: at(u32::MAX, 1), ..own }, 0, 0), None);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn duplicate_member_name_is_detected_at_second_commit() {
     let (mut it, own) = (standby(), own(at(5, 100), true));
     let mut head = LogHead { member: "b".into(), ..head(LeaderTerm::Held) };
     for step in [StandbyStep::Wait, StandbyStep::Wait, StandbyStep::Stop(StandbyFault::SameName)] {
-        assert_eq!(it.on_head(SECOND_NS, Some(&head), own), step);
+        assert_eq!(it.on_log_head(SECOND_NS, Some(&head), own), step);
         head = head.after_commit(0, 0, 0);
     }
 }
@@ -119,7 +119,7 @@ fn log_entry_must_continue_local_journal() {
         (at(4, 20), opening, Err(StandbyFault::Diverged)),
         (at(5, 20), inside, Err(StandbyFault::Diverged)),
     ] {
-        assert_eq!(Standby::overlap(own(position, true), entry), overlap, "{position:?} {entry:?}");
+        assert_eq!(Standby::records_already_applied(own(position, true), entry), overlap, "{position:?} {entry:?}");
     }
 }
 
@@ -130,7 +130,7 @@ fn leader_lease_counts_from_first_commit_try() {
         (lease.is_valid(12 * SECOND_NS - 1), lease.is_valid(12 * SECOND_NS), lease.next_heartbeat()),
         (true, false, 10 * SECOND_NS + SECOND_NS / 2)
     );
-    lease.on_confirmed(11 * SECOND_NS);
+    lease.on_commit_confirmed(11 * SECOND_NS);
     assert_eq!((lease.is_valid(12 * SECOND_NS), lease.is_valid(13 * SECOND_NS)), (true, false));
 }
 
@@ -168,7 +168,7 @@ fn log_is_retained_for_lagging_standby_unless_another_is_current() {
     let retained = |records: &[u64], steps: &[LogPoint]| {
         let standbys = records.iter().zip(["b", "c"]).map(|(record, name)| report(name, *record, 0));
         let reports: Vec<_> = standbys.chain([report("a", 0, 0)]).collect();
-        let it = plan_retention(limits, &head(LeaderTerm::Held), &reports, steps);
+        let it = plan_log_retention(limits, &head(LeaderTerm::Held), &reports, steps);
         (it.steps.len(), it.delete_through, it.blocked_by)
     };
     assert_eq!(retained(&[], &[]), (1, None, None));

@@ -30,7 +30,7 @@ impl Job {
     /// All attempts launched in the selected node shares that have not ended, sorted by subtask. Includes prelaunched
     /// attempts.
     #[must_use]
-    pub fn launched_in(&self, is_selected: impl Fn(u32) -> bool) -> Vec<RunningAttempt> {
+    pub fn attempts_launched_in(&self, is_selected: impl Fn(u32) -> bool) -> Vec<RunningAttempt> {
         let all = self.live.all_running().into_iter();
         all.filter(|running| is_selected(running.placement.node_share)).collect()
     }

@@ -26,18 +26,18 @@ impl Job {
     pub(super) fn on_begin(&mut self, out: &mut Vec<JobAction>) {
         let epoch = self.durable.epoch + 1;
         if self.durable.phase == JobPhase::New {
-            return self.commit(Record::Epoch { epoch }, out);
+            return self.commit_record(Record::Epoch { epoch }, out);
         }
         let failed = (0..).map(SubtaskId).zip(&self.durable.subtasks);
         let failed = failed.filter(|(_, entry)| entry.phase == super::SubtaskPhase::Failed);
         let failed: Vec<SubtaskId> = failed.map(|(subtask, _)| subtask).collect();
-        self.commit(Record::Epoch { epoch }, out);
+        self.commit_record(Record::Epoch { epoch }, out);
         failed.into_iter().for_each(|subtask| self.live.enqueue(&self.spec, subtask));
         for id in 0..self.durable.subtasks.len() {
             let entry = &self.durable.subtasks[id];
             if matches!(entry.phase, super::SubtaskPhase::Granted | super::SubtaskPhase::Computing) {
                 let (subtask, attempt) = (SubtaskId(id as u32), entry.attempt);
-                self.commit(Record::GivenUp { subtask, attempt, why: GiveUp::RunLost }, out);
+                self.commit_record(Record::GivenUp { subtask, attempt, why: GiveUp::RunLost }, out);
                 self.live.enqueue(&self.spec, subtask);
             }
         }
@@ -45,7 +45,7 @@ impl Job {
     }
 
     /// Records the checkpoint that the attempt restarted from. Without one there is nothing to record.
-    pub(super) fn on_started(
+    pub(super) fn on_attempt_started(
         &mut self,
         subtask: SubtaskId,
         attempt: Attempt,
@@ -53,20 +53,20 @@ impl Job {
         out: &mut Vec<JobAction>,
     ) {
         if from.is_some() && self.accepts_reports_of(subtask, attempt) {
-            self.commit(Record::Started { subtask, attempt, from }, out);
+            self.commit_record(Record::Started { subtask, attempt, from }, out);
         }
     }
 
     /// Frees the slot and cores of a subtask whose process has ended. A gang's ranks keep their cores until all have
     /// ended.
-    pub(super) fn on_vacated(&mut self, subtask: SubtaskId, attempt: Attempt) {
+    pub(super) fn on_slot_vacated(&mut self, subtask: SubtaskId, attempt: Attempt) {
         if self.gang.is_none() && self.is_running(subtask, attempt) {
             self.live.on_vacated(subtask);
         }
     }
 
     /// Records an ended attempt as done, failed or abandoned. Reports of stale attempts are ignored.
-    pub(super) fn on_ended(
+    pub(super) fn on_attempt_ended(
         &mut self,
         subtask: SubtaskId,
         attempt: Attempt,
@@ -91,7 +91,7 @@ impl Job {
             let was_raised = self.durable.sizes.raised.contains_key(&subtask);
             self.live.on_ended(subtask);
             self.live.starter_losses = 0;
-            self.commit(Record::Done { subtask, attempt, result: end.result }, out);
+            self.commit_record(Record::Done { subtask, attempt, result: end.result }, out);
             self.live.on_done(subtask, self.durable.seq);
             if was_raised {
                 self.apply_adjustments([subtask]);
@@ -105,7 +105,7 @@ impl Job {
             !self.is_cancelled(subtask) && self.decide_retry(subtask, end.outcome, advanced, failures, out);
         self.live.on_ended(subtask);
         let outcome = end.outcome;
-        self.commit(Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry }, out);
+        self.commit_record(Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry }, out);
         if retry {
             self.live.enqueue(&self.spec, subtask);
         } else if !self.spec.options.failure.keep_going {
@@ -135,7 +135,7 @@ impl Job {
         if !matches!(self.durable.phase, JobPhase::Running | JobPhase::Merging) {
             return;
         }
-        self.commit(Record::Stopping { reason }, out);
+        self.commit_record(Record::Stopping { reason }, out);
         let signal = self.stop_signal(reason);
         for RunningAttempt { subtask, attempt, placement, .. } in self.live.all_running() {
             out.push(JobAction::Stop { subtask, attempt, node_share: placement.node_share, signal });
@@ -161,7 +161,7 @@ impl Job {
         self.live.is_merging = false;
         if self.durable.phase == JobPhase::Merging {
             if status == exit::OK {
-                self.commit(Record::Merged, out);
+                self.commit_record(Record::Merged, out);
             } else {
                 self.live.merge_failure_status = Some(status);
             }
@@ -193,7 +193,7 @@ impl Job {
                 continue;
             }
             self.live.is_merging = false;
-            self.commit(Record::ResultLost { subtask, attempt }, out);
+            self.commit_record(Record::ResultLost { subtask, attempt }, out);
             self.live.enqueue(&self.spec, subtask);
         }
         self.recount_subtasks();
@@ -211,7 +211,7 @@ impl Job {
                 matches!(entry.phase, super::SubtaskPhase::Merging | super::SubtaskPhase::Computed)
             };
             if let Some(attempt) = entry.filter(is_merged).map(|entry| entry.attempt) {
-                self.commit(Record::ResultLost { subtask, attempt }, out);
+                self.commit_record(Record::ResultLost { subtask, attempt }, out);
             }
         }
         self.on_stop(StopReason::Error, out);

@@ -188,9 +188,9 @@ impl Job {
         match event {
             JobEvent::Begin => self.on_begin(out),
             JobEvent::Durable { seq } => self.live.on_durable(seq),
-            JobEvent::GrantWindow { grants } => self.live.set_window(grants),
-            JobEvent::Started { subtask, attempt, from } => self.on_started(subtask, attempt, from, out),
-            JobEvent::SlotVacated { subtask, attempt } => self.on_vacated(subtask, attempt),
+            JobEvent::GrantWindow { grants } => self.live.set_grant_window(grants),
+            JobEvent::Started { subtask, attempt, from } => self.on_attempt_started(subtask, attempt, from, out),
+            JobEvent::SlotVacated { subtask, attempt } => self.on_slot_vacated(subtask, attempt),
             JobEvent::NextRequested { subtask, attempt } => self.on_next_requested(subtask, attempt),
             JobEvent::Ended {
                 subtask,
@@ -210,11 +210,11 @@ impl Job {
                     self.adapt_time_limits(ran_ns, out);
                 }
                 let end = handlers::JobAttemptEnd { outcome, stopped, checkpoint, progress_cells, result };
-                self.on_ended(subtask, attempt, &end, out);
+                self.on_attempt_ended(subtask, attempt, &end, out);
             }
             JobEvent::HostInfo { host, cores, usable, predicted_ns } => {
                 if self.durable.phase == JobPhase::Running {
-                    self.commit(Record::Node { host, cores, usable, predicted_ns }, out);
+                    self.commit_record(Record::Node { host, cores, usable, predicted_ns }, out);
                 }
             }
             JobEvent::Measured { subtask, attempt, ran_ns, checkpointed_ns, worked_ns } => {
@@ -222,7 +222,7 @@ impl Job {
                     let ended_ns = now;
                     let [ran_ns, checkpointed_ns, worked_ns] = [ran_ns, checkpointed_ns, worked_ns]
                         .map(|ns| self.subtask_time_share_ns(subtask, ns.min(ran_ns)));
-                    self.commit(
+                    self.commit_record(
                         Record::Measured {
                             subtask,
                             attempt,
@@ -264,13 +264,13 @@ impl Job {
             JobEvent::Yield(node) => self.on_yield(node, out),
             JobEvent::Recover => self.on_recover(out),
             JobEvent::Adopted { subtask, attempt, rank, node_share, cores } => {
-                self.on_adopted(AdoptedAttempt { subtask, attempt, rank, node_share, cores: &cores }, out);
+                self.on_attempt_adopted(AdoptedAttempt { subtask, attempt, rank, node_share, cores: &cores }, out);
             }
             JobEvent::RanWhileDown { subtask, attempt, rank, cpus, node } => {
                 self.on_ran_while_down((subtask, attempt), rank, cpus, node, out)
             }
             JobEvent::Reinstated { subtask, attempt, node, is_last_sent } => {
-                self.on_reinstated(subtask, attempt, node, is_last_sent, out)
+                self.on_attempt_reinstated(subtask, attempt, node, is_last_sent, out)
             }
             JobEvent::Relaunch { node } => self.on_relaunch(node, out),
             JobEvent::AbandonUnreported { node } => self.on_abandon_unreported(node, out),
@@ -357,7 +357,7 @@ impl Job {
     }
 
     /// Applies a record to the durable state and appends it to the journal.
-    fn commit(&mut self, record: Record, out: &mut Vec<JobAction>) {
+    fn commit_record(&mut self, record: Record, out: &mut Vec<JobAction>) {
         let before = record.subtask().map(|subtask| self.durable.subtasks[subtask.index()].phase);
         // Among job-wide records, only a new epoch makes subtasks wait again. Nothing ran before the first epoch.
         let is_new_epoch = matches!(record, Record::Epoch { .. }) && self.durable.phase != JobPhase::New;
@@ -365,7 +365,7 @@ impl Job {
         assert!(updated.is_ok(), "the core proposed what cannot stand: {record:?}");
         match (before, record.subtask()) {
             (Some(before), Some(subtask)) => {
-                self.update_counts(before, self.durable.subtasks[subtask.index()].phase)
+                self.update_subtask_counts(before, self.durable.subtasks[subtask.index()].phase)
             }
             _ if is_new_epoch => self.recount_subtasks(),
             _ => {}
@@ -373,7 +373,7 @@ impl Job {
         out.push(JobAction::Append { seq: self.durable.seq, record });
     }
 
-    fn update_counts(&mut self, before: SubtaskPhase, after: SubtaskPhase) {
+    fn update_subtask_counts(&mut self, before: SubtaskPhase, after: SubtaskPhase) {
         for (phase, sign) in [(before, -1), (after, 1)] {
             if is_unfinished(phase) {
                 self.unfinished_count = self.unfinished_count.wrapping_add_signed(sign);

@@ -92,7 +92,7 @@ impl JobSpec {
 
     /// A spec with default settings: one NUMA domain of two cores, core binding, and distribution by cost.
     #[must_use]
-    pub fn plain(needs: Vec<SubtaskNeed>, ranks: u32) -> Self {
+    pub fn with_defaults(needs: Vec<SubtaskNeed>, ranks: u32) -> Self {
         Self {
             needs,
             options: JobOptions { ranks, ..JobOptions::default() },
@@ -216,7 +216,7 @@ mod tests {
         let needs = vec![SubtaskNeed { cells: 1, cores: 1, mem_bytes: 0 }; 3];
         let shared = |cores| {
             let topology = Topology::uniform(cores, cores, cores);
-            JobSpec { topology, ..JobSpec::plain(needs.clone(), 5) }.required_ranks_per_core()
+            JobSpec { topology, ..JobSpec::with_defaults(needs.clone(), 5) }.required_ranks_per_core()
         };
         assert_eq!((shared(2), shared(64)), (3, 1));
     }

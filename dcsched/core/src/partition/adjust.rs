@@ -11,18 +11,18 @@ enum CutTree {
 }
 
 /// The deepest bisection tree that is reconstructed. No bisection produces a deeper one.
-const DEPTH_MAX: u32 = 64;
+const CUT_TREE_DEPTH_MAX: u32 = 64;
 
 /// Moves the cuts between the blocks of an earlier split so that they balance the cost in `sums`. Returns the blocks in
 /// the order of the cuts; `None` if they come from no bisection, or a side has too few cells.
 pub(super) fn move_cuts(sums: &DomainSums<'_>, blocks: &[GridBlock]) -> Option<Vec<DomainRegion>> {
-    let tree = build_cut_tree(&mut blocks.to_vec(), DEPTH_MAX)?;
-    best_split(sums, sums.whole(), &tree).map(|(_, leaves)| leaves)
+    let tree = build_cut_tree(&mut blocks.to_vec(), CUT_TREE_DEPTH_MAX)?;
+    best_split(sums, sums.whole_region(), &tree).map(|(_, leaves)| leaves)
 }
 
 /// Sorts blocks into the order of their cuts; returns whether they come from a bisection.
 pub fn sort_by_cut_order(blocks: &mut [GridBlock]) -> bool {
-    build_cut_tree(blocks, DEPTH_MAX).is_some()
+    build_cut_tree(blocks, CUT_TREE_DEPTH_MAX).is_some()
 }
 
 /// Reconstructs the bisection tree, taking at each level the most even cut that passes between the blocks.

@@ -13,7 +13,7 @@ pub(super) fn split_with_area_limit(
     parts: u32,
     area_max: u64,
 ) -> Result<Vec<DomainRegion>, TooFewBlocks> {
-    let parts = parts.min(u32::try_from(sums.whole().effective_cells).unwrap_or(u32::MAX)).max(1);
+    let parts = parts.min(u32::try_from(sums.whole_region().effective_cells).unwrap_or(u32::MAX)).max(1);
     let within =
         |even: u32| cut_oversized_regions(sums, search::split(sums, even), area_max.max(1), parts as usize);
     if let Some(leaves) = within(parts) {
@@ -81,7 +81,7 @@ mod tests {
         let splitter = DomainSplitter::new(&domain);
         assert!(splitter.split(40).iter().any(|piece| piece.block.area() > 2500));
         for area_max in [1000, 1500, 2500] {
-            let pieces = splitter.split_bounded(40, Some(area_max)).unwrap();
+            let pieces = splitter.split_with_max_area(40, Some(area_max)).unwrap();
             assert!(pieces.len() == 40 && pieces.iter().all(|piece| piece.block.area() <= area_max));
             assert_eq!(pieces.iter().map(|piece| piece.cells).sum::<u64>(), domain.cost());
             assert!(
@@ -89,7 +89,7 @@ mod tests {
                 "they overlap"
             );
         }
-        assert!(splitter.split_bounded(40, Some(50)).is_err());
-        assert!(splitter.split_bounded(40, Some(1)).is_err());
+        assert!(splitter.split_with_max_area(40, Some(50)).is_err());
+        assert!(splitter.split_with_max_area(40, Some(1)).is_err());
     }
 }

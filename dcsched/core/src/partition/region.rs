@@ -103,7 +103,7 @@ impl<'a> DomainSums<'a> {
         }
     }
 
-    pub(super) fn whole(&self) -> DomainRegion {
+    pub(super) fn whole_region(&self) -> DomainRegion {
         self.region(self.whole)
     }
 
@@ -142,7 +142,7 @@ impl<'a> DomainSums<'a> {
         of: u32,
     ) -> [Option<u32>; 2] {
         let wanted = u128::from(region.cost) * u128::from(share);
-        let low = |at: u32| u128::from(self.cost.sum(halves(region.block, axis, at).0)) * u128::from(of);
+        let low = |at: u32| u128::from(self.cost.sum(cut_block_at(region.block, axis, at).0)) * u128::from(of);
         let (from, to) = axis.extent(region.block);
         let next = binary_search_first(from, to, |at| low(at) > wanted);
         let within = |at: u32| (at > from && at < to).then_some(at);
@@ -162,7 +162,7 @@ impl<'a> DomainSums<'a> {
         axis: CutAxis,
         at: u32,
     ) -> (DomainRegion, DomainRegion) {
-        let (low_block, high_block) = halves(region.block, axis, at);
+        let (low_block, high_block) = cut_block_at(region.block, axis, at);
         let low = self.region(low_block);
         (
             low,
@@ -176,7 +176,7 @@ impl<'a> DomainSums<'a> {
 
     /// Cuts a region at `at` and divides `parts` between the sides in proportion to cost. Each side gets at least one
     /// part and at most one per effective cell. `parts` must be between 2 and the region's effective cells.
-    pub(super) fn cut(&self, region: DomainRegion, parts: u32, axis: CutAxis, at: u32) -> RegionCut {
+    pub(super) fn cut_region(&self, region: DomainRegion, parts: u32, axis: CutAxis, at: u32) -> RegionCut {
         let (low, high) = self.split_at(region, axis, at);
         let least = u64::from(parts).saturating_sub(high.effective_cells).max(1);
         let most_parts = low.effective_cells.min(u64::from(parts - 1));
@@ -192,7 +192,7 @@ impl<'a> DomainSums<'a> {
     }
 }
 
-fn halves(block: GridBlock, axis: CutAxis, at: u32) -> (GridBlock, GridBlock) {
+fn cut_block_at(block: GridBlock, axis: CutAxis, at: u32) -> (GridBlock, GridBlock) {
     match axis {
         CutAxis::X => (GridBlock { x1: at, ..block }, GridBlock { x0: at, ..block }),
         CutAxis::Y => (GridBlock { y1: at, ..block }, GridBlock { y0: at, ..block }),

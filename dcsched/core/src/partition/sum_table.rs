@@ -92,10 +92,10 @@ impl<'a> SummedAreaTable<'a> {
     /// Adds a row's cells to the columns' sums.
     fn add_row(&self, y: u32, columns: &mut [u64]) {
         match self.domain.row_weights(y) {
-            Some(weights) if self.quantity == SummedQuantity::Cost => weights.add_to(columns),
+            Some(weights) if self.quantity == SummedQuantity::Cost => weights.add_to_column_sums(columns),
             _ => {
                 for (word, columns) in (0..).zip(columns.chunks_mut(64)) {
-                    let bits = self.domain.row_word(y, word);
+                    let bits = self.domain.row_mask_word(y, word);
                     for (i, column) in columns.iter_mut().enumerate() {
                         *column += bits >> (63 - i) & 1;
                     }
@@ -115,7 +115,7 @@ impl<'a> SummedAreaTable<'a> {
                 let (mut x, mut sum) = (x0, 0);
                 while x < x1 {
                     let end = x1.min((x / 64 + 1) * 64);
-                    let bits = self.domain.row_word(y, x / 64) << (x % 64);
+                    let bits = self.domain.row_mask_word(y, x / 64) << (x % 64);
                     sum += u64::from((bits >> (64 - (end - x))).count_ones());
                     x = end;
                 }
@@ -199,7 +199,7 @@ mod tests {
                 for block in &blocks {
                     let wanted = match quantity {
                         SummedQuantity::Cost => domain.cost_in(*block),
-                        SummedQuantity::Count => domain.effective_in(*block),
+                        SummedQuantity::Count => domain.effective_cells_in(*block),
                     };
                     prop_assert_eq!(index.sum(*block), wanted);
                 }

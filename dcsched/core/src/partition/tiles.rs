@@ -25,7 +25,7 @@ pub fn split_into_tiles(domain: &Domain, width: u32, height: u32) -> Vec<DomainB
             let block = GridBlock { x0, y0, x1: end(x0, width, nx), y1: end(y0, height, ny) };
             let cells = domain.cost_in(block);
             if cells > 0 {
-                pieces.push(DomainBlock { block, cells, effective_cells: domain.effective_in(block) });
+                pieces.push(DomainBlock { block, cells, effective_cells: domain.effective_cells_in(block) });
             }
         }
     }

@@ -25,9 +25,9 @@ pub fn cover_remaining_cells(domain: &Domain, taken: &[GridBlock], cost_max: u64
         } else if let Some(block) = bounding_box(domain, area) {
             let cells = domain.cost_in(block);
             if cells <= cost_max || block.area() == 1 {
-                pieces.push(DomainBlock { block, cells, effective_cells: domain.effective_in(block) });
+                pieces.push(DomainBlock { block, cells, effective_cells: domain.effective_cells_in(block) });
             } else {
-                open.extend(halves(block).map(|half| (half, Vec::new())));
+                open.extend(halve_block(block).map(|half| (half, Vec::new())));
             }
         }
     }
@@ -44,7 +44,7 @@ fn intersection(a: GridBlock, b: GridBlock) -> Option<GridBlock> {
 fn bounding_box(domain: &Domain, area: GridBlock) -> Option<GridBlock> {
     let area = intersection(area, domain.full_block())?;
     let runs = |y| {
-        domain.row_runs(y, area.x0..area.x1).map(move |xs| GridBlock {
+        domain.effective_runs_in_row(y, area.x0..area.x1).map(move |xs| GridBlock {
             x0: xs.start,
             y0: y,
             x1: xs.end,
@@ -59,7 +59,7 @@ fn bounding_box(domain: &Domain, area: GridBlock) -> Option<GridBlock> {
     })
 }
 
-fn halves(block: GridBlock) -> [GridBlock; 2] {
+fn halve_block(block: GridBlock) -> [GridBlock; 2] {
     let (x, y) = (block.x0 + block.width() / 2, block.y0 + block.height() / 2);
     if block.width() > block.height() {
         [GridBlock { x1: x, ..block }, GridBlock { x0: x, ..block }]

@@ -14,10 +14,10 @@ use std::collections::BTreeMap;
 const SECOND_NS: u64 = 1_000_000_000;
 /// How long a provider requests no nodes after a failure, in ns. It doubles with each further failure, up to
 /// [`BACKOFF_DOUBLINGS_MAX`] times.
-const BACKOFF_NS: u64 = 60 * SECOND_NS;
+const PROVIDER_BACKOFF_NS: u64 = 60 * SECOND_NS;
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
 /// The time in which the first node of a running loan must register.
-const REGISTER_TIMEOUT_NS: u64 = 300 * SECOND_NS;
+const NODE_REGISTER_TIMEOUT_NS: u64 = 300 * SECOND_NS;
 
 /// The settings of a provider; see dc.toml(5).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -113,7 +113,7 @@ impl ProviderPlanner {
 
     /// Why the provider requests no more nodes.
     #[must_use]
-    pub fn reason(&self) -> &str {
+    pub fn no_request_reason(&self) -> &str {
         &self.reason
     }
 
@@ -137,12 +137,12 @@ impl ProviderPlanner {
     }
 
     pub fn on_failed(&mut self, now: Tick, why: String) {
-        self.backoff = Some((now + (BACKOFF_NS << self.failures.min(BACKOFF_DOUBLINGS_MAX)), why));
+        self.backoff = Some((now + (PROVIDER_BACKOFF_NS << self.failures.min(BACKOFF_DOUBLINGS_MAX)), why));
         self.failures = self.failures.saturating_add(1);
     }
 
     /// Updates the loans from a complete listing of the other system's jobs. A loan that is missing has ended.
-    pub fn on_listed(&mut self, now: Tick, mut list: BTreeMap<u64, LoanListing>) {
+    pub fn on_loans_listed(&mut self, now: Tick, mut list: BTreeMap<u64, LoanListing>) {
         for id in self.loans.keys() {
             list.entry(*id).or_insert_with(|| LoanListing {
                 phase: LoanPhase::Ended,
@@ -171,7 +171,7 @@ impl ProviderPlanner {
         }
     }
 
-    pub fn on_usage(&mut self, now: Tick, usage_of: impl Fn(u64) -> LoanUsage) {
+    pub fn on_loan_usage(&mut self, now: Tick, usage_of: impl Fn(u64) -> LoanUsage) {
         for (id, loan) in &mut self.loans {
             let usage = usage_of(*id);
             let is_used = usage.busy > 0 || usage.done > loan.usage.done;
@@ -192,7 +192,7 @@ impl ProviderPlanner {
 
     /// Decides whether to submit or cancel a job in the other batch system next, given the waiting jobs that fit the
     /// provider's nodes.
-    pub fn decide(&mut self, now: Tick, wanted: &[ProviderNodeDemand]) -> Option<ProviderOrder> {
+    pub fn next_order(&mut self, now: Tick, wanted: &[ProviderNodeDemand]) -> Option<ProviderOrder> {
         self.demand_since = (!wanted.is_empty()).then(|| self.demand_since.unwrap_or(now));
         self.backoff.take_if(|(until, _)| *until <= now);
         if let Some(loan) = self.next_loan_to_return(now) {
@@ -209,7 +209,7 @@ impl ProviderPlanner {
             LoanPhase::Pending => self.demand_since.is_none(),
             _ => {
                 now.saturating_sub(loan.last_active)
-                    >= if loan.has_connected { self.rules.idle_ns } else { REGISTER_TIMEOUT_NS }
+                    >= if loan.has_connected { self.rules.idle_ns } else { NODE_REGISTER_TIMEOUT_NS }
             }
         };
         let id = *self.loans.iter().find(|(_, loan)| is_due(loan))?.0;

@@ -24,7 +24,7 @@ fn decide(
 ) -> Option<ProviderOrder> {
     let wanted: Vec<ProviderNodeDemand> =
         demands.iter().filter_map(|demand| RULES.nodes_for_demand(demand).ok()).collect();
-    provider.decide(now_s * SECOND_NS, &wanted)
+    provider.next_order(now_s * SECOND_NS, &wanted)
 }
 
 fn list(phase: LoanPhase, left_s: u64) -> BTreeMap<u64, LoanListing> {
@@ -36,7 +36,7 @@ fn list(phase: LoanPhase, left_s: u64) -> BTreeMap<u64, LoanListing> {
 fn provider_with_loan(usage: LoanUsage) -> ProviderPlanner {
     let mut provider = ProviderPlanner::new(RULES);
     provider.on_submitted(0, 1, 2);
-    provider.on_usage(0, |_| usage);
+    provider.on_loan_usage(0, |_| usage);
     provider
 }
 
@@ -80,17 +80,17 @@ fn provider_respects_pending_max_and_nodes_max() {
         assert_eq!(decide(&mut provider, 0, &[subtasks(999)]), submit(nodes));
         provider.on_submitted(0, id, nodes);
         assert_eq!(decide(&mut provider, 0, &[subtasks(999)]), None);
-        provider.on_usage(0, |_| BUSY);
+        provider.on_loan_usage(0, |_| BUSY);
     }
     assert_eq!(decide(&mut provider, 0, &[subtasks(999)]), None);
-    assert!(provider.reason().contains("nodes_max") && !provider.can_supply_nodes());
+    assert!(provider.no_request_reason().contains("nodes_max") && !provider.can_supply_nodes());
 }
 
 #[test]
 fn idle_nodes_count_only_with_enough_time_left() {
     for (left_s, order) in [(600, None), (599, submit(1))] {
         let mut provider = provider_with_loan(IDLE);
-        provider.on_listed(0, list(LoanPhase::Running, left_s));
+        provider.on_loans_listed(0, list(LoanPhase::Running, left_s));
         assert_eq!(
             decide(&mut provider, 0, &[ProviderJobDemand { time_ns: 600 * SECOND_NS, ..subtasks(1) }]),
             order
@@ -106,16 +106,16 @@ fn unneeded_request_is_cancelled_until_unlisted() {
             [0, 0].map(|s| decide(&mut provider, s, &[])),
             [Some(ProviderOrder::Cancel { loan: 1 }), None]
         );
-        provider.on_listed(0, list(LoanPhase::Pending, 0));
+        provider.on_loans_listed(0, list(LoanPhase::Pending, 0));
     }
-    provider.on_listed(0, BTreeMap::new());
+    provider.on_loans_listed(0, BTreeMap::new());
     assert!(provider.loans().is_empty() && provider.can_supply_nodes());
 }
 
 #[test]
 fn idle_loaned_nodes_are_returned() {
     let mut provider = provider_with_loan(IDLE);
-    provider.on_usage(50 * SECOND_NS, |_| LoanUsage { done: 1, ..IDLE });
+    provider.on_loan_usage(50 * SECOND_NS, |_| LoanUsage { done: 1, ..IDLE });
     assert_eq!(
         [149, 150].map(|s| decide(&mut provider, s, &[])),
         [None, Some(ProviderOrder::Cancel { loan: 1 })]
@@ -126,7 +126,7 @@ fn idle_loaned_nodes_are_returned() {
 fn unused_loan_counts_as_failure() {
     for (usage, after_s) in [(IDLE, 100), (LoanUsage::default(), 300)] {
         let mut provider = provider_with_loan(usage);
-        provider.on_listed(0, list(LoanPhase::Running, 3600));
+        provider.on_loans_listed(0, list(LoanPhase::Running, 3600));
         let orders = [0, after_s - 1, after_s, after_s + 59, after_s + 60]
             .map(|s| decide(&mut provider, s, &[subtasks(1)]));
         assert_eq!(orders, [None, None, Some(ProviderOrder::Cancel { loan: 1 }), None, submit(1)]);
@@ -143,7 +143,7 @@ fn provider_backs_off_only_after_real_failures() {
         (LoanUsage::default(), BTreeMap::new(), true),
     ] {
         let mut provider = provider_with_loan(usage);
-        provider.on_listed(0, end.clone());
+        provider.on_loans_listed(0, end.clone());
         assert_eq!(
             (provider.remaining_nodes(), decide(&mut provider, 1, &[subtasks(1)]).is_none()),
             (5, pauses),

@@ -15,7 +15,7 @@ fn need(cells: u64, cores: u32, mem_bytes: u64) -> SubtaskNeed {
 fn spec(needs: &[SubtaskNeed], ranks: u32) -> JobSpec {
     let mut topology = Topology::uniform(4, 4, 4);
     topology.numa[0].memory_bytes = 100;
-    JobSpec { topology, ..JobSpec::plain(needs.to_vec(), ranks) }
+    JobSpec { topology, ..JobSpec::with_defaults(needs.to_vec(), ranks) }
 }
 
 /// A slot allocator with all subtasks ready from the start.
@@ -168,7 +168,7 @@ fn packages() -> Topology {
 fn block_and_cyclic_distribution_over_domains() {
     let needs = vec![need(1, 1, 0); 8];
     let seen = |distribution, needs: &[SubtaskNeed], ranks_per_core, ranks| {
-        let plain = JobSpec::plain(needs.to_vec(), ranks);
+        let plain = JobSpec::with_defaults(needs.to_vec(), ranks);
         let mut fixture = AllocatorFixture::new(JobSpec {
             topology: packages(),
             ranks_per_core,
@@ -230,7 +230,7 @@ fn overtaking_examines_few_subtasks() {
     let mut needs = vec![need(u64::MAX, 1, 60), need(u64::MAX - 1, 1, 90)];
     needs.extend((0..100_000u64).map(|n| need(1_000_000 - n, 1, 20 + n % 70)));
     let fixture = AllocatorFixture::new(spec(&needs, 8));
-    assert!(fixture.ready.class_heads(LOOK_AHEAD_MAX).len() <= 65 * LOOK_AHEAD_MAX);
+    assert!(fixture.ready.class_heads(OVERTAKE_CANDIDATES_MAX).len() <= 65 * OVERTAKE_CANDIDATES_MAX);
     let mut fixture = fixture;
     assert_eq!(fixture.start(), ["0@0"]);
 }
@@ -250,7 +250,7 @@ proptest! {
         let words = [CpuBind::Core, CpuBind::Numa, CpuBind::Thread, CpuBind::None, fixed(&["0-2", "3-5"]), fixed(&["5,4,3", "0-2"])];
         let needs: Vec<SubtaskNeed> = needs.into_iter().map(|(cells, cores, mem)| need(cells, cores, mem)).collect();
         let ranks = if own { needs.len() as u32 } else { ranks };
-        let mut spec = JobSpec::plain(needs.clone(), ranks).with_options(|options| {
+        let mut spec = JobSpec::with_defaults(needs.clone(), ranks).with_options(|options| {
             (options.bind, options.distribution) = (Some(words[bind].clone()), distribution);
         });
         spec.topology = Topology::uniform(6, 3, 3);

@@ -87,7 +87,7 @@ impl FreeCapacityIndex {
             RankDistribution::Block | RankDistribution::Cyclic => (0, 0),
         };
         let node = if self.distribution == RankDistribution::Cyclic { node_share.node } else { 0 };
-        let left_bytes = if self.has_memory { node_share.pool.domain_left_bytes() } else { 0 };
+        let left_bytes = if self.has_memory { node_share.pool.max_domain_free_bytes() } else { 0 };
         let open = node_share.pool.available_units();
         let key = NodeShareSortKey {
             load,
@@ -149,7 +149,7 @@ impl FreeCapacityIndex {
     }
 
     /// At most `most` node shares, those with the most available cores first.
-    pub fn emptiest(&self, most: usize) -> impl Iterator<Item = u32> {
+    pub fn emptiest_shares(&self, most: usize) -> impl Iterator<Item = u32> {
         self.buckets.values().rev().flatten().take(most).map(|key| key.node_share)
     }
 

@@ -36,7 +36,7 @@ use std::collections::BTreeSet;
 
 /// When the first subtask in the queue waits for memory, this many later ones of about the same memory are examined for
 /// overtaking it.
-const LOOK_AHEAD_MAX: usize = 16;
+const OVERTAKE_CANDIDATES_MAX: usize = 16;
 
 /// The rank and cores assigned to a subtask.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -130,7 +130,7 @@ impl SlotAllocator {
     /// On a cluster, closes all current node shares to new work: their memory was sized for other needs.
     pub fn retire_node_shares(&mut self) {
         if self.is_elastic {
-            self.node_shares.retire();
+            self.node_shares.retire_all_shares();
         }
     }
 
@@ -141,8 +141,8 @@ impl SlotAllocator {
     }
 
     /// Releases all free cores on nodes that are closed to new work.
-    pub fn release_withdrawn(&mut self, retained: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
-        self.node_shares.release_withdrawn(retained)
+    pub fn release_withdrawn_cores(&mut self, retained: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
+        self.node_shares.release_withdrawn_cores(retained)
     }
 
     /// Releases all free cores, and drops node shares left without cores. Returns each share's number and its released
@@ -169,7 +169,7 @@ impl SlotAllocator {
     #[must_use]
     pub fn numa_of(&self, placement: &RankPlacement) -> (u32, u64) {
         self.node_shares.get(placement.node_share).map_or((0, 1), |node_share| {
-            let domain = node_share.pool.domain_of(placement);
+            let domain = node_share.pool.domain_of_placement(placement);
             (domain, node_share.pool.domain_capacity(domain).1.into())
         })
     }
@@ -197,7 +197,7 @@ impl SlotAllocator {
     }
 
     /// Frees a rank taken by [`SlotAllocator::hold_rank`].
-    pub fn unhold_rank(&mut self, rank: Rank) {
+    pub fn release_held_rank(&mut self, rank: Rank) {
         self.rank_slots.free(rank.0);
     }
 
@@ -307,7 +307,7 @@ impl SlotAllocator {
         let home =
             self.reservation.as_ref().filter(|reserved| self.is_elastic && reserved.subtask == subtask);
         let (Some(node_share), Some(rank)) =
-            (home.map(|home| home.node_share), self.rank_slots.candidates(subtask).first().copied())
+            (home.map(|home| home.node_share), self.rank_slots.candidate_ranks(subtask).first().copied())
         else {
             return Err(shortage);
         };
@@ -337,7 +337,7 @@ impl SlotAllocator {
                 1,
             )
         } else if self.try_reserve(head, shortage, work) {
-            (OvertakePolicy::Reserved, LOOK_AHEAD_MAX)
+            (OvertakePolicy::Reserved, OVERTAKE_CANDIDATES_MAX)
         } else {
             return None;
         };
@@ -379,7 +379,7 @@ impl SlotAllocator {
     ) -> Result<SlotAssignment, PlacementShortage> {
         let (subtask, need) = work.at(position);
         let mut shortage = PlacementShortage::Cores;
-        for rank in self.rank_slots.candidates(subtask) {
+        for rank in self.rank_slots.candidate_ranks(subtask) {
             match self.node_shares.allocate(rank, self.rank_slots.cpu_map_entry(rank), need, excluded) {
                 Ok(placement) => {
                     self.rank_slots.take(rank);

@@ -148,7 +148,7 @@ impl NodeShareSet {
         self.refresh_node(node);
     }
 
-    pub fn retire(&mut self) {
+    pub fn retire_all_shares(&mut self) {
         self.retired_through = self.all.keys().next_back().copied();
         self.all.keys().for_each(|number| self.capacity_index.remove(*number));
     }
@@ -207,7 +207,7 @@ impl NodeShareSet {
 
     /// Updates the indexes after a node share has changed. `open` is its previous number of available cores, and
     /// `ranks` the change in its rank count.
-    fn on_changed(&mut self, number: u32, open: u32, ranks: i32) {
+    fn on_share_changed(&mut self, number: u32, open: u32, ranks: i32) {
         self.remove_from_indexes(number, open);
         let Some(node_share) = self.all.get_mut(&number) else { return };
         node_share.ranks = node_share.ranks.saturating_add_signed(ranks);
@@ -266,7 +266,7 @@ impl NodeShareSet {
         }
         // A request larger than any one domain's free memory may span several domains, in the emptiest shares.
         let emptiest: Vec<u32> =
-            self.capacity_index.emptiest(if tried.is_empty() { SPILL_TRIES_MAX } else { 0 }).collect();
+            self.capacity_index.emptiest_shares(if tried.is_empty() { SPILL_TRIES_MAX } else { 0 }).collect();
         for node_share in emptiest.into_iter().filter(|node_share| !is_excluded(*node_share)) {
             if self
                 .all
@@ -304,7 +304,7 @@ impl NodeShareSet {
         let (node, open) = (node_share.node, node_share.pool.available_units());
         let hint = PlacementHint { units: units.as_deref(), domains: &domains, excluded_domain };
         let placement = node_share.pool.allocate(need, &hint)?;
-        self.on_changed(number, open, 1);
+        self.on_share_changed(number, open, 1);
         Ok(RankPlacement { node_share: number, node, ..placement })
     }
 
@@ -313,7 +313,7 @@ impl NodeShareSet {
         let node_share = self.all.get_mut(&number)?;
         let (node, open) = (node_share.node, node_share.pool.available_units());
         let placement = node_share.pool.adopt(units, need)?;
-        self.on_changed(number, open, 1);
+        self.on_share_changed(number, open, 1);
         Some(RankPlacement { node_share: number, node, ..placement })
     }
 
@@ -322,30 +322,30 @@ impl NodeShareSet {
         if let Some(node_share) = self.all.get_mut(&placement.node_share) {
             let open = node_share.pool.available_units();
             node_share.pool.free_placement(placement);
-            self.on_changed(placement.node_share, open, -1);
+            self.on_share_changed(placement.node_share, open, -1);
         }
     }
 
     /// Releases all free cores, and drops node shares left without cores. Returns each share's number and its released
     /// core indices. `idle` restricts this to shares where nothing runs.
     pub fn release_free_cores(&mut self, idle: bool, retained: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
-        self.release_selected(retained, |_, node_share| !idle || node_share.ranks == 0)
+        self.release_cores_of_selected_shares(retained, |_, node_share| !idle || node_share.ranks == 0)
     }
 
     /// Releases the free cores of retired node shares and of nodes that are closed to new work.
-    pub fn release_withdrawn(&mut self, retained: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
+    pub fn release_withdrawn_cores(&mut self, retained: &BTreeSet<u32>) -> Vec<(u32, Vec<u32>)> {
         if self.withdrawn.is_empty()
             && self.available_shares.first().is_none_or(|first| !self.is_retired(*first))
         {
             return Vec::new();
         }
         let (withdrawn, retired) = (self.withdrawn.clone(), self.retired_through);
-        self.release_selected(retained, |number, node_share| {
+        self.release_cores_of_selected_shares(retained, |number, node_share| {
             Some(number) <= retired || withdrawn.contains(&node_share.node)
         })
     }
 
-    fn release_selected(
+    fn release_cores_of_selected_shares(
         &mut self,
         retained: &BTreeSet<u32>,
         is_selected: impl Fn(u32, &NodeShareSlots) -> bool,
@@ -364,7 +364,7 @@ impl NodeShareSet {
                 continue;
             }
             let is_left = node_share.pool.cores() > 0;
-            self.on_changed(number, open, 0);
+            self.on_share_changed(number, open, 0);
             if !is_left {
                 self.remove(number);
             }
@@ -381,7 +381,7 @@ impl NodeShareSet {
     /// The node shares that may be reserved for a subtask, those with the most free cores first.
     pub fn reservation_candidates(&self, most: usize) -> impl Iterator<Item = u32> {
         self.capacity_index
-            .emptiest(most)
+            .emptiest_shares(most)
             .chain(self.all.keys().copied().filter(|node_share| !self.is_retired(*node_share)))
     }
 }

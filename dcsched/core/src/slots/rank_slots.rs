@@ -69,7 +69,7 @@ impl RankSlots {
     }
 
     /// The ranks that a subtask could take, best first: the lowest free one of each CPU map entry.
-    pub fn candidates(&self, subtask: SubtaskId) -> Vec<u32> {
+    pub fn candidate_ranks(&self, subtask: SubtaskId) -> Vec<u32> {
         if self.is_one_per_subtask {
             return vec![subtask.0];
         }
@@ -81,14 +81,14 @@ impl RankSlots {
     /// Takes a free rank.
     pub fn take(&mut self, rank: u32) {
         if !self.is_one_per_subtask {
-            let class = self.class(rank);
+            let class = self.map_entry_index(rank);
             self.free_count -= u32::from(self.free[class].remove(&rank));
         }
     }
 
     /// Takes a rank, even if another attempt has it.
     pub fn take_shared(&mut self, rank: u32) {
-        let class = self.class(rank);
+        let class = self.map_entry_index(rank);
         if self.is_one_per_subtask || self.free[class].contains(&rank) {
             self.take(rank);
         } else if rank < self.count {
@@ -107,24 +107,24 @@ impl RankSlots {
             }
             return;
         }
-        let class = self.class(rank);
+        let class = self.map_entry_index(rank);
         let fresh = self.free[class].insert(rank);
         assert!(fresh, "lane {rank} was given back twice");
         self.free_count += 1;
     }
 
-    fn class(&self, rank: u32) -> usize {
+    fn map_entry_index(&self, rank: u32) -> usize {
         rank as usize % self.free.len()
     }
 
     /// The CPU map entry that a rank is tied to.
     pub fn cpu_map_entry(&self, rank: u32) -> Option<usize> {
-        (self.entries > 0).then(|| self.class(rank))
+        (self.entries > 0).then(|| self.map_entry_index(rank))
     }
 
     /// The rank for a subtask that takes over the cores of rank `predecessor`; `None` if it is tied to other CPUs.
     pub fn successor_rank(&self, subtask: u32, predecessor: u32) -> Option<u32> {
         let rank = if self.is_one_per_subtask { subtask } else { predecessor };
-        (self.class(rank) == self.class(predecessor)).then_some(rank)
+        (self.map_entry_index(rank) == self.map_entry_index(predecessor)).then_some(rank)
     }
 }

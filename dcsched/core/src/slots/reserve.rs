@@ -151,7 +151,7 @@ impl SlotAllocator {
         let cores = self
             .node_shares
             .get(placement.node_share)
-            .map_or(0, |node_share| node_share.pool.cores_in(placement, domain));
+            .map_or(0, |node_share| node_share.pool.core_count_in_domain(placement, domain));
         let takes = (here.map(|(_, bytes)| bytes).sum::<u64>(), cores, placement.mem_bytes());
         let used = reserved.used();
         let fits = used.0 + takes.0 <= reserved.domain_allowance.0

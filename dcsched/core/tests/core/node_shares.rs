@@ -48,7 +48,7 @@ fn random_spec(random: &mut XorshiftRng) -> JobSpec {
     };
     let ranks = if gang || random.chance(500) { needs.len() as u64 } else { random.between(1, 10) };
     let topology = Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() };
-    let spec = JobSpec { topology, releases_cores: true, ..JobSpec::plain(needs, ranks as u32) };
+    let spec = JobSpec { topology, releases_cores: true, ..JobSpec::with_defaults(needs, ranks as u32) };
     spec.with_options(|options| {
         options.mpi = gang.then_some(MpiFamily::OpenMpi);
         if random.chance(300) {

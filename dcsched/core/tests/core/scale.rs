@@ -34,7 +34,7 @@ fn node_share(number: u32) -> NodeShareSpec {
 
 fn cluster_spec(needs: Vec<SubtaskNeed>, ranks: u32) -> JobSpec {
     let none = Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() };
-    JobSpec { topology: none, releases_cores: true, ..JobSpec::plain(needs, ranks) }
+    JobSpec { topology: none, releases_cores: true, ..JobSpec::with_defaults(needs, ranks) }
 }
 
 fn run(name: &str, need: impl Fn(u64) -> SubtaskNeed) {

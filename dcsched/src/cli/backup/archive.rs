@@ -54,7 +54,7 @@ impl From<io::Error> for ArchiveReadError {
 }
 
 /// Whether an archive may contain a file of this name. No allowed name escapes the target directory.
-pub fn is_allowed_member(name: &str) -> bool {
+pub fn is_allowed_archive_member(name: &str) -> bool {
     match name.split('/').collect::<Vec<_>>()[..] {
         [ACCOUNTING_DB_FILE | KEY_FILE | PEERS_FILE | TOKENS_FILE | CONFIG_FILE] | ["client", KEY_FILE] => {
             true
@@ -136,7 +136,7 @@ pub fn read(
         let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
         match &*name {
             CHECKSUM_FILE => break,
-            name if is_allowed_member(name) => take(name, &mut entry)?,
+            name if is_allowed_archive_member(name) => take(name, &mut entry)?,
             _ => return Err(ArchiveReadError::UnknownMember(name)),
         }
     }

@@ -45,6 +45,6 @@ fn other_members_and_formats_are_refused() {
     );
     assert!(matches!(read_manifest(&br#"{"format":2}"#[..]), Err(ArchiveReadError::Version(2))));
     for name in ["", "/key", "../key", "nodes/../key", "nodes//key", "journal.1", "lock"] {
-        assert!(!is_allowed_member(name), "{name}");
+        assert!(!is_allowed_archive_member(name), "{name}");
     }
 }

@@ -34,10 +34,10 @@ pub struct BackupArgs {
 }
 
 pub fn run(args: &BackupArgs, out: &mut dyn Write) -> Result<u8, CliError> {
-    prepare_writing()?;
+    set_umask_and_block_sigxfsz()?;
     // Root stays root: the archive may go where the scheduler's user cannot write.
     let place = args.place.resolve()?;
-    let target = target(&args.file, &place)?;
+    let target = create_archive_file(&args.file, &place)?;
     if args.send && target.is_none() {
         return Err(CliError::message("--send needs a file for the archive, not standard output"));
     }
@@ -88,7 +88,7 @@ pub fn run(args: &BackupArgs, out: &mut dyn Write) -> Result<u8, CliError> {
 
 /// Sets a umask that makes new files private, and blocks SIGXFSZ: exceeding the file size limit is then a write error,
 /// so that partial files are removed.
-pub fn prepare_writing() -> Result<(), CliError> {
+pub fn set_umask_and_block_sigxfsz() -> Result<(), CliError> {
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
     Ok(SigSet::from(Signal::SIGXFSZ).thread_block()?)
 }
@@ -98,7 +98,7 @@ pub fn unix_time(time: SystemTime) -> Duration {
 }
 
 /// Creates the archive file. Returns `None` for standard output.
-fn target(path: &Path, place: &StatePaths) -> Result<Option<AtomicFile>, CliError> {
+fn create_archive_file(path: &Path, place: &StatePaths) -> Result<Option<AtomicFile>, CliError> {
     if path == Path::new("-") {
         if io::stdout().is_terminal() {
             return Err(CliError::message("standard output is a terminal: redirect it, or name a file"));
@@ -164,7 +164,7 @@ fn generated_key_names(state: &Path) -> Result<Vec<String>, FileError> {
     };
     let names =
         nodes.iter().map(|node| format!("nodes/{node}/{KEY_FILE}")).chain([format!("client/{KEY_FILE}")]);
-    Ok(names.filter(|name| archive::is_allowed_member(name)).collect())
+    Ok(names.filter(|name| archive::is_allowed_archive_member(name)).collect())
 }
 
 pub fn list_file_names(dir: &OpenDir) -> Result<Vec<String>, FileError> {

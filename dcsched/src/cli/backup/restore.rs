@@ -3,7 +3,7 @@
 
 use super::unpack::UnpackedBackup;
 use super::verify::{VerifiedState, verify_state};
-use super::{exists, prepare_writing, unix_time};
+use super::{exists, set_umask_and_block_sigxfsz, unix_time};
 use crate::cli::state_paths::{StatePathArgs, StatePaths};
 use crate::cli::{CliError, print_notice};
 use dc_model::cluster::ClusterRecord;
@@ -18,9 +18,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-const JOBS_SKIPPED: u64 = 1_000_000;
-const JOBS_SKIPPED_PER_S: u64 = 100;
-const ATTEMPTS_SKIPPED: u64 = 1000;
+const JOB_IDS_SKIPPED_BASE: u64 = 1_000_000;
+const JOB_IDS_SKIPPED_PER_S: u64 = 100;
+const ATTEMPT_NUMBERS_SKIPPED_BASE: u64 = 1000;
 /// Maximum number of job ids that a restore skips. This limit and the next leave numbers for later restores.
 const JOBS_SKIPPED_MAX: u64 = 1_000_000_000_000;
 const ATTEMPTS_SKIPPED_MAX: u64 = 100_000_000;
@@ -50,7 +50,7 @@ pub struct RestoreArgs {
 }
 
 pub fn run(args: &RestoreArgs, out: &mut dyn Write) -> Result<u8, CliError> {
-    prepare_writing()?;
+    set_umask_and_block_sigxfsz()?;
     // Opened before root becomes the scheduler's user, who may be unable to read it.
     let source = args.file.as_deref().map(open_archive).transpose()?;
     let place = args.place.resolve_as_owner()?;
@@ -133,7 +133,7 @@ fn is_scheduler_reachable(address: &dc_config::ServiceEndpoint) -> bool {
 /// Estimates when a state directory was copied, in seconds since 1970. Copying may renew the times of files, so the
 /// time of the last submission counts if it is earlier; the scheduler's time axis begins in 1970 too.
 fn estimate_copy_time_s(VerifiedState { store, core, .. }: &VerifiedState) -> Result<u64, CliError> {
-    let submitted_ns = core.last_submission().filter(|ns| *ns > 0).unwrap_or(u64::MAX);
+    let submitted_ns = core.last_submission_time().filter(|ns| *ns > 0).unwrap_or(u64::MAX);
     Ok(unix_time(store.modified()?).min(Duration::from_nanos(submitted_ns)).as_secs())
 }
 
@@ -161,8 +161,8 @@ fn record_restore(
     }
     let age_s = now_s.saturating_sub(taken_s);
     let last_job =
-        last_job.saturating_add(args.skip_jobs.unwrap_or(JOBS_SKIPPED + JOBS_SKIPPED_PER_S * age_s));
-    let attempts = args.skip_attempts.unwrap_or(ATTEMPTS_SKIPPED + age_s).min(ATTEMPTS_SKIPPED_MAX) as u32;
+        last_job.saturating_add(args.skip_jobs.unwrap_or(JOB_IDS_SKIPPED_BASE + JOB_IDS_SKIPPED_PER_S * age_s));
+    let attempts = args.skip_attempts.unwrap_or(ATTEMPT_NUMBERS_SKIPPED_BASE + age_s).min(ATTEMPTS_SKIPPED_MAX) as u32;
     let mut records = records::encode(&ClusterRecord::Restored { last_job, attempts });
     // Whether jobs kept running after the backup is unknown, so that time counts as a pause.
     let [taken, until] = [taken_s, now_s].map(|seconds| seconds.saturating_mul(1_000_000_000));
@@ -173,7 +173,7 @@ fn record_restore(
             ns: until.saturating_sub(taken.max(began)),
         }));
     }
-    records.extend(aux_state.cron.skip_until(now_s));
+    records.extend(aux_state.cron.records_skipping_runs_until(now_s));
     // A token in the copy may have been used since.
     if exists(&place.tokens)? {
         let (dir, name) = OpenDir::open_parent_on(Arc::new(RealDisk), &place.tokens)?;

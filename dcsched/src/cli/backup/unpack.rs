@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 /// or have a root-owned parent.
 const STAGING_DIR: &str = ".tmp-restore";
 /// Name under which the archive's dc.toml is saved in the state directory. Nothing reads it there.
-const SAVED_CONFIG: &str = "dc.toml.restored";
+const RESTORED_CONFIG_FILE: &str = "dc.toml.restored";
 
 /// Paths that are removed when this is dropped.
 #[derive(Default)]
@@ -64,10 +64,10 @@ impl<'a> UnpackedBackup<'a> {
         let mut created = CleanupGuard::default();
         created.make_dirs(&place.state)?;
         let state = OpenDir::open(&place.state)?;
-        check_empty(&state)?;
+        check_state_dir_is_empty(&state)?;
         let lock = dcsched_store::lock_state_dir(&state)?;
         // Another restore or an init may have had the lock meanwhile.
-        check_empty(&state)?;
+        check_state_dir_is_empty(&state)?;
         created.trees.extend([LOCK_FILE, STAGING_DIR].map(|name| state.path_of(name)));
         remove_staging_dir(&state)?;
         let staging_dir = state.create_subdir(STAGING_DIR, 0o700)?;
@@ -107,7 +107,7 @@ impl<'a> UnpackedBackup<'a> {
                 KEY_FILE => place.key.clone(),
                 PEERS_FILE => place.peers.clone(),
                 ACCOUNTING_DB_FILE => place.accounting_db.clone(),
-                CONFIG_FILE => self.state.path_of(SAVED_CONFIG),
+                CONFIG_FILE => self.state.path_of(RESTORED_CONFIG_FILE),
                 name => self.state.path_of(name),
             };
             if exists(&to)? {
@@ -144,7 +144,7 @@ impl<'a> UnpackedBackup<'a> {
 }
 
 /// Fails unless the state directory is empty, apart from leftovers of a killed restore.
-fn check_empty(state: &OpenDir) -> Result<(), CliError> {
+fn check_state_dir_is_empty(state: &OpenDir) -> Result<(), CliError> {
     if list_file_names(state)?
         .iter()
         .all(|name| [LOCK_FILE, STAGING_DIR, "lost+found"].contains(&name.as_str()))

@@ -11,7 +11,7 @@ use std::process::Command;
 /// Shell script that stores a backup archive on the remote host; takes a directory, a name and a length. A broken
 /// connection looks like end of input there, so only the length shows that the archive is complete. Leftovers of killed
 /// transfers are removed after a day.
-const RECEIVE_SCRIPT: &str = r#"set -e; umask 077; cd -- "$1"; part=".$2.$$"; trap 'rm -f -- "$part"' EXIT; trap exit HUP PIPE TERM; find . -maxdepth 1 -name ".$2.*" -mtime +0 -delete || true; cat >"$part"; [ $(wc -c <"$part") -eq "$3" ] || { echo "the archive is incomplete" >&2; exit 1; }; sync "$part"; mv -f -- "$part" "$2"; sync ."#;
+const RECEIVE_ARCHIVE_SCRIPT: &str = r#"set -e; umask 077; cd -- "$1"; part=".$2.$$"; trap 'rm -f -- "$part"' EXIT; trap exit HUP PIPE TERM; find . -maxdepth 1 -name ".$2.*" -mtime +0 -delete || true; cat >"$part"; [ $(wc -c <"$part") -eq "$3" ] || { echo "the archive is incomplete" >&2; exit 1; }; sync "$part"; mv -f -- "$part" "$2"; sync ."#;
 
 /// Makes ssh never prompt, and time out on a silent host.
 const SSH_OPTIONS: [&str; 4] = ["-T", "-oBatchMode=yes", "-oConnectTimeout=30", "-oServerAliveInterval=20"];
@@ -22,7 +22,7 @@ pub fn upload_archive(destination: &BackupDestination, archive: File, name: &str
     let bytes = archive.metadata()?.len().to_string();
     let (mut command, what) = match destination {
         BackupDestination::Ssh { host, dir } => {
-            let words = [RECEIVE_SCRIPT, "sh", dir, name, &bytes].map(|word| quoted(word).to_string());
+            let words = [RECEIVE_ARCHIVE_SCRIPT, "sh", dir, name, &bytes].map(|word| quoted(word).to_string());
             let mut ssh = Command::new("ssh");
             ssh.args(SSH_OPTIONS).arg(host).arg(format!("sh -c {}", words.join(" ")));
             (ssh, format!("ssh to {host}:{}", escaped(dir)))

@@ -5,14 +5,14 @@ use crate::cli::CliError;
 use crate::cli::state_paths::StatePaths;
 use dc_net::{ClusterId, KeyPair};
 use dc_sys::files::escaped;
-use dcsched::daemon::{AuxState, JournalReplay};
+use dcsched::daemon::{AuxiliaryJournalState, JournalReplay};
 use dcsched_core::cluster::{Cluster, ClusterConfig};
 use dcsched_store::OfflineStore;
 
 pub struct VerifiedState {
     pub store: OfflineStore,
     pub core: Cluster,
-    pub aux_state: AuxState,
+    pub aux_state: AuxiliaryJournalState,
     /// The highest job id in the journal or the accounting database.
     pub last_job: u64,
 }
@@ -27,7 +27,7 @@ pub fn verify_state(place: &StatePaths) -> Result<VerifiedState, CliError> {
         KeyPair::read(&place.key)?;
     }
     let last_accounted_job = if exists(&place.accounting_db)? {
-        dcsched_accounting::backup::check_integrity(&place.accounting_db)
+        dcsched_accounting::backup::check_database_integrity(&place.accounting_db)
     } else {
         Ok(0)
     };
@@ -37,5 +37,5 @@ pub fn verify_state(place: &StatePaths) -> Result<VerifiedState, CliError> {
             escaped(&place.accounting_db)
         ))
     })?;
-    Ok(VerifiedState { last_job: core.last_job().max(last_accounted_job), store, core, aux_state })
+    Ok(VerifiedState { last_job: core.last_job_id().max(last_accounted_job), store, core, aux_state })
 }

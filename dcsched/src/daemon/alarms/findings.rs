@@ -19,7 +19,7 @@ const CLUSTER_SUBJECT: &str = "cluster";
 const CLOCK_SKEW_MAX_S: u64 = 300;
 const BACKUP_LAG_MS_MAX: u64 = 60_000;
 
-fn seconds(s: u64) -> TimeSpec {
+fn timespec_from_seconds(s: u64) -> TimeSpec {
     TimeSpec { ms: s.saturating_mul(1000) }
 }
 
@@ -45,7 +45,7 @@ fn check_clock_error(ahead_ns: Option<i64>) -> Option<HealthFinding> {
 impl Daemon {
     /// The nodes that no provider supplies. Providers' nodes come and go by design.
     pub(in crate::daemon) fn permanent_nodes(&self) -> impl Iterator<Item = NodeView<'_>> {
-        self.core.nodes().filter(|node| !self.providers.supplies(node.name()))
+        self.core.nodes().filter(|node| !self.providers.supplies_node(node.name()))
     }
 
     /// Whether a node is lost without being drained or in maintenance, when it may be switched off.
@@ -123,7 +123,7 @@ impl Daemon {
                 let how = if member.is_lost { "is lost" } else { "follows slowly" };
                 format!(
                     "it {how}: its state is {} old, and lacks {} records",
-                    seconds(member.lag_ms / 1000),
+                    timespec_from_seconds(member.lag_ms / 1000),
                     member.records_behind
                 )
             };
@@ -174,7 +174,7 @@ impl Daemon {
                 0 => "no backup has succeeded: see journalctl -u dcsched-backup".to_owned(),
                 _ => format!(
                     "the last good backup is {} old: see journalctl -u dcsched-backup",
-                    seconds(age_s)
+                    timespec_from_seconds(age_s)
                 ),
             })
         })
@@ -190,7 +190,7 @@ impl Daemon {
         }
         let stuck = self.core.find_stuck_job(clock::now())?;
         HealthFinding::from_thresholds(stuck.waited_ns, 0, limit_ns, || {
-            let (job, waited) = (stuck.job, seconds(stuck.waited_ns / 1_000_000_000));
+            let (job, waited) = (stuck.job, timespec_from_seconds(stuck.waited_ns / 1_000_000_000));
             format!(
                 "job {job} has waited for {waited} beside {} idle cores: {}",
                 stuck.idle_cores,

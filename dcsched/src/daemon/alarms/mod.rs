@@ -16,18 +16,18 @@ use dc_model::syntax::escape::escape_controls;
 use dc_model::syntax::hostlist;
 use dc_sys::files::BackgroundSampler;
 use dcsched_core::alarm::{Alarm, AlarmCondition, AlarmHoldTimers, AlarmPhase};
-use records::{ALARM_KIND, BACKUP_KIND, BackupTimes};
+use records::{ALARM_RECORD_TYPE, BACKUP_TIMES_RECORD_TYPE, BackupTimes};
 use std::cell::OnceCell;
 use tracing::{info, warn};
 
 const CHECKS_PER_HOLD_TIME: u64 = 12;
-const CHECK_NS_MIN: u64 = 50_000_000;
-const CHECK_NS_MAX: u64 = 5_000_000_000;
+const ALARM_CHECK_INTERVAL_NS_MIN: u64 = 50_000_000;
+const ALARM_CHECK_INTERVAL_NS_MAX: u64 = 5_000_000_000;
 /// Maximum length of the list of subjects in an alarm's summary. A longer list is replaced by its first subject and a
 /// count.
-const LIST_BYTES_MAX: usize = 200;
+const SUBJECT_LIST_BYTES_MAX: usize = 200;
 /// Limit on the size of the alarm list, so that it fits into one message.
-const ANSWER_BYTES_MAX: usize = 14 << 20;
+const ALARM_LIST_BYTES_MAX: usize = 14 << 20;
 
 #[derive(Default, Debug)]
 pub struct AlarmMonitor {
@@ -52,7 +52,7 @@ fn alarm_command(command: &str, cluster: &str, alarms: &[Alarm]) -> Option<(Stri
     let (event, condition) =
         (if first.phase == AlarmPhase::Ending { "end" } else { "begin" }, first.condition.name());
     let subjects: Vec<&str> = alarms.iter().map(|alarm| alarm.subject.as_str()).collect();
-    let list = Some(hostlist::compress(&subjects)).filter(|list| list.len() <= LIST_BYTES_MAX);
+    let list = Some(hostlist::compress(&subjects)).filter(|list| list.len() <= SUBJECT_LIST_BYTES_MAX);
     let list = list.unwrap_or_else(|| format!("{} and {} more", first.subject, subjects.len() - 1));
     let summary = format!("{cluster}: {condition} {event}s: {list}");
     let line = |alarm: &Alarm| {
@@ -87,13 +87,13 @@ impl AlarmMonitor {
     }
 
     /// Makes the next check of the alarm conditions due at once, since a reload may have changed the hold time.
-    pub fn check_soon(&mut self) {
+    pub fn schedule_immediate_check(&mut self) {
         self.check_due = 0;
     }
 }
 
 impl Daemon {
-    pub(super) fn alarms_due(&self) -> Option<Tick> {
+    pub(super) fn next_alarm_check_due(&self) -> Option<Tick> {
         let poll = (!self.alarms.being_reported.is_empty())
             .then(|| clock::now() + duration_ns(site_command::COMMAND_POLL_INTERVAL));
         poll.or(self.settings.alarms.as_ref().map(|_| self.alarms.check_due))
@@ -119,29 +119,29 @@ impl Daemon {
     }
 
     fn journal_alarm(&mut self, alarm: &Alarm) -> Result<(), DaemonError> {
-        self.append_aux_record(records::encode_alarm_record(ALARM_KIND, alarm))?;
-        self.alarms.mark = self.journal.mark();
+        self.append_aux_record(records::encode_alarm_record(ALARM_RECORD_TYPE, alarm))?;
+        self.alarms.mark = self.journal.last_appended_record();
         Ok(())
     }
 
     fn check_alarms(&mut self, limits: &dc_config::AlarmSettings) -> Result<(), DaemonError> {
         let (now, now_s, hold_ns) = (clock::now(), clock::unix_ms() / 1000, duration_ns(limits.hold));
-        self.alarms.check_due = now + (hold_ns / CHECKS_PER_HOLD_TIME).clamp(CHECK_NS_MIN, CHECK_NS_MAX);
+        self.alarms.check_due = now + (hold_ns / CHECKS_PER_HOLD_TIME).clamp(ALARM_CHECK_INTERVAL_NS_MIN, ALARM_CHECK_INTERVAL_NS_MAX);
         let members = self.failover_members();
         let leader = members.iter().find(|member| member.is_leader);
         // A new leader has not read the members' reports yet.
         if self.leadership.is_some() && leader.is_none() {
-            self.alarms.check_due = now + CHECK_NS_MIN;
+            self.alarms.check_due = now + ALARM_CHECK_INTERVAL_NS_MIN;
             return Ok(());
         }
         let recorded = self.aux_state.alarms.backup;
         let watched_s = if recorded.watched_s > 0 { recorded.watched_s } else { now_s };
         let backup = BackupTimes { taken_s: self.last_backup_s(), watched_s };
         if backup != recorded {
-            self.append_aux_record(records::encode_alarm_record(BACKUP_KIND, &backup))?;
+            self.append_aux_record(records::encode_alarm_record(BACKUP_TIMES_RECORD_TYPE, &backup))?;
         }
         let findings = self.evaluate_alarm_conditions(limits, &members);
-        for alarm in self.alarms.timers.check((now, now_s), hold_ns, &self.aux_state.alarms.alarms, &findings)
+        for alarm in self.alarms.timers.process_findings((now, now_s), hold_ns, &self.aux_state.alarms.alarms, &findings)
         {
             self.journal_alarm(&Alarm { text: sanitize_line(&escape_controls(&alarm.text)), ..alarm })?;
         }
@@ -154,7 +154,7 @@ impl Daemon {
 
     fn report_alarms(&mut self) {
         let Some(limits) = &self.settings.alarms else { return };
-        let alarms = self.aux_state.alarms.alarms.next_report();
+        let alarms = self.aux_state.alarms.alarms.next_alarms_to_report();
         let Some((summary, call)) = alarm_command(&limits.command, &self.settings.name, &alarms) else {
             self.alarms.may_have_unreported = false;
             return;
@@ -183,7 +183,7 @@ impl Daemon {
         let active = self.aux_state.alarms.alarms.iter().filter(|alarm| alarm.phase != AlarmPhase::Ending);
         let rows: Vec<_> = active.map(row).collect();
         let bytes: usize = rows.iter().map(|row| row.subject.len() + row.text.len() + 40).sum();
-        if bytes > ANSWER_BYTES_MAX {
+        if bytes > ALARM_LIST_BYTES_MAX {
             return Err(format!("{} alarms are too many for a list: see dcinfo", rows.len()));
         }
         Ok(rows)

@@ -4,8 +4,8 @@ use dc_model::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError};
 use dc_model::stored::StoredFormat;
 use dcsched_core::alarm::{ActiveAlarms, Alarm};
 
-pub const ALARM_KIND: u16 = 66;
-pub const BACKUP_KIND: u16 = 67;
+pub const ALARM_RECORD_TYPE: u16 = 66;
+pub const BACKUP_TIMES_RECORD_TYPE: u16 = 67;
 
 /// The times from which a backup's age is computed, in seconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -37,7 +37,7 @@ impl DurableAlarmState {
     pub fn on_aux_record(&mut self, kind: u16, payload: &[u8]) -> Result<(), DecodeError> {
         let r = &mut ByteReader::new(payload);
         match kind {
-            BACKUP_KIND => self.backup = StoredFormat::get(r)?,
+            BACKUP_TIMES_RECORD_TYPE => self.backup = StoredFormat::get(r)?,
             _ => self.alarms.update(StoredFormat::get(r)?),
         }
         r.expect_end()

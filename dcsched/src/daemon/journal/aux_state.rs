@@ -20,32 +20,32 @@ const AUX_SNAPSHOT_MAGIC: &[u8] = b"dcnotes\x01";
 /// The name of an auxiliary record type; `None` for other types.
 pub fn aux_record_name(kind: u16) -> Option<&'static str> {
     match kind {
-        tables::CRON_INSTALLED_KIND => Some("cron-table"),
-        tables::CRON_RAN_KIND => Some("cron-run"),
-        notify::NOTIFICATION_KIND => Some("notification"),
-        alarms::ALARM_KIND => Some("alarm"),
-        alarms::BACKUP_KIND => Some("backup"),
-        crate::failover::keys::KEY_CHANGE_KIND => Some("keys"),
+        tables::CRONTAB_INSTALLED_RECORD_TYPE => Some("cron-table"),
+        tables::CRON_RAN_RECORD_TYPE => Some("cron-run"),
+        notify::NOTIFICATION_RECORD_TYPE => Some("notification"),
+        alarms::ALARM_RECORD_TYPE => Some("alarm"),
+        alarms::BACKUP_TIMES_RECORD_TYPE => Some("backup"),
+        crate::failover::keys::KEY_FILE_CHANGE_RECORD_TYPE => Some("keys"),
         _ => record::ACCOUNTING_RECORD_KINDS.contains(&kind).then_some("books"),
     }
 }
 
 #[derive(Default, Debug)]
-pub struct AuxState {
+pub struct AuxiliaryJournalState {
     pub ledger: UsageLedger,
     pub cron: CronTables,
     pub notifications: PendingNotifications,
     pub alarms: DurableAlarmState,
 }
 
-impl AuxState {
+impl AuxiliaryJournalState {
     /// Applies a record if it is an auxiliary record.
     pub fn on_record(&mut self, kind: u16, payload: &[u8]) -> Result<(), DecodeError> {
         match kind {
-            tables::CRON_INSTALLED_KIND => self.cron.on_installed(payload),
-            tables::CRON_RAN_KIND => self.cron.on_ran(payload),
-            notify::NOTIFICATION_KIND => self.notifications.on_aux_record(payload),
-            alarms::ALARM_KIND | alarms::BACKUP_KIND => self.alarms.on_aux_record(kind, payload),
+            tables::CRONTAB_INSTALLED_RECORD_TYPE => self.cron.apply_installed_record(payload),
+            tables::CRON_RAN_RECORD_TYPE => self.cron.apply_ran_record(payload),
+            notify::NOTIFICATION_RECORD_TYPE => self.notifications.on_aux_record(payload),
+            alarms::ALARM_RECORD_TYPE | alarms::BACKUP_TIMES_RECORD_TYPE => self.alarms.on_aux_record(kind, payload),
             _ if record::ACCOUNTING_RECORD_KINDS.contains(&kind) => {
                 AccountingRecord::decode(kind, payload).map(|note| self.ledger.on_accounting_record(note))
             }
@@ -113,7 +113,7 @@ mod tests {
     #[test]
     fn aux_state_round_trips_through_snapshot() {
         let entry = cron::CronEntry { line: 2, schedule: "@daily".into(), ..cron::CronEntry::default() };
-        let mut aux_state = AuxState::default();
+        let mut aux_state = AuxiliaryJournalState::default();
         for (kind, payload) in [
             tables::encode_installed_record(
                 5,
@@ -125,12 +125,12 @@ mod tests {
                 0,
                 &tables::CronRunHistory { until_s: 2000, job: 3, note: "why".into() },
             ),
-            notify::pending_notification(7, 5, &ResourceRequest::default(), b"record"),
+            notify::encode_notification_record(7, 5, &ResourceRequest::default(), b"record"),
             alarms::encode_alarm_record(
-                alarms::BACKUP_KIND,
+                alarms::BACKUP_TIMES_RECORD_TYPE,
                 &alarms::BackupTimes { taken_s: 8, watched_s: 9 },
             ),
-            (alarms::ALARM_KIND, [&[1, 2][..], &[0; 24]].concat()),
+            (alarms::ALARM_RECORD_TYPE, [&[1, 2][..], &[0; 24]].concat()),
             AccountingRecord::Closing(vec![AccountingEntry { id: 7, ..AccountingEntry::default() }]).encode(),
         ] {
             aux_state.on_record(kind, &payload).unwrap();
@@ -138,13 +138,13 @@ mod tests {
         aux_state.on_decision(&ClusterRecord::Job { job: 7, record: Record::Ended { status: 0 } });
         assert!(
             aux_state.ledger.unwritten_entries().len() == 1
-                && aux_state.notifications.due().is_some()
+                && aux_state.notifications.next_submission_due().is_some()
                 && aux_state.cron.next_due_s().is_some()
         );
         let bytes = aux_state.append_to_snapshot(b"core".to_vec().into()).to_vec();
-        let (core, again) = AuxState::split_snapshot(&bytes).unwrap();
+        let (core, again) = AuxiliaryJournalState::split_snapshot(&bytes).unwrap();
         assert_eq!((core, format!("{again:?}")), (&b"core"[..], format!("{aux_state:?}")));
         let released = include_bytes!("../../../tests/formats/old/cluster.state");
-        assert_eq!(AuxState::split_snapshot(released).unwrap().0, released);
+        assert_eq!(AuxiliaryJournalState::split_snapshot(released).unwrap().0, released);
     }
 }

@@ -24,16 +24,16 @@ const SNAPSHOT_TAIL_BYTES_MAX: u64 = 64 << 20;
 const SNAPSHOT_TAIL_FACTOR: u64 = 4;
 
 /// Clients' messages are not read while this many bytes of records wait for the journal store.
-const PAUSE_CLIENTS_BYTES: usize = 4 << 20;
+const PAUSE_CLIENTS_BACKLOG_BYTES: usize = 4 << 20;
 /// Nodes' messages are not read either while this many bytes of records wait for the journal store. Below that, leases
 /// are renewed however slow the disk is. Allows for the largest submission.
-const PAUSE_ALL_BYTES: usize = (64 << 20) + dc_model::cluster::SUBMIT_BYTES_MAX;
+const PAUSE_ALL_BACKLOG_BYTES: usize = (64 << 20) + dc_model::cluster::SUBMIT_BYTES_MAX;
 
 /// Limit on one user's job submissions that are not durable yet. Other users' records are synced with them.
 const UNSYNCED_JOBS_MAX: usize = 64;
 /// Limit on the job submissions that are not durable yet while only one user is connected; replaces
 /// [`UNSYNCED_JOBS_MAX`].
-const UNSYNCED_JOBS_ALONE_MAX: usize = 512;
+const SOLE_USER_UNSYNCED_JOBS_MAX: usize = 512;
 
 pub(crate) fn is_snapshot_due(tail_bytes: u64, snapshot_bytes: u64) -> bool {
     let due = snapshot_bytes.saturating_mul(SNAPSHOT_TAIL_FACTOR);
@@ -130,7 +130,7 @@ impl SchedulerJournal {
     }
 
     #[must_use]
-    pub fn start(&self) -> SchedulerPosition {
+    pub fn position_at_start(&self) -> SchedulerPosition {
         self.start
     }
 
@@ -147,10 +147,10 @@ impl SchedulerJournal {
             });
         }
         if let ClusterRecord::Submitted { uid, .. } = record {
-            let mark = self.mark();
+            let mark = self.last_appended_record();
             let marks = self.submission_marks.entry(*uid).or_default();
             marks.push_front(mark);
-            marks.truncate(UNSYNCED_JOBS_ALONE_MAX);
+            marks.truncate(SOLE_USER_UNSYNCED_JOBS_MAX);
         }
         self.flush_queued()
     }
@@ -164,12 +164,12 @@ impl SchedulerJournal {
 
     /// The number of the last record that was appended.
     #[must_use]
-    pub fn mark(&self) -> u64 {
+    pub fn last_appended_record(&self) -> u64 {
         self.last_record + self.queued.len() as u64
     }
 
     #[must_use]
-    pub fn durable_mark(&self) -> u64 {
+    pub fn last_durable_record(&self) -> u64 {
         self.durable_record
     }
 
@@ -229,8 +229,8 @@ impl SchedulerJournal {
     #[must_use]
     pub fn backpressure(&self) -> JournalBackpressure {
         match self.queued_bytes {
-            PAUSE_ALL_BYTES.. => JournalBackpressure::All,
-            PAUSE_CLIENTS_BYTES.. => JournalBackpressure::Clients,
+            PAUSE_ALL_BACKLOG_BYTES.. => JournalBackpressure::All,
+            PAUSE_CLIENTS_BACKLOG_BYTES.. => JournalBackpressure::Clients,
             _ if self.is_exhausted => JournalBackpressure::Clients,
             _ => JournalBackpressure::Off,
         }
@@ -252,7 +252,7 @@ impl SchedulerJournal {
     /// `is_alone` means that no other user is connected.
     #[must_use]
     pub fn has_capacity_for(&self, uid: u32, is_alone: bool) -> bool {
-        let share = if is_alone { UNSYNCED_JOBS_ALONE_MAX } else { UNSYNCED_JOBS_MAX };
+        let share = if is_alone { SOLE_USER_UNSYNCED_JOBS_MAX } else { UNSYNCED_JOBS_MAX };
         let oldest = self.submission_marks.get(&uid).and_then(|marks| marks.get(share - 1));
         self.has_capacity() && oldest.is_none_or(|mark| self.is_durable(*mark))
     }

@@ -8,17 +8,17 @@ use dc_model::codec::{
 };
 use dc_model::stored::StoredFormat;
 use dc_model::{GresCounts, Record, layout, layouts};
-use dcsched_store::{JournalRecordRef, PAYLOAD_BYTES_MAX, RecordDescription, TYPE_EPOCH, describe_raw};
+use dcsched_store::{JournalRecordRef, PAYLOAD_BYTES_MAX, RecordDescription, EPOCH_RECORD_TYPE, describe_record_as_hex};
 use serde_json::{Value, json};
 
 pub const SUBMITTED_KIND: u16 = 16;
 /// Journal record type of each piece but the last of a job submission that is too long for one record.
-pub const PIECE_KIND: u16 = 17;
-pub const LAST_PIECE_KIND: u16 = 18;
+pub const SUBMISSION_PIECE_RECORD_TYPE: u16 = 17;
+pub const LAST_SUBMISSION_PIECE_RECORD_TYPE: u16 = 18;
 
 /// How many bytes of a long job submission go into one piece, so that the piece, its number and the framing fit into a
 /// journal record.
-const PIECE_BYTES: usize = PAYLOAD_BYTES_MAX - 4;
+const SUBMISSION_PIECE_BYTES: usize = PAYLOAD_BYTES_MAX - 4;
 
 /// The format of the scheduler's journal.
 struct DecisionFormat;
@@ -85,7 +85,7 @@ pub fn encode(record: &ClusterRecord) -> Vec<(u16, Vec<u8>)> {
     if payload.len() <= PAYLOAD_BYTES_MAX {
         return vec![(kind, payload)];
     }
-    let pieces = payload.chunks(PIECE_BYTES);
+    let pieces = payload.chunks(SUBMISSION_PIECE_BYTES);
     let last = pieces.len().saturating_sub(1);
     pieces
         .enumerate()
@@ -93,7 +93,7 @@ pub fn encode(record: &ClusterRecord) -> Vec<(u16, Vec<u8>)> {
             let mut w = ByteWriter { bytes: Vec::with_capacity(piece.len() + 4) };
             w.u32(number as u32);
             w.raw(piece);
-            (if number == last { LAST_PIECE_KIND } else { PIECE_KIND }, w.bytes)
+            (if number == last { LAST_SUBMISSION_PIECE_RECORD_TYPE } else { SUBMISSION_PIECE_RECORD_TYPE }, w.bytes)
         })
         .collect()
 }
@@ -119,9 +119,9 @@ impl DecisionAssembler {
     /// # Errors
     /// Fails on an undecodable record, or a piece out of order.
     pub fn push(&mut self, record: JournalRecordRef<'_>) -> Result<Option<ClusterRecord>, DecodeError> {
-        if !matches!(record.kind, PIECE_KIND | LAST_PIECE_KIND) {
+        if !matches!(record.kind, SUBMISSION_PIECE_RECORD_TYPE | LAST_SUBMISSION_PIECE_RECORD_TYPE) {
             self.clear();
-            return if record.kind == TYPE_EPOCH || super::aux_state::aux_record_name(record.kind).is_some() {
+            return if record.kind == EPOCH_RECORD_TYPE || super::aux_state::aux_record_name(record.kind).is_some() {
                 Ok(None)
             } else {
                 decode(record.kind, record.payload).map(Some)
@@ -137,7 +137,7 @@ impl DecisionAssembler {
         }
         self.pieces.extend_from_slice(r.rest());
         self.count += 1;
-        if record.kind == PIECE_KIND {
+        if record.kind == SUBMISSION_PIECE_RECORD_TYPE {
             return Ok(None);
         }
         let whole = decode(SUBMITTED_KIND, &self.pieces);
@@ -146,7 +146,7 @@ impl DecisionAssembler {
     }
 
     #[must_use]
-    pub fn has_pieces(&self) -> bool {
+    pub fn has_partial_submission(&self) -> bool {
         self.count > 0
     }
 
@@ -161,13 +161,13 @@ fn to_hex(bytes: &[u8]) -> String {
 
 /// Describes a record for `dcsched dump`.
 #[must_use]
-pub fn describe(kind: u16, payload: &[u8]) -> RecordDescription {
+pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
     let named = |name: &str, fields: Vec<(&str, Value)>| RecordDescription {
         name: name.to_owned(),
         fields: fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
     };
-    if let (PIECE_KIND | LAST_PIECE_KIND, Some((number, rest))) = (kind, payload.split_first_chunk::<4>()) {
-        let name = if kind == PIECE_KIND { "submitted-piece" } else { "submitted-last-piece" };
+    if let (SUBMISSION_PIECE_RECORD_TYPE | LAST_SUBMISSION_PIECE_RECORD_TYPE, Some((number, rest))) = (kind, payload.split_first_chunk::<4>()) {
+        let name = if kind == SUBMISSION_PIECE_RECORD_TYPE { "submitted-piece" } else { "submitted-last-piece" };
         let number = u32::from_le_bytes(*number);
         return named(name, vec![("piece", json!(number)), ("bytes", json!(rest.len()))]);
     }
@@ -312,7 +312,7 @@ pub fn describe(kind: u16, payload: &[u8]) -> RecordDescription {
             if drain { "node-drain" } else { "node-resume" },
             vec![("node", json!(node)), ("reason", json!(reason))],
         ),
-        Err(_) => describe_raw(kind, payload),
+        Err(_) => describe_record_as_hex(kind, payload),
     }
 }
 

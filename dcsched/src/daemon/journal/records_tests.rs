@@ -192,7 +192,7 @@ fn truncated_or_corrupt_records_never_panic() {
             let mut other = payload.clone();
             for value in [0, 1, 0x7f, 0xff] {
                 other[at] = value;
-                let _ = (decode(kind, &other), describe(kind, &other));
+                let _ = (decode(kind, &other), describe_journal_record(kind, &other));
             }
         }
     }
@@ -213,7 +213,7 @@ fn large_submission_is_split_and_reassembled() {
     let pieces = encode(&long);
     assert_eq!(
         pieces.iter().map(|(kind, _)| *kind).collect::<Vec<_>>(),
-        [PIECE_KIND, PIECE_KIND, PIECE_KIND, LAST_PIECE_KIND]
+        [SUBMISSION_PIECE_RECORD_TYPE, SUBMISSION_PIECE_RECORD_TYPE, SUBMISSION_PIECE_RECORD_TYPE, LAST_SUBMISSION_PIECE_RECORD_TYPE]
     );
     assert!(pieces.iter().all(|(_, payload)| payload.len() <= PAYLOAD_BYTES_MAX));
     let assembler = &mut DecisionAssembler::default();
@@ -224,7 +224,7 @@ fn large_submission_is_split_and_reassembled() {
     assert_eq!(got, std::slice::from_ref(&long));
     // The writer was killed midway: these pieces are discarded.
     push(assembler, pieces[0].0, &pieces[0].1).unwrap();
-    assert_eq!(push(assembler, TYPE_EPOCH, &[]), Ok(None));
+    assert_eq!(push(assembler, EPOCH_RECORD_TYPE, &[]), Ok(None));
     assert!(push(assembler, pieces[1].0, &pieces[1].1).is_err(), "a piece without those before it");
     let mut again = Vec::new();
     for (kind, payload) in &pieces {
@@ -237,7 +237,7 @@ fn large_submission_is_split_and_reassembled() {
 fn dump_describes_every_record_type() {
     let described = |record: &ClusterRecord| {
         let (kind, payload) = encode(record).remove(0);
-        describe(kind, &payload)
+        describe_journal_record(kind, &payload)
     };
     let names: Vec<_> = sample_records().iter().map(|record| described(record).name).collect();
     let wanted = [
@@ -283,5 +283,5 @@ fn dump_describes_every_record_type() {
     assert_eq!(names, wanted);
     let fields = described(&sample_records()[1]).fields;
     assert_eq!(fields[1].1, json!("Granted { subtask: SubtaskId(3), attempt: Attempt(1) }"));
-    assert_eq!(describe(99, &[1]).name, "type-99");
+    assert_eq!(describe_journal_record(99, &[1]).name, "type-99");
 }

@@ -1,6 +1,6 @@
 //! Rebuilds the scheduler's state from a snapshot and records.
 
-use super::aux_state::AuxState;
+use super::aux_state::AuxiliaryJournalState;
 use super::records::DecisionAssembler;
 use crate::daemon::DaemonError;
 use crate::daemon::requests::submission::spec_from_bytes;
@@ -11,7 +11,7 @@ use std::path::Path;
 
 pub struct JournalReplay {
     pub core: Cluster,
-    pub aux_state: AuxState,
+    pub aux_state: AuxiliaryJournalState,
     assembler: DecisionAssembler,
 }
 
@@ -25,13 +25,13 @@ impl JournalReplay {
     ) -> Result<Self, DaemonError> {
         let broken = |what: String| DaemonError::Startup(format!("{}: {what}", dir.display()));
         let unreadable = |error| broken(format!("the snapshot cannot be decoded: {error}"));
-        let (state, aux_state) = AuxState::split_snapshot(state).map_err(unreadable)?;
+        let (state, aux_state) = AuxiliaryJournalState::split_snapshot(state).map_err(unreadable)?;
         let core = Cluster::from_snapshot(config, state, &mut spec_from_bytes)
             .map_err(unreadable)?
             .with_spec_decoder(spec_from_bytes)
-            .with_name_reader(dc_spool::job::decode_name)
-            .with_job_renamer(dc_spool::job::renamed)
-            .with_short_records(dc_spool::job::strip_lists);
+            .with_job_name_reader(dc_spool::job::decode_name)
+            .with_job_renamer(dc_spool::job::reencode_with_name)
+            .with_record_shortener(dc_spool::job::strip_lists);
         let mut replay = Self { core, aux_state, assembler: DecisionAssembler::default() };
         records.iter().try_for_each(|record| replay.apply_record(record).map(drop)).map_err(broken)?;
         Ok(replay)
@@ -56,6 +56,6 @@ impl JournalReplay {
     /// now would lose them.
     #[must_use]
     pub fn has_partial_decision(&self) -> bool {
-        self.assembler.has_pieces()
+        self.assembler.has_partial_submission()
     }
 }

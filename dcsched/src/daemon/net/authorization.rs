@@ -46,7 +46,7 @@ impl Permission {
 
     /// Returns this permission as a phrase that completes the error message "user 7 may not …".
     #[must_use]
-    pub fn description(self) -> &'static str {
+    pub fn action_phrase(self) -> &'static str {
         match self {
             Self::Submit => "submit jobs",
             Self::Attach => "attach to this job",

@@ -13,7 +13,7 @@ use tracing::debug;
 pub type ConnectionId = u64;
 
 /// Connections use poll tokens from here up; lower ones belong to other descriptors.
-pub const FIRST_CONNECTION_TOKEN: ConnectionId = 64;
+pub const FIRST_CONNECTION_POLL_TOKEN: ConnectionId = 64;
 
 /// Limit on the bytes waiting for a node in addition to its connection's send queue. A node further behind has to
 /// register again.
@@ -31,10 +31,10 @@ pub enum PeerKind {
 }
 
 /// A connection with more than this many bytes queued is congested, and is sent only urgent messages.
-const CONGESTED_BYTES: usize = 1 << 20;
+const CONGESTION_THRESHOLD_BYTES: usize = 1 << 20;
 /// A client's requests are not read while this many bytes of replies wait for it. A subscriber never has so much
 /// waiting, because its acknowledgements must always be read.
-const UNREAD_BYTES_MAX: usize = 4 << 20;
+const UNREAD_REPLY_BYTES_MAX: usize = 4 << 20;
 
 /// Data from a node's registration.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -131,15 +131,15 @@ impl PeerConnection {
 
     /// Whether a client has too many unread replies to make further requests.
     #[must_use]
-    pub fn has_unread_answers(&mut self) -> bool {
-        let waits = !self.backlog.is_empty() || self.conn.session().queued_bytes() > UNREAD_BYTES_MAX;
+    pub fn has_too_many_unread_replies(&mut self) -> bool {
+        let waits = !self.backlog.is_empty() || self.conn.session().queued_bytes() > UNREAD_REPLY_BYTES_MAX;
         waits && self.peer_kind == PeerKind::Client
     }
 
     /// Whether so much is queued for this connection that only urgent messages should be sent.
     #[must_use]
     pub fn is_congested(&mut self) -> bool {
-        !self.backlog.is_empty() || self.conn.session().queued_bytes() > CONGESTED_BYTES
+        !self.backlog.is_empty() || self.conn.session().queued_bytes() > CONGESTION_THRESHOLD_BYTES
     }
 
     /// Whether all messages for this connection have been written to its socket.
@@ -198,7 +198,7 @@ impl ConnectionTable {
         from: String,
         local_uid: Option<u32>,
     ) -> Option<ConnectionId> {
-        self.last = self.last.max(FIRST_CONNECTION_TOKEN) + 1;
+        self.last = self.last.max(FIRST_CONNECTION_POLL_TOKEN) + 1;
         let id = self.last;
         let mut connection = PeerConnection::new(conn, from, local_uid);
         connection.interest = PollInterest { read: true, write: connection.conn.want_write() };
@@ -247,7 +247,7 @@ impl ConnectionTable {
 
     /// Counts the Unix socket connections: in total, and of this user.
     #[must_use]
-    pub fn local_counts(&self, uid: u32) -> (usize, usize) {
+    pub fn local_connection_counts(&self, uid: u32) -> (usize, usize) {
         (self.by_uid.values().sum(), self.by_uid.get(&uid).copied().unwrap_or(0))
     }
 
@@ -280,7 +280,7 @@ impl ConnectionTable {
 
     /// Flushes the connections used in this loop iteration and updates their poll interest. Reading is paused as
     /// `backpressure` says.
-    pub fn flush_touched(
+    pub fn flush_touched_connections(
         &mut self,
         poller: &EventPoller,
         backpressure: JournalBackpressure,
@@ -301,7 +301,7 @@ impl ConnectionTable {
                 outcome.ended.push((id, None));
                 continue;
             }
-            if connection.is_throttled && !connection.has_unread_answers() {
+            if connection.is_throttled && !connection.has_too_many_unread_replies() {
                 connection.is_throttled = false;
                 outcome.resumed.push(id);
             }

@@ -32,7 +32,7 @@ impl Daemon {
 
     /// Checks that `job` belongs to user `uid` and runs on the node that asks to enrol the user's key. Returns that
     /// node's id, or 0 for a request from this host.
-    fn node_of_job(
+    fn check_job_runs_on_enrolling_node(
         &self,
         connection: ConnectionId,
         principal: Principal,
@@ -79,7 +79,7 @@ impl Daemon {
     ) -> Result<ToClient, String> {
         let user = resolve_user(principal, &enrolment.user)?;
         let uid = user.uid.as_raw();
-        let node = enrolment.job.map(|job| self.node_of_job(connection, principal, job, uid)).transpose()?;
+        let node = enrolment.job.map(|job| self.check_job_runs_on_enrolling_node(connection, principal, job, uid)).transpose()?;
         let principal = match (principal, node) {
             // For the user of one of its jobs, a node has the rights of a submit host.
             (Principal::Node, Some(_)) if !self.settings.is_single_user => Principal::SubmitHost,
@@ -102,7 +102,7 @@ impl Daemon {
         let is_new = match enrolment.job.zip(node) {
             Some((job, node)) => claim.record_for_job(&name, job, node, &mut tls.peers),
             None => {
-                claim.record(&name, enrolment.known_cluster == cluster, &mut tls.peers, UnixSeconds::now())
+                claim.record_for_user(&name, enrolment.known_cluster == cluster, &mut tls.peers, UnixSeconds::now())
             }
         };
         let scheduler = tls.fingerprint().0;
@@ -136,16 +136,16 @@ fn resolve_user(principal: Principal, named: &str) -> Result<User, String> {
 
 #[cfg(test)]
 mod tests {
-    use crate::daemon::net::listeners::session_rules;
-    use dc_model::cluster::client::{ENROL_KIND, FROM_CLIENT, LIST_NODES_KIND};
-    use dc_model::cluster::node::FROM_NODE;
+    use crate::daemon::net::listeners::build_frame_rules;
+    use dc_model::cluster::client::{ENROL_KIND, FROM_CLIENT_KINDS, LIST_NODES_KIND};
+    use dc_model::cluster::node::FROM_NODE_KINDS;
     use dc_net::FrameSender;
 
     /// The session rules check the message kind alone, before decoding.
     #[test]
     fn submit_host_may_only_enrol_keys_and_list_nodes() {
-        let rules = session_rules().unwrap();
-        for (kind, ..) in FROM_CLIENT.iter().chain(FROM_NODE) {
+        let rules = build_frame_rules().unwrap();
+        for (kind, ..) in FROM_CLIENT_KINDS.iter().chain(FROM_NODE_KINDS) {
             let may = |principal| rules.check(principal, *kind, 0).is_ok();
             assert_eq!(may(FrameSender::Submit), [ENROL_KIND, LIST_NODES_KIND].contains(kind), "{kind:#04x}");
             assert!(!may(FrameSender::Joiner));

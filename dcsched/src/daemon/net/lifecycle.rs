@@ -12,7 +12,7 @@ use std::time::Duration;
 use tracing::{debug, info, warn};
 
 /// Maximum number of connections accepted per listener and loop iteration.
-const ACCEPTS_MAX: usize = 64;
+const ACCEPTS_PER_ITERATION_MAX: usize = 64;
 /// How many Unix socket connections beyond a user's limit are accepted, only so that they can be told why they are
 /// refused.
 const OVER_LIMIT_CONNECTIONS_MAX: usize = 4;
@@ -69,7 +69,7 @@ impl Daemon {
                 }
                 Some(Principal::SubmitHost)
             }
-            PeerIdentity::Peer(peer) => Some(Principal::Remote(self.uid_of(peer)?)),
+            PeerIdentity::Peer(peer) => Some(Principal::Remote(self.uid_of_client_key(peer)?)),
         };
         if let Some(it) = self.connections.get_mut(connection) {
             it.principal = principal;
@@ -88,7 +88,7 @@ impl Daemon {
     }
 
     /// Returns the uid that a client's key stands for.
-    fn uid_of(&self, peer: &dc_net::TrustedPeer) -> Result<u32, String> {
+    fn uid_of_client_key(&self, peer: &dc_net::TrustedPeer) -> Result<u32, String> {
         if self.settings.is_single_user {
             return Ok(self.own_uid);
         }
@@ -107,7 +107,7 @@ impl Daemon {
         }
     }
 
-    pub(crate) fn on_join(
+    pub(crate) fn on_join_request(
         &mut self,
         connection: ConnectionId,
         request: &JoinRequest,
@@ -173,7 +173,7 @@ impl Daemon {
 
     pub(crate) fn accept_local(&mut self) {
         self.listeners.session.epoch = self.journal.epoch();
-        for _ in 0..ACCEPTS_MAX {
+        for _ in 0..ACCEPTS_PER_ITERATION_MAX {
             let (stream, credentials) = match self.listeners.local.accept() {
                 Ok(Some(taken)) => taken,
                 Ok(None) => return,
@@ -183,12 +183,12 @@ impl Daemon {
                 }
                 Err(error) => {
                     warn!("{error}");
-                    self.listeners.pause(&self.poller, ListenerKind::Local, clock::now());
+                    self.listeners.pause_accepting(&self.poller, ListenerKind::Local, clock::now());
                     return;
                 }
             };
             let (uid, pid) = (credentials.uid, credentials.pid);
-            let (all, of_user) = self.connections.local_counts(uid);
+            let (all, of_user) = self.connections.local_connection_counts(uid);
             // A few extra connections are accepted, so that they can be sent the limit after their handshake.
             if all >= self.settings.connection_limits.connections_max
                 || of_user >= self.settings.connection_limits.per_user_max + OVER_LIMIT_CONNECTIONS_MAX
@@ -201,7 +201,7 @@ impl Daemon {
             let from = format!("process {pid} of user {uid}");
             let conn = LinkConn::new(StreamSocket::Unix(stream), session);
             if self.connections.add(&self.poller, conn, from, Some(uid)).is_none() {
-                self.listeners.pause(&self.poller, ListenerKind::Local, clock::now());
+                self.listeners.pause_accepting(&self.poller, ListenerKind::Local, clock::now());
                 return;
             }
         }
@@ -210,7 +210,7 @@ impl Daemon {
     pub(crate) fn accept_tls(&mut self, port: usize) {
         self.listeners.session.epoch = self.journal.epoch();
         let now = clock::now();
-        for _ in 0..ACCEPTS_MAX {
+        for _ in 0..ACCEPTS_PER_ITERATION_MAX {
             // A key trusted a moment ago must count already.
             self.reload_peers_file();
             let Some(tls) = &mut self.listeners.tls else { return };
@@ -220,7 +220,7 @@ impl Daemon {
                     let has_room = tls.acceptors.get(port).is_none_or(|it| it.want_accept(clock::now()));
                     if !has_room {
                         // Waiting peers stay in the kernel's queue; the Unix socket stays open.
-                        self.listeners.pause(&self.poller, ListenerKind::Tls, now);
+                        self.listeners.pause_accepting(&self.poller, ListenerKind::Tls, now);
                     }
                     return;
                 }
@@ -230,13 +230,13 @@ impl Daemon {
                 }
                 Err(error) => {
                     warn!("{error}");
-                    self.listeners.pause(&self.poller, ListenerKind::Tls, now);
+                    self.listeners.pause_accepting(&self.poller, ListenerKind::Tls, now);
                     return;
                 }
             };
             enable_tcp_keep_alive(&conn);
             if self.connections.add(&self.poller, conn, from.to_string(), None).is_none() {
-                self.listeners.pause(&self.poller, ListenerKind::Tls, now);
+                self.listeners.pause_accepting(&self.poller, ListenerKind::Tls, now);
                 return;
             }
         }

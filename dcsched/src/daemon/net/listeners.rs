@@ -4,8 +4,8 @@
 use super::poller::{EventPoller, PollInterest};
 use crate::daemon::settings;
 use crate::daemon::settings::DaemonSettings;
-use dc_model::cluster::client::{ENROL_KIND, FROM_CLIENT, LIST_NODES_KIND};
-use dc_model::cluster::{MessageKindSpec, node::FROM_NODE};
+use dc_model::cluster::client::{ENROL_KIND, FROM_CLIENT_KINDS, LIST_NODES_KIND};
+use dc_model::cluster::{MessageKindSpec, node::FROM_NODE_KINDS};
 use dc_net::{
     ClusterId, ConnectionLimiter, ConnectionLimits, FrameRule, FrameRules, FrameSender, FrameSenderSet,
     JoinError, JoinGrant, JoinRequest, KeyAdmission, KeyPair, LocalListener, PeerName, PeerRole, PeersFile,
@@ -27,13 +27,13 @@ const IDLE_TIMEOUT_NS: u64 = 24 * 3600 * 1_000_000_000;
 ///
 /// # Errors
 /// Returns a one-line error if the tables of message kinds contradict each other, which is a bug.
-pub fn session_rules() -> Result<FrameRules, String> {
+pub fn build_frame_rules() -> Result<FrameRules, String> {
     let of = |table: &[MessageKindSpec], from: FrameSenderSet| {
         let rule = move |kind: &MessageKindSpec| FrameRule { kind: kind.0, from, body_bytes_max: kind.2 };
         table.iter().map(rule).collect::<Vec<_>>()
     };
-    let nodes = of(FROM_NODE, FrameSenderSet::new(&[FrameSender::Node, FrameSender::Local]));
-    let mut clients = of(FROM_CLIENT, FrameSenderSet::new(&[FrameSender::Client, FrameSender::Local]));
+    let nodes = of(FROM_NODE_KINDS, FrameSenderSet::new(&[FrameSender::Node, FrameSender::Local]));
+    let mut clients = of(FROM_CLIENT_KINDS, FrameSenderSet::new(&[FrameSender::Client, FrameSender::Local]));
     for rule in clients.iter_mut().filter(|rule| rule.kind == ENROL_KIND) {
         rule.from = FrameSenderSet::new(&[FrameSender::Submit, FrameSender::Node, FrameSender::Local]);
     }
@@ -44,11 +44,11 @@ pub fn session_rules() -> Result<FrameRules, String> {
 }
 
 /// The poll token of the Unix socket.
-pub const LOCAL_SOCKET_TOKEN: u64 = 2;
+pub const LOCAL_SOCKET_POLL_TOKEN: u64 = 2;
 /// The poll token of the first TLS port; the others follow.
-pub const FIRST_PORT_TOKEN: u64 = 3;
+pub const FIRST_TLS_PORT_POLL_TOKEN: u64 = 3;
 /// Maximum number of TLS ports, so that their poll tokens suffice.
-const PORTS_MAX: usize = 32;
+const TLS_PORTS_MAX: usize = 32;
 
 /// How long accepting pauses after descriptors ran out or while the connection limit is reached.
 const ACCEPT_PAUSE_NS: u64 = 100_000_000;
@@ -88,7 +88,7 @@ impl SchedulerListeners {
         let session = dc_net::LinkSettings {
             idle_timeout_ns: IDLE_TIMEOUT_NS,
             outbox_bytes_max: OUTBOX_BYTES_MAX,
-            ..dc_net::LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(session_rules()?))
+            ..dc_net::LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(build_frame_rules()?))
         };
         let tls = if settings.listen.is_empty() { None } else { Some(TlsListener::open(settings, cluster)?) };
         if let Some(dir) = settings.socket.parent()
@@ -104,10 +104,10 @@ impl SchedulerListeners {
 
     fn fds(&self, kind: ListenerKind) -> Vec<(BorrowedFd<'_>, u64)> {
         match kind {
-            ListenerKind::Local => vec![(self.local.as_fd(), LOCAL_SOCKET_TOKEN)],
+            ListenerKind::Local => vec![(self.local.as_fd(), LOCAL_SOCKET_POLL_TOKEN)],
             ListenerKind::Tls => {
                 let ports = self.tls.iter().flat_map(|tls| &tls.acceptors).enumerate();
-                ports.map(|(i, acceptor)| (acceptor.as_fd(), FIRST_PORT_TOKEN + i as u64)).collect()
+                ports.map(|(i, acceptor)| (acceptor.as_fd(), FIRST_TLS_PORT_POLL_TOKEN + i as u64)).collect()
             }
         }
     }
@@ -123,7 +123,7 @@ impl SchedulerListeners {
     }
 
     /// Stops accepting connections at one kind of listener for [`ACCEPT_PAUSE_NS`].
-    pub fn pause(&mut self, poller: &EventPoller, kind: ListenerKind, now_ns: u64) {
+    pub fn pause_accepting(&mut self, poller: &EventPoller, kind: ListenerKind, now_ns: u64) {
         if self.set_interest(poller, kind, PollInterest::default()) {
             self.paused_until[kind as usize] = Some(now_ns.saturating_add(ACCEPT_PAUSE_NS));
         }
@@ -154,16 +154,16 @@ impl TlsListener {
             // A new cluster: makes the file, with the scheduler's own line.
             Err(PeersFileError::Missing(path)) => {
                 let name = PeerName::parse("scheduler").map_err(|error| error.to_string())?;
-                let found = dc_net::found(cluster, &name, &settings.key, &path);
+                let found = dc_net::create_cluster_files(cluster, &name, &settings.key, &path);
                 found.map_err(|error| error.to_string())?.1
             }
             other => other.map_err(|error| error.to_string())?,
         };
-        settings::check_cluster(&peers, settings, cluster)?;
+        settings::check_peers_belong_to_cluster(&peers, settings, cluster)?;
         let tokens = TokensFile::open(&settings.tokens, &peers).map_err(|error| error.to_string())?;
         let limiter = ConnectionLimiter::new(settings.connection_limits);
         let mut acceptors: Vec<TlsAcceptor> = Vec::new();
-        for (i, mut address) in settings.listen.iter().copied().take(PORTS_MAX).enumerate() {
+        for (i, mut address) in settings.listen.iter().copied().take(TLS_PORTS_MAX).enumerate() {
             // Port 0 becomes the same port at all addresses.
             if let Some(first) = acceptors.first().and_then(|first| first.local_addr().ok()) {
                 address.set_port(first.port());

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 /// Delay between a node connecting or disconnecting and the broadcast of node addresses, so that a thousand nodes that
 /// register together cause one broadcast.
-const BROADCAST_DELAY_NS: u64 = 200_000_000;
+const ADDRESS_BROADCAST_DELAY_NS: u64 = 200_000_000;
 /// How often the peers file is checked for changes by other processes, in ns.
 const PEERS_FILE_POLL_NS: u64 = 1_000_000_000;
 /// Roles accepted at a node's port. The scheduler's key is in the node's own peers file.
@@ -44,7 +44,7 @@ impl SentKeySet {
 impl Daemon {
     /// Schedules an address broadcast after a node has connected or disconnected.
     pub(crate) fn on_nodes_changed(&mut self) {
-        self.address_broadcast_due.get_or_insert(clock::now().saturating_add(BROADCAST_DELAY_NS));
+        self.address_broadcast_due.get_or_insert(clock::now().saturating_add(ADDRESS_BROADCAST_DELAY_NS));
     }
 
     /// Sends a pending broadcast of node addresses without the usual delay, because a job needs checkpoints from nodes
@@ -67,7 +67,7 @@ impl Daemon {
 
     /// Sends a node the other nodes' addresses ahead of a pending broadcast, if it is about to restart a subtask: a
     /// node that has just come back needs them to find the checkpoints. Call before a launch.
-    pub(crate) fn send_peers_for_restart(&mut self, node: NodeId, attempt: Attempt) {
+    pub(crate) fn send_addresses_before_restart(&mut self, node: NodeId, attempt: Attempt) {
         let Some(due) = self.address_broadcast_due.filter(|_| attempt > Attempt(1)) else { return };
         if self.node_facts.get_mut(&node).is_some_and(|facts| facts.early_peers.replace(due) != Some(due)) {
             self.send_to_node(node, &self.node_address_list());
@@ -171,7 +171,7 @@ impl Daemon {
                 "" => peers.find_by_name(PeerRole::Node, &PeerName::parse(name).ok()?)?.fingerprint,
                 authenticated => KeyFingerprint::parse(authenticated).ok()?,
             };
-            peers.check(key, &[PeerRole::Node], UnixSeconds::now()).ok()?;
+            peers.check_key(key, &[PeerRole::Node], UnixSeconds::now()).ok()?;
             Some(if facts.fingerprint.is_empty() { key.to_string() } else { facts.fingerprint.clone() })
         };
         find().unwrap_or_default()

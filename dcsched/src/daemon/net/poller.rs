@@ -5,7 +5,7 @@ use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTime
 use std::os::fd::AsFd;
 
 /// Maximum number of events per wait.
-const EVENTS_MAX: usize = 256;
+const EPOLL_EVENTS_MAX: usize = 256;
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct PollInterest {
@@ -46,7 +46,7 @@ pub struct EventPoller {
 impl EventPoller {
     pub fn new() -> Result<Self, Errno> {
         let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
-        Ok(Self { epoll, events: vec![EpollEvent::empty(); EVENTS_MAX] })
+        Ok(Self { epoll, events: vec![EpollEvent::empty(); EPOLL_EVENTS_MAX] })
     }
 
     /// Adds a descriptor; closing it removes it.

@@ -4,7 +4,7 @@
 //! Fences are not journalled. A node without a reply repeats its part; the other nodes are then asked for theirs, and
 //! the exchange completes again (docs/design/starter-states.md). Large replies are sent in pieces by [`LargeFenceReplies`].
 
-use super::large_fences::{LargeFenceReplies, PIECE_BYTES};
+use super::large_fences::{LargeFenceReplies, FENCE_PIECE_BYTES};
 use crate::daemon::{Daemon, clock};
 use dc_model::wire::{MpiFence, MpiFenceId, ToStarter};
 use dc_model::{JobUuid, Tick};
@@ -12,7 +12,7 @@ use dcsched_core::cluster::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Minimum time between two requests for the missing contributions to an MPI fence, however many nodes wait.
-const REQUEST_INTERVAL_NS: u64 = 1_000_000_000;
+const FENCE_REQUEST_INTERVAL_NS: u64 = 1_000_000_000;
 
 #[derive(Default, Debug)]
 struct FenceExchange {
@@ -35,7 +35,7 @@ impl MpiFences {
 
     /// Records one node's contribution to an MPI fence; `nodes` are all nodes of the job. Returns a small message to
     /// send in response, if any, and the nodes to send it to.
-    fn on_contribution(
+    fn on_fence_contribution(
         &mut self,
         now: Tick,
         job: JobUuid,
@@ -49,7 +49,7 @@ impl MpiFences {
         let (id, count, open) = (part.id, part.nodes, self.jobs.entry(job).or_default());
         let exchange = open.entry(id).or_default();
         if exchange.parts.insert(node, part).is_some() && now >= exchange.next_request {
-            exchange.next_request = now + REQUEST_INTERVAL_NS;
+            exchange.next_request = now + FENCE_REQUEST_INTERVAL_NS;
             let missing = nodes.iter().copied().filter(|node| !exchange.parts.contains_key(node));
             return Some((ToStarter::FenceWanted(id), missing.collect()));
         }
@@ -69,7 +69,7 @@ impl MpiFences {
             return Some((ToStarter::FenceTooLarge(id), receivers));
         }
         let answer = MpiFence::unchunked(id, count, bytes.concat());
-        if length <= PIECE_BYTES {
+        if length <= FENCE_PIECE_BYTES {
             return Some((ToStarter::FenceComplete(answer), receivers));
         }
         self.large_replies.add(job, answer, &parts);
@@ -82,7 +82,7 @@ impl Daemon {
         let Some(nodes) = self.core.job_by_uuid(job).and_then(|id| self.starter_nodes.get(&id)) else {
             return;
         };
-        if let Some((message, receivers)) = self.fences.on_contribution(clock::now(), job, nodes, node, part)
+        if let Some((message, receivers)) = self.fences.on_fence_contribution(clock::now(), job, nodes, node, part)
         {
             for node in receivers {
                 self.queue_for_starter(node, job, &message);
@@ -102,7 +102,7 @@ mod tests {
     type FenceMessage = Option<(ToStarter, Vec<NodeId>)>;
 
     fn send(fences: &mut MpiFences, now: Tick, node: NodeId, id: MpiFenceId, text: &str) -> FenceMessage {
-        fences.on_contribution(now, JOB, &[7, 9].into(), node, MpiFence::unchunked(id, 2, text.into()))
+        fences.on_fence_contribution(now, JOB, &[7, 9].into(), node, MpiFence::unchunked(id, 2, text.into()))
     }
 
     fn answer(id: MpiFenceId, text: &str) -> FenceMessage {
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(send(fences, 0, 9, FIRST, "b"), None);
         assert_eq!(send(fences, 0, 9, FIRST, "b"), request);
         assert_eq!(send(fences, 1, 9, FIRST, "b"), None);
-        let later = REQUEST_INTERVAL_NS;
+        let later = FENCE_REQUEST_INTERVAL_NS;
         assert_eq!(send(fences, later, 9, FIRST, "b"), request, "the request was lost too");
         assert_eq!(send(fences, later, 7, FIRST, "a"), answer(FIRST, "ab"));
         assert_eq!(send(fences, later, 9, SECOND, "d"), answer(SECOND, "cd"));

@@ -11,12 +11,12 @@ pub(crate) const OLD_COPY_MESSAGE: &str = "the scheduler's state directory is an
 
 impl Daemon {
     fn start_position(&self) -> SchedulerPosition {
-        let start = self.journal.start();
+        let start = self.journal.position_at_start();
         SchedulerPosition { history: start.history ^ self.core.last_job_at_restore(), ..start }
     }
 
     pub(crate) fn send_journal_position(&mut self, node: NodeId) {
-        let position = SchedulerPosition { record: self.journal.durable_mark(), ..self.start_position() };
+        let position = SchedulerPosition { record: self.journal.last_durable_record(), ..self.start_position() };
         let Some(facts) = self.node_facts.get_mut(&node).filter(|it| it.version >= dc_model::VERSION_6)
         else {
             return;

@@ -10,12 +10,12 @@ use dc_model::{JobUuid, Tick};
 use dcsched_core::cluster::NodeId;
 use std::collections::BTreeMap;
 
-pub const PIECE_BYTES: usize = 64 << 10;
+pub const FENCE_PIECE_BYTES: usize = 64 << 10;
 /// Limit on the bytes of MPI fence replies that are queued on all connections together. At the limit no more pieces are
 /// queued.
-const QUEUED_BYTES_MAX: usize = 32 << 20;
+const QUEUED_FENCE_BYTES_MAX: usize = 32 << 20;
 /// How long a large MPI fence reply is kept after its last use, for nodes that have lost a piece of it.
-const RETENTION_NS: u64 = 60_000_000_000;
+const FENCE_REPLY_RETENTION_NS: u64 = 60_000_000_000;
 
 #[derive(Debug)]
 struct FenceDelivery {
@@ -29,7 +29,7 @@ struct FenceDelivery {
 
 impl FenceDelivery {
     fn new(part: &MpiFence) -> Self {
-        let piece_bytes = if part.accepts_chunks { PIECE_BYTES } else { MpiFence::UNCHUNKED_BYTES_MAX };
+        let piece_bytes = if part.accepts_chunks { FENCE_PIECE_BYTES } else { MpiFence::UNCHUNKED_BYTES_MAX };
         Self { piece_bytes, sent_bytes: 0, queued_bytes: 0, connection: None }
     }
 
@@ -97,7 +97,7 @@ impl Daemon {
         for LargeFenceReply { job, whole, deliveries, .. } in &mut answers {
             for (node, delivery) in deliveries {
                 let connection = delivery.connection.and_then(|connection| self.connections.get(connection));
-                if queued_bytes < QUEUED_BYTES_MAX
+                if queued_bytes < QUEUED_FENCE_BYTES_MAX
                     && connection.is_some_and(|connection| connection.is_drained())
                 {
                     let mut frames = Vec::new();
@@ -108,7 +108,7 @@ impl Daemon {
                 }
             }
         }
-        answers.retain(|answer| now < answer.last_used + RETENTION_NS);
+        answers.retain(|answer| now < answer.last_used + FENCE_REPLY_RETENTION_NS);
         self.fences.large_replies = LargeFenceReplies(answers);
         has_sent
     }

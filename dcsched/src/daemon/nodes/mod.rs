@@ -58,7 +58,7 @@ impl Daemon {
         message: FromNode,
     ) -> Result<Result<(), String>, DaemonError> {
         if let FromNode::Register(register) = message {
-            return self.on_register(connection, *register);
+            return self.on_node_registration(connection, *register);
         }
         let Some(node) =
             self.connections.get(connection).and_then(super::net::connections::PeerConnection::node)
@@ -75,7 +75,7 @@ impl Daemon {
                 }
                 self.step_core(ClusterEvent::AttemptsListed { node, job, starter, held: attempts })?;
                 if let Some(id) = id {
-                    self.replan_warnings(id);
+                    self.replan_time_limit_warnings(id);
                     self.send_task_time_limit(id);
                 }
                 // Kills must precede the answer to the next heartbeat, which resumes the ranks.
@@ -93,7 +93,7 @@ impl Daemon {
                 self.send_journal_position(node);
             }
             FromNode::Report { job, starter, seq, frame } => {
-                return self.on_report(node, job, starter, seq, frame);
+                return self.on_starter_report(node, job, starter, seq, frame);
             }
             FromNode::Progress { job, ranks: said, polls_for_checkpoints } => {
                 self.on_progress(node, job, said, polls_for_checkpoints)?
@@ -117,7 +117,7 @@ impl Daemon {
                 self.forget_starter(node, job);
                 let name = self.node_name(node);
                 warn!("{name} cannot run job {job}: {}", escaped(&why));
-                self.send_notice(node, job, &format!("{name} cannot run this job: {why}"));
+                self.send_notice_to_subscribers(node, job, &format!("{name} cannot run this job: {why}"));
                 self.step_core(ClusterEvent::NodeRefusedJob { node, job, why })?;
                 // Otherwise the job would wait for ever: no node can run it.
                 if is_user_refused
@@ -150,13 +150,13 @@ impl Daemon {
     }
 
     /// Sends a line of text to a job's subscribers, as if it came from the job's starter on `node`.
-    pub(super) fn send_notice(&mut self, node: NodeId, job: JobUuid, text: &str) {
+    pub(super) fn send_notice_to_subscribers(&mut self, node: NodeId, job: JobUuid, text: &str) {
         let mut frame = Vec::new();
         FromStarter::Notice { text: text.to_owned() }.encode(&mut frame);
         self.forward_report(node, job, frame);
     }
 
-    fn on_report(
+    fn on_starter_report(
         &mut self,
         node: NodeId,
         job: JobUuid,
@@ -217,7 +217,7 @@ impl Daemon {
         }
     }
 
-    fn on_register(
+    fn on_node_registration(
         &mut self,
         connection: ConnectionId,
         register: NodeRegisterMessage,
@@ -239,13 +239,13 @@ impl Daemon {
         if !may {
             return Ok(Err(format!(
                 "{from} may not {}: only root's and the scheduler's own processes may, by the socket",
-                Permission::Register.description()
+                Permission::Register.action_phrase()
             )));
         }
         if let Err(why) = self
-            .check_register(principal, key_name.as_deref(), &register)
+            .check_registered_name(principal, key_name.as_deref(), &register)
             .and_then(|()| self.check_journal_position(&register))
-            .and_then(|()| self.check_epoch(&register))
+            .and_then(|()| self.check_epoch_seen_by_node(&register))
         {
             return Ok(Err(why));
         }
@@ -277,7 +277,7 @@ impl Daemon {
             }
             return Ok(Err(self.refuse_duplicate_node(&registration, duplicate, &from, key_name.is_some())));
         }
-        if let Some(old) = self.older_connection(&name) {
+        if let Some(old) = self.existing_node_connection(&name) {
             self.close_connection(old, Some("the node has registered again".to_owned()))?;
         }
         let enforced = Some(EnforcedLimits {
@@ -336,7 +336,7 @@ impl Daemon {
     }
 
     /// Checks the name in a node's registration against its key. An error says why the registration is refused.
-    fn check_register(
+    fn check_registered_name(
         &self,
         principal: Option<Principal>,
         key_name: Option<&str>,
@@ -359,7 +359,7 @@ impl Daemon {
         Ok(())
     }
 
-    fn check_epoch(&self, register: &NodeRegisterMessage) -> Result<(), String> {
+    fn check_epoch_seen_by_node(&self, register: &NodeRegisterMessage) -> Result<(), String> {
         let (name, epoch) = (&register.name, self.journal.epoch());
         if register.epoch_seen > epoch {
             return Err(format!(
@@ -412,7 +412,7 @@ impl Daemon {
         why
     }
 
-    fn older_connection(&self, name: &str) -> Option<ConnectionId> {
+    fn existing_node_connection(&self, name: &str) -> Option<ConnectionId> {
         let node = self.core.node_by_name(name);
         node.and_then(|node| self.node_connections.get(&node)).or_else(|| self.registering.get(name)).copied()
     }
@@ -462,5 +462,5 @@ fn decode_starter_report(frame: &[u8]) -> Result<FromStarter, String> {
         Some((kind, body)) => FromStarter::decode(kind, body).map_err(|error| error.to_string())?,
         None => return Err("the frame is truncated".to_owned()),
     };
-    if buffer.is_partial() { Err("extra bytes follow the frame".to_owned()) } else { Ok(report) }
+    if buffer.has_partial_frame() { Err("extra bytes follow the frame".to_owned()) } else { Ok(report) }
 }

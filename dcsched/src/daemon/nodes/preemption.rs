@@ -62,7 +62,7 @@ impl Daemon {
             self.queue_for_starter(it.placement.node, uuid, &remark);
         }
         if let Some(first) = running.first().filter(|_| !is_script) {
-            self.send_notice(first.placement.node, uuid, &text);
+            self.send_notice_to_subscribers(first.placement.node, uuid, &text);
         }
     }
 

@@ -5,8 +5,8 @@ use crate::daemon::Daemon;
 use dc_model::GresDevice;
 use dc_model::args::encode_variable_entry;
 use dc_model::job::{Array, JobRecord};
-use dc_model::node::gres::GPU;
-use dc_model::slurm::{DC_JOB_ID_VARIABLE, DEFAULT_PARTITION, format_counts, job_id};
+use dc_model::node::gres::GPU_KIND;
+use dc_model::slurm::{DC_JOB_ID_VARIABLE, DEFAULT_PARTITION, format_per_node_counts, job_id};
 use dc_model::syntax::hostlist;
 use dc_model::wire::{AttemptLaunch, GangLaunch};
 use dcsched_core::cluster::{JobId, NodeId};
@@ -14,17 +14,17 @@ use dcsched_core::job::launch_order;
 
 type SlurmVariables = Vec<(&'static str, String)>;
 
-fn value<'a>(record: &'a JobRecord, name: &str) -> Option<&'a str> {
+fn job_env_value<'a>(record: &'a JobRecord, name: &str) -> Option<&'a str> {
     let found = record.env.iter().find_map(|var| var.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
     std::str::from_utf8(found?).ok()
 }
 
 /// Returns the Slurm environment variables for a node's name and GPUs. `list` is the name of the variable that lists
 /// the GPUs.
-fn node_variables(name: String, devices: &[GresDevice], list: &'static str) -> SlurmVariables {
+fn slurm_node_variables(name: String, devices: &[GresDevice], list: &'static str) -> SlurmVariables {
     let mut variables = vec![("SLURM_TOPOLOGY_ADDR", name.clone()), ("SLURMD_NODENAME", name)];
     let gpus: Vec<String> =
-        devices.iter().filter(|it| it.kind == GPU).map(|it| it.index.to_string()).collect();
+        devices.iter().filter(|it| it.kind == GPU_KIND).map(|it| it.index.to_string()).collect();
     if !gpus.is_empty() {
         variables.extend([("SLURM_GPUS_ON_NODE", gpus.len().to_string()), (list, gpus.join(","))]);
     }
@@ -40,7 +40,7 @@ fn prepend_variables(launch: &mut AttemptLaunch, variables: &SlurmVariables) {
 impl Daemon {
     /// Returns the Slurm environment variables for a job script or array task on `node`, except those already in the
     /// job record.
-    fn script_variables(
+    fn slurm_script_variables(
         &self,
         (id, task): (JobId, Option<u32>),
         node: NodeId,
@@ -49,7 +49,7 @@ impl Daemon {
         let (nodes, number) = (self.core.nodes_of_script(id, node), job_id(id, task).to_string());
         let list = hostlist::compress(nodes.iter().map(|(node, _)| self.node_name(*node)));
         let cores = || nodes.iter().map(|(_, cores)| *cores);
-        let each: u32 = value(record, "SLURM_CPUS_PER_TASK").and_then(|it| it.parse().ok()).unwrap_or(1);
+        let each: u32 = job_env_value(record, "SLURM_CPUS_PER_TASK").and_then(|it| it.parse().ok()).unwrap_or(1);
         let mut variables = vec![("SLURM_CLUSTER_NAME", self.settings.name.clone())];
         variables
             .extend(["SLURM_JOB_ID", "SLURM_JOBID", DC_JOB_ID_VARIABLE].map(|name| (name, number.clone())));
@@ -59,8 +59,8 @@ impl Daemon {
         // The record has these unless the nodes are whole.
         variables.extend([
             ("SLURM_CPUS_ON_NODE", cores().next().unwrap_or(1).to_string()),
-            ("SLURM_JOB_CPUS_PER_NODE", format_counts(cores())),
-            ("SLURM_TASKS_PER_NODE", format_counts(cores().map(|cores| (cores / each.max(1)).max(1)))),
+            ("SLURM_JOB_CPUS_PER_NODE", format_per_node_counts(cores())),
+            ("SLURM_TASKS_PER_NODE", format_per_node_counts(cores().map(|cores| (cores / each.max(1)).max(1)))),
         ]);
         if let Some(wants) = self.core.job(id).map(|view| view.resource_request()) {
             variables.extend([
@@ -76,7 +76,7 @@ impl Daemon {
                 ("SLURM_JOB_RESERVATION", wants.policy().reservation.clone()),
             ]);
         }
-        variables.retain(|(name, text)| !text.is_empty() && value(record, name).is_none());
+        variables.retain(|(name, text)| !text.is_empty() && job_env_value(record, name).is_none());
         variables
     }
 
@@ -88,13 +88,13 @@ impl Daemon {
         launch: &mut AttemptLaunch,
     ) {
         // Half a set would mislead MPI libraries, and scripts that an earlier release has submitted lack the other half.
-        if self.core.job(id).is_some_and(|view| view.is_script()) && value(record, "SLURM_PROCID").is_some() {
+        if self.core.job(id).is_some_and(|view| view.is_script()) && job_env_value(record, "SLURM_PROCID").is_some() {
             let task = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
-            let mut variables = self.script_variables((id, task), node, record);
+            let mut variables = self.slurm_script_variables((id, task), node, record);
             let reruns =
                 self.core.job(id).and_then(|view| view.interruption(launch.subtask)).map(|it| it.reruns);
             variables.extend(reruns.filter(|it| *it > 0).map(|it| ("SLURM_RESTART_COUNT", it.to_string())));
-            variables.extend(node_variables(
+            variables.extend(slurm_node_variables(
                 self.node_name(node),
                 &launch.resources.devices,
                 "SLURM_JOB_GPUS",
@@ -118,7 +118,7 @@ impl Daemon {
         let mut devices: Vec<GresDevice> = tasks().flat_map(|task| task.resources.devices.clone()).collect();
         devices.sort();
         devices.dedup();
-        let mut shared = node_variables(self.node_name(node), &devices, "SLURM_STEP_GPUS");
+        let mut shared = slurm_node_variables(self.node_name(node), &devices, "SLURM_STEP_GPUS");
         shared.extend([
             ("SLURM_STEP_ID", step.number.to_string()),
             ("SLURM_STEPID", step.number.to_string()),
@@ -130,7 +130,7 @@ impl Daemon {
         for (local, task) in gang.ranks.iter_mut().flatten().enumerate() {
             if let Some(mask) = step.gpu_masks.get(local % step.gpu_masks.len().max(1)) {
                 let mut bits = (0..u64::BITS).map(|bit| mask >> bit & 1 == 1);
-                task.resources.devices.retain(|device| device.kind != GPU || bits.next() == Some(true));
+                task.resources.devices.retain(|device| device.kind != GPU_KIND || bits.next() == Some(true));
             }
             prepend_variables(task, &shared);
             prepend_variables(
@@ -150,13 +150,13 @@ impl Daemon {
     ) -> Result<String, String> {
         let is_own = self.core.job(id).is_some_and(|view| view.uid() == uid);
         let at = self.core.placement_of(id, task).filter(|_| is_own).map(|at| at.node);
-        let found = at.and_then(|node| Some((node, self.job_cache.decoded(&self.core, id)?)));
+        let found = at.and_then(|node| Some((node, self.job_cache.decoded_job(&self.core, id)?)));
         let (node, described) = found.ok_or("Invalid job id specified")?;
         let stored = described.record.env.iter().filter(|var| var.starts_with(b"SLURM_"));
         let stored = stored.map(|var| String::from_utf8_lossy(var) + "\0");
-        let mut placed = self.script_variables((id, task), node, &described.record);
+        let mut placed = self.slurm_script_variables((id, task), node, &described.record);
         let held = self.core.job(id).and_then(|view| view.resource_request().own_allocation.as_ref());
-        let gpus = held.map_or(&described.record.options.resources, |holds| &holds.resources).get(GPU);
+        let gpus = held.map_or(&described.record.options.resources, |holds| &holds.resources).get(GPU_KIND);
         placed.extend(gpus.map(|count| ("SLURM_GPUS_ON_NODE", count.to_string())));
         Ok(stored.chain(placed.iter().map(|(name, value)| format!("{name}={value}\0").into())).collect())
     }

@@ -28,7 +28,7 @@ pub struct LaunchAgent {
 
 /// Returns a shell line that executes dcd, from the same path as here or else from PATH. The shell's arguments are
 /// passed on.
-pub fn bootstrap_script() -> String {
+pub fn dcd_bootstrap_script() -> String {
     let dcd = private::find_dc_program("dcd");
     let failed = NodeBootReport {
         is_fatal: true,
@@ -132,12 +132,12 @@ impl LaunchAgent {
     }
 
     /// Kills the launch agent without waiting for it. Its exit is reported later as an event.
-    pub fn abort(&mut self) {
+    pub fn kill_without_waiting(&mut self) {
         let _ = self.child.kill();
     }
 
     pub fn kill(mut self) {
-        self.abort();
+        self.kill_without_waiting();
         let _ = self.child.wait();
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::process::{Command, Stdio};
 
 const NODES_MAX: usize = 1 << 16;
-const SINGLE_STEPS_MAX: usize = 64;
+const SINGLE_NODE_SRUNS_MAX: usize = 64;
 
 /// Prefixes of the environment variables that are hidden from srun, because they would make it give each node only one
 /// task's share, or a rank's placement.
@@ -59,7 +59,7 @@ pub struct SlurmJobComponent {
 }
 
 /// Reads the components of the Slurm allocation that this process runs in from its environment variables.
-pub fn read_components() -> Result<Vec<SlurmJobComponent>, String> {
+pub fn read_slurm_job_components() -> Result<Vec<SlurmJobComponent>, String> {
     read(&|name| std::env::var(name).ok())
 }
 
@@ -86,7 +86,7 @@ fn expand_node_counts(text: &str) -> impl Iterator<Item = u32> {
 }
 
 /// Adds up the counts of GPU entries such as `2` and `a100:2`.
-fn sum_counts<'a>(entries: impl Iterator<Item = &'a str>) -> u32 {
+fn sum_gpu_counts<'a>(entries: impl Iterator<Item = &'a str>) -> u32 {
     entries.filter_map(|entry| entry.rsplit(':').next()?.parse().ok()).fold(0, u32::saturating_add)
 }
 
@@ -96,7 +96,7 @@ fn gpus_by_node(details: &str, job: &str) -> BTreeMap<String, u32> {
     let entry = |line: &str| {
         let (list, rest) = line.trim_start().strip_prefix("Nodes=")?.split_once(' ')?;
         let resources = rest.split_once("GRES=")?.1.split(',').filter(|it| it.starts_with("gpu:"));
-        let gpus = sum_counts(resources.filter_map(|it| it.split('(').next()));
+        let gpus = sum_gpu_counts(resources.filter_map(|it| it.split('(').next()));
         Some(hostlist::parse(list, NODES_MAX).ok()?.into_iter().map(move |name| (name, gpus)))
     };
     job_detail_lines(details, job).filter_map(entry).flatten().collect()
@@ -110,7 +110,7 @@ fn job_detail_lines<'a>(details: &'a str, job: &str) -> impl Iterator<Item = &'a
 }
 
 /// Whether Slurm has chosen this job for preemption.
-pub fn is_preempted() -> bool {
+pub fn is_slurm_job_preempted() -> bool {
     let job = std::env::var("SLURM_JOB_ID").unwrap_or_default();
     let details = slurm_command_output("scontrol", &["show", "job", &job]);
     let mut words = job_detail_lines(&details, &job).flat_map(str::split_whitespace);
@@ -136,7 +136,7 @@ impl SlurmJobComponent {
         let tasks = tasks
             .or_else(|| text("SLURM_NTASKS_PER_NODE").parse::<u32>().ok()?.checked_mul(nodes.len() as u32));
         let tasks: u32 = tasks.unwrap_or(nodes.len() as u32);
-        let all = |name, times: u32| sum_counts(text(name).split(',')).saturating_mul(times);
+        let all = |name, times: u32| sum_gpu_counts(text(name).split(',')).saturating_mul(times);
         let counts = [
             all("SLURM_GPUS", 1),
             all("SLURM_GPUS_ON_NODE", 1),
@@ -163,10 +163,10 @@ impl SlurmJobComponent {
         let details = self
             .has_shared_gpus
             .then(|| slurm_command_output("scontrol", &["--details", "show", "job", &self.job]));
-        self.split(&details.unwrap_or_default())
+        self.split_by_job_details(&details.unwrap_or_default())
     }
 
-    fn split(self, details: &str) -> Vec<Self> {
+    fn split_by_job_details(self, details: &str) -> Vec<Self> {
         let counts = gpus_by_node(details, &self.job);
         if counts.values().all(|gpus| *gpus == 0) {
             return vec![self];
@@ -176,7 +176,7 @@ impl SlurmJobComponent {
             parts.entry(counts.get(&node.0).copied().unwrap_or(0)).or_default().push(node.clone());
         }
         // Slurm 22.05 may refuse --gres for a part of the nodes: up to a limit, each gets an srun of its own.
-        let is_singly = parts.len() > 1 && self.nodes.len() <= SINGLE_STEPS_MAX;
+        let is_singly = parts.len() > 1 && self.nodes.len() <= SINGLE_NODE_SRUNS_MAX;
         let size = if is_singly { 1 } else { NODES_MAX };
         let parts =
             parts.iter().flat_map(|(each, nodes)| nodes.chunks(size).map(|nodes| (*each, nodes.to_vec())));
@@ -210,7 +210,7 @@ impl SlurmJobComponent {
                 _ => format!("--gres=gpu:{gpus}"),
             });
         }
-        srun.args(["/bin/sh", "-c", &agent::bootstrap_script()]).stdout(Stdio::null());
+        srun.args(["/bin/sh", "-c", &agent::dcd_bootstrap_script()]).stdout(Stdio::null());
         for (name, _) in std::env::vars_os() {
             let of_gpus = self.node_gpus.map(|_| &"SLURM_GPUS");
             if TASK_VARIABLE_PREFIXES
@@ -228,7 +228,7 @@ impl SlurmJobComponent {
         srun
     }
 
-    pub fn origin(&self, is_lent: bool) -> NodeLaunchOrigin {
+    pub fn node_launch_origin(&self, is_lent: bool) -> NodeLaunchOrigin {
         // Only the first component has the batch host among its nodes.
         let batch_host =
             std::env::var("SLURMD_NODENAME").ok().filter(|_| !is_lent && self.group.unwrap_or(0) == 0);
@@ -293,11 +293,11 @@ mod tests {
                        JobId=8 x\n  Nodes=n2 Mem=0 GRES=gpu:9\n";
         let job = parse_variables("JOB_ID=7 JOB_NODELIST=n[1-4] GPUS=7").unwrap().remove(0);
         let parts: Vec<_> =
-            job.clone().split(details).iter().map(|it| (it.nodes.len(), it.node_gpus, it.gpus)).collect();
+            job.clone().split_by_job_details(details).iter().map(|it| (it.nodes.len(), it.node_gpus, it.gpus)).collect();
         assert_eq!(parts, [(1, Some(0), 0), (1, Some(1), 1), (1, Some(3), 3), (1, Some(3), 3)]);
-        let equal = job.clone().split("JobId=7 x\n Nodes=n[1-4] GRES=gpu:2(IDX:0-1)");
+        let equal = job.clone().split_by_job_details("JobId=7 x\n Nodes=n[1-4] GRES=gpu:2(IDX:0-1)");
         assert_eq!((equal.len(), equal[0].node_gpus), (1, Some(2)));
-        assert_eq!(job.clone().split("slurm_load_jobs error"), [job]);
+        assert_eq!(job.clone().split_by_job_details("slurm_load_jobs error"), [job]);
     }
 
     #[test]

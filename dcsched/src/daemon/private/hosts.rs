@@ -161,7 +161,7 @@ impl HostCluster<'_> {
             geteuid().as_raw(),
             User::from_uid(geteuid()).ok().flatten().map(|it| it.name).unwrap_or_default(),
         );
-        let script = agent::bootstrap_script();
+        let script = agent::dcd_bootstrap_script();
         for (index, (host, node)) in self.plan.hosts.iter().zip(&private.nodes).enumerate() {
             let origin = NodeLaunchOrigin::Host {
                 cores: host.slots,
@@ -197,17 +197,17 @@ impl HostCluster<'_> {
 
     fn serve(&mut self, private: &mut PrivateScheduler) -> Result<(), String> {
         let mut is_probing = false;
-        while !private.is_overdue() {
+        while !private.is_shutdown_grace_over() {
             let events = private.run_iteration(&self.agent_pool).map_err(|failed| failed.to_string())?;
             for event in events {
                 match event {
                     PrivateSchedulerEvent::ClientDisconnected(_) => return Ok(()),
                     PrivateSchedulerEvent::NodeReported(host, report) if report.is_fatal => {
-                        private.nodes[host].fail(&report.text)
+                        private.nodes[host].mark_failed(&report.text)
                     }
                     PrivateSchedulerEvent::NodeReported(host, report) => self.warn(host, &report.text),
                     PrivateSchedulerEvent::AgentEnded(host, why) => private.on_agent_ended(host, &why),
-                    PrivateSchedulerEvent::RouteFound(host, Err(why)) => private.nodes[host].fail(&why),
+                    PrivateSchedulerEvent::RouteFound(host, Err(why)) => private.nodes[host].mark_failed(&why),
                     PrivateSchedulerEvent::RouteFound(host, Ok(route))
                         if private.nodes[host].is_awaited() =>
                     {
@@ -256,7 +256,7 @@ impl HostCluster<'_> {
         let find = move || {
             events.send(PrivateSchedulerEvent::RouteFound(
                 host,
-                routes::find_route(&name, &announced, &tunnel, &ports),
+                routes::find_route_to_node(&name, &announced, &tunnel, &ports),
             ))
         };
         spawn_detached("route", find).map_err(|error| format!("cannot start a thread: {error}"))

@@ -16,7 +16,7 @@ pub use hosts::{HostClusterPlan, HostFileEntry, serve_hosts};
 pub use provider_job::run_provider_nodes;
 pub use slurm_scheduler::{USERS_LOCK_FILE, run_allocation_scheduler};
 
-use super::event_loop::{LoopControl, PRIVATE_SCHEDULER_TOKEN};
+use super::event_loop::{LoopControl, PRIVATE_SCHEDULER_POLL_TOKEN};
 use super::net::poller::{PollEvent, PollInterest};
 use super::{Daemon, DaemonError, clock};
 use agent::LaunchAgent;
@@ -37,7 +37,7 @@ const REGISTER_TIMEOUT_S: u64 = 60;
 /// How long clients may still use a private scheduler that has lost all its nodes, or was told to end.
 const SHUTDOWN_GRACE_S: u64 = 30;
 /// Maximum wait in one loop iteration, after which deadlines and node states are checked.
-const TICK_NS: u64 = SECOND_NS / 4;
+const LOOP_WAIT_NS_MAX: u64 = SECOND_NS / 4;
 
 /// An event sent to a private scheduler's loop by its helper threads.
 enum PrivateSchedulerEvent {
@@ -137,7 +137,7 @@ impl ExpectedNode {
     }
 
     /// Marks the node as failed, unless it is up or has already failed.
-    fn fail(&mut self, why: &str) {
+    fn mark_failed(&mut self, why: &str) {
         if self.is_awaited() {
             self.state = ExpectedNodeState::Failed(why.to_owned());
         }
@@ -165,7 +165,7 @@ impl PrivateScheduler {
     ) -> Result<Self, String> {
         daemon
             .poller
-            .add(&*agent_pool.events.wakeup, PRIVATE_SCHEDULER_TOKEN, PollInterest::READ)
+            .add(&*agent_pool.events.wakeup, PRIVATE_SCHEDULER_POLL_TOKEN, PollInterest::READ)
             .map_err(|errno| errno.to_string())?;
         let now = clock::now();
         Ok(Self {
@@ -185,18 +185,18 @@ impl PrivateScheduler {
         agent_pool: &LaunchAgentPool,
     ) -> Result<Vec<PrivateSchedulerEvent>, DaemonError> {
         self.daemon.finish_iteration()?;
-        let flow = self.daemon.poll_once(&mut self.ready, &mut self.last_iteration, TICK_NS)?;
+        let flow = self.daemon.poll_once(&mut self.ready, &mut self.last_iteration, LOOP_WAIT_NS_MAX)?;
         if matches!(flow, LoopControl::Exit) || agent_pool.have_all_ended() {
             self.ending_since.get_or_insert(self.last_iteration);
         }
         if self.last_iteration > self.started + REGISTER_TIMEOUT_S * SECOND_NS {
-            self.nodes.iter_mut().for_each(|node| node.fail(&format!("no answer in {REGISTER_TIMEOUT_S} s")));
+            self.nodes.iter_mut().for_each(|node| node.mark_failed(&format!("no answer in {REGISTER_TIMEOUT_S} s")));
         }
         let _ = agent_pool.events.wakeup.read();
         Ok(agent_pool.inbox.try_iter().collect())
     }
 
-    fn is_overdue(&self) -> bool {
+    fn is_shutdown_grace_over(&self) -> bool {
         self.ending_since.is_some_and(|since| self.last_iteration > since + SHUTDOWN_GRACE_S * SECOND_NS)
     }
 
@@ -215,7 +215,7 @@ impl PrivateScheduler {
     }
 
     fn on_agent_ended(&mut self, agent: usize, why: &str) {
-        self.nodes.iter_mut().filter(|node| node.agent == agent).for_each(|node| node.fail(why));
+        self.nodes.iter_mut().filter(|node| node.agent == agent).for_each(|node| node.mark_failed(why));
     }
 
     /// Stops the private scheduler and its nodes, and removes its directory. Returns the helper threads' events that

@@ -14,11 +14,11 @@ pub fn run_provider_nodes(prefix: &str) -> Result<(), String> {
     // Survive SIGTERM until the nodes have removed their files.
     SigSet::all().thread_block().map_err(|errno| errno.to_string())?;
     let mut boot = NodeBootMessage::read(&mut io::stdin().lock())?;
-    let Some(component) = allocation::read_components()?.into_iter().next() else { return Ok(()) };
+    let Some(component) = allocation::read_slurm_job_components()?.into_iter().next() else { return Ok(()) };
     for (index, (identity, (host, _))) in boot.identities.iter_mut().zip(&component.nodes).enumerate() {
         (identity.host, identity.name) = (host.clone(), format!("{prefix}{index}"));
     }
-    boot.origin = component.origin(true);
+    boot.origin = component.node_launch_origin(true);
     // srun must be no descendant of the batch script: at SIGTERM it would kill the nodes.
     let (srun, mut shell) = (component.srun_command(false), Command::new("/bin/sh"));
     shell.args(["-c", "exec 3<&0; \"$@\" <&3 3<&- &", "sh"]).arg(srun.get_program()).args(srun.get_args());

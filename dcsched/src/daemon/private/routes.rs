@@ -8,7 +8,7 @@ use std::time::Duration;
 /// How long to try connecting to a node's peer port if there is no tunnel to fall back on.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of hosts that are asked to test a connection to another host. A firewall is normally the same on all.
-const PROBERS_MAX: usize = 64;
+const PROBING_HOSTS_MAX: usize = 64;
 
 #[derive(Clone, Debug)]
 pub struct NodeRoute {
@@ -20,7 +20,7 @@ pub struct NodeRoute {
 }
 
 /// Finds a route to the node `name`, which has announced the address `announced`. Blocks.
-pub fn find_route(
+pub fn find_route_to_node(
     name: &str,
     announced: &str,
     tunnel: &StdioTunnel,
@@ -40,8 +40,8 @@ pub fn find_route(
         Some(address) => return Ok(NodeRoute { address, hosts: vec![address.ip().to_string()], port }),
         None if tunnel.is_up(Duration::ZERO) => {
             // At all addresses, for the nodes that reach this host directly.
-            let any = HostPort { host: "*".to_owned(), port: 0 }.addresses();
-            let own = TcpListener::bind(&any[..]).and_then(|listener| tunnel.forward(listener, port));
+            let any = HostPort { host: "*".to_owned(), port: 0 }.socket_addresses();
+            let own = TcpListener::bind(&any[..]).and_then(|listener| tunnel.forward_port(listener, port));
             (Ipv4Addr::LOCALHOST, own.map_err(|error| format!("cannot open a port for it: {error}"))?).into()
         }
         None => {
@@ -58,7 +58,7 @@ pub fn find_route(
 /// first pair that cannot connect. Blocks.
 pub fn find_unreachable_pair(ring: &[(String, StdioTunnel, NodeRoute)]) -> Option<String> {
     let pairs = ring.iter().zip(ring.iter().cycle().skip(1)).filter(|(from, to)| from.0 != to.0);
-    let pairs = pairs.filter(|((_, tunnel, _), _)| tunnel.is_up(Duration::ZERO)).take(PROBERS_MAX);
+    let pairs = pairs.filter(|((_, tunnel, _), _)| tunnel.is_up(Duration::ZERO)).take(PROBING_HOSTS_MAX);
     std::thread::scope(|scope| {
         let probes = pairs.flat_map(|((from, tunnel, _), (to, _, route))| {
             let is_cut = move || tunnel.probe(&route.hosts, route.port) == Some(false);

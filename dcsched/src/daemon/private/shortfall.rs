@@ -2,7 +2,7 @@
 
 use super::allocation::SlurmJobComponent;
 use super::{ExpectedNodeState, PrivateScheduler};
-use dc_model::node::gres::GPU;
+use dc_model::node::gres::GPU_KIND;
 use dc_net::private::discovery::AllocationReady;
 
 impl PrivateScheduler {
@@ -33,7 +33,7 @@ impl PrivateScheduler {
             up += 1;
             ready.cores = ready.cores.saturating_add(view.total_and_used_cores().0);
             ready.threads = ready.threads.saturating_add(threads);
-            gpus = gpus.saturating_add(view.resources().0.get(GPU).unwrap_or(0));
+            gpus = gpus.saturating_add(view.resources().0.get(GPU_KIND).unwrap_or(0));
             if threads < cpus && !(hides_threads && cpus.checked_rem(threads) == Some(0)) {
                 idle_cpus = idle_cpus.saturating_add(cpus - threads);
                 example.get_or_insert_with(|| format!("{} has {threads} of {cpus}", node.identity.host));

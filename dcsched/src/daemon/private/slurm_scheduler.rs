@@ -27,7 +27,7 @@ use std::time::Duration;
 pub const USERS_LOCK_FILE: &str = "users";
 const IDLE_TIMEOUT_S: u64 = 30;
 /// If no node has registered after this many seconds, srun may be waiting for nodes that the job has lost.
-const SLOW_START_S: u64 = 3;
+const LOST_NODE_CHECK_AFTER_S: u64 = 3;
 /// How long a scheduler that failed to start waits for the client that started it, to report the failure.
 const FIRST_CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a failed accept, as when descriptors have run out.
@@ -58,9 +58,9 @@ impl AllocationClients {
         }
     }
 
-    fn answer(&mut self, answer: &DiscoveryReply) {
+    fn reply_to_waiting_clients(&mut self, answer: &DiscoveryReply) {
         for (number, stream) in std::mem::take(&mut self.waiting) {
-            discovery::answer(&stream, answer);
+            discovery::send_discovery_reply(&stream, answer);
             self.served.insert(number);
         }
     }
@@ -72,7 +72,7 @@ impl AllocationClients {
 /// # Errors
 /// Fails only on errors before the fork. Later failures are reported to the clients.
 pub fn run_allocation_scheduler() -> Result<(), String> {
-    let allocated = allocation::read_components()?;
+    let allocated = allocation::read_slurm_job_components()?;
     let Some(listener) =
         discovery::bind_discovery_socket().map_err(|error| format!("cannot make a socket: {error}"))?
     else {
@@ -82,7 +82,7 @@ pub fn run_allocation_scheduler() -> Result<(), String> {
     // srun must be no descendant of the batch script: at SIGTERM it would kill the nodes before the ranks have saved.
     nix::unistd::daemon(false, false).map_err(|errno| format!("cannot fork: {}", errno.desc()))?;
     let events = agent_pool.events.clone();
-    spawn_detached("door", move || accept(&listener, &events)).map_err(|error| error.to_string())?;
+    spawn_detached("door", move || accept_discovery_clients(&listener, &events)).map_err(|error| error.to_string())?;
     let allocated: Vec<_> = allocated.into_iter().flat_map(SlurmJobComponent::split_by_gpu_count).collect();
     let mut users = AllocationClients::default();
     let (served, late) = match start_scheduler_and_nodes(&mut agent_pool, &allocated) {
@@ -100,17 +100,17 @@ pub fn run_allocation_scheduler() -> Result<(), String> {
         {
             users.on_event(event);
         }
-        users.answer(&DiscoveryReply::Failed(why));
+        users.reply_to_waiting_clients(&DiscoveryReply::Failed(why));
     }
     Ok(())
 }
 
-fn accept(listener: &UnixListener, events: &PrivateEventSender) {
+fn accept_discovery_clients(listener: &UnixListener, events: &PrivateEventSender) {
     for (number, stream) in (0..).zip(listener.incoming()) {
         let Ok(stream) = stream.inspect_err(|_| std::thread::sleep(ACCEPT_RETRY_DELAY)) else { continue };
         let events = events.clone();
         let _ = spawn_detached("door", move || {
-            let Ok((mut stream, request)) = discovery::request(stream) else { return };
+            let Ok((mut stream, request)) = discovery::read_discovery_request(stream) else { return };
             let Ok(copy) = stream.try_clone() else { return };
             events.send(PrivateSchedulerEvent::ClientConnected(number, copy, request));
             let _ = io::copy(&mut stream, &mut io::sink());
@@ -162,7 +162,7 @@ impl PrivateScheduler {
         let identities =
             self.nodes.iter().filter(|node| node.agent == agent).map(|node| node.identity.clone());
         agent_pool.agents[agent]
-            .write_stdin(self.daemon.boot_message(identities.collect(), component.origin(false)).to_line())
+            .write_stdin(self.daemon.boot_message(identities.collect(), component.node_launch_origin(false)).to_line())
     }
 
     /// Serves the allocation until it ends or is idle. An error says why no node has started.
@@ -180,20 +180,20 @@ impl PrivateScheduler {
         while users.awaiting_shutdown.is_empty() {
             // The next command starts new daemons.
             if self.ending_since.is_none() {
-                users.answer(&answer);
+                users.reply_to_waiting_clients(&answer);
             }
             let core = &self.daemon.core;
-            if !users.served.is_empty() || core.unfinished_job_count() > 0 || core.last_job() != last_job {
-                (used, last_job) = (self.last_iteration, core.last_job());
+            if !users.served.is_empty() || core.unfinished_job_count() > 0 || core.last_job_id() != last_job {
+                (used, last_job) = (self.last_iteration, core.last_job_id());
             }
             // Commands that were signalled need the scheduler to stop their jobs.
             let has_ended =
-                self.ending_since.is_some() && users.served.is_empty() || self.is_overdue() && !awaits_slurm;
+                self.ending_since.is_some() && users.served.is_empty() || self.is_shutdown_grace_over() && !awaits_slurm;
             if has_ended || self.is_idle(&mut used) {
                 break;
             }
             let Ok(events) = self.run_iteration(agent_pool) else { break };
-            if !is_terminated && (!events.is_empty() || self.last_iteration >= looked + super::TICK_NS) {
+            if !is_terminated && (!events.is_empty() || self.last_iteration >= looked + super::LOOP_WAIT_NS_MAX) {
                 looked = self.last_iteration;
                 is_terminated = self.detect_sigterm(&agent_pool.events);
                 awaits_slurm = is_terminated;
@@ -220,12 +220,12 @@ impl PrivateScheduler {
         allocated: &[SlurmJobComponent],
         users: &mut AllocationClients,
     ) -> Result<AllocationReady, String> {
-        let mut look = Some(self.started + SLOW_START_S * SECOND_NS);
+        let mut look = Some(self.started + LOST_NODE_CHECK_AFTER_S * SECOND_NS);
         while self.nodes.iter().any(ExpectedNode::is_awaited) {
             if look.take_if(|at| *at <= self.last_iteration).is_some() {
                 for (agent, component) in allocated.iter().enumerate() {
                     if self.has_no_node_reported(agent) && component.clone().drop_lost_nodes() {
-                        agent_pool.agents[agent].abort();
+                        agent_pool.agents[agent].kill_without_waiting();
                     }
                 }
             }
@@ -242,10 +242,10 @@ impl PrivateScheduler {
                         let is_meant = |node: &&mut ExpectedNode| {
                             node.agent == agent && node.identity.host == report.host
                         };
-                        self.nodes.iter_mut().filter(is_meant).for_each(|node| node.fail(&report.text));
+                        self.nodes.iter_mut().filter(is_meant).for_each(|node| node.mark_failed(&report.text));
                     }
                     PrivateSchedulerEvent::AgentEnded(agent, why) => {
-                        self.on_step_ended(agent_pool, agent, &allocated[agent], &why)?
+                        self.on_srun_ended(agent_pool, agent, &allocated[agent], &why)?
                     }
                     other => users.on_event(other),
                 }
@@ -261,7 +261,7 @@ impl PrivateScheduler {
 
     /// Handles the exit of an srun that starts nodes. srun refuses or waits if it is asked for more nodes than the job
     /// has left, so it is tried once more without the lost ones.
-    fn on_step_ended(
+    fn on_srun_ended(
         &mut self,
         agent_pool: &mut LaunchAgentPool,
         agent: usize,
@@ -276,7 +276,7 @@ impl PrivateScheduler {
         let is_lost = |node: &&mut ExpectedNode| {
             is_its(node) && left.nodes.iter().all(|(host, _)| *host != node.identity.host)
         };
-        self.nodes.iter_mut().filter(is_lost).for_each(|node| node.fail("the job has lost this node"));
+        self.nodes.iter_mut().filter(is_lost).for_each(|node| node.mark_failed("the job has lost this node"));
         let again = LaunchAgent::start(
             &mut left.srun_command(true),
             agent,
@@ -306,7 +306,7 @@ impl PrivateScheduler {
         self.ending_since.get_or_insert(self.last_iteration);
         let events = events.clone();
         spawn_detached("scontrol", move || {
-            events.send(PrivateSchedulerEvent::Terminated { is_preempted: allocation::is_preempted() })
+            events.send(PrivateSchedulerEvent::Terminated { is_preempted: allocation::is_slurm_job_preempted() })
         })
         .is_ok()
     }

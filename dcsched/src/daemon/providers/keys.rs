@@ -9,7 +9,7 @@ use tracing::warn;
 
 impl Daemon {
     /// Generates keys for `nodes` nodes. Returns the batch script and the keys' fingerprints.
-    pub(super) fn script_with_keys(
+    pub(super) fn batch_script_with_node_keys(
         &self,
         index: usize,
         nodes: u32,
@@ -68,7 +68,7 @@ impl Daemon {
 
     /// Revokes the keys of retired nodes. A node without a scheduler exits by itself, even if its job could not be
     /// cancelled.
-    pub(super) fn untrust_retired(&mut self) {
+    pub(super) fn revoke_retired_node_keys(&mut self) {
         let Some(tls) = &mut self.listeners.tls else { return };
         let peers = tls.peers.peers();
         for peer in peers

@@ -17,9 +17,9 @@ use std::collections::BTreeMap;
 use std::thread::JoinHandle;
 use tracing::{info, warn};
 
-const TICK_NS: u64 = 1_000_000_000;
+const PROVIDER_POLL_INTERVAL_NS: u64 = 1_000_000_000;
 /// Poll interval while a Slurm command runs.
-const BUSY_TICK_NS: u64 = 20_000_000;
+const SLURM_COMMAND_POLL_INTERVAL_NS: u64 = 20_000_000;
 
 struct ProviderInstance {
     config: dc_config::ProviderSettings,
@@ -78,7 +78,7 @@ impl NodeProviders {
         }
     }
 
-    pub fn due(&self) -> Option<Tick> {
+    pub fn next_poll_due(&self) -> Option<Tick> {
         (!self.sources.is_empty()).then_some(self.due)
     }
 
@@ -90,7 +90,7 @@ impl NodeProviders {
         Some((source, id, source.core.loans().get(&id)))
     }
 
-    pub fn supplies(&self, node: &str) -> bool {
+    pub fn supplies_node(&self, node: &str) -> bool {
         self.lookup_node(node).is_some()
     }
 
@@ -104,7 +104,7 @@ impl NodeProviders {
             thread.inspect_err(|error| warn!("no thread for Slurm's commands: {error}")).ok();
     }
 
-    fn fail(&mut self, now: Tick, index: usize, why: String) {
+    fn record_provider_failure(&mut self, now: Tick, index: usize, why: String) {
         let source = &mut self.sources[index];
         warn!(provider = source.config.name, "{why}");
         source.core.on_failed(now, why);
@@ -116,7 +116,7 @@ impl Daemon {
     /// lists or gives back nodes.
     pub(super) fn serve_providers(&mut self) -> Result<(), DaemonError> {
         let now = clock::now();
-        if self.providers.due().is_none_or(|due| due > now) {
+        if self.providers.next_poll_due().is_none_or(|due| due > now) {
             return Ok(());
         }
         if let Some(Ok(answer)) =
@@ -136,9 +136,9 @@ impl Daemon {
             providers.list_due = now
                 + providers.sources.iter().map(|source| duration_ns(source.config.poll)).min().unwrap_or(0);
             let names: Vec<String> = providers.sources.iter().map(|source| source.job_name.clone()).collect();
-            providers.spawn_command(move || SlurmCommandResult::Listed(slurm::job_list(&names)));
+            providers.spawn_command(move || SlurmCommandResult::Listed(slurm::list_slurm_jobs(&names)));
         }
-        providers.due = now + if providers.running_command.is_some() { BUSY_TICK_NS } else { TICK_NS };
+        providers.due = now + if providers.running_command.is_some() { SLURM_COMMAND_POLL_INTERVAL_NS } else { PROVIDER_POLL_INTERVAL_NS };
         Ok(())
     }
 
@@ -156,7 +156,7 @@ impl Daemon {
             usage.done += node.subtasks_done();
         }
         for source in &mut self.providers.sources {
-            source.core.on_usage(now, |id| usages.get(&id).copied().unwrap_or_default());
+            source.core.on_loan_usage(now, |id| usages.get(&id).copied().unwrap_or_default());
         }
         let ends = self
             .core
@@ -170,7 +170,7 @@ impl Daemon {
             SlurmCommandResult::Listed(Ok(mut list)) => {
                 self.providers.list_error = None;
                 for source in &mut self.providers.sources {
-                    source.core.on_listed(now, list.remove(&source.job_name).unwrap_or_default());
+                    source.core.on_loans_listed(now, list.remove(&source.job_name).unwrap_or_default());
                 }
             }
             SlurmCommandResult::Listed(Err(why)) => {
@@ -188,15 +188,15 @@ impl Daemon {
                 );
                 source.core.on_submitted(now, job, keys.len() as u32);
                 if let Err(why) = self.trust_nodes(index, job, keys) {
-                    self.providers.fail(now, index, why);
+                    self.providers.record_provider_failure(now, index, why);
                 }
             }
             SlurmCommandResult::Submitted(index, Err(why), _) => {
                 // After a timeout the job may exist all the same.
                 self.providers.list_error = Some(why.clone());
-                self.providers.fail(now, index, why);
+                self.providers.record_provider_failure(now, index, why);
             }
-            SlurmCommandResult::DryRun(index, Err(why)) => self.providers.fail(now, index, why),
+            SlurmCommandResult::DryRun(index, Err(why)) => self.providers.record_provider_failure(now, index, why),
             SlurmCommandResult::Cancelled(Err(why)) => warn!("{why}"),
             SlurmCommandResult::DryRun(_, Ok(())) | SlurmCommandResult::Cancelled(Ok(())) => {}
         }
@@ -208,28 +208,28 @@ impl Daemon {
         for index in 0..self.providers.sources.len() {
             let source = &mut self.providers.sources[index];
             if !std::mem::replace(&mut source.has_done_dry_run, true) {
-                let options = slurm::options(&source.config, &source.job_name, 1);
+                let options = slurm::sbatch_options(&source.config, &source.job_name, 1);
                 return self
                     .providers
-                    .spawn_command(move || SlurmCommandResult::DryRun(index, slurm::dry_run(options)));
+                    .spawn_command(move || SlurmCommandResult::DryRun(index, slurm::sbatch_test_only(options)));
             }
             let rules = source.core.rules;
             let wanted: Vec<ProviderNodeDemand> =
                 demands.iter().filter_map(|demand| rules.nodes_for_demand(demand).ok()).collect();
-            match source.core.decide(now, &wanted) {
+            match source.core.next_order(now, &wanted) {
                 Some(ProviderOrder::Cancel { loan }) => {
                     info!(provider = source.config.name, slurm_job = loan, "nodes are given back");
                     return self
                         .providers
-                        .spawn_command(move || SlurmCommandResult::Cancelled(slurm::cancel(loan)));
+                        .spawn_command(move || SlurmCommandResult::Cancelled(slurm::cancel_slurm_job(loan)));
                 }
                 Some(ProviderOrder::Submit { nodes }) => {
-                    let options = slurm::options(&source.config, &source.job_name, nodes);
-                    return match self.script_with_keys(index, nodes) {
+                    let options = slurm::sbatch_options(&source.config, &source.job_name, nodes);
+                    return match self.batch_script_with_node_keys(index, nodes) {
                         Ok((script, keys)) => self.providers.spawn_command(move || {
-                            SlurmCommandResult::Submitted(index, slurm::submit(&options, &script), keys)
+                            SlurmCommandResult::Submitted(index, slurm::submit_slurm_job(&options, &script), keys)
                         }),
-                        Err(why) => self.providers.fail(now, index, why),
+                        Err(why) => self.providers.record_provider_failure(now, index, why),
                     };
                 }
                 None if source.core.can_supply_nodes() => {
@@ -256,7 +256,7 @@ impl Daemon {
                 })?;
             }
         }
-        self.untrust_retired();
+        self.revoke_retired_node_keys();
         Ok(())
     }
 }

@@ -15,8 +15,8 @@ fn describe_slurm_job(id: u64, loan: &NodeLoan) -> String {
 }
 
 impl NodeProviders {
-    fn reason<'a>(&'a self, source: &'a ProviderInstance) -> &'a str {
-        self.list_error.as_deref().unwrap_or(source.core.reason())
+    fn provider_status_reason<'a>(&'a self, source: &'a ProviderInstance) -> &'a str {
+        self.list_error.as_deref().unwrap_or(source.core.no_request_reason())
     }
 
     fn describe_provider(&self, source: &ProviderInstance) -> String {
@@ -24,7 +24,7 @@ impl NodeProviders {
         let mut text = format!(
             "provider {name} has asked for {} of {most} nodes: {}\n",
             most - source.core.remaining_nodes(),
-            self.reason(source)
+            self.provider_status_reason(source)
         );
         for (id, loan) in source.core.loans() {
             text += &format!(
@@ -43,7 +43,7 @@ impl NodeProviders {
     }
 
     /// Describes a provider, found by its name or that of one of its nodes.
-    pub fn explain(&self, what: &str) -> Option<String> {
+    pub fn explain_provider(&self, what: &str) -> Option<String> {
         let named = |name: &str| self.sources.iter().find(|source| source.config.name == name);
         let source = named(what)
             .or_else(|| Some(self.lookup_node(what)?.0))
@@ -76,7 +76,7 @@ impl Daemon {
                 );
                 nodes_max = nodes_max.saturating_sub(loan.listed.nodes);
             }
-            let reason = self.providers.reason(source);
+            let reason = self.providers.provider_status_reason(source);
             rows.extend(
                 (1..=nodes_max).map(|index| row(format!("{name}+{index}"), NodeState::OnDemand, reason)),
             );
@@ -85,7 +85,7 @@ impl Daemon {
     }
 
     /// Explains what each provider does for a job that lacks cores.
-    pub(in crate::daemon) fn explain_demand(&self, job: JobId) -> String {
+    pub(in crate::daemon) fn explain_node_demand(&self, job: JobId) -> String {
         let Some(demand) = self.core.node_demand_of(clock::now(), job) else { return String::new() };
         let lines =
             self.providers.sources.iter().map(|source| match source.core.rules.nodes_for_demand(&demand) {

@@ -40,7 +40,7 @@ fn run_slurm_command(program: &str, args: &[String], input: &str) -> Result<Stri
 
 /// Returns sbatch's options for a provider's job of `nodes` nodes. The site's own options come before those that dc
 /// depends on.
-pub fn options(provider: &dc_config::ProviderSettings, job_name: &str, nodes: u32) -> Vec<String> {
+pub fn sbatch_options(provider: &dc_config::ProviderSettings, job_name: &str, nodes: u32) -> Vec<String> {
     let mut options = ["--output=/dev/null", "--threads-per-core=1"].map(str::to_owned).to_vec();
     options.extend(provider.options.iter().cloned());
     options.extend(["--parsable", "--no-requeue", "--no-kill", "--ntasks-per-node=1"].map(str::to_owned));
@@ -72,23 +72,23 @@ pub fn node_name(provider: &str, job: u64, index: u32) -> String {
 }
 
 /// Checks with `sbatch --test-only` whether Slurm would accept a job with these options.
-pub fn dry_run(mut options: Vec<String>) -> Result<(), String> {
+pub fn sbatch_test_only(mut options: Vec<String>) -> Result<(), String> {
     options.push("--test-only".to_owned());
     run_slurm_command("sbatch", &options, "#!/bin/sh\n").map(drop)
 }
 
-pub fn submit(options: &[String], batch_script: &str) -> Result<u64, String> {
+pub fn submit_slurm_job(options: &[String], batch_script: &str) -> Result<u64, String> {
     let printed = run_slurm_command("sbatch", options, batch_script)?;
     let number = printed.lines().rev().find_map(|line| line.split(';').next()?.trim().parse().ok());
     number.ok_or_else(|| "sbatch has printed no job number".to_owned())
 }
 
-pub fn cancel(job: u64) -> Result<(), String> {
+pub fn cancel_slurm_job(job: u64) -> Result<(), String> {
     run_slurm_command("scancel", &[job.to_string()], "").map(drop)
 }
 
 /// Lists this user's Slurm jobs that have one of these names, with a single squeue call.
-pub fn job_list(names: &[String]) -> Result<SlurmJobList, String> {
+pub fn list_slurm_jobs(names: &[String]) -> Result<SlurmJobList, String> {
     let mut args = ["--noheader", "--me", "--all", "--states=all", "--format=%A|%j|%T|%D|%L|%r"]
         .map(str::to_owned)
         .to_vec();
@@ -110,12 +110,12 @@ fn parse_squeue_output(text: &str) -> Result<SlurmJobList, String> {
         job_list
             .entry(name.to_owned())
             .or_default()
-            .insert(job, LoanListing { phase: phase(state), nodes, left_ns, state_text });
+            .insert(job, LoanListing { phase: loan_phase_from_slurm_state(state), nodes, left_ns, state_text });
     }
     Ok(job_list)
 }
 
-fn phase(state: &str) -> LoanPhase {
+fn loan_phase_from_slurm_state(state: &str) -> LoanPhase {
     match state {
         "PENDING" | "CONFIGURING" | "REQUEUED" | "REQUEUE_FED" | "REQUEUE_HOLD" | "RESV_DEL_HOLD"
         | "SPECIAL_EXIT" => LoanPhase::Pending,
@@ -138,7 +138,7 @@ mod tests {
         let states =
             rows.flat_map(|(word, states)| states.split('`').step_by(2).map(move |state| (word, state)));
         let checked = states.inspect(|(word, state)| {
-            assert_eq!(format!("{:?}", phase(state)).to_lowercase(), *word, "{state}")
+            assert_eq!(format!("{:?}", loan_phase_from_slurm_state(state)).to_lowercase(), *word, "{state}")
         });
         assert_eq!(checked.count(), 24);
     }

@@ -5,7 +5,7 @@ use crate::daemon::net::authorization;
 use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::{Daemon, clock};
 use dc_model::cluster::query::detail::{
-    ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED,
+    ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED_REASON,
 };
 use dc_model::cluster::{ResourceRequest, ToClient};
 use dc_model::job::{Array, JobRecord, OutputTarget, SUBTASKS_MAX, StdinOption};
@@ -15,7 +15,7 @@ use dcsched_core::job::{JobPhase, SubtaskPhase};
 use std::collections::BTreeSet;
 
 /// Size limit of one page of job details. A page ends with the job that takes its estimated size above this.
-const PAGE_BYTES: usize = 4 << 20;
+const JOB_DETAILS_PAGE_BYTES: usize = 4 << 20;
 
 /// The scheduler's tick and the date, read at the same moment.
 #[derive(Clone, Copy)]
@@ -42,7 +42,7 @@ fn estimated_bytes(job: &JobDetail) -> usize {
     250 + job.name.len() + 64 * job.runs.len() + 16 * (names + waits) + job.files.as_ref().map_or(0, |_| 1000)
 }
 
-fn files(record: &JobRecord) -> Box<JobRecordDetail> {
+fn job_record_detail(record: &JobRecord) -> Box<JobRecordDetail> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let output = |to: &Option<OutputTarget>| match to {
         Some(OutputTarget::File(pattern)) => text(pattern),
@@ -65,7 +65,7 @@ fn files(record: &JobRecord) -> Box<JobRecordDetail> {
 
 /// Returns Slurm's reason for a job's end, where the job's state does not show it.
 pub(crate) fn cause_of_end(view: &JobView<'_>) -> &'static str {
-    if view.end_reason().starts_with(UNMET_DEPENDENCY_PREFIX) { NEVER_SATISFIED } else { "" }
+    if view.end_reason().starts_with(UNMET_DEPENDENCY_PREFIX) { NEVER_SATISFIED_REASON } else { "" }
 }
 
 impl Daemon {
@@ -94,7 +94,7 @@ impl Daemon {
         };
         let (mut jobs, mut bytes) = (Vec::new(), 0);
         for view in candidates.filter_map(|id| self.core.job(id)).filter(is_selected) {
-            if bytes > PAGE_BYTES {
+            if bytes > JOB_DETAILS_PAGE_BYTES {
                 return ToClient::Details { request, jobs, next: view.id };
             }
             let has_files = selection.include_files
@@ -121,7 +121,7 @@ impl Daemon {
         let needs_record =
             has_files || view.job().is_none() && (array.is_some() || wants.own_allocation.is_none());
         let needs_full_record = has_files && !is_large_job(self.job_cache.job_size(id).subtasks as usize);
-        let decode = if needs_full_record { dc_spool::job::decode } else { dc_spool::job::decode_needs };
+        let decode = if needs_full_record { dc_spool::job::decode } else { dc_spool::job::decode_resource_needs };
         let record = needs_record.then(|| decode(&view.record()).ok()).flatten();
         let options = view.job().map(|job| &job.spec().options).or(record.as_ref().map(|it| &it.options));
         let task_s = wants.task_time_s.or_else(|| options?.failure.subtask_time_s);
@@ -147,11 +147,11 @@ impl Daemon {
                 Some(_) => u64::from(task_s.unwrap_or(0)) * 1000,
                 None => view.time_limit_ns().unwrap_or(0) / 1_000_000,
             },
-            files: record.as_ref().filter(|_| has_files).map(files),
+            files: record.as_ref().filter(|_| has_files).map(job_record_detail),
             runs: match array {
                 Some(_) if view.status().is_some() => Vec::new(),
-                Some(array) => self.runs_of_tasks(view, array, ranks, now),
-                None => vec![self.run_of_job(view, now)],
+                Some(array) => self.array_task_run_details(view, array, ranks, now),
+                None => vec![self.job_run_detail(view, now)],
             },
         }
     }
@@ -166,8 +166,8 @@ impl Daemon {
         }
     }
 
-    fn run_of_job(&self, view: &JobView<'_>, now: ClockReading) -> JobRunDetail {
-        let state = match rows::state(view) {
+    fn job_run_detail(&self, view: &JobView<'_>, now: ClockReading) -> JobRunDetail {
+        let state = match rows::job_state_name(view) {
             // A script keeps its allocation while its node reconnects.
             "waiting" if view.is_script() && view.first_launch().is_some() => self.running_state(view),
             "running" => self.running_state(view),
@@ -191,11 +191,11 @@ impl Daemon {
             ended_ms: view.status().and(view.ended_at()).map_or(0, |tick| now.to_unix_ms(tick)),
             elapsed_ms: started
                 .map_or(0, |at| view.ended_at().unwrap_or(now.tick).saturating_sub(at) / 1_000_000),
-            restarts: u32::try_from(view.reruns()).unwrap_or(u32::MAX),
+            restarts: u32::try_from(view.rerun_count()).unwrap_or(u32::MAX),
         }
     }
 
-    fn runs_of_tasks(
+    fn array_task_run_details(
         &self,
         view: &JobView<'_>,
         array: &Array,
@@ -203,7 +203,7 @@ impl Daemon {
         now: ClockReading,
     ) -> Vec<JobRunDetail> {
         let wants = view.resource_request();
-        let at_once = wants.policy().lanes_or(at_once);
+        let at_once = wants.policy().array_lanes_or(at_once);
         let cores = wants.scheduling.cores_min / if wants.own_allocation.is_some() { at_once } else { 1 };
         let (mut runs, mut waiting) = (Vec::new(), Vec::new());
         let entries = view.job().into_iter().flat_map(|job| &job.durable().subtasks);
@@ -253,7 +253,7 @@ impl Daemon {
         runs
     }
 
-    pub(crate) fn cluster_setup(&self, uid: u32) -> ClusterInfo {
+    pub(crate) fn cluster_info_for_user(&self, uid: u32) -> ClusterInfo {
         ClusterInfo {
             name: self.settings.name.clone(),
             min_job_age_ms: self.settings.min_job_age.as_millis() as u64,

@@ -94,7 +94,7 @@ impl JobCache {
     pub fn rebuild(&mut self, core: &Cluster) {
         for id in core.jobs() {
             let Some(view) = core.job(id) else { continue };
-            let Ok(record) = dc_spool::job::decode_needs(&view.record()) else { continue };
+            let Ok(record) = dc_spool::job::decode_resource_needs(&view.record()) else { continue };
             let job_size = JobSize::from_record(&record);
             self.job_sizes.insert(id, job_size);
             self.arrays.extend(record.options.array.clone().map(|array| (id, array)));
@@ -121,7 +121,7 @@ impl JobCache {
         self.past_starter_nodes.get_mut(&job).is_some_and(|nodes| nodes.insert(node))
     }
 
-    pub fn decoded(&mut self, core: &Cluster, job: JobId) -> Option<Arc<DecodedJob>> {
+    pub fn decoded_job(&mut self, core: &Cluster, job: JobId) -> Option<Arc<DecodedJob>> {
         if let Some(decoded) = self.decoded.get(&job) {
             return Some(Arc::clone(decoded));
         }
@@ -164,7 +164,7 @@ impl JobCache {
                 JobCompletion { done: job_size.subtasks, cells_done: job_size.cells, cells: job_size.cells }
             }
             Some(past) => *self.completions.entry(id).or_insert_with(|| {
-                let (record, durable) = (dc_spool::job::decode_needs(&view.record()), past.decode());
+                let (record, durable) = (dc_spool::job::decode_resource_needs(&view.record()), past.decode());
                 let (Ok(record), Ok(durable)) = (record, durable) else { return JobCompletion::default() };
                 JobCompletion::from_entries(
                     record.subtasks.iter().map(|subtask| subtask.cells),

@@ -10,10 +10,10 @@ use dc_model::cluster::{NodeRow, ToClient};
 use dcsched_core::cluster::{JobId, NodeId};
 
 const ROWS_PER_MESSAGE_MAX: usize = 4096;
-const SUBTASKS_MAX: u32 = 32_768;
+const SUBTASK_ROWS_PER_MESSAGE_MAX: u32 = 32_768;
 /// Maximum number of pending jobs in a listing whose reason for waiting is looked up. For the others the long queue is
 /// shown as the reason.
-const REASONS_MAX: usize = 1000;
+const PENDING_REASON_LOOKUPS_MAX: usize = 1000;
 
 impl Daemon {
     pub(crate) fn list_nodes(&mut self, connection: ConnectionId, principal: Principal, request: u64) {
@@ -89,7 +89,7 @@ impl Daemon {
         for (i, chunk) in asked.chunks(ROWS_PER_MESSAGE_MAX).enumerate() {
             let rows = chunk.iter().enumerate();
             let jobs = rows
-                .filter_map(|(j, id)| self.job_row(*id, i * ROWS_PER_MESSAGE_MAX + j < REASONS_MAX))
+                .filter_map(|(j, id)| self.job_row(*id, i * ROWS_PER_MESSAGE_MAX + j < PENDING_REASON_LOOKUPS_MAX))
                 .collect();
             left -= chunk.len();
             self.send_to_client(connection, &ToClient::Jobs { request, jobs, last: left == 0 });
@@ -115,7 +115,7 @@ impl Daemon {
             view.is_some_and(|view| view.archived().is_some()),
         );
         let from = self.job_cache.arrays.get(&id).map_or(from, |array| array.count_below(from));
-        let end = from.saturating_add(count_max.min(SUBTASKS_MAX)).min(all);
+        let end = from.saturating_add(count_max.min(SUBTASK_ROWS_PER_MESSAGE_MAX)).min(all);
         let subtasks = (from..end).map(SubtaskId);
         let mut subtasks = if has_ended {
             self.ended_subtask_rows(id, subtasks)

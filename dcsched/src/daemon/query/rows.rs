@@ -20,7 +20,7 @@ pub(crate) fn truncate_text(text: &str) -> String {
     text.get(..end).unwrap_or_default().to_owned()
 }
 
-pub(crate) fn state(view: &JobView<'_>) -> &'static str {
+pub(crate) fn job_state_name(view: &JobView<'_>) -> &'static str {
     match view.phase() {
         JobPhase::New => "waiting",
         JobPhase::Running if view.cores_and_nodes().0 > 0 => "running",
@@ -116,7 +116,7 @@ impl Daemon {
             uuid: view.uuid(),
             name: truncate_text(self.job_cache.name(view.uuid())),
             uid: view.uid(),
-            state: state(&view).to_owned(),
+            state: job_state_name(&view).to_owned(),
             reason,
             status: view.status(),
             ranks: outline.ranks,
@@ -133,7 +133,7 @@ impl Daemon {
 
     /// The row of one subtask of a job that has not started.
     pub(crate) fn pending_subtask_row(&mut self, id: JobId, subtask: SubtaskId) -> Option<SubtaskRow> {
-        let described = self.job_cache.decoded(&self.core, id)?;
+        let described = self.job_cache.decoded_job(&self.core, id)?;
         let cells = described.record.subtasks.get(subtask)?.cells;
         Some(SubtaskRow {
             subtask,

@@ -110,7 +110,7 @@ impl Daemon {
     /// Passes a changed time limit on to an array's running tasks.
     pub(crate) fn send_task_time_limit(&mut self, id: JobId) {
         if let Some(seconds) = self.core.job(id).and_then(|view| view.resource_request().task_time_s) {
-            self.signal_job(id, &dc_model::wire::ToStarter::TimeLimit { seconds });
+            self.send_to_job_starters(id, &dc_model::wire::ToStarter::TimeLimit { seconds });
         }
     }
 }

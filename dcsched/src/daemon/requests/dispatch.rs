@@ -64,7 +64,7 @@ impl Daemon {
         } else {
             10 * SECOND_NS
         };
-        let due = self.journal.start().run + (self.settings.core.lease_ns / 10).min(pause_max) + SECOND_NS;
+        let due = self.journal.position_at_start().run + (self.settings.core.lease_ns / 10).min(pause_max) + SECOND_NS;
         (!self.core.unreported_nodes().is_empty() && crate::daemon::clock::now() < due).then_some(due)
     }
 
@@ -137,7 +137,7 @@ impl Daemon {
                     subtasks,
                 })?;
             }
-            FromClient::TimeHorizon { job, left_ns } => self.on_horizon(principal, job, left_ns)?,
+            FromClient::TimeHorizon { job, left_ns } => self.on_job_time_left(principal, job, left_ns)?,
             FromClient::Accounting { request, query } => {
                 self.on_accounting_query(connection, principal, request, query)
             }
@@ -166,7 +166,7 @@ impl Daemon {
                 self.on_forget_nodes(connection, principal, request, &nodes)?
             }
             FromClient::Query { request, query: inquiry } => {
-                self.on_inquiry(connection, principal, request, inquiry)?
+                self.on_scheduler_query(connection, principal, request, inquiry)?
             }
             FromClient::Explain { request, what } => {
                 self.step_core(ClusterEvent::Deadline)?;
@@ -202,8 +202,8 @@ impl Daemon {
             return true;
         }
         let uid = principal.uid().map_or_else(|| "a node".to_owned(), |uid| format!("user {uid}"));
-        info!(%uid, "refused to {}", verb.description());
-        self.refuse_request(connection, request, &format!("{uid} may not {}", verb.description()));
+        info!(%uid, "refused to {}", verb.action_phrase());
+        self.refuse_request(connection, request, &format!("{uid} may not {}", verb.action_phrase()));
         false
     }
 
@@ -227,7 +227,7 @@ impl Daemon {
     /// Sends a reply to a client once all decisions made so far are durable in the journal.
     pub(crate) fn reply_when_durable(&mut self, connection: ConnectionId, message: &ToClient) {
         let (kind, body) = (message.kind(), message.body());
-        self.deferred_replies.push_back(DeferredReply { mark: self.journal.mark(), connection, kind, body });
+        self.deferred_replies.push_back(DeferredReply { mark: self.journal.last_appended_record(), connection, kind, body });
         self.send_durable_replies();
     }
 
@@ -275,10 +275,10 @@ impl Daemon {
             (_, Some(uuid)) => self.core.job_by_uuid(uuid),
             _ => None,
         };
-        let provider = self.providers.explain(what).unwrap_or_default();
+        let provider = self.providers.explain_provider(what).unwrap_or_default();
         let text = match (job, self.core.node_by_name(what)) {
             (Some(job), _) => {
-                self.core.explain_job(job) + &line(self.failure_reason(job)) + &self.explain_demand(job)
+                self.core.explain_job(job) + &with_trailing_newline(self.failure_reason(job)) + &self.explain_node_demand(job)
             }
             (None, Some(node)) => self.core.explain_node(node) + &provider,
             (None, None) if !provider.is_empty() => provider,
@@ -296,7 +296,7 @@ impl Daemon {
 }
 
 /// Adds a newline, unless the text is empty.
-fn line(text: String) -> String {
+fn with_trailing_newline(text: String) -> String {
     if text.is_empty() { text } else { text + "\n" }
 }
 

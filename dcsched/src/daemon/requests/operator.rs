@@ -10,7 +10,7 @@ use dcsched_core::cluster::{ClusterEvent, NodeId};
 use tracing::info;
 
 /// A list of node names longer than this is replaced by their number in a reply.
-const NAMES_BYTES_MAX: usize = 4096;
+const NODE_NAME_LIST_BYTES_MAX: usize = 4096;
 
 impl Daemon {
     pub(crate) fn on_drain_nodes(
@@ -116,5 +116,5 @@ impl Daemon {
 
 fn format_node_names(names: &[String]) -> String {
     let text = names.join(" ");
-    if text.len() <= NAMES_BYTES_MAX { text } else { format!("{} nodes", names.len()) }
+    if text.len() <= NODE_NAME_LIST_BYTES_MAX { text } else { format!("{} nodes", names.len()) }
 }

@@ -39,7 +39,7 @@ impl QueuePolicyState {
 
     /// Whether all connected clients belong to the same user.
     #[must_use]
-    pub fn has_one_user(&self) -> bool {
+    pub fn has_one_connected_user(&self) -> bool {
         self.connections_by_user.len() <= 1
     }
 }
@@ -82,7 +82,7 @@ impl Daemon {
     /// Returns warnings about queued jobs that the scheduling policy once admitted and now holds, one line per reason.
     pub(crate) fn held_job_warnings(&self) -> Vec<String> {
         let mut reasons = std::collections::BTreeMap::new();
-        for (id, why) in self.core.jobs().filter_map(|id| Some((id, self.core.policy_hold(id)?))) {
+        for (id, why) in self.core.jobs().filter_map(|id| Some((id, self.core.policy_hold_with_update_keys(id)?))) {
             reasons.entry(why).or_insert((id, 0)).1 += 1;
         }
         let line = |((why, keys), (first, count))| {
@@ -124,7 +124,7 @@ impl Daemon {
         let (max, key) = match self.settings.site_policy.connections_per_user_max {
             Some(max) if links.len() as u64 >= max => (max, "limits.connections"),
             _ if principal == Some(Principal::Local(uid))
-                && self.connections.local_counts(uid).1 > local_max =>
+                && self.connections.local_connection_counts(uid).1 > local_max =>
             {
                 (local_max as u64, "connections_from_one_max")
             }
@@ -146,7 +146,7 @@ impl Daemon {
         }
     }
 
-    pub(crate) fn on_inquiry(
+    pub(crate) fn on_scheduler_query(
         &mut self,
         connection: ConnectionId,
         principal: Principal,
@@ -164,7 +164,7 @@ impl Daemon {
             SchedulerQuery::QueueStatus => Ok(ToClient::QueueStatus {
                 request,
                 queues: self.core.queue_rows(),
-                shares: self.core.share_rows(),
+                shares: self.core.fair_share_rows(),
             }),
             SchedulerQuery::Site => {
                 let site = SiteStatus { reservations: self.reservation_rows(), ..self.core.site_info() };
@@ -185,12 +185,12 @@ impl Daemon {
             }
             SchedulerQuery::Alarms => self.alarm_rows().map(|alarms| ToClient::Alarms { request, alarms }),
             SchedulerQuery::ClusterInfo { uid } => {
-                Ok(ToClient::ClusterInfo { request, setup: self.cluster_setup(uid) })
+                Ok(ToClient::ClusterInfo { request, setup: self.cluster_info_for_user(uid) })
             }
             SchedulerQuery::Labels(ids) => {
                 let jobs = ids
                     .iter()
-                    .take(SchedulerQuery::JOBS_MAX)
+                    .take(SchedulerQuery::LABEL_JOBS_MAX)
                     .map(|id| self.queue_and_account_labels(*id).unwrap_or_default());
                 Ok(ToClient::Labels { request, jobs: jobs.collect() })
             }

@@ -58,7 +58,7 @@ impl Daemon {
 
     /// Handles a client's message that says how much time a job has left. That may stop the job, so the client needs
     /// the permission to stop it.
-    pub(crate) fn on_horizon(
+    pub(crate) fn on_job_time_left(
         &mut self,
         principal: Principal,
         job: JobUuid,
@@ -101,7 +101,7 @@ impl Daemon {
         }
         match view.status() {
             Some(status) => CancelOutcome::AlreadyEnded(status),
-            None if states.is_empty() || states.iter().any(|state| state == rows::state(&view)) => {
+            None if states.is_empty() || states.iter().any(|state| state == rows::job_state_name(&view)) => {
                 CancelOutcome::Stopping
             }
             None => CancelOutcome::Skipped,
@@ -147,7 +147,7 @@ impl Daemon {
             }
             _ => {}
         }
-        let nodes = self.signal_job(id, &message);
+        let nodes = self.send_to_job_starters(id, &message);
         let text = format!("signal {signal} is sent to job {id} on {nodes} nodes");
         self.send_to_client(connection, &ToClient::Text { request, text });
     }
@@ -169,7 +169,7 @@ impl Daemon {
     }
 
     /// Sends a message to all starters of a job. Returns the number of nodes.
-    pub(crate) fn signal_job(&mut self, id: JobId, message: &ToStarter) -> usize {
+    pub(crate) fn send_to_job_starters(&mut self, id: JobId, message: &ToStarter) -> usize {
         let Some(uuid) = self.core.job(id).map(|view| view.uuid()) else { return 0 };
         let nodes = self.starter_nodes.get(&id).cloned().unwrap_or_default();
         nodes.iter().for_each(|node| self.queue_for_starter(*node, uuid, message));

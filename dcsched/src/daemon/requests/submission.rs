@@ -22,11 +22,11 @@ const PATH_BYTES_MAX: usize = 4096;
 /// Limit on the total size of one subtask's arguments.
 const ARGS_BYTES_MAX: usize = 4 << 20;
 /// Limit on the encoded `RunInputs`.
-const INPUTS_BYTES_MAX: usize = 64 << 10;
+const RUN_INPUTS_BYTES_MAX: usize = 64 << 10;
 /// Bytes allowed for the fields of a `ToNode::Open` message other than the job record and the starter's `Hello`.
-const OPEN_SPARE_BYTES: usize = 4096;
+const OPEN_MESSAGE_OVERHEAD_BYTES: usize = 4096;
 /// Limit on the size of the `ToNode::Open` message, which has a node start a job's starter.
-const OPEN_BYTES_MAX: usize = 15 << 20;
+const OPEN_MESSAGE_BYTES_MAX: usize = 15 << 20;
 /// Limit on node names in a request; there are never so many nodes.
 const NODE_NAMES_MAX: usize = 65_536;
 
@@ -52,7 +52,7 @@ pub struct ValidatedSubmission {
 
 /// Decodes a job record, unless it is large in bytes or subtasks.
 #[must_use]
-pub fn decode_if_small(bytes: &[u8]) -> Option<Result<JobRecord, HeaderError>> {
+pub fn decode_job_record_if_small(bytes: &[u8]) -> Option<Result<JobRecord, HeaderError>> {
     let record = (bytes.len() <= INLINE_DECODE_BYTES_MAX).then(|| dc_spool::job::decode(bytes))?;
     let is_large = record.as_ref().is_ok_and(|record| is_large_job(record.subtasks.len() as usize));
     (!is_large).then_some(record)
@@ -92,7 +92,7 @@ pub fn spec_from_record(wants: &ResourceRequest, record: &JobRecord) -> Option<J
 /// Builds the core's job spec from an encoded job record. Returns `None` if the bytes are not a job record.
 #[must_use]
 pub fn spec_from_bytes(wants: &ResourceRequest, bytes: &[u8]) -> Option<JobSpec> {
-    dc_spool::job::decode_needs(bytes).ok().and_then(|record| spec_from_record(wants, &record))
+    dc_spool::job::decode_resource_needs(bytes).ok().and_then(|record| spec_from_record(wants, &record))
 }
 
 /// Checks the number of subtasks against the limit; an error is one line.
@@ -141,11 +141,11 @@ pub fn validate_submission(
         record.options.failure.subtask_time_s = limits.task_time_s;
         bytes = dc_spool::job::encode(&record);
     }
-    check_lengths(&record)?;
+    check_job_record_lengths(&record)?;
     let lists =
         resource_request.own_allocation.iter().map(|holds| &holds.nodes).chain([&resource_request.nodes]);
     let names: usize = lists.map(|nodes| nodes.only.len() + nodes.except.len()).sum();
-    if resource_request.inputs.len() > INPUTS_BYTES_MAX || names > NODE_NAMES_MAX {
+    if resource_request.inputs.len() > RUN_INPUTS_BYTES_MAX || names > NODE_NAMES_MAX {
         return Err("the job's resource request is too long".to_owned());
     }
     let inputs = RunInputs::decode(&resource_request.inputs)
@@ -167,17 +167,17 @@ pub fn validate_submission(
 }
 
 fn check_open_message_size(record: &JobRecord, inputs: &RunInputs) -> Result<(), String> {
-    let hello_bytes = hello_frame(record, inputs, false, None, ScriptMemory::None, None, 0).len();
+    let hello_bytes = encode_starter_hello(record, inputs, false, None, ScriptMemoryLimit::None, None, 0).len();
     let open_bytes = dc_spool::job::encode(&record.abridged_for_node()).len() + hello_bytes;
-    if open_bytes + OPEN_SPARE_BYTES > OPEN_BYTES_MAX {
+    if open_bytes + OPEN_MESSAGE_OVERHEAD_BYTES > OPEN_MESSAGE_BYTES_MAX {
         return Err(format!(
-            "the job's environment takes {open_bytes} bytes, and at most {OPEN_BYTES_MAX} can be sent to nodes"
+            "the job's environment takes {open_bytes} bytes, and at most {OPEN_MESSAGE_BYTES_MAX} can be sent to nodes"
         ));
     }
     Ok(())
 }
 
-fn check_lengths(record: &JobRecord) -> Result<(), String> {
+fn check_job_record_lengths(record: &JobRecord) -> Result<(), String> {
     let too_long = |what: &str, bytes: usize, max: usize| {
         if bytes > max { Err(format!("{what} has {bytes} bytes; the limit is {max}")) } else { Ok(()) }
     };
@@ -203,7 +203,7 @@ fn check_lengths(record: &JobRecord) -> Result<(), String> {
 
 /// Whether a job is limited by the `--mem` of a batch script: its own, or that of the script whose step it is.
 #[derive(Clone, Copy, Debug)]
-pub enum ScriptMemory {
+pub enum ScriptMemoryLimit {
     None,
     /// The job is a script or an array.
     Own,
@@ -215,12 +215,12 @@ pub enum ScriptMemory {
 /// directory of its own. `fresh` means the job's first starter on this node; `place` is the starter's place in the job;
 /// `tmp_dir` is the base of a script's TMPDIR, unless its user has named one.
 #[must_use]
-pub fn hello_frame(
+pub fn encode_starter_hello(
     record: &JobRecord,
     inputs: &RunInputs,
     fresh: bool,
     place: Option<StarterPlacement>,
-    memory: ScriptMemory,
+    memory: ScriptMemoryLimit,
     tmp_dir: Option<&Path>,
     grace_max_ms: u64,
 ) -> Vec<u8> {
@@ -232,13 +232,13 @@ pub fn hello_frame(
         // Processes that a rank leaves behind are within the job's time limit, so they keep the whole time.
         hello.host.linger_ms = std::mem::replace(&mut hello.grace_ms, grace_max_ms);
     }
-    if !matches!(memory, ScriptMemory::OfParent(_)) {
+    if !matches!(memory, ScriptMemoryLimit::OfParent(_)) {
         tmpdir::strip_script_tmpdir(&mut hello.env);
     }
     match memory {
-        ScriptMemory::None => {}
-        ScriptMemory::Own => (hello.host.enforced.scripts, hello.host.is_script) = (true, true),
-        ScriptMemory::OfParent(bytes) => hello.host.step_bytes = bytes,
+        ScriptMemoryLimit::None => {}
+        ScriptMemoryLimit::Own => (hello.host.enforced.scripts, hello.host.is_script) = (true, true),
+        ScriptMemoryLimit::OfParent(bytes) => hello.host.step_bytes = bytes,
     }
     if hello.host.is_script && tmpdir::env_value(&hello.env, "TMPDIR").is_none() {
         hello.env.extend(tmp_dir.map(|dir| [b"TMPDIR=", dir.as_os_str().as_bytes()].concat()));

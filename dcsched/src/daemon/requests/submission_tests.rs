@@ -103,11 +103,11 @@ fn large_records_are_not_decoded_in_event_loop() {
     let is_read = |change: &dyn Fn(&mut JobRecord)| {
         let mut record = record();
         change(&mut record);
-        decode_if_small(&dc_spool::job::encode(&record)).is_some()
+        decode_job_record_if_small(&dc_spool::job::encode(&record)).is_some()
     };
     assert!(is_read(&|_| {}));
     assert!(is_read(&|record| record.subtasks = JobSubtasks::uniform(10_000, 1, 1).unwrap()));
     assert!(!is_read(&|record| record.subtasks = JobSubtasks::uniform(10_001, 1, 1).unwrap()));
     assert!(!is_read(&|record| record.env = vec![vec![b'x'; 64 << 10]]));
-    assert!(decode_if_small(&[1]).is_some_and(|record| record.is_err()), "what is wrong is said at once");
+    assert!(decode_job_record_if_small(&[1]).is_some_and(|record| record.is_err()), "what is wrong is said at once");
 }

@@ -50,7 +50,7 @@ impl Daemon {
             );
             return Ok(());
         }
-        if !self.journal.has_capacity_for(uid, self.queues.has_one_user()) {
+        if !self.journal.has_capacity_for(uid, self.queues.has_one_connected_user()) {
             self.park_request(connection, FromClient::Submit { request, key, resource_request, record });
             return Ok(());
         }
@@ -63,7 +63,7 @@ impl Daemon {
             RawSubmission { uid, key, wants: resource_request, record },
         );
         let is_known = |uuid: JobUuid| self.core.job_by_uuid(uuid).is_some();
-        let Some(record) = submission::decode_if_small(&sent.record) else {
+        let Some(record) = submission::decode_job_record_if_small(&sent.record) else {
             if let Some(it) = self.connections.get_mut(connection) {
                 it.parked = Some(ParkedRequest::InWorker);
                 let is_known = submission::peek_job_uuid(&sent.record).is_some_and(is_known);

@@ -22,7 +22,7 @@ use std::sync::mpsc::{Sender, channel};
 use tracing::{info, warn};
 
 /// Time between two writes to the accounting database, whether the first one succeeded or not.
-const WRITE_INTERVAL_NS: u64 = 1_000_000_000;
+const ACCOUNTING_WRITE_INTERVAL_NS: u64 = 1_000_000_000;
 const ENTRIES_PER_WRITE_MAX: usize = 50_000;
 
 enum AccountingTask {
@@ -69,7 +69,7 @@ impl AccountingWorker {
     pub fn start(path: PathBuf) -> std::io::Result<Self> {
         let (work, works) = channel();
         let done = Mailbox::from_thread("books", move |post| {
-            works.iter().for_each(|work| post.push(run_task(&path, work)))
+            works.iter().for_each(|work| post.push(run_accounting_task(&path, work)))
         })?;
         Ok(Self {
             work,
@@ -100,14 +100,14 @@ pub(crate) fn write_accounting_entries(path: &Path, entries: &[Arc<AccountingEnt
         .map_err(|error| format_db_error("write", path, &error))
 }
 
-fn run_task(path: &Path, work: AccountingTask) -> AccountingResult {
+fn run_accounting_task(path: &Path, work: AccountingTask) -> AccountingResult {
     match work {
         AccountingTask::Write(entries) => {
             AccountingResult::Written(write_accounting_entries(path, &entries).map(|()| entries.len() as u32))
         }
         AccountingTask::Answer { connection, request, query, recent } => {
             let answers = AccountingReader::open(path, with_user_names(&recent))
-                .and_then(|view| answer(&view, request, &query));
+                .and_then(|view| answer_accounting_query(&view, request, &query));
             AccountingResult::Answered {
                 connection,
                 request,
@@ -117,7 +117,7 @@ fn run_task(path: &Path, work: AccountingTask) -> AccountingResult {
     }
 }
 
-fn answer(
+fn answer_accounting_query(
     view: &AccountingReader,
     request: u64,
     query: &AccountingQuery,
@@ -153,11 +153,11 @@ impl Daemon {
         loop {
             self.accounting.write_state = match self.accounting.write_state {
                 AccountingWriteState::Idle if !closed.is_empty() => {
-                    AccountingWriteState::Due(clock::now() + WRITE_INTERVAL_NS)
+                    AccountingWriteState::Due(clock::now() + ACCOUNTING_WRITE_INTERVAL_NS)
                 }
                 AccountingWriteState::Due(_) if closed.is_empty() => AccountingWriteState::Idle,
                 AccountingWriteState::Due(due) if due <= clock::now() => AccountingWriteState::AfterSync {
-                    mark: self.journal.mark(),
+                    mark: self.journal.last_appended_record(),
                     count: closed.len().min(ENTRIES_PER_WRITE_MAX),
                 },
                 AccountingWriteState::AfterSync { mark, count } if self.journal.is_durable(mark) => {
@@ -210,7 +210,7 @@ impl Daemon {
                 .collect();
             for id in open {
                 let Some(entry) = self.accounting_entry(id) else { continue };
-                recent.extend(self.unclosed_task_entries(&entry).into_iter().chain([entry]).map(Arc::new));
+                recent.extend(self.provisional_task_entries(&entry).into_iter().chain([entry]).map(Arc::new));
             }
         }
         // One query of a connection at a time.

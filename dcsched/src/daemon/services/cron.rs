@@ -17,9 +17,9 @@ use std::ops::Range;
 use tracing::{info, warn};
 
 /// A cron run that is more than this many seconds late counts as missed.
-const MISSED_AFTER_S: u64 = 60;
+const CRON_RUN_MISSED_AFTER_S: u64 = 60;
 /// Maximum time to sleep while waiting for a cron run, since the wall clock may be set meanwhile.
-const RECHECK_INTERVAL_NS: u64 = 10_000_000_000;
+const CRON_RECHECK_INTERVAL_NS: u64 = 10_000_000_000;
 const RUNS_PER_ITERATION_MAX: usize = 64;
 const ROWS_PER_MESSAGE_MAX: usize = 1000;
 /// How far a node's clock may be behind the scheduler's, in ms.
@@ -44,10 +44,10 @@ impl Default for CronLateness {
 impl CronLateness {
     fn is_missed(&self, due_s: u64, now_s: u64) -> bool {
         let [started_s, ready_s] =
-            [self.started, self.ready.unwrap_or(0)].map(|at| clock::date_ms(at) / 1000);
+            [self.started, self.ready.unwrap_or(0)].map(|at| clock::unix_ms_at_tick(at) / 1000);
         let due_s =
             if self.skipped_s.contains(&due_s) { self.skipped_s.end.max(started_s + 1) } else { due_s };
-        due_s <= started_s || now_s.saturating_sub(due_s.max(ready_s)) > MISSED_AFTER_S
+        due_s <= started_s || now_s.saturating_sub(due_s.max(ready_s)) > CRON_RUN_MISSED_AFTER_S
     }
 }
 
@@ -64,7 +64,7 @@ fn validate_crontab(table: &CronTable) -> Result<(), String> {
             .and_then(|it| it.check_has_runs())
             .map_err(wrong)?;
         // Runs are decoded in the loop.
-        let record = submission::decode_if_small(&entry.record);
+        let record = submission::decode_job_record_if_small(&entry.record);
         let record =
             record.ok_or_else(|| wrong("the job is too large: let the command call dcbatch".to_owned()))?;
         record.map(drop).map_err(|error| wrong(error.to_string()))
@@ -95,7 +95,7 @@ impl Daemon {
             );
             return Ok(());
         };
-        let text = self.aux_state.cron.text(uid).unwrap_or_default().to_owned();
+        let text = self.aux_state.cron.crontab_text(uid).unwrap_or_default().to_owned();
         let now_s = clock::unix_ms() / 1000;
         match ask {
             CronRequest::Show { .. } => {}
@@ -155,32 +155,32 @@ impl Daemon {
 
     /// Returns when the scheduler must next submit a job by itself: a cron run or a `--notify` command.
     pub(crate) fn next_internal_submission_due(&self) -> Option<u64> {
-        let run = self.aux_state.cron.next_due_s().filter(|_| !self.core.is_time_guessed()).map(|s| {
-            clock::tick_from_unix_ns(s.saturating_mul(1_000_000_000)).min(clock::now() + RECHECK_INTERVAL_NS)
+        let run = self.aux_state.cron.next_due_s().filter(|_| !self.core.is_outage_length_estimated()).map(|s| {
+            clock::tick_from_unix_ns(s.saturating_mul(1_000_000_000)).min(clock::now() + CRON_RECHECK_INTERVAL_NS)
         });
         run.into_iter()
-            .chain(self.aux_state.notifications.due())
+            .chain(self.aux_state.notifications.next_submission_due())
             .min()
             .filter(|_| self.journal.can_accept_jobs())
     }
 
     /// Adjusts the crontabs after the cluster's date was set. `before_s` is the date just before.
-    pub(crate) fn on_date_set(&mut self, before_s: u64) -> Result<(), DaemonError> {
+    pub(crate) fn adjust_crontabs_to_new_date(&mut self, before_s: u64) -> Result<(), DaemonError> {
         let now_s = clock::unix_ms() / 1000;
         // Before the tables are first checked, a jump is the end of an outage, whose runs are missed.
         let is_small =
-            now_s.saturating_sub(before_s) < tables::CLOCK_CORRECTION_S && self.cron_lateness.ready.is_some();
+            now_s.saturating_sub(before_s) < tables::CLOCK_CORRECTION_MIN_S && self.cron_lateness.ready.is_some();
         self.cron_lateness.skipped_s = if is_small { before_s..now_s } else { 0..0 };
-        self.aux_state.cron.rewind(now_s).into_iter().try_for_each(|note| self.append_aux_record(note))
+        self.aux_state.cron.records_after_clock_rewind(now_s).into_iter().try_for_each(|note| self.append_aux_record(note))
     }
 
     pub(crate) fn submit_due_cron_runs(&mut self) -> Result<(), DaemonError> {
-        if self.core.is_time_guessed() {
+        if self.core.is_outage_length_estimated() {
             return Ok(());
         }
         let now_s = clock::unix_ms() / 1000;
         if self.cron_lateness.ready.is_none() {
-            self.on_date_set(now_s)?;
+            self.adjust_crontabs_to_new_date(now_s)?;
             self.cron_lateness.ready = Some(clock::now());
         }
         for _ in 0..RUNS_PER_ITERATION_MAX {
@@ -199,7 +199,7 @@ impl Daemon {
                 Some(_) => PreviousCronJob::Running,
             };
             let is_missed = self.cron_lateness.is_missed(due_s, now_s);
-            let submitted = match tables::decide_run(&entry, is_missed, previous) {
+            let submitted = match tables::decide_cron_run(&entry, is_missed, previous) {
                 CronDecision::Skip(why) => Err(why.to_owned()),
                 CronDecision::Submit => self.submit_cron_run(uid, due_s, past.job, entry)?,
                 CronDecision::AfterPrevious { cancels } => {

@@ -144,7 +144,7 @@ impl Daemon {
     /// Queues a mail about a job, or a task of it.
     pub(crate) fn queue_mail(&mut self, job: JobId, task: Option<SubtaskId>, event: &str) {
         let (Some(mailer), Some(described), Some(view)) =
-            (self.settings.mailer.clone(), self.job_cache.decoded(&self.core, job), self.core.job(job))
+            (self.settings.mailer.clone(), self.job_cache.decoded_job(&self.core, job), self.core.job(job))
         else {
             return;
         };
@@ -164,7 +164,7 @@ impl Daemon {
             .map(|notes| notes.mail_user.clone())
             .unwrap_or_default();
         let mail = JobMail { mailer, job, uid: view.uid(), to, subject, body };
-        self.mails.awaiting_sync.push_back((self.journal.mark(), mail));
+        self.mails.awaiting_sync.push_back((self.journal.last_appended_record(), mail));
     }
 
     /// Passes the job mails whose events are durable in the journal to the background thread that sends them.

@@ -16,8 +16,8 @@ const HEALTHY_HELP: &str = "1 if /health answers ok";
 
 /// Writes the metrics that every fail-over member has.
 fn write_role_metrics(text: &mut String, is_leader: bool, has_quorum: bool) {
-    metric_family(text, "leader", "1 if this member leads", "", [("", u8::from(is_leader))]);
-    metric_family(
+    write_metric_family(text, "leader", "1 if this member leads", "", [("", u8::from(is_leader))]);
+    write_metric_family(
         text,
         "etcd_quorum",
         "1 if this member reaches a quorum of etcd",
@@ -36,7 +36,7 @@ pub struct MetricsServer {
 impl MetricsServer {
     pub fn start(settings: &DaemonSettings) -> Result<Self, String> {
         let requests = settings.metrics.as_ref().map(|place| {
-            http::serve(place, settings.local_socket_policy())
+            http::start_monitoring_http_server(place, settings.local_socket_policy())
                 .map_err(|why| format!("scheduler.metrics of dc.toml, {place}: {why}"))
         });
         let ended = JobEndState::ALL.map(|state| (state.as_str(), 0));
@@ -57,7 +57,7 @@ impl MetricsServer {
             let _ = answer.send(match page {
                 MonitoringPage::Metrics => {
                     let mut text = String::new();
-                    metric_family(&mut text, "healthy", HEALTHY_HELP, "", [("", u8::from(health.is_ok()))]);
+                    write_metric_family(&mut text, "healthy", HEALTHY_HELP, "", [("", u8::from(health.is_ok()))]);
                     write_role_metrics(&mut text, false, has_quorum);
                     write_disk_metrics(&mut text, host);
                     Ok(text + "# EOF\n")
@@ -73,7 +73,7 @@ impl MetricsServer {
 }
 
 /// Appends a metric family. Each sample has a value for `label`, or an empty string.
-fn metric_family<'a, V: Display>(
+fn write_metric_family<'a, V: Display>(
     text: &mut String,
     name: &str,
     help: &str,
@@ -98,7 +98,7 @@ fn used_ratio(percent: u8) -> Option<f64> {
 fn write_disk_metrics(text: &mut String, host: HeadHostStatus) {
     let disks = [("state", host.state_percent), ("books", host.accounting_percent)];
     let disks = disks.into_iter().filter_map(|(disk, percent)| Some((disk, used_ratio(percent)?)));
-    metric_family(text, "disk_used_ratio", "Used share of this scheduler's disks", "disk", disks);
+    write_metric_family(text, "disk_used_ratio", "Used share of this scheduler's disks", "disk", disks);
 }
 
 impl Daemon {
@@ -124,7 +124,7 @@ impl Daemon {
     /// Renders `/metrics`. The cost grows with the nodes, the running jobs and a bounded number of pending jobs.
     fn metrics_text(&self) -> String {
         let begun = self.aux_state.ledger.started_jobs().filter_map(|id| self.core.job(id));
-        let running = begun.filter(|view| rows::state(view) != "waiting").count() as u64;
+        let running = begun.filter(|view| rows::job_state_name(view) != "waiting").count() as u64;
         let waiting = (self.core.unfinished_job_count() as u64).saturating_sub(running);
         let mut nodes: BTreeMap<_, u64> =
             NodeState::ALL.iter().filter(|it| !it.is_placeholder()).map(|it| (it.as_str(), 0)).collect();
@@ -154,7 +154,7 @@ impl Daemon {
                 vec![("used", used), ("idle", idle), ("unavailable", unavailable)],
             ),
             ("connections", "Connections of nodes and commands", one(self.connections.ids().len() as u64)),
-            ("journal_records_total", "Records of the journal", one(self.journal.mark())),
+            ("journal_records_total", "Records of the journal", one(self.journal.last_appended_record())),
             (
                 "books_pending_jobs",
                 "Ended jobs that the database lacks",
@@ -164,13 +164,13 @@ impl Daemon {
         ];
         let mut text = String::new();
         for (name, help, samples) in families {
-            metric_family(&mut text, name, help, "state", samples);
+            write_metric_family(&mut text, name, help, "state", samples);
         }
         self.write_alarm_metrics(&mut text);
         if let Some(leading) = &self.leadership {
             write_role_metrics(&mut text, true, true);
-            metric_family(&mut text, "epoch", "Grows with each new leader", "", [("", self.journal.epoch())]);
-            metric_family(
+            write_metric_family(&mut text, "epoch", "Grows with each new leader", "", [("", self.journal.epoch())]);
+            write_metric_family(
                 &mut text,
                 "etcd_log_bytes",
                 "Size of the log in etcd",
@@ -179,7 +179,7 @@ impl Daemon {
             );
             let members = self.failover_members();
             let lags = members.iter().map(|it| (it.name.as_str(), it.lag_ms as f64 / 1000.0));
-            metric_family(&mut text, "member_lag_seconds", "Age of a member's state", "member", lags);
+            write_metric_family(&mut text, "member_lag_seconds", "Age of a member's state", "member", lags);
         }
         text + "# EOF\n"
     }
@@ -192,15 +192,15 @@ impl Daemon {
             drained.extend(node.drain_reason().map(|_| (node.name(), 1)));
             spools.extend(used_ratio(self.spool_percent(&node)).map(|ratio| (node.name(), ratio)));
         }
-        metric_family(
+        write_metric_family(
             text,
             "node_lost",
             "1 for a lost node that is neither drained nor in maintenance",
             "node",
             lost,
         );
-        metric_family(text, "node_drained", "1 for a drained node", "node", drained);
-        metric_family(
+        write_metric_family(text, "node_drained", "1 for a drained node", "node", drained);
+        write_metric_family(
             text,
             "node_disk_used_ratio",
             "Used share of the disk of a node's spool",
@@ -215,7 +215,7 @@ impl Daemon {
             let heads =
                 standbys.map(|it| (it.name.as_str(), it.host.clock_ahead_s + seconds(errors.date_ns)));
             let help = "How far a scheduler's clock is ahead of the cluster's time";
-            metric_family(
+            write_metric_family(
                 text,
                 "clock_error_seconds",
                 help,
@@ -227,7 +227,7 @@ impl Daemon {
                 .filter_map(|node| Some((node.name(), *errors.nodes_ns.get(&node.id)?)));
             let wrong = nodes.filter(|(_, ns)| !dcsched_core::wall_clock::clocks_agree(*ns, 0));
             let help = "The same for a node whose clock is wrong";
-            metric_family(
+            write_metric_family(
                 text,
                 "node_clock_error_seconds",
                 help,
@@ -236,13 +236,13 @@ impl Daemon {
             );
         }
         let help = "Start of the last good backup, since 1970; 0 if none is known";
-        metric_family(text, "backup_time_seconds", help, "", [("", self.last_backup_s())]);
+        write_metric_family(text, "backup_time_seconds", help, "", [("", self.last_backup_s())]);
         let waited_s =
             self.core.find_stuck_job(clock::now()).map_or(0, |stuck| stuck.waited_ns / 1_000_000_000);
         let help = "Longest wait beside idle cores that no rule and no other job explains";
-        metric_family(text, "idle_wait_seconds", help, "", [("", waited_s)]);
+        write_metric_family(text, "idle_wait_seconds", help, "", [("", waited_s)]);
         let failures = [("alarm", self.alarms.runner.failures()), ("mail", self.mails.runner.failures())];
-        metric_family(
+        write_metric_family(
             text,
             "command_failures_total",
             "Failed runs of the site's commands",

@@ -14,10 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use tracing::warn;
 
 /// Journal record type of a job's pending `--notify` command.
-pub const NOTIFICATION_KIND: u16 = 63;
+pub const NOTIFICATION_RECORD_TYPE: u16 = 63;
 /// If the job that runs a `--notify` command is refused, it is submitted again at this interval for an hour.
-const RETRY_INTERVAL_NS: u64 = 10_000_000_000;
-const TRIES_MAX: u32 = 360;
+const NOTIFY_RETRY_INTERVAL_NS: u64 = 10_000_000_000;
+const NOTIFY_SUBMIT_TRIES_MAX: u32 = 360;
 const SUBMISSIONS_PER_ITERATION_MAX: usize = 64;
 /// Limit on the environment that a `--notify` command inherits. Further variables are left out, so that the
 /// notification fits into one journal record.
@@ -27,13 +27,13 @@ const NOTIFY_SCRIPT: &str = r#"out=$(/bin/sh -c "$1" 2>&1); status=$?
 [ -z "$out" ] || printf '%s\n' "$out" >"dc-$DC_NOTIFY_JOB.notify"; exit $status"#;
 
 /// Encodes the journal record of a notification that is due once the job has ended.
-pub fn pending_notification(job: JobId, uid: u32, wants: &ResourceRequest, record: &[u8]) -> (u16, Vec<u8>) {
+pub fn encode_notification_record(job: JobId, uid: u32, wants: &ResourceRequest, record: &[u8]) -> (u16, Vec<u8>) {
     let mut w = ByteWriter::new();
     w.u64(job);
     w.u32(uid);
     w.bytes(&wants.to_bytes());
     w.raw(record);
-    (NOTIFICATION_KIND, w.bytes)
+    (NOTIFICATION_RECORD_TYPE, w.bytes)
 }
 
 #[derive(Clone, Debug)]
@@ -92,7 +92,7 @@ impl PendingNotifications {
         self.by_job.extend(announced);
     }
 
-    pub fn due(&self) -> Option<Tick> {
+    pub fn next_submission_due(&self) -> Option<Tick> {
         self.submit_queue.first().map(|(due, ..)| *due)
     }
 
@@ -100,7 +100,7 @@ impl PendingNotifications {
         w.u32(self.by_job.len() as u32);
         self.by_job
             .iter()
-            .for_each(|(job, it)| w.bytes(&pending_notification(*job, it.uid, &it.wants, &it.record).1));
+            .for_each(|(job, it)| w.bytes(&encode_notification_record(*job, it.uid, &it.wants, &it.record).1));
     }
 
     pub fn decode(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
@@ -116,13 +116,13 @@ impl PendingNotifications {
 
 /// Builds the record of the job that runs a `--notify` command, in the directory and with the environment of the job
 /// that ended.
-fn record(job: JobId, of: &JobRecord, command: &[u8], status: u8, state: JobEndState) -> JobRecord {
+fn notify_job_record(job: JobId, of: &JobRecord, command: &[u8], status: u8, state: JobEndState) -> JobRecord {
     let mut bytes = 0;
     let inherited = of.env.iter().filter(|var| !var.starts_with(b"DC_NOTIFY_")).take_while(|var| {
         bytes += var.len() + 4;
         bytes <= ENV_BYTES_MAX
     });
-    let own = notify::variables(Some(job), &of.name, status, state)
+    let own = notify::notify_variables(Some(job), &of.name, status, state)
         .map(|(name, value)| format!("{name}={value}").into_bytes());
     let nowhere = Some(OutputTarget::Nowhere);
     JobRecord {
@@ -156,7 +156,7 @@ impl Daemon {
         state: JobEndState,
     ) -> Result<(), DaemonError> {
         let described =
-            self.job_cache.decoded(&self.core, job).filter(|it| !it.inputs.notify_command.is_empty());
+            self.job_cache.decoded_job(&self.core, job).filter(|it| !it.inputs.notify_command.is_empty());
         let (Some(described), Some(view)) = (described, self.core.job(job)) else { return Ok(()) };
         let wants = ResourceRequest {
             detached: true,
@@ -165,21 +165,21 @@ impl Daemon {
             scheduling: view.resource_request().scheduling.clone(),
             ..ResourceRequest::default()
         };
-        let record = dc_spool::job::encode(&record(
+        let record = dc_spool::job::encode(&notify_job_record(
             job,
             &described.record,
             &described.inputs.notify_command,
             status,
             state,
         ));
-        self.append_aux_record(pending_notification(job, view.uid(), &wants, &record))
+        self.append_aux_record(encode_notification_record(job, view.uid(), &wants, &record))
     }
 
     pub(crate) fn submit_notifications(&mut self) -> Result<(), DaemonError> {
         for _ in 0..SUBMISSIONS_PER_ITERATION_MAX {
             let pending_notification = &mut self.aux_state.notifications;
             if !self.journal.can_accept_jobs()
-                || pending_notification.due().is_none_or(|due| due > clock::now())
+                || pending_notification.next_submission_due().is_none_or(|due| due > clock::now())
             {
                 break;
             }
@@ -196,16 +196,16 @@ impl Daemon {
                 &record,
             )? {
                 Ok(_) => {}
-                Err(_) if tries < TRIES_MAX => {
+                Err(_) if tries < NOTIFY_SUBMIT_TRIES_MAX => {
                     self.aux_state.notifications.submit_queue.insert((
-                        clock::now() + RETRY_INTERVAL_NS,
+                        clock::now() + NOTIFY_RETRY_INTERVAL_NS,
                         job,
                         tries + 1,
                     ));
                 }
                 Err(why) => {
                     warn!(job, uid, "its --notify command was refused for an hour, and will not run: {why}");
-                    self.append_aux_record((NOTIFICATION_KIND, job.to_le_bytes().to_vec()))?;
+                    self.append_aux_record((NOTIFICATION_RECORD_TYPE, job.to_le_bytes().to_vec()))?;
                 }
             }
         }

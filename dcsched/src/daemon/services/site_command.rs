@@ -24,7 +24,7 @@ use tracing::warn;
 const QUEUED_TASKS_MAX: usize = 10_000;
 /// How long a background task may run before the next one starts beside it. Together with the time limit of commands,
 /// this bounds the number that run at once.
-const OVERTAKEN_AFTER: Duration = Duration::from_secs(2);
+const NEXT_TASK_DELAY_MAX: Duration = Duration::from_secs(2);
 pub const COMMAND_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(Default, Debug)]
@@ -149,7 +149,7 @@ impl BackgroundTaskQueue {
                     let _ = done.send(());
                 };
                 match std::thread::Builder::new().spawn(run) {
-                    Ok(_) => wait.recv_timeout(OVERTAKEN_AFTER).unwrap_or_default(),
+                    Ok(_) => wait.recv_timeout(NEXT_TASK_DELAY_MAX).unwrap_or_default(),
                     Err(error) => counts.on_end(&failure, Err(format!("no thread can be started: {error}"))),
                 }
             }

@@ -2,7 +2,7 @@
 
 use super::usage::format_node_list;
 use crate::daemon::{Daemon, DaemonError, clock};
-use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED};
+use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::job::Array;
 use dc_model::{JobEndState, Outcome, Record, SubtaskId, exit};
 use dcsched_accounting::record::AccountingRecord;
@@ -13,7 +13,7 @@ use dcsched_core::job::{JobPhase, SubtaskPhase};
 const RANGES_PER_ENTRY_MAX: usize = 30;
 /// Maximum number of accounting entries that list the indices of an array's tasks in one state, so that all fit into
 /// one journal record.
-const LISTS_MAX: usize = 200;
+const INDEX_LIST_ENTRIES_MAX: usize = 200;
 
 /// Builds an accounting entry without usage for tasks of an array, with the array's name, account, queue and other
 /// labels.
@@ -48,7 +48,7 @@ fn with_outcome(task: AccountingEntry, outcome: Outcome, ended_ms: u64) -> Accou
 
 fn index_list_entries(array: &AccountingEntry, indices: Vec<u32>) -> Vec<AccountingEntry> {
     let Ok(indices) = Array::from_indices(indices) else { return Vec::new() };
-    let (firsts, texts): (Vec<_>, Vec<_>) = indices.items().take(RANGES_PER_ENTRY_MAX * LISTS_MAX).unzip();
+    let (firsts, texts): (Vec<_>, Vec<_>) = indices.formatted_ranges().take(RANGES_PER_ENTRY_MAX * INDEX_LIST_ENTRIES_MAX).unzip();
     let index_list_entries =
         firsts.into_iter().step_by(RANGES_PER_ENTRY_MAX).zip(texts.chunks(RANGES_PER_ENTRY_MAX));
     index_list_entries
@@ -105,8 +105,8 @@ impl Daemon {
             self.accounting.reported_usage.age_ns.saturating_add(self.accounting.reported_usage.paused_ns)
                 / 1_000_000;
         let gpus = match view.resource_request().own_allocation {
-            Some(_) => array.gpus / u64::from(view.resource_request().policy().lanes_or(options.ranks)),
-            None => options.resources.get(dc_model::node::gres::GPU).unwrap_or(0).into(),
+            Some(_) => array.gpus / u64::from(view.resource_request().policy().array_lanes_or(options.ranks)),
+            None => options.resources.get(dc_model::node::gres::GPU_KIND).unwrap_or(0).into(),
         };
         let names = if node == 0 { Vec::new() } else { self.node_names_of_task(array.id, node) };
         Some(AccountingEntry {
@@ -133,7 +133,7 @@ impl Daemon {
 
     /// Builds accounting entries for the array tasks that have no final entry: those that run, wait, or were cancelled
     /// while waiting.
-    pub(crate) fn unclosed_task_entries(&self, array: &AccountingEntry) -> Vec<AccountingEntry> {
+    pub(crate) fn provisional_task_entries(&self, array: &AccountingEntry) -> Vec<AccountingEntry> {
         let Some(indices) = self.job_cache.arrays.get(&array.id) else { return Vec::new() };
         let states = self.core.job(array.id).and_then(|view| view.job()).map(|job| &job.durable().subtasks);
         let (mut entries, mut waiting, mut cancelled) = (Vec::new(), Vec::new(), Vec::new());
@@ -144,8 +144,8 @@ impl Daemon {
                 SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed => {}
                 SubtaskPhase::Failed if outcome != Some(Outcome::CANCELLED) => {}
                 SubtaskPhase::Computing => entries.extend(self.running_task_entry(array, subtask)),
-                _ if self.aux_state.ledger.was_stopped(array.id, subtask) => {}
-                SubtaskPhase::Waiting | SubtaskPhase::Granted if array.ended_ms == NOT_ENDED => {
+                _ if self.aux_state.ledger.has_cancelled_task_entry(array.id, subtask) => {}
+                SubtaskPhase::Waiting | SubtaskPhase::Granted if array.ended_ms == NOT_ENDED_MS => {
                     waiting.push(index)
                 }
                 SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Failed => cancelled.push(index),

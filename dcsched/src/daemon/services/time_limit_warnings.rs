@@ -65,7 +65,7 @@ impl TimeLimitWarnings {
 }
 
 impl Daemon {
-    fn has_warnings(&self, job: JobId) -> bool {
+    fn wants_time_limit_warnings(&self, job: JobId) -> bool {
         let machine = self.core.job(job).and_then(|view| view.job());
         machine.is_some_and(|it| {
             it.spec().options.failure.warning.is_some() || self.mail_events(job) != MailEvents::NONE
@@ -73,12 +73,12 @@ impl Daemon {
     }
 
     /// Schedules the signal and the mails that warn a running attempt before its time limit.
-    pub(crate) fn plan_warnings(&mut self, job: JobId, subtask: SubtaskId) {
+    pub(crate) fn plan_time_limit_warnings(&mut self, job: JobId, subtask: SubtaskId) {
         let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
             return;
         };
         let (options, mail_on) = (&machine.spec().options, self.mail_events(job));
-        if !self.has_warnings(job) {
+        if !self.wants_time_limit_warnings(job) {
             return;
         }
         let task = Some(subtask).filter(|_| options.array.is_some() && view.time_limit_ns().is_none());
@@ -102,7 +102,7 @@ impl Daemon {
         }
         let sends_mails = task.is_none() || mail_on.contains(MailEvents::ARRAY_TASKS);
         for (percent, _) in
-            MailEvents::AT_PERCENT.into_iter().filter(|(_, on)| sends_mails && mail_on.contains(*on))
+            MailEvents::TIME_LIMIT_PERCENT_EVENTS.into_iter().filter(|(_, on)| sends_mails && mail_on.contains(*on))
         {
             let due = run.map(|(started, limit_ns)| started.saturating_add(limit_ns / 100 * percent));
             // An earlier scheduler may have sent those that are overdue.
@@ -115,8 +115,8 @@ impl Daemon {
 
     /// Schedules the time-limit warnings again for a job that ran before this scheduler started, or whose deadline has
     /// moved.
-    pub(crate) fn replan_warnings(&mut self, job: JobId) {
-        let Some(machine) = self.core.job(job).and_then(|view| view.job()).filter(|_| self.has_warnings(job))
+    pub(crate) fn replan_time_limit_warnings(&mut self, job: JobId) {
+        let Some(machine) = self.core.job(job).and_then(|view| view.job()).filter(|_| self.wants_time_limit_warnings(job))
         else {
             return;
         };
@@ -124,7 +124,7 @@ impl Daemon {
             Some(_) => machine.all_running().iter().map(|running| running.subtask).collect(),
             None => vec![SubtaskId(0)],
         };
-        running.into_iter().for_each(|subtask| self.plan_warnings(job, subtask));
+        running.into_iter().for_each(|subtask| self.plan_time_limit_warnings(job, subtask));
     }
 
     pub(crate) fn send_due_warnings(&mut self) {
@@ -160,11 +160,11 @@ impl Daemon {
         let is_own = leaders_only || view.resource_request().own_allocation.is_none();
         if view.is_script() && !leaders_only {
             for step in self.core.steps_of(job, task.map(|task| self.user_subtask_number(job, task).0)) {
-                self.signal_job(step, &message(None));
+                self.send_to_job_starters(step, &message(None));
             }
         }
         if is_own {
-            self.signal_job(job, &message(task));
+            self.send_to_job_starters(job, &message(task));
         }
         info!(job, signal, "the job is near its time limit: signalling it");
     }

@@ -3,11 +3,11 @@
 use crate::daemon::query::rows;
 use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::cluster::ClusterRecord;
-use dc_model::cluster::query::accounting::{AccountingEntry, TEXT_BYTES_MAX};
-use dc_model::node::gres::GPU;
+use dc_model::cluster::query::accounting::{AccountingEntry, ROW_TEXT_BYTES_MAX};
+use dc_model::node::gres::GPU_KIND;
 use dc_model::wire::AttemptUsage;
 use dc_model::{GresCounts, Outcome, Record, SubtaskId, exit};
-use dcsched_accounting::record::{AccountingRecord, Clock, Used};
+use dcsched_accounting::record::{AccountingRecord, TickAndUnixTime, ResourcesUsed};
 use dcsched_core::cluster::{JobId, JobView};
 use dcsched_core::job::DurableJobState;
 
@@ -18,7 +18,7 @@ pub(crate) fn format_node_list(names: impl IntoIterator<Item = String>) -> Strin
     let (mut list, mut bytes) = (Vec::new(), "...".len());
     for name in names {
         bytes += name.len() + 1;
-        if bytes > TEXT_BYTES_MAX {
+        if bytes > ROW_TEXT_BYTES_MAX {
             list.push("...".to_owned());
             break;
         }
@@ -105,7 +105,7 @@ impl Daemon {
                 self.journal_notification(job, status, state)?;
                 self.metrics.on_ended(state);
                 let Some(entry) = self.final_accounting_entry(job, status) else { return Ok(()) };
-                let mut entries = self.unclosed_task_entries(&entry);
+                let mut entries = self.provisional_task_entries(&entry);
                 entries.push(entry);
                 self.append_aux_record(AccountingRecord::Closing(entries).encode())
             }
@@ -128,7 +128,7 @@ impl Daemon {
             return Ok(());
         }
         self.append_aux_record(
-            AccountingRecord::Clock(Clock { tick, unix_ms: clock::date_ms(tick) }).encode(),
+            AccountingRecord::Clock(TickAndUnixTime { tick, unix_ms: clock::unix_ms_at_tick(tick) }).encode(),
         )
     }
 
@@ -156,7 +156,7 @@ impl Daemon {
         let Some(need) = spec.needs.get(subtask.index()) else { return Ok(()) };
         let core_us = |ns: u64| (ns / 1000).saturating_mul(u64::from(need.cores.max(1)));
         let process = if self.shares_rank(job, subtask) { AttemptUsage::default() } else { usage };
-        let used = Used {
+        let used = ResourcesUsed {
             core_us: core_us(ran_ns),
             lost_us: core_us(ran_ns.saturating_sub(usage.checkpointed_ns)),
             cpu_us: process.cpu_us,
@@ -168,7 +168,7 @@ impl Daemon {
 
     /// Builds the accounting entry of a job that has not ended.
     pub(crate) fn accounting_entry(&mut self, job: JobId) -> Option<AccountingEntry> {
-        let described = self.job_cache.decoded(&self.core, job)?;
+        let described = self.job_cache.decoded_job(&self.core, job)?;
         let (view, record) = (self.core.job(job)?, &described.record);
         let wants = view.resource_request();
         let parent = wants.allocation.and_then(|id| self.core.job(id));
@@ -192,7 +192,7 @@ impl Daemon {
             licenses: wants.policy().licenses.to_string(),
             features: wants.policy().constraint.to_string(),
             uid: view.uid().into(),
-            restarts: if view.is_script() { view.reruns() } else { used.restarts },
+            restarts: if view.is_script() { view.rerun_count() } else { used.restarts },
             preemptions: view.preemptions().count,
             preempted_by: view.preemptions().by,
             limit_ms: view.time_limit_ns().unwrap_or(0) / 1_000_000,
@@ -206,8 +206,8 @@ impl Daemon {
             } else {
                 program.to_string_lossy().into_owned()
             },
-            state: rows::state(&view).to_owned(),
-            nodelist: format_node_list(self.aux_state.ledger.nodes(job).map(|node| self.node_name(node))),
+            state: rows::job_state_name(&view).to_owned(),
+            nodelist: format_node_list(self.aux_state.ledger.nodes_used_by(job).map(|node| self.node_name(node))),
             comment: wants.annotations.as_ref().map(|notes| notes.comment.clone()).unwrap_or_default(),
             wckey: wants.annotations.as_ref().map(|notes| notes.wckey.clone()).unwrap_or_default(),
             step: wants.step.as_ref().map_or_else(String::new, |step| match step.task {
@@ -220,7 +220,7 @@ impl Daemon {
 
     /// Returns a job's peak number of GPUs and its GPU time. Outside allocations, GPUs come and go with cores.
     fn gpu_usage(&self, view: &JobView<'_>, used: &AccountingEntry) -> (u64, u64) {
-        let gpus_in = |request: &GresCounts| u64::from(request.get(GPU).unwrap_or(0));
+        let gpus_in = |request: &GresCounts| u64::from(request.get(GPU_KIND).unwrap_or(0));
         if let Some(holds) = view.resource_request().own_allocation.as_ref().filter(|_| used.started_ms > 0) {
             let asked = gpus_in(&holds.resources) * u64::from(holds.nodes.nodes_min);
             let gpus = self.core.gpus_held(view.id).max(asked);
@@ -233,7 +233,7 @@ impl Daemon {
     }
 
     fn final_accounting_entry(&mut self, job: JobId, status: u8) -> Option<AccountingEntry> {
-        let (mut entry, described) = (self.accounting_entry(job)?, self.job_cache.decoded(&self.core, job)?);
+        let (mut entry, described) = (self.accounting_entry(job)?, self.job_cache.decoded_job(&self.core, job)?);
         let view = self.core.job(job)?;
         let age_ms = clock::now().saturating_sub(view.ended_at()?) / 1_000_000;
         entry.ended_ms = clock::unix_ms().saturating_sub(age_ms).max(entry.started_ms);

@@ -49,9 +49,9 @@ impl Daemon {
         let before = self.subscribers.attached_count(id);
         let mut subscriber = JobSubscriber::new(uuid, may_merge, after);
         subscriber.is_passive = is_passive;
-        subscriber.ready_at = self.journal.mark();
+        subscriber.ready_at = self.journal.last_appended_record();
         let how = self.subscribers.attach(connection, id, subscriber, seq, after);
-        let sent = self.send_attached(connection, id, request, after, how == SubscriberCatchUp::State);
+        let sent = self.send_attached_reply(connection, id, request, after, how == SubscriberCatchUp::State);
         if !sent {
             self.subscribers.remove_subscriber(connection, id);
             let text = format!(
@@ -82,7 +82,7 @@ impl Daemon {
 
     /// Sends a subscriber the `Attached` message, with the job record and the job state from which it follows the job's
     /// decisions. Returns false if they do not fit in a message.
-    pub(crate) fn send_attached(
+    pub(crate) fn send_attached_reply(
         &mut self,
         connection: ConnectionId,
         id: JobId,
@@ -99,14 +99,14 @@ impl Daemon {
         };
         let mut record = if after == 0 && request != 0 { view.record().to_vec() } else { Vec::new() };
         if record.len() + state.len() > BYTES_MAX
-            && let Some(described) = self.job_cache.decoded(&self.core, id)
+            && let Some(described) = self.job_cache.decoded_job(&self.core, id)
         {
             // Without the lists of arguments, which only ranks need; a command that merges needs the
             // environment.
             let JobRecord { argv, env, options, .. } = &described.record;
             let (argv, env, options) = (argv.clone(), env.clone(), options.clone());
             record =
-                dc_spool::job::encode(&JobRecord { argv, env, options, ..described.record.without_lists() });
+                dc_spool::job::encode(&JobRecord { argv, env, options, ..described.record.without_long_lists() });
         }
         let is_recent = self.protocol_version(connection) >= dc_model::VERSION_6;
         let Some(view) = self.core.job(id) else { return false };

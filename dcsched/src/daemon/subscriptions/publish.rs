@@ -18,7 +18,7 @@ impl Daemon {
         self.publish_changed_nodes();
         let congested = std::mem::take(&mut self.congested_subscribers);
         self.subscribers.mark_dirty(congested);
-        for (connection, job) in self.subscribers.take_dirty() {
+        for (connection, job) in self.subscribers.take_subscribers_to_update() {
             self.update_subscriber(connection, job);
         }
     }
@@ -49,14 +49,14 @@ impl Daemon {
                     connection, "an attached client is too far behind: sending it the job's full state"
                 );
                 let Some(seq) = self.core.job(job).map(|view| view.seq()) else { return };
-                if !self.send_attached(connection, job, 0, seq, true) {
+                if !self.send_attached_reply(connection, job, 0, seq, true) {
                     self.close_later(
                         connection,
                         "it is too far behind in a job whose state is too long to be sent again",
                     );
                     return;
                 }
-                let ready_at = self.journal.mark();
+                let ready_at = self.journal.last_appended_record();
                 if let Some(subscriber) = self.subscribers.get_mut(connection, job) {
                     subscriber.on_state_sent(seq, ready_at);
                 }
@@ -128,7 +128,7 @@ impl Daemon {
     /// the subscriber's copy of the job state shows everything as computed.
     pub(crate) fn send_merge_requests(&mut self) {
         for (connection, job, uuid) in std::mem::take(&mut self.pending_merge_requests) {
-            let is_behind = self.subscribers.is_behind(connection, job, self.journal.durable_mark());
+            let is_behind = self.subscribers.is_behind(connection, job, self.journal.last_durable_record());
             if is_behind {
                 self.pending_merge_requests.insert((connection, job, uuid));
             } else {

@@ -10,7 +10,7 @@ use dcsched_core::cluster::{JobId, NodeId};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Number of a job's newest decisions kept for subscribers that reconnect.
-const HISTORY_MAX: usize = 1024;
+const DECISION_HISTORY_MAX: usize = 1024;
 const HISTORY_BYTES_MAX: usize = 256 << 10;
 
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ impl SubscriberRegistry {
         subscriptions.last_seq = seq;
         subscriptions.history_bytes += bytes.payload.len() + RECORD_OVERHEAD_BYTES;
         subscriptions.history.push_back(bytes);
-        while subscriptions.history.len() > HISTORY_MAX || subscriptions.history_bytes > HISTORY_BYTES_MAX {
+        while subscriptions.history.len() > DECISION_HISTORY_MAX || subscriptions.history_bytes > HISTORY_BYTES_MAX {
             let Some(old) = subscriptions.history.pop_front() else { break };
             subscriptions.history_bytes -= old.payload.len() + RECORD_OVERHEAD_BYTES;
         }
@@ -252,7 +252,7 @@ impl SubscriberRegistry {
     }
 
     /// Takes the subscriptions, as connection and job, that have updates waiting to be sent.
-    pub fn take_dirty(&mut self) -> BTreeSet<(ConnectionId, JobId)> {
+    pub fn take_subscribers_to_update(&mut self) -> BTreeSet<(ConnectionId, JobId)> {
         std::mem::take(&mut self.dirty)
     }
 

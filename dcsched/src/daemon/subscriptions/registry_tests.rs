@@ -1,7 +1,7 @@
 //! Tests that subscribers get decisions in order, each once, with bounded memory.
 
 use super::*;
-use crate::daemon::subscriptions::subscriber::{BACKLOG_BYTES_MAX, UNACKNOWLEDGED_MAX};
+use crate::daemon::subscriptions::subscriber::{BACKLOG_BYTES_MAX, UNACKNOWLEDGED_DECISIONS_MAX};
 use dc_model::{Attempt, SubtaskId};
 
 const UUID: JobUuid = JobUuid([3; 16]);
@@ -94,7 +94,7 @@ fn stalled_subscriber_has_bounded_backlog_and_gets_state() {
     all.on_durable(1, seq + 2);
     assert_eq!(drain(&mut all, 100), [(seq + 2, 1, seq + 2)]);
     let history = &all.jobs[&1];
-    assert!(history.history.len() <= HISTORY_MAX && history.history_bytes <= HISTORY_BYTES_MAX);
+    assert!(history.history.len() <= DECISION_HISTORY_MAX && history.history_bytes <= HISTORY_BYTES_MAX);
 }
 
 #[test]
@@ -104,7 +104,7 @@ fn credit_is_limited_to_records_sent() {
     let sent_of =
         |all: &mut SubscriberRegistry| -> u64 { drain(all, 100).iter().map(|(_, n, _)| *n as u64).sum() };
     let (mut seq, mut sent) = (0, 0);
-    for _ in 0..UNACKNOWLEDGED_MAX + 10 {
+    for _ in 0..UNACKNOWLEDGED_DECISIONS_MAX + 10 {
         seq += 1;
         all.on_record(1, seq, &record(seq));
         all.on_durable(1, seq);
@@ -113,7 +113,7 @@ fn credit_is_limited_to_records_sent() {
         }
     }
     sent += sent_of(&mut all);
-    assert_eq!(sent, UNACKNOWLEDGED_MAX);
+    assert_eq!(sent, UNACKNOWLEDGED_DECISIONS_MAX);
     all.on_ack(100, 1, u64::MAX);
     assert_eq!(sent_of(&mut all), 10);
     assert!(all.get_mut(100, 1).unwrap().has_credit());

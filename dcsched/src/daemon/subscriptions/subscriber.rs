@@ -6,11 +6,11 @@ use dc_model::cluster::client::EncodedRecord;
 use std::collections::VecDeque;
 
 /// Maximum number of a job's decisions sent to a subscriber without an acknowledgement.
-pub const UNACKNOWLEDGED_MAX: u64 = 65_536;
+pub const UNACKNOWLEDGED_DECISIONS_MAX: u64 = 65_536;
 /// A subscriber's backlog is dropped when it exceeds this size.
 pub const BACKLOG_BYTES_MAX: usize = 4 << 20;
 /// A batch of decisions for a subscriber is full once it has this many bytes.
-const BATCH_BYTES: usize = 1 << 20;
+const DECISION_BATCH_BYTES: usize = 1 << 20;
 /// Estimated memory that a queued job record takes in addition to its payload, in bytes.
 pub const RECORD_OVERHEAD_BYTES: usize = 48;
 
@@ -87,7 +87,7 @@ impl JobSubscriber {
     /// Whether the subscriber has acknowledged enough to be sent more.
     #[must_use]
     pub fn has_credit(&self) -> bool {
-        self.sent_seq.saturating_sub(self.acked_seq) < UNACKNOWLEDGED_MAX
+        self.sent_seq.saturating_sub(self.acked_seq) < UNACKNOWLEDGED_DECISIONS_MAX
     }
 
     /// Records that the job's state as of decision `seq` was sent.
@@ -110,7 +110,7 @@ impl JobSubscriber {
         let mut records = Vec::new();
         let mut bytes = 0;
         let first_seq = self.sent_seq + 1;
-        while self.sent_seq < self.durable_seq && self.has_credit() && bytes < BATCH_BYTES {
+        while self.sent_seq < self.durable_seq && self.has_credit() && bytes < DECISION_BATCH_BYTES {
             let Some(record) = self.backlog.pop_front() else { break };
             let record_bytes = record.payload.len() + RECORD_OVERHEAD_BYTES;
             self.backlog_bytes -= record_bytes;

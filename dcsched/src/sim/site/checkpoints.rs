@@ -99,7 +99,7 @@ impl SimKernels {
 
 impl SimSite {
     /// Handles a checkpoint request. A kernel that answers computes nothing while it writes.
-    pub(super) fn on_save(&mut self, job: JobUuid, subtask: SubtaskId) {
+    pub(super) fn on_checkpoint_request(&mut self, job: JobUuid, subtask: SubtaskId) {
         let Some((end, mut running)) = self.take_running(job, subtask) else { return };
         let computes = running.progress.from <= self.now;
         let on_request_ns =
@@ -121,7 +121,7 @@ impl SimSite {
     }
 
     /// Performs the next due kernel event. Returns the node's message about it.
-    pub(super) fn next_checkpoint(&mut self) -> Option<ClusterEvent> {
+    pub(super) fn run_next_kernel_event(&mut self) -> Option<ClusterEvent> {
         self.kernels.due().filter(|due| *due <= self.now)?;
         let (_, which @ (job, subtask, attempt), next) = self.kernels.next.pop_first()?;
         let saving = self.kernels.saving.get(&job).copied().unwrap_or_default();

@@ -23,7 +23,7 @@ use dcsched_core::cluster::{
 use dcsched_core::job::{JobSpec, SubtaskNeed};
 use std::collections::{BTreeMap, VecDeque};
 
-pub const SECOND: u64 = 1_000_000_000;
+pub const SECOND_NS: u64 = 1_000_000_000;
 
 /// A simulated job's subtasks, all alike.
 #[derive(Clone, Copy, Debug)]
@@ -100,19 +100,19 @@ impl SiteJobWorkload {
     fn spec(self) -> JobSpec {
         let need = SubtaskNeed { cells: self.cells, cores: self.cores, mem_bytes: self.mem_bytes };
         let topology = Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() };
-        let plain = JobSpec::plain(vec![need; self.subtasks as usize], self.subtasks);
+        let plain = JobSpec::with_defaults(vec![need; self.subtasks as usize], self.subtasks);
         JobSpec { topology, releases_cores: true, ..plain }
             .with_options(|it| it.mpi = self.is_mpi.then_some(MpiFamily::Pmi))
             .with_options(|it| it.ranks_min = (self.ranks_min > 0).then_some(self.ranks_min))
             .with_options(|it| {
                 it.array = self.is_array.then(|| Array::parse(&format!("1-{}", self.subtasks)).ok()).flatten()
             })
-            .with_options(|it| it.resources = GresCounts::from_devices(&gpus(self.gpus)))
+            .with_options(|it| it.resources = GresCounts::from_devices(&gpu_devices(self.gpus)))
     }
 }
 
 #[must_use]
-pub fn gpus(count: u32) -> Vec<GresDevice> {
+pub fn gpu_devices(count: u32) -> Vec<GresDevice> {
     (0..count)
         .map(|index| GresDevice { kind: "gpu".to_owned(), index, numa: None, model: String::new() })
         .collect()
@@ -167,7 +167,7 @@ pub struct SimSite {
 }
 
 /// Returns the cluster configuration of a simulated site. Its nodes send no heartbeats, so leases are set never to end.
-fn config() -> ClusterConfig {
+fn sim_cluster_config() -> ClusterConfig {
     ClusterConfig {
         lease_ns: u64::MAX / 2,
         jobs_max: usize::MAX,
@@ -179,7 +179,7 @@ fn config() -> ClusterConfig {
 
 impl Default for SimSite {
     fn default() -> Self {
-        let (core, refusal) = (Cluster::new(config()).with_spec_decoder(spec_of), String::new());
+        let (core, refusal) = (Cluster::new(sim_cluster_config()).with_spec_decoder(spec_of), String::new());
         let mut site = Self {
             core,
             now: 0,
@@ -217,9 +217,9 @@ impl SimSite {
     /// Simulates a power cut: rebuilds the core from the journal, through a snapshot, with all nodes gone. Returns
     /// `None` if that fails.
     pub fn restart(&mut self, rules: ClusterEvent) -> Option<()> {
-        let mut replayed = Cluster::new(config()).with_spec_decoder(spec_of);
+        let mut replayed = Cluster::new(sim_cluster_config()).with_spec_decoder(spec_of);
         self.journal.as_ref()?.iter().try_for_each(|record| replayed.replay(record, spec_of).ok())?;
-        self.core = Cluster::from_snapshot(config(), &replayed.snapshot().to_vec(), &mut spec_of)
+        self.core = Cluster::from_snapshot(sim_cluster_config(), &replayed.snapshot().to_vec(), &mut spec_of)
             .ok()?
             .with_spec_decoder(spec_of);
         self.running.clear();
@@ -292,7 +292,7 @@ impl SimSite {
                 let stopped = SiteAttempt { outcome: Outcome::Signalled(signal), ..running };
                 self.running.insert((self.now, job, subtask), stopped);
             }
-            ClusterAction::RequestCheckpoint { job, subtask, .. } => self.on_save(job, subtask),
+            ClusterAction::RequestCheckpoint { job, subtask, .. } => self.on_checkpoint_request(job, subtask),
             ClusterAction::Ended { job, status } => {
                 self.observations.push((self.now, SiteObservation::Ended(job, status)))
             }
@@ -332,12 +332,12 @@ impl SimSite {
 
     /// When the next subtask ends.
     #[must_use]
-    pub fn next_end(&self) -> Option<Tick> {
+    pub fn next_subtask_end(&self) -> Option<Tick> {
         self.running.keys().next().map(|key| key.0)
     }
 
     pub fn run_until(&mut self, until: Tick) {
-        while let Some(next) = [self.next_end(), self.kernels.due(), self.core.next_deadline()]
+        while let Some(next) = [self.next_subtask_end(), self.kernels.due(), self.core.next_deadline()]
             .into_iter()
             .flatten()
             .min()
@@ -345,7 +345,7 @@ impl SimSite {
         {
             self.now = self.now.max(next);
             let Some(ended) = self.running.first_entry().filter(|it| it.key().0 == next) else {
-                let event = self.next_checkpoint();
+                let event = self.run_next_kernel_event();
                 self.step(event.unwrap_or(ClusterEvent::Deadline));
                 continue;
             };

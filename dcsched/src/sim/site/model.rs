@@ -4,9 +4,9 @@
 use crate::sim::random::SimRng;
 use std::fmt::Write as _;
 
-const HOUR: u64 = 3600;
-const DAYS: u64 = 30;
-const USERS: u64 = 200;
+const HOUR_S: u64 = 3600;
+const DAYS_IN_TRACE: u64 = 30;
+const USER_COUNT: u64 = 200;
 const PROGRAMS_PER_USER: u64 = 2;
 const LOAD_PERCENT: u64 = 85;
 /// The time limits that users choose from, in minutes.
@@ -25,7 +25,7 @@ fn random_program(random: &mut SimRng, processors: u32) -> (u64, u64, u64) {
             .into_iter()
             .map(|minutes| minutes * 60)
             .find(|it| *it >= padded)
-            .unwrap_or(48 * HOUR),
+            .unwrap_or(48 * HOUR_S),
     )
 }
 
@@ -33,20 +33,20 @@ fn random_program(random: &mut SimRng, processors: u32) -> (u64, u64, u64) {
 pub fn synthetic_month(seed: u64, processors: u32) -> String {
     let random = &mut SimRng::new(seed);
     let programs: Vec<_> =
-        (0..USERS * PROGRAMS_PER_USER).map(|_| random_program(random, processors)).collect();
-    let mut left = u64::from(processors) * DAYS * 24 * HOUR * LOAD_PERCENT / 100;
+        (0..USER_COUNT * PROGRAMS_PER_USER).map(|_| random_program(random, processors)).collect();
+    let mut left = u64::from(processors) * DAYS_IN_TRACE * 24 * HOUR_S * LOAD_PERCENT / 100;
     let (mut jobs, mut session) = (Vec::new(), 0);
-    while left > 0 || session < USERS {
+    while left > 0 || session < USER_COUNT {
         // First one job of each user, then sessions, most of them from a few users.
         let (user, count) = match session {
-            ..USERS => (session, 1),
-            _ => (random.below(USERS).pow(3) / USERS.pow(2), random.between(1, 5)),
+            ..USER_COUNT => (session, 1),
+            _ => (random.below(USER_COUNT).pow(3) / USER_COUNT.pow(2), random.between(1, 5)),
         };
         let number = user * PROGRAMS_PER_USER + random.below(PROGRAMS_PER_USER);
         let (width, usual, limit) = programs[number as usize];
         let of_day =
-            if random.chance(600) { random.between(8 * HOUR, 18 * HOUR) } else { random.below(24 * HOUR) };
-        let mut at = random.below(DAYS) * 24 * HOUR + of_day;
+            if random.chance(600) { random.between(8 * HOUR_S, 18 * HOUR_S) } else { random.below(24 * HOUR_S) };
+        let mut at = random.below(DAYS_IN_TRACE) * 24 * HOUR_S + of_day;
         for _ in 0..count {
             let is_good = random.chance(900);
             let takes =

@@ -3,7 +3,7 @@
 
 use super::replay::replay;
 use super::swf::{TraceJob, WorkloadTrace};
-use super::{SECOND, SimCheckpointing, SiteObservation};
+use super::{SECOND_NS, SimCheckpointing, SiteObservation};
 use dcsched_core::cluster::{QueuePolicy, SchedulingPolicy};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -46,9 +46,9 @@ pub fn preemption_losses(
     policy: &SchedulingPolicy,
 ) -> Result<PreemptionLosses, String> {
     let PreemptionAssumptions { urgent_percent, saving_percent, checkpoint_every, checkpoint_time } = assumed;
-    let restore_ns = checkpoint_time * SECOND;
+    let restore_ns = checkpoint_time * SECOND_NS;
     let periodic = SimCheckpointing {
-        every_ns: Some(checkpoint_every * SECOND),
+        every_ns: Some(checkpoint_every * SECOND_NS),
         restore_ns,
         ..SimCheckpointing::default()
     };

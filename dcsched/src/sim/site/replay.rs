@@ -1,16 +1,16 @@
 //! Replays a trace through the real core, and through the schedulers that it is compared with.
 
 use super::swf::{TraceJob, WorkloadTrace};
-use super::{SECOND, SimCheckpointing, SimSite, SiteJobWorkload, SiteObservation, baseline, script_request};
+use super::{SECOND_NS, SimCheckpointing, SimSite, SiteJobWorkload, SiteObservation, baseline, script_request};
 use dc_model::cluster::ResourceRequest;
 use dcsched_core::cluster::{ClusterEvent, QueuePolicy, SchedulingPolicy, SiteCalendar};
 use std::collections::BTreeMap;
 
 /// Lower bound on a job's run time in the bounded slowdown metric, in seconds: shorter jobs count as this long.
-const SLOWDOWN_BOUND: u64 = 10;
+const SLOWDOWN_RUN_TIME_MIN_S: u64 = 10;
 const NODES_MAX: u32 = 16_384;
 /// The longest replay, in seconds: about 60 years.
-const TIME_MAX: u64 = 2_000_000_000;
+const REPLAY_TIME_MAX_S: u64 = 2_000_000_000;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReplayScheduler {
@@ -39,7 +39,7 @@ impl ReplayStatistics {
             sum.mean_wait += wait as f64 / count;
             sum.longest_wait = sum.longest_wait.max(wait);
             sum.slowdown +=
-                ((wait + job.run_time) as f64 / job.run_time.max(SLOWDOWN_BOUND) as f64).max(1.0) / count;
+                ((wait + job.run_time) as f64 / job.run_time.max(SLOWDOWN_RUN_TIME_MIN_S) as f64).max(1.0) / count;
         }
         sum
     }
@@ -82,13 +82,13 @@ pub(super) fn replay(
         return Err(format!("it needs {nodes} simulated nodes, and {NODES_MAX} is the most"));
     }
     let SchedulingPolicy { accounts, user_limits, .. } = SchedulingPolicy::default();
-    let policy = SchedulingPolicy { queues, accounts, user_limits, tick_ns: 3600 * SECOND, ..policy.clone() };
+    let policy = SchedulingPolicy { queues, accounts, user_limits, tick_ns: 3600 * SECOND_NS, ..policy.clone() };
     let (mut site, mut kernels) = (SimSite::default(), BTreeMap::new());
     site.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
     site.add_nodes(nodes, 1, &[]);
     for (at, job) in trace.jobs.iter().enumerate() {
-        site.run_until(job.submitted * SECOND);
-        let mut request = script_request(job.processors / unit, 1, Some(job.time_limit * SECOND));
+        site.run_until(job.submitted * SECOND_NS);
+        let mut request = script_request(job.processors / unit, 1, Some(job.time_limit * SECOND_NS));
         if learns {
             let next = kernels.len() as u64 + 1;
             request.scheduling.kernel =
@@ -101,17 +101,17 @@ pub(super) fn replay(
             SiteJobWorkload {
                 fails: job.fails,
                 saving,
-                ..SiteJobWorkload::single_subtask(job.run_time * SECOND)
+                ..SiteJobWorkload::single_subtask(job.run_time * SECOND_NS)
             },
         )?;
     }
-    while let Some(end) = site.next_end().filter(|end| end / SECOND <= TIME_MAX) {
+    while let Some(end) = site.next_subtask_end().filter(|end| end / SECOND_NS <= REPLAY_TIME_MAX_S) {
         site.run_until(end);
     }
     let mut start_times = vec![None; trace.jobs.len()];
     for (at, seen) in &site.observations {
         if let SiteObservation::Launched(job, _) = *seen {
-            start_times[job as usize - 1].get_or_insert(at / SECOND);
+            start_times[job as usize - 1].get_or_insert(at / SECOND_NS);
         }
     }
     let start_times =

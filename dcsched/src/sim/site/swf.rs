@@ -2,7 +2,7 @@
 //! each other line, as 18 numbers of which -1 means unknown.
 
 /// The longest time in a trace, in seconds: about 60 years.
-const VALUE_MAX: f64 = 2e9;
+const TRACE_VALUE_MAX: f64 = 2e9;
 
 /// A job of a workload trace. Times are in seconds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -60,7 +60,7 @@ fn parse_job(line: &str) -> Result<Option<TraceJob>, String> {
         );
     };
     if let Some(odd) =
-        [submitted, run_time, had, asked, time_limit].into_iter().find(|it| !(-1.0..=VALUE_MAX).contains(it))
+        [submitted, run_time, had, asked, time_limit].into_iter().find(|it| !(-1.0..=TRACE_VALUE_MAX).contains(it))
     {
         return Err(format!("{odd:e} is not a time or number of processors"));
     }

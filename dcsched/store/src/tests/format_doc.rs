@@ -74,13 +74,13 @@ fn segment_bytes_match_documentation() {
     let dir = OpenDir::open(tmp.path()).unwrap();
     let mut writer =
         SegmentWriter::start_epoch(&dir, CLUSTER, 1, 0, SegmentEnd::default(), small_options()).unwrap();
-    assert_eq!(writer.segment(), 1);
+    assert_eq!(writer.segment_number(), 1);
     let mut batch = RecordBatch::default();
-    batch.push(TYPE_EPOCH, &[1, 0, 0, 0, 7, 0, 0, 0]);
+    batch.push(EPOCH_RECORD_TYPE, &[1, 0, 0, 0, 7, 0, 0, 0]);
     writer.commit(&batch).unwrap();
     let mut batch = RecordBatch::default();
-    batch.push(TYPE_FIRST, b"submit");
-    batch.push(TYPE_FIRST + 1, b"");
+    batch.push(FIRST_CALLER_RECORD_TYPE, b"submit");
+    batch.push(FIRST_CALLER_RECORD_TYPE + 1, b"");
     writer.commit(&batch).unwrap();
     let bytes = std::fs::read(tmp.path().join("journal.000001")).unwrap();
     let used = SEGMENT_HEADER_BYTES + 40 + 40 + 32;
@@ -143,6 +143,6 @@ fn header_field_offsets_match_documentation() {
         ("CRC of the header", u128::from(crc32c::crc32c(&bytes[..92]))),
     ];
     assert_table("snapshot header", &bytes, SNAPSHOT_HEADER_BYTES, &fields);
-    assert_table("chunk", &bytes[SNAPSHOT_HEADER_BYTES..], CHUNK_HEAD_BYTES, &[("length", 9), ("number", 0)]);
+    assert_table("chunk", &bytes[SNAPSHOT_HEADER_BYTES..], SNAPSHOT_CHUNK_HEADER_BYTES, &[("length", 9), ("number", 0)]);
     assert_table("record", &[], dc_spool::journal::FRAME_HEADER_BYTES, &[]);
 }

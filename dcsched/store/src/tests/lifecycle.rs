@@ -21,7 +21,7 @@ fn appended_records_survive_reopening() {
         let found = scan_dir(&dir);
         assert_eq!(found.error, None);
         assert_eq!(assert_scan_consistent(&found, "closed"), expected);
-        let epochs: Vec<_> = found.records.iter().filter(|r| r.kind == TYPE_EPOCH).map(|r| r.epoch).collect();
+        let epochs: Vec<_> = found.records.iter().filter(|r| r.kind == EPOCH_RECORD_TYPE).map(|r| r.epoch).collect();
         assert_eq!(epochs, (1..=epoch).collect::<Vec<_>>());
     }
     assert!(scan_dir(&dir).segments.len() > 10, "segments are rotated");
@@ -67,7 +67,7 @@ fn multi_chunk_snapshot_round_trips() {
     let tmp = tempdir_in_memory();
     let dir = tmp.path().join("state");
     init(&dir).unwrap();
-    for len in [1, CHUNK_BYTES - 1, CHUNK_BYTES, 3 * CHUNK_BYTES + 5] {
+    for len in [1, SNAPSHOT_CHUNK_BYTES - 1, SNAPSHOT_CHUNK_BYTES, 3 * SNAPSHOT_CHUNK_BYTES + 5] {
         let (mut store, _) = JournalStore::open(&dir).unwrap();
         let big: Vec<u8> = (0..len).map(|i| (i % 253) as u8).collect();
         let seq = store.progress().durable_seq;

@@ -16,7 +16,7 @@ use dc_test_support::tempdir_in_memory;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
 
-pub(super) const KIND: u16 = TYPE_FIRST + 4;
+pub(super) const KIND: u16 = FIRST_CALLER_RECORD_TYPE + 4;
 
 /// Small enough that a few records rotate segments and use space up.
 pub(super) fn small_options() -> StoreOptions {
@@ -91,7 +91,7 @@ pub(super) fn assert_scan_consistent(found: &StateDirScan, what: &str) -> u64 {
     for record in found.records.iter() {
         assert_eq!(record.seq, last + 1, "{what}: a gap");
         last = record.seq;
-        if record.kind != TYPE_EPOCH {
+        if record.kind != EPOCH_RECORD_TYPE {
             assert_eq!(record.kind, KIND, "{what}");
             assert_eq!(record.payload, payload(record.seq), "{what}: other data");
         }

@@ -103,9 +103,9 @@ impl DiskIo for RecordingDisk {
         self.record(DiskEvent::Rename { from: text(from), to: text(to) });
         RealDisk.rename(dir, from, to)
     }
-    fn rename_new(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
+    fn rename_noreplace(&self, dir: BorrowedFd<'_>, from: &OsStr, to: &OsStr) -> nix::Result<()> {
         self.record(DiskEvent::Rename { from: text(from), to: text(to) });
-        RealDisk.rename_new(dir, from, to)
+        RealDisk.rename_noreplace(dir, from, to)
     }
     fn remove(&self, dir: BorrowedFd<'_>, name: &OsStr) -> nix::Result<()> {
         self.record(DiskEvent::Remove { name: text(name) });

@@ -22,7 +22,7 @@ fn append_next_record(replica: &mut StoreReplica) -> u64 {
     let seq = replica.last_position().1 + 1;
     let epoch = epoch_of(seq);
     let (kind, payload) =
-        if epoch == epoch_of(seq - 1) { (KIND, payload(seq)) } else { (TYPE_EPOCH, epoch_payload(epoch)) };
+        if epoch == epoch_of(seq - 1) { (KIND, payload(seq)) } else { (EPOCH_RECORD_TYPE, epoch_payload(epoch)) };
     replica.append(epoch, [(kind, &payload[..])]).unwrap();
     seq
 }

@@ -1,9 +1,9 @@
 //! A dcsched in a directory of its own, and clients that talk to it as nodes and commands do.
 #![allow(dead_code, clippy::unwrap_used, clippy::expect_used)]
 
-use dc_model::cluster::client::TO_CLIENT;
+use dc_model::cluster::client::TO_CLIENT_KINDS;
 use dc_model::cluster::node::{
-    CgroupLimitSupport, FromNode, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage, TO_NODE,
+    CgroupLimitSupport, FromNode, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage, TO_NODE_KINDS,
     ToNode,
 };
 use dc_model::cluster::{FromClient, ResourceRequest, ToClient};
@@ -196,7 +196,7 @@ impl BlockingTestConnection {
     pub fn settings(versions: dc_model::ProtocolVersions) -> LinkSettings {
         let usual = dc_test_support::link::settings(
             &[FrameSender::Local, FrameSender::Scheduler],
-            &[TO_CLIENT, TO_NODE],
+            &[TO_CLIENT_KINDS, TO_NODE_KINDS],
         );
         LinkSettings { versions, idle_timeout_ns: 600_000_000_000, ..usual }
     }
@@ -573,6 +573,6 @@ pub fn frames(bytes: &[u8]) -> Vec<ToStarter> {
     while let Some((kind, body)) = buffer.next_frame().unwrap() {
         all.push(ToStarter::decode(kind, body).unwrap());
     }
-    assert!(!buffer.is_partial());
+    assert!(!buffer.has_partial_frame());
     all
 }

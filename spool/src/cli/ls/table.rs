@@ -79,7 +79,7 @@ fn print_job_summary(
 
 type SpoolTableRow = [String; 6];
 
-const TITLES: [&str; 6] = ["SUBTASK", "NAME", "STATE", "ATTEMPT", "RESULT", "CHECKPOINTS"];
+const COLUMN_TITLES: [&str; 6] = ["SUBTASK", "NAME", "STATE", "ATTEMPT", "RESULT", "CHECKPOINTS"];
 
 /// Builds a table row for every subtask that has started or has files.
 fn rows(listing: &SpoolListing, job: Option<&(&JobRecord, JournalSummary)>) -> Vec<SpoolTableRow> {
@@ -140,7 +140,7 @@ fn row(
 }
 
 fn print_columns(rows: &[SpoolTableRow], out: &mut dyn Write) -> io::Result<()> {
-    let titles = TITLES.map(str::to_owned);
+    let titles = COLUMN_TITLES.map(str::to_owned);
     let mut widths = [0; 6];
     for row in rows.iter().chain([&titles]) {
         for (width, cell) in widths.iter_mut().zip(row) {

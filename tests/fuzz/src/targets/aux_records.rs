@@ -5,8 +5,8 @@ use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::{ClusterRecord, ResourceRequest, cron};
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use dc_model::{Attempt, Record, SubtaskId};
-use dcsched::daemon::AuxState;
-use dcsched_accounting::record::{AccountingRecord, Clock, Used};
+use dcsched::daemon::AuxiliaryJournalState;
+use dcsched_accounting::record::{AccountingRecord, TickAndUnixTime, ResourcesUsed};
 
 const JOB: u64 = 7;
 /// Pseudo record types for decisions of the job, with which auxiliary records take effect.
@@ -14,8 +14,8 @@ const DONE: u16 = 0;
 const ENDED: u16 = 1;
 
 /// Applies records, each a type and a payload with its length.
-fn replay(data: &[u8]) -> Result<AuxState, DecodeError> {
-    let (mut aux_state, r) = (AuxState::default(), &mut ByteReader::new(data));
+fn replay(data: &[u8]) -> Result<AuxiliaryJournalState, DecodeError> {
+    let (mut aux_state, r) = (AuxiliaryJournalState::default(), &mut ByteReader::new(data));
     let decision = |record| ClusterRecord::Job { job: JOB, record };
     while !r.rest().is_empty() {
         match (r.u8()?.into(), r.bytes()?) {
@@ -31,17 +31,17 @@ fn replay(data: &[u8]) -> Result<AuxState, DecodeError> {
     Ok(aux_state)
 }
 
-fn snapshot(aux_state: &AuxState) -> Vec<u8> {
+fn snapshot(aux_state: &AuxiliaryJournalState) -> Vec<u8> {
     aux_state.append_to_snapshot(Vec::new().into()).to_vec()
 }
 
 /// Reads the input as records and as a snapshot; an accepted state must survive a snapshot.
 pub fn run(data: &[u8]) {
     for aux_state in
-        [replay(data), AuxState::split_snapshot(data).map(|(_, aux_state)| aux_state)].into_iter().flatten()
+        [replay(data), AuxiliaryJournalState::split_snapshot(data).map(|(_, aux_state)| aux_state)].into_iter().flatten()
     {
         let bytes = snapshot(&aux_state);
-        let (_, again) = AuxState::split_snapshot(&bytes).expect("what was written can be read");
+        let (_, again) = AuxiliaryJournalState::split_snapshot(&bytes).expect("what was written can be read");
         assert_eq!(snapshot(&again), bytes);
         assert_eq!(
             again.ledger.accounting_entry(JOB, 0, u64::MAX),
@@ -69,9 +69,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
             .encode()
     };
     let running = vec![
-        AccountingRecord::Clock(Clock { tick: 1, unix_ms: 2 }).encode(),
+        AccountingRecord::Clock(TickAndUnixTime { tick: 1, unix_ms: 2 }).encode(),
         AccountingRecord::Holds { job: JOB, cores: 4 }.encode(),
-        AccountingRecord::Used { job: JOB, subtask: SubtaskId(0), used: Used::default() }.encode(),
+        AccountingRecord::Used { job: JOB, subtask: SubtaskId(0), used: ResourcesUsed::default() }.encode(),
     ];
     let end = vec![
         closing(1),

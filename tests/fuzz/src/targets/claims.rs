@@ -18,7 +18,7 @@ pub fn claim(data: &[u8]) {
 }
 
 pub fn claim_seeds() -> Vec<Vec<u8>> {
-    let claim = content::ClaimContent {
+    let claim = content::CpuClaimContent {
         pid: 77,
         job: JobUuid([7; 16]),
         name: "ocean".to_owned(),
@@ -26,6 +26,6 @@ pub fn claim_seeds() -> Vec<Vec<u8>> {
         cpus: CpuSet::from_iter([0, 1, 70]),
         gpus: Vec::new(),
     };
-    let alone = content::ClaimContent { enclosing_jobs: Vec::new(), cpus: CpuSet::new(), ..claim.clone() };
+    let alone = content::CpuClaimContent { enclosing_jobs: Vec::new(), cpus: CpuSet::new(), ..claim.clone() };
     [claim, alone].iter().map(|claim| content::show(claim).into_bytes()).collect()
 }

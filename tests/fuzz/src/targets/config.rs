@@ -27,7 +27,7 @@ pub fn run(data: &[u8]) {
         Err(error) => panic!("{error}"),
     };
     let node = PeerName::parse("n1").expect("a name");
-    let _ = config.node(&node, "host");
+    let _ = config.node_settings(&node, "host");
     // The printed configuration must parse to the same entries. Paths are valid UTF-8 here, because the file is.
     let text = config.to_toml(None);
     let again = parse(text.as_bytes()).unwrap_or_else(|error| panic!("{error} in\n{text}"));

@@ -1,6 +1,6 @@
 //! Messages between nodes and commands without the scheduler, and the list of files in a job's environment.
 
-use dc_model::cluster::data::{DataReply, DataRequest, FROM_DATA, NodeAddress, TO_DATA};
+use dc_model::cluster::data::{DataReply, DataRequest, DATA_REQUEST_KINDS, NodeAddress, DATA_REPLY_KINDS};
 use dc_model::cluster::files;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 
@@ -11,12 +11,12 @@ pub fn run(data: &[u8]) {
     let is_within = |table: &[dc_model::cluster::MessageKindSpec]| {
         table.iter().any(|row| row.0 == *kind && body.len() <= row.2)
     };
-    if is_within(FROM_DATA)
+    if is_within(DATA_REQUEST_KINDS)
         && let Ok(message) = DataRequest::decode(*kind, body)
     {
         assert!(message.kind() == *kind && body.starts_with(&message.body()), "{message:?}");
     }
-    if is_within(TO_DATA)
+    if is_within(DATA_REPLY_KINDS)
         && let Ok(message) = DataReply::decode(*kind, body)
     {
         assert!(message.kind() == *kind && body.starts_with(&message.body()), "{message:?}");

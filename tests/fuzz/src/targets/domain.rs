@@ -30,7 +30,7 @@ pub fn run(data: &[u8]) {
     let Ok((domain, _)) = whole else { return };
 
     assert!(domain.effective_cells() > 0 && domain.cost() >= domain.effective_cells());
-    assert_eq!(domain.effective_in(domain.full_block()), domain.effective_cells());
+    assert_eq!(domain.effective_cells_in(domain.full_block()), domain.effective_cells());
     assert_eq!(domain.cost_in(domain.full_block()), domain.cost());
     let cells = u64::from(domain.nx()) * u64::from(domain.ny());
     assert!(cells <= bytes.len() as u64 * 8, "a grid of {cells} cells in {} bytes", bytes.len());
@@ -63,14 +63,14 @@ fn assert_runs_match_cells(domain: &Domain) {
     for y in 0..domain.ny().min(64) {
         let mut row = 0;
         let mut before = 0;
-        for run in domain.row_runs(y, 0..domain.nx()) {
+        for run in domain.effective_runs_in_row(y, 0..domain.nx()) {
             assert!(run.start >= before && run.start < run.end && run.end <= domain.nx());
             assert!(domain.is_effective(run.start, y) && domain.is_effective(run.end - 1, y));
             before = run.end;
             row += u64::from(run.end - run.start);
         }
         let block = GridBlock { x0: 0, y0: y, x1: domain.nx(), y1: y + 1 };
-        assert_eq!(row, domain.effective_in(block));
+        assert_eq!(row, domain.effective_cells_in(block));
         counted += row;
     }
     assert!(domain.ny() > 64 || counted == domain.effective_cells());

@@ -56,7 +56,7 @@ impl ItemFuzzJob {
             node_actions: Default::default(),
         };
         let mut input = ItemInputParser::new(format);
-        input.push(&encode_items(format, frame::ITEM));
+        input.push(&encode_items(format, frame::ITEM_KIND));
         job.dispatcher.step(
             dispatcher::ItemDispatcherEvent::Input(input.next_chunk(ITEM_COUNT).unwrap().unwrap()),
             &mut job.dispatcher_actions,
@@ -135,7 +135,7 @@ pub fn frames(data: &[u8]) {
 
 fn answered_job(format: ItemFormat) -> ItemFuzzJob {
     let mut job = ItemFuzzJob::new(format);
-    let answers = encode_items(format, frame::ANSWER);
+    let answers = encode_items(format, frame::ANSWER_KIND);
     for (worker, answer) in (0..).zip(answers.chunks(answers.len() / ITEM_COUNT as usize)) {
         job.step_node_dispatcher(node_dispatcher::NodeDispatcherEvent::Output(worker, answer));
     }
@@ -144,15 +144,15 @@ fn answered_job(format: ItemFormat) -> ItemFuzzJob {
 
 pub fn stream_seeds() -> Vec<Vec<u8>> {
     let mut caller = Vec::new();
-    write_frame(&mut caller, frame::OPEN, 0, b"");
-    write_frame(&mut caller, frame::NOTE, 1, b"note");
+    write_frame(&mut caller, frame::OPEN_KIND, 0, b"");
+    write_frame(&mut caller, frame::NOTE_KIND, 1, b"note");
     let of_format = |format| {
         let mut dispatcher_actions = Vec::new();
         // The kind of a run of items.
-        write_frame(&mut dispatcher_actions, 0x80, 0, &encode_items(format, frame::ITEM));
+        write_frame(&mut dispatcher_actions, 0x80, 0, &encode_items(format, frame::ITEM_KIND));
         [
-            encode_items(format, frame::ITEM),
-            encode_items(format, frame::ANSWER),
+            encode_items(format, frame::ITEM_KIND),
+            encode_items(format, frame::ANSWER_KIND),
             answered_job(format).node_actions.to_dispatcher,
             dispatcher_actions,
         ]

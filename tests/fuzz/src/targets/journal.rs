@@ -3,7 +3,7 @@
 
 use crate::{checksums, scratch};
 use dc_model::{JobUuid, Record};
-use dc_spool::journal::{JournalError, JournalWriter, SegmentEnd, read_all, read_until_error, samples};
+use dc_spool::journal::{JournalError, JournalWriter, SegmentEnd, read_whole_journal, read_until_error, samples};
 use dc_spool::layout;
 use dc_sys::files::OpenDir;
 use std::path::Path;
@@ -38,7 +38,7 @@ pub fn run(data: &[u8]) {
             JournalWriter::create(&dir, JOB, 1, SegmentEnd::default()).expect("a segment can be made");
         writer.append(records).expect("what was read can be written");
         writer.sync().expect("what was read can be written");
-        let replay = read_all(&dir, JOB).expect("what was written can be read");
+        let replay = read_whole_journal(&dir, JOB).expect("what was written can be read");
         assert_eq!(replay.records, *records, "written and read again");
     }
 }
@@ -78,11 +78,11 @@ fn reference_journal() -> &'static ReferenceJournal {
     REFERENCE.get_or_init(|| {
         let scratch = scratch::directory();
         let dir = scratch::open(scratch.path());
-        let records: Vec<_> = (1..).zip(samples::records()).collect();
+        let records: Vec<_> = (1..).zip(samples::sample_records()).collect();
         let mut states = Vec::new();
         for (index, some) in records.chunks(records.len().div_ceil(3)).enumerate() {
             let epoch = index as u32 + 1;
-            let before = read_all(&dir, JOB).expect("it is whole").end;
+            let before = read_whole_journal(&dir, JOB).expect("it is whole").end;
             let mut writer = JournalWriter::create(&dir, JOB, epoch, before).expect("a segment can be made");
             for batch in some.chunks(3) {
                 writer.append(batch).expect("records can be written");

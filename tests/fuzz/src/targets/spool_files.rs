@@ -25,7 +25,7 @@ struct FuzzSpool {
 impl FuzzSpool {
     fn new() -> Self {
         let dir = scratch::directory();
-        let subtask = dir.path().join(layout::CHECKPOINT_DIR).join(layout::subtask_dir(SUBTASK));
+        let subtask = dir.path().join(layout::CHECKPOINT_DIR).join(layout::subtask_dir_name(SUBTASK));
         std::fs::create_dir_all(&subtask).expect("a directory can be made");
         let results = dir.path().join(layout::RESULT_DIR);
         std::fs::create_dir(&results).expect("a directory can be made");

@@ -28,7 +28,7 @@ fn decode_single_frame(bytes: &[u8]) -> (u8, Vec<u8>) {
     buffer.push(bytes);
     let (kind, body) = buffer.next_frame().expect("a frame of ours").expect("a whole one");
     let frame = (kind, body.to_vec());
-    assert!(!buffer.is_partial(), "nothing behind it");
+    assert!(!buffer.has_partial_frame(), "nothing behind it");
     frame
 }
 

@@ -137,7 +137,7 @@ impl SimFailoverMember {
                     _ if new.term != LeaderTerm::Held => self.become_standby(unique),
                     SimMemberRole::Leader(it) => {
                         it.head = *new;
-                        it.lease.on_confirmed(sent);
+                        it.lease.on_commit_confirmed(sent);
                         return Ok(records);
                     }
                     role => {
@@ -169,12 +169,12 @@ impl SimFailoverMember {
     ) -> Result<(), StandbyFault> {
         let own = self.own_state();
         let SimMemberRole::Standby { rules, read_due } = &mut self.role else { return Ok(()) };
-        match rules.on_head(now, head.as_ref(), own) {
+        match rules.on_log_head(now, head.as_ref(), own) {
             StandbyStep::Stop(fault) => return Err(fault),
             StandbyStep::Read if entries.is_empty() => return Err(StandbyFault::Gap),
             StandbyStep::Read => {
                 for (span, records) in entries {
-                    let overlap = Standby::overlap(
+                    let overlap = Standby::records_already_applied(
                         LocalJournalState { position: self.journal_end.position, run_id: self.run, ..own },
                         span,
                     )?;
@@ -187,7 +187,7 @@ impl SimFailoverMember {
                 self.journal_end = head.map_or(self.journal_end, |head| head.end);
             }
             StandbyStep::Claim => {
-                let Some(new) = rules.claim(own, 1, rules.tick_min(now)) else { return Ok(()) };
+                let Some(new) = rules.claim_leadership(own, 1, rules.current_tick_min(now)) else { return Ok(()) };
                 let entry = Some((CommitSpan::new(head.as_ref(), own.position, &new), vec![unique]));
                 self.start_request(
                     now,

@@ -310,7 +310,7 @@ impl FailoverSimulation {
         let (true, SimMemberRole::Leader(it)) = (can_act, &mut member.role) else { return Ok(()) };
         let reports: Vec<_> = etcd.reports.values().cloned().collect();
         let heeded = if self.planted_bug == PlantedFailoverBug::IgnoresReports { &[][..] } else { &reports };
-        let retention = failover::plan_retention(LIMITS, head, heeded, &etcd.steps);
+        let retention = failover::plan_log_retention(LIMITS, head, heeded, &etcd.steps);
         etcd.steps = retention.steps;
         if let Some(up_to) = retention.delete_through {
             etcd.entries = etcd.entries.split_off(&(up_to + 1));

@@ -3,7 +3,7 @@
 use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, TruncatedText};
 
 /// The maximum length of a text field of an accounting row, in bytes.
-pub const TEXT_BYTES_MAX: usize = 1024;
+pub const ROW_TEXT_BYTES_MAX: usize = 1024;
 /// The maximum length of the text fields added after [`AccountingRow::ORIGINAL_FIELD_COUNTS`], in bytes, so that a page
 /// of rows fits into a message.
 const ADDED_TEXT_BYTES_MAX: usize = 256;
@@ -12,7 +12,7 @@ pub const JOBS_PER_PAGE: usize = 1500;
 /// Maximum number of values in one filter.
 pub const FILTER_VALUES_MAX: usize = 1000;
 /// `ended_ms` of a job that has not ended; also the largest number that the database holds.
-pub const NOT_ENDED: u64 = i64::MAX as u64;
+pub const NOT_ENDED_MS: u64 = i64::MAX as u64;
 
 /// A row of accounting data: numbers and texts. Messages and the database have its fields in this order.
 pub trait AccountingRow: Default {
@@ -30,7 +30,7 @@ pub trait AccountingRow: Default {
         numbers[..Self::ORIGINAL_FIELD_COUNTS.0].iter().for_each(|number| w.u64(*number));
         texts[..Self::ORIGINAL_FIELD_COUNTS.1]
             .iter()
-            .for_each(|text| TruncatedText::<TEXT_BYTES_MAX>::put_str(text, w));
+            .for_each(|text| TruncatedText::<ROW_TEXT_BYTES_MAX>::put_str(text, w));
     }
 
     fn get_original_fields(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
@@ -40,7 +40,7 @@ pub trait AccountingRow: Default {
             *number = r.u64()?;
         }
         for text in texts.into_iter().take(Self::ORIGINAL_FIELD_COUNTS.1) {
-            *text = TruncatedText::<TEXT_BYTES_MAX>::get(r)?;
+            *text = TruncatedText::<ROW_TEXT_BYTES_MAX>::get(r)?;
         }
         Ok(row)
     }

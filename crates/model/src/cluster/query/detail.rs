@@ -6,7 +6,7 @@ use crate::job::Array;
 use crate::layouts;
 use crate::wire::WireFormat;
 
-pub const NEVER_SATISFIED: &str = "DependencyNeverSatisfied";
+pub const NEVER_SATISFIED_REASON: &str = "DependencyNeverSatisfied";
 
 /// Selects the jobs that are listed in detail. An empty list accepts every value.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

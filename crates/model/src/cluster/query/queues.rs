@@ -71,5 +71,5 @@ pub struct ShareRow {
 }
 
 impl SchedulerQuery {
-    pub const JOBS_MAX: usize = 4096;
+    pub const LABEL_JOBS_MAX: usize = 4096;
 }

@@ -35,7 +35,7 @@ impl MailEvents {
     /// Not an event: makes the other events apply to each task of an array.
     pub const ARRAY_TASKS: Self = Self(64);
     /// The events of reaching a percentage of the time limit, each with its percentage.
-    pub const AT_PERCENT: [(u64, Self); 3] = [(50, Self(128)), (80, Self(256)), (90, Self(512))];
+    pub const TIME_LIMIT_PERCENT_EVENTS: [(u64, Self); 3] = [(50, Self(128)), (80, Self(256)), (90, Self(512))];
 
     const KEYWORDS: [(&str, Self); 13] = [
         ("NONE", Self::NONE),
@@ -47,9 +47,9 @@ impl MailEvents {
         ("ALL", Self(31)),
         ("TIME_LIMIT", Self::TIME_LIMIT),
         ("ARRAY_TASKS", Self::ARRAY_TASKS),
-        ("TIME_LIMIT_50", Self::AT_PERCENT[0].1),
-        ("TIME_LIMIT_80", Self::AT_PERCENT[1].1),
-        ("TIME_LIMIT_90", Self::AT_PERCENT[2].1),
+        ("TIME_LIMIT_50", Self::TIME_LIMIT_PERCENT_EVENTS[0].1),
+        ("TIME_LIMIT_80", Self::TIME_LIMIT_PERCENT_EVENTS[1].1),
+        ("TIME_LIMIT_90", Self::TIME_LIMIT_PERCENT_EVENTS[2].1),
         // dc has no burst buffers.
         ("STAGE_OUT", Self::NONE),
     ];

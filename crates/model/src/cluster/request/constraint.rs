@@ -4,7 +4,7 @@ use crate::codec::{BoundedText, ByteFormat, DecodeError};
 use crate::layout;
 use std::fmt;
 
-const TEXT_BYTES_MAX: usize = 1024;
+const CONSTRAINT_BYTES_MAX: usize = 1024;
 const FEATURE_BYTES_MAX: usize = 64;
 const NESTING_DEPTH_MAX: usize = 8;
 const CONSTRAINT_SYNTAX: &str = "wanted features joined by & or |, such as a&b, (a|b)&c or [a|b]";
@@ -55,7 +55,7 @@ impl Constraint {
         if text.is_empty() {
             return Ok(Self::NONE);
         }
-        if text.len() > TEXT_BYTES_MAX {
+        if text.len() > CONSTRAINT_BYTES_MAX {
             return Err("a constraint has at most 1024 bytes");
         }
         if text.contains('*') {
@@ -81,7 +81,7 @@ impl Constraint {
 
     /// The number of alternatives, one of which all nodes of a job must share: the terms of `[a|b]`, else 1.
     #[must_use]
-    pub fn choices(&self) -> usize {
+    pub fn alternative_count(&self) -> usize {
         self.choices.max(1)
     }
 
@@ -92,8 +92,8 @@ impl Constraint {
     }
 
     #[must_use]
-    pub fn is_met_by_any_choice(&self, features: &[String]) -> bool {
-        (0..self.choices()).any(|choice| self.is_met(choice, features))
+    pub fn is_met_by_any_alternative(&self, features: &[String]) -> bool {
+        (0..self.alternative_count()).any(|choice| self.is_met(choice, features))
     }
 }
 
@@ -176,7 +176,7 @@ impl fmt::Display for Constraint {
 }
 
 layout!([F: ByteFormat] F: Constraint, 4, |constraint, w| w.bytes(constraint.text.as_bytes()), |r| {
-    Constraint::parse(&BoundedText::<TEXT_BYTES_MAX>::get(r)?).map_err(|_| DecodeError::Invalid("constraint"))
+    Constraint::parse(&BoundedText::<CONSTRAINT_BYTES_MAX>::get(r)?).map_err(|_| DecodeError::Invalid("constraint"))
 });
 
 #[cfg(test)]
@@ -193,7 +193,7 @@ mod tests {
                 .map(|it| it.0)
                 .collect()
         };
-        (0..constraint.choices()).map(meeting).collect()
+        (0..constraint.alternative_count()).map(meeting).collect()
     }
 
     #[test]

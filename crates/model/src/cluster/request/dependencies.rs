@@ -162,7 +162,7 @@ pub enum DependencyParseError {
 
 impl Waits {
     /// The bit that marks a begin time as a relative delay, independent of any host's wall clock. Since version 7.
-    pub const DELAY_FLAG: u64 = 1 << 63;
+    pub const RELATIVE_BEGIN_FLAG: u64 = 1 << 63;
 
     #[must_use]
     pub fn is_empty(&self) -> bool {

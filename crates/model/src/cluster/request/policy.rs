@@ -78,7 +78,7 @@ impl PolicyRequest {
 
     /// The number of array lanes, or `ranks` if the scheduler has set none. At least 1.
     #[must_use]
-    pub fn lanes_or(&self, ranks: u32) -> u32 {
+    pub fn array_lanes_or(&self, ranks: u32) -> u32 {
         if self.array_lanes > 0 { self.array_lanes } else { ranks.max(1) }
     }
 

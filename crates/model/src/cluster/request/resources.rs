@@ -95,7 +95,7 @@ impl ResourceRequest {
 impl NodeRequest {
     /// Whether `-w` and `-x` permit this node.
     #[must_use]
-    pub fn allows(&self, node: &str) -> bool {
+    pub fn allows_node(&self, node: &str) -> bool {
         let has = |names: &[String]| names.iter().any(|name| name == node);
         (self.only.is_empty() || has(&self.only)) && !has(&self.except)
     }

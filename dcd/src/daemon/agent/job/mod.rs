@@ -21,9 +21,9 @@ const STARTER_TIMEOUT_NS: u64 = 20_000_000_000;
 /// Delay before retrying a failed cleanup, in ns.
 const CLEANUP_RETRY_NS: u64 = 1_000_000_000;
 /// Limit of the send queue to a starter, in bytes: above what a working starter leaves unread.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+const STARTER_SEND_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// Limit of orders queued for a starter that is not connected yet; further ones are dropped.
-const ORDERS_MAX: usize = 1 << 16;
+const QUEUED_ORDERS_MAX: usize = 1 << 16;
 
 /// An action that a job's state machine asks dcd's agent to carry out.
 #[derive(Debug)]
@@ -77,7 +77,7 @@ struct QueuedStarterMessages {
 
 /// How long a closed job's output is kept after an attached client command has disconnected, in ns: its connection may
 /// have been cut.
-const READER_GONE_NS: u64 = 20_000_000_000;
+const OUTPUT_KEEP_AFTER_DETACH_NS: u64 = 20_000_000_000;
 
 /// A request to close a job on this node, and how far closing has got.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -188,11 +188,11 @@ impl<C: StarterChannel> NodeJob<C> {
     }
 
     #[must_use]
-    pub fn running(&self) -> usize {
+    pub fn running_attempt_count(&self) -> usize {
         self.running.len()
     }
 
-    pub fn attempts(&self) -> impl Iterator<Item = (SubtaskId, Attempt)> + '_ {
+    pub fn running_attempts(&self) -> impl Iterator<Item = (SubtaskId, Attempt)> + '_ {
         self.running.iter().copied()
     }
 
@@ -219,14 +219,14 @@ impl<C: StarterChannel> NodeJob<C> {
         &self.job_dir
     }
 
-    pub fn control_mut(&mut self) -> Option<&mut C> {
+    pub fn starter_channel_mut(&mut self) -> Option<&mut C> {
         match &mut self.state {
             NodeJobState::AwaitingState { control, .. } | NodeJobState::Serving { control } => Some(control),
             _ => None,
         }
     }
 
-    pub fn control(&self) -> Option<&C> {
+    pub fn starter_channel(&self) -> Option<&C> {
         match &self.state {
             NodeJobState::AwaitingState { control, .. } | NodeJobState::Serving { control } => Some(control),
             _ => None,
@@ -234,7 +234,7 @@ impl<C: StarterChannel> NodeJob<C> {
     }
 
     /// Handles the disconnect of a client command that was attached to the job's standard streams.
-    pub fn on_reader_gone(&mut self, now_ns: u64) {
+    pub fn on_client_detached(&mut self, now_ns: u64) {
         self.had_reader = true;
         if let Some(closing) = self.closing.as_mut().filter(|closing| closing.idle_since_ns.is_some()) {
             closing.idle_since_ns = Some(now_ns);
@@ -244,7 +244,7 @@ impl<C: StarterChannel> NodeJob<C> {
     /// How long a closed job's last output is kept for a client command, in ns: shorter if one was attached and left,
     /// as it will hardly return.
     fn close_wait_ns(&self, unread_wait_ns: u64) -> u64 {
-        if self.had_reader { READER_GONE_NS.min(unread_wait_ns) } else { unread_wait_ns }
+        if self.had_reader { OUTPUT_KEEP_AFTER_DETACH_NS.min(unread_wait_ns) } else { unread_wait_ns }
     }
 
     /// Latest time to call [`NodeJob::on_time`], in ns.

@@ -29,7 +29,7 @@ impl RankProgressTracker {
         self.attempts.insert((subtask, attempt), (rank, None));
     }
 
-    pub fn add_ordered(&mut self, order: &ToStarter) {
+    pub fn add_launches_of(&mut self, order: &ToStarter) {
         let mut add = |launch: &AttemptLaunch| self.add(launch.subtask, launch.attempt, launch.rank);
         match order {
             ToStarter::Launch(launch) => add(launch),

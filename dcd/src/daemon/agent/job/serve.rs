@@ -1,6 +1,6 @@
 //! Traffic between dcsched and a job's starter: orders and input to the starter, reports from it.
 
-use super::{JobCloseRequest, NodeJob, NodeJobAction, NodeJobState, ORDERS_MAX, WAITING_BYTES_MAX};
+use super::{JobCloseRequest, NodeJob, NodeJobAction, NodeJobState, QUEUED_ORDERS_MAX, STARTER_SEND_QUEUE_BYTES_MAX};
 use crate::daemon::agent::{StarterChannel, orders};
 use dc_model::cluster::node::{FromNode, HeldAttempt};
 use dc_model::wire::{FromStarter, StarterAttemptPhase, StarterState, ToStarter};
@@ -23,12 +23,12 @@ impl<C: StarterChannel> NodeJob<C> {
                 }
                 continue;
             }
-            self.progress_tracker.add_ordered(&order);
+            self.progress_tracker.add_launches_of(&order);
             match &mut self.state {
                 NodeJobState::Opening(pending)
                 | NodeJobState::Connecting { pending, .. }
                 | NodeJobState::AwaitingState { pending, .. } => {
-                    if pending.orders.len() < ORDERS_MAX {
+                    if pending.orders.len() < QUEUED_ORDERS_MAX {
                         pending.orders.push(order);
                     }
                 }
@@ -37,7 +37,7 @@ impl<C: StarterChannel> NodeJob<C> {
             }
         }
         if let NodeJobState::Serving { control } = &self.state
-            && control.waiting_bytes() > WAITING_BYTES_MAX
+            && control.waiting_bytes() > STARTER_SEND_QUEUE_BYTES_MAX
         {
             actions.push(NodeJobAction::Log(
                 "its starter does not accept messages: killing it and its ranks".to_owned(),
@@ -82,7 +82,7 @@ impl<C: StarterChannel> NodeJob<C> {
         }
     }
 
-    pub fn on_terms(&mut self, terms: dc_model::lease::LeaseTerms) {
+    pub fn on_lease_terms(&mut self, terms: dc_model::lease::LeaseTerms) {
         self.terms = Some(terms);
         if let NodeJobState::Serving { control } = &mut self.state {
             control.send(&ToStarter::LeaseTerms(terms));
@@ -112,7 +112,7 @@ impl<C: StarterChannel> NodeJob<C> {
         now_ns: u64,
         actions: &mut Vec<NodeJobAction>,
     ) {
-        while let Some(control) = self.control_mut() {
+        while let Some(control) = self.starter_channel_mut() {
             match control.next_event() {
                 Ok(Some(StarterControlEvent::State(state))) => self.on_starter_state(&state, now_ns, actions),
                 Ok(Some(
@@ -155,7 +155,7 @@ impl<C: StarterChannel> NodeJob<C> {
         for known in state.attempts.iter().filter(|known| known.phase != StarterAttemptPhase::Ended) {
             self.progress_tracker.add(known.subtask, known.attempt, known.rank);
         }
-        pending.orders.iter().for_each(|order| self.progress_tracker.add_ordered(order));
+        pending.orders.iter().for_each(|order| self.progress_tracker.add_launches_of(order));
         self.running = state
             .attempts
             .iter()

@@ -16,7 +16,7 @@ const PMI_LINE_BYTES_MAX: usize = 1 << 20;
 /// The size of a rank's buffer for a value, with its final zero.
 const PMI_VALUE_BYTES: usize = 1024;
 /// Maximum total size of the keys and values in a job's PMI store, in bytes.
-const STORE_BYTES_MAX: usize = 256 << 20;
+const PMI_STORE_BYTES_MAX: usize = 256 << 20;
 
 /// What the starter must do after the PMI server has handled a line from a rank.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -120,12 +120,12 @@ impl PmiServer {
     }
 
     /// Sets `MPI_UNIVERSE_SIZE`.
-    pub fn set_universe(&mut self, universe: u32) {
+    pub fn set_universe_size(&mut self, universe: u32) {
         self.universe = universe;
     }
 
     #[must_use]
-    pub fn universe(&self) -> u32 {
+    pub fn universe_size(&self) -> u32 {
         self.universe
     }
 
@@ -178,7 +178,7 @@ impl PmiServer {
 
     /// The `PMI_*` environment variables of a rank, except for `PMI_FD`.
     #[must_use]
-    pub fn variables(&self, slot: usize) -> Vec<String> {
+    pub fn pmi_env_vars(&self, slot: usize) -> Vec<String> {
         let own = [format!("PMI_RANK={}", self.ranks[slot]), format!("PMI_SIZE={}", self.rank_nodes.len())];
         own.into_iter().chain(self.is_spawned.then(|| "PMI_SPAWNED=1".to_owned())).collect()
     }
@@ -274,7 +274,7 @@ impl PmiServer {
 
     fn put(&mut self, slot: usize, key: &str, value: &str) -> String {
         self.store_bytes += key.len() + value.len();
-        if self.store_bytes > STORE_BYTES_MAX {
+        if self.store_bytes > PMI_STORE_BYTES_MAX {
             return "cmd=put_result rc=-1 msg=too_much".to_owned();
         }
         // Names of hosts come before the first barrier of MPI_Init, which must not be taken for the last.
@@ -296,28 +296,28 @@ impl PmiServer {
         if (is_late && self.late_for_finalize.is_empty())
             || self.clients.iter().all(|client| client.is_in_barrier)
         {
-            actions.push(self.fence(MpiFence::ALL_RANKS_GROUP, self.node_count()));
+            actions.push(self.fence_action(MpiFence::ALL_RANKS_GROUP, self.node_count()));
         }
     }
 
     /// Enters a rank into the barrier of a group of ranks. `name` is `WORLD`, `NODE` or a list of ranks, then `:` and a
     /// tag. Returns `None` if that is no group of this rank.
     fn on_group_barrier(&mut self, slot: usize, name: &str, actions: &mut Vec<PmiAction>) -> Option<()> {
-        let group = group_number(name);
+        let group = fence_group_number(name);
         if !self.barriers.contains_key(&group) {
-            let barrier = self.barrier(name).filter(|barrier| barrier.slots.contains(&slot))?;
+            let barrier = self.new_group_barrier(name).filter(|barrier| barrier.slots.contains(&slot))?;
             self.barriers.insert(group, barrier);
         }
         let barrier = self.barriers.get_mut(&group)?;
         barrier.missing.take(&slot)?;
         if barrier.missing.is_empty() {
             let nodes = barrier.nodes;
-            actions.push(self.fence(group, nodes));
+            actions.push(self.fence_action(group, nodes));
         }
         Some(())
     }
 
-    fn barrier(&self, name: &str) -> Option<PmiGroupBarrier> {
+    fn new_group_barrier(&self, name: &str) -> Option<PmiGroupBarrier> {
         let (members, tag) = name.split_once(':').unwrap_or((name, "0"));
         let all = 0..self.ranks.len();
         let (slots, nodes): (BTreeSet<usize>, u32) = match members {
@@ -338,7 +338,7 @@ impl PmiServer {
         self.rank_nodes.iter().max().map_or(1, |last| last + 1)
     }
 
-    fn fence(&mut self, group: u64, nodes: u32) -> PmiAction {
+    fn fence_action(&mut self, group: u64, nodes: u32) -> PmiAction {
         // Another barrier may end before this one, and must then bring the same values.
         let is_world =
             self.barriers.len() <= 1 && self.barriers.values().all(|one| one.slots.len() == self.ranks.len());
@@ -398,7 +398,7 @@ impl PmiServer {
 
 /// Hashes the name of a group of ranks (FNV-1a) to a fence group number that is the same on every node, and never
 /// [`MpiFence::ALL_RANKS_GROUP`].
-pub fn group_number(name: &str) -> u64 {
+pub fn fence_group_number(name: &str) -> u64 {
     let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     name.bytes().fold(0xcbf2_9ce4_8422_2325, mix).max(1)
 }

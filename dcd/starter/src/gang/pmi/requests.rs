@@ -5,7 +5,7 @@ use crate::pmix::protocol::{MpiServiceReply, MpiServiceRequest, MpiSpawnRequest,
 /// The first byte of a published value that is text: PMIx's type code for a string.
 const TEXT_VALUE_TAG: u8 = 3;
 /// Maximum total size of the lines of a spawn request.
-const SPAWN_BYTES_MAX: usize = 4 << 20;
+const SPAWN_REQUEST_BYTES_MAX: usize = 4 << 20;
 
 /// Parses a line such as `cmd=publish_name service=sea port=P`. Names may contain spaces.
 pub fn parse_request(line: &str) -> Option<MpiServiceRequest> {
@@ -65,9 +65,9 @@ impl PmiSpawnParser {
             let is_whole = self.spawn.programs.len() >= self.programs;
             let spawn = is_whole.then(|| std::mem::take(&mut self.spawn));
             return spawn
-                .map(|spawn| if self.bytes > SPAWN_BYTES_MAX { MpiSpawnRequest::default() } else { spawn });
+                .map(|spawn| if self.bytes > SPAWN_REQUEST_BYTES_MAX { MpiSpawnRequest::default() } else { spawn });
         }
-        let at = line.iter().position(|byte| *byte == b'=').filter(|_| self.bytes <= SPAWN_BYTES_MAX)?;
+        let at = line.iter().position(|byte| *byte == b'=').filter(|_| self.bytes <= SPAWN_REQUEST_BYTES_MAX)?;
         let (name, value) = (std::str::from_utf8(&line[..at]).ok()?, line[at + 1..].to_vec());
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         match (name.trim_end_matches(|c: char| c.is_ascii_digit()), &self.key[..]) {

@@ -17,7 +17,7 @@ fn ranks_of_two_nodes_find_each_other() {
     let server = |ranks, programs| PmiServer::new("dc-1".to_owned(), ranks, programs, &nodes);
     let mut servers = [server(vec![0, 1], vec![0, 0]), server(vec![2], vec![1])];
     assert_eq!(reply_to(&mut servers[1], 0, "cmd=get_my_kvsname"), "cmd=my_kvsname kvsname=dc-1");
-    assert_eq!(servers[1].variables(0), ["PMI_RANK=2", "PMI_SIZE=3"]);
+    assert_eq!(servers[1].pmi_env_vars(0), ["PMI_RANK=2", "PMI_SIZE=3"]);
     let out = |slot| PmiAction::Reply(slot, "cmd=barrier_out\n".to_owned());
     for (node, slot, rank) in [(0, 0, 0), (0, 1, 1), (1, 0, 2)] {
         let server = &mut servers[node];

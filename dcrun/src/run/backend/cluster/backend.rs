@@ -5,7 +5,7 @@ use super::descriptors;
 use super::job_directory::ClusterJobDirectory;
 use crate::run::backend::journal;
 use crate::run::event_loop::{
-    Backend, DrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary,
+    Backend, OutputDrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary,
 };
 use crate::run::ui::reporter::{AttachRole, JobControl, Reporter};
 use dc_client::SchedulerTarget;
@@ -129,7 +129,7 @@ impl ClusterBackend {
             streams_per_attempt,
             has_input,
             is_gang,
-            connections_max: descriptors::connection_budget(),
+            connections_max: descriptors::node_connections_max(),
             has_submitted,
             may_have_run_before: home.is_some(),
         };
@@ -176,7 +176,7 @@ impl ClusterBackend {
 
     /// Whether the job depends on this dcrun now. A dcrun that only watches stays passive until the merge, so that the
     /// scheduler does not wait for it while it is stopped or blocked.
-    fn is_needed(&self) -> bool {
+    fn is_needed_by_job(&self) -> bool {
         match self.reporter.job.durable().phase {
             JobPhase::Ended(_) => false,
             JobPhase::Merging => self.reporter.role != AttachRole::StepWatcher,
@@ -184,28 +184,28 @@ impl ClusterBackend {
         }
     }
 
-    fn handle_pending(&mut self) {
+    fn handle_pending_messages(&mut self) {
         let mut notices = Vec::new();
         self.mailbox.drain(&mut notices);
         for notice in notices {
             match notice {
                 ClusterBackendMessage::Streams(event) => self.on_output_event(event),
-                ClusterBackendMessage::Journal(event) => self.on_journal(event),
+                ClusterBackendMessage::Journal(event) => self.on_journal_event(event),
             }
         }
         for update in self.follower.pump() {
-            self.on_update(update);
+            self.on_scheduler_update(update);
         }
     }
 
     /// Sends stdin to the ranks that are waiting for it.
-    fn serve_input(&mut self) {
+    fn forward_stdin_to_ranks(&mut self) {
         let (Some(input), streams, stdin_nodes) =
             (&mut self.reporter.input, &self.streams, &self.stdin_nodes)
         else {
             return;
         };
-        input.serve(|message| {
+        input.send_to_waiting_ranks(|message| {
             if let ToStarter::Input { subtask, .. } = message
                 && let Some(node) = stdin_nodes.get(subtask)
             {
@@ -215,11 +215,11 @@ impl ClusterBackend {
         });
     }
 
-    fn send_to_ranks(&mut self, signal: u8, wants_checkpoint: bool) {
+    fn send_signal_to_ranks(&mut self, signal: u8, wants_checkpoint: bool) {
         self.follower.signal(signal, false, wants_checkpoint);
     }
 
-    pub(super) fn send_verdict(&mut self, verdict: MergeVerdict) {
+    pub(super) fn send_merge_verdict(&mut self, verdict: MergeVerdict) {
         let job = self.reporter.record.uuid;
         let is_old = self.follower.version().is_some_and(|version| version < dc_model::VERSION_6);
         self.follower.send(|_| match verdict {
@@ -233,13 +233,13 @@ impl ClusterBackend {
 
 impl Backend for ClusterBackend {
     fn turn(&mut self) -> Option<LoopAction> {
-        self.handle_pending();
-        self.serve_input();
+        self.handle_pending_messages();
+        self.forward_stdin_to_ranks();
         self.poll_job_status();
         if let Some(status) = self.reporter.detach_status {
             let farewell = self.reporter.role.detach_message(self.id);
             self.finish.get_or_insert(RunEnd::Abandoned(farewell, crate::error::map_exit_status(status)));
-        } else if self.is_needed() {
+        } else if self.is_needed_by_job() {
             self.follower.offer_merge();
         }
         self.follower.flush();
@@ -258,18 +258,18 @@ impl Backend for ClusterBackend {
         Some(self.reporter.now_ns().saturating_add(timeout.as_nanos() as u64))
     }
 
-    fn results(&mut self, parts: &[MergePart]) -> ResultLocation {
+    fn locate_results(&mut self, parts: &[MergePart]) -> ResultLocation {
         match &self.home {
             Some(home) => ResultLocation::InJobDirectory(home.dir().clone()),
             None => self.fetch_results(parts),
         }
     }
 
-    fn files_max(&self) -> Option<(u64, u64)> {
+    fn open_file_limits(&self) -> Option<(u64, u64)> {
         self.files_max
     }
 
-    fn reach(&self) -> Option<Arc<dyn NodeConnector>> {
+    fn node_connector(&self) -> Option<Arc<dyn NodeConnector>> {
         Some(Arc::clone(&self.reach))
     }
 
@@ -285,7 +285,7 @@ impl Backend for ClusterBackend {
         self.has_recomputed |= is_lost;
         self.merging =
             if is_lost { ClusterMergeState::NotStarted } else { ClusterMergeState::Ended(verdict.clone()) };
-        self.send_verdict(verdict);
+        self.send_merge_verdict(verdict);
     }
 
     fn resume_command(&self) -> String {
@@ -298,7 +298,7 @@ impl Backend for ClusterBackend {
         }
     }
 
-    fn list_command(&self) -> String {
+    fn list_subtasks_command(&self) -> String {
         format!("dcqueue -s {}", self.id)
     }
 
@@ -310,19 +310,19 @@ impl Backend for ClusterBackend {
 
     /// After the job's end, waits for the rest of the ranks' output from the nodes, as long as the scheduler reports
     /// those nodes alive.
-    fn drain(&mut self) -> DrainState {
+    fn drain_remaining_output(&mut self) -> OutputDrainState {
         let now_ns = self.reporter.now_ns();
         if now_ns >= self.last_poll_ns + NODE_POLL_INTERVAL_NS && self.follower.is_connected() {
             self.last_poll_ns = now_ns;
             self.follower.send(|request| FromClient::ListNodes { request });
         }
-        self.handle_pending();
+        self.handle_pending_messages();
         self.follower.flush();
         if matches!(self.finish.take(), Some(RunEnd::Abandoned(..))) && !self.follower.is_connected() {
             self.streams.on_scheduler_gone();
         }
         let is_merging = self.merging == ClusterMergeState::Running && self.reporter.detach_status.is_none();
-        if self.reporter.is_output_written() && !is_merging { DrainState::Done } else { DrainState::Busy }
+        if self.reporter.is_output_written() && !is_merging { OutputDrainState::Done } else { OutputDrainState::Busy }
     }
 
     fn has_announced_output_wait(&self) -> bool {
@@ -379,17 +379,17 @@ impl JobControl for ClusterBackend {
     }
 
     fn signal_ranks(&mut self, signal: u8) {
-        self.send_to_ranks(signal, false);
+        self.send_signal_to_ranks(signal, false);
     }
 
     /// Does nothing: the scheduler itself sends the ranks the time limit warning, even without a dcrun.
     fn warn_ranks(&mut self, _: TimeLimitWarning) {}
 
     fn request_checkpoints(&mut self) {
-        self.send_to_ranks(Signal::SIGCONT as u8, true);
+        self.send_signal_to_ranks(Signal::SIGCONT as u8, true);
     }
 
-    fn set_horizon(&mut self, left_ns: u64) {
+    fn set_launch_horizon(&mut self, left_ns: u64) {
         let job = self.reporter.record.uuid;
         self.follower.send(|_| FromClient::TimeHorizon { job, left_ns });
     }

@@ -12,7 +12,7 @@ pub fn raise_open_file_limit() -> Option<(u64, u64)> {
 /// How many connections to nodes may be open at once: a quarter of all descriptors is left for other uses,
 /// such as merging and the scheduler.
 #[must_use]
-pub fn connection_budget() -> usize {
+pub fn node_connections_max() -> usize {
     let Ok((soft, _)) = getrlimit(Resource::RLIMIT_NOFILE) else { return 1 };
     let soft = usize::try_from(soft).unwrap_or(usize::MAX);
     let used = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);

@@ -20,17 +20,17 @@ const STATUS_POLL_INTERVAL_NS: u64 = 10 * NS_PER_S;
 const POLLED_SUBTASKS_MAX: u32 = 4096;
 
 impl ClusterBackend {
-    pub(super) fn on_update(&mut self, update: SubscriptionUpdate) {
+    pub(super) fn on_scheduler_update(&mut self, update: SubscriptionUpdate) {
         match update {
             // After a contradiction, no further record can be applied.
             SubscriptionUpdate::Record(..) if matches!(self.finish, Some(RunEnd::Abandoned(..))) => {}
             SubscriptionUpdate::Record(seq, record) => {
                 if self.on_record(record).is_none() {
-                    self.abandon(&self.follower.inconsistency_error(seq));
+                    self.stop_following_job(&self.follower.inconsistency_error(seq));
                 }
             }
-            SubscriptionUpdate::State(seq, state) => self.replace_state(seq, &state),
-            SubscriptionUpdate::Report(node, report) => self.on_report(node, &report),
+            SubscriptionUpdate::State(seq, state) => self.restore_replica_from_snapshot(seq, &state),
+            SubscriptionUpdate::Report(node, report) => self.on_starter_report(node, &report),
             SubscriptionUpdate::Progress(said) => {
                 said.into_iter().for_each(|said| self.reporter.on_progress(said))
             }
@@ -38,7 +38,7 @@ impl ClusterBackend {
                 ClusterMergeState::NotStarted => self.merging = ClusterMergeState::Due,
                 ClusterMergeState::Due | ClusterMergeState::Running => {}
                 // The verdict was sent already, but the message was lost.
-                ClusterMergeState::Ended(verdict) => self.send_verdict(verdict.clone()),
+                ClusterMergeState::Ended(verdict) => self.send_merge_verdict(verdict.clone()),
             },
             SubscriptionUpdate::Ended(status) => drop(self.finish.get_or_insert(RunEnd::Job(status))),
             SubscriptionUpdate::Nodes(nodes) => {
@@ -63,11 +63,11 @@ impl ClusterBackend {
                     self.reporter.print_unless_quiet("reconnected to the scheduler");
                 }
             }
-            SubscriptionUpdate::Failed(error) => self.abandon(&error),
+            SubscriptionUpdate::Failed(error) => self.stop_following_job(&error),
         }
     }
 
-    fn abandon(&mut self, error: &SubscriptionError) {
+    fn stop_following_job(&mut self, error: &SubscriptionError) {
         let follows = format!("dcrun --attach {} follows it", self.id);
         let text = match error {
             SubscriptionError::Connection(_) => {
@@ -83,10 +83,10 @@ impl ClusterBackend {
 
     /// Replaces this process's replica of the job state with a snapshot from the scheduler. That is needed when the
     /// scheduler has dropped the records that this process missed.
-    fn replace_state(&mut self, seq: u64, state: &[u8]) {
+    fn restore_replica_from_snapshot(&mut self, seq: u64, state: &[u8]) {
         let reporter = &mut self.reporter;
         let Ok(before) = reporter.job.restore_snapshot(state, seq) else {
-            return self.abandon(&self.follower.inconsistency_error(seq));
+            return self.stop_following_job(&self.follower.inconsistency_error(seq));
         };
         reporter.counters.recount(reporter.job.spec(), reporter.job.durable());
         reporter.account.restore_snapshot(reporter.job.durable());
@@ -143,10 +143,10 @@ impl ClusterBackend {
         }
         let ended = self.reporter.on_record(&record).ok()?;
         self.home.iter().for_each(|home| home.append(self.reporter.job.seq(), &record));
-        self.expect_output(&record, ended);
+        self.update_expected_output(&record, ended);
         if let Some(ReplicaEndedAttempt { placed, .. }) = ended {
             self.stdin_nodes.remove(&placed.subtask);
-            self.reporter.input.iter_mut().for_each(|input| input.on_ended(Some(placed.subtask)));
+            self.reporter.input.iter_mut().for_each(|input| input.on_rank_ended(Some(placed.subtask)));
         }
         if let Record::Launched { subtask, attempt, rank, node, .. } = record {
             self.streams.on_launched(
@@ -154,14 +154,14 @@ impl ClusterBackend {
                 PlacedAttempt { subtask, attempt, rank, node },
             );
             for (node, report) in self.early_reports.remove(&(subtask, attempt)).unwrap_or_default() {
-                self.reporter.on_report(node, &report);
+                self.reporter.on_starter_report(node, &report);
             }
         }
         Some(())
     }
 
     /// Tells the output thread whether to expect more output from an attempt that has ended.
-    fn expect_output(&self, record: &Record, ended: Option<ReplicaEndedAttempt>) {
+    fn update_expected_output(&self, record: &Record, ended: Option<ReplicaEndedAttempt>) {
         let Some(ReplicaEndedAttempt { placed, .. }) = ended else { return };
         match record {
             Record::AttemptFailed { outcome: Outcome::NotLaunched { .. }, .. }
@@ -176,7 +176,7 @@ impl ClusterBackend {
 
     /// Handles a report from a node's starter. A report that arrives before its attempt's launch record is held until
     /// that record comes.
-    fn on_report(&mut self, node: u32, report: &FromStarter) {
+    fn on_starter_report(&mut self, node: u32, report: &FromStarter) {
         if let FromStarter::BindingChanged { subtask, rank, wanted, found } = report {
             let host = self.reporter.job.node_name(node);
             self.reporter.print_unless_quiet(format!(
@@ -187,7 +187,7 @@ impl ClusterBackend {
         // A step's successful tasks are abandoned along with a failed one, but their output is still expected.
         if let (FromStarter::Ended { subtask, outcome, .. }, Some(_)) =
             (report, &self.reporter.run_options.step)
-            && let Some((rank_slot, _)) = self.reporter.job.running(*subtask)
+            && let Some((rank_slot, _)) = self.reporter.job.running_attempt(*subtask)
         {
             if outcome.is_start_failure() {
                 self.streams.on_attempt_abandoned(rank_slot)
@@ -199,11 +199,11 @@ impl ClusterBackend {
         // The scheduler passes reports on at once, and records at the end of its turn or within the window.
         if let FromStarter::Started { subtask, attempt, .. } | FromStarter::Ended { subtask, attempt, .. } =
             *report
-            && self.reporter.job.running(subtask).is_none_or(|(rank_slot, _)| rank_slot.attempt != attempt)
+            && self.reporter.job.running_attempt(subtask).is_none_or(|(rank_slot, _)| rank_slot.attempt != attempt)
         {
             return self.early_reports.entry((subtask, attempt)).or_default().push((node, report.clone()));
         }
-        self.reporter.on_report(node, report);
+        self.reporter.on_starter_report(node, report);
     }
 
     /// Polls the scheduler: for the pending reason while nothing runs, and otherwise for subtask progress.

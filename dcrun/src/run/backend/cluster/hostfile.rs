@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 pub const HOSTS_MAX: usize = 4096;
 /// Size limit of a host file.
 pub const HOSTFILE_BYTES_MAX: u64 = 4 << 20;
-const NAME_BYTES_MAX: usize = 64;
-const SLOTS_MAX: u32 = 1 << 20;
+const HOST_NAME_BYTES_MAX: usize = 64;
+const HOST_SLOTS_MAX: u32 = 1 << 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HostfileEntry {
@@ -46,7 +46,7 @@ pub fn parse(text: &str) -> Result<ParsedHostfile, String> {
             Some((name, count)) => (name, Some(parse_slots(count).map_err(at)?)),
             None => (first, None),
         };
-        check_name(name).map_err(at)?;
+        check_host_name(name).map_err(at)?;
         for word in words {
             match word.split_once('=') {
                 Some(("slots", count)) => slots = Some(parse_slots(count).map_err(at)?),
@@ -71,7 +71,7 @@ pub fn parse(text: &str) -> Result<ParsedHostfile, String> {
             Some(place) => {
                 let host: &mut HostfileEntry = &mut file.hosts[*place];
                 let sum = host.slots.unwrap_or(1).saturating_add(slots.unwrap_or(1));
-                host.slots = Some(sum.min(SLOTS_MAX));
+                host.slots = Some(sum.min(HOST_SLOTS_MAX));
             }
             None if file.hosts.len() == HOSTS_MAX => return Err(format!("more than {HOSTS_MAX} hosts")),
             None => {
@@ -85,20 +85,20 @@ pub fn parse(text: &str) -> Result<ParsedHostfile, String> {
 }
 
 fn parse_slots(text: &str) -> Result<u32, String> {
-    let slots = text.parse().ok().filter(|slots| (1..=SLOTS_MAX).contains(slots));
+    let slots = text.parse().ok().filter(|slots| (1..=HOST_SLOTS_MAX).contains(slots));
     slots.ok_or_else(|| format!("{}: slots must be a number, 1 or more", quote_truncated(text)))
 }
 
 /// Quotes the start of a word, which may be very long if the file is not a host file.
 fn quote_truncated(word: &str) -> String {
-    const SHOWN_MAX: usize = 40;
-    format!("{:?}", word.chars().take(SHOWN_MAX).collect::<String>())
+    const QUOTED_CHARS_MAX: usize = 40;
+    format!("{:?}", word.chars().take(QUOTED_CHARS_MAX).collect::<String>())
 }
 
 /// Validates a host name. It becomes an argument of the remote shell and, without the user, the node's name.
-fn check_name(name: &str) -> Result<(), String> {
+fn check_host_name(name: &str) -> Result<(), String> {
     let is_good = |part: &str| {
-        part.len() <= NAME_BYTES_MAX
+        part.len() <= HOST_NAME_BYTES_MAX
             && part.starts_with(|c: char| c.is_ascii_alphanumeric())
             && part.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c))
     };
@@ -107,7 +107,7 @@ fn check_name(name: &str) -> Result<(), String> {
     }
     let name = quote_truncated(name);
     Err(format!(
-        "{name} is not a valid host name: [USER@]HOST, each 1 to {NAME_BYTES_MAX} letters, digits, dots, hyphens"
+        "{name} is not a valid host name: [USER@]HOST, each 1 to {HOST_NAME_BYTES_MAX} letters, digits, dots, hyphens"
     ))
 }
 

@@ -10,7 +10,7 @@ use dc_model::CpuSet;
 /// reserved.
 pub fn idle_cores_warning(job: &NewJobRequest, at: &ProcessEnv) -> Option<String> {
     let (cores, each, asked_by) = slurm_core_counts(at).or_else(|| {
-        pbs::node_file(at)?;
+        pbs::node_file_path(at)?;
         Some((private_cluster::pbs_cores(at)?, pbs::threads_per_rank(at), "NCPUS"))
     })?;
     let ranks =

@@ -64,7 +64,7 @@ impl ClusterJobDirectory {
 }
 
 impl ClusterBackend {
-    pub(super) fn on_journal(&mut self, event: JournalThreadEvent) {
+    pub(super) fn on_journal_event(&mut self, event: JournalThreadEvent) {
         if let JournalThreadEvent::Failed(why) | JournalThreadEvent::Full(why) = event {
             self.stop_journal(&why);
         }
@@ -142,7 +142,7 @@ impl ClusterBackend {
     /// plain commands.
     fn has_work_to_resume(&self) -> bool {
         self.has_saved_work()
-            && (self.has_checkpoints || self.named_spool || self.reporter.record.has_work_to_keep())
+            && (self.has_checkpoints || self.named_spool || self.reporter.record.expects_checkpoints_or_results())
     }
 
     /// Removes the directory that results were copied into, unless a resume needs the domain in it. A copy that cannot be

@@ -23,9 +23,9 @@ pub use allocation::leave_allocation;
 pub use pbs::without_pbs_threads;
 pub use private_cluster::HostfileRequest;
 pub use resume::{resume_directory, resume_job};
-pub use submit::{query_offer, submit, submit_step};
+pub use submit::{query_cluster_offer, submit, submit_step};
 pub use target::{
-    find_scheduler, find_scheduler_for_job, find_scheduler_for_resume, private_target, socket_of_allocation,
+    find_scheduler, find_scheduler_for_job, find_scheduler_for_resume, mark_target_private, socket_of_allocation,
 };
 
 use crate::error::DcrunError;
@@ -64,7 +64,7 @@ struct SchedulerSession {
 
 impl SchedulerSession {
     /// Connects to the scheduler and fetches its list of usable nodes, which may be empty.
-    fn dial(target: SchedulerTarget, session: &DcrunSession<'_>) -> Result<Self, ClusterError> {
+    fn connect_and_list_nodes(target: SchedulerTarget, session: &DcrunSession<'_>) -> Result<Self, ClusterError> {
         let nodes = |connection: &mut SchedulerConnection| connection.usable_nodes(&session.signals);
         let (connection, nodes) = SchedulerConnection::retry_until_answered(
             None,
@@ -105,8 +105,8 @@ impl SchedulerSession {
 ///
 /// # Errors
 /// If there is no such job, or it cannot be followed.
-pub fn attach(mut session: DcrunSession<'_>, target: SchedulerTarget, job: JobRef) -> Result<u8, DcrunError> {
-    let scheduler = SchedulerSession::dial(target, &session)?.ensure_enrolled()?;
+pub fn attach_to_job(mut session: DcrunSession<'_>, target: SchedulerTarget, job: JobRef) -> Result<u8, DcrunError> {
+    let scheduler = SchedulerSession::connect_and_list_nodes(target, &session)?.ensure_enrolled()?;
     let own_allocation = scheduler.target.allocation;
     let attach = |connection: &mut SchedulerConnection| {
         let attached = connection.attach_passively(job, &session.signals)?;
@@ -135,7 +135,7 @@ pub fn attach(mut session: DcrunSession<'_>, target: SchedulerTarget, job: JobRe
     let inputs = RunInputs::decode(&attached.resource_request.inputs).map_err(invalid)?;
     let (node_request, state) =
         (attached.resource_request.nodes.clone(), attached.resource_request.resume_state.clone());
-    let before = cluster::spec(&record).resuming_from(&state).map_err(invalid)?.resume_state;
+    let before = cluster::cluster_job_spec(&record).resuming_from(&state).map_err(invalid)?.resume_state;
     let prepared = cluster::prepare_attach(record, inputs, before.as_deref(), &mut session.run_options)?;
     if session.run_options.verbosity > crate::run::request::Verbosity::Quiet {
         role.attach_message(attached.id, has_terminal())
@@ -186,14 +186,14 @@ fn follow_job(
     let PreparedClusterJob { mut prepared, state, home, .. } = job;
     let (record, at) = (&prepared.record, session.at);
     let default =
-        || prepare::default_directory(&record.name, record.uuid, |name| at.var(name).map(OsStr::to_owned));
+        || prepare::default_job_directory(&record.name, record.uuid, |name| at.var(name).map(OsStr::to_owned));
     let results_dir = match spool.map_or_else(default, |directory| Ok(at.cwd.join(directory))) {
         // Without a merge, no results are kept here.
         Err(_) if record.options.merges.is_empty() => PathBuf::new(),
         found => found?,
     };
     let spec =
-        cluster::spec(record).resuming_from(&state).map_err(|error| connection.invalid_answer(error))?;
+        cluster::cluster_job_spec(record).resuming_from(&state).map_err(|error| connection.invalid_answer(error))?;
     let mut replica = JobReplica::new(Arc::new(spec), prepared.prediction.initial_cost_model());
     let cores = nodes.iter().map(|node| node.cores).fold(0, u32::saturating_add);
     let slots = (cores / record.options.cores.max(1)).min(record.options.ranks).max(1);
@@ -251,5 +251,5 @@ fn follow_job(
         at_scheduler: Some((id, place)),
         is_resumable,
     };
-    event_loop::run(session, start, |reporter| ClusterBackend::new(reporter, parts))
+    event_loop::run_job_to_end(session, start, |reporter| ClusterBackend::new(reporter, parts))
 }

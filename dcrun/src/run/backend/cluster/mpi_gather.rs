@@ -23,9 +23,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// The slowest network speed that the timeout of an MPI gather allows for, in bytes per second.
-const BYTES_PER_S_MIN: u64 = 10 << 20;
+const GATHER_BYTES_PER_S_MIN: u64 = 10 << 20;
 /// How long to wait for a stopped gather job to end.
-const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+const GATHER_STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL_MS: u8 = 100;
 /// dcgather's exit status if no node sees the results directory. The next constant is its status if the transfer has
 /// stalled.
@@ -68,14 +68,14 @@ impl MpiGather<'_> {
         }
         let written = std::fs::write(&list, wanted).and_then(|()| std::fs::write(&log, ""));
         let ran = match written {
-            Ok(()) => self.run(gatherer, results, &log),
+            Ok(()) => self.run_gather_job(gatherer, results, &log),
             Err(error) => Err(format!("{}: {error}", list.display()).into()),
         };
         let said = first_error_line(&std::fs::read(&log).unwrap_or_default());
         // If this fails, the files are removed with the directory.
         let _ = [list, log].map(std::fs::remove_file);
         match ran? {
-            exit::OK => self.check_present(results),
+            exit::OK => self.check_results_present(results),
             EXIT_DIRECTORY_UNSEEN => Err(format!(
                 "no node sees {}: name a shared directory with --spool",
                 self.directory.display()
@@ -91,7 +91,7 @@ impl MpiGather<'_> {
 
     /// Checks that every gathered result is visible in the results directory. A network file system may not show the
     /// copies yet.
-    fn check_present(&self, results: &[LocatedResult]) -> Result<(), MpiGatherFailure> {
+    fn check_results_present(&self, results: &[LocatedResult]) -> Result<(), MpiGatherFailure> {
         let present = ResultStore::open(&OpenDir::open(self.directory)?, self.job.uuid)?.list()?;
         match results.iter().find(|one| present.binary_search(&(one.subtask, one.attempt)).is_err()) {
             Some(one) => Err(format!("the result of subtask {} has not come", one.subtask).into()),
@@ -100,7 +100,7 @@ impl MpiGather<'_> {
     }
 
     /// Runs the gather job and returns its exit status.
-    fn run(
+    fn run_gather_job(
         &self,
         gatherer: GatherProgram,
         results: &[LocatedResult],
@@ -108,7 +108,7 @@ impl MpiGather<'_> {
     ) -> Result<u8, MpiGatherFailure> {
         let timeout = parse_mpi_timeout(std::env::var_os("DC_MPI_TIMEOUT").as_deref())?;
         let bytes: u64 = results.iter().map(|one| one.meta.len).sum();
-        let patience = timeout + Duration::from_secs(bytes / BYTES_PER_S_MIN);
+        let patience = timeout + Duration::from_secs(bytes / GATHER_BYTES_PER_S_MIN);
         let numbers: BTreeSet<u32> = results.iter().filter_map(|one| one.node).collect();
         let host = nix::unistd::gethostname().unwrap_or_default();
         // This host may be the only one that sees the directory.
@@ -145,7 +145,7 @@ impl MpiGather<'_> {
             let lost = lost.map(|row| format!("{} is lost", row.name).into());
             lost.or_else(|| (self.is_stopped)().then(|| "the job is stopped".into()))
         };
-        let ended = wait_for_status(&mut follower, abort_reason);
+        let ended = wait_for_exit_status(&mut follower, abort_reason);
         if ended.is_err() {
             stop_gather_job(&mut follower, record.uuid);
         }
@@ -155,7 +155,7 @@ impl MpiGather<'_> {
 }
 
 /// Waits until the gather job ends and returns its exit status, unless `abort_reason` returns a failure first.
-fn wait_for_status(
+fn wait_for_exit_status(
     follower: &mut JobSubscription,
     abort_reason: impl Fn() -> Option<MpiGatherFailure>,
 ) -> Result<u8, MpiGatherFailure> {
@@ -177,12 +177,12 @@ fn wait_for_status(
 
 /// Stops the gather job, so that it writes nothing more into the results directory.
 fn stop_gather_job(follower: &mut JobSubscription, job: JobUuid) {
-    const BY_SIGNAL: u8 = 3;
+    const STOP_REASON_SIGNAL: u8 = 3;
     let (job, signal, started_at) = (JobRef::Uuid(job), Signal::SIGTERM as u8, Instant::now());
-    follower.send(|request| FromClient::Stop { request, job, reason: BY_SIGNAL, signal });
+    follower.send(|request| FromClient::Stop { request, job, reason: STOP_REASON_SIGNAL, signal });
     if follower.is_connected() {
         let _ =
-            wait_for_status(follower, || (started_at.elapsed() > STOP_TIMEOUT).then(|| "it goes on".into()));
+            wait_for_exit_status(follower, || (started_at.elapsed() > GATHER_STOP_TIMEOUT).then(|| "it goes on".into()));
     }
 }
 

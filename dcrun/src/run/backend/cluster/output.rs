@@ -6,7 +6,7 @@ use dc_model::format::count_with_noun;
 use dc_model::wire::{InputContinuation, ToStarter};
 
 /// Maximum number of nodes for which dcrun prints why their output is missing; the others are only named.
-const REASONS_MAX: usize = 4;
+const DETAILED_NODES_MAX: usize = 4;
 
 impl ClusterBackend {
     pub(super) fn on_output_event(&mut self, shown: OutputReaderEvent) {
@@ -15,7 +15,7 @@ impl ClusterBackend {
                 let runs = self
                     .reporter
                     .job
-                    .running(subtask)
+                    .running_attempt(subtask)
                     .is_none_or(|(rank_slot, _)| rank_slot.attempt == attempt);
                 match self.reporter.input.as_mut() {
                     _ if !runs => {}
@@ -36,7 +36,7 @@ impl ClusterBackend {
             )),
             OutputReaderEvent::WaitingForNodes(nodes) => {
                 self.has_reported_output_wait = true;
-                let (shown, others) = nodes.split_at(nodes.len().min(REASONS_MAX));
+                let (shown, others) = nodes.split_at(nodes.len().min(DETAILED_NODES_MAX));
                 let more =
                     if others.is_empty() { String::new() } else { format!(" and {} more", others.len()) };
                 let nodes = shown.join(", ") + &more;
@@ -63,7 +63,7 @@ impl ClusterBackend {
 
     fn report_missing_output(&mut self, nodes: &[(String, MissingOutput)]) {
         self.has_missing_output = true;
-        let (shown, others) = nodes.split_at(nodes.len().min(REASONS_MAX));
+        let (shown, others) = nodes.split_at(nodes.len().min(DETAILED_NODES_MAX));
         for (node, missing) in shown {
             let is = if missing.is_certain { "is" } else { "may be" };
             self.reporter.print(format!("output of ranks on {node} {is} missing: {}", missing.reason));

@@ -4,21 +4,21 @@ use super::hostfile::ParsedHostfile;
 use crate::run::prepare::ProcessEnv;
 use std::process::{Command, Stdio};
 
-fn number(at: &ProcessEnv, name: &str) -> Option<u32> {
+fn positive_env_number(at: &ProcessEnv, name: &str) -> Option<u32> {
     at.var(name)?.to_str()?.parse().ok().filter(|number| *number > 0)
 }
 
 /// The path of the PBS node file, if this process represents the whole job. The batch script is task 1; a process
 /// started by pbsdsh or MPI stays on its host.
-pub fn node_file(at: &ProcessEnv) -> Option<&std::path::Path> {
+pub fn node_file_path(at: &ProcessEnv) -> Option<&std::path::Path> {
     let is_task =
-        ["PBS_TASKNUM", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"].iter().any(|name| number(at, name) > Some(1));
+        ["PBS_TASKNUM", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"].iter().any(|name| positive_env_number(at, name) > Some(1));
     at.var("PBS_NODEFILE").filter(|path| !path.is_empty() && !is_task).map(std::path::Path::new)
 }
 
 /// The number of threads per rank that the PBS job has requested (`NCPUS`).
 pub fn threads_per_rank(at: &ProcessEnv) -> u32 {
-    number(at, "NCPUS").unwrap_or(1)
+    positive_env_number(at, "NCPUS").unwrap_or(1)
 }
 
 /// Removes `OMP_NUM_THREADS` from the environment if PBS has set it to `NCPUS`. That value is not the user's choice,
@@ -35,18 +35,18 @@ pub fn without_pbs_threads(mut at: ProcessEnv) -> ProcessEnv {
 pub fn set_slots_to_cores(file: &mut ParsedHostfile, at: &ProcessEnv) {
     // NCPUS is the threads of a rank where the job names them, and else all cores of a chunk: only PBS knows which.
     let is_unclear = threads_per_rank(at) > 1 && file.hosts.iter().any(|host| host.slots > Some(1));
-    let status = is_unclear.then(|| status(at)).flatten().unwrap_or_default();
+    let status = is_unclear.then(|| query_qstat(at)).flatten().unwrap_or_default();
     for host in &mut file.hosts {
         let ranks = host.slots.unwrap_or(1);
-        let by_variables = match number(at, "NCPUS") {
+        let by_variables = match positive_env_number(at, "NCPUS") {
             Some(threads) => Some(ranks.saturating_mul(threads)),
-            None => host.slots.max(number(at, "PBS_NUM_PPN")),
+            None => host.slots.max(positive_env_number(at, "PBS_NUM_PPN")),
         };
         host.slots = host_cores(&status, &host.name).map(|cores| cores.max(ranks)).or(by_variables);
     }
 }
 
-fn status(at: &ProcessEnv) -> Option<String> {
+fn query_qstat(at: &ProcessEnv) -> Option<String> {
     let ask = Command::new("qstat").arg("-f").arg(at.var("PBS_JOBID")?).stdin(Stdio::null()).output();
     // Long values continue on lines that start with a tab.
     Some(String::from_utf8_lossy(&ask.ok()?.stdout).replace("\n\t", ""))

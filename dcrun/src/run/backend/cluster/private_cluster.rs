@@ -43,7 +43,7 @@ pub fn start_from_hostfile(
     job: Option<&NewJobRequest>,
     at: &ProcessEnv,
 ) -> Result<String, String> {
-    let file = read(&at.cwd.join(&hosts.file))?;
+    let file = read_hostfile(&at.cwd.join(&hosts.file))?;
     let shown = hosts.file.display();
     for (word, line) in &file.ignored {
         messages::print_message(&format!("{shown}:{line}: {word} is ignored"));
@@ -54,16 +54,16 @@ pub fn start_from_hostfile(
         return Err(format!("-N asks for {min} nodes, and {shown} names {count}"));
     }
     let agent = hosts.agent.as_deref().or_else(|| at.var("DC_AGENT")?.to_str()).unwrap_or(DEFAULT_AGENT);
-    launch_daemons(&file, agent, min, &needs(job, at)).map_err(|why| format!("the job cannot start: {why}"))
+    launch_daemons(&file, agent, min, &required_host_paths(job, at)).map_err(|why| format!("the job cannot start: {why}"))
 }
 
 /// Like [`start_from_hostfile`], on the hosts of a PBS job. Returns `None` outside PBS, or with a single host.
 pub fn start_in_pbs(job: Option<&NewJobRequest>, at: &ProcessEnv) -> Result<Option<String>, String> {
-    let Some(path) = pbs::node_file(at) else { return Ok(None) };
+    let Some(path) = pbs::node_file_path(at) else { return Ok(None) };
     let failed = |why| {
         format!("the hosts of this PBS job cannot be used: {why}; --local runs the job on this host alone")
     };
-    let mut file = read(path).map_err(failed)?;
+    let mut file = read_hostfile(path).map_err(failed)?;
     if file.hosts.len() < 2 {
         return Ok(None);
     }
@@ -75,13 +75,13 @@ pub fn start_in_pbs(job: Option<&NewJobRequest>, at: &ProcessEnv) -> Result<Opti
     let named = at.var("DC_AGENT").and_then(|agent| agent.to_str());
     let agent = named.or_else(|| PBS_AGENTS.into_iter().find(is_there));
     let agent = agent.ok_or_else(|| failed(format!("{} is not on PATH", PBS_AGENTS.join(" or "))))?;
-    launch_daemons(&file, agent, 1, &needs(job, at)).map(Some).map_err(failed)
+    launch_daemons(&file, agent, 1, &required_host_paths(job, at)).map(Some).map_err(failed)
 }
 
 /// The cores of the PBS job that this process runs in.
 pub fn pbs_cores(at: &ProcessEnv) -> Option<u32> {
     PBS_CORES.get().copied().or_else(|| {
-        let mut file = read(pbs::node_file(at).filter(|_| pbs::threads_per_rank(at) > 1)?).ok()?;
+        let mut file = read_hostfile(pbs::node_file_path(at).filter(|_| pbs::threads_per_rank(at) > 1)?).ok()?;
         pbs::set_slots_to_cores(&mut file, at);
         Some(total_cores(&file))
     })
@@ -93,16 +93,16 @@ fn total_cores(file: &ParsedHostfile) -> u32 {
 
 /// Returns the paths that each host must have: the job's working directory and kernel, if they exist here. Missing ones
 /// are reported when the job is prepared.
-fn needs(job: Option<&NewJobRequest>, at: &ProcessEnv) -> Vec<PathBuf> {
+fn required_host_paths(job: Option<&NewJobRequest>, at: &ProcessEnv) -> Vec<PathBuf> {
     let Some(job) = job else { return Vec::new() };
     let directory = job.chdir.as_ref().map_or_else(|| at.cwd.clone(), |dir| at.cwd.join(dir));
     let name = job.kernel.first().filter(|_| job.nodes.bcast.is_empty());
-    let kernel = name.and_then(|name| kernel::find(name, at.var("PATH"), &at.cwd).ok());
+    let kernel = name.and_then(|name| kernel::find_executable(name, at.var("PATH"), &at.cwd).ok());
     [directory].into_iter().filter(|directory| directory.is_dir()).chain(kernel).collect()
 }
 
 /// Refuses an MPI job that needs hosts which cannot connect to each other: its messages do not pass through dc.
-pub fn check_mpi(record: &JobRecord, request: &NodeRequest, nodes: &[NodeRow]) -> Result<(), String> {
+pub fn check_mpi_connectivity(record: &JobRecord, request: &NodeRequest, nodes: &[NodeRow]) -> Result<(), String> {
     let may_spread = record.options.ranks > 1 && request.nodes_max != 1 && request.only.len() != 1;
     let is_mpi = record.options.mpi.is_some_and(|family| family.is_native());
     let Some(gap) = UNREACHABLE_HOST_PAIR.get().filter(|_| is_mpi && may_spread) else {
@@ -115,7 +115,7 @@ pub fn check_mpi(record: &JobRecord, request: &NodeRequest, nodes: &[NodeRow]) -
     ))
 }
 
-fn read(path: &Path) -> Result<ParsedHostfile, String> {
+fn read_hostfile(path: &Path) -> Result<ParsedHostfile, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(HOSTFILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     let why = match read {

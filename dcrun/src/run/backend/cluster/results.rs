@@ -48,9 +48,9 @@ impl ClusterBackend {
             reporter.mailbox.clone(),
         );
         ResultLocation::Fetched(Box::new(move || {
-            let spool = open_results_dir(&path, &record).map_err(local_failure)?;
+            let spool = open_results_dir(&path, &record).map_err(local_merge_failure)?;
             let (started_at, is_stopped, mut gathered) =
-                (Instant::now(), || stopper.is_stopped(), initial_summary(&wanted));
+                (Instant::now(), || stopper.is_stopped(), initial_gather_summary(&wanted));
             let is_large = gathered.bytes >= MPI_GATHER_BYTES_MIN;
             let is_worthwhile = gathered.nodes > 1 && (is_large || record.options.mpi.is_some());
             if asked.unwrap_or(is_worthwhile) && gathered.nodes > 0 {
@@ -66,7 +66,7 @@ impl ClusterBackend {
             if !matches!(gathered.by_mpi, Some(Ok(_))) {
                 fetch.fetch_into(&wanted, spool.dir(), is_stopped).map_err(|error| match error {
                     ResultDownloadError::Lost(subtasks, why) => MergeOutcome::Lost(subtasks, why),
-                    ResultDownloadError::Failed(text) => local_failure(text),
+                    ResultDownloadError::Failed(text) => local_merge_failure(text),
                 })?;
             }
             mailbox.push(ReporterMessage::Gathered(GatherSummary {
@@ -79,7 +79,7 @@ impl ClusterBackend {
 }
 
 /// Counts the results to fetch, their bytes and their nodes, before the transfer starts.
-fn initial_summary(results: &[LocatedResult]) -> GatherSummary {
+fn initial_gather_summary(results: &[LocatedResult]) -> GatherSummary {
     GatherSummary {
         results: results.len() as u64,
         bytes: results.iter().map(|one| one.meta.len).sum(),
@@ -88,7 +88,7 @@ fn initial_summary(results: &[LocatedResult]) -> GatherSummary {
     }
 }
 
-fn local_failure(text: String) -> MergeOutcome {
+fn local_merge_failure(text: String) -> MergeOutcome {
     MergeFailure::local(text).into()
 }
 

@@ -55,7 +55,7 @@ pub fn resume_job(
     connection.close();
     let scheduler = SchedulerSession::connect_and_wait_for_nodes(target, &session)?;
     record.options.node.resumed_job = Some(id);
-    inherit_options(&mut session.run_options, &attached.resource_request);
+    inherit_scheduling_options(&mut session.run_options, &attached.resource_request);
     let site = (&scheduler.nodes[..], &attached.resource_request.nodes);
     let job = cluster::resume_from_scheduler_state(
         (record, state),
@@ -69,7 +69,7 @@ pub fn resume_job(
 
 /// Fills in the scheduling options that the command line omits from the job's earlier run. The reservation is not
 /// inherited, because it may be over.
-fn inherit_options(run_options: &mut crate::run::request::RunOptions, before: &ResourceRequest) {
+fn inherit_scheduling_options(run_options: &mut crate::run::request::RunOptions, before: &ResourceRequest) {
     let (old, mut policy) = (before.policy(), run_options.policy.as_deref().cloned().unwrap_or_default());
     if run_options.scheduling == SchedulingInfo::default() {
         (run_options.scheduling, policy.queues) = (before.scheduling.clone(), old.queues.clone());
@@ -97,7 +97,7 @@ pub fn resume_directory(
 ) -> Result<u8, DcrunError> {
     let mut scheduler = SchedulerSession::connect_and_wait_for_nodes(target, &session)?;
     reject_if_running(&mut scheduler, directory, &session)?;
-    match cluster::resume(
+    match cluster::resume_from_directory(
         directory,
         changes,
         (&scheduler.nodes, request),

@@ -9,7 +9,7 @@ use dcsched_core::cost::makespan;
 
 /// Estimates the core time that placement by cost saves, in thousandths of the job's work, if the job gets all the
 /// cores it may use on these nodes.
-pub fn estimate_savings(job: &PreparedClusterJob, nodes: &[NodeRow]) -> u32 {
+pub fn estimate_core_time_savings(job: &PreparedClusterJob, nodes: &[NodeRow]) -> u32 {
     let made = &job.prepared;
     let Some(offer) = ClusterOffer::new(nodes, &job.node_request).ok().filter(|_| made.has_costs) else {
         return 0;
@@ -17,7 +17,7 @@ pub fn estimate_savings(job: &PreparedClusterJob, nodes: &[NodeRow]) -> u32 {
     let options = &made.record.options;
     let cores = offer.combined_topology(job.node_request.ranks_per_node, options.cores).cores.len() as u32;
     let cells = made.record.subtasks.iter().map(|subtask| subtask.cells).collect();
-    permille(
+    saved_core_time_permille(
         cells,
         made.domain.as_ref().map(|file| &file.domain),
         options.ranks.min(cores / options.cores.max(1)),
@@ -26,7 +26,7 @@ pub fn estimate_savings(job: &PreparedClusterJob, nodes: &[NodeRow]) -> u32 {
 
 /// Returns how much held core time is saved by running these subtasks longest first, in thousandths of the work. The
 /// baseline is the usual way without dc: a domain cut into as many blocks of equal area, or a list in its own order.
-fn permille(mut cells: Vec<u64>, domain: Option<&Domain>, slots: u32) -> u32 {
+fn saved_core_time_permille(mut cells: Vec<u64>, domain: Option<&Domain>, slots: u32) -> u32 {
     let slots = slots.min(cells.len() as u32);
     let plain = match domain {
         Some(domain) => makespan(equal_area_block_costs(domain, cells.len() as u64), slots),
@@ -57,10 +57,10 @@ mod tests {
     #[test]
     fn avoided_idle_time_counts_as_savings() {
         // Two cores for 3 units of time instead of 2, for 4 of work.
-        assert_eq!(permille(vec![1, 1, 2], None, 2), 500);
-        assert_eq!([permille(vec![2, 1, 1], None, 2), permille(vec![1, 1, 2], None, 1)], [0, 0]);
+        assert_eq!(saved_core_time_permille(vec![1, 1, 2], None, 2), 500);
+        assert_eq!([saved_core_time_permille(vec![2, 1, 1], None, 2), saved_core_time_permille(vec![1, 1, 2], None, 1)], [0, 0]);
         let half_land = Domain::from_mask(8, 4, |x, _| x < 4).unwrap();
-        assert_eq!(permille(vec![4; 4], Some(&half_land), 64), 1000);
+        assert_eq!(saved_core_time_permille(vec![4; 4], Some(&half_land), 64), 1000);
         assert_eq!(equal_area_block_costs(&half_land, 13).sum::<u64>(), 16);
     }
 }

@@ -36,7 +36,7 @@ impl SchedulerSession {
         session: &DcrunSession<'_>,
     ) -> Result<Self, ClusterError> {
         let (mut scheduler, started_at, mut has_warned) =
-            (Self::dial(target, session)?, Instant::now(), false);
+            (Self::connect_and_list_nodes(target, session)?, Instant::now(), false);
         while scheduler.nodes.is_empty() {
             if !has_warned
                 && started_at.elapsed() >= NO_NODES_WARNING_DELAY
@@ -80,7 +80,7 @@ fn candidate_nodes(
 ///
 /// # Errors
 /// If the scheduler is unreachable, or has no nodes for the job.
-pub fn query_offer(
+pub fn query_cluster_offer(
     target: &SchedulerTarget,
     request: &NodeRequest,
     run_options: &RunOptions,
@@ -110,7 +110,7 @@ pub fn submit(
     // With `--bcast`, there must be nodes to copy files to.
     let mut scheduler = match !job.nodes.detach || !job.nodes.bcast.is_empty() {
         true => SchedulerSession::connect_and_wait_for_nodes(target, &session)?,
-        false => SchedulerSession::dial(target, &session)?,
+        false => SchedulerSession::connect_and_list_nodes(target, &session)?,
     };
     if scheduler.target.allocation.is_none() {
         let of_queue = |it: &mut SchedulerConnection| {
@@ -119,10 +119,10 @@ pub fn submit(
         let (asked, nodes) = scheduler.request_with_retry(PRE_SUBMIT_RETRY_TIMEOUT, &session, of_queue)?;
         scheduler = SchedulerSession { nodes, ..asked };
     }
-    let made = cluster::prepare_new(
+    let made = cluster::prepare_new_cluster_job(
         job,
         spool,
-        &with_lost_nodes(&scheduler, &session),
+        &nodes_with_lost_placeholders(&scheduler, &session),
         &session.run_options,
         session.at,
     )?;
@@ -131,7 +131,7 @@ pub fn submit(
 
 /// Returns the scheduler's nodes. Inside a job script, adds a placeholder for each node that the allocation has lost,
 /// so that `-N` is not refused.
-fn with_lost_nodes<'a>(scheduler: &'a SchedulerSession, session: &DcrunSession<'_>) -> Cow<'a, [NodeRow]> {
+fn nodes_with_lost_placeholders<'a>(scheduler: &'a SchedulerSession, session: &DcrunSession<'_>) -> Cow<'a, [NodeRow]> {
     let is_in_script = scheduler.target.is_in_job && scheduler.target.allocation.is_some();
     let at_start =
         session.at.var("SLURM_JOB_NUM_NODES").and_then(|count| count.to_str()?.parse::<u16>().ok());
@@ -153,7 +153,7 @@ pub fn submit_step(
 ) -> Result<u8, CliError> {
     // With `--jobid` the step is for another task than this process runs in, so it needs the nodes of all.
     let scheduler =
-        SchedulerSession::dial(SchedulerTarget { own_job: None, ..target }, &session)?.ensure_enrolled()?;
+        SchedulerSession::connect_and_list_nodes(SchedulerTarget { own_job: None, ..target }, &session)?.ensure_enrolled()?;
     let job = make(&scheduler.nodes, &mut session.run_options)?;
     Ok(submit_and_follow(session, scheduler, job, (false, &Waits::default()), None)?)
 }
@@ -168,7 +168,7 @@ pub(super) fn submit_and_follow(
 ) -> Result<u8, DcrunError> {
     job.prepared.inputs.notify_command =
         session.run_options.notify.clone().filter(|_| detach).unwrap_or_default().into_bytes();
-    job.prepared.inputs.saved_permille = savings::estimate_savings(&job, &scheduler.nodes);
+    job.prepared.inputs.saved_permille = savings::estimate_core_time_savings(&job, &scheduler.nodes);
     let (scheduler, AcceptedSubmission { id, warning }, attached) =
         match send_submission(&session, scheduler, &job, (detach, waits)) {
             Ok(accepted) => accepted,
@@ -188,7 +188,7 @@ pub(super) fn submit_and_follow(
     }
     let Some(attached) = attached else {
         scheduler.connection.close();
-        return detached(id, &job, &session);
+        return report_detached_job(id, &job, &session);
     };
     follow_job(session, scheduler, (job, attached), spool, AttachRole::Owner)
 }
@@ -212,7 +212,7 @@ fn send_submission(
         let text = "--items: the scheduler is of an older release: upgrade it, or give --local".to_owned();
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
     }
-    super::private_cluster::check_mpi(record, &job.node_request, &scheduler.nodes)
+    super::private_cluster::check_mpi_connectivity(record, &job.node_request, &scheduler.nodes)
         .map_err(ClusterError::Hosts)?;
     if !job.files.is_empty() {
         scheduler = scheduler.ensure_enrolled()?;
@@ -264,7 +264,7 @@ fn send_submission(
     Ok((SchedulerSession { target, connection, nodes }, accepted, attached))
 }
 
-fn detached(id: u64, job: &PreparedClusterJob, session: &DcrunSession<'_>) -> Result<u8, DcrunError> {
+fn report_detached_job(id: u64, job: &PreparedClusterJob, session: &DcrunSession<'_>) -> Result<u8, DcrunError> {
     let record = &job.prepared.record;
     print_startup_warnings(&job.prepared, &session.run_options, true);
     let _ = HistoryWriter::record_start(record, Path::new(""), Some(id), session.at);

@@ -15,7 +15,7 @@ pub fn find_scheduler(
     sched: &SchedulerChoice,
     at: &ProcessEnv,
 ) -> Result<Option<SchedulerTarget>, ClusterError> {
-    find_with(None, sched, at)
+    find_scheduler_target(None, sched, at)
 }
 
 /// Like [`find_scheduler`], for a new job: checks that the hosts have its files, and warns of idle cores.
@@ -25,7 +25,7 @@ pub fn find_scheduler_for_job(
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<Option<SchedulerTarget>, ClusterError> {
-    let target = find_with(Some(job), sched, at)?;
+    let target = find_scheduler_target(Some(job), sched, at)?;
     let is_in_own_cores = *sched == SchedulerChoice::Auto && at.var("DC_JOB_UUID").is_none();
     if is_in_own_cores
         && target.as_ref().is_none_or(|it| it.is_private)
@@ -45,12 +45,12 @@ pub fn socket_of_allocation() -> Result<Option<String>, String> {
 
 /// Marks a scheduler as private to this user. The client key is kept beside its socket, because the user's own key
 /// files belong to the permanent cluster.
-pub fn private_target(target: SchedulerTarget, socket: &Path) -> SchedulerTarget {
+pub fn mark_target_private(target: SchedulerTarget, socket: &Path) -> SchedulerTarget {
     let (key, peers) = (socket.with_file_name("client/key"), socket.with_file_name("client/peers"));
     SchedulerTarget { key, peers, key_of_job: None, is_private: true, ..target }
 }
 
-fn find_with(
+fn find_scheduler_target(
     job: Option<&NewJobRequest>,
     sched: &SchedulerChoice,
     at: &ProcessEnv,
@@ -61,7 +61,7 @@ fn find_with(
     };
     let own = |socket: &str| {
         Ok(look(SchedulerAddressSource::FromOption(socket))?
-            .map(|target| private_target(target, socket.as_ref())))
+            .map(|target| mark_target_private(target, socket.as_ref())))
     };
     match sched {
         SchedulerChoice::Local => Ok(None),

@@ -30,7 +30,7 @@ impl LocalBackend {
                 );
                 let Some(launch) = launch else { return };
                 self.on_launching();
-                if self.refuse_without_input(subtask, attempt) {
+                if self.refuse_launch_if_stdin_lost(subtask, attempt) {
                     return;
                 }
                 self.send_to_starter(&ToStarter::Launch(Box::new(launch)));
@@ -93,7 +93,7 @@ impl LocalBackend {
             let grace_ns = u64::try_from(self.reporter.run_options.grace().as_nanos()).unwrap_or(u64::MAX);
             let patience_ns = grace_ns.saturating_add(KILL_TIMEOUT_NS);
             self.stop_deadline_ns = Some(self.reporter.now_ns().saturating_add(patience_ns));
-            self.starter.iter().for_each(StarterConnection::resume);
+            self.starter.iter().for_each(StarterConnection::send_sigcont);
         }
         // With --web the page reads the last records from the open file.
         if matches!(record, Record::Ended { status: exit::OK })
@@ -111,8 +111,8 @@ impl LocalBackend {
 
     /// Refuses to start a subtask if the beginning of its stdin is no longer buffered, because it would get different
     /// input. Returns whether it refused.
-    fn refuse_without_input(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
-        let Some(input) = self.reporter.input.as_ref().filter(|input| input.is_lost_for(subtask)) else {
+    fn refuse_launch_if_stdin_lost(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
+        let Some(input) = self.reporter.input.as_ref().filter(|input| input.is_input_lost_for(subtask)) else {
             return false;
         };
         self.reporter.print(format!(
@@ -138,10 +138,10 @@ impl LocalBackend {
     }
 
     /// Sends stdin to waiting ranks until the socket is full. The event loop wakes when it is writable again.
-    pub(super) fn serve_input(&mut self) {
+    pub(super) fn forward_stdin_to_ranks(&mut self) {
         let (Some(input), Some(link)) = (&mut self.reporter.input, &mut self.starter) else { return };
         loop {
-            let is_cut = input.serve(|message| {
+            let is_cut = input.send_to_waiting_ranks(|message| {
                 link.send(message);
                 link.unsent_bytes() < INPUT_UNSENT_BYTES_MAX
             });
@@ -154,7 +154,7 @@ impl LocalBackend {
 
     /// Stops forwarding stdin to a rank that has ended; `None` means all ranks.
     pub(super) fn on_input_ended(&mut self, subtask: Option<SubtaskId>) {
-        self.reporter.input.iter_mut().for_each(|input| input.on_ended(subtask));
+        self.reporter.input.iter_mut().for_each(|input| input.on_rank_ended(subtask));
     }
 
     fn spawn_starter(&mut self) {

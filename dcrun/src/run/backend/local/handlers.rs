@@ -23,18 +23,18 @@ const SUSPEND_TIMEOUT_MS: u16 = 1000;
 
 impl LocalBackend {
     /// Handles all pending messages and deadlines.
-    pub(super) fn handle_pending(&mut self) {
+    pub(super) fn handle_pending_messages(&mut self) {
         let mut notices = std::mem::take(&mut self.notices);
         self.mailbox.drain(&mut notices);
         for notice in notices.drain(..) {
-            self.on_notice(notice);
+            self.on_backend_message(notice);
         }
         self.notices = notices;
         self.receive_from_starter();
         self.check_deadlines();
     }
 
-    fn on_notice(&mut self, notice: LocalBackendMessage) {
+    fn on_backend_message(&mut self, notice: LocalBackendMessage) {
         match notice {
             LocalBackendMessage::Journal(journal::JournalThreadEvent::Durable { seq, sync }) => {
                 self.events.push_back(JobEvent::Durable { seq });
@@ -79,7 +79,7 @@ impl LocalBackend {
                 self.reporter.emit_event(|| events::JsonEvent::Starter { pid });
             }
             FromStarter::Started { subtask, attempt, from, .. } => {
-                self.reporter.on_report(0, &message);
+                self.reporter.on_starter_report(0, &message);
                 self.events.push_back(JobEvent::Started { subtask, attempt, from });
             }
             FromStarter::Vacated { subtask, attempt, is_persistent: true } => {
@@ -100,7 +100,7 @@ impl LocalBackend {
                 usage,
                 ..
             } => {
-                self.reporter.on_report(0, &message);
+                self.reporter.on_starter_report(0, &message);
                 self.on_input_ended(Some(subtask));
                 self.measure_attempt(subtask, attempt, outcome, (ran_ns, usage.worked_ns), stopped);
                 if outcome.is_success() && !stopped {
@@ -128,7 +128,7 @@ impl LocalBackend {
             }
             FromStarter::BindingChanged { subtask, rank, wanted, found } => {
                 if self.rebound_ranks.insert(rank.0) {
-                    let why = self.rebind_reason(&wanted);
+                    let why = self.binding_change_reason(&wanted);
                     self.reporter.print_unless_quiet(format!(
                         "rank {rank} (subtask {subtask}) was given CPUs {wanted}, but runs on {found}: {why}"
                     ));
@@ -145,7 +145,7 @@ impl LocalBackend {
                     std::ffi::OsString::from_vec(dir).into(),
                 ));
             }
-            FromStarter::Notice { .. } => self.reporter.on_report(0, &message),
+            FromStarter::Notice { .. } => self.reporter.on_starter_report(0, &message),
             FromStarter::Refused { text } => self.reporter.print(text),
             // The starter connection unwraps numbered reports; the others occur only in a cluster.
             FromStarter::State(_)
@@ -158,7 +158,7 @@ impl LocalBackend {
     }
 
     /// Returns the explanation for the user of why a rank does not run on the CPUs that it was given.
-    fn rebind_reason(&self, wanted: &CpuSet) -> &'static str {
+    fn binding_change_reason(&self, wanted: &CpuSet) -> &'static str {
         match cpu_affinity(Pid::from_raw(0)) {
             Ok(allowed)
                 if !wanted.is_subset(&allowed) && wanted.is_subset(&self.job.spec().topology.cpus()) =>
@@ -177,7 +177,7 @@ impl LocalBackend {
         self.starter_kill_deadline_ns = None;
         self.on_input_ended(None);
         let keep: Vec<_> =
-            self.reporter.merge_stopper.pid().into_iter().chain(crate::run::web::pid()).collect();
+            self.reporter.merge_stopper.pid().into_iter().chain(crate::run::web::dcweb_pid()).collect();
         if let Err(error) = dc_host::sweep::kill_descendants(&keep) {
             self.reporter.print(format!("not all processes of the job could be ended: {error}"));
         }
@@ -225,7 +225,7 @@ impl LocalBackend {
         }
     }
 
-    fn send_to_ranks(&mut self, signal: u8, leaders_only: bool, wants_checkpoint: bool) {
+    fn send_signal_to_ranks(&mut self, signal: u8, leaders_only: bool, wants_checkpoint: bool) {
         if let Some(link) = &mut self.starter {
             link.send(&ToStarter::Signal { signal, only: None, leaders_only, wants_checkpoint });
             link.flush();
@@ -251,18 +251,18 @@ impl JobControl for LocalBackend {
     }
 
     fn signal_ranks(&mut self, signal: u8) {
-        self.send_to_ranks(signal, false, false);
+        self.send_signal_to_ranks(signal, false, false);
     }
 
     fn warn_ranks(&mut self, warning: TimeLimitWarning) {
-        self.send_to_ranks(warning.signal, warning.leaders_only, true);
+        self.send_signal_to_ranks(warning.signal, warning.leaders_only, true);
     }
 
     fn request_checkpoints(&mut self) {
-        self.send_to_ranks(nix::libc::SIGCONT as u8, true, true);
+        self.send_signal_to_ranks(nix::libc::SIGCONT as u8, true, true);
     }
 
-    fn set_horizon(&mut self, left_ns: u64) {
+    fn set_launch_horizon(&mut self, left_ns: u64) {
         self.events.push_back(JobEvent::Horizon { left_ns });
     }
 
@@ -277,7 +277,7 @@ impl JobControl for LocalBackend {
     }
 
     fn refresh_progress(&mut self) {
-        for rank_slot in self.reporter.job.all_running() {
+        for rank_slot in self.reporter.job.all_running_attempts() {
             let said = self.slots.read(rank_slot.rank).filter(|said| said.subtask == rank_slot.subtask);
             if let Some(SlotProgress { subtask, attempt, cells, checkpoints, .. }) = said {
                 self.reporter.on_progress(dc_model::cluster::RankProgress {

@@ -19,7 +19,7 @@ impl LocalBackend {
             return;
         }
         let is_done = outcome.is_success() && !stopped;
-        let checkpointed_ns = if is_done { 0 } else { self.kept_ns(subtask, attempt, ran_ns) };
+        let checkpointed_ns = if is_done { 0 } else { self.checkpointed_run_time_ns(subtask, attempt, ran_ns) };
         self.events.push_back(JobEvent::Measured { subtask, attempt, ran_ns, checkpointed_ns, worked_ns });
     }
 
@@ -30,7 +30,7 @@ impl LocalBackend {
             let Some(started_ns) = self.reporter.counters.started_ns(running.subtask) else { continue };
             let (subtask, attempt) = (running.subtask, running.attempt);
             let ran_ns = now_ns.saturating_sub(started_ns);
-            let checkpointed_ns = self.kept_ns(subtask, attempt, ran_ns);
+            let checkpointed_ns = self.checkpointed_run_time_ns(subtask, attempt, ran_ns);
             self.events.push_back(JobEvent::Measured {
                 subtask,
                 attempt,
@@ -43,14 +43,14 @@ impl LocalBackend {
 
     /// The part of an ended attempt's run time that its newest checkpoint preserves. Reads files, but is called only
     /// after a failure or stop.
-    fn kept_ns(&self, subtask: SubtaskId, attempt: Attempt, ran_ns: u64) -> u64 {
+    fn checkpointed_run_time_ns(&self, subtask: SubtaskId, attempt: Attempt, ran_ns: u64) -> u64 {
         let dir =
-            self.dir.subdir(layout::CHECKPOINT_DIR).and_then(|dir| dir.subdir(layout::subtask_dir(subtask)));
+            self.dir.subdir(layout::CHECKPOINT_DIR).and_then(|dir| dir.subdir(layout::subtask_dir_name(subtask)));
         let Ok((dir, entries)) = dir.and_then(|dir| dir.list().map(|entries| (dir, entries))) else {
             return 0;
         };
         let ages_ns = entries.iter().filter_map(|entry| {
-            let at = layout::parse_checkpoint(&entry.name).filter(|at| at.attempt == attempt)?;
+            let at = layout::parse_checkpoint_file_name(&entry.name).filter(|at| at.attempt == attempt)?;
             let written =
                 std::fs::symlink_metadata(dir.path_of(layout::checkpoint(at))).ok()?.modified().ok()?;
             // A time in the future, after a clock was set back, counts as just now.

@@ -16,7 +16,7 @@ use super::journal::JournalThread;
 use crate::error::DcrunError;
 use crate::run::event_loop;
 use crate::run::event_loop::{
-    Backend, DcrunSession, DrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary,
+    Backend, DcrunSession, OutputDrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary,
     RunSetup,
 };
 use crate::run::input::StdinForwarder;
@@ -103,7 +103,7 @@ struct LocalBackend {
 }
 
 /// Runs a job on this machine and returns dcrun's exit status.
-pub fn run(session: DcrunSession<'_>, ready: ReadyLocalJob) -> Result<u8, DcrunError> {
+pub fn run_local_job(session: DcrunSession<'_>, ready: ReadyLocalJob) -> Result<u8, DcrunError> {
     let ReadyLocalJob {
         prepared,
         job,
@@ -113,7 +113,7 @@ pub fn run(session: DcrunSession<'_>, ready: ReadyLocalJob) -> Result<u8, DcrunE
         named_spool,
         claimed,
     } = ready;
-    let (slots, launcher) = (PredictionCores::local(job.spec()).slots(), prepared.inputs.launcher.clone());
+    let (slots, launcher) = (PredictionCores::local(job.spec()).concurrent_subtasks_max(), prepared.inputs.launcher.clone());
     let replica =
         JobReplica::for_local_job(job.shared_spec(), job.durable().clone(), job.cost_model().clone());
     let directory = Some(spool.path().to_owned());
@@ -126,7 +126,7 @@ pub fn run(session: DcrunSession<'_>, ready: ReadyLocalJob) -> Result<u8, DcrunE
         at_scheduler: None,
         is_resumable: true,
     };
-    event_loop::run(session, start, |mut reporter| {
+    event_loop::run_job_to_end(session, start, |mut reporter| {
         let mailbox = Mailbox::new()?;
         reporter.attach_output(starter.output);
         reporter.input = reporter.input.take().map(StdinForwarder::leave_unread_in_pipe);
@@ -184,7 +184,7 @@ impl Backend for LocalBackend {
     fn turn(&mut self) -> Option<LoopAction> {
         // Start the job before handling any input for it.
         self.process_events();
-        self.handle_pending();
+        self.handle_pending_messages();
         self.step_and_flush();
         if let Some(status) = self.exit_status {
             return Some(LoopAction::RunEnd(RunEnd::Job(status)));
@@ -215,7 +215,7 @@ impl Backend for LocalBackend {
         }
     }
 
-    fn results(&mut self, _: &[MergePart]) -> ResultLocation {
+    fn locate_results(&mut self, _: &[MergePart]) -> ResultLocation {
         ResultLocation::InJobDirectory(self.dir.clone())
     }
 
@@ -231,7 +231,7 @@ impl Backend for LocalBackend {
         format!("dcrun --resume {}", quoted(self.dir.path()))
     }
 
-    fn list_command(&self) -> String {
+    fn list_subtasks_command(&self) -> String {
         format!("dcspool ls {}", quoted(self.dir.path()))
     }
 
@@ -239,7 +239,7 @@ impl Backend for LocalBackend {
         self.on_job_ended(status);
     }
 
-    fn drain(&mut self) -> DrainState {
+    fn drain_remaining_output(&mut self) -> OutputDrainState {
         self.drain_after_end()
     }
 
@@ -257,7 +257,7 @@ impl LocalBackend {
     /// journal, in one write each.
     fn step_and_flush(&mut self) {
         self.process_events();
-        self.serve_input();
+        self.forward_stdin_to_ranks();
         if let Some(link) = &mut self.starter {
             link.flush();
         }

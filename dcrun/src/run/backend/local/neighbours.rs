@@ -64,12 +64,12 @@ fn describe_neighbour(other: &NeighbourClaim) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dc_host::claims::ClaimContent;
+    use dc_host::claims::CpuClaimContent;
     use dc_model::JobUuid;
 
     #[test]
     fn warning_names_three_neighbours_and_counts_the_rest() {
-        let content = ClaimContent {
+        let content = CpuClaimContent {
             pid: 7,
             job: JobUuid([1; 16]),
             name: "wa\u{1b}ve".to_owned(),

@@ -3,7 +3,7 @@
 use super::LocalBackend;
 use super::starter::StarterConnection;
 use crate::run::backend::journal::JournalThread;
-use crate::run::event_loop::{Backend, DrainState, RunExitSummary};
+use crate::run::event_loop::{Backend, OutputDrainState, RunExitSummary};
 use crate::run::request::Verbosity;
 use crate::signals::with_signals_unblocked;
 use dc_model::wire::FromStarter;
@@ -51,7 +51,7 @@ impl LocalBackend {
                 ));
             }
             FromStarter::Notice { .. } if self.reporter.run_options.verbosity == Verbosity::Verbose => {
-                self.reporter.on_report(0, &message);
+                self.reporter.on_starter_report(0, &message);
             }
             _ => {}
         }
@@ -95,7 +95,7 @@ impl LocalBackend {
 
     /// Handles starter messages that arrive after the job's end, until the starter has exited and all output is
     /// written.
-    pub(super) fn drain_after_end(&mut self) -> DrainState {
+    pub(super) fn drain_after_end(&mut self) -> OutputDrainState {
         self.mailbox.drain(&mut Vec::new());
         if let Some(link) = &mut self.starter {
             link.flush();
@@ -112,10 +112,10 @@ impl LocalBackend {
         let is_overdue =
             self.ended_at.is_some_and(|closed| closed.elapsed() >= self.reporter.run_options.grace());
         match self.reporter.stop_reason {
-            _ if self.starter.is_none() && self.reporter.is_output_written() => DrainState::Done,
-            Some(StopReason::Interrupted) if is_overdue => DrainState::Interrupted(Signal::SIGINT as u8),
-            Some(StopReason::Signal(signal)) if is_overdue => DrainState::Interrupted(signal),
-            _ => DrainState::Busy,
+            _ if self.starter.is_none() && self.reporter.is_output_written() => OutputDrainState::Done,
+            Some(StopReason::Interrupted) if is_overdue => OutputDrainState::Interrupted(Signal::SIGINT as u8),
+            Some(StopReason::Signal(signal)) if is_overdue => OutputDrainState::Interrupted(signal),
+            _ => OutputDrainState::Busy,
         }
     }
 }

@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 
-const READ_BYTES: usize = 64 << 10;
+const READ_BUFFER_BYTES: usize = 64 << 10;
 /// How many of the starter's reports are acknowledged at once, so that acknowledgements rarely wake the starter.
 const ACK_BATCH_SIZE: u64 = 256;
 
@@ -78,7 +78,7 @@ impl StarterConnection {
         let starter = StarterProcess::spawn(&program.path(), progress, job)?;
         let output = starter.output.try_clone().map_err(StarterSpawnError::Sockets)?;
         starter.control.set_nonblocking(true).map_err(StarterSpawnError::Sockets)?;
-        let buffer = vec![0; READ_BYTES].into_boxed_slice();
+        let buffer = vec![0; READ_BUFFER_BYTES].into_boxed_slice();
         Ok((
             Self {
                 starter,
@@ -102,10 +102,10 @@ impl StarterConnection {
     pub fn send_bye(&mut self) {
         self.has_sent_bye = true;
         self.send(&ToStarter::Bye);
-        self.acknowledge();
+        self.acknowledge_reports();
     }
 
-    fn acknowledge(&mut self) {
+    fn acknowledge_reports(&mut self) {
         self.send(&ToStarter::Ack { seq: self.seq });
         self.flush();
     }
@@ -161,7 +161,7 @@ impl StarterConnection {
                         FromStarter::Numbered { seq, report } => {
                             self.seq = seq;
                             if self.has_sent_bye || seq % ACK_BATCH_SIZE == 0 {
-                                self.acknowledge();
+                                self.acknowledge_reports();
                             }
                             *report
                         }
@@ -189,7 +189,7 @@ impl StarterConnection {
     }
 
     /// Sends the starter SIGCONT, in case it is suspended.
-    pub fn resume(&self) {
+    pub fn send_sigcont(&self) {
         let _ = signal_process(self.starter.pid, Signal::SIGCONT as u8); // Gone already: its socket tells.
     }
 

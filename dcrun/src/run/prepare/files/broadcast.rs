@@ -4,7 +4,7 @@
 use crate::run::prepare::JobSetupError;
 use dc_model::Subtask;
 use dc_model::args::{SubtaskArgEntry, encode_program_entry};
-use dc_model::cluster::files::{FILES_MAX, JobFile, PIPED_DOMAIN_FILE_NAME, is_valid_file_name};
+use dc_model::cluster::files::{JOB_FILES_MAX, JobFile, PIPED_DOMAIN_FILE_NAME, is_valid_file_name};
 use dc_model::job::JobRecord;
 use dc_spool::layout;
 use dc_sys::files::{FileError, FileOp, OpenDir, escaped};
@@ -14,7 +14,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
 /// File mode of the copies of `--bcast` files: their owner may read and execute them.
-const COPY_MODE: u32 = 0o500;
+const BROADCAST_COPY_MODE: u32 = 0o500;
 const COPY_BUFFER_BYTES: usize = 1 << 20;
 
 fn broadcast_error(error: impl ToString) -> JobSetupError {
@@ -22,13 +22,13 @@ fn broadcast_error(error: impl ToString) -> JobSetupError {
 }
 
 /// Adds the `--bcast` files to the job record, by content hash. Returns their paths, in the same order.
-pub(crate) fn name(
+pub(crate) fn add_files_to_record(
     given: &[PathBuf],
     cwd: &Path,
     record: &mut JobRecord,
 ) -> Result<Vec<PathBuf>, JobSetupError> {
-    if given.len() > FILES_MAX {
-        return Err(broadcast_error(format!("{} files are too many: the limit is {FILES_MAX}", given.len())));
+    if given.len() > JOB_FILES_MAX {
+        return Err(broadcast_error(format!("{} files are too many: the limit is {JOB_FILES_MAX}", given.len())));
     }
     let paths: Vec<PathBuf> = given.iter().map(|path| cwd.join(path)).collect();
     let list = &mut record.options.node.broadcast;
@@ -56,9 +56,9 @@ pub(crate) fn name(
 /// Adds a domain that came from a pipe to the job's broadcast files. `path` is the local file in which it is stored.
 pub(crate) fn add_piped_domain(path: &Path, record: &mut JobRecord) -> Result<(), JobSetupError> {
     let list = &mut record.options.node.broadcast;
-    if list.len() >= FILES_MAX {
+    if list.len() >= JOB_FILES_MAX {
         return Err(broadcast_error(format!(
-            "a domain from a pipe counts as a file, and the limit is {FILES_MAX}"
+            "a domain from a pipe counts as a file, and the limit is {JOB_FILES_MAX}"
         )));
     }
     let hash = dc_client::broadcast::hash(path).map_err(broadcast_error)?;
@@ -68,13 +68,13 @@ pub(crate) fn add_piped_domain(path: &Path, record: &mut JobRecord) -> Result<()
 
 /// Copies files into a job's directory.
 pub(crate) fn copy_into_job_dir(job: &OpenDir, paths: &[PathBuf]) -> Result<(), JobSetupError> {
-    paths.iter().try_for_each(|path| copy(job, path)).map_err(broadcast_error)
+    paths.iter().try_for_each(|path| copy_file_into_job_dir(job, path)).map_err(broadcast_error)
 }
 
-fn copy(job: &OpenDir, path: &Path) -> Result<(), FileError> {
+fn copy_file_into_job_dir(job: &OpenDir, path: &Path) -> Result<(), FileError> {
     let file = std::fs::File::open(path).map_err(|error| FileError::io(FileOp::Open, path, error))?;
     let mut from = BufReader::with_capacity(COPY_BUFFER_BYTES, file);
-    let mut copy = job.open_or_create_subdir(layout::BCAST_DIR, layout::DIR_MODE)?.new_file(COPY_MODE)?;
+    let mut copy = job.open_or_create_subdir(layout::BCAST_DIR, layout::DIR_MODE)?.new_file(BROADCAST_COPY_MODE)?;
     loop {
         let piece = from.fill_buf().map_err(|error| FileError::io(FileOp::Read, path, error))?;
         let bytes = piece.len();
@@ -88,7 +88,7 @@ fn copy(job: &OpenDir, path: &Path) -> Result<(), FileError> {
 
 /// Returns the paths of the copies of the `--bcast` files in a job's directory, in record order. A missing copy, as in
 /// a directory of an earlier release, is made from the file in `given` with the same content.
-pub(crate) fn ensure_copies(
+pub(crate) fn ensure_broadcast_copies(
     job: &OpenDir,
     record: &JobRecord,
     given: &[PathBuf],
@@ -107,7 +107,7 @@ pub(crate) fn ensure_copies(
                     escaped(&path)
                 ))
             };
-            copy(job, given.iter().find(is_it).ok_or_else(gone)?).map_err(broadcast_error)?;
+            copy_file_into_job_dir(job, given.iter().find(is_it).ok_or_else(gone)?).map_err(broadcast_error)?;
         }
         Ok(path)
     };

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 /// Returns the default directory of a new job: its name and short id, under the user's state directory.
-pub fn default_directory(
+pub fn default_job_directory(
     name: &str,
     uuid: JobUuid,
     var: impl Fn(&str) -> Option<OsString>,
@@ -33,7 +33,7 @@ mod tests {
     fn default_directory_follows_xdg_state_home() {
         let uuid = JobUuid([0x0a, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15]);
         let at = |xdg: Option<&str>, home: Option<&str>| {
-            default_directory("k", uuid, |name| match name {
+            default_job_directory("k", uuid, |name| match name {
                 "XDG_STATE_HOME" => xdg.map(OsString::from),
                 _ => home.map(OsString::from),
             })

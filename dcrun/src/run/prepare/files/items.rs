@@ -27,5 +27,5 @@ pub(crate) fn check_item_files(
         readable.map_err(|source| JobSetupError::Read { path: path.clone(), source })?;
     }
     used.push(("the file of the items", items.input.clone().unwrap_or_else(|| "/dev/stdin".into())));
-    merge_target::check_resolved(items.output.clone().map(MergeTarget::concat).as_slice(), &used)
+    merge_target::check_resolved_targets(items.output.clone().map(MergeTarget::concat).as_slice(), &used)
 }

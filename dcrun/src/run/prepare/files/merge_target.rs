@@ -21,7 +21,7 @@ type UsedFile = (&'static str, PathBuf);
 ///
 /// # Errors
 /// If a file cannot be written, or the job itself uses it.
-pub fn resolve_and_check(
+pub fn resolve_and_check_targets(
     merges: &[MergeTarget],
     fill: Option<&String>,
     cwd: &Path,
@@ -36,12 +36,12 @@ pub fn resolve_and_check(
         },
     };
     let targets: Vec<MergeTarget> = merges.iter().map(target).collect();
-    check_resolved(&targets, used)?;
+    check_resolved_targets(&targets, used)?;
     Ok(targets)
 }
 
 /// Checks that the resolved targets are writable and replace none of the job's files.
-pub fn check_resolved(targets: &[MergeTarget], used: &[UsedFile]) -> Result<(), JobSetupError> {
+pub fn check_resolved_targets(targets: &[MergeTarget], used: &[UsedFile]) -> Result<(), JobSetupError> {
     let mut used = used.to_vec();
     for target in targets.iter().filter(|target| !target.kind.is_command()) {
         let refused = |why: String| JobSetupError::Target { target: target.path.clone(), why };
@@ -65,7 +65,7 @@ fn check_target(target: &MergeTarget) -> Result<bool, String> {
     }
     let is_own = own_descriptor::resolve_descriptor(path).is_some();
     if !is_own && kind.is_none_or(|kind| kind.is_file()) {
-        return check_file(path).map(|()| false);
+        return check_parent_writable(path).map(|()| false);
     }
     if target.kind.is_grid() {
         return Err("a grid can only be written to a regular file".to_owned());
@@ -88,7 +88,7 @@ fn is_stream(kind: FileType) -> bool {
     kind.is_fifo() || kind.is_char_device()
 }
 
-fn check_file(path: &Path) -> Result<(), String> {
+fn check_parent_writable(path: &Path) -> Result<(), String> {
     let real = AtomicFile::resolve_symlinks(path).map_err(|error| error.to_string())?;
     let directory = real.parent().unwrap_or(Path::new("/"));
     if !directory.is_dir() {
@@ -142,7 +142,7 @@ pub fn files_of_new_job(
     }
     used.extend(program::other_programs(job, ranks_at).map(|path| ("the program that the job runs", path)));
     used.extend(run_options.json.iter().flatten().map(|file| ("the file of --json", at.join(file))));
-    used.extend(streams(&job.options.streams, ranks_at));
+    used.extend(files_of_streams(&job.options.streams, ranks_at));
     used
 }
 
@@ -152,12 +152,12 @@ pub fn files_of_resumed_job(record: &JobRecord, run_options: &RunOptions, at: &P
     used.extend(record.programs.iter().map(|file| ("the program that the job runs", file.path.clone())));
     used.extend(record.domain.iter().map(|domain| ("the job's domain", domain.file.path.clone())));
     used.extend(run_options.json.iter().flatten().map(|file| ("the file of --json", at.join(file))));
-    used.extend(streams(&record.options.streams, &record.cwd));
+    used.extend(files_of_streams(&record.options.streams, &record.cwd));
     used
 }
 
 /// Lists the files of the ranks' stdin, stdout and stderr whose names have no `%` placeholders.
-fn streams(streams: &StreamOptions, cwd: &Path) -> Vec<UsedFile> {
+fn files_of_streams(streams: &StreamOptions, cwd: &Path) -> Vec<UsedFile> {
     let file = |name: &[u8]| (!name.contains(&b'%')).then(|| cwd.join(OsStr::from_bytes(name)));
     let output = |to: &Option<OutputTarget>| match to {
         Some(OutputTarget::File(name)) => file(name),

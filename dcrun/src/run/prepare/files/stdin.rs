@@ -49,7 +49,7 @@ fn inspect_stdin() -> OwnStdinKind {
 
 /// Determines what the ranks' stdin is (a file, a stream or nothing), for a new job's record.
 #[must_use]
-pub fn found(options: &JobOptions) -> OriginalStdin {
+pub fn detect_original_stdin(options: &JobOptions) -> OriginalStdin {
     let is_in_foreground = || tcgetpgrp(io::stdin()) == Ok(getpgrp());
     match options.streams.stdin {
         StdinOption::Nowhere | StdinOption::File(_) => OriginalStdin::Nothing,
@@ -58,7 +58,7 @@ pub fn found(options: &JobOptions) -> OriginalStdin {
         StdinOption::Own(_) | StdinOption::OwnForAll => {
             let own = inspect_stdin();
             // Asked for by name: a terminal or another device is read, too, but not /dev/null.
-            if own.terminal || has_input(&own) { or_stream(own.found) } else { OriginalStdin::Nothing }
+            if own.terminal || has_input(&own) { stream_if_nothing(own.found) } else { OriginalStdin::Nothing }
         }
     }
 }
@@ -68,7 +68,7 @@ fn has_input(own: &OwnStdinKind) -> bool {
     own.found != OriginalStdin::Nothing || (own.device && !is_null())
 }
 
-fn or_stream(found: OriginalStdin) -> OriginalStdin {
+fn stream_if_nothing(found: OriginalStdin) -> OriginalStdin {
     match found {
         OriginalStdin::Nothing => OriginalStdin::Stream,
         found => found,
@@ -80,13 +80,13 @@ fn or_stream(found: OriginalStdin) -> OriginalStdin {
 ///
 /// # Errors
 /// If there is no such subtask, or a file cannot be opened.
-pub fn source(record: &JobRecord, resumed: bool) -> Result<StdinSource, JobSetupError> {
+pub fn rank_stdin_source(record: &JobRecord, resumed: bool) -> Result<StdinSource, JobSetupError> {
     let streams = &record.options.streams;
     let total = record.subtasks.len();
     let only = match streams.stdin {
         StdinOption::Nowhere => return Ok(StdinSource::Null),
         StdinOption::File(ref pattern) => {
-            check_file(record, pattern)?;
+            check_stdin_file(record, pattern)?;
             return Ok(StdinSource::File(pattern.clone()));
         }
         StdinOption::Default => Some(SubtaskId(0)),
@@ -134,7 +134,7 @@ pub fn relay_for_cluster(source: StdinSource) -> Result<StdinSource, JobSetupErr
 
 /// Returns the stdin of the resuming dcrun, if it has any. It replaces the pipe that the job originally read.
 fn replacement_stdin(options: &JobOptions) -> Option<OriginalStdin> {
-    Some(found(options)).filter(|found| *found != OriginalStdin::Nothing)
+    Some(detect_original_stdin(options)).filter(|found| *found != OriginalStdin::Nothing)
 }
 
 /// Whether a job whose input came through a pipe is resumed without one.
@@ -144,7 +144,7 @@ pub fn is_stdin_missed(record: &JobRecord, source: &StdinSource) -> bool {
 }
 
 /// Checks before anything runs that the ranks' stdin file can be read, if its name has no `%` placeholders.
-fn check_file(record: &JobRecord, pattern: &[u8]) -> Result<(), JobSetupError> {
+fn check_stdin_file(record: &JobRecord, pattern: &[u8]) -> Result<(), JobSetupError> {
     if pattern.contains(&b'%') {
         return Ok(());
     }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use thiserror::Error;
 
 /// Where programs are looked for when PATH is not set.
-const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+const DEFAULT_SEARCH_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
 /// Why a kernel cannot be run.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -68,7 +68,7 @@ pub enum KernelLookupError {
 
 impl KernelLookupError {
     #[must_use]
-    pub fn status(&self) -> u8 {
+    pub fn exit_status(&self) -> u8 {
         match self {
             Self::NotInPath { .. } | Self::NoFile { .. } | Self::WindowsLineEndings { .. } => exit::NOT_FOUND,
             Self::Descriptor { .. } => exit::DC_ERROR,
@@ -79,12 +79,12 @@ impl KernelLookupError {
 
 /// Finds the kernel's executable and returns its absolute path. A relative path is resolved from `cwd`, which is
 /// dcrun's working directory and not the ranks'.
-pub fn find(name: &OsStr, path: Option<&OsStr>, cwd: &Path) -> Result<PathBuf, KernelLookupError> {
+pub fn find_executable(name: &OsStr, path: Option<&OsStr>, cwd: &Path) -> Result<PathBuf, KernelLookupError> {
     if name.as_bytes().contains(&b'/') {
         let file = cwd.join(name);
         return check_executable(&file, name).map(|()| file);
     }
-    let path = path.map_or_else(|| OsString::from(DEFAULT_PATH), OsStr::to_owned);
+    let path = path.map_or_else(|| OsString::from(DEFAULT_SEARCH_PATH), OsStr::to_owned);
     let mut denied = None;
     for directory in std::env::split_paths(&path) {
         let file = cwd.join(directory).join(name);
@@ -159,21 +159,21 @@ mod tests {
         }
         write_script(&cwd.join("a/k"), 0o644);
         write_script(&cwd.join("b/k"), 0o755);
-        let find = |name: &str, path: &str| find(OsStr::new(name), Some(OsStr::new(path)), cwd);
+        let find = |name: &str, path: &str| find_executable(OsStr::new(name), Some(OsStr::new(path)), cwd);
         assert_eq!(find("k", "a:b"), Ok(cwd.join("b/k")), "relative PATH, the executable one");
         assert_eq!(find("./b/k", "").map(|p| p.ends_with("b/k")), Ok(true));
-        assert_eq!(find("k", "a").unwrap_err().status(), 126);
-        assert_eq!(find("./a/k", "").unwrap_err().status(), 126);
-        assert_eq!(find("./a", "").unwrap_err().status(), 126);
-        assert_eq!(find("b", ".").unwrap_err().status(), 127, "directories in PATH are no programs");
-        assert_eq!(find("./a/k/x", "").unwrap_err().status(), 127);
-        assert_eq!(find("nothing", "a:b").unwrap_err().status(), 127);
-        assert_eq!(find("", "a:b").unwrap_err().status(), 127);
+        assert_eq!(find("k", "a").unwrap_err().exit_status(), 126);
+        assert_eq!(find("./a/k", "").unwrap_err().exit_status(), 126);
+        assert_eq!(find("./a", "").unwrap_err().exit_status(), 126);
+        assert_eq!(find("b", ".").unwrap_err().exit_status(), 127, "directories in PATH are no programs");
+        assert_eq!(find("./a/k/x", "").unwrap_err().exit_status(), 127);
+        assert_eq!(find("nothing", "a:b").unwrap_err().exit_status(), 127);
+        assert_eq!(find("", "a:b").unwrap_err().exit_status(), 127);
     }
 
     #[test]
     fn kernel_errors_escape_control_characters() {
-        let error = find(OsStr::new("\x1b[2Jx"), Some(OsStr::new("")), Path::new("/")).unwrap_err();
+        let error = find_executable(OsStr::new("\x1b[2Jx"), Some(OsStr::new("")), Path::new("/")).unwrap_err();
         assert!(!error.to_string().contains('\x1b'));
     }
 }

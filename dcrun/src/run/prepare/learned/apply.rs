@@ -63,11 +63,11 @@ pub fn apply_learned_times(
         applied.note = job.split_options.is_learned.then(|| note.to_owned());
         return Ok(applied);
     }
-    let slots = slots(record, cores()?);
+    let slots = concurrent_subtask_count(record, cores()?);
     let mut is_cut = false;
     if let Some(domain) = domain.filter(|_| job.split_options.is_learned && !is_tiled) {
         let shape = SplitConstraints { slots, area_max: job.split_options.area_max };
-        let blocks = cost_field::split_by_cost_field(&measurements, domain, &times::blocks(record), shape);
+        let blocks = cost_field::split_by_cost_field(&measurements, domain, &times::subtask_blocks(record), shape);
         is_cut = blocks.is_some();
         blocks.into_iter().for_each(|blocks| replace_blocks(record, (domain, job.halo), blocks));
         let runs = count_with_noun(measurements.runs.len() as u64, "run", "runs");
@@ -79,10 +79,10 @@ pub fn apply_learned_times(
         });
     }
     applied.has_other_blocks |= is_cut;
-    let Some(mut expected) = times::predict(&measurements, record, domain) else { return Ok(applied) };
+    let Some(mut expected) = times::predict_subtask_times(&measurements, record, domain) else { return Ok(applied) };
     let is_moved = job.split_options.is_learned
         && !is_cut
-        && move_suspect_block(&measurements, record, slots, &mut expected);
+        && move_slow_block_to_other_core(&measurements, record, slots, &mut expected);
     // Ranks of an MPI job divide their time among their subtasks by a guess.
     if is_cut || is_moved || record.options.mpi.is_none() && is_timed_order_faster(record, &expected, slots) {
         record.options.expected_ns = expected;
@@ -99,7 +99,7 @@ pub(super) fn too_large_message(option: &str) -> String {
 }
 
 /// The number of subtasks that run concurrently.
-fn slots(record: &JobRecord, cores: u32) -> u32 {
+fn concurrent_subtask_count(record: &JobRecord, cores: u32) -> u32 {
     let options = &record.options;
     let fitting =
         if options.oversubscribe || options.mpi.is_some() { u32::MAX } else { cores / options.cores.max(1) };
@@ -113,7 +113,7 @@ fn limit_block_area(
     area_max: u64,
     is_tiled: bool,
 ) -> Result<bool, JobSetupError> {
-    if times::blocks(record).iter().all(|block| block.area() <= area_max) {
+    if times::subtask_blocks(record).iter().all(|block| block.area() <= area_max) {
         return Ok(false);
     }
     let parts = record.subtasks.len();
@@ -121,7 +121,7 @@ fn limit_block_area(
     if is_tiled {
         return Err(refused("the tiles are larger; choose smaller ones".to_owned()));
     }
-    let pieces = DomainSplitter::new(domain).split_bounded(parts, Some(area_max)).map_err(|_| {
+    let pieces = DomainSplitter::new(domain).split_with_max_area(parts, Some(area_max)).map_err(|_| {
         let blocks = count_with_noun(parts.into(), "block", "blocks");
         refused(format!("too small for {blocks}; raise it, or ask for more blocks with --split"))
     })?;
@@ -166,7 +166,7 @@ fn is_timed_order_faster(record: &JobRecord, expected: &[u64], slots: u32) -> bo
 
 /// Moves a block that was slow on one core to start first or last, alternating between runs, so that it gets another
 /// core. Returns whether there is such a block.
-fn move_suspect_block(
+fn move_slow_block_to_other_core(
     measurements: &KernelMeasurements,
     record: &JobRecord,
     slots: u32,
@@ -174,7 +174,7 @@ fn move_suspect_block(
 ) -> bool {
     let doubted = measurements.runs.last().into_iter().flatten().filter(|timing| timing.may_be_slow_core);
     let block = doubted.max_by_key(|timing| timing.ns).and_then(|timing| timing.blocks.first());
-    let at = times::blocks(record).iter().position(|other| Some(other) == block);
+    let at = times::subtask_blocks(record).iter().position(|other| Some(other) == block);
     let Some(at) = at.filter(|_| expected.len() <= slots as usize) else { return false };
     let is_doubted = |run: &&Vec<dc_model::cost::RankTiming>| run.iter().any(|it| it.may_be_slow_core);
     let is_first_turn = measurements.runs.iter().rev().take_while(is_doubted).count() % 2 == 1;

@@ -1,7 +1,7 @@
 //! Adds a complete run's times to those of earlier runs, and writes them out on request.
 
 use super::times::{self, SubtaskTimesFile};
-use super::{KernelTimingStore, apply, is_significant_saving, longest_first_makespan_ns, node, now_s};
+use super::{KernelTimingStore, apply, is_significant_saving, longest_first_makespan_ns, node_speed_key, now_unix_s};
 use crate::run::prepare::{JobSetupError, ProcessEnv, work};
 use crate::run::request::{DomainSplit, NewJobRequest, SubtaskSource};
 use dc_client::report::JobReportBuilder;
@@ -18,7 +18,7 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 
 /// The mean subtask run time below which timings are not stored, because they show mostly launch overhead.
-const MEAN_NS_MIN: u64 = 10_000_000;
+const MEAN_SUBTASK_NS_MIN: u64 = 10_000_000;
 
 /// The options with which the user could have this job's domain split by measured times (`--split learned`).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -78,23 +78,23 @@ impl KernelTimingStore {
         let took = account.subtask_timings();
         let sum_ns = took.iter().fold(0, |sum, it| it.ns.saturating_add(sum));
         let is_significant =
-            !took.is_empty() && (save.is_some() || sum_ns / took.len() as u64 >= MEAN_NS_MIN);
+            !took.is_empty() && (save.is_some() || sum_ns / took.len() as u64 >= MEAN_SUBTASK_NS_MIN);
         if !is_significant && save.is_none() {
             return outcome;
         }
-        let domain = self.domain.take().or_else(|| read_domain(record));
+        let domain = self.domain.take().or_else(|| reread_unchanged_domain(record));
         let (mut measurements, is_writable) = match times.read() {
             Ok(measurements) => (measurements, true),
             Err(error) => (KernelMeasurements::default(), matches!(error, CostStoreError::Damaged(_))),
         };
-        if is_significant && domain.is_some() == times::grid(record).is_some() {
-            let run = times::timings(record, &took, host);
+        if is_significant && domain.is_some() == times::job_grid_identity(record).is_some() {
+            let run = times::to_stored_timings(record, &took, host);
             match &domain {
                 Some(domain) => cost_field::learn_from_run(&mut measurements, domain, run),
                 None => measurements.add_run(run),
             }
             (measurements.node_key, measurements.arguments_key, measurements.last_run_end_s) =
-                (node(&self.shape), self.arguments, now_s());
+                (node_speed_key(&self.shape), self.arguments, now_unix_s());
             let spans = account.wall_and_busiest_ns();
             measurements.extra_ns =
                 spans.map_or(measurements.extra_ns, |(wall_ns, busy_ns)| wall_ns.saturating_sub(busy_ns));
@@ -102,14 +102,14 @@ impl KernelTimingStore {
             outcome.saving = domain
                 .as_ref()
                 .zip(spans)
-                .and_then(|(it, spans)| self.saving(&measurements, record, it, spans.0));
+                .and_then(|(it, spans)| self.predict_learned_split_saving(&measurements, record, it, spans.0));
         }
         outcome.save_cost_error =
-            save.and_then(|file| write_cost(file, &measurements, record, domain.as_ref()).err());
+            save.and_then(|file| write_cost_file(file, &measurements, record, domain.as_ref()).err());
         outcome
     }
 
-    fn saving(
+    fn predict_learned_split_saving(
         &self,
         measurements: &KernelMeasurements,
         record: &JobRecord,
@@ -120,7 +120,7 @@ impl KernelTimingStore {
         let blocks = cost_field::split_by_cost_field(
             measurements,
             domain,
-            &times::blocks(record),
+            &times::subtask_blocks(record),
             SplitConstraints { slots, area_max },
         )?;
         let longest_ns = longest_first_makespan_ns(
@@ -138,8 +138,8 @@ impl KernelTimingStore {
 }
 
 /// Rereads the job's domain; `None` unless its file is unchanged.
-fn read_domain(record: &JobRecord) -> Option<Domain> {
-    let grid = times::grid(record).filter(|grid| grid.file.path.is_file())?;
+fn reread_unchanged_domain(record: &JobRecord) -> Option<Domain> {
+    let grid = times::job_grid_identity(record).filter(|grid| grid.file.path.is_file())?;
     let meaning =
         if grid.kind == DomainKind::Mask { CellInterpretation::Mask } else { CellInterpretation::Weights };
     let selection = if grid.selection.is_empty() {
@@ -183,15 +183,15 @@ pub fn write_stored_cost(
 ) -> Result<(), JobSetupError> {
     let measurements = SubtaskTimesFile::for_job(record, at).map(|times| times.read()).transpose();
     let measurements = measurements.map_err(|error| JobSetupError::Cost(format!("--save-cost: {error}")))?;
-    write_cost(
+    write_cost_file(
         file,
         &measurements.unwrap_or_default(),
         record,
-        domain.filter(|_| times::grid(record).is_some()),
+        domain.filter(|_| times::job_grid_identity(record).is_some()),
     )
 }
 
-fn write_cost(
+fn write_cost_file(
     file: &Path,
     measurements: &KernelMeasurements,
     record: &JobRecord,
@@ -200,7 +200,7 @@ fn write_cost(
     let failed = |why: &dyn std::fmt::Display| JobSetupError::Cost(format!("--save-cost: {why}"));
     let unmeasured =
         || failed(&"no times of this job are known; it must run to its end once, an MPI job with --mpi-time");
-    let seconds = times::predict(measurements, record, domain).ok_or_else(unmeasured)?;
+    let seconds = times::predict_subtask_times(measurements, record, domain).ok_or_else(unmeasured)?;
     let mut new = AtomicFile::for_target(file).map_err(|error| failed(&error))?;
     let mut out = BufWriter::new(&mut new);
     let written = match domain

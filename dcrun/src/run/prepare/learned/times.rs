@@ -1,6 +1,6 @@
 //! The times of single subtasks in the last runs of a kernel on one domain or list.
 
-use super::{arguments, cost_directory, kernel};
+use super::{hash_job_arguments, cost_directory, hash_job_programs};
 use crate::run::prepare::ProcessEnv;
 use dc_client::report::{AttemptLocation, SubtaskTiming};
 use dc_domain::Domain;
@@ -23,8 +23,8 @@ pub struct SubtaskTimesFile {
 impl SubtaskTimesFile {
     /// Returns the timings file for a job, or `None` if the job is too large for per-subtask timings.
     pub fn for_job(record: &JobRecord, at: &ProcessEnv) -> Option<Self> {
-        let mut key = kernel(record).0.to_le_bytes().to_vec();
-        match grid(record) {
+        let mut key = hash_job_programs(record).0.to_le_bytes().to_vec();
+        match job_grid_identity(record) {
             _ if record.subtasks.len() as usize > TIMINGS_MAX => return None,
             Some(grid) if u64::from(grid.nx) * u64::from(grid.ny) > cost_field::COST_FIELD_CELLS_MAX => {
                 return None;
@@ -37,7 +37,7 @@ impl SubtaskTimesFile {
             // A list may be edited, and its lines name files by relative paths.
             None => {
                 key.extend(record.domain.iter().flat_map(|domain| domain.file.hash.0.to_le_bytes()));
-                key.extend(arguments(record).to_le_bytes());
+                key.extend(hash_job_arguments(record).to_le_bytes());
                 key.extend(record.cwd.as_os_str().as_bytes());
                 key.extend(
                     record
@@ -73,18 +73,18 @@ fn is_anonymous(subtask: &Subtask) -> bool {
 }
 
 /// Returns the identity of the job's domain, if it is a grid and all subtasks are cut from it.
-pub fn grid(record: &JobRecord) -> Option<&DomainIdentity> {
+pub fn job_grid_identity(record: &JobRecord) -> Option<&DomainIdentity> {
     let is_complete = record.first_program_subtask_count() == record.subtasks.len() as usize;
     record.domain.as_ref().filter(|domain| is_complete && !crate::run::prepare::work::is_mesh(domain))
 }
 
-pub fn blocks(record: &JobRecord) -> Vec<GridBlock> {
+pub fn subtask_blocks(record: &JobRecord) -> Vec<GridBlock> {
     record.subtasks.iter().filter_map(|subtask| subtask.block).collect()
 }
 
 /// Returns the key that identifies a subtask from run to run. Ranks of an MPI job and plain subtasks are identified by
 /// their number.
-fn key(record: &JobRecord, id: usize, subtask: &Subtask) -> u64 {
+fn subtask_timing_key(record: &JobRecord, id: usize, subtask: &Subtask) -> u64 {
     if record.options.mpi.is_some() || is_anonymous(subtask) {
         return id as u64;
     }
@@ -98,14 +98,14 @@ fn key(record: &JobRecord, id: usize, subtask: &Subtask) -> u64 {
 }
 
 /// Each subtask's predicted time, in ns; `None` if less than half of them were measured.
-pub fn predict(
+pub fn predict_subtask_times(
     measurements: &KernelMeasurements,
     record: &JobRecord,
     domain: Option<&Domain>,
 ) -> Option<Vec<u64>> {
     measurements.runs.last()?;
-    let on_one_core = match grid(record) {
-        Some(_) => cost_field::predict_block_times(measurements, domain?, &blocks(record))?,
+    let on_one_core = match job_grid_identity(record) {
+        Some(_) => cost_field::predict_block_times(measurements, domain?, &subtask_blocks(record))?,
         None => predict_list(measurements, record)?,
     };
     let each = |(ns, subtask): (u64, &Subtask)| {
@@ -119,7 +119,7 @@ fn predict_list(measurements: &KernelMeasurements, record: &JobRecord) -> Option
     let newest: BTreeMap<u64, u64> =
         measurements.runs.iter().flatten().map(|timing| (timing.key, timing.ns)).collect();
     let find =
-        |(id, subtask): (usize, &Subtask)| (newest.get(&key(record, id, subtask)).copied(), subtask.cells);
+        |(id, subtask): (usize, &Subtask)| (newest.get(&subtask_timing_key(record, id, subtask)).copied(), subtask.cells);
     let all: Vec<(Option<u64>, u64)> = record.subtasks.iter().enumerate().map(find).collect();
     let found = || all.iter().filter_map(|(ns, cells)| Some(((*ns)? as f64, *cells as f64)));
     let cell_ns = found().map(|it| it.0).sum::<f64>() / found().map(|it| it.1).sum::<f64>();
@@ -128,15 +128,15 @@ fn predict_list(measurements: &KernelMeasurements, record: &JobRecord) -> Option
 }
 
 /// Converts a run's times to their stored form. The blocks of one MPI rank share one time.
-pub fn timings(record: &JobRecord, took: &[SubtaskTiming], host: &dyn Fn(u32) -> String) -> Vec<RankTiming> {
-    let has_blocks = grid(record).is_some();
+pub fn to_stored_timings(record: &JobRecord, took: &[SubtaskTiming], host: &dyn Fn(u32) -> String) -> Vec<RankTiming> {
+    let has_blocks = job_grid_identity(record).is_some();
     let mut all: BTreeMap<u32, RankTiming> = BTreeMap::new();
     for (one, subtask) in took.iter().filter_map(|it| Some((it, record.subtasks.get(it.subtask)?))) {
         let core_key = match one.place {
             AttemptLocation::Cpu { node, cpu } => hash64(format!("{} {cpu}", host(node)).as_bytes()),
             AttemptLocation::Rank(_) => 0,
         };
-        let key = if has_blocks { 0 } else { key(record, one.subtask.index(), subtask) };
+        let key = if has_blocks { 0 } else { subtask_timing_key(record, one.subtask.index(), subtask) };
         let group = if has_blocks && record.options.mpi.is_some() { one.rank.0 } else { one.subtask.0 };
         let timing = all.entry(group).or_insert(RankTiming {
             key,

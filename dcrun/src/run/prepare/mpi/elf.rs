@@ -6,11 +6,11 @@ use object::read::elf::{Dyn, FileHeader, ProgramHeader, SectionHeader, Sym};
 use object::{Endianness, FileKind, ReadRef};
 
 /// Limit on the needed libraries examined per file.
-const NEEDED_MAX: usize = 256;
+const NEEDED_LIBRARIES_MAX: usize = 256;
 /// The longest ELF string table that is read, in bytes.
-const STRINGS_BYTES_MAX: u64 = 64 << 20;
+const STRING_TABLE_BYTES_MAX: u64 = 64 << 20;
 /// Limit on the dynamic section entries examined.
-const DYNAMIC_MAX: usize = 4096;
+const DYNAMIC_ENTRIES_MAX: usize = 4096;
 
 const SPAWN_SYMBOL: &[u8] = b"comm_spawn";
 
@@ -30,10 +30,10 @@ pub struct ElfLinkInfo {
 }
 
 /// Reads the dynamic linking information; `None` if the data is not a readable ELF file.
-pub fn facts<'d, R: ReadRef<'d>>(data: R) -> Option<ElfLinkInfo> {
+pub fn read_link_info<'d, R: ReadRef<'d>>(data: R) -> Option<ElfLinkInfo> {
     match FileKind::parse(data).ok()? {
-        FileKind::Elf32 => read::<FileHeader32<Endianness>, R>(data),
-        FileKind::Elf64 => read::<FileHeader64<Endianness>, R>(data),
+        FileKind::Elf32 => parse_dynamic_section::<FileHeader32<Endianness>, R>(data),
+        FileKind::Elf64 => parse_dynamic_section::<FileHeader64<Endianness>, R>(data),
         _ => None,
     }
 }
@@ -41,13 +41,13 @@ pub fn facts<'d, R: ReadRef<'d>>(data: R) -> Option<ElfLinkInfo> {
 /// Returns the first of the functions in `names` that the ELF file itself defines.
 pub fn first_defined_function<'d, R: ReadRef<'d>>(data: R, names: &[&'static str]) -> Option<&'static str> {
     match FileKind::parse(data).ok()? {
-        FileKind::Elf32 => symbols::<FileHeader32<Endianness>, R>(data, names),
-        FileKind::Elf64 => symbols::<FileHeader64<Endianness>, R>(data, names),
+        FileKind::Elf32 => find_defined_symbol::<FileHeader32<Endianness>, R>(data, names),
+        FileKind::Elf64 => find_defined_symbol::<FileHeader64<Endianness>, R>(data, names),
         _ => None,
     }
 }
 
-fn read<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(data: R) -> Option<ElfLinkInfo> {
+fn parse_dynamic_section<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(data: R) -> Option<ElfLinkInfo> {
     let header = E::parse(data).ok()?;
     let endian = header.endian().ok()?;
     let segments = header.program_headers(endian, data).ok()?;
@@ -58,14 +58,14 @@ fn read<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(data: R) -> Opti
         return Some(facts);
     };
     let entries = || {
-        let some = dynamic.iter().take(DYNAMIC_MAX).map(|entry| {
+        let some = dynamic.iter().take(DYNAMIC_ENTRIES_MAX).map(|entry| {
             let value: u64 = entry.d_val(endian).into();
             (Into::<u64>::into(entry.d_tag(endian)), value)
         });
         some.take_while(|(tag, _)| *tag != u64::from(elf::DT_NULL))
     };
     let value = |wanted: u32| entries().find(|(tag, _)| *tag == u64::from(wanted)).map(|(_, value)| value);
-    let (address, size) = (value(elf::DT_STRTAB)?, value(elf::DT_STRSZ)?.min(STRINGS_BYTES_MAX));
+    let (address, size) = (value(elf::DT_STRTAB)?, value(elf::DT_STRSZ)?.min(STRING_TABLE_BYTES_MAX));
     let strings =
         segments.iter().find_map(|segment| segment.data_range(endian, data, address, size).ok().flatten())?;
     facts.imports_spawn =
@@ -73,7 +73,7 @@ fn read<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(data: R) -> Opti
     let text = |offset: u64| string_at(strings, offset);
     for (tag, offset) in entries() {
         match u32::try_from(tag) {
-            Ok(elf::DT_NEEDED) if facts.needed.len() < NEEDED_MAX => facts.needed.extend(text(offset)),
+            Ok(elf::DT_NEEDED) if facts.needed.len() < NEEDED_LIBRARIES_MAX => facts.needed.extend(text(offset)),
             Ok(elf::DT_RPATH) => facts.rpath = text(offset).map(split_paths).unwrap_or_default(),
             Ok(elf::DT_RUNPATH) => facts.runpath = text(offset).map(split_paths).unwrap_or_default(),
             _ => {}
@@ -92,7 +92,7 @@ fn split_paths(text: String) -> Vec<String> {
     text.split(':').filter(|path| !path.is_empty()).map(str::to_owned).collect()
 }
 
-fn symbols<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(
+fn find_defined_symbol<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(
     data: R,
     names: &[&'static str],
 ) -> Option<&'static str> {
@@ -103,7 +103,7 @@ fn symbols<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(
     // Read at once: name by name, straight from the file, it would be two system calls a symbol.
     let strings = sections.section(table.string_section()).ok()?;
     let strings = match strings.sh_size(endian).into() {
-        0..=STRINGS_BYTES_MAX => strings.data(endian, data).ok()?,
+        0..=STRING_TABLE_BYTES_MAX => strings.data(endian, data).ok()?,
         _ => return None,
     };
     table.iter().find_map(|symbol| {

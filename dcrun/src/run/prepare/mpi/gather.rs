@@ -1,13 +1,13 @@
 //! The job that gathers another job's results: dcgather on each node, with that job's MPI and environment.
 
 use super::recognise::{DetectedMpi, recognise};
-use super::{MpiLauncher, decide, wrapped};
+use super::{MpiLauncher, decide_program_launch, wrapped};
 use crate::run::prepare::ProcessEnv;
 use crate::run::request::MpiLaunchMode;
 use dc_client::{JobBuilder, new_uuid, run_inputs};
 use dc_model::job::{GangLauncher, JobOptions, JobRecord, JobSubtasks, OutputTarget, RunInputs, StdinSource};
 use dc_model::{CpuBind, MpiFamily};
-use dc_sys::hash::identify;
+use dc_sys::hash::identify_file;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ const GATHER_PROGRAM_VAR: &str = "DC_GATHER";
 /// The names of libraries with MPICH's binary interface.
 const MPICH_ABI_LIBRARIES: [&str; 3] = ["libmpi.so.12", "libmpich.so.12", "libmpi.so.0"];
 /// Shell script that runs a command, appending its stderr to the file `$1` on the nodes that see it.
-const LOGGING_WRAPPER: &str = r#"[ ! -w "$1" ] || exec 2>>"$1"; shift; exec "$@""#;
+const STDERR_LOGGING_SCRIPT: &str = r#"[ ! -w "$1" ] || exec 2>>"$1"; shift; exec "$@""#;
 
 /// A dcgather executable, and how it is started.
 #[derive(Debug)]
@@ -43,11 +43,11 @@ impl GatherProgram {
         families.sort_by_key(|family| own != Some(*family));
         let mut why = None;
         for family in families {
-            let Some(mut found) = find_installed(family).map(with) else { continue };
+            let Some(mut found) = find_installed_dcgather(family).map(with) else { continue };
             if let Some(Some(library)) = library.as_ref().filter(|_| own == Some(family)) {
                 found.use_mpi_in(library.parent().unwrap_or(library), family);
             }
-            if found.library(family).is_some() {
+            if found.mpi_library_path(family).is_some() {
                 return Ok(found);
             }
             why.get_or_insert(format!("the MPI library of dcgather-{} is not installed", family.keyword()));
@@ -56,7 +56,7 @@ impl GatherProgram {
         Err(why.unwrap_or(format!("{name} is not installed: make build builds it where it finds an mpicc")))
     }
 
-    fn library(&self, family: MpiFamily) -> Option<PathBuf> {
+    fn mpi_library_path(&self, family: MpiFamily) -> Option<PathBuf> {
         recognise(&self.program, &library_path(&self.at)).library(family).map(Path::to_owned)
     }
 
@@ -64,7 +64,7 @@ impl GatherProgram {
     fn use_mpi_in(&mut self, directory: &Path, family: MpiFamily) {
         let real = |directory: &Path| directory.canonicalize().ok();
         let loads_it =
-            |this: &Self| this.library(family).and_then(|file| real(file.parent()?)) == real(directory);
+            |this: &Self| this.mpi_library_path(family).and_then(|file| real(file.parent()?)) == real(directory);
         if loads_it(self) {
             return;
         }
@@ -94,9 +94,9 @@ impl GatherProgram {
     ) -> Result<(JobRecord, RunInputs), String> {
         self.set_var("DC_MPI_TIMEOUT", timeout.as_secs().to_string().into());
         let decided =
-            decide(MpiLaunchMode::Native, &self.program, &self.at).map_err(|error| error.to_string())?;
+            decide_program_launch(MpiLaunchMode::Native, &self.program, &self.at).map_err(|error| error.to_string())?;
         let MpiLauncher { family, path, .. } = decided.launcher.ok_or("dcgather cannot be launched")?;
-        let mut argv: Vec<OsString> = ["sh", "-c", LOGGING_WRAPPER, "dcgather"].map(Into::into).into();
+        let mut argv: Vec<OsString> = ["sh", "-c", STDERR_LOGGING_SCRIPT, "dcgather"].map(Into::into).into();
         argv.push(log.into());
         if let Some(library) = &self.preloaded {
             argv.extend([
@@ -115,7 +115,7 @@ impl GatherProgram {
         options.failure.restarts = 1;
         (options.streams.stdout, options.streams.stderr) =
             (Some(OutputTarget::Nowhere), Some(OutputTarget::Nowhere));
-        let identity = |path: &Path| identify(path).map_err(|error| error.to_string());
+        let identity = |path: &Path| identify_file(path).map_err(|error| error.to_string());
         let uuid = new_uuid().map_err(|error| error.to_string())?;
         let argv = argv.into_iter().map(OsString::into_vec).collect();
         let record = JobBuilder::new(uuid, identity("/bin/sh".as_ref())?, argv, self.at.cwd)
@@ -132,7 +132,7 @@ impl GatherProgram {
     }
 }
 
-fn find_installed(family: MpiFamily) -> Option<PathBuf> {
+fn find_installed_dcgather(family: MpiFamily) -> Option<PathBuf> {
     let beside = std::env::current_exe().ok()?.parent()?.to_owned();
     let places = [beside.clone(), beside.parent().unwrap_or(&beside).join("libexec/dc")];
     places

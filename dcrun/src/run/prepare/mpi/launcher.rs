@@ -54,7 +54,7 @@ fn sibling_bin_dir(library: &Path) -> Option<PathBuf> {
 
 /// Finds the launcher of an MPI family: the first one in the search order of the directories, whatever its name.
 #[must_use]
-pub fn find(family: MpiFamily, places: LauncherSearchPath<'_>) -> Option<PathBuf> {
+pub fn find_launcher(family: MpiFamily, places: LauncherSearchPath<'_>) -> Option<PathBuf> {
     places.directories().iter().find_map(|dir| {
         let named = family_launcher_names(family).iter().find_map(|name| executable_in(dir, name));
         named.or_else(|| {
@@ -68,14 +68,14 @@ pub fn find(family: MpiFamily, places: LauncherSearchPath<'_>) -> Option<PathBuf
 
 /// Finds the default MPI launcher, the one that a user of this PATH gets, and its MPI family.
 #[must_use]
-pub fn usual(places: LauncherSearchPath<'_>) -> Option<(MpiFamily, PathBuf)> {
+pub fn find_default_launcher(places: LauncherSearchPath<'_>) -> Option<(MpiFamily, PathBuf)> {
     let directories = places.directories();
     let any = directories
         .iter()
         .flat_map(|dir| GENERIC_LAUNCHER_NAMES.iter().filter_map(|name| executable_in(dir, name)));
     let usual = any.filter_map(|found| probe_family(&found).map(|family| (family, found))).next();
     usual.or_else(|| {
-        MpiFamily::WITH_LAUNCHER.iter().find_map(|family| Some((*family, find(*family, places)?)))
+        MpiFamily::WITH_LAUNCHER.iter().find_map(|family| Some((*family, find_launcher(*family, places)?)))
     })
 }
 
@@ -141,12 +141,12 @@ mod tests {
         let path = std::env::join_paths([dir("first"), dir("home"), dir("usr")]).unwrap();
         let places = |library| LauncherSearchPath { library, path: Some(&path), cwd: tmp.path() };
         let library = dir("opt/lib/x86_64-linux-gnu/libmpi.so.40");
-        assert_eq!(find(MpiFamily::OpenMpi, places(Some(&library))), Some(beside));
-        assert_eq!(find(MpiFamily::OpenMpi, places(None)), Some(own));
-        assert_eq!(usual(places(None)), Some((MpiFamily::Mpich, dir("first/mpirun"))));
+        assert_eq!(find_launcher(MpiFamily::OpenMpi, places(Some(&library))), Some(beside));
+        assert_eq!(find_launcher(MpiFamily::OpenMpi, places(None)), Some(own));
+        assert_eq!(find_default_launcher(places(None)), Some((MpiFamily::Mpich, dir("first/mpirun"))));
         let (path, library) = (dir("usr"), Path::new("/no/libmpi.so"));
         let elsewhere =
             LauncherSearchPath { library: Some(library), path: Some(path.as_os_str()), cwd: tmp.path() };
-        assert_eq!(find(MpiFamily::OpenMpi, elsewhere), Some(system));
+        assert_eq!(find_launcher(MpiFamily::OpenMpi, elsewhere), Some(system));
     }
 }

@@ -1,19 +1,19 @@
 //! Resolves a program's libraries as its loader would, far enough to recognise an MPI. The numbers of files and levels
 //! are bounded. Missing libraries are skipped, as they may be found in ways that no file shows.
 
-use super::elf::{ElfLinkInfo, facts};
+use super::elf::{ElfLinkInfo, read_link_info};
 use object::ReadCache;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-const LEVELS_MAX: u32 = 4;
-const FILES_MAX: usize = 64;
+const DEPENDENCY_DEPTH_MAX: u32 = 4;
+const OPENED_LIBRARIES_MAX: usize = 64;
 const LD_CACHE_PATH: &str = "/etc/ld.so.cache";
-const CACHE_BYTES_MAX: u64 = 64 << 20;
-const CACHE_MAGIC: &[u8] = b"glibc-ld.so.cache1.1";
-const CACHE_HEADER_BYTES: usize = 48;
-const CACHE_ENTRY_BYTES: usize = 24;
+const LD_CACHE_BYTES_MAX: u64 = 64 << 20;
+const LD_CACHE_MAGIC: &[u8] = b"glibc-ld.so.cache1.1";
+const LD_CACHE_HEADER_BYTES: usize = 48;
+const LD_CACHE_ENTRY_BYTES: usize = 24;
 /// The directories that every loader searches last.
 const DEFAULT_LIBRARY_DIRS: [&str; 4] = ["/lib64", "/usr/lib64", "/lib", "/usr/lib"];
 /// System libraries that never need an MPI, and so are not opened.
@@ -69,7 +69,7 @@ impl<'a> LibraryResolver<'a> {
                     return Some((answer, name.clone(), file));
                 }
             }
-            if level >= LEVELS_MAX {
+            if level >= DEPENDENCY_DEPTH_MAX {
                 continue;
             }
             for name in &facts.needed {
@@ -117,7 +117,7 @@ impl<'a> LibraryResolver<'a> {
             }
         }
         let cached =
-            self.cache.get_or_insert_with(|| read_cache(Path::new(LD_CACHE_PATH))).get(name).cloned();
+            self.cache.get_or_insert_with(|| read_ld_cache(Path::new(LD_CACHE_PATH))).get(name).cloned();
         if let Some(found) = cached.and_then(|path| self.read_library(&path, own.is_64)) {
             return Some(found);
         }
@@ -127,14 +127,14 @@ impl<'a> LibraryResolver<'a> {
     }
 
     fn read_library(&mut self, path: &Path, is_64: bool) -> Option<(PathBuf, ElfLinkInfo)> {
-        if self.opened >= FILES_MAX {
+        if self.opened >= OPENED_LIBRARIES_MAX {
             return None;
         }
         let file = File::open(path).ok()?;
         self.opened += 1;
         file.metadata().ok().filter(std::fs::Metadata::is_file)?;
         let cache = ReadCache::new(file);
-        let facts = facts(&cache).filter(|facts| facts.is_64 == is_64)?;
+        let facts = read_link_info(&cache).filter(|facts| facts.is_64 == is_64)?;
         Some((path.to_owned(), facts))
     }
 }
@@ -142,24 +142,24 @@ impl<'a> LibraryResolver<'a> {
 /// Whether the loader finds a library of this name.
 #[must_use]
 pub fn is_installed(name: &str) -> bool {
-    read_cache(Path::new(LD_CACHE_PATH)).contains_key(name)
+    read_ld_cache(Path::new(LD_CACHE_PATH)).contains_key(name)
         || DEFAULT_LIBRARY_DIRS.iter().any(|place| Path::new(place).join(name).exists())
 }
 
 /// Reads the dynamic loader's cache, which ldconfig(8) writes, as a map from library name to path. Empty if it cannot
 /// be read.
-fn read_cache(path: &Path) -> BTreeMap<String, PathBuf> {
-    let is_small = std::fs::metadata(path).is_ok_and(|meta| meta.len() <= CACHE_BYTES_MAX);
+fn read_ld_cache(path: &Path) -> BTreeMap<String, PathBuf> {
+    let is_small = std::fs::metadata(path).is_ok_and(|meta| meta.len() <= LD_CACHE_BYTES_MAX);
     let bytes = is_small.then(|| std::fs::read(path).ok()).flatten().unwrap_or_default();
-    parse_cache(&bytes)
+    parse_ld_cache(&bytes)
 }
 
-fn parse_cache(bytes: &[u8]) -> BTreeMap<String, PathBuf> {
+fn parse_ld_cache(bytes: &[u8]) -> BTreeMap<String, PathBuf> {
     // A list in an older format may precede it.
-    let begin = if bytes.starts_with(CACHE_MAGIC) {
+    let begin = if bytes.starts_with(LD_CACHE_MAGIC) {
         Some(0)
     } else {
-        bytes.windows(CACHE_MAGIC.len()).position(|window| window == CACHE_MAGIC)
+        bytes.windows(LD_CACHE_MAGIC.len()).position(|window| window == LD_CACHE_MAGIC)
     };
     let Some(list) = begin.and_then(|at| bytes.get(at..)) else { return BTreeMap::new() };
     let number = |at: usize| {
@@ -171,9 +171,9 @@ fn parse_cache(bytes: &[u8]) -> BTreeMap<String, PathBuf> {
         let len = rest.iter().take(4096).position(|byte| *byte == 0)?;
         std::str::from_utf8(&rest[..len]).ok()
     };
-    let count = number(CACHE_MAGIC.len()).unwrap_or(0).min(list.len() / CACHE_ENTRY_BYTES);
+    let count = number(LD_CACHE_MAGIC.len()).unwrap_or(0).min(list.len() / LD_CACHE_ENTRY_BYTES);
     let mut found = BTreeMap::new();
-    for entry in (0..count).map(|i| CACHE_HEADER_BYTES + i * CACHE_ENTRY_BYTES) {
+    for entry in (0..count).map(|i| LD_CACHE_HEADER_BYTES + i * LD_CACHE_ENTRY_BYTES) {
         let pair = number(entry + 4).and_then(text).zip(number(entry + 8).and_then(text));
         if let Some((name, path)) = pair {
             found.entry(name.to_owned()).or_insert_with(|| PathBuf::from(path));
@@ -188,25 +188,25 @@ mod tests {
 
     #[test]
     fn ld_cache_is_parsed_and_damage_is_tolerated() {
-        let mut list = CACHE_MAGIC.to_vec();
+        let mut list = LD_CACHE_MAGIC.to_vec();
         list.extend(1_u32.to_ne_bytes());
-        list.resize(CACHE_HEADER_BYTES, 0);
-        let strings = (CACHE_HEADER_BYTES + CACHE_ENTRY_BYTES) as u32;
+        list.resize(LD_CACHE_HEADER_BYTES, 0);
+        let strings = (LD_CACHE_HEADER_BYTES + LD_CACHE_ENTRY_BYTES) as u32;
         for field in [0x303, strings, strings + 8, 0, 0, 0] {
             list.extend(u32::to_ne_bytes(field));
         }
         list.extend(b"libx.so\0/lib/libx.so\0");
         let wanted = BTreeMap::from([("libx.so".to_owned(), PathBuf::from("/lib/libx.so"))]);
-        assert_eq!(parse_cache(&list), wanted);
-        assert_eq!(parse_cache(&[b"ld.so-1.7.0 old ", &list[..]].concat()), wanted);
+        assert_eq!(parse_ld_cache(&list), wanted);
+        assert_eq!(parse_ld_cache(&[b"ld.so-1.7.0 old ", &list[..]].concat()), wanted);
         for len in 0..list.len() {
-            assert_eq!(parse_cache(&list[..len]), BTreeMap::new(), "cut at {len}");
+            assert_eq!(parse_ld_cache(&list[..len]), BTreeMap::new(), "cut at {len}");
         }
         for at in 0..list.len() {
             for bit in 0..8 {
                 let mut damaged = list.clone();
                 damaged[at] ^= 1 << bit;
-                let _ = parse_cache(&damaged);
+                let _ = parse_ld_cache(&damaged);
             }
         }
     }

@@ -14,13 +14,13 @@ mod wrapped;
 
 use super::{JobSetupError, ProcessEnv, kernel};
 use crate::error::DcrunError;
-use crate::run::request::{MpiLaunchMode, MpmdProgram, NewJobRequest, SubtaskSource, split_parts};
+use crate::run::request::{MpiLaunchMode, MpmdProgram, NewJobRequest, SubtaskSource, split_mpmd_programs};
 use dc_model::format::{count_with_noun, format_count};
 use dc_model::job::NodeMpiHint;
 use dc_model::syntax::size;
 use dc_model::{MpiFamily, exit};
 pub use gang_fit::check_gang;
-pub use programs::make_programs;
+pub use programs::build_mpmd_subtasks;
 pub use protection::FileProtection;
 use recognise::{DetectedMpi, recognise};
 use std::ffi::{OsStr, OsString};
@@ -129,7 +129,7 @@ pub enum MpiSetupError {
 
 impl MpiSetupError {
     #[must_use]
-    pub fn status(&self) -> u8 {
+    pub fn exit_status(&self) -> u8 {
         match self {
             Self::NoLauncher { .. } | Self::NoLauncherInstalled => exit::NOT_FOUND,
             _ => exit::DC_ERROR,
@@ -191,14 +191,14 @@ impl MpiLaunchDecision {
 
 /// Decides whether and how a job's kernel is launched with MPI. `behind` is the script or program that the kernel runs,
 /// and `cwd` the ranks' working directory.
-pub fn decide_job(
+pub fn decide_job_launch(
     job: &NewJobRequest,
     program: &Path,
     behind: Option<&Path>,
     at: &ProcessEnv,
     cwd: &Path,
 ) -> Result<MpiLaunchDecision, MpiSetupError> {
-    let mut decision = decide_command(job, program, at, cwd)?;
+    let mut decision = decide_command_launch(job, program, at, cwd)?;
     let is_alone = job.work == SubtaskSource::Plain && job.ranks.unwrap_or(1) == 1;
     let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
     let paths = wrapped::ProgramSearchPaths {
@@ -208,7 +208,7 @@ pub fn decide_job(
         vars: &at.vars,
     };
     let scripts: Vec<&Path> = [Some(program), behind].into_iter().flatten().collect();
-    let wrapped = std::cell::LazyCell::new(|| wrapped::find(&job.kernel, &scripts, paths));
+    let wrapped = std::cell::LazyCell::new(|| wrapped::find_wrapped_mpi_program(&job.kernel, &scripts, paths));
     if decision == MpiLaunchDecision::default() && job.mpi == MpiLaunchMode::Auto && !is_alone {
         decision.warning = wrapped.as_ref().map(|wrapped| {
             format!(
@@ -221,7 +221,7 @@ pub fn decide_job(
     }
     let is_mpi = decision.launcher.is_some();
     decision.protection =
-        protection::decide_protection(job, &job.kernel, &scripts, is_mpi, || wrapped.is_some(), paths);
+        protection::decide_file_protection(job, &job.kernel, &scripts, is_mpi, || wrapped.is_some(), paths);
     Ok(decision)
 }
 
@@ -246,15 +246,15 @@ pub fn protection_of_commands(
 /// Finds the programs of an MPMD job: as in mpirun, `:` starts another one. For a non-MPI kernel `:` is an argument. A
 /// plan accepts programs that do not exist yet.
 pub fn find_mpmd_programs(job: &mut NewJobRequest, at: &ProcessEnv, is_plan: bool) -> Result<(), DcrunError> {
-    let find = |name: &OsString| kernel::find(name, at.var("PATH"), &at.cwd);
+    let find = |name: &OsString| kernel::find_executable(name, at.var("PATH"), &at.cwd);
     let Some(first) = job.kernel.first().filter(|_| job.has_colon) else { return Ok(()) };
     // A kernel that is missing or cannot be run is reported later.
     let first = find(first).unwrap_or_default();
-    let decided = decide_command(job, &first, at, &at.cwd);
+    let decided = decide_command_launch(job, &first, at, &at.cwd);
     if !decided.is_ok_and(|decision| decision.launcher.is_some()) {
         return Ok(());
     }
-    split_parts(job)?;
+    split_mpmd_programs(job)?;
     for part in &mut job.other_programs {
         if let SubtaskSource::Domain { file, .. } = &mut part.work {
             *file = at.cwd.join(&file);
@@ -299,7 +299,7 @@ fn check_same_mpi(first: &Path, parts: &[MpmdProgram], at: &ProcessEnv) -> Resul
 
 /// Decides how a command is launched, by the MPI that the kernel's file is linked with. If the kernel is a known
 /// wrapper such as `nice`, the wrapped program decides.
-pub fn decide_command(
+pub fn decide_command_launch(
     job: &NewJobRequest,
     kernel: &Path,
     at: &ProcessEnv,
@@ -311,20 +311,20 @@ pub fn decide_command(
     } else {
         job.mpi
     };
-    decide(asked, &program, at)
+    decide_program_launch(asked, &program, at)
 }
 
 /// Decides how a program is launched, from the `--mpi` mode and the MPI that its file is linked with.
 ///
 /// # Errors
 /// If the kernel is an MPI program but cannot be launched as one.
-fn decide(asked: MpiLaunchMode, program: &Path, at: &ProcessEnv) -> Result<MpiLaunchDecision, MpiSetupError> {
+fn decide_program_launch(asked: MpiLaunchMode, program: &Path, at: &ProcessEnv) -> Result<MpiLaunchDecision, MpiSetupError> {
     let kernel = || program.to_string_lossy().escape_debug().to_string();
     let kind = recognise(program, &at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy());
     let places = launcher::LauncherSearchPath { library: None, path: at.var("PATH"), cwd: &at.cwd };
     let find = |family, by: String| {
         let path =
-            launcher::find(family, launcher::LauncherSearchPath { library: kind.library(family), ..places });
+            launcher::find_launcher(family, launcher::LauncherSearchPath { library: kind.library(family), ..places });
         path.map(|path| (family, path)).ok_or_else(|| MpiSetupError::NoLauncher {
             kernel: kernel(),
             by,
@@ -357,7 +357,7 @@ fn decide(asked: MpiLaunchMode, program: &Path, at: &ProcessEnv) -> Result<MpiLa
         (
             MpiLaunchMode::Exec(None),
             DetectedMpi::NotMpi | DetectedMpi::Mpi { family: MpiFamily::Pmix, .. },
-        ) => launcher::usual(places).ok_or(MpiSetupError::NoLauncherInstalled)?,
+        ) => launcher::find_default_launcher(places).ok_or(MpiSetupError::NoLauncherInstalled)?,
         (MpiLaunchMode::Auto | MpiLaunchMode::Exec(None), DetectedMpi::Mpi { family, by, .. }) => {
             find(family, by)?
         }
@@ -368,7 +368,7 @@ fn decide(asked: MpiLaunchMode, program: &Path, at: &ProcessEnv) -> Result<MpiLa
     };
     let cannot_spawn = asked == MpiLaunchMode::Auto && recognise::cannot_spawn(program);
     Ok(MpiLaunchDecision {
-        launcher: Some(MpiLauncher { family, path, timeout: timeout(at)? }),
+        launcher: Some(MpiLauncher { family, path, timeout: mpi_timeout_from_env(at)? }),
         cannot_spawn,
         ..MpiLaunchDecision::default()
     })
@@ -389,7 +389,7 @@ pub fn launcher_for_step(
         _ => (MpiFamily::Pmix, find_pmix_library(&program, &kind, at)),
     };
     let is_mpi = !matches!(kind, DetectedMpi::NotMpi) || wrapped::runs_mpi4py(argv);
-    Ok((MpiLauncher { family, path: path.unwrap_or_default(), timeout: timeout(at)? }, is_mpi))
+    Ok((MpiLauncher { family, path: path.unwrap_or_default(), timeout: mpi_timeout_from_env(at)? }, is_mpi))
 }
 
 /// Finds the libpmix that belongs to a program's MPI. Open MPI 4 loads it through a plugin, so no file names it as a
@@ -399,7 +399,7 @@ fn find_pmix_library(program: &Path, kind: &DetectedMpi, at: &ProcessEnv) -> Opt
     let beside =
         library.as_ref().map(|library| library.with_file_name(PMIX_LIBRARY)).filter(|file| file.exists());
     let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
-    beside.or_else(|| recognise::needed(program, PMIX_LIBRARY, &library_path)).map(|file| at.cwd.join(file))
+    beside.or_else(|| recognise::find_needed_library(program, PMIX_LIBRARY, &library_path)).map(|file| at.cwd.join(file))
 }
 
 /// The launcher of a resumed job.
@@ -409,16 +409,16 @@ pub fn launcher_for_resume(
     at: &ProcessEnv,
 ) -> Result<MpiLauncher, MpiSetupError> {
     if family.is_native() {
-        let path = decide(MpiLaunchMode::Native, program, at)?
+        let path = decide_program_launch(MpiLaunchMode::Native, program, at)?
             .launcher
             .map(|launcher| launcher.path)
             .unwrap_or_default();
-        return Ok(MpiLauncher { family, path, timeout: timeout(at)? });
+        return Ok(MpiLauncher { family, path, timeout: mpi_timeout_from_env(at)? });
     }
-    decide(MpiLaunchMode::Exec(Some(family)), program, at)?.launcher.ok_or(MpiSetupError::NoLauncherInstalled)
+    decide_program_launch(MpiLaunchMode::Exec(Some(family)), program, at)?.launcher.ok_or(MpiSetupError::NoLauncherInstalled)
 }
 
-fn timeout(at: &ProcessEnv) -> Result<Duration, MpiSetupError> {
+fn mpi_timeout_from_env(at: &ProcessEnv) -> Result<Duration, MpiSetupError> {
     parse_mpi_timeout(at.var("DC_MPI_TIMEOUT"))
 }
 
@@ -441,7 +441,7 @@ pub fn describe_installed_mpis(program: Option<&Path>, at: &ProcessEnv) -> Vec<S
         .into_iter()
         .map(|family| {
             let library = kind.as_ref().and_then(|kind| kind.library(family));
-            let path = launcher::find(
+            let path = launcher::find_launcher(
                 family,
                 launcher::LauncherSearchPath { library, path: at.var("PATH"), cwd: &at.cwd },
             );

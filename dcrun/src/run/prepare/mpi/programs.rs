@@ -6,14 +6,14 @@ use crate::run::prepare::JobSetupError;
 use crate::run::prepare::work::BuiltSubtasks;
 use crate::run::request::{MpmdProgram, NewJobRequest, SubtaskSource};
 use dc_domain::file::DomainFile;
-use dc_model::args::{VARIABLE_MARK, encode_program_entry};
+use dc_model::args::{VARIABLE_ENTRY_PREFIX, encode_program_entry};
 use dc_model::job::{DomainIdentity, JobSubtasks};
 use dc_model::{Subtask, SubtaskArgs};
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
 
 /// Builds the subtasks of all programs of an MPMD job. `of_one` builds those of a single program.
-pub fn make_programs(
+pub fn build_mpmd_subtasks(
     job: &NewJobRequest,
     mut of_one: impl FnMut(&NewJobRequest) -> Result<BuiltSubtasks, JobSetupError>,
 ) -> Result<BuiltSubtasks, JobSetupError> {
@@ -66,11 +66,11 @@ fn program_args(
     first: Option<&DomainIdentity>,
     own: Option<&DomainIdentity>,
 ) -> SubtaskArgs {
-    let inherited = first.into_iter().flat_map(|domain| domain.variables(true));
+    let inherited = first.into_iter().flat_map(|domain| domain.env_variables(true));
     let mut variables: BTreeMap<_, _> = inherited.map(|(name, _)| (name, Vec::new())).collect();
-    variables.extend(own.into_iter().flat_map(|domain| domain.variables(false)));
+    variables.extend(own.into_iter().flat_map(|domain| domain.env_variables(false)));
     let variables =
-        variables.into_iter().map(|(name, value)| [&[VARIABLE_MARK], name.as_bytes(), b"=", &value].concat());
+        variables.into_iter().map(|(name, value)| [&[VARIABLE_ENTRY_PREFIX], name.as_bytes(), b"=", &value].concat());
     let words = part.kernel.iter().map(|word| word.as_bytes().to_vec());
     std::iter::once(encode_program_entry(number, part.file.as_os_str().as_bytes()))
         .chain(words)

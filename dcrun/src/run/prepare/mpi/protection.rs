@@ -1,7 +1,7 @@
 //! Whether a job protects its files from restarts: it runs an MPI program that shows no sign of using dc, and the user
 //! has not asked for restarts. A use of dc that no file shows is noticed when the kernel runs.
 
-use super::elf::{facts, first_defined_function};
+use super::elf::{read_link_info, first_defined_function};
 use super::wrapped::{self, ProgramSearchPaths};
 use crate::run::request::{MpiLaunchMode, NewJobRequest, SubtaskSource};
 use dc_model::job::JobSubtasks;
@@ -32,7 +32,7 @@ pub enum FileProtection {
 /// Decides whether the job's files are protected from being overwritten by restarts. `argv` is the command line to
 /// search. `scripts` are the kernel's file and that of the program it is given. `is_mpi` says whether the ranks form
 /// one MPI job, and `wraps_mpi` whether the command or scripts name an MPI program.
-pub fn decide_protection(
+pub fn decide_file_protection(
     job: &NewJobRequest,
     argv: &[OsString],
     scripts: &[&Path],
@@ -49,16 +49,16 @@ pub fn decide_protection(
     if job.wants_restarts || !is_mpi && !may_wrap_mpi {
         return FileProtection::Never;
     }
-    let words = wrapped::words(argv, scripts, paths).unwrap_or_default();
+    let words = wrapped::candidate_program_words(argv, scripts, paths).unwrap_or_default();
     let starts_mpi = || {
         let first = argv.first().map(|name| name.to_string_lossy().into_owned());
-        first.iter().chain(&words).any(|word| wrapped::is_launcher(word)) || !words.is_empty() && wraps_mpi()
+        first.iter().chain(&words).any(|word| wrapped::is_mpi_launcher(word)) || !words.is_empty() && wraps_mpi()
     };
     let links_library = || {
         let named = words.iter().filter(|word| word.contains('/'));
-        let mut named = named.filter_map(|word| wrapped::program(word, scripts, paths));
-        scripts.iter().copied().chain(job.other_programs.iter().map(|part| &*part.file)).any(links_dc)
-            || named.any(|file| links_dc(&file))
+        let mut named = named.filter_map(|word| wrapped::resolve_program_word(word, scripts, paths));
+        scripts.iter().copied().chain(job.other_programs.iter().map(|part| &*part.file)).any(links_dc_library)
+            || named.any(|file| links_dc_library(&file))
     };
     let names_dcspool = words.iter().any(|word| Path::new(word).ends_with("dcspool"));
     if names_dcspool && words.iter().any(|word| CHECKPOINT_WORDS.contains(&&**word)) {
@@ -89,11 +89,11 @@ pub fn decide_commands_protection(
     });
     let argv: Vec<_> =
         job.kernel.iter().cloned().chain(lines.map(|line| OsStr::from_bytes(line).into())).collect();
-    decide_protection(job, &argv, &[], false, || wrapped::find(&argv, &[], paths).is_some(), paths)
+    decide_file_protection(job, &argv, &[], false, || wrapped::find_wrapped_mpi_program(&argv, &[], paths).is_some(), paths)
 }
 
-fn links_dc(program: &Path) -> bool {
+fn links_dc_library(program: &Path) -> bool {
     let Ok(data) = File::open(program).map(ReadCache::new) else { return false };
-    facts(&data).is_some_and(|own| own.needed.iter().any(|name| name.starts_with("libdcspool.so")))
+    read_link_info(&data).is_some_and(|own| own.needed.iter().any(|name| name.starts_with("libdcspool.so")))
         || first_defined_function(&data, &DC_LIBRARY_FUNCTIONS).is_some()
 }

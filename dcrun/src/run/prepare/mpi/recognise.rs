@@ -1,7 +1,7 @@
 //! Which MPI a kernel is linked with, according to its ELF file. Scripts and programs that load their MPI
 //! themselves are not recognised: the user must say so.
 
-use super::elf::{facts, first_defined_function};
+use super::elf::{read_link_info, first_defined_function};
 use super::libraries::LibraryResolver;
 use dc_model::MpiFamily;
 use object::ReadCache;
@@ -37,8 +37,8 @@ impl DetectedMpi {
 
 /// Whether a program that is linked to an MPI's shared library does not call MPI_Comm_spawn itself.
 pub fn cannot_spawn(program: &Path) -> bool {
-    let facts = File::open(program).ok().and_then(|file| facts(&ReadCache::new(file)));
-    facts.is_some_and(|facts| !facts.imports_spawn && facts.needed.iter().any(|name| says(name).is_some()))
+    let facts = File::open(program).ok().and_then(|file| read_link_info(&ReadCache::new(file)));
+    facts.is_some_and(|facts| !facts.imports_spawn && facts.needed.iter().any(|name| mpi_hint_from_library_name(name).is_some()))
 }
 
 /// The MPI that a library's name indicates.
@@ -56,9 +56,9 @@ enum MpiLibraryHint {
 pub fn recognise(program: &Path, library_path: &str) -> DetectedMpi {
     let Ok(file) = File::open(program) else { return DetectedMpi::NotMpi };
     let data = ReadCache::new(file);
-    let Some(own) = facts(&data) else { return DetectedMpi::NotMpi };
+    let Some(own) = read_link_info(&data) else { return DetectedMpi::NotMpi };
     let mut libraries = LibraryResolver::new(library_path);
-    if let Some((says, by, library)) = libraries.find(program, &own, says) {
+    if let Some((says, by, library)) = libraries.find(program, &own, mpi_hint_from_library_name) {
         return match says {
             MpiLibraryHint::Family(family) => DetectedMpi::Mpi { family, by, library },
             MpiLibraryHint::Foreign => DetectedMpi::Foreign { by },
@@ -93,19 +93,19 @@ pub fn recognise(program: &Path, library_path: &str) -> DetectedMpi {
 }
 
 /// Finds the file of a shared library that a program needs, directly or through another library.
-pub fn needed(program: &Path, library: &str, library_path: &str) -> Option<PathBuf> {
-    let own = facts(&ReadCache::new(File::open(program).ok()?))?;
+pub fn find_needed_library(program: &Path, library: &str, library_path: &str) -> Option<PathBuf> {
+    let own = read_link_info(&ReadCache::new(File::open(program).ok()?))?;
     LibraryResolver::new(library_path).find(program, &own, |name| (name == library).then_some(()))?.2
 }
 
 /// Whether a program is directly linked with an MPI library.
 #[must_use]
 pub fn links_mpi(program: &Path) -> bool {
-    let own = File::open(program).ok().and_then(|file| facts(&ReadCache::new(file)));
-    own.is_some_and(|own| own.needed.iter().any(|name| says(name).is_some()))
+    let own = File::open(program).ok().and_then(|file| read_link_info(&ReadCache::new(file)));
+    own.is_some_and(|own| own.needed.iter().any(|name| mpi_hint_from_library_name(name).is_some()))
 }
 
-fn says(name: &str) -> Option<MpiLibraryHint> {
+fn mpi_hint_from_library_name(name: &str) -> Option<MpiLibraryHint> {
     let (stem, version) = name.split_once(".so")?;
     let major = version.trim_start_matches('.').split('.').next().unwrap_or_default();
     let open = Some(MpiLibraryHint::Family(MpiFamily::OpenMpi));
@@ -156,7 +156,7 @@ mod tests {
             ("libmpdec.so.3", None),
             ("libmpi", None),
         ] {
-            assert_eq!(says(name), wanted, "{name}");
+            assert_eq!(mpi_hint_from_library_name(name), wanted, "{name}");
         }
     }
 
@@ -166,18 +166,18 @@ mod tests {
         let own = std::env::current_exe().unwrap();
         assert_eq!(recognise(&own, ""), DetectedMpi::NotMpi);
         let bytes = std::fs::read(&own).unwrap();
-        let needed = facts(&bytes[..]).unwrap().needed;
+        let needed = read_link_info(&bytes[..]).unwrap().needed;
         assert!(needed.iter().any(|name| name.starts_with("libc.so")), "{needed:?}");
         let head = bytes.len().min(1 << 16);
         for len in (0..head).step_by(37) {
-            let _ = facts(&bytes[..len]);
+            let _ = read_link_info(&bytes[..len]);
             let _ = first_defined_function(&bytes[..len], &["MPI_Init"]);
         }
         let mut damaged = bytes[..head].to_vec();
         for at in 0..0x400.min(head) {
             for bit in 0..8 {
                 damaged[at] ^= 1 << bit;
-                let _ = facts(&damaged[..]);
+                let _ = read_link_info(&damaged[..]);
                 let _ = first_defined_function(&damaged[..], &["MPI_Init"]);
                 damaged[at] ^= 1 << bit;
             }
@@ -188,7 +188,7 @@ mod tests {
         while at < whole.len() {
             whole[at] ^= 0xff;
             if at % 64 == 0 {
-                let _ = facts(&whole[..]);
+                let _ = read_link_info(&whole[..]);
             }
             at += (whole.len() / 20_000).max(1);
         }

@@ -13,23 +13,23 @@ use std::path::{Path, PathBuf};
 /// How much of a script is read, in bytes.
 const SCRIPT_BYTES_MAX: u64 = 64 << 10;
 /// Limit on the distinct words that are looked up as programs.
-const WORDS_MAX: usize = 64;
+const PROGRAM_LOOKUPS_MAX: usize = 64;
 /// How many words at the start of a script's command may name a program, not counting options and numbers, as in `exec
 /// nice ./ocean`.
 const COMMAND_WORDS_MAX: usize = 4;
 /// Names of MPI launchers. A kernel that calls one of these starts MPI ranks without dcrun.
-const LAUNCHERS: [&str; 7] = ["mpirun", "mpiexec", "orterun", "prterun", "srun", "aprun", "jsrun"];
+const MPI_LAUNCHER_NAMES: [&str; 7] = ["mpirun", "mpiexec", "orterun", "prterun", "srun", "aprun", "jsrun"];
 /// Wrapper programs, which run the first program among their arguments once.
-const WRAPPERS: [&str; 7] = ["env", "nice", "time", "numactl", "valgrind", "taskset", "stdbuf"];
+const WRAPPER_PROGRAM_NAMES: [&str; 7] = ["env", "nice", "time", "numactl", "valgrind", "taskset", "stdbuf"];
 /// Common shell commands that start no other program. They are skipped, because looking up their arguments would slow
 /// every start of a script.
-const UTILITIES: [&str; 30] = [
+const SHELL_UTILITY_NAMES: [&str; 30] = [
     "[", "[[", "basename", "cat", "cd", "chmod", "cp", "cut", "date", "dirname", "echo", "exit", "grep",
     "head", "hostname", "ln", "ls", "mkdir", "mv", "printf", "pwd", "rm", "sed", "set", "sleep", "tail",
     "tee", "test", "touch", "true",
 ];
 /// Limit on the Python modules searched for an import of mpi4py.
-const MODULES_MAX: usize = 32;
+const PYTHON_MODULES_MAX: usize = 32;
 
 /// An MPI program that the kernel starts, and the library or module by which it was recognised.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -61,10 +61,10 @@ pub fn strip_wrappers<'a>(
     cwd: &Path,
 ) -> (&'a [OsString], PathBuf) {
     let mut found = (argv, file.to_owned());
-    while found.0.first().is_some_and(|name| WRAPPERS.contains(&file_name(name))) {
+    while found.0.first().is_some_and(|name| WRAPPER_PROGRAM_NAMES.contains(&file_name(name))) {
         let argv = found.0;
         let Some(next) =
-            (1..argv.len()).find_map(|at| Some((&argv[at..], kernel::find(&argv[at], path, cwd).ok()?)))
+            (1..argv.len()).find_map(|at| Some((&argv[at..], kernel::find_executable(&argv[at], path, cwd).ok()?)))
         else {
             break;
         };
@@ -86,7 +86,7 @@ fn imports_mpi4py(script: &Path) -> bool {
     let directory = script.parent().unwrap_or(script);
     let (mut open, mut seen) = (vec![script.to_owned()], BTreeSet::new());
     while let Some(file) = open.pop() {
-        for line in read_text(&file).unwrap_or_default().lines() {
+        for line in read_script_text(&file).unwrap_or_default().lines() {
             let mut words = line.split([' ', '\t', ',']).filter(|word| !word.is_empty());
             if !matches!(words.next(), Some("import" | "from")) {
                 continue;
@@ -99,7 +99,7 @@ fn imports_mpi4py(script: &Path) -> bool {
                 let files = [path.with_extension("py"), path.join("__init__.py")].into_iter();
                 open.extend(
                     files.filter(|file| {
-                        seen.len() < MODULES_MAX && file.is_file() && seen.insert(file.clone())
+                        seen.len() < PYTHON_MODULES_MAX && file.is_file() && seen.insert(file.clone())
                     }),
                 );
             }
@@ -109,7 +109,7 @@ fn imports_mpi4py(script: &Path) -> bool {
 }
 
 /// Looks for an MPI program among the kernel's arguments and in the scripts that are run.
-pub fn find(
+pub fn find_wrapped_mpi_program(
     argv: &[OsString],
     scripts: &[&Path],
     paths: ProgramSearchPaths<'_>,
@@ -120,12 +120,12 @@ pub fn find(
             by: "mpi4py".to_owned(),
         });
     }
-    let words = words(argv, scripts, paths)?;
-    if words.iter().any(|word| is_launcher(word)) {
+    let words = candidate_program_words(argv, scripts, paths)?;
+    if words.iter().any(|word| is_mpi_launcher(word)) {
         return None;
     }
-    words.into_iter().take(WORDS_MAX).find_map(|word| {
-        let file = program(&word, scripts, paths)?;
+    words.into_iter().take(PROGRAM_LOOKUPS_MAX).find_map(|word| {
+        let file = resolve_program_word(&word, scripts, paths)?;
         // Programs on PATH are examined only if they name an MPI library themselves.
         if !word.contains('/') && !links_mpi(&file) {
             return None;
@@ -141,7 +141,7 @@ pub fn find(
 
 /// Collects the distinct words that may name a program, from the kernel's arguments, its scripts, and the scripts that
 /// these name. `None` if one of `scripts` is unreadable.
-pub fn words(argv: &[OsString], scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> Option<Vec<String>> {
+pub fn candidate_program_words(argv: &[OsString], scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> Option<Vec<String>> {
     let (mut variables, mut words) = (ShellVariableExpander::new(paths.vars), Vec::new());
     for arg in argv.get(1..).unwrap_or_default() {
         words.extend(split_words(&variables.expand(&arg.to_string_lossy())).map(str::to_owned));
@@ -154,7 +154,7 @@ pub fn words(argv: &[OsString], scripts: &[&Path], paths: ProgramSearchPaths<'_>
             let line = variables.expand(line);
             let is_utility = |command: &&str| {
                 split_words(command).next().is_some_and(|it| {
-                    UTILITIES.contains(&it.trim_start_matches("/usr").trim_start_matches("/bin/"))
+                    SHELL_UTILITY_NAMES.contains(&it.trim_start_matches("/usr").trim_start_matches("/bin/"))
                 })
             };
             let commands =
@@ -165,14 +165,14 @@ pub fn words(argv: &[OsString], scripts: &[&Path], paths: ProgramSearchPaths<'_>
         }
     };
     for script in scripts {
-        add_script(&read_text(script)?, &mut words);
+        add_script(&read_script_text(script)?, &mut words);
     }
     let mut read: BTreeSet<PathBuf> = scripts.iter().map(|script| script.to_path_buf()).collect();
-    for at in 0..WORDS_MAX {
+    for at in 0..PROGRAM_LOOKUPS_MAX {
         let Some(word) = words.get(at) else { break };
         if let Some(script) = inner_script(word, scripts, paths).filter(|script| read.insert(script.clone()))
         {
-            add_script(&read_text(&script).unwrap_or_default(), &mut words);
+            add_script(&read_script_text(&script).unwrap_or_default(), &mut words);
         }
     }
     Some(words)
@@ -183,24 +183,24 @@ fn inner_script(word: &str, scripts: &[&Path], paths: ProgramSearchPaths<'_>) ->
     if word.ends_with(".sh") {
         return Some(paths.cwd.join(word))
             .filter(|file| file.is_file())
-            .or_else(|| program(word, scripts, paths));
+            .or_else(|| resolve_program_word(word, scripts, paths));
     }
-    let (file, mut begin) = (word.contains('/').then(|| program(word, scripts, paths))??, [0; 2]);
+    let (file, mut begin) = (word.contains('/').then(|| resolve_program_word(word, scripts, paths))??, [0; 2]);
     File::open(&file).and_then(|mut file| file.read_exact(&mut begin)).ok()?;
     (begin == *b"#!").then_some(file)
 }
 
-pub fn is_launcher(word: &str) -> bool {
+pub fn is_mpi_launcher(word: &str) -> bool {
     let name = word.rsplit('/').next().unwrap_or_default();
-    LAUNCHERS.iter().any(|launcher| name.split('.').next() == Some(launcher))
+    MPI_LAUNCHER_NAMES.iter().any(|launcher| name.split('.').next() == Some(launcher))
 }
 
 /// Resolves a word from one of these scripts to the executable that it names, if any.
-pub fn program(word: &str, scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> Option<PathBuf> {
+pub fn resolve_program_word(word: &str, scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> Option<PathBuf> {
     if word.starts_with("/dev/") || word.contains('$') && !word.contains('/') {
         return None;
     }
-    let find = |name: &OsStr| kernel::find(name, paths.path, paths.cwd).ok();
+    let find = |name: &OsStr| kernel::find_executable(name, paths.path, paths.cwd).ok();
     // A script names a program beside itself as `$(dirname "$0")/model` or `$HERE/model`.
     let beside = |script: &&Path| find(script.with_file_name(word.rsplit_once('/')?.1).as_os_str());
     find(OsStr::new(word)).or_else(|| scripts.iter().find_map(beside))
@@ -208,13 +208,13 @@ pub fn program(word: &str, scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> 
 
 /// Splits a shell command roughly into words, leaving out assignments and the keywords that precede a command.
 fn split_words(command: &str) -> impl Iterator<Item = &str> {
-    const KEYWORDS: [&str; 8] = ["do", "then", "else", "elif", "if", "while", "until", "!"];
+    const SHELL_KEYWORDS: [&str; 8] = ["do", "then", "else", "elif", "if", "while", "until", "!"];
     let words = command.split(|c: char| c.is_whitespace() || ";&|()<>\"'`".contains(c));
-    words.filter(|word| !word.is_empty() && !word.contains('=') && !KEYWORDS.contains(word))
+    words.filter(|word| !word.is_empty() && !word.contains('=') && !SHELL_KEYWORDS.contains(word))
 }
 
 /// Reads the start of a script. Returns an empty string for a binary file, and `None` if it cannot be read.
-fn read_text(path: &Path) -> Option<String> {
+fn read_script_text(path: &Path) -> Option<String> {
     let mut bytes = Vec::with_capacity(SCRIPT_BYTES_MAX as usize);
     File::open(path).ok()?.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes).ok()?;
     let is_text = !bytes.contains(&0);
@@ -239,7 +239,7 @@ mod tests {
         let argv = ["python3", "k"].map(OsString::from);
         let by = |text: &str| {
             std::fs::write(&script, text).unwrap();
-            find(&argv, &[&script], paths).map(|wrapped| wrapped.by)
+            find_wrapped_mpi_program(&argv, &[&script], paths).map(|wrapped| wrapped.by)
         };
         assert_eq!(by("import sys\nfrom mpi4py import MPI\n").as_deref(), Some("mpi4py"));
         assert_eq!(by("# from mpi4py import MPI\nprint('import mpi4py')\n"), None);

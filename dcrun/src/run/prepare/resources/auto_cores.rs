@@ -6,7 +6,7 @@ use dc_model::job::JobSubtasks;
 use dc_model::{Subtask, args};
 use dcsched_core::auto_cores::{RankCoreDemand, divide_cores_by_cost};
 
-pub fn is_requested(job: &NewJobRequest) -> bool {
+pub fn uses_auto_cores(job: &NewJobRequest) -> bool {
     job.auto_cores || job.other_programs.iter().any(|part| part.auto_cores)
 }
 

@@ -4,10 +4,10 @@
 
 use crate::run::prepare::ProcessEnv;
 use dc_host::claims::{
-    ClaimContent, CpuClaimDir, CpuClaimGuard, NAME_BYTES_MAX, NeighbourClaim, core_contention,
+    CpuClaimContent, CpuClaimDir, CpuClaimGuard, CLAIM_JOB_NAME_BYTES_MAX, NeighbourClaim, core_contention,
 };
 use dc_model::job::JobRecord;
-use dc_model::node::gres::GPU;
+use dc_model::node::gres::GPU_KIND;
 use dc_model::wire::HostGpu;
 use dc_model::{CpuSet, GresDevice, JobUuid, SubtaskId};
 use dcsched_core::core_pool::CpuBind;
@@ -18,7 +18,7 @@ use std::cmp::Reverse;
 #[derive(Debug)]
 pub struct HostClaim {
     /// The CPUs and GPUs that this job claims on the host. An unbound job lists all CPUs of the node.
-    pub own_claim: ClaimContent,
+    pub own_claim: CpuClaimContent,
     pub neighbours: Vec<NeighbourClaim>,
     /// How many cores the job needs although other dcruns use them.
     pub shared_cores: usize,
@@ -47,10 +47,10 @@ fn choose_resources(
 ) -> HostClaim {
     let outer = at.var("DC_JOB_UUID").and_then(|uuid| JobUuid::parse(uuid.to_str()?));
     let mut claimed = HostClaim {
-        own_claim: ClaimContent {
+        own_claim: CpuClaimContent {
             pid: std::process::id(),
             job: record.uuid,
-            name: record.name.chars().take(NAME_BYTES_MAX).collect(),
+            name: record.name.chars().take(CLAIM_JOB_NAME_BYTES_MAX).collect(),
             enclosing_jobs: outer.into_iter().collect(),
             cpus: CpuSet::new(),
             gpus: Vec::new(),
@@ -97,7 +97,7 @@ fn choose_resources(
     // find.
     if writes_claim && (is_bound || outer.is_some() || !claimed.own_claim.gpus.is_empty()) {
         let cpus = if is_bound { claimed.own_claim.cpus.clone() } else { CpuSet::new() };
-        match claims.publish(&ClaimContent { cpus, ..claimed.own_claim.clone() }) {
+        match claims.publish(&CpuClaimContent { cpus, ..claimed.own_claim.clone() }) {
             Ok(claim) => claimed._claim = Some(claim),
             Err(error) => claimed
                 .verbose_lines
@@ -111,13 +111,13 @@ impl HostClaim {
     /// Restricts the job to the GPUs that its ranks can use: free ones, and shared ones only if it could not run
     /// otherwise.
     fn choose_gpus(&mut self, spec: &mut JobSpec, gpus: &[HostGpu]) {
-        let Some(each) = spec.options.resources.get(GPU) else { return };
+        let Some(each) = spec.options.resources.get(GPU_KIND) else { return };
         let id = |gpu: &GresDevice| &gpus[gpu.index as usize].id;
         let others = || {
             self.neighbours.iter().filter(|other| !self.own_claim.enclosing_jobs.contains(&other.content.job))
         };
         let users = |gpu: &GresDevice| others().filter(|other| other.content.gpus.contains(id(gpu))).count();
-        let mut own: Vec<GresDevice> = spec.devices.extract_if(.., |device| device.kind == GPU).collect();
+        let mut own: Vec<GresDevice> = spec.devices.extract_if(.., |device| device.kind == GPU_KIND).collect();
         own.retain(|gpu| spec.options.resources.accepts_device(gpu));
         own.sort_by_key(users);
         let free = own.iter().filter(|gpu| users(gpu) == 0).count() as u32;

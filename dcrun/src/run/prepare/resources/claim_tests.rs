@@ -4,7 +4,7 @@ use dcsched_core::job::SubtaskNeed;
 
 fn spec(cores: &[u32], ranks: u32, bind: CpuBind) -> JobSpec {
     let needs = cores.iter().map(|cores| SubtaskNeed { cells: 10, cores: *cores, mem_bytes: 0 }).collect();
-    let plain = JobSpec::plain(needs, ranks).with_options(|options| options.bind = Some(bind));
+    let plain = JobSpec::with_defaults(needs, ranks).with_options(|options| options.bind = Some(bind));
     JobSpec { topology: Topology::uniform(8, 2, 4), ..plain }
 }
 
@@ -13,7 +13,7 @@ fn neighbour(job: u8, cpus: &str) -> NeighbourClaim {
     let cpus = CpuSet::parse(cpus).unwrap();
     NeighbourClaim {
         uid: 0,
-        content: ClaimContent {
+        content: CpuClaimContent {
             pid: 1,
             job: JobUuid([job; 16]),
             name,

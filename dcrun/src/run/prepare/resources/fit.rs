@@ -94,7 +94,7 @@ fn parse_env_var<T: Default>(
 ///
 /// # Errors
 /// If the machine has too few of them.
-pub fn check_inventory(record: &JobRecord) -> Result<DeviceInventory, MachineFitError> {
+pub fn check_device_inventory(record: &JobRecord) -> Result<DeviceInventory, MachineFitError> {
     let (options, wanted) = (&record.options, &record.options.resources);
     let of_word =
         |given: &str| EnforcedLimits::KEYWORDS.iter().find(|(word, _)| *word == given).map(|(_, it)| *it);
@@ -109,7 +109,7 @@ pub fn check_inventory(record: &JobRecord) -> Result<DeviceInventory, MachineFit
         )?),
     };
     let ranks = if options.mpi.is_some() { options.ranks_min.unwrap_or(options.ranks) } else { 1 };
-    if wanted.times_in(&devices) < ranks {
+    if wanted.times_fitting_in(&devices) < ranks {
         let what =
             if ranks > 1 { format!("each of {ranks} MPI ranks needs") } else { "a rank needs".to_owned() };
         return Err(MachineFitError::Resources {
@@ -125,7 +125,7 @@ pub fn check_inventory(record: &JobRecord) -> Result<DeviceInventory, MachineFit
 ///
 /// # Errors
 /// If a need can never be met.
-pub fn check_fit(spec: &mut JobSpec, record: &JobRecord, is_here: bool) -> Result<(), MachineFitError> {
+pub fn check_fits_machine(spec: &mut JobSpec, record: &JobRecord, is_here: bool) -> Result<(), MachineFitError> {
     spec.memory_max_bytes = memory_max_bytes(record, is_here);
     let shown = |id: SubtaskId| {
         record.subtasks.get(id).map_or_else(|| id.to_string(), |s: &Subtask| s.display_name(id))

@@ -49,7 +49,7 @@ impl ClusterOffer {
         {
             return Err(JobSetupError::NoSuchNode { option: "-x", name: name.clone() });
         }
-        let allowed: Vec<&NodeRow> = nodes.iter().filter(|node| request.allows(&node.name)).collect();
+        let allowed: Vec<&NodeRow> = nodes.iter().filter(|node| request.allows_node(&node.name)).collect();
         if allowed.is_empty() {
             return Err(JobSetupError::NoNodes);
         }
@@ -80,18 +80,18 @@ impl ClusterOffer {
         if self.nodes.is_empty() && job.ranks.is_none() && matches!(job.work, SubtaskSource::Domain { .. }) {
             return Err(JobSetupError::CoresUnknown);
         }
-        if self.nodes.is_empty() && auto_cores::is_requested(job) {
+        if self.nodes.is_empty() && auto_cores::uses_auto_cores(job) {
             return Err(JobSetupError::AutoCoresUnknown);
         }
         let is_on_one = job.options.mpi.is_some_and(|family| !family.is_native());
-        set_ranks(job, self, is_on_one);
+        set_default_rank_count(job, self, is_on_one);
         job.options.ranks_min = job.options.ranks_min.filter(|_| !is_on_one);
-        check_cores(job, job.options.cores, self, || "a subtask".to_owned())?;
+        check_node_has_cores(job, job.options.cores, self, || "a subtask".to_owned())?;
         let usable = if is_on_one { &self.cores[..1] } else { &self.cores };
         let machine =
             &mut || Ok(self.combined_topology(job.nodes.node_request.ranks_per_node, job.options.cores));
         let built = build_subtasks(job, cwd, usable, machine)?;
-        check_fit(job, built.subtasks.iter(), self)?;
+        check_subtasks_fit_nodes(job, built.subtasks.iter(), self)?;
         Ok(built)
     }
 
@@ -119,7 +119,7 @@ impl ClusterOffer {
 }
 
 /// Sets the number of ranks, if it was not given.
-fn set_ranks(job: &mut NewJobRequest, offer: &ClusterOffer, is_on_one: bool) {
+fn set_default_rank_count(job: &mut NewJobRequest, offer: &ClusterOffer, is_on_one: bool) {
     let request = &mut job.nodes.node_request;
     match (&job.work, job.ranks) {
         // Workers take all cores of their nodes.
@@ -138,7 +138,7 @@ fn set_ranks(job: &mut NewJobRequest, offer: &ClusterOffer, is_on_one: bool) {
 }
 
 /// Checks that some node has enough cores.
-fn check_cores(
+fn check_node_has_cores(
     job: &NewJobRequest,
     cores: u32,
     offer: &ClusterOffer,
@@ -153,13 +153,13 @@ fn check_cores(
 }
 
 /// Checks that each subtask fits on some node.
-fn check_fit<'a>(
+fn check_subtasks_fit_nodes<'a>(
     job: &NewJobRequest,
     subtasks: impl Iterator<Item = &'a Subtask>,
     offer: &ClusterOffer,
 ) -> Result<(), JobSetupError> {
     for (id, subtask) in (0..).map(SubtaskId).zip(subtasks) {
-        check_cores(job, subtask.cores, offer, || format!("subtask {}", subtask.display_name(id)))?;
+        check_node_has_cores(job, subtask.cores, offer, || format!("subtask {}", subtask.display_name(id)))?;
         if subtask.mem_bytes > offer.memory_bytes_max {
             return Err(JobSetupError::NodeMemory {
                 what: format!("subtask {}", subtask.display_name(id)),

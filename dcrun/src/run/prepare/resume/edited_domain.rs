@@ -3,7 +3,7 @@
 //! Blocks keep their places and subtasks their numbers. The job record is replaced atomically, and stores for each
 //! block the first journal record that applies to it ([`JobRecord::current`]).
 
-use super::{check_domain, check_kernel};
+use super::{check_domain_unchanged, check_kernel_unchanged};
 use crate::run::prepare::JobSetupError;
 use crate::run::request::{DomainSplit, NewJobRequest, RunOptions, SubtaskSource};
 use dc_domain::file::DomainFile;
@@ -32,11 +32,11 @@ pub(crate) fn domain_identity(
     };
     // Blocks of other programs are not of this domain.
     let blocks = (run_options.continues && job.other_programs.is_empty())
-        .then(|| DomainBlocks { tile, versions: versions(&found.domain, subtasks, 0) });
+        .then(|| DomainBlocks { tile, versions: block_versions(&found.domain, subtasks, 0) });
     DomainIdentity { blocks, ..found.identity() }
 }
 
-fn versions(domain: &Domain, subtasks: &JobSubtasks, since_seq: u64) -> Vec<BlockVersion> {
+fn block_versions(domain: &Domain, subtasks: &JobSubtasks, since_seq: u64) -> Vec<BlockVersion> {
     let hash = |subtask: &Subtask| subtask.block.map_or(0, |block| dc_domain::block_hash(domain, block));
     subtasks.iter().map(|subtask| BlockVersion { hash: hash(subtask), since_seq }).collect()
 }
@@ -51,7 +51,7 @@ pub(crate) fn apply_domain_edit(
     let Some(old) = record.domain.clone() else { return Ok(None) };
     let mesh = crate::run::prepare::work::is_mesh(&old).then(|| file::mesh_origin(&old.file.path));
     let is_edited =
-        |mesh: &MeshOrigin| hash::identify(&mesh.path).is_ok_and(|file| file.hash.to_string() != mesh.hash);
+        |mesh: &MeshOrigin| hash::identify_file(&mesh.path).is_ok_and(|file| file.hash.to_string() != mesh.hash);
     if let Some(MeshOrigin { path, .. }) = mesh.flatten().filter(is_edited) {
         return Err(JobSetupError::DomainChanged {
             path,
@@ -59,7 +59,7 @@ pub(crate) fn apply_domain_edit(
         });
     }
     // A file that cannot be read is reported later, if the job still needs it.
-    if !hash::identify(&old.file.path).is_ok_and(|file| !file.has_same_content(&old.file)) {
+    if !hash::identify_file(&old.file.path).is_ok_and(|file| !file.has_same_content(&old.file)) {
         return Ok(None);
     }
     let refuse = |remedy| JobSetupError::DomainChanged { path: old.file.path.clone(), remedy };
@@ -73,17 +73,17 @@ pub(crate) fn apply_domain_edit(
             "blocks with a halo depend on each other: remove the job's directory to compute all again",
         ));
     }
-    let (Some(blocks), Some(found)) = (&old.blocks, check_domain(record, true)?) else {
+    let (Some(blocks), Some(found)) = (&old.blocks, check_domain_unchanged(record, true)?) else {
         return Err(refuse(
             "the job was not started by --continue: remove its directory to compute all again",
         ));
     };
-    check_kernel(record, false)?;
+    check_kernel_unchanged(record, false)?;
     record.subtasks = update_blocks(&record.subtasks, &found.domain, blocks.tile).ok_or_else(|| {
         refuse("it would have too many subtasks: remove the job's directory to split the domain again")
     })?;
     let last_seq = replay.records.last().map_or(0, |(seq, _)| *seq);
-    let mut versions = versions(&found.domain, &record.subtasks, last_seq);
+    let mut versions = block_versions(&found.domain, &record.subtasks, last_seq);
     let mut changed = Vec::new();
     for (id, version) in (0..).map(SubtaskId).zip(&mut versions) {
         match blocks.versions.get(id.index()).filter(|old| old.hash == version.hash) {

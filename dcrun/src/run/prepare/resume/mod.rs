@@ -13,10 +13,10 @@ use super::plan::PredictionCores;
 use super::resources::machine::LocalMachine;
 use super::resources::{claim, fit};
 use super::{
-    JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, ReadyLocalJob, RunPrediction, inputs, kernel,
+    JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, ReadyLocalJob, RunPrediction, build_run_inputs, kernel,
     mpi, work,
 };
-use crate::run::request::{RequestError, RunOptions, Verbosity, check_merges, check_warning};
+use crate::run::request::{RequestError, RunOptions, Verbosity, check_merges, check_time_limit_warning};
 use crate::signals::with_signals_unblocked;
 use dc_client::report::JobReportBuilder;
 use dc_client::user_name;
@@ -63,8 +63,8 @@ pub fn resume(
     let ResumedSpool { spool, job: record, replay } =
         open_and_lock_job(directory, changes.merges, run_options, at)?;
     let mut spec = JobSpec::from_record(&record, machine.topology()?);
-    fit::check_fit(&mut spec, &record, machine.is_real_machine())?;
-    let inventory = fit::check_inventory(&record)?;
+    fit::check_fits_machine(&mut spec, &record, machine.is_real_machine())?;
+    let inventory = fit::check_device_inventory(&record)?;
     spec.devices = inventory.devices;
     let claimed = claim::claim(&mut spec, &record, &inventory.host.gpus, at);
     let job = replay_job(spec, &record, &replay, &spool)?;
@@ -72,8 +72,8 @@ pub fn resume(
     if job.durable().phase == JobPhase::Ended(dc_model::exit::OK) && changes.merges.is_empty() {
         return Ok(ResumeOutcome::Succeeded { name: record.name });
     }
-    broadcast::ensure_copies(spool.dir(), &record, changes.files)?;
-    let (account, cores) = (past_runs::account(&record, &replay), PredictionCores::local(job.spec()));
+    broadcast::ensure_broadcast_copies(spool.dir(), &record, changes.files)?;
+    let (account, cores) = (past_runs::report_builder_from_journal(&record, &replay), PredictionCores::local(job.spec()));
     let prepared =
         prepare_resumed_run(record, account, (job.durable(), &cores), changes.force, run_options, at)?;
     let record = &prepared.record;
@@ -83,8 +83,8 @@ pub fn resume(
     // Ranks of a killed run may still be dying, or have escaped their starter's end.
     dc_host::sweep::kill_job_processes(record.uuid)
         .map_err(JobSetupError::system("kill the processes left by the job's last run"))?;
-    let starter = machine.starter(record.options.ranks, record.uuid)?;
-    let writer = spool.next_epoch(&replay)?;
+    let starter = machine.take_or_launch_starter(record.options.ranks, record.uuid)?;
+    let writer = spool.start_next_epoch(&replay)?;
     let mut hello = StarterHello::from_record(record, spool.path(), &prepared.inputs);
     (hello.host, hello.broadcast_dir) = (inventory.host, broadcast::broadcast_dir(spool.dir(), record));
     // If they equal the present limits, the starter has them already.
@@ -131,8 +131,8 @@ pub(super) fn apply_run_options(
 ) -> Result<(), JobSetupError> {
     refresh_env(&mut record.env, run_options.continues, at);
     let warns_anew = run_options.warning.is_some();
-    run_options.inherit(&record.options);
-    if let Err(error) = check_warning(run_options.warning, run_options.time_limit) {
+    run_options.inherit_from_job(&record.options);
+    if let Err(error) = check_time_limit_warning(run_options.warning, run_options.time_limit) {
         if warns_anew {
             return Err(JobSetupError::Request(error));
         }
@@ -141,7 +141,7 @@ pub(super) fn apply_run_options(
             crate::messages::print_message(&format!("no signal is sent before the time limit: {error}"));
         }
     }
-    run_options.apply(&mut record.options);
+    run_options.apply_to_job(&mut record.options);
     if !merges.is_empty() {
         record.options.merges = new_merge_targets(record, merges, run_options, at)?;
     }
@@ -180,7 +180,7 @@ pub(super) fn prepare_resumed_run(
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<PreparedJob, JobSetupError> {
-    merge_target::check_resolved(
+    merge_target::check_resolved_targets(
         &record.options.merges,
         &merge_target::files_of_resumed_job(&record, run_options, &at.cwd),
     )?;
@@ -188,23 +188,23 @@ pub(super) fn prepare_resumed_run(
         &record.options,
         merge_target::files_of_resumed_job(&record, run_options, &at.cwd),
     )?;
-    with_signals_unblocked(|| check_kernel(&mut record, force))?;
+    with_signals_unblocked(|| check_kernel_unchanged(&mut record, force))?;
     let launcher = record
         .options
         .mpi
         .map(|family| mpi::launcher_for_resume(family, &record.kernel.path, at))
         .transpose()?;
-    let domain = with_signals_unblocked(|| check_domain(&record, force))?;
-    let input = stdin::source(&record, true)?;
+    let domain = with_signals_unblocked(|| check_domain_unchanged(&record, force))?;
+    let input = stdin::rank_stdin_source(&record, true)?;
     let has_checkpoints = state.gang.iter().chain(&state.subtasks).any(|entry| entry.checkpoints.is_some());
     let may_overwrite = record.options.failure.protects_files && !has_checkpoints;
     Ok(PreparedJob {
-        inputs: inputs(&record, run_options, launcher.as_ref(), input),
+        inputs: build_run_inputs(&record, run_options, launcher.as_ref(), input),
         prediction: RunPrediction::for_resumed_job(&record, state, cores, at),
         has_costs: has_costs(&record),
         stdin_buffer_bytes: stdin::parse_buffer_bytes(at.var("DC_STDIN_KEEP"))?,
         warnings: may_overwrite
-            .then(|| crate::run::ui::show::failure::RESUME_OVERWRITES.to_owned())
+            .then(|| crate::run::ui::show::failure::RESUME_OVERWRITES_WARNING.to_owned())
             .into_iter()
             .collect(),
         record,
@@ -230,7 +230,7 @@ fn new_merge_targets(
         return Err(JobSetupError::Request(RequestError::ResultWithGridMerge));
     }
     let used = merge_target::files_of_resumed_job(record, run_options, &at.cwd);
-    merge_target::resolve_and_check(merges, run_options.fill.as_ref(), &at.cwd, &used)
+    merge_target::resolve_and_check_targets(merges, run_options.fill.as_ref(), &at.cwd, &used)
 }
 
 /// Checks that this user owns the job's directory, before anything in it is opened. Another user who resumed the job
@@ -250,11 +250,11 @@ pub(super) fn check_owner(directory: &Path) -> Result<(), JobSetupError> {
     Ok(())
 }
 
-pub(super) fn check_kernel(record: &mut JobRecord, force: bool) -> Result<(), JobSetupError> {
+pub(super) fn check_kernel_unchanged(record: &mut JobRecord, force: bool) -> Result<(), JobSetupError> {
     let path = record.kernel.path.clone();
-    kernel::find(path.as_os_str(), None, Path::new("/"))?;
+    kernel::find_executable(path.as_os_str(), None, Path::new("/"))?;
     for file in std::iter::once(&record.kernel).chain(&record.programs) {
-        if !force && !dc_sys::hash::identify(&file.path).map_err(SpoolError::File)?.has_same_content(file) {
+        if !force && !dc_sys::hash::identify_file(&file.path).map_err(SpoolError::File)?.has_same_content(file) {
             return Err(JobSetupError::KernelChanged { path: file.path.clone() });
         }
     }
@@ -262,11 +262,11 @@ pub(super) fn check_kernel(record: &mut JobRecord, force: bool) -> Result<(), Jo
 }
 
 /// Rereads the domain and checks that it is unchanged. Even with `--force` its shape must not change.
-pub(super) fn check_domain(record: &JobRecord, force: bool) -> Result<Option<DomainFile>, JobSetupError> {
+pub(super) fn check_domain_unchanged(record: &JobRecord, force: bool) -> Result<Option<DomainFile>, JobSetupError> {
     let Some(identity) = &record.domain else { return Ok(None) };
     let path = identity.file.path.clone();
     let changed = |remedy| JobSetupError::DomainChanged { path: path.clone(), remedy };
-    if !dc_sys::hash::identify(&path).map_err(SpoolError::File)?.has_same_content(&identity.file) && !force {
+    if !dc_sys::hash::identify_file(&path).map_err(SpoolError::File)?.has_same_content(&identity.file) && !force {
         return Err(changed("--force resumes anyway"));
     }
     let meaning = match identity.kind {

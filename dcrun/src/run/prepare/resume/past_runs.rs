@@ -15,7 +15,7 @@ use std::path::Path;
 ///
 /// # Errors
 /// If there is no job, or it is damaged.
-pub fn read_account(
+pub fn read_job_report_data(
     directory: &Path,
     at: &ProcessEnv,
 ) -> Result<(JobSubtasks, JobReportBuilder, bool), JobSetupError> {
@@ -25,13 +25,13 @@ pub fn read_account(
         other => other.map_err(SpoolError::File)?,
     };
     let record = job::load(&dir).map_err(SpoolError::Job)?;
-    let replay = journal::read_all(&dir, record.uuid)
+    let replay = journal::read_whole_journal(&dir, record.uuid)
         .map_err(|error| SpoolError::Journal { dir: dir.path().to_owned(), error })?;
-    let account = account(&record, &replay);
+    let account = report_builder_from_journal(&record, &replay);
     Ok((record.subtasks, account, JobLock::is_held(&dir)))
 }
 
-pub(crate) fn account(record: &JobRecord, replay: &JobJournalReplay) -> JobReportBuilder {
+pub(crate) fn report_builder_from_journal(record: &JobRecord, replay: &JobJournalReplay) -> JobReportBuilder {
     let mut account = JobReportBuilder::for_job(record);
     record.current_journal(&replay.records).for_each(|record| account.on_record(&record));
     account

@@ -50,19 +50,19 @@ fn command_difference(
     machine: &mut LocalMachine,
 ) -> Option<JobDifference> {
     let mut job = typed.clone();
-    let built = find_mpmd_programs(&mut job, at, false).ok().and_then(|()| subtasks(job, &at.cwd, machine));
+    let built = find_mpmd_programs(&mut job, at, false).ok().and_then(|()| rebuild_subtasks(job, &at.cwd, machine));
     // Arguments after the shared ones are stored with the subtasks.
     let shared = built.as_ref().map_or(record.argv.len(), |built| built.shared_words);
     let words: Vec<&[u8]> = typed.kernel.iter().map(|word| word.as_bytes()).collect();
     let stored: Vec<&[u8]> = record.argv.iter().map(Vec::as_slice).collect();
     let is_same_program = words.first() == stored.first()
-        || kernel::find(typed.kernel.first()?, at.var("PATH"), &at.cwd)
+        || kernel::find_executable(typed.kernel.first()?, at.var("PATH"), &at.cwd)
             .is_ok_and(|path| is_same_file(&path, &record.kernel.path));
     if !is_same_program || words.get(1..shared) != stored.get(1..) {
         return Some(("other arguments", quoted_line(&stored), quoted_line(&words)));
     }
     let built = built?;
-    let (old, new) = (arguments(&record.subtasks), arguments(&built.subtasks));
+    let (old, new) = (distinct_subtask_arguments(&record.subtasks), distinct_subtask_arguments(&built.subtasks));
     let at = (0..old.len().max(new.len())).find(|at| old.get(*at) != new.get(*at))?;
     let whole = |own: Option<&Vec<SubtaskArgEntry<'_>>>| {
         let Some(own) = own else { return "the end of the list".to_owned() };
@@ -81,7 +81,7 @@ fn command_difference(
 
 /// Rebuilds the subtasks of the command line's job, to compare their arguments. `None` if its subtask list cannot be
 /// read again.
-fn subtasks(mut job: NewJobRequest, cwd: &Path, machine: &mut LocalMachine) -> Option<BuiltSubtasks> {
+fn rebuild_subtasks(mut job: NewJobRequest, cwd: &Path, machine: &mut LocalMachine) -> Option<BuiltSubtasks> {
     match &job.work {
         SubtaskSource::List { file, .. } | SubtaskSource::Commands { file } => {
             let path = cwd.join(file);
@@ -100,7 +100,7 @@ fn subtasks(mut job: NewJobRequest, cwd: &Path, machine: &mut LocalMachine) -> O
 }
 
 /// The subtasks' own arguments and variables, without consecutive repeats, whose number depends on the ranks.
-fn arguments(subtasks: &JobSubtasks) -> Vec<Vec<SubtaskArgEntry<'_>>> {
+fn distinct_subtask_arguments(subtasks: &JobSubtasks) -> Vec<Vec<SubtaskArgEntry<'_>>> {
     // A program's path depends on `--bcast`; its name as typed is among the arguments. A halo depends on its block.
     let counts = |entry: &SubtaskArgEntry<'_>| match entry {
         SubtaskArgEntry::Program { .. } => false,

@@ -27,10 +27,10 @@ pub(super) fn build_from_mesh(
         DomainSplit::Default | DomainSplit::Auto => ranks,
         _ => return refused("a mesh is cut into a number of parts: give --split M, or leave it out"),
     };
-    let part_of = metis::partition(mesh, parts.min(mesh.effective_cells())).map_err(failed)?;
+    let part_of = metis::partition_mesh(mesh, parts.min(mesh.effective_cells())).map_err(failed)?;
     let is_file = std::fs::metadata(file).is_ok_and(|meta| meta.is_file());
     let hash =
-        is_file.then(|| dc_sys::hash::identify(file)).transpose().map_err(dc_spool::SpoolError::File)?;
+        is_file.then(|| dc_sys::hash::identify_file(file)).transpose().map_err(dc_spool::SpoolError::File)?;
     let hash = hash.map(|it| it.hash.to_string()).unwrap_or_default();
     let parts = PartitionedMesh::new(
         mesh,

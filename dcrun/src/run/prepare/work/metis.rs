@@ -41,7 +41,7 @@ dc_sys::functions! {
 
 /// Partitions a mesh with METIS and returns each cell's part number, counted from 0. `parts` is at most the number of
 /// effective cells, and each part gets at least one.
-pub fn partition(mesh: &MeshGraph, parts: u32) -> Result<Vec<u32>, DomainError> {
+pub fn partition_mesh(mesh: &MeshGraph, parts: u32) -> Result<Vec<u32>, DomainError> {
     if parts == 1 {
         return Ok(vec![0; mesh.weights.len()]);
     }

@@ -180,7 +180,7 @@ impl ConsoleHandle {
 
 /// Whether standard error is a terminal on which a progress bar can be drawn.
 #[must_use]
-pub fn can_draw_bar() -> bool {
+pub fn can_draw_progress_bar() -> bool {
     let dumb = std::env::var_os("TERM").is_none_or(|term| term.is_empty() || term == "dumb");
     !dumb && nix::unistd::isatty(std::io::stderr()).unwrap_or(false)
 }

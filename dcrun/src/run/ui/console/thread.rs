@@ -19,7 +19,7 @@ use std::os::unix::net::UnixStream;
 use std::sync::mpsc::SyncSender;
 use std::time::{Duration, Instant};
 
-const READ_BYTES: usize = 256 << 10;
+const READ_BUFFER_BYTES: usize = 256 << 10;
 /// How long after the start of a run dcrun's messages begin to carry a timestamp.
 const TIMESTAMP_DELAY: Duration = Duration::from_secs(60);
 
@@ -44,7 +44,7 @@ struct StarterOutputStream {
 
 impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
     pub(super) fn new(setup: ConsoleOptions, commands: Mailbox<ConsoleCommand>, on_event: F) -> Self {
-        let (out, err): (BorrowedFd<'static>, BorrowedFd<'static>) = stdio();
+        let (out, err): (BorrowedFd<'static>, BorrowedFd<'static>) = stdout_and_stderr_fds();
         Self {
             commands,
             on_event,
@@ -53,16 +53,16 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
             bar: None,
             events: setup.events,
             started_at: setup.started_at,
-            has_timestamps: !super::can_draw_bar(),
+            has_timestamps: !super::can_draw_progress_bar(),
             sources: VecDeque::new(),
         }
     }
 
     pub(super) fn run(mut self) {
         let mut commands = Vec::new();
-        let mut buffer = vec![0; READ_BYTES];
+        let mut buffer = vec![0; READ_BUFFER_BYTES];
         loop {
-            self.wait();
+            self.wait_for_input();
             self.commands.drain(&mut commands);
             let mut finish = false;
             for command in commands.drain(..) {
@@ -86,8 +86,8 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
     /// Queues a dcrun message after the rank output.
     fn print_message(&mut self, text: &str) {
         if matches!(self.events, EventSink::Stderr) {
-            let t_ns = self.t_ns();
-            return self.streams.push_messages(|out| messages::append_events(out, text, t_ns));
+            let t_ns = self.event_timestamp_ns();
+            return self.streams.push_messages(|out| messages::append_message_events(out, text, t_ns));
         }
         let stamp = if self.has_timestamps {
             timestamp_prefix(self.started_at.elapsed(), &ListingTime::now_local())
@@ -98,7 +98,7 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
     }
 
     /// The timestamp for an event created by this thread.
-    fn t_ns(&self) -> Option<u64> {
+    fn event_timestamp_ns(&self) -> Option<u64> {
         u64::try_from(self.started_at.elapsed().as_nanos()).ok()
     }
 
@@ -115,7 +115,7 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
         let _ = written.send(self.streams.is_open(stderr));
     }
 
-    fn wait(&self) {
+    fn wait_for_input(&self) {
         let mut fds = vec![PollFd::new(self.commands.as_fd(), PollFlags::POLLIN)];
         fds.extend(self.sources.front().map(|source| PollFd::new(source.socket.as_fd(), PollFlags::POLLIN)));
         if let EventSink::File(file) = &self.events {
@@ -149,7 +149,7 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
     fn show_progress(&mut self, progress: &JobProgress) {
         match (self.style, &self.bar) {
             (ProgressDisplay::None, _) => {}
-            (ProgressDisplay::Lines, _) => self.print_message(&progress.line()),
+            (ProgressDisplay::Lines, _) => self.print_message(&progress.progress_line()),
             (ProgressDisplay::Bar, Some(bar)) => bar.update(progress),
             (ProgressDisplay::Bar, None) => {
                 // An open line on the terminal must be ended before the bar is drawn below it.
@@ -173,7 +173,7 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
         if !self.has_starter_output() {
             return false;
         }
-        let event_ns = if matches!(self.events, EventSink::Stderr) { self.t_ns() } else { None };
+        let event_ns = if matches!(self.events, EventSink::Stderr) { self.event_timestamp_ns() } else { None };
         let Some(source) = self.sources.front_mut() else { return false };
         match source.socket.read(buffer) {
             Ok(0) => {}
@@ -225,7 +225,7 @@ fn append_output_events(out: &mut Vec<u8>, piece: &OutputFrame, t_ns: u64) {
     for line in piece.bytes.split_inclusive(|byte| *byte == b'\n') {
         let (subtask, attempt, rank) = (piece.subtask.0, piece.attempt.0, piece.rank.0);
         let text = &String::from_utf8_lossy(line);
-        out.extend(events::json_line(&JsonEvent::Output { subtask, attempt, rank, text }, Some(t_ns)));
+        out.extend(events::encode_json_line(&JsonEvent::Output { subtask, attempt, rank, text }, Some(t_ns)));
     }
 }
 
@@ -247,7 +247,7 @@ fn drain_frames(frames: &mut FrameBuffer, streams: &mut ConsoleStreams, event_ns
     }
 }
 
-fn stdio() -> (BorrowedFd<'static>, BorrowedFd<'static>) {
+fn stdout_and_stderr_fds() -> (BorrowedFd<'static>, BorrowedFd<'static>) {
     use std::sync::OnceLock;
     static STDIO: OnceLock<(std::io::Stdout, std::io::Stderr)> = OnceLock::new();
     let (out, err) = STDIO.get_or_init(|| (std::io::stdout(), std::io::stderr()));

@@ -60,7 +60,7 @@ fn stop_reason_name(reason: StopReason) -> &'static str {
 impl Reporter {
     pub fn report_plan(&self, plan: &JobPlan) {
         if self.console.has_events() {
-            for event in show::plan::all_events(&self.record, plan) {
+            for event in show::plan::plan_events(&self.record, plan) {
                 self.emit_event(|| event);
             }
         }
@@ -93,7 +93,7 @@ impl Reporter {
     pub fn report_attempt_started(&self, rank_slot: PlacedAttempt, pid: u32, from: Option<Restart>) {
         let job = &self.job;
         let Some((_, cpus)) =
-            job.running(rank_slot.subtask).filter(|(now, _)| now.attempt == rank_slot.attempt)
+            job.running_attempt(rank_slot.subtask).filter(|(now, _)| now.attempt == rank_slot.attempt)
         else {
             return;
         };
@@ -122,7 +122,7 @@ impl Reporter {
             attempt: attempt.0,
             rank: rank.0,
             pid,
-            cpus: events::cpus(cpus),
+            cpus: events::cpus_to_json(cpus),
             from: from.map(Into::into),
             node: host,
         });
@@ -133,7 +133,7 @@ impl Reporter {
         let AttemptEndInfo { rank_slot, outcome, ran_ns, stopped } = *ending;
         let PlacedAttempt { subtask, attempt, rank, node } = rank_slot;
         self.print_verbose(|| {
-            let how = if outcome.is_success() { "done".to_owned() } else { failure::outcome(outcome) };
+            let how = if outcome.is_success() { "done".to_owned() } else { failure::describe_outcome(outcome) };
             let took = format::format_duration(ran_ns);
             format!("rank {rank}: subtask {subtask}, attempt {attempt}: {how} after {took}")
         });
@@ -142,7 +142,7 @@ impl Reporter {
             attempt: attempt.0,
             rank: rank.0,
             status: outcome.exit_status(),
-            signal: events::signal(outcome),
+            signal: events::terminating_signal(outcome),
             stopped,
             ran_ns,
             node: job.should_name_nodes().then(|| job.node_name(node)),
@@ -160,7 +160,7 @@ impl Reporter {
         let (durable, spec) = (job.durable(), job.spec());
         let entry = durable.gang.as_ref().or_else(|| durable.subtasks.get(subtask.index()));
         let from =
-            entry.map_or(NextRestartPoint::Beginning, dcsched_core::job::DurableSubtaskState::next_start);
+            entry.map_or(NextRestartPoint::Beginning, dcsched_core::job::DurableSubtaskState::next_restart_point);
         let has_restarts = entry.is_some_and(|entry| entry.failures <= spec.options.failure.restarts);
         let may_protect_files =
             spec.options.failure.protects_files || spec.options.failure.protects_launched_mpi;
@@ -191,26 +191,26 @@ impl Reporter {
             outcome,
             memory_short,
             then,
-            stops_others: !retry && !spec.options.failure.keep_going && !job.all_running().is_empty(),
+            stops_others: !retry && !spec.options.failure.keep_going && !job.all_running_attempts().is_empty(),
         };
         let (restarts, raise) =
             (matches!(then, AfterFailure::Restart(_)), durable.sizes.raised_limits(subtask));
         match outcome {
             // Every rank fails for the same missing file, so print it once.
             Outcome::NotLaunched { stage, .. } if !stage.may_pass() => {
-                self.print_once(failure::line(&failure))
+                self.print_once(failure::rank_failure_line(&failure))
             }
             Outcome::OutOfMemory if restarts && raise.mem_bytes > 0 => {
                 self.print(format!(
                     "{} with {}",
-                    failure::line(&failure),
+                    failure::rank_failure_line(&failure),
                     size::format_size(raise.mem_bytes)
                 ));
             }
             Outcome::NotLaunched { stage: LaunchStage::Time, .. } if restarts && raise.time_s > 0 => {
-                self.print(format!("{} with {} s", failure::line(&failure), raise.time_s));
+                self.print(format!("{} with {} s", failure::rank_failure_line(&failure), raise.time_s));
             }
-            _ => self.print(failure::line(&failure)),
+            _ => self.print(failure::rank_failure_line(&failure)),
         }
         if let (false, Outcome::Exited(status)) = (retry, outcome) {
             self.failed_rank_status = self.failed_rank_status.max(Some((status, rank)));
@@ -259,7 +259,7 @@ impl Reporter {
 
     pub fn report_starter_lost(&self, pid: i32, how: &str, protects_files: bool) {
         let job = &self.job;
-        let running = job.all_running().len() as u64;
+        let running = job.all_running_attempts().len() as u64;
         let ranks = format::plural(running, "rank", "ranks");
         let then = if job.durable().phase == JobPhase::Running && !(protects_files && running > 0) {
             "restarting the starter and its ranks"
@@ -295,7 +295,7 @@ impl Reporter {
         let now_ns = self.now_ns();
         let progress = self.displayed_progress(self.counters.progress(&self.job, now_ns));
         let rows = self.counters.rank_rows(&self.job, &self.record, now_ns);
-        self.print(state::lines(&progress, &rows).join("\n"));
+        self.print(state::rank_status_lines(&progress, &rows).join("\n"));
     }
 
     /// Converts subtask progress to what the user sees, which is items with `--items`.
@@ -344,7 +344,7 @@ impl Reporter {
             StopReason::BrokenPipe => exit::BROKEN_PIPE,
             _ => exit::DC_ERROR,
         });
-        let own = || self.items.as_ref().map_or(status, |items| items.status(status, self.stop_reason));
+        let own = || self.items.as_ref().map_or(status, |items| items.final_exit_status(status, self.stop_reason));
         stdout.filter(|_| status == exit::OK).unwrap_or_else(own)
     }
 
@@ -364,20 +364,20 @@ impl Reporter {
             Verbosity::Verbose => true,
         };
         if !wants_lines {
-            show::report::resized(&self.account.resized).for_each(|line| self.print_unless_quiet(line));
+            show::report::resized_limits_lines(&self.account.resized).for_each(|line| self.print_unless_quiet(line));
         }
         if !wants_lines && !self.console.has_events() {
             return;
         }
         let Some(report) = self.account.report() else { return };
         if wants_lines {
-            for line in show::report::lines(&self.record.subtasks, &report, &|node| {
+            for line in show::report::report_lines(&self.record.subtasks, &report, &|node| {
                 self.job.node_name(node).to_owned()
             }) {
                 self.print(line);
             }
         }
-        self.emit_event(|| show::report::event(&self.record.subtasks, &report));
+        self.emit_event(|| show::report::report_event(&self.record.subtasks, &report));
     }
 
     /// Removes a job's directory and reports anything left behind.

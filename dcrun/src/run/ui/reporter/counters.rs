@@ -97,7 +97,7 @@ impl ProgressCounters {
     /// Computes the job's current progress.
     #[must_use]
     pub fn progress(&self, job: &JobReplica, now_ns: u64) -> JobProgress {
-        let running = job.all_running();
+        let running = job.all_running_attempts();
         let mut reached: HashMap<SubtaskId, u64> = HashMap::with_capacity(running.len());
         for running in &running {
             reached.insert(running.subtask, reported_cells(job, running).unwrap_or(0));
@@ -112,7 +112,7 @@ impl ProgressCounters {
             failed: self.failed,
             cells_done,
             cells_total: self.cells_total,
-            left_ns: self.left_ns(job, &reached, cells_done, now_ns),
+            left_ns: self.predict_time_left_ns(job, &reached, cells_done, now_ns),
             limit_ns: None,
             restarts: self.restarts,
             elapsed_ns: now_ns,
@@ -120,7 +120,7 @@ impl ProgressCounters {
     }
 
     /// Predicts the remaining time from the kernel's learned cost, or else from the speed so far.
-    fn left_ns(
+    fn predict_time_left_ns(
         &self,
         job: &JobReplica,
         reached: &HashMap<SubtaskId, u64>,
@@ -165,7 +165,7 @@ impl ProgressCounters {
             cells: job.spec().needs.get(running.subtask.index()).map_or(0, |need| need.cells),
             ran_ns: now_ns.saturating_sub(self.started_ns.get(&running.subtask).copied().unwrap_or(now_ns)),
         };
-        job.all_running().into_iter().map(row).collect()
+        job.all_running_attempts().into_iter().map(row).collect()
     }
 }
 

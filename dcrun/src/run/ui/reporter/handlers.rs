@@ -50,12 +50,12 @@ impl Reporter {
         match record {
             Record::Launched { subtask, .. } => self.counters.on_started(*subtask, self.now_ns()),
             Record::Done { .. } => {
-                self.on_ended(ended, Outcome::Exited(0), false);
+                self.on_attempt_ended(ended, Outcome::Exited(0), false);
                 self.held_notices.clear();
             }
             Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry } => {
                 crate::run::pty::restore_terminal();
-                let memory_short = self.on_ended(ended, *outcome, false);
+                let memory_short = self.on_attempt_ended(ended, *outcome, false);
                 self.held_notices.drain(..).for_each(|text| self.console.print_message(text));
                 let (subtask, attempt) = (*subtask, *attempt);
                 let unseen = PlacedAttempt { subtask, attempt, rank: dc_model::Rank(0), node: 0 };
@@ -68,7 +68,7 @@ impl Reporter {
                     retry: *retry,
                 });
             }
-            Record::GivenUp { why, .. } => self.on_abandoned(ended, *why),
+            Record::GivenUp { why, .. } => self.on_attempt_abandoned(ended, *why),
             Record::Stopping { reason } => {
                 self.stop_reason = Some(*reason);
                 self.stop_merge_command(*reason);
@@ -80,7 +80,7 @@ impl Reporter {
 
     /// Reports the recorded end of an attempt, with its starter's details if known. Returns whether the OOM killer
     /// ended any process during the attempt.
-    fn on_ended(&mut self, ended: Option<ReplicaEndedAttempt>, outcome: Outcome, stopped: bool) -> bool {
+    fn on_attempt_ended(&mut self, ended: Option<ReplicaEndedAttempt>, outcome: Outcome, stopped: bool) -> bool {
         let Some(ReplicaEndedAttempt { placed: rank_slot, ran_ns }) = ended else { return false };
         let reported =
             self.pending_ends.remove(&rank_slot.subtask).filter(|end| end.attempt == rank_slot.attempt);
@@ -94,7 +94,7 @@ impl Reporter {
         reported.is_some_and(|end| end.memory_short)
     }
 
-    fn on_abandoned(&mut self, ended: Option<ReplicaEndedAttempt>, why: GiveUp) {
+    fn on_attempt_abandoned(&mut self, ended: Option<ReplicaEndedAttempt>, why: GiveUp) {
         let Some(ReplicaEndedAttempt { placed, .. }) = ended else { return };
         // One lost node abandons all ranks of an MPI job; the other nodes have reported their ends.
         let is_reported =
@@ -110,12 +110,12 @@ impl Reporter {
             ));
         }
         if is_reported {
-            self.on_ended(ended, Outcome::Signalled(SIGKILL), true);
+            self.on_attempt_ended(ended, Outcome::Signalled(SIGKILL), true);
         }
     }
 
     /// Handles a starter's report, in order with the records.
-    pub fn on_report(&mut self, node: u32, report: &FromStarter) {
+    pub fn on_starter_report(&mut self, node: u32, report: &FromStarter) {
         if self.apply_step_report(node, report) {
             return;
         }
@@ -125,7 +125,7 @@ impl Reporter {
         }
         match report {
             FromStarter::Started { subtask, attempt, pid, from } => {
-                let rank_slot = self.job.running(*subtask).map(|(rank_slot, _)| rank_slot);
+                let rank_slot = self.job.running_attempt(*subtask).map(|(rank_slot, _)| rank_slot);
                 if let Some(rank_slot) = rank_slot.filter(|rank_slot| rank_slot.attempt == *attempt) {
                     self.counters.on_started(*subtask, self.now_ns());
                     self.report_attempt_started(rank_slot, *pid, *from);
@@ -134,7 +134,7 @@ impl Reporter {
             }
             // Attempts whose end is already recorded have been reported.
             FromStarter::Ended { subtask, attempt, outcome, ran_ns, stopped, oom_seen, .. }
-                if self.job.running(*subtask).is_some_and(|(rank_slot, _)| rank_slot.attempt == *attempt) =>
+                if self.job.running_attempt(*subtask).is_some_and(|(rank_slot, _)| rank_slot.attempt == *attempt) =>
             {
                 let (attempt, outcome, ran_ns) = (*attempt, *outcome, *ran_ns);
                 let (stopped, oom_seen) = (*stopped, *oom_seen);
@@ -167,7 +167,7 @@ impl Reporter {
             return;
         }
         let ranks =
-            self.job.all_running().iter().map(|rank_slot| rank_slot.rank.0 + 1).max().unwrap_or(known);
+            self.job.all_running_attempts().iter().map(|rank_slot| rank_slot.rank.0 + 1).max().unwrap_or(known);
         self.last_rank_count = (attempt, ranks);
         if ranks != known {
             self.print_unless_quiet(format!(
@@ -197,7 +197,7 @@ impl Reporter {
         hello: &StarterHello,
         files_max: Option<(u64, u64)>,
     ) -> exec::MergeCommandContext {
-        let mut env = hello.variables();
+        let mut env = hello.rank_environment();
         env.push(format!("{}={}", dc_host::process::tag::JOB_UUID_VARIABLE, self.record.uuid).into_bytes());
         let (cwd, spool) = (hello.cwd.clone(), hello.spool.clone());
         exec::MergeCommandContext { cwd, env, spool, console: self.console.writer(), files_max }
@@ -224,7 +224,7 @@ impl Reporter {
     /// The reporter's next deadline: for the progress display, for killing the merge command, for the time limit, or
     /// for an srun step.
     #[must_use]
-    pub fn due_ns(&self) -> Option<u64> {
+    pub fn next_deadline_ns(&self) -> Option<u64> {
         [
             self.progress_timers.due_ns(),
             self.merge_kill_deadline_ns,
@@ -267,7 +267,7 @@ pub trait JobControl {
     fn request_checkpoints(&mut self);
 
     /// Tells the job to start no subtask that is predicted to take longer than `left_ns`.
-    fn set_horizon(&mut self, left_ns: u64);
+    fn set_launch_horizon(&mut self, left_ns: u64);
 
     /// Waits until the messages queued for the starter or the scheduler are sent.
     fn flush(&mut self);

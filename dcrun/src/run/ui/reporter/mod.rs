@@ -18,7 +18,7 @@ pub use gather_summary::{GatherSummary, MpiGatherFailure};
 pub use handlers::JobControl;
 pub use progress_timers::ProgressTimers;
 pub use role::AttachRole;
-pub use srun_step::{SrunStepOptions, TaskFailurePolicy, poll_step};
+pub use srun_step::{SrunStepOptions, TaskFailurePolicy, poll_srun_step};
 pub use time_limit::poll_time_limit;
 
 use super::console::ConsoleHandle;
@@ -144,8 +144,8 @@ impl Reporter {
         let style = match run_options.verbosity {
             Verbosity::Quiet => console::ProgressDisplay::None,
             // Unbuffered output shows partial lines, which leaves no place for a bar below.
-            _ if console::can_draw_bar() && run_options.unbuffered => console::ProgressDisplay::None,
-            _ if console::can_draw_bar() => console::ProgressDisplay::Bar,
+            _ if console::can_draw_progress_bar() && run_options.unbuffered => console::ProgressDisplay::None,
+            _ if console::can_draw_progress_bar() => console::ProgressDisplay::Bar,
             // `progress` events carry the same information.
             _ if matches!(events, console::EventSink::Stderr) => console::ProgressDisplay::None,
             _ => console::ProgressDisplay::Lines,
@@ -211,13 +211,13 @@ impl Reporter {
     #[must_use]
     pub fn is_output_written(&self) -> bool {
         self.open_outputs == 0
-            && self.items.as_ref().is_none_or(crate::run::items::ItemPumpHandle::is_settled)
+            && self.items.as_ref().is_none_or(crate::run::items::ItemPumpHandle::has_finished_output)
     }
 
     /// Writes a JSON event, if `--json` was given.
     pub fn emit_event<'a>(&self, event: impl FnOnce() -> JsonEvent<'a>) {
         if self.console.has_events() {
-            self.console.write_event(events::json_line(&event(), Some(self.now_ns())));
+            self.console.write_event(events::encode_json_line(&event(), Some(self.now_ns())));
         }
     }
 

@@ -56,7 +56,7 @@ pub(super) struct SrunStepState {
 }
 
 /// Returns whether a signal killed the task, and the status that a shell would see.
-fn status(outcome: Outcome) -> (bool, u8) {
+fn task_exit_status(outcome: Outcome) -> (bool, u8) {
     match outcome {
         Outcome::Signalled(_) => (true, outcome.exit_status()),
         Outcome::NotLaunched { stage: LaunchStage::Exec, errno } => (false, errno as u8),
@@ -66,7 +66,7 @@ fn status(outcome: Outcome) -> (bool, u8) {
     }
 }
 
-fn text(outcome: Outcome) -> String {
+fn task_failure_text(outcome: Outcome) -> String {
     match outcome {
         Outcome::Signalled(signal) => dc_host::process::syscalls::signal_text(signal),
         Outcome::OutOfMemory => "Out Of Memory".to_owned(),
@@ -75,7 +75,7 @@ fn text(outcome: Outcome) -> String {
         {
             outcome.to_string()
         }
-        _ => format!("Exited with exit code {}", status(outcome).1),
+        _ => format!("Exited with exit code {}", task_exit_status(outcome).1),
     }
 }
 
@@ -135,7 +135,7 @@ impl Reporter {
         }
         self.step
             .unreported_failures
-            .entry((self.job.node_name(node).to_owned(), text(outcome)))
+            .entry((self.job.node_name(node).to_owned(), task_failure_text(outcome)))
             .or_default()
             .push(task);
         self.step.report_due_ns.get_or_insert(now_ns + FAILURE_GROUPING_NS);
@@ -241,7 +241,7 @@ impl Reporter {
         self.report_task_failures();
         self.print_held_notices();
         // As in Slurm, a signal takes precedence over any exit code.
-        let worst = self.step.task_outcomes.values().flatten().map(|outcome| status(*outcome)).max();
+        let worst = self.step.task_outcomes.values().flatten().map(|outcome| task_exit_status(*outcome)).max();
         let is_complete = self.step.task_outcomes.len() == self.record.options.ranks as usize;
         Some(match (worst.map_or(exit::OK, |(_, status)| status), own) {
             (exit::OK, exit::DC_ERROR) => SLURM_ERROR_STATUS,
@@ -252,7 +252,7 @@ impl Reporter {
 }
 
 /// Prints the step's due messages, and stops the step if a failure or deadline requires it.
-pub fn poll_step(driver: &mut impl JobControl) {
+pub fn poll_srun_step(driver: &mut impl JobControl) {
     let reporter = driver.reporter();
     let now_ns = reporter.now_ns();
     if reporter.step.report_due_ns.is_some_and(|due| due <= now_ns) {

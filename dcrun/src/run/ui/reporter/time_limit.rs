@@ -13,9 +13,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 const NS_PER_S: u64 = 1_000_000_000;
-const TICK_NS: u64 = NS_PER_S / 4;
+const TIME_LIMIT_CHECK_INTERVAL_NS: u64 = NS_PER_S / 4;
 /// Time into a run at which Slurm is first asked for the remaining time, so that shorter runs never ask.
-const FIRST_TICK_NS: u64 = NS_PER_S;
+const FIRST_TIME_LIMIT_CHECK_NS: u64 = NS_PER_S;
 /// The maximum age of Slurm's answer about the remaining time for a job to be stopped on it. The time limit may be
 /// raised, and a suspension moves it.
 const SLURM_ANSWER_AGE_MAX_NS: u64 = 10 * NS_PER_S;
@@ -43,7 +43,7 @@ fn saturating_ns(duration: Duration) -> u64 {
 impl TimeLimitTracker {
     pub fn new() -> Self {
         let is_in_slurm = slurm_job::node_count().is_some() || slurm_job::time_left_from_env().is_some();
-        Self { due_ns: is_in_slurm.then_some(FIRST_TICK_NS), ..Self::default() }
+        Self { due_ns: is_in_slurm.then_some(FIRST_TIME_LIMIT_CHECK_NS), ..Self::default() }
     }
 
     /// Queries Slurm in a thread. If the thread cannot start, the next tick retries.
@@ -67,10 +67,10 @@ impl Reporter {
     pub fn on_progress(&mut self, said: RankProgress) {
         self.job.on_progress(said.subtask, said.attempt, said.cells);
         let running =
-            self.job.running(said.subtask).filter(|(rank_slot, _)| rank_slot.attempt == said.attempt);
+            self.job.running_attempt(said.subtask).filter(|(rank_slot, _)| rank_slot.attempt == said.attempt);
         if let Some(((rank_slot, _), need)) = running.zip(self.job.spec().needs.get(said.subtask.index())) {
             let now_ns = self.now_ns();
-            self.time_limit.closing.on_report(
+            self.time_limit.closing.on_progress_report(
                 now_ns,
                 rank_slot.rank,
                 said.checkpoints,
@@ -106,7 +106,7 @@ impl Reporter {
     }
 
     /// The end of the job's own time limit, which in a cluster counts from the first launch.
-    fn own_end_ns(&self) -> Option<u64> {
+    fn own_time_limit_end_ns(&self) -> Option<u64> {
         let from_ns = if self.job.should_name_nodes() { self.time_limit.first_launch_ns? } else { 0 };
         Some(from_ns.saturating_add(saturating_ns(self.run_options.time_limit?)))
     }
@@ -115,17 +115,17 @@ impl Reporter {
     pub(super) fn warning_due_ns(&self) -> Option<u64> {
         let warning =
             self.run_options.warning.filter(|_| !self.time_limit.has_warned && self.stop_reason.is_none())?;
-        Some(self.own_end_ns()?.saturating_sub(warning.before_ms.saturating_mul(1_000_000)))
+        Some(self.own_time_limit_end_ns()?.saturating_sub(warning.before_ms.saturating_mul(1_000_000)))
     }
 
     /// Time to the job's own limit, or to the end of the Slurm job if that is earlier.
     pub(super) fn limit_left_ns(&self) -> Option<u64> {
-        Some(self.own_end_ns().into_iter().chain(self.time_limit.end_ns).min()?.saturating_sub(self.now_ns()))
+        Some(self.own_time_limit_end_ns().into_iter().chain(self.time_limit.end_ns).min()?.saturating_sub(self.now_ns()))
     }
 
     /// Whether a stop for lack of time is due to the Slurm job, and not to the job's own limit.
     pub(super) fn is_slurm_job_ending(&self) -> bool {
-        let has_own_time = self.own_end_ns().is_none_or(|end_ns| self.now_ns() + NS_PER_S < end_ns);
+        let has_own_time = self.own_time_limit_end_ns().is_none_or(|end_ns| self.now_ns() + NS_PER_S < end_ns);
         has_own_time && (self.time_limit.has_horizon || self.time_limit.checkpoint_deadline.is_some())
     }
 
@@ -136,7 +136,7 @@ impl Reporter {
             .min(self.time_limit.end_ns.map_or(u64::MAX, |end_ns| end_ns / 8))
     }
 
-    fn advice(&mut self, now_ns: u64) -> WindDownAdvice {
+    fn wind_down_advice(&mut self, now_ns: u64) -> WindDownAdvice {
         let Some(answered_ns) = self.time_limit.answered_ns else {
             self.time_limit.query_slurm();
             return WindDownAdvice::Continue;
@@ -145,7 +145,7 @@ impl Reporter {
             self.time_limit.due_ns = None;
             return WindDownAdvice::Continue;
         };
-        match self.time_limit.closing.advise(now_ns, end_ns - 2 * self.checkpoint_allowance_ns()) {
+        match self.time_limit.closing.advise_before_deadline(now_ns, end_ns - 2 * self.checkpoint_allowance_ns()) {
             WindDownAdvice::Stop | WindDownAdvice::SaveAndStop
                 if now_ns - answered_ns > SLURM_ANSWER_AGE_MAX_NS =>
             {
@@ -186,7 +186,7 @@ pub fn poll_time_limit(driver: &mut impl JobControl) {
     }
     let reporter = driver.reporter();
     let Some(due_ns) = reporter.time_limit.due_ns.filter(|due_ns| *due_ns <= now_ns) else { return };
-    reporter.time_limit.due_ns = Some(now_ns + TICK_NS);
+    reporter.time_limit.due_ns = Some(now_ns + TIME_LIMIT_CHECK_INTERVAL_NS);
     reporter.time_limit.collect_slurm_answer(now_ns);
     if now_ns - due_ns > SLURM_ANSWER_AGE_MAX_NS {
         // This process was suspended.
@@ -204,14 +204,14 @@ pub fn poll_time_limit(driver: &mut impl JobControl) {
     if reporter.job.durable().phase != JobPhase::Running {
         return;
     }
-    match reporter.advice(now_ns) {
+    match reporter.wind_down_advice(now_ns) {
         WindDownAdvice::Continue if std::mem::take(&mut reporter.time_limit.has_horizon) => {
-            driver.set_horizon(u64::MAX)
+            driver.set_launch_horizon(u64::MAX)
         }
         WindDownAdvice::Continue => {}
         WindDownAdvice::Horizon(left_ns) => {
             reporter.time_limit.has_horizon = true;
-            driver.set_horizon(left_ns);
+            driver.set_launch_horizon(left_ns);
         }
         WindDownAdvice::Stop => {
             (reporter.time_limit.checkpoint_deadline, reporter.time_limit.due_ns) =

@@ -6,7 +6,7 @@ use crate::run::prepare::plan::JobPlan;
 /// Formats the balance and predicted efficiency of a job whose subtasks have costs, and a better number of blocks if
 /// there is one.
 #[must_use]
-pub fn lines(plan: &JobPlan, subtasks: u32) -> Vec<String> {
+pub fn balance_lines(plan: &JobPlan, subtasks: u32) -> Vec<String> {
     let runs = plan.assignments.iter().flatten().count() as u64;
     let mut head = count_with_noun(u64::from(subtasks), "subtask", "subtasks");
     if runs < u64::from(subtasks) {
@@ -46,7 +46,7 @@ mod tests {
             ..JobPlan::default()
         };
         assert_eq!(
-            lines(&plan, 64),
+            balance_lines(&plan, 64),
             [
                 "64 subtasks, 660,000 cells, balance 1.007 (max/mean), predicted efficiency 66.7 % at 48 at a time",
                 "96 blocks would end sooner: --split 96",
@@ -54,7 +54,7 @@ mod tests {
         );
         plan.better_split = None;
         plan.assignments[0] = None;
-        assert!(lines(&plan, 64)[0].starts_with("64 subtasks (1 without cells, never run), "));
-        assert_eq!(lines(&plan, 64).len(), 1);
+        assert!(balance_lines(&plan, 64)[0].starts_with("64 subtasks (1 without cells, never run), "));
+        assert_eq!(balance_lines(&plan, 64).len(), 1);
     }
 }

@@ -42,7 +42,7 @@ pub enum AfterFailure {
 }
 
 #[must_use]
-pub fn line(f: &RankFailureMessage) -> String {
+pub fn rank_failure_line(f: &RankFailureMessage) -> String {
     let name = f.name.as_deref().map(|name| format!(" {name}")).unwrap_or_default();
     let mut line = format!(
         "rank {} (subtask {}{name}, attempt {}) on {}: {}; {}",
@@ -50,8 +50,8 @@ pub fn line(f: &RankFailureMessage) -> String {
         f.subtask,
         f.attempt,
         f.host,
-        how(f),
-        then(f.then)
+        describe_rank_failure(f),
+        describe_next_step(f.then)
     );
     if f.stops_others {
         line.push_str("; the other ranks are stopped");
@@ -60,9 +60,9 @@ pub fn line(f: &RankFailureMessage) -> String {
 }
 
 /// Describes how the attempt ended, naming the program if it could not be executed.
-fn how(f: &RankFailureMessage) -> String {
+fn describe_rank_failure(f: &RankFailureMessage) -> String {
     let Outcome::NotLaunched { stage: LaunchStage::Exec, errno } = f.outcome else {
-        let how = outcome(f.outcome);
+        let how = describe_outcome(f.outcome);
         return match (f.outcome, f.memory_short) {
             (Outcome::Signalled(_), true) => {
                 format!("{how} (the Linux out-of-memory killer ran on this node meanwhile)")
@@ -82,7 +82,7 @@ fn how(f: &RankFailureMessage) -> String {
 
 /// Describes how an attempt ended, with the name of the signal if one killed it.
 #[must_use]
-pub fn outcome(outcome: Outcome) -> String {
+pub fn describe_outcome(outcome: Outcome) -> String {
     let Some(signal) = outcome.signal() else { return outcome.to_string() };
     let limit = match Signal::try_from(i32::from(signal)) {
         Ok(Signal::SIGXFSZ) => ": a file reached the limit on its size (ulimit -f)",
@@ -105,7 +105,7 @@ pub fn signal_name(signal: u8) -> String {
     }
 }
 
-fn then(then: AfterFailure) -> String {
+fn describe_next_step(then: AfterFailure) -> String {
     match then {
         AfterFailure::Restart(NextRestartPoint::From(from)) => format!("resumes from {from}"),
         AfterFailure::Restart(NextRestartPoint::OlderThan(before)) => {
@@ -126,7 +126,7 @@ fn then(then: AfterFailure) -> String {
 }
 
 /// The warning that resuming a job whose files are protected from restarts may overwrite them.
-pub const RESUME_OVERWRITES: &str =
+pub const RESUME_OVERWRITES_WARNING: &str =
     "without checkpoints of dc a resume runs the program from its start, which may overwrite its files";
 
 /// Returns a note that an exit status comes from the kernel, if it is one that dcrun also uses itself (124 to 127).
@@ -217,7 +217,7 @@ mod tests {
             ),
         ];
         for (failure, wanted) in cases {
-            assert_eq!(line(&failure), wanted);
+            assert_eq!(rank_failure_line(&failure), wanted);
         }
         assert_eq!(kernel_status_note(123, Rank(1)), None);
         assert!(kernel_status_note(126, Rank(1)).is_some());

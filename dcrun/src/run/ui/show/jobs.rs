@@ -15,12 +15,12 @@ fn state_name(past: &LoggedJob) -> &'static str {
 }
 
 /// Returns a job's subtask counts, if they are known. Those of a cluster job are logged only at its end.
-fn counts(past: &LoggedJob) -> Option<JobRunProgress> {
+fn known_subtask_counts(past: &LoggedJob) -> Option<JobRunProgress> {
     past.progress.filter(|_| past.id.is_none() || past.ended_unix_s.is_some())
 }
 
 fn done_column(past: &LoggedJob) -> String {
-    counts(past).map(|progress| format!("{}/{}", progress.done, progress.total)).unwrap_or_default()
+    known_subtask_counts(past).map(|progress| format!("{}/{}", progress.done, progress.total)).unwrap_or_default()
 }
 
 fn files_column(past: &LoggedJob) -> String {
@@ -35,7 +35,7 @@ fn files_column(past: &LoggedJob) -> String {
 type JobListRow<'a> = (&'a LoggedJob, String);
 
 #[must_use]
-pub fn table(jobs: &[LoggedJob], now: &ListingTime) -> String {
+pub fn job_list_table(jobs: &[LoggedJob], now: &ListingTime) -> String {
     let columns: [TableColumn<JobListRow<'_>>; 6] = [
         TableColumn::left_aligned("state", |row| state_name(row.0).to_owned()),
         TableColumn::numeric("done", |row| done_column(row.0)),
@@ -45,19 +45,19 @@ pub fn table(jobs: &[LoggedJob], now: &ListingTime) -> String {
         TableColumn::left_aligned("command", |row| row.0.command.clone()),
     ];
     let rows: Vec<JobListRow<'_>> =
-        jobs.iter().map(|past| (past, now.clock_at(past.started_unix_s))).collect();
+        jobs.iter().map(|past| (past, now.format_clock_at(past.started_unix_s))).collect();
     render_table(&columns.iter().collect::<Vec<_>>(), &rows, true)
 }
 
 #[must_use]
-pub fn events(jobs: &[LoggedJob]) -> Vec<u8> {
+pub fn job_list_events(jobs: &[LoggedJob]) -> Vec<u8> {
     let line = |past: &LoggedJob| {
         let spool = past.has_files.then(|| past.spool.to_string_lossy());
         let event = JsonEvent::Past {
             uuid: &past.uuid,
             state: state_name(past),
-            done: counts(past).map(|progress| progress.done),
-            subtasks_total: counts(past).map(|progress| progress.total),
+            done: known_subtask_counts(past).map(|progress| progress.done),
+            subtasks_total: known_subtask_counts(past).map(|progress| progress.total),
             began_unix_s: past.started_unix_s,
             ended_unix_s: past.ended_unix_s,
             directory: &past.cwd.to_string_lossy(),
@@ -65,7 +65,7 @@ pub fn events(jobs: &[LoggedJob]) -> Vec<u8> {
             command: &past.command,
             id: past.id,
         };
-        events::json_line(&event, None)
+        events::encode_json_line(&event, None)
     };
     jobs.iter().flat_map(line).collect()
 }

@@ -8,10 +8,10 @@ use std::io::Write;
 const LONGER_SIDE_PIXELS: u32 = 1440;
 
 /// The palette index for land outside any block. The other fixed indices follow, and then the blocks' colours.
-const LAND: u8 = 0;
-const LAND_IN_BLOCK: u8 = 1;
-const OUTLINE: u8 = 2;
-const LARGEST: u8 = 3;
+const LAND_COLOUR_INDEX: u8 = 0;
+const LAND_IN_BLOCK_COLOUR_INDEX: u8 = 1;
+const OUTLINE_COLOUR_INDEX: u8 = 2;
+const LARGEST_BLOCK_COLOUR_INDEX: u8 = 3;
 const FIXED_COLOURS: [[u8; 3]; 4] = [[0xf4; 3], [0xc8; 3], [0x28; 3], [0xe0, 0x10, 0x10]];
 const BLOCK_COLOURS: [[u8; 3]; 7] = [
     [0x5b, 0x9b, 0xd5],
@@ -34,7 +34,7 @@ pub fn write_png(domain: &Domain, blocks: &[GridBlock], out: impl Write) -> std:
     };
     let pixel = |cell: u32| (cell * pixels).div_ceil(cells);
     let (width, height) = (pixel(domain.nx()), pixel(domain.ny()));
-    let mut image = vec![LAND; width as usize * height as usize];
+    let mut image = vec![LAND_COLOUR_INDEX; width as usize * height as usize];
     let largest = blocks.iter().copied().max_by_key(GridBlock::area).filter(|_| blocks.len() > 1);
     for (block, colour) in blocks.iter().zip((FIXED_COLOURS.len() as u8..).take(BLOCK_COLOURS.len()).cycle())
     {
@@ -44,10 +44,10 @@ pub fn write_png(domain: &Domain, blocks: &[GridBlock], out: impl Write) -> std:
             let from_edge = (x - x0).min(y - y0).min(x1 - 1 - x).min(y1 - 1 - y);
             image[(y * width + x) as usize] =
                 match domain.is_effective(x * cells / pixels, y * cells / pixels) {
-                    _ if largest == Some(*block) && from_edge < 2 => LARGEST,
-                    _ if is_roomy && from_edge == 0 => OUTLINE,
+                    _ if largest == Some(*block) && from_edge < 2 => LARGEST_BLOCK_COLOUR_INDEX,
+                    _ if is_roomy && from_edge == 0 => OUTLINE_COLOUR_INDEX,
                     true => colour,
-                    false => LAND_IN_BLOCK,
+                    false => LAND_IN_BLOCK_COLOUR_INDEX,
                 };
         }
     }

@@ -15,7 +15,7 @@ use dc_sys::files::escaped;
 use std::io::{self, Write};
 
 /// Writes the plan as text: header, machine, one line per subtask, and summary.
-pub fn write_page(
+pub fn write_plan_page(
     record: &JobRecord,
     plan: &JobPlan,
     found: &DiscoveredTopology,
@@ -36,7 +36,7 @@ pub fn write_page(
     if let Some(family) = record.options.mpi {
         writeln!(out, "an MPI job, {}: all ranks run at once", family.display_name())?;
     }
-    for (program, ranks) in programs(record) {
+    for (program, ranks) in mpmd_program_ranks(record) {
         writeln!(out, "{ranks}: {program}")?;
     }
     let is_bound = record.options.bind != Some(CpuBind::None);
@@ -44,9 +44,9 @@ pub fn write_page(
     cluster_lines(record, plan).iter().try_for_each(|line| writeln!(out, "{line}"))?;
     for node in 0..nodes {
         writeln!(out)?;
-        let packages = packages(record, plan, node, found);
+        let packages = loaded_packages_of_node(record, plan, node, found);
         if nodes > 1 {
-            let cells = map::cells(packages.iter().flat_map(map::LoadedPackage::cores));
+            let cells = map::total_planned_cells(packages.iter().flat_map(map::LoadedPackage::cores));
             writeln!(out, "node {node} of {nodes}: {}", count_with_noun(cells, "cell", "cells"))?;
         }
         map::draw(found, &packages, is_bound, canvas).iter().try_for_each(|line| writeln!(out, "{line}"))?;
@@ -63,7 +63,7 @@ pub fn write_page(
     )?;
     for (id, (subtask, slot)) in record.subtasks.iter().zip(plan.assignments()).enumerate() {
         let (rank, cpus) = match slot {
-            Some((rank, cpus)) => (rank.to_string(), shown_cpus(cpus)),
+            Some((rank, cpus)) => (rank.to_string(), format_bound_cpus(cpus)),
             None => ("-".to_owned(), "-".to_owned()),
         };
         let cpus = match (plan.node_name(SubtaskId(id as u32)), plan.node_of(SubtaskId(id as u32))) {
@@ -78,11 +78,11 @@ pub fn write_page(
         writeln!(out, "{id:>8}  {:>12}{seconds}  {rank:>5}  {cpus:>7}  {block:<23} {name}", subtask.cells)?;
     }
     writeln!(out)?;
-    summary(record, plan).iter().try_for_each(|line| writeln!(out, "{line}"))
+    plan_summary_lines(record, plan).iter().try_for_each(|line| writeln!(out, "{line}"))
 }
 
-fn summary(record: &JobRecord, plan: &JobPlan) -> Vec<String> {
-    let mut lines = balance::lines(plan, record.subtasks.len());
+fn plan_summary_lines(record: &JobRecord, plan: &JobPlan) -> Vec<String> {
+    let mut lines = balance::balance_lines(plan, record.subtasks.len());
     lines.extend(largest_block_line(record));
     lines.push(format!("predicted makespan {} a core", count_with_noun(plan.makespan, "cell", "cells")));
     lines.extend(plan.forecast.as_ref().map(forecast_line));
@@ -128,7 +128,7 @@ fn cluster_lines(record: &JobRecord, plan: &JobPlan) -> Vec<String> {
 }
 
 /// Lists the programs of an MPMD job, each with the ranks that run it. Empty for a job of one program.
-fn programs(record: &JobRecord) -> Vec<(String, String)> {
+fn mpmd_program_ranks(record: &JobRecord) -> Vec<(String, String)> {
     let of_rank = |(rank, subtask): (u32, &Subtask)| (args::program(subtask.args.iter()).0, rank);
     let ranks: Vec<(u32, u32)> = (0..).zip(record.subtasks.iter()).map(of_rank).collect();
     let equal: Vec<_> =
@@ -143,7 +143,7 @@ fn programs(record: &JobRecord) -> Vec<(String, String)> {
 }
 
 /// The plan as JSON events: one for the job, then one per subtask.
-pub fn all_events<'a>(record: &'a JobRecord, plan: &'a JobPlan) -> impl Iterator<Item = JsonEvent<'a>> {
+pub fn plan_events<'a>(record: &'a JobRecord, plan: &'a JobPlan) -> impl Iterator<Item = JsonEvent<'a>> {
     let head = JsonEvent::Plan {
         name: &record.name,
         host: &plan.host,
@@ -165,12 +165,12 @@ pub fn all_events<'a>(record: &'a JobRecord, plan: &'a JobPlan) -> impl Iterator
         }),
     };
     let subtasks = record.subtasks.iter().zip(plan.assignments()).enumerate().map(|(id, (subtask, slot))| {
-        let (rank, cpus) = slot.map_or((None, Vec::new()), |(rank, cpus)| (Some(rank), events::cpus(cpus)));
+        let (rank, cpus) = slot.map_or((None, Vec::new()), |(rank, cpus)| (Some(rank), events::cpus_to_json(cpus)));
         JsonEvent::Subtask {
             id: id as u32,
             name: subtask.display_name(SubtaskId(id as u32)),
             cells: subtask.cells,
-            block: subtask.block.map(events::block),
+            block: subtask.block.map(events::block_to_json),
             rank,
             cpus,
             predicted_ns: predicted_ns(plan, id),
@@ -181,24 +181,24 @@ pub fn all_events<'a>(record: &'a JobRecord, plan: &'a JobPlan) -> impl Iterator
 }
 
 /// Writes the plan's events without timestamps. The `machine` events follow the `plan` event.
-pub fn events(
+pub fn write_plan_events(
     record: &JobRecord,
     plan: &JobPlan,
     found: &DiscoveredTopology,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    let mut all = all_events(record, plan);
-    all.next().into_iter().try_for_each(|event| out.write_all(&events::json_line(&event, None)))?;
+    let mut all = plan_events(record, plan);
+    all.next().into_iter().try_for_each(|event| out.write_all(&events::encode_json_line(&event, None)))?;
     for node in 0..plan.node_count().max(plan.nodes.len() as u32) {
-        let of_cluster = plan.nodes.get(node as usize).map(cluster_node);
+        let of_cluster = plan.nodes.get(node as usize).map(cluster_node_topology);
         let found = of_cluster.as_ref().unwrap_or(found);
-        out.write_all(&events::json_line(&map::event(found, &packages(record, plan, node, found)), None))?;
+        out.write_all(&events::encode_json_line(&map::machine_event(found, &loaded_packages_of_node(record, plan, node, found)), None))?;
     }
-    all.try_for_each(|event| out.write_all(&events::json_line(&event, None)))
+    all.try_for_each(|event| out.write_all(&events::encode_json_line(&event, None)))
 }
 
 /// Returns the topology of a cluster's node for display, without CPU numbers, which are not known.
-fn cluster_node(node: &Topology) -> DiscoveredTopology {
+fn cluster_node_topology(node: &Topology) -> DiscoveredTopology {
     let mut topology = node.clone();
     topology.cores.iter_mut().for_each(|core| core.cpus = CpuSet::new());
     DiscoveredTopology {
@@ -210,13 +210,13 @@ fn cluster_node(node: &Topology) -> DiscoveredTopology {
     }
 }
 
-fn packages<'a>(
+fn loaded_packages_of_node<'a>(
     record: &JobRecord,
     plan: &JobPlan,
     node: u32,
     found: &'a DiscoveredTopology,
 ) -> Vec<map::LoadedPackage<'a>> {
-    map::packages(found, plan, node, |subtask| {
+    map::group_cores_by_package(found, plan, node, |subtask| {
         record.subtasks.get(subtask).map_or(0, |subtask| subtask.cells)
     })
 }
@@ -257,6 +257,6 @@ fn predicted_ns(plan: &JobPlan, id: usize) -> Option<u64> {
     plan.forecast.as_ref()?.subtask_ns.get(id).copied()
 }
 
-fn shown_cpus(cpus: &CpuSet) -> String {
+fn format_bound_cpus(cpus: &CpuSet) -> String {
     if cpus.is_empty() { "any".to_owned() } else { cpus.to_string() }
 }

@@ -29,7 +29,7 @@ pub struct JobProgress {
 
 impl JobProgress {
     /// The word for what the progress counts: "ranks", or "subtasks" if a rank runs several.
-    fn unit(&self) -> &'static str {
+    fn counted_noun(&self) -> &'static str {
         if self.has_one_subtask_per_rank {
             plural(self.total, "rank", "ranks")
         } else {
@@ -74,11 +74,11 @@ impl JobProgress {
     }
 
     #[must_use]
-    pub fn line(&self) -> String {
+    pub fn progress_line(&self) -> String {
         if self.counts_items {
             return self.items_line();
         }
-        let mut out = format!("{} of {} {} done", self.done, self.total, self.unit());
+        let mut out = format!("{} of {} {} done", self.done, self.total, self.counted_noun());
         if self.has_cells() {
             let (done, total) = (self.cells_done, self.cells_total);
             out.push_str(&format!(
@@ -103,7 +103,7 @@ impl JobProgress {
             percent(self.cells_done, self.cells_total),
             self.done,
             self.total,
-            self.unit()
+            self.counted_noun()
         );
         if self.has_cells() {
             out.push_str(&format!(
@@ -131,7 +131,7 @@ mod tests {
             has_one_subtask_per_rank: true,
             ..JobProgress::default()
         };
-        assert_eq!(p.line(), "1 of 4 ranks done");
+        assert_eq!(p.progress_line(), "1 of 4 ranks done");
         p = JobProgress {
             cells_done: 1_500,
             cells_total: 3_000,
@@ -139,7 +139,7 @@ mod tests {
             restarts: 1,
             ..p
         };
-        assert_eq!(p.line(), "1 of 4 ranks done, 1,500 of 3,000 cells (50 %), about 1:05 left, 1 restart");
+        assert_eq!(p.progress_line(), "1 of 4 ranks done, 1,500 of 3,000 cells (50 %), about 1:05 left, 1 restart");
         assert_eq!(p.bar_message(), "50 %, 1/4 ranks, 1,500/3,000 cells, about 1:05 left, 1 restart");
         let limited = |s: u64| JobProgress { limit_ns: Some(s * 1_000_000_000), ..p }.bar_message();
         assert!(
@@ -147,6 +147,6 @@ mod tests {
                 && limited(65) == p.bar_message()
         );
         p = JobProgress { has_one_subtask_per_rank: false, failed: 2, restarts: 0, done: 4, ..p };
-        assert_eq!(p.line(), "4 of 4 subtasks done, 1,500 of 3,000 cells (50 %), 2 failed");
+        assert_eq!(p.progress_line(), "4 of 4 subtasks done, 1,500 of 3,000 cells (50 %), 2 failed");
     }
 }

@@ -12,15 +12,15 @@ use dc_model::syntax::size;
 
 /// Formats a job's report as text lines. `host` returns the name of a cluster's node.
 #[must_use]
-pub fn lines(subtasks: &JobSubtasks, report: &JobRunReport, host: &dyn Fn(u32) -> String) -> Vec<String> {
+pub fn report_lines(subtasks: &JobSubtasks, report: &JobRunReport, host: &dyn Fn(u32) -> String) -> Vec<String> {
     let mut lines = vec![timing_line(report), core_time_line(report)];
     lines.extend(report.slowest.as_ref().map(|slowest| slowest_line(subtasks, slowest, host)));
-    lines.extend(resized(&report.resized));
+    lines.extend(resized_limits_lines(&report.resized));
     lines
 }
 
 /// Formats how the subtasks' memory and time limits were changed during the job: one line for each that changed.
-pub fn resized(resized: &RequestResizeSummary) -> impl Iterator<Item = String> {
+pub fn resized_limits_lines(resized: &RequestResizeSummary) -> impl Iterator<Item = String> {
     let line = |what: &str, raises: u64, most: String, later: Option<String>| {
         let raised = (raises > 0)
             .then(|| format!("{} got more, up to {most}", count_with_noun(raises, "retry", "retries")));
@@ -48,7 +48,7 @@ pub fn saving_line(LearnedSplitSaving { split, predicted_ns, saved_ns }: &Learne
 
 /// Describes the job's state and how many subtasks are done.
 #[must_use]
-pub fn status(status: &JobRunProgress) -> String {
+pub fn job_status_line(status: &JobRunProgress) -> String {
     let JobRunProgress { state, done, failed, total } = *status;
     let subtasks = plural(total, "subtask", "subtasks");
     match state {
@@ -106,7 +106,7 @@ fn percent_deviation(found: u64, predicted: u64) -> String {
 
 /// Formats the report line with the job's core time, and how much of it was wasted.
 fn core_time_line(report: &JobRunReport) -> String {
-    let mut line = format!("{} core-hours", core_hours(report.core_ns));
+    let mut line = format!("{} core-hours", format_core_hours(report.core_ns));
     if report.attempts_lost == 0 {
         line.push_str(", nothing lost");
         return line;
@@ -126,7 +126,7 @@ fn core_time_line(report: &JobRunReport) -> String {
 }
 
 /// Core hours with three significant digits.
-fn core_hours(core_ns: u64) -> String {
+fn format_core_hours(core_ns: u64) -> String {
     let hours = core_ns as f64 / 3.6e12;
     match hours {
         hours if hours >= 100.0 => format!("{hours:.0}"),
@@ -177,7 +177,7 @@ fn slowest_line(subtasks: &JobSubtasks, slowest: &SlowestSubtask, host: &dyn Fn(
 }
 
 #[must_use]
-pub fn event<'a>(subtasks: &JobSubtasks, report: &'a JobRunReport) -> JsonEvent<'a> {
+pub fn report_event<'a>(subtasks: &JobSubtasks, report: &'a JobRunReport) -> JsonEvent<'a> {
     JsonEvent::Report {
         state: report.progress.state.word(),
         host: &report.host,
@@ -244,7 +244,7 @@ mod tests {
 
     #[test]
     fn status_line_describes_each_job_state() {
-        let said = |state, done, failed| status(&JobRunProgress { state, done, failed, total: 1200 });
+        let said = |state, done, failed| job_status_line(&JobRunProgress { state, done, failed, total: 1200 });
         assert_eq!(said(JobRunState::Running, 43, 0), "running, 43 of 1,200 subtasks done");
         assert_eq!(said(JobRunState::Done, 1200, 0), "done, 1,200 subtasks");
         assert_eq!(said(JobRunState::Interrupted, 43, 0), "interrupted at 43 of 1,200 subtasks");
@@ -259,7 +259,7 @@ mod tests {
         let subtasks = JobSubtasks::from_list([named]).unwrap();
         let mut report = report();
         assert_eq!(
-            lines(&subtasks, &report, &name),
+            report_lines(&subtasks, &report, &name),
             [
                 "took 12.300 s, predicted 12.000 s (+2 %); balance 1.007 in cells, 1.031 in time; efficiency 97.1 % of 48 cores",
                 "0.15917 core-hours, nothing lost",
@@ -284,7 +284,7 @@ mod tests {
             ..report
         };
         assert_eq!(
-            lines(&subtasks, &report, &name),
+            report_lines(&subtasks, &report, &name),
             [
                 "took 12.300 s in 2 runs, nothing was predicted; balance 1.007 in cells, 1.031 in time; efficiency 97.1 % of 1 core (of 48)",
                 "0.15917 core-hours; work lost: 3.000 s of 2 attempts (1 restart), 1 of them not measured",

@@ -5,7 +5,7 @@ use super::progress::JobProgress;
 use dc_model::{Attempt, Rank, SubtaskId};
 
 /// The most running ranks that the status after Ctrl-C lists.
-const ROWS_MAX: usize = 20;
+const LISTED_RANKS_MAX: usize = 20;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RunningRankRow {
@@ -22,14 +22,14 @@ pub struct RunningRankRow {
 }
 
 #[must_use]
-pub fn lines(progress: &JobProgress, rows: &[RunningRankRow]) -> Vec<String> {
+pub fn rank_status_lines(progress: &JobProgress, rows: &[RunningRankRow]) -> Vec<String> {
     let mut lines = vec![format!(
         "{}, {} running, after {}",
-        progress.line(),
+        progress.progress_line(),
         progress.running,
         format_duration(progress.elapsed_ns)
     )];
-    for row in rows.iter().take(ROWS_MAX) {
+    for row in rows.iter().take(LISTED_RANKS_MAX) {
         let name = row.name.as_deref().map(|name| format!(" {name}")).unwrap_or_default();
         let cells = match row.cells_done {
             Some(done) => format!("{} of {} cells", format_count(done), format_count(row.cells)),
@@ -45,8 +45,8 @@ pub fn lines(progress: &JobProgress, rows: &[RunningRankRow]) -> Vec<String> {
             format_duration(row.ran_ns)
         ));
     }
-    if rows.len() > ROWS_MAX {
-        lines.push(format!("and {} more", rows.len() - ROWS_MAX));
+    if rows.len() > LISTED_RANKS_MAX {
+        lines.push(format!("and {} more", rows.len() - LISTED_RANKS_MAX));
     }
     lines.push("Ctrl-C twice within a second stops the job".to_owned());
     lines
@@ -75,7 +75,7 @@ mod tests {
             ran_ns: 65_000_000_000,
         };
         let rows: Vec<_> = (0..25).map(row).collect();
-        let lines = lines(&progress, &rows);
+        let lines = rank_status_lines(&progress, &rows);
         assert_eq!(lines[0], "0 of 30 ranks done, 25 running, after 0.0 s");
         assert_eq!(lines[1], "rank 0: subtask 0, attempt 1, 3 of 1,000 cells, for 1:05");
         assert_eq!(lines[2], "rank 1: subtask 1, attempt 1, 1,000 cells, for 1:05");

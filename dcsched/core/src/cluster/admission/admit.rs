@@ -37,7 +37,7 @@ impl SchedulingPolicy {
     /// Returns the named queue, or the first one that admits the user and account.
     fn choose_queue(&self, uid: u32, account: usize, name: &str) -> Result<usize, String> {
         let admits =
-            |at: &usize| self.admits(&self.queues[*at].users, &self.queues[*at].accounts, uid, account);
+            |at: &usize| self.lists_admit_user(&self.queues[*at].users, &self.queues[*at].accounts, uid, account);
         let accessible = || (0..self.queues.len()).filter(admits);
         let chosen = accessible().find(|at| name.is_empty() || ["", name].contains(&&*self.queues[*at].name));
         chosen.ok_or_else(|| {
@@ -52,7 +52,7 @@ impl SchedulingPolicy {
 
     /// Why the site cannot provide a job's reservation, licenses or features, and the `dcctl update` key that changes
     /// the request.
-    fn unavailable_resource(
+    fn unavailable_resource_reason(
         &self,
         uid: u32,
         account: usize,
@@ -63,8 +63,8 @@ impl SchedulingPolicy {
                 .unknown_feature(&request.constraint)
                 .map(|name| format!("no node has the feature {name}"))
         };
-        (self.reservation_refusal(uid, account, request).map(|why| (why, "reservation=NAME")))
-            .or_else(|| self.license_refusal(request).map(|why| (why, "licenses=LIST")))
+        (self.reservation_refusal_reason(uid, account, request).map(|why| (why, "reservation=NAME")))
+            .or_else(|| self.license_refusal_reason(request).map(|why| (why, "licenses=LIST")))
             .or_else(|| feature().map(|why| (why, "constraint=FEATURES")))
     }
 }
@@ -84,7 +84,7 @@ pub(crate) fn no_access_message(
 }
 
 impl QueuePolicy {
-    pub(crate) fn check_time(&self, limit_ns: Option<u64>) -> Result<(), String> {
+    pub(crate) fn check_time_limit(&self, limit_ns: Option<u64>) -> Result<(), String> {
         let Some(max) = self.time_max_ns.filter(|max| limit_ns.is_none_or(|ns| ns > *max)) else {
             return Ok(());
         };
@@ -129,7 +129,7 @@ impl Cluster {
         let (policy, queues) = (&self.queue_index.policy, self.admitting_queues(uid, named, request)?);
         Ok(move |node: &String| {
             queues.iter().any(|queue| policy.queues[*queue].nodes.contains(node))
-                && (0..request.constraint.choices()).any(|choice| policy.allows_node(request, choice, node))
+                && (0..request.constraint.alternative_count()).any(|choice| policy.allows_node(request, choice, node))
         })
     }
 
@@ -148,24 +148,24 @@ impl Cluster {
     /// Why the site's policy no longer admits a job. The job is held for as long as that lasts.
     #[must_use]
     pub fn policy_hold_reason(&self, id: JobId) -> Option<String> {
-        self.policy_hold(id).map(|(why, _)| why)
+        self.policy_hold_with_update_keys(id).map(|(why, _)| why)
     }
 
     /// Returns why the site's policy holds a job, like [`Cluster::policy_hold_reason`], and the `dcctl update` keys
     /// that would lift the hold.
     #[must_use]
-    pub fn policy_hold(&self, id: JobId) -> Option<(String, &'static str)> {
+    pub fn policy_hold_with_update_keys(&self, id: JobId) -> Option<(String, &'static str)> {
         let entry = self
             .durable
             .jobs
             .get(&id)
             .filter(|entry| entry.end.is_none() && entry.resource_request.allocation.is_none())?;
-        self.refusal_in_queue(entry, &entry.resource_request.scheduling.queue)
+        self.queue_refusal_reason(entry, &entry.resource_request.scheduling.queue)
             .filter(|_| self.candidate_queues(id).is_empty())
     }
 
     /// Why a stored job would not be admitted to a queue.
-    pub(crate) fn refusal_in_queue(&self, entry: &JobEntry, queue: &str) -> Option<(String, &'static str)> {
+    pub(crate) fn queue_refusal_reason(&self, entry: &JobEntry, queue: &str) -> Option<(String, &'static str)> {
         const UPDATE_KEYS: &str = "queue=NAME or account=NAME";
         let (policy, uid, asked, name) = (
             &self.queue_index.policy,
@@ -200,7 +200,7 @@ impl Cluster {
             .resource_request
             .policy
             .as_ref()
-            .and_then(|asked| policy.unavailable_resource(uid, account, asked))
+            .and_then(|asked| policy.unavailable_resource_reason(uid, account, asked))
     }
 
     pub(crate) fn nodes_in_queue(&self, queue: usize) -> impl Iterator<Item = NodeId> + '_ {
@@ -209,14 +209,14 @@ impl Cluster {
 
     /// Checks a job as a submission would, without storing it. Returns the warning that the job would get.
     pub fn dry_run_submission(&mut self, mut job: JobSubmission) -> Result<Option<String>, String> {
-        self.admit(&mut job)?;
+        self.admit_job(&mut job)?;
         self.check_job_fits(&job)?;
         Ok(self.time_limit_warning(&job.resource_request))
     }
 
     /// Admits a submitted job under the site's policy and completes its scheduling info and time limit, or refuses the
     /// job.
-    pub(crate) fn admit(&mut self, job: &mut JobSubmission) -> Result<(), String> {
+    pub(crate) fn admit_job(&mut self, job: &mut JobSubmission) -> Result<(), String> {
         // Only a job change sets priority and task time, after its own checks.
         (job.resource_request.priority, job.resource_request.task_time_s) = (0, None);
         let options = &job.decoded.spec().options;
@@ -227,7 +227,7 @@ impl Cluster {
             (it.has_default_time, it.array_lanes) = (false, lanes)
         });
         if job.resource_request.allocation.is_none() || job.resource_request.own_allocation.is_some() {
-            self.narrow_queues(job, |cluster, job| {
+            self.retain_admitting_queues(job, |cluster, job| {
                 cluster.admit_to_named_queue(job).and_then(|()| cluster.check_job_fits(job))
             })?;
         }
@@ -320,7 +320,7 @@ impl Cluster {
         {
             edit_policy_request(request, |it| it.qos.clone_from(name));
         }
-        self.check_policy(uid, account, request.policy())?;
+        self.check_policy_request(uid, account, request.policy())?;
         let (nodes, limit) = match request.own_allocation.as_mut().map(std::sync::Arc::make_mut) {
             Some(holds) => (&holds.nodes, &mut holds.time_limit_ns),
             None => (&request.nodes, &mut request.time_limit_ns),
@@ -337,15 +337,15 @@ impl Cluster {
             .or(options.failure.subtask_time_s)
             .filter(|s| *s > 0 && options.array.is_some())
         {
-            return policy.check_time(at, qos, Some(u64::from(task_s) * SECOND_NS)).map(|()| at);
+            return policy.check_time_limit(at, qos, Some(u64::from(task_s) * SECOND_NS)).map(|()| at);
         }
         *limit = limit.or(policy.default_time_ns(at, qos));
-        policy.check_time(at, qos, *limit).map(|()| at)
+        policy.check_time_limit(at, qos, *limit).map(|()| at)
     }
 
-    fn check_policy(&self, uid: u32, account: usize, request: &PolicyRequest) -> Result<(), String> {
+    fn check_policy_request(&self, uid: u32, account: usize, request: &PolicyRequest) -> Result<(), String> {
         let policy = &self.queue_index.policy;
-        if let Some((why, key)) = policy.unavailable_resource(uid, account, request) {
+        if let Some((why, key)) = policy.unavailable_resource_reason(uid, account, request) {
             let list = match key.split('=').next() {
                 Some("reservation") => "dcctl reservations",
                 Some("licenses") => "dcctl licenses",
@@ -364,7 +364,7 @@ impl Cluster {
 
     /// Writes the job's size into its scheduling info.
     pub(crate) fn fill_job_size(&self, job: &mut JobSubmission, queue: usize) {
-        let lanes = job.resource_request.policy().lanes_or(job.decoded.spec().options.ranks);
+        let lanes = job.resource_request.policy().array_lanes_or(job.decoded.spec().options.ranks);
         let (spec, ResourceRequest { scheduling, nodes, own_allocation, .. }) =
             (job.decoded.spec(), &mut *job.resource_request);
         let (mut widest, mut all) = (1, 0u32);
@@ -396,7 +396,7 @@ impl Cluster {
     /// limit.
     pub(crate) fn check_time_limit(&self, id: JobId, ns: u64) -> Result<(), String> {
         let check = |subqueue: &crate::cluster::priority::queue_index::Subqueue| {
-            self.queue_index.policy.check_time(
+            self.queue_index.policy.check_time_limit(
                 subqueue.queue,
                 subqueue.class.qos,
                 Some(ns).filter(|ns| *ns > 0),

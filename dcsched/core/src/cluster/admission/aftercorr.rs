@@ -33,12 +33,12 @@ pub(crate) struct AftercorrTarget<'a> {
 }
 
 impl AftercorrTarget<'_> {
-    pub fn task(&self, index: u32) -> Option<&DurableSubtaskState> {
+    pub fn task_state(&self, index: u32) -> Option<&DurableSubtaskState> {
         self.tasks.as_ref().and_then(|(array, state)| state.subtasks.get(array.subtask(index)?.index()))
     }
 
-    fn verdict(&self, index: u32) -> AftercorrVerdict {
-        match self.task(index).map(|entry| entry.phase) {
+    fn verdict_for_task(&self, index: u32) -> AftercorrVerdict {
+        match self.task_state(index).map(|entry| entry.phase) {
             Some(SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed) => {
                 AftercorrVerdict::Runs
             }
@@ -102,7 +102,7 @@ impl Cluster {
     /// Blocks, releases and cancels array tasks according to their `aftercorr` dependencies.
     pub(crate) fn resolve_aftercorr(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         while let Some((id, index)) = self.aftercorr.to_check.pop_first() {
-            self.ensure_decoded(now, id, out);
+            self.ensure_job_decoded(now, id, out);
             let Some([runs, waits, cancelled]) = self.tasks_by_verdict(id, index) else { continue };
             let events = [
                 JobEvent::Block { subtasks: runs, is_blocked: false },
@@ -114,7 +114,7 @@ impl Cluster {
                 if self.jobs.get(&after.job).is_some_and(|live| live.ended_at.is_none()) {
                     self.aftercorr.dependents.entry(after.job).or_default().insert(id);
                 } else {
-                    self.commit(ClusterRecord::WaitOver { job: id, after }, out);
+                    self.commit_record(ClusterRecord::WaitOver { job: id, after }, out);
                 }
             }
         }
@@ -129,7 +129,7 @@ impl Cluster {
         let mut lists: [Vec<SubtaskId>; 3] = Default::default();
         let mut add = |index| {
             let verdict =
-                others.iter().map(|other| other.verdict(index)).max().unwrap_or(AftercorrVerdict::Runs);
+                others.iter().map(|other| other.verdict_for_task(index)).max().unwrap_or(AftercorrVerdict::Runs);
             lists[verdict as usize].extend(array.subtask(index));
         };
         match index {

@@ -101,7 +101,7 @@ impl Cluster {
             if change.priority.is_some() {
                 self.remove_from_queue_index(id, out);
             }
-            self.commit(ClusterRecord::Changed { job: id, change }, out);
+            self.commit_record(ClusterRecord::Changed { job: id, change }, out);
             self.hold_back_if_waiting(id);
             self.set_time_limit_deadline(now, id);
             self.set_allocation_deadline(id);
@@ -124,7 +124,7 @@ impl Cluster {
     /// Stops a requeued job's attempts and the jobs in its own allocation. Returns whether all of them have ended;
     /// its cores are free then.
     pub(crate) fn try_requeue(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) -> bool {
-        self.ensure_decoded(now, id, out);
+        self.ensure_job_decoded(now, id, out);
         let mut inside = self.allocations.get(&id).map(|held| held.jobs.clone()).unwrap_or_default();
         inside.remove(&id);
         let Some(live) = self.jobs.get(&id) else { return false };
@@ -150,7 +150,7 @@ impl Cluster {
         }
         self.update_job_deadline(id, |live| live.time_limit_deadline = None);
         self.release_allocation_cores(id);
-        self.commit(ClusterRecord::Requeued { job: id }, out);
+        self.commit_record(ClusterRecord::Requeued { job: id }, out);
         self.step_job(now, id, JobEvent::Paused(false), out);
         true
     }

@@ -58,7 +58,7 @@ enum DependencyStatus {
 impl Cluster {
     /// Enables `singleton` dependencies, which need jobs' names. Call before replay.
     #[must_use]
-    pub fn with_name_reader(mut self, read_job_name: JobNameFn) -> Self {
+    pub fn with_job_name_reader(mut self, read_job_name: JobNameFn) -> Self {
         self.dependencies.read_job_name = Some(read_job_name);
         self
     }
@@ -212,7 +212,7 @@ impl Cluster {
             let stays = self.durable.jobs.get(&id).is_some_and(|entry| entry.resource_request.waits.stays);
             if let Some(why) = self.unsatisfiable_dependency(id).filter(|_| !stays) {
                 self.stop_job(now, id, StopReason::Error, why, out);
-            } else if self.held_back_text(id).is_none() {
+            } else if self.held_back_reason(id).is_none() {
                 self.release_held_job(now, id, out);
             }
         }
@@ -234,7 +234,7 @@ impl Cluster {
                 }
                 DependencyStatus::NotYet | DependencyStatus::Never(_) if !is_over => {}
                 _ => {
-                    self.commit(ClusterRecord::WaitOver { job: id, after }, out);
+                    self.commit_record(ClusterRecord::WaitOver { job: id, after }, out);
                     if waits.is_any {
                         return;
                     }
@@ -294,7 +294,7 @@ impl Cluster {
         let Some(index) = after.task else { return (view.first_launch().or(over), ended) };
         let checked_at = self.dependencies.task_start_times.get(&(id, after.job, index)).copied();
         let started_at = checked_at.or(over).or(Some(self.dependencies.checked_at));
-        match self.aftercorr_target(after.job).task(index).map(|task| (task.phase, task.last_outcome)) {
+        match self.aftercorr_target(after.job).task_state(index).map(|task| (task.phase, task.last_outcome)) {
             Some((SubtaskPhase::Computed | SubtaskPhase::Merging | SubtaskPhase::Completed, _)) => {
                 (started_at, Some(Some(exit::OK)))
             }
@@ -314,7 +314,7 @@ impl Cluster {
         let Some(live) = self.jobs.get_mut(&id) else { return };
         live.is_held_back = false;
         if live.job.is_none() {
-            self.enqueue_undecoded(id);
+            self.enqueue_undecoded_job(id);
         } else {
             self.refresh_job_rules(now, id, out);
         }
@@ -324,7 +324,7 @@ impl Cluster {
     }
 
     /// The pending reason of a held-back job: the first thing that it waits for.
-    pub(crate) fn held_back_text(&self, id: JobId) -> Option<String> {
+    pub(crate) fn held_back_reason(&self, id: JobId) -> Option<String> {
         let waits = &self.durable.jobs.get(&id)?.resource_request.waits;
         if waits.is_requeued {
             return Some("is being stopped and requeued".to_owned());
@@ -334,7 +334,7 @@ impl Cluster {
             Hold::ByUser => return Some(format!("held: dcctl release {id} lets it begin")),
             Hold::ByOperator => return Some("held by an operator".to_owned()),
         }
-        if let Some((why, keys)) = self.policy_hold(id) {
+        if let Some((why, keys)) = self.policy_hold_with_update_keys(id) {
             return Some(format!("held: {why}; dcctl update {id} {keys} moves it"));
         }
         if let Some(why) = waits.stays.then(|| self.unsatisfiable_dependency(id)).flatten() {

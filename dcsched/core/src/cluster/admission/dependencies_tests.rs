@@ -9,7 +9,7 @@ use dc_model::cluster::{ResourceRequest, Waits};
 fn cluster_with_job_names() -> TestCluster {
     let mut world = TestCluster::new();
     world.cluster = super::Cluster::new(ClusterConfig::default())
-        .with_name_reader(|record| Some(record.first()?.to_string()));
+        .with_job_name_reader(|record| Some(record.first()?.to_string()));
     world.step(ClusterEvent::Start);
     world
 }

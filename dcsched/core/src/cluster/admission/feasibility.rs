@@ -48,7 +48,7 @@ impl Cluster {
             Some(eligible_nodes) => self.check_fits_nodes(job, queue, eligible_nodes),
             None => Ok(()),
         };
-        (0..asked.constraint.choices()).map(check).reduce(|first, next| next.or(first)).unwrap_or(Ok(()))
+        (0..asked.constraint.alternative_count()).map(check).reduce(|first, next| next.or(first)).unwrap_or(Ok(()))
     }
 
     fn unconstrained_nodes(&self, job: &JobSubmission, queue: usize) -> EligibleNodes {
@@ -104,11 +104,11 @@ impl Cluster {
                 }
             };
             if let Some(pool) = pool.filter(|_| {
-                request.allows(&node_record.name) && policy.allows_node(asked, choice, &node_record.name)
+                request.allows_node(&node_record.name) && policy.allows_node(asked, choice, &node_record.name)
             }) {
                 let pool = pool.filter(|pool| pool.core_count() > 0)?;
                 sizes.push((
-                    if outer.is_some() { pool.carved_count() } else { pool.core_count() },
+                    if outer.is_some() { pool.carved_core_count() } else { pool.core_count() },
                     pool.memory_bytes(),
                 ));
                 only.insert(*node);
@@ -150,7 +150,7 @@ impl Cluster {
             job.resource_request.allocation.is_some() && job.resource_request.own_allocation.is_none();
         self.check_gres_fits(job, spec, |node| match &only {
             Some(only) => only.contains(&node),
-            None => request.allows(self.node_name(node)) && (is_step || self.queue_has_node(queue, node)),
+            None => request.allows_node(self.node_name(node)) && (is_step || self.queue_has_node(queue, node)),
         })?;
         let is_on_one = spec.is_gang() && !spec.may_span_nodes() && !spec.options.oversubscribe;
         let cores = if is_on_one { most.cores.saturating_mul(spec.ranks_min()) } else { most.cores };
@@ -191,6 +191,6 @@ impl Cluster {
                 scope_text,
             )?;
         }
-        self.check_providers(job, spec, queue)
+        self.check_providers_can_serve(job, spec, queue)
     }
 }

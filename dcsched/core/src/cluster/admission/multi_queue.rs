@@ -19,7 +19,7 @@ pub(crate) fn edit_policy_request(request: &mut ResourceRequest, change: impl Fn
 impl Cluster {
     /// Reduces a job's queues to those that pass `check`, and names the first in its scheduling info. If none passes,
     /// returns the first queue's error.
-    pub(crate) fn narrow_queues(
+    pub(crate) fn retain_admitting_queues(
         &mut self,
         job: &mut JobSubmission,
         check: fn(&mut Self, &mut JobSubmission) -> Result<(), String>,
@@ -78,7 +78,7 @@ impl Cluster {
             .policy()
             .queues
             .iter()
-            .filter(|name| self.refusal_in_queue(entry, name).is_none());
+            .filter(|name| self.queue_refusal_reason(entry, name).is_none());
         names.filter_map(|name| self.queue_index.policy.find_queue(name)).collect()
     }
 
@@ -112,7 +112,7 @@ impl Cluster {
             time_limit_ns: request.policy().has_default_time.then(|| default_ns.unwrap_or(0)),
             ..Change::default()
         };
-        self.commit(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
+        self.commit_record(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
         self.set_time_limit_deadline(now, id);
         self.set_allocation_deadline(id);
         self.pending_jobs.mark_changed(id);

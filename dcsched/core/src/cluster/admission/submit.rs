@@ -61,7 +61,7 @@ impl Cluster {
             self.record_step_denied(job.uid, script, job.resource_request.parent_task(), out);
         }
         let waits = || self.check_dependencies(&job.resource_request.waits.after, JobId::MAX);
-        let admitted = allocation.and_then(|()| waits()).and_then(|()| self.admit(&mut job));
+        let admitted = allocation.and_then(|()| waits()).and_then(|()| self.admit_job(&mut job));
         if let Err(text) = admitted.and_then(|()| self.check_job_fits(&job)) {
             out.push(ClusterAction::Refused { request, status: exit::DC_ERROR, text });
             return;
@@ -106,7 +106,7 @@ impl Cluster {
             self.allocations.insert(id, LiveAllocation::default());
         }
         self.gathers.extend(gather.map(|(of, pools)| (of, GatherJob { id, pools })));
-        self.append(record, 0, out);
+        self.append_to_journal(record, 0, out);
         self.unsynced_submissions.push_back((self.seq, request, id));
         match decoded {
             DecodedSubmission::Small(spec) if self.can_stay_undecoded(&spec, waits) => {
@@ -256,7 +256,7 @@ impl Cluster {
         if node_record.drain_reason.as_ref() == drain.then_some(&reason) {
             return;
         }
-        self.commit(ClusterRecord::NodeDrain { node, drain, reason }, out);
+        self.commit_record(ClusterRecord::NodeDrain { node, drain, reason }, out);
         self.notify_node_usability(now, node, out);
         self.needs_pass = true;
     }

@@ -16,7 +16,7 @@ impl Cluster {
         changes.iter().try_for_each(|(id, change)| {
             let Some(named) = &change.ticket else { return Ok(()) };
             let checked = self
-                .resubmission(*id, change, named)
+                .changed_job_as_submission(*id, change, named)
                 .and_then(|job| self.check_destination_limits(*id, &job, &mut arrived));
             checked.map_err(|why| format!("job {id}: {why}"))
         })
@@ -41,7 +41,7 @@ impl Cluster {
             }
             return Ok(());
         };
-        let request = self.resubmission(id, change, named)?.resource_request;
+        let request = self.changed_job_as_submission(id, change, named)?.resource_request;
         change.policy = (had_policy || request.policy.is_some())
             .then(|| Box::new(PolicyChange::replacing_all(request.policy())));
         change.time_limit_ns = Some(time_limit_ns(&request).unwrap_or(0));
@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     /// Builds the submission that a changed job would be, and admits it to its new queue.
-    fn resubmission(
+    fn changed_job_as_submission(
         &mut self,
         id: JobId,
         change: &Change,
@@ -96,11 +96,11 @@ impl Cluster {
             record,
             decoded: decoded_job,
         };
-        self.narrow_queues(&mut job, |cluster, job| cluster.readmit(job))?;
-        self.readmit(&mut job).map(|()| job)
+        self.retain_admitting_queues(&mut job, |cluster, job| cluster.readmit_job(job))?;
+        self.readmit_job(&mut job).map(|()| job)
     }
 
-    fn readmit(&self, job: &mut JobSubmission) -> Result<(), String> {
+    fn readmit_job(&self, job: &mut JobSubmission) -> Result<(), String> {
         let (options, limit_ns) = (&job.decoded.spec().options, time_limit_ns(&job.resource_request));
         let queue = self.apply_queue_policy(job.uid, &mut job.resource_request, options)?;
         if options.array.is_some() && time_limit_ns(&job.resource_request) != limit_ns {

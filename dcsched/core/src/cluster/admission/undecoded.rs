@@ -29,7 +29,7 @@ impl Cluster {
         self.decode_spec.is_some() && (waits || spec.needs.iter().any(|need| need.cells > 0))
     }
 
-    pub(crate) fn enqueue_undecoded(&mut self, id: JobId) {
+    pub(crate) fn enqueue_undecoded_job(&mut self, id: JobId) {
         self.jobs.entry(id).and_modify(|live| live.needs_cores = true);
         self.undecoded_jobs.insert(id);
         self.pending_jobs.insert(id);
@@ -42,14 +42,14 @@ impl Cluster {
             && subtasks < DECODE_AHEAD_SUBTASKS_MAX
             && let Some(id) = self.undecoded_jobs.first().copied()
         {
-            self.ensure_decoded(now, id, out);
+            self.ensure_job_decoded(now, id, out);
             let job = self.jobs.get(&id).and_then(|live| live.job.as_ref());
             subtasks += job.map_or(0, |job| job.spec().needs.len());
         }
     }
 
     /// Decodes a queued job and starts its state machine, because its turn is near or an event came for it.
-    pub(crate) fn ensure_decoded(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+    pub(crate) fn ensure_job_decoded(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
         let waits = |live: &LiveJob| live.is_held_back && live.job.is_none() && live.ended_at.is_none();
         if !self.undecoded_jobs.remove(&id) && !self.jobs.get(&id).is_some_and(|live| waits(live)) {
             return;

@@ -35,7 +35,7 @@ impl LiveAllocation {
     ) -> bool {
         self.script_pools.remove(&node_id);
         let Some(cores) = self.pools.remove(&node_id) else { return false };
-        node.cores.merge_carved(&cores);
+        node.cores.merge_carved_pool(&cores);
         node.jobs.remove(&id);
         true
     }
@@ -68,18 +68,18 @@ impl Cluster {
         let live = self.allocations.get(&allocation).filter(|live| live.pools.len() == held);
         let pools = live.into_iter().flat_map(|live| &live.pools);
         let pools = pools.filter(|(node, _)| self.task_has_node(allocation, task, **node));
-        pools.map(|(_, cores)| (cores.carved_count(), cores.memory_bytes())).collect()
+        pools.map(|(_, cores)| (cores.carved_core_count(), cores.memory_bytes())).collect()
     }
 
     /// The pool on a node that a job takes cores from: its allocation's, or the node's own.
-    pub(crate) fn pool(&self, id: JobId, node: NodeId) -> Option<&NodeCorePool> {
+    pub(crate) fn core_pool_for_job(&self, id: JobId, node: NodeId) -> Option<&NodeCorePool> {
         match self.allocation_of(id) {
             Some(allocation) => self.allocation_pools(id, allocation)?.get(&node),
             None => self.nodes.get(&node).map(|node| &node.cores),
         }
     }
 
-    pub(crate) fn pool_mut(&mut self, id: JobId, node: NodeId) -> Option<&mut NodeCorePool> {
+    pub(crate) fn core_pool_for_job_mut(&mut self, id: JobId, node: NodeId) -> Option<&mut NodeCorePool> {
         if let Some(own) = self.step_pools_key(id) {
             return self.steps.pools.get_mut(&own)?.get_mut(&node);
         }
@@ -146,7 +146,7 @@ impl Cluster {
             return out.push(refused(text));
         }
         let allocation = self.durable.last_job + 1;
-        self.commit(ClusterRecord::Allocation { allocation, key, uid, resource_request }, out);
+        self.commit_record(ClusterRecord::Allocation { allocation, key, uid, resource_request }, out);
         self.unsynced_allocations.push((self.seq, request, allocation));
         self.allocations.insert(allocation, LiveAllocation::default());
         self.pending_jobs.insert(allocation);
@@ -215,7 +215,7 @@ impl Cluster {
                 _ => of.pick_with_devices(cores_per_node, &resources, 1),
             };
             let cpus = of.cpus_of(&picked);
-            self.commit(ClusterRecord::AllocationHolds { allocation: id, node, cpus, devices }, out);
+            self.commit_record(ClusterRecord::AllocationHolds { allocation: id, node, cpus, devices }, out);
             self.carve_allocation_cores(id, node);
         }
         self.dequeue_allocation(id);
@@ -225,7 +225,7 @@ impl Cluster {
             self.needs_pass = true;
             return true;
         }
-        self.commit(ClusterRecord::AllocationBegan { allocation: id, at: now }, out);
+        self.commit_record(ClusterRecord::AllocationBegan { allocation: id, at: now }, out);
         self.set_allocation_deadline(id);
         out.push(ClusterAction::AllocationGranted { allocation: id });
         true
@@ -298,7 +298,7 @@ impl Cluster {
         let devices =
             self.durable.allocations.get(&id).and_then(|allocation| allocation.devices.get(&node_id));
         node.cores.device_pool.assign_with_cores(&cores, devices.cloned().unwrap_or_default());
-        let carved = node.cores.carve(&cores);
+        let carved = node.cores.carve_out_pool(&cores);
         if self.durable.jobs.contains_key(&id) {
             // The script's memory is a limit, and is not counted a second time.
             live.script_pools.insert(node_id, carved.with_memory(node.cores.memory_bytes()));
@@ -336,7 +336,7 @@ impl Cluster {
 
     /// Makes a script's allocation wait for another node in place of a failed one, unless one of its jobs still runs
     /// there.
-    pub(crate) fn replace_node(&mut self, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
+    pub(crate) fn request_replacement_node(&mut self, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
         let is_held = self.allocation_cpus(id).is_some_and(|holds| holds.contains_key(&node));
         let is_there =
             |job: &JobId| self.jobs.get(job).is_some_and(|live| live.node_shares.cores_on(node) > 0);
@@ -348,7 +348,7 @@ impl Cluster {
         if let Some(there) = self.nodes.get_mut(&node) {
             live.release_node(id, node, there);
         }
-        self.commit(ClusterRecord::AllocationDrops { allocation: id, node }, out);
+        self.commit_record(ClusterRecord::AllocationDrops { allocation: id, node }, out);
         self.pending_jobs.insert(id);
         self.queue_index.incomplete_allocations.insert(id);
         self.update_free_node(node);
@@ -412,7 +412,7 @@ impl Cluster {
         if self.durable.allocations.get(&id).is_none_or(|allocation| allocation.is_freed) {
             return;
         }
-        self.commit(ClusterRecord::AllocationFreed { allocation: id }, out);
+        self.commit_record(ClusterRecord::AllocationFreed { allocation: id }, out);
         self.pending_jobs.remove(&id);
         self.stop_allocation(now, id, reason, out);
     }
@@ -474,7 +474,7 @@ impl Cluster {
         }
         self.release_allocation_cores(id);
         self.allocations.remove(&id);
-        self.commit(ClusterRecord::AllocationEnded { allocation: id }, out);
+        self.commit_record(ClusterRecord::AllocationEnded { allocation: id }, out);
         out.push(ClusterAction::AllocationEnded { allocation: id });
     }
 
@@ -493,7 +493,7 @@ impl Cluster {
         self.pending_jobs.mark_changed(id);
         for (node_id, cores) in std::mem::take(&mut live.pools) {
             if let Some(node) = self.nodes.get_mut(&node_id) {
-                node.cores.merge_carved(&cores);
+                node.cores.merge_carved_pool(&cores);
                 node.jobs.remove(&id);
             }
             self.update_free_node(node_id);
@@ -502,7 +502,7 @@ impl Cluster {
     }
 
     /// Removes a job from a node on which it has no cores left.
-    pub(crate) fn leave_node(&mut self, id: JobId, node: NodeId) {
+    pub(crate) fn remove_job_from_node(&mut self, id: JobId, node: NodeId) {
         let holds = self.allocations.get(&id).is_some_and(|live| live.pools.contains_key(&node));
         let Some(node) = self.nodes.get_mut(&node) else { return };
         node.stop_signals.remove(&id);

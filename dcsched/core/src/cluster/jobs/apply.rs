@@ -23,7 +23,7 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) {
         if self.jobs.get(&id).is_some_and(|live| live.job.is_none() && live.ended_at.is_none()) {
-            self.ensure_decoded(now, id, out);
+            self.ensure_job_decoded(now, id, out);
         }
         let has_allocation = self.durable.allocations.contains_key(&id);
         let lacks_nodes = has_allocation && (self.must_change_nodes(id) || self.has_unready_node(id));
@@ -59,7 +59,7 @@ impl Cluster {
             self.apply_job_action(now, id, action, out);
         }
         self.scratch_actions = actions;
-        self.acknowledge_gang(id, out);
+        self.acknowledge_gang_reports(id, out);
         self.downtime.mark_changed(id);
         self.update_job_demand(id);
         if is_paused {
@@ -110,11 +110,11 @@ impl Cluster {
                 if self.preemption.is_enabled() {
                     self.preemption.checkpoint_marks.on_record(now, id, &record);
                 }
-                self.append(ClusterRecord::Job { job: id, record }, job_seq, out);
+                self.append_to_journal(ClusterRecord::Job { job: id, record }, job_seq, out);
                 self.unsynced_decisions.push_back((self.seq, id, job_seq));
             }
             JobAction::Interrupted { subtask, attempt, node } => {
-                self.commit(ClusterRecord::Interrupted { job: id, subtask, attempt, node }, out);
+                self.commit_record(ClusterRecord::Interrupted { job: id, subtask, attempt, node }, out);
             }
             JobAction::TasksLost { node } => _ = self.interrupt_script(id, node, out),
             JobAction::Sync => self.request_sync(out),
@@ -202,7 +202,7 @@ impl Cluster {
     /// Records when the job's first attempt ran: its time limit counts from there.
     pub(crate) fn record_job_start(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
         if self.durable.jobs.get(&id).is_some_and(|entry| entry.started_at.is_none()) {
-            self.commit(ClusterRecord::JobBegan { job: id, at: now }, out);
+            self.commit_record(ClusterRecord::JobBegan { job: id, at: now }, out);
             self.notify_dependents_of_start(id);
             self.open_starters_on_earlier_nodes(id, out);
             self.set_time_limit_deadline(now, id);
@@ -236,11 +236,11 @@ impl Cluster {
     fn release_cores(&mut self, id: JobId, number: u32, released: &[u32]) {
         let released = self.jobs.get_mut(&id).and_then(|live| live.node_shares.release(number, released));
         let Some(released) = released else { return };
-        if let Some(pool) = self.pool_mut(id, released.node) {
+        if let Some(pool) = self.core_pool_for_job_mut(id, released.node) {
             pool.release(&released.cores, released.memory_bytes);
         }
         if released.has_left_node {
-            self.leave_node(id, released.node);
+            self.remove_job_from_node(id, released.node);
         }
         self.update_free_node(released.node);
         self.needs_pass = true;
@@ -259,7 +259,7 @@ impl Cluster {
         let Some(live) = self.jobs.get_mut(&id) else { return };
         let mut events = Vec::new();
         for (number, node_share) in live.node_shares.remove_on_node(node) {
-            if let Some(pool) = self.pool_mut(id, node) {
+            if let Some(pool) = self.core_pool_for_job_mut(id, node) {
                 pool.release(&node_share.held_cores(), node_share.memory_bytes);
             }
             events.push(JobEvent::NodeShareLost { node_share: number, why });
@@ -269,7 +269,7 @@ impl Cluster {
         self.update_free_node(node);
         // All events at once: the job must not launch in one lost node share because another is gone.
         self.step_job_with_events(now, id, events, out);
-        self.leave_node(id, node);
+        self.remove_job_from_node(id, node);
         if let Some(node) = self.nodes.get_mut(&node) {
             node.outstanding_ends.remove(&id);
         }
@@ -323,10 +323,10 @@ impl Cluster {
         }
         let Some(live) = self.jobs.get_mut(&id) else { return };
         for node_share in live.node_shares.take_all() {
-            if let Some(pool) = self.pool_mut(id, node_share.node) {
+            if let Some(pool) = self.core_pool_for_job_mut(id, node_share.node) {
                 pool.release(&node_share.held_cores(), node_share.memory_bytes);
             }
-            self.leave_node(id, node_share.node);
+            self.remove_job_from_node(id, node_share.node);
             self.update_free_node(node_share.node);
         }
         self.end_gather(now, id, out);
@@ -423,7 +423,7 @@ impl Cluster {
         self.set_time_limit_deadline(now, id);
         self.unreconciled_jobs.insert(id);
         self.suspect_stall(id, self.downtime.previous_scheduler_seen.unwrap_or(now), Default::default());
-        let subtasks = self.durable.jobs[&id].incidents().stops.cancelled();
+        let subtasks = self.durable.jobs[&id].incidents().stops.cancelled_subtasks();
         self.step_job_with_events(now, id, [JobEvent::Recover, JobEvent::Cancel { subtasks }], out);
     }
 
@@ -444,7 +444,7 @@ impl Cluster {
         self.enter_allocation(id);
         self.set_orphan_deadline(now, id);
         if !self.hold_back_if_waiting(id) {
-            self.enqueue_undecoded(id);
+            self.enqueue_undecoded_job(id);
         }
     }
 

@@ -28,7 +28,7 @@ impl ArrayLanePositions {
     }
 
     /// Gives the lowest free positions to those of these nodes that have none, in the order of their names.
-    pub fn assign_missing<'a>(&mut self, nodes: impl Iterator<Item = (NodeId, &'a str)>) {
+    pub fn assign_missing_positions<'a>(&mut self, nodes: impl Iterator<Item = (NodeId, &'a str)>) {
         let mut new: Vec<_> = nodes.filter(|(node, _)| !self.by_node.contains_key(node)).collect();
         new.sort_by_key(|(_, name)| hostlist::natural_sort_key(name));
         let taken: BTreeSet<u32> = self.by_node.values().copied().collect();
@@ -66,7 +66,7 @@ impl Cluster {
     pub(crate) fn array_lane_count(&self, id: JobId) -> u32 {
         let options = self.decoded_job(id).map(|job| &job.spec().options);
         let ranks = options.filter(|it| it.array.is_some()).map_or(1, |it| it.ranks);
-        self.durable.jobs.get(&id).map_or(1, |entry| entry.resource_request.policy().lanes_or(ranks))
+        self.durable.jobs.get(&id).map_or(1, |entry| entry.resource_request.policy().array_lanes_or(ranks))
     }
 
     fn lane_positions(&self, id: JobId) -> Option<&ArrayLanePositions> {
@@ -144,11 +144,11 @@ impl Cluster {
             self.nodes.get(&node).map(|live| &live.cores).is_some_and(|cores| {
                 cores.core_count() >= holds.cores
                     && cores.memory_bytes() >= request.scheduling.mem_bytes
-                    && (holds.resources.is_empty() || holds.resources.times_in(&cores.device_pool.all) > 0)
-            }) && self.is_in_service(node)
+                    && (holds.resources.is_empty() || holds.resources.times_fitting_in(&cores.device_pool.all) > 0)
+            }) && self.is_node_in_service(node)
                 && !self.is_in_maintenance(node, self.queue_index.now)
                 && !self.has_node_refused(node, id)
-                && holds.nodes.allows(self.node_name(node))
+                && holds.nodes.allows_node(self.node_name(node))
         };
         let mut nodes = 0;
         for subqueue in self.queue_index.subqueues_of(id) {
@@ -156,7 +156,7 @@ impl Cluster {
             if may_grow && !self.on_demand_node_sizes(subqueue.queue).is_empty() {
                 nodes = most * each;
             }
-            for choice in 0..asked.constraint.choices() {
+            for choice in 0..asked.constraint.alternative_count() {
                 let all = self
                     .nodes_in_queue(subqueue.queue)
                     .inspect(|_| *scan_budget = scan_budget.saturating_sub(1));
@@ -184,7 +184,7 @@ impl Cluster {
         if before == 0 || !self.durable.allocations.get(&id).is_some_and(waits) {
             return;
         }
-        self.ensure_decoded(now, id, out);
+        self.ensure_job_decoded(now, id, out);
         let Some(lanes) = self.possible_lane_count(id, scan_budget).filter(|lanes| *lanes != before) else {
             return;
         };
@@ -195,7 +195,7 @@ impl Cluster {
             policy: Some(Box::new(PolicyChange { array_lanes: Some(lanes), ..PolicyChange::default() })),
             ..Change::default()
         };
-        self.commit(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
+        self.commit_record(ClusterRecord::Changed { job: id, change: Box::new(change) }, out);
         // The job's backfill reservation is for the old number of nodes.
         self.queue_index.previous_backfill.retain(|it| it.job != id);
         self.pending_jobs.mark_changed(id);

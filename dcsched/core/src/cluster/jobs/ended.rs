@@ -15,7 +15,7 @@ const JOB_OVERHEAD_BYTES: u64 = 1024;
 impl Cluster {
     /// Sets the function that strips the submitted lists from the records of ended jobs. Call before replay.
     #[must_use]
-    pub fn with_short_records(mut self, shorten_record: ShortenRecordFn) -> Self {
+    pub fn with_record_shortener(mut self, shorten_record: ShortenRecordFn) -> Self {
         self.shorten_record = Some(shorten_record);
         self
     }
@@ -42,7 +42,7 @@ impl Cluster {
         }
         let state = self.job(id).and_then(|view| view.job()).map(|job| job.end_state(status));
         let is_preempted = status != exit::OK && self.is_rerun_forbidden(id) && self.is_preempted_script(id);
-        let is_preempted = is_preempted || self.fatal_preemptor(id).is_some();
+        let is_preempted = is_preempted || self.preemptor_that_ended_job(id).is_some();
         let state = if is_preempted { Some(JobEndState::Preempted) } else { state };
         let state = state.filter(|state| *state != JobEndState::from_exit_status(status));
         if status == exit::OK {
@@ -53,7 +53,7 @@ impl Cluster {
         if status != exit::OK {
             self.keep_files_for_resume(id, out);
         }
-        self.commit(ClusterRecord::JobOver { job: id, at: now, reason, state }, out);
+        self.commit_record(ClusterRecord::JobOver { job: id, at: now, reason, state }, out);
     }
 
     fn failure_reason_of(&self, id: JobId, status: u8) -> String {
@@ -90,7 +90,7 @@ impl Cluster {
 
     /// Shrinks a replayed job that has ended to its archived form, so that a standby needs no more memory than its
     /// leader.
-    pub fn shrink_replayed(&mut self, id: JobId) {
+    pub fn shrink_replayed_job(&mut self, id: JobId) {
         let Some(entry) = self.durable.jobs.get_mut(&id) else { return };
         let Some(ReplayedJobState::Unfinished(open)) = &entry.replayed else { return };
         let Some(past) = ArchivedJobState::from_durable(&open.1) else { return };
@@ -106,7 +106,7 @@ impl Cluster {
             self.shorten_record.filter(|_| !is_resumable).and_then(|of| of(&entry.record.bytes()))
         {
             entry.record = crate::cluster::state::job_records::StoredJobRecord::without_delta(short.into());
-            self.durable.record_bases.prune(entry.uid);
+            self.durable.record_bases.drop_unused_bases(entry.uid);
         }
     }
 
@@ -143,7 +143,7 @@ impl Cluster {
         self.ended_bytes -= self.archived_job_bytes(id);
         self.ended_jobs.remove(&(since, id));
         self.jobs.remove(&id);
-        self.commit(ClusterRecord::Forgotten { job: id }, out);
+        self.commit_record(ClusterRecord::Forgotten { job: id }, out);
     }
 
     /// Forgets the previous run of a job that its user resubmits to resume it.

@@ -63,7 +63,7 @@ impl Cluster {
                 return Err(refused("runs an exclusive job"));
             }
             let pool = self
-                .pool(of, node)
+                .core_pool_for_job(of, node)
                 .filter(|_| self.is_node_in_job_queue(of, node))
                 .and_then(NodeCorePool::shared_single_core_pool);
             pools.insert(node, pool.ok_or_else(|| refused("is not open to the job"))?);

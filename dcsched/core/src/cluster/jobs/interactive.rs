@@ -25,7 +25,7 @@ impl Cluster {
 
     /// Whether an interactive job with `--no-kill` still holds a node that can run its placeholder script.
     pub(crate) fn can_move_placeholder(&self, id: JobId) -> bool {
-        let is_left = |node: &_| self.is_in_service(*node) && !self.has_node_refused(*node, id);
+        let is_left = |node: &_| self.is_node_in_service(*node) && !self.has_node_refused(*node, id);
         self.has_movable_placeholder(id)
             && self.allocation_cpus(id).is_some_and(|holds| holds.keys().any(is_left))
     }
@@ -45,7 +45,7 @@ impl Cluster {
     /// Whether an interactive job's latest launch only moved its placeholder script to another node, and so is not the
     /// job's start.
     pub(crate) fn has_moved_placeholder(&self, id: JobId) -> bool {
-        self.has_movable_placeholder(id) && self.job(id).is_some_and(|view| view.reruns() > 0)
+        self.has_movable_placeholder(id) && self.job(id).is_some_and(|view| view.rerun_count() > 0)
     }
 
     fn has_movable_placeholder(&self, id: JobId) -> bool {

@@ -47,12 +47,12 @@ impl Cluster {
     /// its files.
     fn attempt_denied_rerun(&self, id: JobId) -> Option<(&str, Outcome)> {
         let job = self.job(id)?.job()?;
-        let entry = &job.durable().subtasks[job.refused_rerun()?.index()];
+        let entry = &job.durable().subtasks[job.subtask_refused_rerun()?.index()];
         Some((self.node_name(entry.node), entry.last_outcome?))
     }
 
     /// Returns the job that preempted this one, if the preemption ends this job because it may not run again.
-    pub(crate) fn fatal_preemptor(&self, id: JobId) -> Option<JobId> {
+    pub(crate) fn preemptor_that_ended_job(&self, id: JobId) -> Option<JobId> {
         let entry = self.durable.jobs.get(&id).filter(|entry| entry.is_run_preempted())?;
         self.attempt_denied_rerun(id).map(|_| entry.incidents().preemptions.by)
     }
@@ -60,7 +60,7 @@ impl Cluster {
     /// The end reason of a job that was not run again because that would overwrite its files.
     pub(crate) fn denied_rerun_text(&self, id: JobId) -> Option<String> {
         let (node, outcome) = self.attempt_denied_rerun(id)?;
-        Some(match self.fatal_preemptor(id) {
+        Some(match self.preemptor_that_ended_job(id) {
             Some(by) => format!("preempted by job {by}; {FILES_PROTECTED_MESSAGE}"),
             None => format!("a rank on {node}: {outcome}; {FILES_PROTECTED_MESSAGE}"),
         })

@@ -53,7 +53,7 @@ impl Cluster {
             || !job_entry.resource_request.resume_state.is_empty()
             || entries.any(|entry| entry.result.is_some() || entry.checkpoints.is_some());
         if has_files && job_entry.is_resumable_kind() {
-            self.commit(ClusterRecord::FilesKept { job: id }, out);
+            self.commit_record(ClusterRecord::FilesKept { job: id }, out);
         }
     }
 

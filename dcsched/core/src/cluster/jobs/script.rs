@@ -67,7 +67,7 @@ impl Cluster {
         let lost =
             self.durable.jobs.get(&id).and_then(|it| it.incidents().interruptions.get(&subtask)?.attempt);
         if lost.is_some_and(|lost| lost < attempt) {
-            self.commit(ClusterRecord::Rerun { job: id, subtask }, out);
+            self.commit_record(ClusterRecord::Rerun { job: id, subtask }, out);
         }
     }
 
@@ -85,7 +85,7 @@ impl Cluster {
         let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else {
             return false;
         };
-        let is_bad = |node: &NodeId| !self.is_in_service(*node) || self.has_node_refused(*node, id);
+        let is_bad = |node: &NodeId| !self.is_node_in_service(*node) || self.has_node_refused(*node, id);
         let has_had_its_turn = || match self.is_array(id) {
             true => {
                 held.cpus_by_node.keys().any(|node| self.is_forbidden_by_policy(id, *node))
@@ -108,7 +108,7 @@ impl Cluster {
 
     /// Whether a script's allocation still includes this node. True for an array without an allocation, whose tasks
     /// hold the nodes that they run on.
-    pub(crate) fn holds_node(&self, script: JobId, node: NodeId) -> bool {
+    pub(crate) fn script_holds_node(&self, script: JobId, node: NodeId) -> bool {
         self.allocation_cpus(script).is_none_or(|holds| holds.contains_key(&node))
     }
 
@@ -132,7 +132,7 @@ impl Cluster {
                     self.durable.nodes.get(node).is_some_and(|node_record| !node_record.is_up)
                 };
                 for node in held.filter(is_lost).collect::<Vec<_>>() {
-                    self.replace_node(id, node, out);
+                    self.request_replacement_node(id, node, out);
                 }
             }
         }

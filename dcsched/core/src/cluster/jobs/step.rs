@@ -88,10 +88,10 @@ impl StepNodeDemand {
     /// The number of cores that a step would take from this node's pool; `None` unless those cores and the step's
     /// devices are free.
     fn cores_taken_from(&self, pool: &NodeCorePool, may_overcommit: bool) -> Option<u32> {
-        let cores = if may_overcommit { self.cores.min(pool.carved_count()) } else { self.cores };
+        let cores = if may_overcommit { self.cores.min(pool.carved_core_count()) } else { self.cores };
         let (devices, times) = &self.devices;
         (pool.free_count() >= cores
-            && (devices.is_empty() || devices.times_in(&pool.device_pool.free) >= *times))
+            && (devices.is_empty() || devices.times_fitting_in(&pool.device_pool.free) >= *times))
             .then_some(cores)
     }
 }
@@ -225,7 +225,7 @@ impl Cluster {
         // The script's variables still name a lost node. `place_step` decides if the step can do without it.
         let names_lost_node = has_lost_node && !request.nodes.only.iter().all(is_own);
         request.nodes.only.retain(|name| names_lost_node || is_own(name));
-        let idle: Vec<_> = self.idle_pools(id, request, &step).collect();
+        let idle: Vec<_> = self.idle_script_pools(id, request, &step).collect();
         if let CpuBind::Fixed(masks) = spec.bind() {
             let has_all = |pool: &NodeCorePool| {
                 let cpus = pool.cpus_of(&pool.pick_free_cores(pool.free_count()));
@@ -255,7 +255,7 @@ impl Cluster {
     }
 
     /// Returns copies of the script's core pools on the nodes that a step requests, with all cores free.
-    fn idle_pools<'a>(
+    fn idle_script_pools<'a>(
         &'a self,
         script: JobId,
         request: &'a ResourceRequest,
@@ -301,7 +301,7 @@ impl Cluster {
             return;
         };
         if self.steps.pools.get(&key).is_none_or(|pools| pools.len() < request.nodes.only.len()) {
-            let idle: Vec<_> = self.idle_pools(script, request, step).collect();
+            let idle: Vec<_> = self.idle_script_pools(script, request, step).collect();
             let pools = self.steps.pools.entry(key).or_default();
             idle.into_iter().for_each(|(node, pool)| _ = pools.entry(node).or_insert(pool));
         }
@@ -321,14 +321,14 @@ impl Cluster {
         let shares = StepNodeDemand::for_all_nodes(spec, request, step);
         let is_left = |node: &NodeId| {
             self.durable.nodes.get(node).is_some_and(|visited| visited.is_up)
-                && self.holds_node(script, *node)
+                && self.script_holds_node(script, *node)
                 && self.task_has_node(script, task, *node)
                 && !self.has_node_refused(*node, id)
         };
         let left: BTreeSet<NodeId> = self.step_nodes(request).filter(is_left).collect();
         let ready =
             self.step_nodes(request).filter(|node| left.contains(node) && self.is_node_usable_for(id, *node));
-        let pools = ready.filter_map(|node| Some((node, self.pool(id, node)?)));
+        let pools = ready.filter_map(|node| Some((node, self.core_pool_for_job(id, node)?)));
         let Some(chosen) = choose_step_nodes(&shares, spec.options.oversubscribe, pools) else {
             let is_whole = |name: &String| self.node_by_name(name).is_some_and(|node| left.contains(&node));
             let is_whole = request.nodes.only.iter().all(is_whole);
@@ -336,7 +336,7 @@ impl Cluster {
             let is_checked =
                 is_whole && self.durable.allocations.get(&script).is_none_or(|held| !held.has_lost_node);
             let may_fit = || {
-                let idle = self.idle_pools(script, request, step).filter(|(node, _)| left.contains(node));
+                let idle = self.idle_script_pools(script, request, step).filter(|(node, _)| left.contains(node));
                 let idle: Vec<_> = idle.collect();
                 // After a restart a node's size is unknown until it has registered.
                 idle.len() < left.len() || does_step_fit(&shares, spec.options.oversubscribe, &idle)
@@ -390,7 +390,7 @@ impl Cluster {
         let shares = StepNodeDemand::for_all_nodes(spec, request, step);
         let own = crate::job::launch_order::distinct_nodes(nodes).iter().position(|it| *it == node);
         let cores = own.and_then(|at| {
-            shares.get(at)?.cores_taken_from(self.pool(id, node)?, spec.options.oversubscribe)
+            shares.get(at)?.cores_taken_from(self.core_pool_for_job(id, node)?, spec.options.oversubscribe)
         });
         self.take_step_cores(now, id, &shares, |at| {
             cores.filter(|_| own == Some(at)).map(|cores| (node, cores))
@@ -420,7 +420,7 @@ impl Cluster {
                 continue;
             };
             let count = (u64::from(all) * u64::from(tasks) / u64::from(share.tasks)).max(1) as u32;
-            let Some(pool) = self.pool_mut(id, node).filter(|pool| pool.free_count() >= count) else {
+            let Some(pool) = self.core_pool_for_job_mut(id, node).filter(|pool| pool.free_count() >= count) else {
                 continue;
             };
             let (cores, devices) = match (&share.devices.0, is_shared && !served.insert(at)) {
@@ -444,12 +444,12 @@ impl Cluster {
     }
 
     /// Whether a step has devices that all its tasks on a node share.
-    pub(crate) fn shares_devices(&self, id: JobId) -> bool {
+    pub(crate) fn step_shares_devices(&self, id: JobId) -> bool {
         self.step_request_of(id).is_some_and(|(.., step)| step.resources.is_some())
     }
 
     pub(crate) fn devices_of_step(&self, id: JobId, node: NodeId) -> Vec<GresDevice> {
-        let (Some(live), Some(pool)) = (self.jobs.get(&id), self.pool(id, node)) else { return Vec::new() };
+        let (Some(live), Some(pool)) = (self.jobs.get(&id), self.core_pool_for_job(id, node)) else { return Vec::new() };
         let node_shares = live.node_shares.iter().filter(|(_, node_share)| node_share.node == node);
         node_shares
             .flat_map(|(_, node_share)| pool.device_pool.devices_of_cores(&node_share.held_cores()))
@@ -480,7 +480,7 @@ impl Cluster {
             self.steps.pools.remove(&(script, Some(id)));
             if self.steps.steps_of_run(script).next().is_none() {
                 self.steps.pools.remove(&(script, None));
-                self.allow_rerun(now, script.0, out);
+                self.allow_lost_task_rerun(now, script.0, out);
             }
         }
         let counted = self.steps.counts.range((id, None)..=(id, Some(u32::MAX))).map(|(script, _)| *script);

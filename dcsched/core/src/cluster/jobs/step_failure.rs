@@ -55,14 +55,14 @@ impl Cluster {
             return true;
         }
         let Some(script) = self.job(id) else { return false };
-        let is_lost = !self.is_in_service(node) || !self.holds_node(id, node);
+        let is_lost = !self.is_node_in_service(node) || !self.script_holds_node(id, node);
         let reruns = script.interruption(subtask).map_or(0, |it| it.reruns);
         if script.resource_request().no_kill
             || !is_lost && (reruns >= SCRIPT_RERUNS_MAX || self.has_node_refused(node, step))
         {
             return false;
         }
-        self.commit(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
+        self.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
         let why = format!("its step {step} has lost node {}", self.node_name(node));
         self.jobs.entry(id).and_modify(|live| live.faults_mut().failure_reason = why);
         self.scripts_to_check.insert(id);
@@ -85,7 +85,7 @@ impl Cluster {
             Some((subtask, view.interruption(subtask)?.attempt?))
         });
         if let Some((subtask, attempt)) = lost.filter(|lost| !self.has_lost_step(id, lost.0, lost.1)) {
-            self.commit(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
+            self.commit_record(ClusterRecord::StepLost { job: id, subtask, attempt, node }, out);
         }
     }
 
@@ -108,7 +108,7 @@ impl Cluster {
     }
 
     /// Lets an array rerun a lost task, after the last step of a script or task has ended.
-    pub(crate) fn allow_rerun(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+    pub(crate) fn allow_lost_task_rerun(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
         let entry = self.durable.jobs.get(&id);
         if entry.is_some_and(|entry| !entry.incidents().interruptions.is_empty()) && self.is_array(id) {
             self.refresh_job_rules(now, id, out);
@@ -154,7 +154,7 @@ impl Cluster {
 
     /// The running steps of a script's task that may be lost unnoticed: those with tasks on other nodes than `node`,
     /// and those of mpirun, which overlap.
-    fn uncertain_steps(&self, script: JobId, subtask: SubtaskId, node: NodeId) -> Vec<JobId> {
+    fn steps_possibly_lost(&self, script: JobId, subtask: SubtaskId, node: NodeId) -> Vec<JobId> {
         let Some(job) =
             self.job(script).filter(|view| !view.resource_request().no_kill).and_then(|view| view.job())
         else {
@@ -180,7 +180,7 @@ impl Cluster {
     ) -> bool {
         let FromStarter::Ended { subtask, attempt, stopped: false, .. } = *report else { return false };
         let steps =
-            if self.steps.has_steps_of(id) { self.uncertain_steps(id, subtask, node) } else { Vec::new() };
+            if self.steps.has_steps_of(id) { self.steps_possibly_lost(id, subtask, node) } else { Vec::new() };
         let is_current = || {
             self.job(id)
                 .and_then(|view| view.job())
@@ -211,7 +211,7 @@ impl Cluster {
         }
         let deferred = self.deferred_ends.0.iter();
         let due =
-            deferred.filter(|((id, subtask), end)| self.uncertain_steps(*id, *subtask, end.node).is_empty());
+            deferred.filter(|((id, subtask), end)| self.steps_possibly_lost(*id, *subtask, end.node).is_empty());
         for (key @ (id, _), end) in due.map(|(key, end)| (*key, end.clone())).collect::<Vec<_>>() {
             let report = end.report.with_added_age(now.saturating_sub(end.received));
             if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
@@ -220,7 +220,7 @@ impl Cluster {
             self.apply_starter_report(now, end.node, id, report, out);
             // The report is acknowledged only once it is no longer deferred.
             self.deferred_ends.0.remove(&key);
-            self.acknowledge_gang(id, out);
+            self.acknowledge_gang_reports(id, out);
         }
     }
 }

@@ -61,12 +61,12 @@ impl JobDowntimes {
         self.jobs.get(&id).is_some_and(|faulted| faulted.stall.is_some())
     }
 
-    fn stall(&mut self, id: JobId) -> Option<&mut JobStall> {
+    fn stall_mut(&mut self, id: JobId) -> Option<&mut JobStall> {
         self.jobs.get_mut(&id)?.stall.as_mut()
     }
 
     pub fn on_launch(&mut self, now: Tick, id: JobId) {
-        self.stall(id).map(|it| it.until.get_or_insert(now));
+        self.stall_mut(id).map(|it| it.until.get_or_insert(now));
     }
 
     /// Ends a job's stall without credit: a node reported an attempt that survived its absence. A starter reports
@@ -102,7 +102,7 @@ impl JobDowntimes {
 impl Cluster {
     /// When a node was last known to work. After a scheduler restart, until the node is heard, that is when the
     /// previous scheduler last ran.
-    pub(crate) fn last_contact(&self, now: Tick, node: NodeId) -> Tick {
+    pub(crate) fn last_node_contact(&self, now: Tick, node: NodeId) -> Tick {
         let heard = self.nodes.get(&node).map(|live| live.last_heard).filter(|heard| *heard > 0);
         heard.or(self.downtime.previous_scheduler_seen).unwrap_or(now)
     }
@@ -150,7 +150,7 @@ impl Cluster {
         // The age of an end that a node has saved depends on its time of day, which may have been changed.
         let earliest = entry.resource_request.scheduling.submitted.saturating_add(ran_ns).min(now);
         let reported = now.saturating_sub(age_ns.unwrap_or(0)).max(earliest);
-        let Some(stall) = self.downtime.stall(id) else { return reported };
+        let Some(stall) = self.downtime.stall_mut(id) else { return reported };
         let end = age_ns.map_or(started_at.saturating_add(ran_ns), |_| reported).max(stall.since).min(now);
         if stall.until.is_none_or(|until| end.saturating_sub(ran_ns) < until) {
             stall.since = stall.since.max(end);
@@ -172,11 +172,11 @@ impl Cluster {
         let (Some(job), Some(started_at), None) = (&live.job, entry.started_at, &entry.end) else { return };
         let has_cores = live.node_shares.cores_on(node) > 0;
         let running = if has_cores {
-            job.launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node))
+            job.attempts_launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node))
         } else {
             Vec::new()
         };
-        let unknown = job.unreported_on(node).into_iter().map(|(subtask, _)| subtask);
+        let unknown = job.unreported_attempts_on(node).into_iter().map(|(subtask, _)| subtask);
         let mut subtasks: Vec<_> = running.iter().map(|it| it.subtask).chain(unknown).collect();
         // The steps of an interactive job run on without its placeholder.
         subtasks.retain(|_| !self.can_move_placeholder(id));
@@ -194,11 +194,11 @@ impl Cluster {
             self.stalled_since(id, node, since).or_else(|| self.steps_stalled_since(id, node, since));
         // Pauses have shifted the job's start time, and are subtracted below.
         let since = if entry.incidents().paused_until == 0 { since.max(started_at) } else { since };
-        if let Some(stall) = self.downtime.stall(id) {
+        if let Some(stall) = self.downtime.stall_mut(id) {
             stall.since = stall.since.max(since);
         }
         if let Some(stalled_from) = stalled_from {
-            if self.downtime.stall(id).is_some_and(|it| it.until.is_some()) {
+            if self.downtime.stall_mut(id).is_some_and(|it| it.until.is_some()) {
                 self.end_stall(now, id, out);
             }
             self.credit_time(now, id, stalled_from..now, load, out);
@@ -206,7 +206,7 @@ impl Cluster {
         self.downtime.jobs.entry(id).or_default();
         let ns = now.saturating_sub(since).saturating_sub(self.downtime.credited_ns(id, since));
         if ns > 0 {
-            self.commit(ClusterRecord::NodeDown { job: id, ns, nodes, subtasks }, out);
+            self.commit_record(ClusterRecord::NodeDown { job: id, ns, nodes, subtasks }, out);
             self.refund_usage(id, share, now.saturating_sub(ns)..now, out);
         }
     }
@@ -216,8 +216,8 @@ impl Cluster {
     fn stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
         let live = self.jobs.get(&id).filter(|_| !self.can_move_placeholder(id))?;
         let job = live.job.as_ref()?;
-        let there = job.launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node)).len()
-            + job.unreported_on(node).len();
+        let there = job.attempts_launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node)).len()
+            + job.unreported_attempts_on(node).len();
         match there {
             0 => None,
             // The other ranks of an MPI job only wait for the lost ones; those of a step with --no-kill run on.
@@ -245,7 +245,7 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) {
         let has_unknown =
-            self.job(id).and_then(|view| view.job()).is_some_and(|job| !job.unreported_on(node).is_empty());
+            self.job(id).and_then(|view| view.job()).is_some_and(|job| !job.unreported_attempts_on(node).is_empty());
         if has_unknown || self.jobs.get(&id).is_some_and(|live| live.node_shares.cores_on(node) > 0) {
             self.credit_downtime(now, id, node, since, out);
         }
@@ -302,7 +302,7 @@ impl Cluster {
             && view.phase() == JobPhase::Running
             && view.resource_request().own_allocation.is_none()
             && !job.is_paused();
-        match self.downtime.stall(id).copied() {
+        match self.downtime.stall_mut(id).copied() {
             None => {}
             // A long wait is credited in pieces, so that lists show the right time and a restart loses little.
             Some(JobStall { until: None, since, load, .. })

@@ -45,7 +45,7 @@ impl Cluster {
         let holders = self.durable.allocations.iter().filter(|(_, held)| held.cpus_by_node.contains_key(&id));
         holders.for_each(|(id, _)| self.pending_jobs.insert(*id));
         self.needs_pass = true;
-        self.commit(ClusterRecord::NodeForgotten { node: id }, out);
+        self.commit_record(ClusterRecord::NodeForgotten { node: id }, out);
         if let Some(room) = self.nodes.remove(&id).and_then(|node| node.free_node_key) {
             self.free_nodes.remove(&room);
         }

@@ -37,12 +37,12 @@ impl NodeLeases {
 
     /// Grants a lease of this length from `now`. A longer one that was granted before stays valid until its
     /// own end: the node relies on it.
-    pub fn grant(&mut self, now: Tick, node: NodeId, lease_ns: u64, config: &ClusterConfig) {
+    pub fn grant_lease(&mut self, now: Tick, node: NodeId, lease_ns: u64, config: &ClusterConfig) {
         let drift = u128::from(lease_ns) * u128::from(config.drift_permille) / 1000;
         let wait = lease_ns.saturating_add(drift as u64).saturating_add(config.lease_margin_ns);
         let due = now.saturating_add(wait).max(self.expiry_of(node).unwrap_or(0));
         self.last_granted = now;
-        self.revoke(node);
+        self.revoke_lease(node);
         self.by_expiry.insert((due, node));
         self.expiry_of.insert(node, due);
     }
@@ -57,7 +57,7 @@ impl NodeLeases {
 
     pub fn renew_all(&mut self, now: Tick, lease_ns: u64, config: &ClusterConfig) {
         for node in self.expiry_of.keys().copied().collect::<Vec<_>>() {
-            self.grant(now, node, lease_ns, config);
+            self.grant_lease(now, node, lease_ns, config);
         }
     }
 
@@ -70,7 +70,7 @@ impl NodeLeases {
         (self.last_contact.1 > 1).then(|| now.saturating_sub(self.last_contact.0))
     }
 
-    pub fn revoke(&mut self, node: NodeId) {
+    pub fn revoke_lease(&mut self, node: NodeId) {
         if let Some(due) = self.expiry_of.remove(&node) {
             self.by_expiry.remove(&(due, node));
         }
@@ -91,7 +91,7 @@ impl Cluster {
         node.last_heard = now;
         // A shorter lease from a changed configuration applies only to nodes that register after the change.
         let lease_ns = node.lease_ns.max(self.config.lease_ns);
-        self.leases.grant(now, id, lease_ns, &self.config);
+        self.leases.grant_lease(now, id, lease_ns, &self.config);
         out.push(ClusterAction::RenewLease { node: id, number });
     }
 
@@ -106,7 +106,7 @@ impl Cluster {
     /// Marks a node as lost at the end of its lease, and reassigns its work.
     pub(crate) fn on_lease_ended(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
         if self.durable.nodes.get(&id).is_some_and(|node_record| node_record.is_up) {
-            self.commit(ClusterRecord::NodeLost { node: id }, out);
+            self.commit_record(ClusterRecord::NodeLost { node: id }, out);
         }
         let Some(node) = self.nodes.get_mut(&id) else { return };
         if node.connection.take().is_some() {
@@ -115,7 +115,7 @@ impl Cluster {
         node.outstanding_ends.clear();
         node.lease_ns = 0;
         let jobs: BTreeSet<_> = node.jobs.union(&node.starter_jobs).copied().collect();
-        let since = self.last_contact(now, id);
+        let since = self.last_node_contact(now, id);
         for job in jobs.union(&self.unreconciled_jobs).copied().collect::<Vec<_>>() {
             self.credit_downtime(now, job, id, since, out);
         }
@@ -143,10 +143,10 @@ mod tests {
             ..ClusterConfig::default()
         };
         let mut leases = NodeLeases::default();
-        [1, 2].into_iter().for_each(|node| leases.grant(0, node, 15, &config));
+        [1, 2].into_iter().for_each(|node| leases.grant_lease(0, node, 15, &config));
         let lost = (1000..2000).find_map(|now| {
             leases.renew_after_suspension(now, &config);
-            leases.grant(now, 1, 15, &config);
+            leases.grant_lease(now, 1, 15, &config);
             Some((now, leases.pop_expired(now)?))
         });
         assert_eq!(lost, Some((1022, 2)));
@@ -156,12 +156,12 @@ mod tests {
     fn shorter_lease_does_not_cut_a_granted_longer_one() {
         let config = ClusterConfig::default();
         let mut leases = NodeLeases::default();
-        leases.grant(0, 7, 60_000_000_000, &config);
+        leases.grant_lease(0, 7, 60_000_000_000, &config);
         let long = leases.expiry_of(7).unwrap();
         assert!(long >= 60_000_000_000 + config.lease_margin_ns);
-        leases.grant(1_000_000_000, 7, 3_000_000_000, &config);
+        leases.grant_lease(1_000_000_000, 7, 3_000_000_000, &config);
         assert_eq!(leases.expiry_of(7), Some(long));
-        leases.grant(long, 7, 3_000_000_000, &config);
+        leases.grant_lease(long, 7, 3_000_000_000, &config);
         assert!(leases.expiry_of(7).unwrap() > long && leases.next_expiry() == leases.expiry_of(7));
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 /// Maximum number of pending jobs whose demand for on-demand nodes is computed. The others count once these have
 /// started.
-const DEMANDS_MAX: usize = 1000;
+const PROVIDER_DEMAND_JOBS_MAX: usize = 1000;
 
 #[derive(Default, Debug)]
 pub(crate) struct OnDemandNodes {
@@ -30,7 +30,7 @@ impl Cluster {
     }
 
     /// Refuses a job that no provider would ever be asked for, unless a permanent node could run a part of it.
-    pub(crate) fn check_providers(
+    pub(crate) fn check_providers_can_serve(
         &self,
         job: &JobSubmission,
         spec: &JobSpec,
@@ -120,7 +120,7 @@ impl Cluster {
     pub fn node_demands(&self, now: Tick) -> Vec<ProviderJobDemand> {
         self.pending_jobs
             .iter()
-            .take(DEMANDS_MAX)
+            .take(PROVIDER_DEMAND_JOBS_MAX)
             .filter(|id| self.may_use_new_node(**id))
             .filter_map(|id| self.node_demand_of(now, *id))
             .collect()

@@ -15,7 +15,7 @@ pub(crate) const TIME_LIMIT_DEFERRAL_NS: u64 = 1_000_000_000;
 
 impl Cluster {
     /// Handles a pause that a starter reports. Overlapping pauses on several nodes count once.
-    pub(crate) fn on_paused(
+    pub(crate) fn on_pause_reported(
         &mut self,
         now: Tick,
         node: NodeId,
@@ -29,7 +29,7 @@ impl Cluster {
         }
         let until = now.saturating_sub(age_ns);
         let pause = until.saturating_sub(length_ns)..until;
-        if self.is_time_guessed() {
+        if self.is_outage_length_estimated() {
             // A credit now would exempt the job from the correction of the estimated outage.
             return self.downtime.deferred_pauses.push((id, pause));
         }
@@ -71,7 +71,7 @@ impl Cluster {
         if ns < PAUSE_MIN_NS {
             return false;
         }
-        self.commit(ClusterRecord::Paused { job: id, until, ns }, out);
+        self.commit_record(ClusterRecord::Paused { job: id, until, ns }, out);
         self.downtime.on_credit(id, since..until);
         self.refund_usage(id, load, since..until, out);
         self.set_time_limit_deadline(now, id);
@@ -85,7 +85,7 @@ impl Cluster {
         let started_at = self.durable.allocations.get(&id).and_then(|held| held.started_at);
         let ns = started_at.map_or(0, |started_at| now.saturating_sub(started_at));
         if ns >= TIME_LIMIT_DEFERRAL_NS && !self.is_array(id) && !self.has_moved_placeholder(id) {
-            self.commit(ClusterRecord::Paused { job: id, until: now, ns }, out);
+            self.commit_record(ClusterRecord::Paused { job: id, until: now, ns }, out);
             self.set_allocation_deadline(id);
         }
     }
@@ -112,7 +112,7 @@ impl Cluster {
 
     /// Whether a job's run time is uncertain, so that its time limit cannot be enforced yet.
     pub(crate) fn is_run_time_uncertain(&self, now: Tick, id: JobId) -> bool {
-        self.is_time_guessed() || self.downtime.has_stall(id) || self.is_awaiting_node_reports(now, id)
+        self.is_outage_length_estimated() || self.downtime.has_stall(id) || self.is_awaiting_node_reports(now, id)
     }
 
     /// Whether the job may be paused without the scheduler knowing.

@@ -24,7 +24,7 @@ impl Cluster {
             self.unreported_nodes.insert(id);
             // Leases from before the restart may be longer than the configured one.
             let lease_ns = self.durable.lease_ns.max(self.config.lease_ns);
-            self.leases.grant(now, id, lease_ns, &self.config);
+            self.leases.grant_lease(now, id, lease_ns, &self.config);
         }
         // A crash may have kept the records of an allocation's cores and lost that of its start.
         let torn = self.durable.allocations.iter().filter(|(_, it)| {
@@ -34,7 +34,7 @@ impl Cluster {
                 && it.missing_node_count() == 0
         });
         for allocation in torn.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.commit(ClusterRecord::AllocationBegan { allocation, at: now }, out);
+            self.commit_record(ClusterRecord::AllocationBegan { allocation, at: now }, out);
         }
         self.recover_allocations();
         for id in self.durable.jobs.keys().copied().collect::<Vec<_>>() {
@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     /// Handles a node's registration. The node has not yet listed what it runs.
-    pub(crate) fn on_registered(
+    pub(crate) fn on_node_registered(
         &mut self,
         now: Tick,
         registration: NodeRegistration,
@@ -62,12 +62,12 @@ impl Cluster {
             Some(id) => *id,
             None => {
                 let node = self.durable.last_node + 1;
-                self.commit(ClusterRecord::NodeSeen { node, name: registration.name.clone() }, out);
+                self.commit_record(ClusterRecord::NodeSeen { node, name: registration.name.clone() }, out);
                 node
             }
         };
         self.measure_outage(now, id, &registration, out);
-        let away_since = self.last_contact(now, id);
+        let away_since = self.last_node_contact(now, id);
         self.on_node_reconnected(now, id, away_since);
         let live = self.nodes.entry(id).or_insert_with(LiveNode::unregistered);
         let is_changed = !live.cores.has_same_cores(&registration.topology);
@@ -98,10 +98,10 @@ impl Cluster {
             (node_record.is_up, node_record.state_dir_id == Some(home))
         });
         if !is_at_home {
-            self.commit(ClusterRecord::NodeHome { node: id, home }, out);
+            self.commit_record(ClusterRecord::NodeHome { node: id, home }, out);
         }
         if !is_up {
-            self.commit(ClusterRecord::NodeUp { node: id }, out);
+            self.commit_record(ClusterRecord::NodeUp { node: id }, out);
         }
         if !is_up || !is_at_home {
             let seq = self.seq;
@@ -109,7 +109,7 @@ impl Cluster {
             self.unsynced_node_ups.push_back((seq, id));
             self.request_sync(out);
         }
-        self.leases.grant(now, id, self.config.lease_ns, &self.config);
+        self.leases.grant_lease(now, id, self.config.lease_ns, &self.config);
         out.push(ClusterAction::WelcomeNode { name: registration.name, node: id });
     }
 
@@ -119,7 +119,7 @@ impl Cluster {
         let of_before = if self.unreported_nodes.is_empty() { 0 } else { self.durable.lease_ns };
         let lease_ns = held.max().unwrap_or(0).max(of_before).max(self.config.lease_ns);
         if lease_ns != self.durable.lease_ns {
-            self.commit(ClusterRecord::LeaseTold { lease_ns }, out);
+            self.commit_record(ClusterRecord::LeaseTold { lease_ns }, out);
         }
     }
 
@@ -143,7 +143,7 @@ impl Cluster {
             }
         };
         let _ = starter;
-        self.ensure_decoded(now, id, out);
+        self.ensure_job_decoded(now, id, out);
         self.create_step_pools(id);
         self.set_has_starter(id, node, true);
         self.reinstate_attempts(now, node, id, &held, out);
@@ -229,7 +229,7 @@ impl Cluster {
         for held in held {
             let (subtask, attempt) = (held.subtask, held.attempt);
             let kill = ClusterAction::Stop { node, job: uuid, subtask, attempt, signal: SIGKILL };
-            let (Some(live), Some(pool)) = (self.jobs.get(&id), self.pool(id, node)) else {
+            let (Some(live), Some(pool)) = (self.jobs.get(&id), self.core_pool_for_job(id, node)) else {
                 out.push(kill);
                 continue;
             };
@@ -270,8 +270,8 @@ impl Cluster {
         if !of_each.is_empty() {
             self.record_job_start(now, id, out);
         }
-        if (self.job_with_gres(id).is_some() || self.shares_devices(id))
-            && let Some(pool) = self.pool_mut(id, node)
+        if (self.job_with_gres(id).is_some() || self.step_shares_devices(id))
+            && let Some(pool) = self.core_pool_for_job_mut(id, node)
         {
             pool.device_pool
                 .assign_with_cores(&all, of_each.iter().flat_map(|(held, _)| held.devices.clone()).collect());
@@ -301,11 +301,11 @@ impl Cluster {
                 }
                 let is_gang =
                     self.job(id).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
-                if is_gang && !self.attempts_on(id, node).is_empty() {
+                if is_gang && !self.expected_attempts_on(id, node).is_empty() {
                     self.lose_node_shares(now, id, node, GiveUp::NodeLost, out);
                 }
             }
-            let mut missing = self.attempts_on(id, node);
+            let mut missing = self.expected_attempts_on(id, node);
             missing.retain(|(subtask, _)| held.get(&id).is_none_or(|known| !known.contains(subtask)));
             for attempt in missing {
                 let outcome = if self.is_script(id) && self.was_lost_in_transit(id, attempt, booted) {
@@ -334,9 +334,9 @@ impl Cluster {
         let Some(job) = self.job(id).and_then(|view| view.job()).filter(|job| job.spec().is_gang()) else {
             return false;
         };
-        let mut lost = self.attempts_on(id, node);
+        let mut lost = self.expected_attempts_on(id, node);
         let needs_cores = lost.is_empty();
-        lost.extend(job.unreported_on(node));
+        lost.extend(job.unreported_attempts_on(node));
         let is_unsent = |it: &(SubtaskId, Attempt)| {
             job.accepts_reports_of(it.0, it.1)
                 && self.was_lost_in_transit(id, *it, booted)
@@ -400,12 +400,12 @@ impl Cluster {
 
     /// Returns a job's attempts that should run on a node. For a script this includes attempts from before a scheduler
     /// restart.
-    pub(crate) fn attempts_on(&self, id: JobId, node: NodeId) -> Vec<(SubtaskId, Attempt)> {
+    pub(crate) fn expected_attempts_on(&self, id: JobId, node: NodeId) -> Vec<(SubtaskId, Attempt)> {
         let Some(live) = self.jobs.get(&id) else { return Vec::new() };
         let Some(job) = &live.job else { return Vec::new() };
         let is_there = |node_share: u32| live.node_shares.node_of(node_share) == Some(node);
-        let unknown = if self.is_script(id) { job.unreported_on(node) } else { Vec::new() };
-        job.launched_in(is_there)
+        let unknown = if self.is_script(id) { job.unreported_attempts_on(node) } else { Vec::new() };
+        job.attempts_launched_in(is_there)
             .into_iter()
             .map(|running| (running.subtask, running.attempt))
             .chain(unknown)

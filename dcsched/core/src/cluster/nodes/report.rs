@@ -26,7 +26,7 @@ impl PendingReportAcks {
 
 impl Cluster {
     /// Passes a starter's report to the job.
-    pub(crate) fn on_report(
+    pub(crate) fn on_starter_report(
         &mut self,
         now: Tick,
         node: NodeId,
@@ -48,7 +48,7 @@ impl Cluster {
             Some(id) => {
                 _ = self.acks.held_for_gangs.entry(id).or_default().insert((node, uuid, starter), number)
             }
-            None => self.acknowledge((node, uuid, starter), number, out),
+            None => self.acknowledge_report((node, uuid, starter), number, out),
         }
     }
 
@@ -58,15 +58,15 @@ impl Cluster {
     }
 
     /// Acknowledges the held-back starter reports of a gang once the gang's end is recorded.
-    pub(crate) fn acknowledge_gang(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+    pub(crate) fn acknowledge_gang_reports(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
         if self.acks.held_for_gangs.contains_key(&id) && !self.has_unrecorded_ends(id) {
             for (starter, number) in self.acks.held_for_gangs.remove(&id).unwrap_or_default() {
-                self.acknowledge(starter, number, out);
+                self.acknowledge_report(starter, number, out);
             }
         }
     }
 
-    fn acknowledge(&mut self, (node, uuid, starter): StarterKey, number: u64, out: &mut Vec<ClusterAction>) {
+    fn acknowledge_report(&mut self, (node, uuid, starter): StarterKey, number: u64, out: &mut Vec<ClusterAction>) {
         if self.durable_seq >= self.seq {
             out.push(ClusterAction::Acknowledge { node, job: uuid, starter, seq: number });
         } else {
@@ -96,7 +96,7 @@ impl Cluster {
                 self.on_checkpoint_reply(id, subtask, attempt, has_checkpoint)
             }
             FromStarter::Paused { length_ns, age_ns } => {
-                self.on_paused(now, node, id, (length_ns, age_ns), out)
+                self.on_pause_reported(now, node, id, (length_ns, age_ns), out)
             }
             FromStarter::Vacated { subtask, attempt, is_persistent: true } => {
                 let yields = JobEvent::Yield(self.must_yield_cores(id, node).then_some(node));
@@ -136,14 +136,14 @@ impl Cluster {
                 }
                 if !stopped
                     && outcome.is_start_failure()
-                    && self.retry_elsewhere(now, node, id, (subtask, attempt), outcome, out)
+                    && self.retry_start_on_other_node(now, node, id, (subtask, attempt), outcome, out)
                 {
                     return self.on_end_reported(now, node, id, (subtask, attempt), out);
                 }
                 let last_run = self.record_last_run(now, id, ran_ns, (!stopped).then_some(usage.age_ns));
                 let stopped = stopped
                     || has_incidents
-                        && (self.knows_of_stop(id, subtask, attempt)
+                        && (self.attempt_knows_of_stop(id, subtask, attempt)
                             || self.has_lost_step(id, subtask, attempt));
                 if is_heard && !stopped {
                     self.record_ended_before_preemption(id, Some((subtask, attempt)), out);
@@ -223,7 +223,7 @@ impl Cluster {
         let Some(job) = live.job.as_ref().filter(|job| job.needs_node_memory(outcome)) else { return };
         let Some(entry) = self.durable.jobs.get(&id) else { return };
         let memory = |node: NodeId| {
-            self.pool(id, node)
+            self.core_pool_for_job(id, node)
                 .filter(|pool| pool.core_count() >= job.max_need().cores)
                 .map(|pool| pool.memory_bytes())
         };

@@ -7,10 +7,10 @@ use crate::job::JobEvent;
 use dc_model::{Attempt, LaunchStage, Outcome, SubtaskId, Tick};
 
 /// After failing to start on this many nodes, the job is taken to be at fault.
-const NODES_TRIED_MAX: usize = 8;
-const USERS_TO_DRAIN: usize = 2;
+const START_FAILURE_NODES_MAX: usize = 8;
+const FAILED_USERS_TO_DRAIN_NODE: usize = 2;
 /// How long a job's failure to start counts against a node, in ns.
-const BLAME_EXPIRY_NS: u64 = 3_600_000_000_000;
+const NODE_BLAME_EXPIRY_NS: u64 = 3_600_000_000_000;
 /// The most characters of a start failure's message in a node's drain reason, so that the reason fits into its journal
 /// record.
 const DRAIN_REASON_CHARS_MAX: usize = 200;
@@ -38,12 +38,12 @@ impl Cluster {
     #[must_use]
     pub fn is_refused_by_nodes(&self, id: JobId) -> bool {
         let waits = !self.has_preempted_in_vain(id);
-        !self.has_other_nodes(id, |node| {
-            waits || self.pool(id, node).is_some_and(|pool| pool.free_count() > 0)
+        !self.has_enough_other_nodes(id, |node| {
+            waits || self.core_pool_for_job(id, node).is_some_and(|pool| pool.free_count() > 0)
         })
     }
 
-    fn has_other_nodes(&self, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
+    fn has_enough_other_nodes(&self, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
         let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else {
             return false;
         };
@@ -55,8 +55,8 @@ impl Cluster {
             .map_or(&entry.resource_request.nodes, |holds| &holds.nodes);
         let is_step = self.is_step(id);
         let cores = |(node, there): (&NodeId, &crate::cluster::state::live_node::LiveNode)| {
-            let pool = if is_step { self.pool(id, *node)? } else { &there.cores };
-            let cores = if is_step { pool.carved_count() } else { pool.core_count() };
+            let pool = if is_step { self.core_pool_for_job(id, *node)? } else { &there.cores };
+            let cores = if is_step { pool.carved_core_count() } else { pool.core_count() };
             let is_in_queue = || {
                 self.queue_index
                     .subqueue_of(id)
@@ -65,10 +65,10 @@ impl Cluster {
             let is_open = if is_step {
                 self.is_allowed_by_lanes(id, *node)
             } else {
-                self.is_in_service(*node) && is_in_queue()
+                self.is_node_in_service(*node) && is_in_queue()
             };
             let suits = is_open
-                && request.allows(self.node_name(*node))
+                && request.allows_node(self.node_name(*node))
                 && !self.has_node_refused(*node, id)
                 && self.has_requested_gres(id, *node)
                 && cores >= most.cores
@@ -77,7 +77,7 @@ impl Cluster {
         };
         let (nodes, cores) =
             self.nodes.iter().filter_map(cores).fold((0, 0), |sum, it| (sum.0 + 1, sum.1 + it));
-        live.faults().suspect_nodes.len() < NODES_TRIED_MAX
+        live.faults().suspect_nodes.len() < START_FAILURE_NODES_MAX
             && nodes >= request.nodes_min.max(1)
             && cores >= entry.resource_request.scheduling.cores_min.into()
     }
@@ -94,7 +94,7 @@ impl Cluster {
 
     /// Tries to move an attempt that failed to start to another node. Returns whether it now waits for one; otherwise
     /// the failure counts.
-    pub(crate) fn retry_elsewhere(
+    pub(crate) fn retry_start_on_other_node(
         &mut self,
         now: Tick,
         node: NodeId,
@@ -126,11 +126,11 @@ impl Cluster {
         let waits = is_detached && !self.has_preempted_in_vain(id);
         let is_ready = |node| {
             waits
-                || self.pool(id, node).is_some_and(|pool| pool.free_count() > 0)
+                || self.core_pool_for_job(id, node).is_some_and(|pool| pool.free_count() > 0)
                 || self.jobs[&id].node_shares.cores_on(node) > 0
         };
         let is_blamed = !self.jobs[&id].faults().suspect_nodes.contains_key(&node);
-        if is_blamed || self.has_other_nodes(id, is_ready) {
+        if is_blamed || self.has_enough_other_nodes(id, is_ready) {
             self.step_job_with_events(
                 now,
                 id,
@@ -179,9 +179,9 @@ impl Cluster {
         self.nodes.entry(node).and_modify(|there| _ = there.blamed_by.remove(&uid));
         for (node, why) in blamed {
             let Some(users) = self.nodes.get_mut(&node).map(|there| &mut there.blamed_by) else { continue };
-            users.retain(|_, at| now.saturating_sub(*at) < BLAME_EXPIRY_NS);
+            users.retain(|_, at| now.saturating_sub(*at) < NODE_BLAME_EXPIRY_NS);
             users.insert(uid, now);
-            if users.len() >= USERS_TO_DRAIN && self.is_in_service(node) {
+            if users.len() >= FAILED_USERS_TO_DRAIN_NODE && self.is_node_in_service(node) {
                 let why: String =
                     why.chars().filter(|it| !it.is_control()).take(DRAIN_REASON_CHARS_MAX).collect();
                 let reason =
@@ -205,7 +205,7 @@ impl Cluster {
         self.bar_from_preempting(id, None, out);
         if self.is_script(id) || self.protects_files(id) {
             let ends = self
-                .attempts_on(id, node)
+                .expected_attempts_on(id, node)
                 .into_iter()
                 .map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME));
             self.step_job_with_events(
@@ -216,9 +216,9 @@ impl Cluster {
             );
         }
         self.lose_starter(now, id, node, out);
-        if let Some(script) = self.allocation_of(id).filter(|_| self.is_step(id) && !self.is_in_service(node))
+        if let Some(script) = self.allocation_of(id).filter(|_| self.is_step(id) && !self.is_node_in_service(node))
         {
-            self.replace_node(script, node, out);
+            self.request_replacement_node(script, node, out);
         }
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Only the stop of a victim is journalled. A restarted scheduler has no claims, and chooses anew.
 
-use super::unsaved_work::CheckpointMarks;
+use super::unsaved_work::CheckpointProgressMap;
 use crate::cluster::jobs::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::PriorityKey;
@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const SIGKILL: u8 = 9;
 const SIGTERM: u8 = 15;
 /// The least time between SIGTERM and SIGKILL for a preemption victim, in ns.
-const KILL_AFTER_NS: u64 = 10 * crate::cluster::priority::policy::SECOND_NS;
+const SIGKILL_DELAY_NS: u64 = 10 * crate::cluster::priority::policy::SECOND_NS;
 
 /// A preemption victim: a whole job, or one subtask of a job that continues.
 pub(crate) type VictimKey = (JobId, Option<SubtaskId>);
@@ -33,7 +33,7 @@ pub(crate) struct PreemptionState {
     withdrawn: BTreeSet<(JobId, NodeId)>,
     /// MPI jobs that a preemption has just stopped, and that can continue with fewer ranks.
     pub shrunk_gangs: Vec<JobId>,
-    pub checkpoint_marks: CheckpointMarks,
+    pub checkpoint_marks: CheckpointProgressMap,
     /// The queues in which the last scheduling pass found a job that will preempt further once it has proven that it
     /// can start.
     pub queues_awaiting_proof: BTreeSet<usize>,
@@ -99,7 +99,7 @@ impl PreemptionState {
         !self.tiers.is_empty()
     }
 
-    pub fn tier(&self, queue: usize) -> u8 {
+    pub fn queue_tier(&self, queue: usize) -> u8 {
         self.tiers.get(queue).copied().unwrap_or(0)
     }
 
@@ -128,7 +128,7 @@ impl PreemptionState {
                 .for_each(|(at, to)| self.tiers[to] = self.tiers[to].max(self.tiers[at].saturating_add(1)));
         }
         if !self.is_enabled() {
-            self.checkpoint_marks = CheckpointMarks::default();
+            self.checkpoint_marks = CheckpointProgressMap::default();
         }
     }
 }
@@ -142,7 +142,7 @@ impl Cluster {
 
     /// The free resources of a node that the preemption claims of other jobs leave to this job; `None` if there are no
     /// such claims. Where two jobs claim the same node, the older claim goes first, but only with what it has claimed.
-    pub(crate) fn unclaimed_amount(&self, id: JobId, node: NodeId) -> Option<ResourceAmount> {
+    pub(crate) fn unclaimed_node_resources(&self, id: JobId, node: NodeId) -> Option<ResourceAmount> {
         if self.preemption.withdrawn.contains(&(id, node)) {
             return Some(ResourceAmount::default());
         }
@@ -178,7 +178,7 @@ impl Cluster {
 
     /// Whether a more urgent job, which could take over the cores that this job has claimed by preemption, is about to
     /// search for more victims.
-    fn may_be_overridden(&self, id: JobId) -> bool {
+    fn may_claim_be_overridden(&self, id: JobId) -> bool {
         let Some(subqueue) = self.queue_index.subqueue_of(id) else { return false };
         self.preemption
             .queues_awaiting_proof
@@ -188,7 +188,7 @@ impl Cluster {
 
     /// Drops the preemption claims on a node that the job being scheduled overrides. Their jobs search for victims
     /// again.
-    pub(crate) fn override_claims(&mut self, node: NodeId) {
+    pub(crate) fn override_preemption_claims(&mut self, node: NodeId) {
         let is_lost =
             |claim: &&PreemptionClaim| claim.claimed.contains_key(&node) && self.overrides_claim(claim);
         let lost: Vec<_> =
@@ -205,7 +205,7 @@ impl Cluster {
 
     /// Reduces a job's preemption claim by the cores that it has got since. `had` holds its earlier core count on each
     /// claimed node.
-    pub(crate) fn reduce_claim(&mut self, id: JobId, had: &[(NodeId, u32)]) {
+    pub(crate) fn reduce_preemption_claim(&mut self, id: JobId, had: &[(NodeId, u32)]) {
         let has = self.cores_on_claimed_nodes(id);
         let Some(claim) = self.preemption.claims.iter_mut().find(|claim| claim.priority_key.id == id) else {
             return;
@@ -241,7 +241,7 @@ impl Cluster {
         let steps =
             self.allocations.get(&id).into_iter().flat_map(|held| &held.jobs).filter(|step| **step != id);
         let of =
-            |id: JobId| job(id).into_iter().flat_map(|job| job.launched_in(|_| true)).map(move |it| (id, it));
+            |id: JobId| job(id).into_iter().flat_map(|job| job.attempts_launched_in(|_| true)).map(move |it| (id, it));
         std::iter::once(id).chain(steps.copied()).flat_map(of).collect()
     }
 
@@ -280,7 +280,7 @@ impl Cluster {
         let grace_end = now.saturating_add(if stage == VictimStage::Checkpointing {
             grace_ns
         } else {
-            grace_ns.max(KILL_AFTER_NS)
+            grace_ns.max(SIGKILL_DELAY_NS)
         });
         self.preemption.victims.insert(
             key,
@@ -336,7 +336,7 @@ impl Cluster {
 
     /// Moves each preemption victim on through checkpointing, stopping and killing, by the table in
     /// docs/design/preemption-states.md.
-    pub(crate) fn advance_victims(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+    pub(crate) fn advance_preemption_victims(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.needs_pass |= self.preemption.next_deadline.take_if(|due| *due <= now).is_some();
         if !self.needs_pass || self.preemption.victims.is_empty() && self.preemption.withdrawn.is_empty() {
             return;
@@ -363,8 +363,8 @@ impl Cluster {
                 VictimStopGroup::PerNode => !nodes.is_disjoint(&victim.nodes),
                 VictimStopGroup::All => !nodes.is_empty(),
             });
-            let waits = waits || self.may_be_overridden(victim.preemptor);
-            self.advance_victim(now, *key, victim, waits, out)
+            let waits = waits || self.may_claim_be_overridden(victim.preemptor);
+            self.advance_preemption_victim(now, *key, victim, waits, out)
         });
         let single = victims.iter().filter(|(key, _)| key.1.is_some());
         let withdrawn: BTreeSet<_> =
@@ -400,7 +400,7 @@ impl Cluster {
 
     /// Moves one preemption victim to its next stage if that is due, and returns whether it still is a victim. With
     /// `waits` it is not stopped yet, even if it is ready.
-    fn advance_victim(
+    fn advance_preemption_victim(
         &mut self,
         now: Tick,
         key: VictimKey,
@@ -415,7 +415,7 @@ impl Cluster {
                 self.request_checkpoints(self.victim_attempts(key), victim.grace_end - now, out);
             }
             victim.stage = VictimStage::Stopping;
-            victim.grace_end = victim.grace_end.max(now + KILL_AFTER_NS);
+            victim.grace_end = victim.grace_end.max(now + SIGKILL_DELAY_NS);
             self.stop_victim(now, key, victim.preemptor, out);
         }
         if !self.has_victim_cores(key, victim) {
@@ -470,7 +470,7 @@ impl Cluster {
         }
         let lost_ms = self.unsaved_core_ms(key, u64::MAX);
         let attempt = subtask.and_then(|subtask| Some(self.job(id)?.job()?.running(subtask)?.attempt));
-        self.commit(ClusterRecord::Preempted { job: id, subtask, by, at: now, lost_ms, attempt }, out);
+        self.commit_record(ClusterRecord::Preempted { job: id, subtask, by, at: now, lost_ms, attempt }, out);
         self.set_time_limit_deadline(now, id);
         match (subtask, self.is_rerun_forbidden(id)) {
             (Some(subtask), true) => self.cancel_tasks(now, id, vec![subtask], out),

@@ -19,7 +19,7 @@ fn format_job_list(jobs: &BTreeSet<JobId>) -> String {
 
 impl Cluster {
     /// The pending reason of a preempting job that waits for its victims to checkpoint or stop.
-    pub(crate) fn claim_wait_text(&self, id: JobId) -> Option<String> {
+    pub(crate) fn preemption_wait_text(&self, id: JobId) -> Option<String> {
         let claim = self.preemption.claim_of(id)?;
         let victims = self.preemption.victims.iter();
         let victims = victims.filter(|(_, it)| it.nodes.iter().any(|node| claim.claimed.contains_key(node)));
@@ -59,7 +59,7 @@ impl Cluster {
             );
         }
         text.extend(
-            self.claim_wait_text(id).filter(|_| view.cores_and_nodes().0 > 0).map(|line| line + "\n"),
+            self.preemption_wait_text(id).filter(|_| view.cores_and_nodes().0 > 0).map(|line| line + "\n"),
         );
         if self.is_barred_from_preempting(id) && view.ended_at().is_none() {
             text += "it has failed to start after a preemption, and preempts nothing more\n";
@@ -68,7 +68,7 @@ impl Cluster {
         if past.count > 0 {
             let times =
                 if past.count == 1 { "once,".to_owned() } else { format!("{} times, last", past.count) };
-            let (ago, lost) = (display_duration(now.saturating_sub(past.at)), core_time(past.lost_ms));
+            let (ago, lost) = (display_duration(now.saturating_sub(past.at)), core_time_in_whole_seconds(past.lost_ms));
             text += &format!(
                 "it was preempted {times} by job {}, {ago} ago; unsaved core time: {lost}\n",
                 past.by
@@ -85,7 +85,7 @@ impl Cluster {
         let queues: Vec<_> = queues.map(|it| &*it.name).collect();
         if !queues.is_empty() {
             let steps = self.running_steps(id);
-            let is_asking = |id: &JobId| self.checkpoint_mark((*id, None)).polls_for_checkpoints;
+            let is_asking = |id: &JobId| self.checkpoint_progress((*id, None)).polls_for_checkpoints;
             let saves = if self.is_rerun_forbidden(id) {
                 "it would not run again (--no-requeue)"
             } else if self.protects_files(id) {
@@ -97,7 +97,7 @@ impl Cluster {
             } else {
                 "it is not known to save on request"
             };
-            let unsaved = core_time(self.unsaved_core_ms((id, None), u64::MAX));
+            let unsaved = core_time_in_whole_seconds(self.unsaved_core_ms((id, None), u64::MAX));
             text += &format!(
                 "queue {} may preempt it: {saves}; unsaved core time: {unsaved}\n",
                 queues.join(" or ")
@@ -107,6 +107,6 @@ impl Cluster {
     }
 }
 
-fn core_time(ms: u64) -> dc_model::TimeSpec {
+fn core_time_in_whole_seconds(ms: u64) -> dc_model::TimeSpec {
     dc_model::TimeSpec { ms: ms / 1000 * 1000 }
 }

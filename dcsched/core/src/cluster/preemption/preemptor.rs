@@ -9,7 +9,7 @@ use dc_model::{Outcome, SubtaskId, Tick, layouts, notify};
 
 /// How long a job must run, in ns, to prove that it can start. A shell that cannot execute a script's program has
 /// exited within this time.
-const START_PROOF_NS: u64 = SECOND_NS;
+const PROVEN_START_DELAY_NS: u64 = SECOND_NS;
 /// A shell's exit statuses for a program that it cannot execute.
 const EXEC_FAILURE_OUTCOMES: [Outcome; 2] = [Outcome::Exited(126), Outcome::Exited(127)];
 
@@ -76,9 +76,9 @@ impl Cluster {
     /// Records that an attempt has started, or was found running after a restart.
     pub(crate) fn record_successful_start(&mut self, now: Tick, id: JobId) {
         let Some(live) = self.jobs.get_mut(&id).filter(|live| live.start_proven_at.is_none()) else { return };
-        live.start_proven_at = Some(now + START_PROOF_NS);
+        live.start_proven_at = Some(now + PROVEN_START_DELAY_NS);
         if live.needs_cores && self.preemption.is_enabled() {
-            self.preemption.schedule_pass_at(now + START_PROOF_NS);
+            self.preemption.schedule_pass_at(now + PROVEN_START_DELAY_NS);
         }
     }
 
@@ -93,7 +93,7 @@ impl Cluster {
         // One rank says nothing of the other nodes of an MPI job.
         let is_gang = || self.job(id).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
         if subtask.map_or_else(|| !is_gang(), |failed| failed == started) {
-            self.commit(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: false }, out);
+            self.commit_record(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: false }, out);
             self.needs_pass = true;
         }
     }
@@ -125,7 +125,7 @@ impl Cluster {
     ) {
         let continues = self.job(id).is_some_and(|view| view.ended_at().is_none());
         if continues && self.preemptor_state(id) == PreemptorState::HasPreempted {
-            self.commit(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: true }, out);
+            self.commit_record(ClusterRecord::PreemptionBar { job: id, subtask, is_barred: true }, out);
             // Victims that are still checkpointing are spared.
             self.preemption.claims.retain(|claim| claim.priority_key.id != id);
             self.needs_pass = true;

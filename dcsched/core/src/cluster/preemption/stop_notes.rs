@@ -38,7 +38,7 @@ impl AttemptStopNotes {
         self.cancelled.contains_key(&subtask)
     }
 
-    pub fn cancelled(&self) -> Vec<SubtaskId> {
+    pub fn cancelled_subtasks(&self) -> Vec<SubtaskId> {
         self.cancelled.keys().copied().collect()
     }
 }
@@ -59,17 +59,17 @@ impl Cluster {
         let runs = |at: usize| {
             let (subtask, entry) = (SubtaskId(at as u32), entries.get(at)?);
             let may_run = entry.phase == SubtaskPhase::Computing || job.is_unreported(subtask, entry.attempt);
-            (may_run && !self.knows_of_stop(id, subtask, entry.attempt)).then_some((subtask, entry.attempt))
+            (may_run && !self.attempt_knows_of_stop(id, subtask, entry.attempt)).then_some((subtask, entry.attempt))
         };
         for (subtask, attempt) in subtasks.filter_map(runs).collect::<Vec<_>>() {
-            self.commit(
+            self.commit_record(
                 ClusterRecord::StopNoted { job: id, note: StopNote::Known { subtask, attempt } },
                 out,
             );
         }
     }
 
-    pub(crate) fn knows_of_stop(&self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
+    pub(crate) fn attempt_knows_of_stop(&self, id: JobId, subtask: SubtaskId, attempt: Attempt) -> bool {
         self.durable
             .jobs
             .get(&id)
@@ -143,7 +143,7 @@ impl Cluster {
                 .then_some(StopNote::Cancelled { subtask: *subtask, attempt: entry.attempt })
         };
         for note in subtasks.iter().filter_map(note).collect::<Vec<_>>() {
-            self.commit(ClusterRecord::StopNoted { job: id, note }, out);
+            self.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
         }
         self.step_job(now, id, JobEvent::Cancel { subtasks }, out);
     }
@@ -158,7 +158,7 @@ impl Cluster {
     ) {
         if self.job(id).is_some_and(|view| view.preemptions().is_preemption_open(of)) {
             let note = StopNote::EndedFirst { subtask: of.map(|(subtask, _)| subtask) };
-            self.commit(ClusterRecord::StopNoted { job: id, note }, out);
+            self.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
         }
     }
 }

@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 
 /// The checkpoint progress of each running attempt.
 #[derive(Default, Debug)]
-pub(crate) struct CheckpointMarks(BTreeMap<(JobId, SubtaskId), CheckpointMark>);
+pub(crate) struct CheckpointProgressMap(BTreeMap<(JobId, SubtaskId), CheckpointProgress>);
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct CheckpointMark {
+pub(crate) struct CheckpointProgress {
     pub launched_at: Tick,
     /// Time of the attempt's newest checkpoint, or of its launch.
     pub saved_at: Tick,
@@ -23,20 +23,20 @@ pub(crate) struct CheckpointMark {
     pub polls_for_checkpoints: bool,
 }
 
-impl CheckpointMark {
+impl CheckpointProgress {
     fn new(launched_at: Tick) -> Self {
         Self { launched_at, saved_at: launched_at, checkpoints: 0, polls_for_checkpoints: false }
     }
 }
 
-impl CheckpointMarks {
+impl CheckpointProgressMap {
     pub fn on_checkpoint(&mut self, of: (JobId, SubtaskId), now: Tick) {
-        self.0.entry(of).or_insert(CheckpointMark::new(now)).saved_at = now;
+        self.0.entry(of).or_insert(CheckpointProgress::new(now)).saved_at = now;
     }
 
     pub fn on_record(&mut self, now: Tick, id: JobId, record: &Record) {
         match *record {
-            Record::Launched { subtask, .. } => drop(self.0.insert((id, subtask), CheckpointMark::new(now))),
+            Record::Launched { subtask, .. } => drop(self.0.insert((id, subtask), CheckpointProgress::new(now))),
             Record::Done { subtask, .. }
             | Record::AttemptFailed { subtask, .. }
             | Record::GivenUp { subtask, .. } => {
@@ -48,7 +48,7 @@ impl CheckpointMarks {
 }
 
 impl Cluster {
-    pub(crate) fn on_checkpoints(
+    pub(crate) fn on_checkpoint_counts(
         &mut self,
         now: Tick,
         id: JobId,
@@ -60,7 +60,7 @@ impl Cluster {
         else {
             return;
         };
-        let unseen = CheckpointMark::new(self.time_limit_start(id));
+        let unseen = CheckpointProgress::new(self.time_limit_start(id));
         for &RankProgress { subtask, checkpoints, .. } in
             progress.iter().filter(|it| job.accepts_reports_of(it.subtask, it.attempt))
         {
@@ -70,20 +70,20 @@ impl Cluster {
                 .checkpoint_marks
                 .0
                 .entry((id, subtask))
-                .or_insert(CheckpointMark { checkpoints, ..unseen });
+                .or_insert(CheckpointProgress { checkpoints, ..unseen });
             let saved_at = if checkpoints > mark.checkpoints { now } else { mark.saved_at };
-            *mark = CheckpointMark { saved_at, checkpoints, polls_for_checkpoints, ..*mark };
+            *mark = CheckpointProgress { saved_at, checkpoints, polls_for_checkpoints, ..*mark };
         }
     }
 
     /// The checkpoint progress of a preemption victim. For a whole job that is its newest checkpoint, since MPI ranks
     /// checkpoint together.
-    pub(crate) fn checkpoint_mark(&self, (id, subtask): VictimKey) -> CheckpointMark {
+    pub(crate) fn checkpoint_progress(&self, (id, subtask): VictimKey) -> CheckpointProgress {
         let range = (id, subtask.unwrap_or(SubtaskId(0)))..=(id, subtask.unwrap_or(SubtaskId(u32::MAX)));
         let marks = self.preemption.checkpoint_marks.0.range(range).map(|(_, mark)| *mark);
         marks
             .max_by_key(|it| (it.saved_at, it.polls_for_checkpoints))
-            .unwrap_or_else(|| CheckpointMark::new(self.time_limit_start(id)))
+            .unwrap_or_else(|| CheckpointProgress::new(self.time_limit_start(id)))
     }
 
     /// Whether a step continues from its checkpoints when its script runs again (`dcrun --continue`).
@@ -127,7 +127,7 @@ impl Cluster {
             }
             _ => live.node_shares.cores().max(self.allocation_cores(id).map(|(_, cores)| cores).sum()),
         };
-        let mark = self.checkpoint_mark(key);
+        let mark = self.checkpoint_progress(key);
         let age_ns = self.queue_index.now.saturating_sub(mark.saved_at);
         (if mark.polls_for_checkpoints { age_ns.min(grace_ns) } else { age_ns } / 1_000_000)
             .saturating_mul(cores.into())

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 const NO_RERUN_PENALTY_MS: u64 = 1 << 48;
 /// How many of the most expensive preemption victims are tested one by one for whether the preempting job starts
 /// without them.
-const SPARING_TRIALS_MAX: usize = 64;
+const VICTIM_SPARING_TRIALS_MAX: usize = 64;
 
 /// Running work that can only be preempted as a whole, because it releases its cores together.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ struct PreemptibleUnit {
     cost_ms: u64,
 }
 
-fn pieces<'a>(
+fn releasable_cores_of<'a>(
     leaving: &'a [PreemptibleUnit],
     chosen: &'a [&'a PreemptibleUnit],
 ) -> impl Iterator<Item = &'a ReleasableCores> {
@@ -44,7 +44,7 @@ impl Cluster {
 
     /// Chooses preemption victims for the job being scheduled and claims their cores, if that lets it start. Returns
     /// whether it did. `examined` counts the running work that was looked at.
-    pub(crate) fn preempt_for(
+    pub(crate) fn preempt_for_job(
         &mut self,
         priority_key: PriorityKey,
         scope: PreemptionScope,
@@ -98,14 +98,14 @@ impl Cluster {
         let runs =
             match self.jobs.get(&priority_key.id).filter(|_| self.is_scheduled_per_task(priority_key.id)) {
                 Some(live) => placed_cores(&claimed) / u64::from(live.core_demand().piece.max(1)),
-                None => self.min_to_start(priority_key.id, LimitedResource::Runs),
+                None => self.min_amount_to_start(priority_key.id, LimitedResource::Runs),
             };
         let stop_group = if placed_cores(&claimed) > 1 {
             self.victim_stop_group(priority_key.id)
         } else {
             VictimStopGroup::None
         };
-        claimed.keys().for_each(|node| self.override_claims(*node));
+        claimed.keys().for_each(|node| self.override_preemption_claims(*node));
         let claimed = claimed.into_iter().map(|(node, (takes, _))| (node, takes)).collect();
         self.preemption.claims.push(PreemptionClaim { priority_key, claimed, runs, victims, stop_group });
         self.claim_licenses(priority_key.id, 0);
@@ -139,7 +139,7 @@ impl Cluster {
     ) -> Option<(Vec<&'a PreemptibleUnit>, TrialPlacement)> {
         let mut sorted: Vec<&PreemptibleUnit> = units.iter().collect();
         // A job of independent subtasks takes as many cores as it can get.
-        let wanted = placed_cores(&self.simulate_placement(id, pieces(leaving, &sorted)));
+        let wanted = placed_cores(&self.simulate_placement(id, releasable_cores_of(leaving, &sorted)));
         if wanted <= placed_cores(&self.simulate_placement(id, std::iter::empty())) {
             return None;
         }
@@ -168,7 +168,7 @@ impl Cluster {
         sorted: &[&'a PreemptibleUnit],
     ) -> (Vec<&'a PreemptibleUnit>, TrialPlacement) {
         let mut trial = |chosen: &[&PreemptibleUnit]| {
-            Some(self.simulate_placement(id, pieces(leaving, chosen)))
+            Some(self.simulate_placement(id, releasable_cores_of(leaving, chosen)))
                 .filter(|slots| placed_cores(slots) >= wanted)
         };
         let (mut too_few, mut enough) = (0, 0);
@@ -189,7 +189,7 @@ impl Cluster {
         if let Some(fewer) = guesses.into_iter().find_map(|fewer| trial(&fewer).map(|slots| (fewer, slots))) {
             (chosen, slots) = fewer;
         }
-        for at in (0..chosen.len()).rev().take(SPARING_TRIALS_MAX) {
+        for at in (0..chosen.len()).rev().take(VICTIM_SPARING_TRIALS_MAX) {
             let unit = chosen.remove(at);
             match trial(&chosen) {
                 Some(found) => slots = found,
@@ -214,7 +214,7 @@ impl Cluster {
             if !may_preempt && !has_victims {
                 continue;
             }
-            for mut unit in self.units_of_job(id) {
+            for mut unit in self.preemptible_units_of_job(id) {
                 // A victim that is still checkpointing may be spared, and only a queue that preempts it could stop it
                 // then.
                 let goes = |key: &VictimKey| {
@@ -228,7 +228,7 @@ impl Cluster {
                     continue;
                 }
                 let launched = unit.keys.iter().map(|key| {
-                    key.1.map_or(self.time_limit_start(id), |_| self.checkpoint_mark(*key).launched_at)
+                    key.1.map_or(self.time_limit_start(id), |_| self.checkpoint_progress(*key).launched_at)
                 });
                 let from =
                     launched.max().unwrap_or(0).saturating_add(queues[subqueue.queue].preempt_after_ns);
@@ -257,7 +257,7 @@ impl Cluster {
 
     /// Splits a job into preemptible units. A script or an MPI job is one unit. Independent subtasks are one each, or
     /// one per node share where they share cores.
-    fn units_of_job(&self, id: JobId) -> Vec<PreemptibleUnit> {
+    fn preemptible_units_of_job(&self, id: JobId) -> Vec<PreemptibleUnit> {
         let unit = |keys, pieces| PreemptibleUnit { keys, pieces, cost_ms: 0 };
         let piece = |node, number, cores: Vec<u32>, mem_bytes| ReleasableCores {
             job: id,
@@ -283,7 +283,7 @@ impl Cluster {
             return vec![unit(vec![(id, None)], node_shares.map(|(_, piece)| piece).collect())];
         }
         let mut by_part: BTreeMap<u32, Vec<RunningAttempt>> = BTreeMap::new();
-        job.launched_in(|_| true)
+        job.attempts_launched_in(|_| true)
             .into_iter()
             .for_each(|it| by_part.entry(it.placement.node_share).or_default().push(it));
         let mut units = Vec::new();

@@ -39,7 +39,7 @@ impl Cluster {
         for ReleasableCores { job, node, cores, node_share: (node_share, part_cores, memory_bytes) } in pieces
         {
             let held =
-                self.allocations.get(job).and_then(|held| held.pools.get(node)).map(|it| it.carved_count());
+                self.allocations.get(job).and_then(|held| held.pools.get(node)).map(|it| it.carved_core_count());
             let all =
                 held.or_else(|| Some(self.jobs.get(job)?.node_shares.cores_on(*node))).unwrap_or(0) as usize;
             let Some(live) = self.nodes.get_mut(node) else { continue };
@@ -58,7 +58,7 @@ impl Cluster {
         let (mut choices, mut slots) = (self.constraint_choices(id).into_iter(), TrialPlacement::new());
         loop {
             self.queue_index.constraint_choice = choices.next().map(|choice| (id, choice));
-            for (node, takes) in self.trial_amounts(id).unwrap_or_default() {
+            for (node, takes) in self.trial_resources_by_node(id).unwrap_or_default() {
                 let spare = self.free_cores_for(id, node).saturating_sub(takes.cores);
                 slots.insert(node, (takes, spare));
             }
@@ -74,10 +74,10 @@ impl Cluster {
         slots
     }
 
-    fn trial_amounts(&self, id: JobId) -> Option<Vec<(NodeId, ResourceAmount)>> {
+    fn trial_resources_by_node(&self, id: JobId) -> Option<Vec<(NodeId, ResourceAmount)>> {
         let all_of = |node: NodeId| self.nodes.get(&node).map_or(0, |live| live.cores.core_count());
         let take = |node: NodeId, cores: u32, mem_bytes: u64, ranks: u32| {
-            let mut takes = self.needed_amount(id, mem_bytes, ranks);
+            let mut takes = self.needed_resources(id, mem_bytes, ranks);
             takes.cores = cores;
             (node, takes)
         };

@@ -51,10 +51,10 @@ impl UsageAssociation {
         self.load.replace(old, new);
     }
 
-    pub fn consumed(&self, now: Tick, half_life_ns: u64) -> AccountUsage {
+    pub fn usage_at(&self, now: Tick, half_life_ns: u64) -> AccountUsage {
         let more_ms = (self.unsaved_ns(now) / NS_PER_MS) as u64;
         let recent_ms =
-            decayed(self.saved_usage.recent_ms, now.saturating_sub(self.saved_usage.at), half_life_ns);
+            apply_half_life_decay(self.saved_usage.recent_ms, now.saturating_sub(self.saved_usage.at), half_life_ns);
         let total_ms = self.saved_usage.total_ms.saturating_add(more_ms);
         let of_gpus_ms = (self.gpu_ms(now) - self.saved_gpu_ms).saturating_mul(self.cores_per_gpu);
         AccountUsage {
@@ -66,7 +66,7 @@ impl UsageAssociation {
 }
 
 /// Decays a usage value by its age: `value` × 2^(-age / half-life). Uses integers, so that every machine decides alike.
-fn decayed(value: u64, age_ns: u64, half_life_ns: u64) -> u64 {
+fn apply_half_life_decay(value: u64, age_ns: u64, half_life_ns: u64) -> u64 {
     const ONE: u64 = 1 << 31;
     const LN_2: u128 = 1_488_522_236;
     let half_life_ns = half_life_ns.max(1);
@@ -98,7 +98,7 @@ impl QueueIndex {
         self.account_usage_ms = vec![(0, 0); policy.accounts.len()];
         let mut paths = Vec::with_capacity(self.associations.len());
         for association in &self.associations {
-            let own = association.consumed(self.now, policy.half_life_ns);
+            let own = association.usage_at(self.now, policy.half_life_ns);
             for account in policy.account_ancestry(association.account) {
                 let (recent, total) = self.account_usage_ms[account];
                 self.account_usage_ms[account] =
@@ -192,7 +192,7 @@ impl Cluster {
     ) {
         let QueueIndex { now, policy, associations, .. } = &mut self.queue_index;
         let association = &mut associations[association];
-        let mut consumed = association.consumed(*now, policy.half_life_ns);
+        let mut consumed = association.usage_at(*now, policy.half_life_ns);
         let gpu_ms = association.gpu_ms(*now).saturating_sub(refund_gpu_ms);
         let of_gpus_ms = refund_gpu_ms.saturating_mul(association.cores_per_gpu);
         consumed.recent_ms = consumed.recent_ms.saturating_sub(refund_ms).saturating_sub(of_gpus_ms);
@@ -200,7 +200,7 @@ impl Cluster {
         consumed.total_ms = consumed.total_ms.saturating_sub(refund_ms);
         (association.saved_usage, association.unsaved_ns, association.since) = (consumed, 0, *now);
         let (account, uid) = (policy.accounts[association.account].name.clone(), association.uid);
-        self.commit(ClusterRecord::Charged { account, uid, consumed, gpu_ms }, out);
+        self.commit_record(ClusterRecord::Charged { account, uid, consumed, gpu_ms }, out);
     }
 
     pub(crate) fn save_all_usage(&mut self, out: &mut Vec<ClusterAction>) {
@@ -212,7 +212,7 @@ impl Cluster {
 mod tests {
     #[test]
     fn usage_halves_every_half_life() {
-        let after = |age| super::decayed(100_000, age, 1000);
+        let after = |age| super::apply_half_life_decay(100_000, age, 1000);
         assert_eq!(
             [0, 500, 999, 1000, 3000, u64::MAX].map(after),
             [100_000, 70_710, 50_034, 50_000, 12_500, 0]

@@ -3,15 +3,15 @@
 use super::limits::LimitedResource;
 use crate::cluster::{Cluster, JobId, JobSubmission, NodeId};
 use crate::job::Job;
-use dc_model::node::gres::GPU;
+use dc_model::node::gres::GPU_KIND;
 use dc_model::{GresCounts, GresDevice};
 
 pub(crate) fn count_gpus(devices: &[GresDevice]) -> u64 {
-    devices.iter().filter(|device| device.kind == GPU).count() as u64
+    devices.iter().filter(|device| device.kind == GPU_KIND).count() as u64
 }
 
 fn requested_gpus(request: &GresCounts) -> u64 {
-    request.get(GPU).unwrap_or(0).into()
+    request.get(GPU_KIND).unwrap_or(0).into()
 }
 
 impl Cluster {
@@ -62,7 +62,7 @@ impl Cluster {
     }
 
     /// The least amount of cores, GPUs or runs that a job must be allowed to add in order to start anything now.
-    pub(crate) fn min_to_start(&self, id: JobId, kind: LimitedResource) -> u64 {
+    pub(crate) fn min_amount_to_start(&self, id: JobId, kind: LimitedResource) -> u64 {
         match kind {
             LimitedResource::Cores => self.min_cores_to_start(id),
             LimitedResource::Gpus => self.min_gpus_to_start(id),
@@ -95,7 +95,7 @@ impl Cluster {
             return requested_gpus(&spec.options.resources) * u64::from(ranks.max(1));
         };
         let asked = requested_gpus(&holds.resources);
-        let nodes = self.nodes_in_queue(queue).filter(|node| holds.nodes.allows(self.node_name(*node)));
+        let nodes = self.nodes_in_queue(queue).filter(|node| holds.nodes.allows_node(self.node_name(*node)));
         u64::from(holds.nodes.nodes_min)
             * if holds.cores == 0 { self.smallest_node_gpus(nodes, asked) } else { asked }
     }

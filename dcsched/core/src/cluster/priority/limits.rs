@@ -31,7 +31,7 @@ impl LimitedResource {
     pub const ALL: [Self; 3] = [Self::Cores, Self::Gpus, Self::Runs];
 
     /// The resource's name in messages, and in keys of dc.toml.
-    fn unit_and_key(self) -> (&'static str, &'static str) {
+    fn unit_and_config_key(self) -> (&'static str, &'static str) {
         [("cores", "cores"), ("GPUs", "gpus"), ("running jobs", "running")][self as usize]
     }
 }
@@ -187,9 +187,9 @@ impl QueueIndex {
                 (("jobs", "jobs"), limits.jobs, load.jobs + uncounted.jobs, job.jobs),
                 (("subtasks", "subtasks"), limits.subtasks, load.subtasks + uncounted.subtasks, job.subtasks),
                 (("bytes", "bytes"), limits.bytes, load.bytes + uncounted.bytes, job.bytes),
-                (LimitedResource::Cores.unit_and_key(), limits.cores, 0, job.cores),
-                (LimitedResource::Gpus.unit_and_key(), limits.gpus, 0, job.gpus),
-                (LimitedResource::Runs.unit_and_key(), limits.runs, 0, job.runs),
+                (LimitedResource::Cores.unit_and_config_key(), limits.cores, 0, job.cores),
+                (LimitedResource::Gpus.unit_and_config_key(), limits.gpus, 0, job.gpus),
+                (LimitedResource::Runs.unit_and_config_key(), limits.runs, 0, job.runs),
             ] {
                 let Some(max) = max.filter(|max| has + more > *max) else { continue };
                 let limit = self.limit_text(*scope, what, max);
@@ -204,7 +204,7 @@ impl QueueIndex {
     }
 
     /// Returns the pending reason if one of these limits leaves a job less than the least that it needs.
-    pub(crate) fn blocking_limit(
+    pub(crate) fn blocking_limit_reason(
         &self,
         limit_counters: &[usize],
         least: impl Fn(LimitedResource) -> u64,
@@ -216,7 +216,7 @@ impl QueueIndex {
             let (max, used) = counter
                 .limit_and_usage(kind)
                 .filter(|(max, used)| max.saturating_sub(*used) < least(kind))?;
-            let limit = self.limit_text(counter.scope, kind.unit_and_key(), max);
+            let limit = self.limit_text(counter.scope, kind.unit_and_config_key(), max);
             Some(PendingReason {
                 code: counter.slurm_reason_code(kind),
                 text: format!("{limit}, and {used} are in use"),

@@ -13,7 +13,7 @@ use std::ops::Bound;
 /// A job up to this duration in ns gets the full priority for being short. That falls with each doubling of the
 /// duration, [`SIZE_DOUBLINGS`] times.
 const SHORT_JOB_NS: u64 = 60 * SECOND_NS;
-const SIZE_DOUBLINGS: u32 = 13;
+const SIZE_FACTOR_DOUBLINGS: u32 = 13;
 /// Only this many jobs of a subqueue gain age, and a longer subqueue counts as longer jobs. Otherwise a backlog of old
 /// or short jobs would outweigh its user's fair share.
 pub(crate) const AGING_JOBS_MAX: usize = 32;
@@ -116,9 +116,9 @@ impl Cluster {
         let units =
             mul_div(expected_ns, subqueue.pending.len().div_ceil(AGING_JOBS_MAX).max(1) as u64, SHORT_JOB_NS);
         // The fourth power gives the logarithm in quarters.
-        let quarters = units.clamp(1, 1 << SIZE_DOUBLINGS).pow(4).ilog2();
+        let quarters = units.clamp(1, 1 << SIZE_FACTOR_DOUBLINGS).pow(4).ilog2();
         let (weight, all) = (self.queue_index.policy.size_weight, self.queue_size(subqueue.queue).cores);
-        let short = mul_div(weight, (4 * SIZE_DOUBLINGS - quarters).into(), (4 * SIZE_DOUBLINGS).into());
+        let short = mul_div(weight, (4 * SIZE_FACTOR_DOUBLINGS - quarters).into(), (4 * SIZE_FACTOR_DOUBLINGS).into());
         let cores = self.durable.jobs.get(&id).map_or(1, |entry| entry.resource_request.scheduling.cores_min);
         (2 * short + mul_div(weight, all.min(cores.into()), all)) / 3
     }
@@ -168,7 +168,7 @@ impl Cluster {
             .iter()
             .position(|other| *other == at)
             .map_or(0, |nth| nth + 1);
-        let preemption_tier = self.preemption.tier(subqueue.queue);
+        let preemption_tier = self.preemption.queue_tier(subqueue.queue);
         Some(PriorityKey {
             preemption_tier,
             overdue_since,

@@ -76,7 +76,7 @@ impl SchedulingPolicy {
     }
 
     /// Whether lists of users and accounts both admit a user in an account.
-    pub(crate) fn admits(
+    pub(crate) fn lists_admit_user(
         &self,
         users: &AllowList<u32>,
         accounts: &AllowList<String>,

@@ -134,7 +134,7 @@ impl Cluster {
                     let end = subtask.map_or(whole, |length| {
                         length.expected_end(node_share.last_launch.unwrap_or(now), now)
                     });
-                    let pool = has_gres.then(|| self.pool(id, node_share.node)).flatten();
+                    let pool = has_gres.then(|| self.core_pool_for_job(id, node_share.node)).flatten();
                     let devices = pool
                         .map(|pool| pool.device_pool.devices_of_cores(&node_share.held_cores()))
                         .unwrap_or_default();
@@ -179,7 +179,7 @@ impl Cluster {
             false => job.cost_model().predict_ns(scheduling.longest).map(|ns| (scheduling.longest, ns)),
         };
         if let Some((cells, ns)) = run {
-            self.commit(ClusterRecord::Timed { kernel, cells, ns }, out);
+            self.commit_record(ClusterRecord::Timed { kernel, cells, ns }, out);
         }
     }
 }

@@ -258,7 +258,7 @@ impl QueueIndex {
         }
     }
 
-    fn move_job(&mut self, id: JobId, old: &IndexedJob, position: QueuePosition) {
+    fn set_queue_position(&mut self, id: JobId, old: &IndexedJob, position: QueuePosition) {
         for other in self.other_subqueues.get(&id).into_iter().flatten() {
             let pending = &mut self.subqueues[*other].pending;
             _ = if position == QueuePosition::InSubqueue { pending.insert(id) } else { pending.remove(&id) };
@@ -279,7 +279,7 @@ impl QueueIndex {
 
 impl Cluster {
     /// Applies a site's policy and calendar. The index is rebuilt if the policy has changed.
-    pub(crate) fn on_policy(
+    pub(crate) fn on_policy_changed(
         &mut self,
         policy: SchedulingPolicy,
         calendar: SiteCalendar,
@@ -321,7 +321,7 @@ impl Cluster {
 
     /// Advances the queue index's clock before an event is handled, and journals usage and refreshes priorities when
     /// that is due.
-    pub(crate) fn advance_clock(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+    pub(crate) fn advance_queue_clock(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.queue_index.now = now;
         if now >= self.queue_index.next_tick {
             self.queue_index.next_tick = now.saturating_add(self.queue_index.policy.tick_ns);
@@ -410,7 +410,7 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) {
         self.queue_index.update_load(id, &old, load);
-        self.queue_index.move_job(id, &old, position);
+        self.queue_index.set_queue_position(id, &old, position);
         if load.runs != old.load.runs && !self.queue_index.subqueues[old.subqueue].class.licenses.is_empty() {
             self.update_license_usage(id, load.runs);
         }

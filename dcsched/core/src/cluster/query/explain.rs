@@ -15,7 +15,7 @@ impl Cluster {
             return String::new();
         }
         if live.is_held_back {
-            return self.held_back_text(id).unwrap_or_default();
+            return self.held_back_reason(id).unwrap_or_default();
         }
         if live.is_merge_requested {
             return "waits for its command to merge the results: dcrun --attach".to_owned();
@@ -32,14 +32,14 @@ impl Cluster {
         if !self.has_disk_space {
             return "the scheduler's disk is full: nothing new is started until there is space".to_owned();
         }
-        if let Some(claim) = self.claim_wait_text(id) {
+        if let Some(claim) = self.preemption_wait_text(id) {
             return claim;
         }
         if let Some(rule) = self.blocking_rule_text(id) {
             return rule;
         }
         if self.undecoded_jobs.contains(&id)
-            && self.backfill_text(id).is_none()
+            && self.backfill_reservation_text(id).is_none()
             && self.durable.nodes.keys().any(|node| self.is_node_usable(*node))
             && let Some(first) = self.job_ahead_of(id)
         {
@@ -56,7 +56,7 @@ impl Cluster {
         }
         let held = self.durable.allocations.get(&id).filter(|allocation| allocation.missing_node_count() > 0);
         let request = held.map_or(&entry.resource_request.nodes, |allocation| &allocation.request.nodes);
-        let is_asked_for = |id: &&NodeId| request.allows(self.node_name(**id));
+        let is_asked_for = |id: &&NodeId| request.allows_node(self.node_name(**id));
         let mut eligible: Vec<_> = usable
             .iter()
             .filter(is_asked_for)
@@ -74,13 +74,13 @@ impl Cluster {
         if let Some(reason) =
             self.gres_shortage_text(id, &eligible).or_else(|| self.memory_shortage_text(id, &eligible))
         {
-            return reason + &self.backfill_text(id).unwrap_or_default();
+            return reason + &self.backfill_reservation_text(id).unwrap_or_default();
         }
         let has_room =
             |id: &&&NodeId| self.nodes.get(**id).is_some_and(|node| node.cores.free_count() >= demand.piece);
         let free = eligible.iter().filter(has_room).count();
         let entry =
-            self.backfill_text(id).or_else(|| Some(format!("; job {} is before it", self.job_ahead_of(id)?)));
+            self.backfill_reservation_text(id).or_else(|| Some(format!("; job {} is before it", self.job_ahead_of(id)?)));
         if let Some(allocation) = held {
             let (nodes, cores) = (allocation.missing_node_count(), allocation.request.cores);
             let each = if cores == 0 { "all cores free".to_owned() } else { format!("{cores} free cores") };

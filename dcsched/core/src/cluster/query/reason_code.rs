@@ -2,7 +2,7 @@
 //! every job of a long queue.
 
 use crate::cluster::{Cluster, JobId};
-use dc_model::cluster::query::detail::NEVER_SATISFIED;
+use dc_model::cluster::query::detail::NEVER_SATISFIED_REASON;
 use dc_model::cluster::{Hold, SchedulingInfo};
 
 impl Cluster {
@@ -18,7 +18,7 @@ impl Cluster {
                 Hold::ByUser => "JobHeldUser",
                 Hold::ByOperator => "JobHeldAdmin",
                 Hold::No if self.policy_hold_reason(id).is_some() => "PartitionConfig",
-                Hold::No if waits.stays && self.unsatisfiable_dependency(id).is_some() => NEVER_SATISFIED,
+                Hold::No if waits.stays && self.unsatisfiable_dependency(id).is_some() => NEVER_SATISFIED_REASON,
                 Hold::No if !waits.after.is_empty() => "Dependency",
                 Hold::No if waits.begin_ns.is_some_and(|ns| ns > self.queue_index.now) => "BeginTime",
                 Hold::No if waits.is_singleton => "Dependency",
@@ -41,7 +41,7 @@ impl Cluster {
             .map_or(&entry.resource_request.nodes, |holds| &holds.nodes);
         let usable = self.durable.nodes.keys().filter(|node| {
             self.is_node_usable_for(id, **node)
-                && request.allows(self.node_name(**node))
+                && request.allows_node(self.node_name(**node))
                 && self.is_node_in_job_queue(id, **node)
                 && self.meets_constraint(id, **node)
                 && self.blocking_maintenance(id, **node).is_none()

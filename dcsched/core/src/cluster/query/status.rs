@@ -88,7 +88,7 @@ impl Cluster {
                 Some(text) => ("AssocGrpCPUMinutesLimit", text),
                 None => {
                     return order
-                        .blocking_limit(&subqueue.limit_counters, |kind| self.min_to_start(id, kind));
+                        .blocking_limit_reason(&subqueue.limit_counters, |kind| self.min_amount_to_start(id, kind));
                 }
             },
         };
@@ -96,7 +96,7 @@ impl Cluster {
     }
 
     /// Describes a job's backfill reservation, as a suffix for its pending reason.
-    pub(crate) fn backfill_text(&self, id: JobId) -> Option<String> {
+    pub(crate) fn backfill_reservation_text(&self, id: JobId) -> Option<String> {
         let it = self.queue_index.backfill_reservations.iter().find(|it| it.job == id)?;
         let nodes = match it.nodes.len() {
             ..=LISTED_NODES_MAX => {
@@ -119,7 +119,7 @@ impl Cluster {
             (&self.queue_index.policy, &entry.resource_request.scheduling, entry.resource_request.policy());
         let subqueue = self.queue_index.subqueue_of(id)?;
         let association = &self.queue_index.associations[subqueue.association];
-        let tenths = association.consumed(self.queue_index.now, policy.half_life_ns).recent_ms * 10 / HOUR_MS;
+        let tenths = association.usage_at(self.queue_index.now, policy.half_life_ns).recent_ms * 10 / HOUR_MS;
         let length = self.best_case_duration(id, subqueue);
         let time = match length.expected_ns() {
             Some(ns) if length.limit_ns == Some(ns) => format!("{}, its time limit", display_duration(ns)),
@@ -209,7 +209,7 @@ impl Cluster {
 
     /// Returns the rows of the fair-share list: each account, followed by its users that have had a job.
     #[must_use]
-    pub fn share_rows(&self) -> Vec<ShareRow> {
+    pub fn fair_share_rows(&self) -> Vec<ShareRow> {
         let (order, mut rows) = (&self.queue_index, Vec::new());
         for (at, account) in order.policy.accounts.iter().enumerate() {
             let parent = order.policy.accounts[account.parent].name.clone();
@@ -229,7 +229,7 @@ impl Cluster {
                 .range((at, 0)..=(at, u32::MAX))
                 .map(|(_, it)| &order.associations[*it])
             {
-                let used = association.consumed(order.now, order.policy.half_life_ns);
+                let used = association.usage_at(order.now, order.policy.half_life_ns);
                 let (user, recent_ms, total_ms) = (
                     Some((association.uid, association.fair_share_permille as u32)),
                     used.recent_ms,

@@ -6,7 +6,7 @@ use crate::cluster::{Cluster, JobId, NodeId};
 use dc_model::Tick;
 
 /// How many pending jobs of each subqueue the search for stuck jobs examines. Later ones come to the front in time.
-const JOBS_PER_SUBQUEUE_MAX: usize = 8;
+const STUCK_SEARCH_JOBS_PER_SUBQUEUE: usize = 8;
 /// Maximum number of jobs and nodes that one search for stuck jobs examines.
 const STUCK_SCANS_MAX: usize = 20_000;
 
@@ -40,12 +40,12 @@ impl Cluster {
                 self.jobs.get(id).is_some_and(|live| live.node_shares.is_empty())
                     && self.allocation_cores(**id).next().is_none()
             };
-            for id in subqueue.pending.iter().filter(has_no_cores).take(JOBS_PER_SUBQUEUE_MAX) {
+            for id in subqueue.pending.iter().filter(has_no_cores).take(STUCK_SEARCH_JOBS_PER_SUBQUEUE) {
                 scans += 1;
                 if scans > STUCK_SCANS_MAX {
                     break;
                 }
-                if self.is_stuck(*id, subqueue, &mut scans) {
+                if self.is_job_stuck(*id, subqueue, &mut scans) {
                     let submitted = self
                         .durable
                         .jobs
@@ -62,7 +62,7 @@ impl Cluster {
 
     /// Whether the end of other jobs would not help a job: too few nodes can run it, or enough of them are idle
     /// already.
-    fn is_stuck(&self, id: JobId, subqueue: &Subqueue, scans: &mut usize) -> bool {
+    fn is_job_stuck(&self, id: JobId, subqueue: &Subqueue, scans: &mut usize) -> bool {
         let Some(entry) = self.durable.jobs.get(&id).filter(|_| self.blocking_rule(id).is_none()) else {
             return false;
         };
@@ -100,7 +100,7 @@ impl Cluster {
         // A node in maintenance is expected back, with whatever the job needs.
         let will_return = |node: NodeId| {
             self.is_in_maintenance(node, self.queue_index.now)
-                && request.allows(self.node_name(node))
+                && request.allows_node(self.node_name(node))
                 && self.is_node_in_job_queue(id, node)
         };
         let nodes = self.durable.nodes.keys();
@@ -117,7 +117,7 @@ impl Cluster {
         if subqueue.limit_counters.iter().any(is_limited)
             || is_gang
             || !subqueue.class.licenses.is_empty()
-            || entry.resource_request.policy().constraint.choices() > 1
+            || entry.resource_request.policy().constraint.alternative_count() > 1
         {
             return false;
         }
@@ -130,7 +130,7 @@ impl Cluster {
                     .backfill_reservations
                     .iter()
                     .any(|it| it.job != id && it.nodes.contains_key(&node))
-                && self.unclaimed_amount(id, node).is_none()
+                && self.unclaimed_node_resources(id, node).is_none()
                 && self.blocking_maintenance(id, node).is_none()
         };
         are_enough(&mut self.free_nodes.iter().map(|(.., node)| is_idle(*node).then(|| cores_for_it(*node))?))

@@ -79,7 +79,7 @@ impl<'a> JobView<'a> {
 
     /// How often a script, or any task of an array, was launched again after an interruption.
     #[must_use]
-    pub fn reruns(&self) -> u64 {
+    pub fn rerun_count(&self) -> u64 {
         self.entry.incidents().interruptions.values().map(|it| u64::from(it.reruns)).sum()
     }
 
@@ -224,7 +224,7 @@ impl<'a> NodeView<'a> {
         let device_pool = self.live.map(|node| &node.cores.device_pool);
         device_pool
             .map(|device_pool| {
-                (GresCounts::from_devices(&device_pool.all), GresCounts::from_devices(device_pool.used()))
+                (GresCounts::from_devices(&device_pool.all), GresCounts::from_devices(device_pool.used_devices()))
             })
             .unwrap_or_default()
     }
@@ -245,7 +245,7 @@ impl<'a> NodeView<'a> {
     /// The node's speed, in thousandths of a typical node's.
     #[must_use]
     pub fn speed_permille(&self) -> u32 {
-        self.live.map_or(0, LiveNode::speed)
+        self.live.map_or(0, LiveNode::effective_speed_permille)
     }
 
     /// Jobs that have cores on the node.
@@ -270,7 +270,7 @@ impl Cluster {
     /// The nodes that an allocation has, and how many cores of each.
     pub fn allocation_cores(&self, allocation: JobId) -> impl Iterator<Item = (NodeId, u32)> + '_ {
         let live = self.allocations.get(&allocation);
-        live.into_iter().flat_map(|live| &live.pools).map(|(node, cores)| (*node, cores.carved_count()))
+        live.into_iter().flat_map(|live| &live.pools).map(|(node, cores)| (*node, cores.carved_core_count()))
     }
 
     /// The job that a user has submitted with this idempotency key.
@@ -301,13 +301,13 @@ impl Cluster {
 
     /// The highest job number given so far.
     #[must_use]
-    pub fn last_job(&self) -> JobId {
+    pub fn last_job_id(&self) -> JobId {
         self.durable.last_job
     }
 
     /// The time of the newest submission among the jobs that are kept.
     #[must_use]
-    pub fn last_submission(&self) -> Option<Tick> {
+    pub fn last_submission_time(&self) -> Option<Tick> {
         self.durable.jobs.values().map(|entry| entry.resource_request.scheduling.submitted).max()
     }
 

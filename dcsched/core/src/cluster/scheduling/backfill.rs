@@ -81,7 +81,7 @@ struct BackfillCandidate {
 }
 
 impl BackfillCandidate {
-    fn free_at(&self, at: Tick) -> ResourceAmount {
+    fn free_resources_at(&self, at: Tick) -> ResourceAmount {
         let mut free = self.capacity.clone();
         self.busy.iter().filter(|(end, _)| *end > at).for_each(|(_, used)| free.subtract(used));
         free
@@ -99,7 +99,7 @@ struct BackfillRequest<'a> {
 impl BackfillRequest<'_> {
     /// Fits the job onto the first candidate nodes that have capacity at time `at`. Returns what it would take of each,
     /// or `None` if they are not enough.
-    fn fit_at<'a>(
+    fn fit_on_nodes_at<'a>(
         &self,
         candidates: &'a [BackfillCandidate],
         at: Tick,
@@ -110,7 +110,7 @@ impl BackfillRequest<'_> {
         let ranks_max = per_node.min(left.rank_count().div_ceil(whole.nodes_min.max(1) as u32));
         let ranks_min = left.rank_count().checked_div(request.nodes_max).unwrap_or(1).max(1);
         for candidate in candidates {
-            let (all, free) = (candidate.capacity.cores, candidate.free_at(at));
+            let (all, free) = (candidate.capacity.cores, candidate.free_resources_at(at));
             let least = if whole.is_exclusive {
                 all
             } else {
@@ -155,16 +155,16 @@ impl Cluster {
             return self.queue_index.backfill_reservations.push(reused);
         }
         let per_rank = match self.jobs.get(&id).and_then(|live| live.job.as_ref()) {
-            _ if whole.ranks.rank_count() > 0 => self.needed_amount(id, whole.ranks.mem_bytes, 1),
-            Some(job) if job.spec().is_gang() => self.needed_amount(
+            _ if whole.ranks.rank_count() > 0 => self.needed_resources(id, whole.ranks.mem_bytes, 1),
+            Some(job) if job.spec().is_gang() => self.needed_resources(
                 id,
                 job.core_demand().piece_mem_bytes,
                 self.ranks_per_piece(id, job.core_demand()),
             ),
-            _ => self.needed_amount(id, self.requested_memory_bytes(id), 1),
+            _ => self.needed_resources(id, self.requested_memory_bytes(id), 1),
         };
         let backfill_request = BackfillRequest { request, whole, per_rank };
-        let reservation = self.compute_reservation(
+        let reservation = self.compute_backfill_reservation(
             &eligibility,
             &backfill_request,
             self.backfill_candidates(id, &backfill_request, before),
@@ -216,7 +216,7 @@ impl Cluster {
         nodes.into_iter().map(candidate).collect()
     }
 
-    fn compute_reservation(
+    fn compute_backfill_reservation(
         &self,
         eligibility: &JobEligibility,
         backfill_request: &BackfillRequest<'_>,
@@ -235,7 +235,7 @@ impl Cluster {
                 (it.free_cores, !it.was_reserved, 0)
             }
         });
-        let mut start = self.earliest_start(eligibility, backfill_request, &mut candidates)?;
+        let mut start = self.earliest_backfill_start(eligibility, backfill_request, &mut candidates)?;
         // There is capacity, but not in a shape that the job can use. Only emptying nodes helps.
         let is_fragmented = start == now && is_overdue;
         if is_fragmented {
@@ -251,11 +251,11 @@ impl Cluster {
         let counted_at = if start == Tick::MAX || is_overdue { now } else { start };
         let slot = |(candidate, reserved_amount): (&BackfillCandidate, ResourceAmount)| {
             let mut spare =
-                if is_fragmented { ResourceAmount::default() } else { candidate.free_at(counted_at) };
+                if is_fragmented { ResourceAmount::default() } else { candidate.free_resources_at(counted_at) };
             spare.subtract(&reserved_amount);
             (candidate.node, ReservedNodeShare { reserved_amount, spare })
         };
-        let nodes = backfill_request.fit_at(&candidates, start)?.into_iter().map(slot).collect();
+        let nodes = backfill_request.fit_on_nodes_at(&candidates, start)?.into_iter().map(slot).collect();
         let items = candidates
             .iter()
             .map(|it| 1 + it.busy.len())
@@ -273,7 +273,7 @@ impl Cluster {
     }
 
     /// The first time at which the job fits, its queue is open and no maintenance is in the way.
-    fn earliest_start(
+    fn earliest_backfill_start(
         &self,
         eligibility: &JobEligibility,
         backfill_request: &BackfillRequest<'_>,
@@ -285,12 +285,12 @@ impl Cluster {
             times.sort_unstable();
             times.dedup();
             let first =
-                times.get(times.partition_point(|at| backfill_request.fit_at(candidates, *at).is_none()))?;
+                times.get(times.partition_point(|at| backfill_request.fit_on_nodes_at(candidates, *at).is_none()))?;
             let start = self.queue_index.calendar.queue_opens_at(eligibility.queue, *first);
             let mut is_clear = true;
             for candidate in candidates.iter_mut() {
                 let until = self.maintenance_blocks_until(eligibility, candidate.node, start);
-                if let Some(until) = until.filter(|_| candidate.free_at(start).cores > 0) {
+                if let Some(until) = until.filter(|_| candidate.free_resources_at(start).cores > 0) {
                     candidate.busy.push((until, candidate.capacity.clone()));
                     is_clear = false;
                 }

@@ -84,7 +84,7 @@ impl Cluster {
             subqueue.limit_counters.iter().flat_map(|at| LimitedResource::ALL.map(|kind| (*at, kind)))
         {
             let Some((max, used)) = order.limit_counters[at].limit_and_usage(kind) else { continue };
-            let (least, left) = (self.min_to_start(priority_key.id, kind), &mut left[kind as usize]);
+            let (least, left) = (self.min_amount_to_start(priority_key.id, kind), &mut left[kind as usize]);
             if least > max {
                 return Err(BlockedScope::Job);
             }
@@ -121,7 +121,7 @@ impl Cluster {
     /// `None` if the job has started in another of its queues during this pass, or its time limit is too long for this
     /// one.
     fn duration_in_subqueue(&self, id: JobId, subqueue: &Subqueue) -> Option<DurationEstimate> {
-        let (mut length, policy) = (self.holding_duration(id), &self.queue_index.policy);
+        let (mut length, policy) = (self.core_holding_duration(id), &self.queue_index.policy);
         let Some(request) = self.durable.jobs.get(&id).map(|entry| &entry.resource_request) else {
             return Some(length);
         };
@@ -139,7 +139,7 @@ impl Cluster {
             let limit_ns = of_task.or(crate::cluster::priority::predict::time_limit_ns(request));
             // The limit of an undecoded array was checked at its submission.
             if limit_ns.is_some() || self.jobs.get(&id).is_some_and(|live| live.job.is_some()) {
-                policy.check_time(subqueue.queue, subqueue.class.qos, limit_ns).ok()?;
+                policy.check_time_limit(subqueue.queue, subqueue.class.qos, limit_ns).ok()?;
             }
         }
         Some(length)
@@ -156,7 +156,7 @@ impl Cluster {
     }
 
     /// How long a job would hold cores that it gets now.
-    pub(crate) fn holding_duration(&self, id: JobId) -> DurationEstimate {
+    pub(crate) fn core_holding_duration(&self, id: JobId) -> DurationEstimate {
         let length = self.remaining_duration(id);
         DurationEstimate {
             limit_ns: length.limit_ns.into_iter().chain(self.reservation_left_ns(id)).min(),
@@ -270,7 +270,7 @@ impl Cluster {
     /// The free cores of a node that the job being scheduled may take.
     pub(crate) fn free_cores_for(&self, id: JobId, node: NodeId) -> u32 {
         let Some(eligibility) = &self.queue_index.eligibility else {
-            return self.pool(id, node).map_or(0, |pool| pool.free_count());
+            return self.core_pool_for_job(id, node).map_or(0, |pool| pool.free_count());
         };
         if !eligibility.can_start_now
             || self.maintenance_blocks_until(eligibility, node, self.queue_index.now).is_some()
@@ -278,13 +278,13 @@ impl Cluster {
             return 0;
         }
         let free = self.nodes.get(&node).map_or(0, |node| node.cores.free_count());
-        let free = self.unclaimed_amount(id, node).map_or(free, |left| left.cores);
-        let spare = self.spare_amounts(node).fold(free, |least, spare| least.min(spare.cores));
+        let free = self.unclaimed_node_resources(id, node).map_or(free, |left| left.cores);
+        let spare = self.backfill_spare_resources(node).fold(free, |least, spare| least.min(spare.cores));
         u64::from(spare).min(eligibility.cores_left) as u32
     }
 
     /// The spare resources of a node under each backfill reservation that the job being scheduled could delay.
-    fn spare_amounts(&self, node: NodeId) -> impl Iterator<Item = &ResourceAmount> {
+    fn backfill_spare_resources(&self, node: NodeId) -> impl Iterator<Item = &ResourceAmount> {
         let order = &self.queue_index;
         let delayed = order.backfill_reservations.iter().filter(|it| {
             order.eligibility.as_ref().is_some_and(|eligibility| it.applies_to(order.now, eligibility))
@@ -293,7 +293,7 @@ impl Cluster {
     }
 
     /// Builds a resource amount of `mem_bytes` of memory and the devices that a job needs for this many ranks.
-    pub(crate) fn needed_amount(&self, id: JobId, mem_bytes: u64, ranks: u32) -> ResourceAmount {
+    pub(crate) fn needed_resources(&self, id: JobId, mem_bytes: u64, ranks: u32) -> ResourceAmount {
         let mut need =
             ResourceAmount::new(0, 0, self.gres_request(id).unwrap_or(&GresCounts::NONE)).for_ranks(ranks, 0);
         need.mem_bytes = mem_bytes;
@@ -302,17 +302,17 @@ impl Cluster {
 
     /// How many times [`Cluster::needed_amount`] fits beside a node's backfill reservations and within the GPU limits.
     pub(crate) fn ranks_fitting_spare(&self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
-        let unclaimed = self.queue_index.eligibility.and_then(|_| self.unclaimed_amount(id, node));
-        self.spare_amounts(node)
+        let unclaimed = self.queue_index.eligibility.and_then(|_| self.unclaimed_node_resources(id, node));
+        self.backfill_spare_resources(node)
             .chain(&unclaimed)
-            .map(|spare| self.needed_amount(id, mem_bytes, ranks).guaranteed_fit_count(spare))
+            .map(|spare| self.needed_resources(id, mem_bytes, ranks).guaranteed_fit_count(spare))
             .fold(self.fit_count_in_gpu_limit(id, ranks), u32::min)
     }
 
     /// Subtracts resources that the job being scheduled has taken on a node from its limits and from the spare part of
     /// backfill reservations.
     pub(crate) fn track_taken_resources(&mut self, node: NodeId, taken: &ResourceAmount) {
-        self.override_claims(node);
+        self.override_preemption_claims(node);
         let Some(eligibility) = &mut self.queue_index.eligibility else { return };
         eligibility.cores_left = eligibility.cores_left.saturating_sub(taken.cores.into());
         if eligibility.gpus_left < u64::MAX {
@@ -361,7 +361,7 @@ impl Cluster {
             .filter(|it| self.is_node_selected(&it.nodes, node))
             .peekable();
         there.peek()?;
-        let (uid, length) = (self.durable.jobs.get(&id)?.uid, self.holding_duration(id));
+        let (uid, length) = (self.durable.jobs.get(&id)?.uid, self.core_holding_duration(id));
         let named = self.queue_index.subqueue_of(id).and_then(|subqueue| subqueue.class.reservation);
         there.find(|it| {
             it.blocks_start((uid, named), self.queue_index.now, length.limit_ns.or(length.predicted_ns))

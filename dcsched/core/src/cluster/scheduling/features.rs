@@ -53,7 +53,7 @@ impl SchedulingPolicy {
     /// Whether a job's reservation and constraint allow the nodes that providers add.
     pub(crate) fn allows_new_nodes(&self, request: &PolicyRequest) -> bool {
         request.reservation.is_empty()
-            && request.constraint.is_met_by_any_choice(&self.features.default_features)
+            && request.constraint.is_met_by_any_alternative(&self.features.default_features)
     }
 }
 
@@ -93,7 +93,7 @@ impl Cluster {
     /// The terms of a job's `[a|b]` constraint that match all nodes it has. Empty if its nodes need not match one term.
     pub(crate) fn constraint_choices(&self, id: JobId) -> Vec<usize> {
         let Some(constraint) =
-            self.active_constraint(id).filter(|it| it.choices() > 1 && !self.is_scheduled_per_task(id))
+            self.active_constraint(id).filter(|it| it.alternative_count() > 1 && !self.is_scheduled_per_task(id))
         else {
             return Vec::new();
         };
@@ -109,7 +109,7 @@ impl Cluster {
         };
         let agrees =
             |choice: &usize| nodes.iter().all(|node| constraint.is_met(*choice, self.features_of(*node)));
-        (0..constraint.choices()).filter(agrees).collect()
+        (0..constraint.alternative_count()).filter(agrees).collect()
     }
 
     /// Skips the search for nodes if constraints and reservations leave the job being scheduled no free core. A backlog
@@ -125,7 +125,7 @@ impl Cluster {
         if !self.queue_index.exhausted_node_sets.iter().any(is_same) {
             let is_open = |node: NodeId| {
                 self.subqueue_has_node(&self.queue_index.subqueues[eligibility.priority_key.subqueue], node)
-                    && constraint.is_met_by_any_choice(self.features_of(node))
+                    && constraint.is_met_by_any_alternative(self.features_of(node))
                     && (eligibility.reservation.is_some() || !self.is_reserved_now(node))
             };
             if self.free_nodes.iter().any(|room| is_open(room.2)) {
@@ -143,7 +143,7 @@ impl Cluster {
     pub(crate) fn meets_constraint(&self, id: JobId, node: NodeId) -> bool {
         self.active_constraint(id).is_none_or(|constraint| match self.queue_index.constraint_choice {
             Some((job, choice)) if job == id => constraint.is_met(choice, self.features_of(node)),
-            _ => constraint.is_met_by_any_choice(self.features_of(node)),
+            _ => constraint.is_met_by_any_alternative(self.features_of(node)),
         })
     }
 }

@@ -26,7 +26,7 @@ impl Cluster {
         let is_usable = self.is_node_usable(id);
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let free = node.cores.free_count();
-        let key = (is_usable && free > 0).then(|| (Reverse(free), Reverse(node.speed()), id));
+        let key = (is_usable && free > 0).then(|| (Reverse(free), Reverse(node.effective_speed_permille()), id));
         // A change of the measured speed alone takes effect with the next change of free cores.
         if node.free_node_key.map(|(free, ..)| free) == key.map(|(free, ..)| free) {
             return;
@@ -82,7 +82,7 @@ impl Cluster {
         if let Some(allocation) = self.allocation_of(id) {
             let cores = self.allocation_pools(id, allocation);
             let key = |(node, cores): (&NodeId, &crate::cluster::state::core_pool::NodeCorePool)| {
-                let speed = self.nodes.get(node).map_or(0, |node| node.speed());
+                let speed = self.nodes.get(node).map_or(0, |node| node.effective_speed_permille());
                 (Reverse(cores.free_count()), Reverse(speed), *node)
             };
             let mut free_nodes: Vec<_> = cores.into_iter().flatten().map(key).collect();

@@ -75,7 +75,7 @@ impl Cluster {
             Some(cores) if cores.core_count() > 0 => (cores.core_count(), cores.memory_bytes()),
             _ => unknown_size,
         };
-        let nodes = self.nodes_in_queue(queue).filter(|id| request.allows(&self.durable.nodes[id].name));
+        let nodes = self.nodes_in_queue(queue).filter(|id| request.allows_node(&self.durable.nodes[id].name));
         nodes
             .map(size)
             .chain(self.on_demand_node_sizes(queue).iter().copied().filter(|_| request.only.is_empty()))
@@ -145,7 +145,7 @@ impl Cluster {
         }
         let mut events = Vec::new();
         for (node, ranks, cores_per_node) in nodes_min {
-            let Some(pool) = self.pool(id, node) else { continue };
+            let Some(pool) = self.core_pool_for_job(id, node) else { continue };
             let cores_per_node = self.pick_share_cores(
                 id,
                 node,
@@ -181,7 +181,7 @@ impl Cluster {
         let may_use = |node: &&NodeId| {
             self.is_node_usable_for(id, **node) && self.is_node_eligible(id, request, **node)
         };
-        let pools = self.nodes.keys().filter(may_use).filter_map(|node| self.pool(id, *node));
+        let pools = self.nodes.keys().filter(may_use).filter_map(|node| self.core_pool_for_job(id, *node));
         let mut cores: Vec<u32> = pools.map(|pool| pool.core_count()).collect();
         cores.sort_unstable_by(|a, b| b.cmp(a));
         cores.truncate(if nodes_max == 0 { usize::MAX } else { nodes_max as usize });
@@ -212,7 +212,7 @@ impl Cluster {
         let mut slots = Vec::new();
         for (at, node) in nodes.iter().enumerate() {
             let mut ranks_max = max_ranks_on_node(request, at, left.rank_count());
-            let Some(pool) = self.pool(id, *node) else { continue };
+            let Some(pool) = self.core_pool_for_job(id, *node) else { continue };
             if let Some(fitting) = pool.memory_free_bytes().checked_div(left.mem_bytes) {
                 ranks_max = ranks_max.min(u32::try_from(fitting).unwrap_or(u32::MAX));
             }

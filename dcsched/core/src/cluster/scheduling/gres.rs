@@ -57,14 +57,14 @@ impl Cluster {
     /// Whether a node has the counted resources that a job requests, free or not.
     pub(crate) fn has_requested_gres(&self, id: JobId, node: NodeId) -> bool {
         let has = |each: &GresCounts| {
-            self.nodes.get(&node).is_some_and(|node| each.times_in(&node.cores.device_pool.all) > 0)
+            self.nodes.get(&node).is_some_and(|node| each.times_fitting_in(&node.cores.device_pool.all) > 0)
         };
         self.gres_request(id).is_none_or(has)
     }
 
     /// How many ranks of a job the free devices of a pool are enough for.
     pub(crate) fn ranks_fitting_free_gres(&self, id: JobId, pool: &NodeCorePool) -> u32 {
-        self.gres_request(id).map_or(u32::MAX, |each| each.times_in(&pool.device_pool.free))
+        self.gres_request(id).map_or(u32::MAX, |each| each.times_fitting_in(&pool.device_pool.free))
     }
 
     /// For a job with devices, the number of ranks in the smallest unit of cores that it can take: all ranks if the
@@ -80,7 +80,7 @@ impl Cluster {
     /// Picks cores for a node share, and takes the devices for this many ranks. The caller takes the cores.
     pub(crate) fn pick_share_cores(&mut self, id: JobId, node: NodeId, count: u32, ranks: u32) -> Vec<u32> {
         let each = self.gres_request(id).cloned().unwrap_or_default();
-        let Some(pool) = self.pool_mut(id, node) else { return Vec::new() };
+        let Some(pool) = self.core_pool_for_job_mut(id, node) else { return Vec::new() };
         let (cores, devices) = pool.pick_with_devices(count, &each, ranks);
         pool.device_pool.assign_with_cores(&cores, devices);
         cores
@@ -110,10 +110,10 @@ impl Cluster {
     /// and the script may use all cores.
     pub(crate) fn widen_placement_in_allocation(&self, id: JobId, placement: &mut RankPlacement) {
         let Some(allocation) = self.allocation_of(id) else { return };
-        if self.shares_devices(id) {
+        if self.step_shares_devices(id) {
             return placement.devices = self.devices_of_step(id, placement.node);
         }
-        if let Some(pool) = self.pool(id, placement.node).filter(|_| placement.devices.is_empty()) {
+        if let Some(pool) = self.core_pool_for_job(id, placement.node).filter(|_| placement.devices.is_empty()) {
             placement.devices.clone_from(&pool.device_pool.all);
         }
         if allocation == id {
@@ -126,7 +126,7 @@ impl Cluster {
         let each = self.gres_request(id)?;
         let pool = |node: &&NodeId| {
             if self.is_inside_allocation(id) {
-                self.pool(id, **node)
+                self.core_pool_for_job(id, **node)
             } else {
                 self.nodes.get(node).map(|node| &node.cores)
             }
@@ -164,9 +164,9 @@ impl Cluster {
         for id in self.durable.nodes.keys().filter(|id| may_use(**id)) {
             slots.push(match (allocation, self.nodes.get(id).filter(|node| node.cores.core_count() > 0)) {
                 (Some(allocation), _) => {
-                    allocation.devices.get(id).map_or(0, |devices| each.times_in(devices))
+                    allocation.devices.get(id).map_or(0, |devices| each.times_fitting_in(devices))
                 }
-                (None, Some(node)) => each.times_in(&node.cores.device_pool.all),
+                (None, Some(node)) => each.times_fitting_in(&node.cores.device_pool.all),
                 (None, None) => return Ok(()),
             });
         }

@@ -48,7 +48,7 @@ impl SchedulingPolicy {
     }
 
     /// Why the site cannot give a job its licenses.
-    pub(crate) fn license_refusal(&self, request: &PolicyRequest) -> Option<String> {
+    pub(crate) fn license_refusal_reason(&self, request: &PolicyRequest) -> Option<String> {
         request.licenses.iter().find_map(|(name, count)| {
             let Some(license) = self.licenses.iter().find(|it| it.name == name) else {
                 return Some(format!("license {name} is not in dc.toml"));
@@ -130,7 +130,7 @@ impl Cluster {
             eligibility.priority_key.id,
             &self.queue_index.subqueues[eligibility.priority_key.subqueue].class.licenses,
         );
-        if subqueue_licenses.is_empty() || self.min_to_start(id, LimitedResource::Runs) == 0 {
+        if subqueue_licenses.is_empty() || self.min_amount_to_start(id, LimitedResource::Runs) == 0 {
             return Ok(u64::MAX);
         }
         if self.are_licenses_uncertain(subqueue_licenses) {
@@ -138,7 +138,7 @@ impl Cluster {
         }
         let runs = |(license, count)| self.licenses_left(id, license, eligibility.duration.limit_ns) / count;
         let runs = self.licenses_of_job(id).into_iter().map(runs).min().unwrap_or(u64::MAX);
-        if runs >= self.min_to_start(id, LimitedResource::Runs) {
+        if runs >= self.min_amount_to_start(id, LimitedResource::Runs) {
             return Ok(runs);
         }
         let is_exhausted = subqueue_licenses.iter().any(|license| self.licenses_free(*license) == 0);
@@ -187,7 +187,7 @@ impl Cluster {
     }
 
     pub(crate) fn claim_licenses(&mut self, id: JobId, start: Tick) {
-        let runs = self.min_to_start(id, LimitedResource::Runs);
+        let runs = self.min_amount_to_start(id, LimitedResource::Runs);
         let claim = |(license, count)| LicenseClaim { job: id, license, count: count * runs, start };
         let claims: Vec<_> = self.licenses_of_job(id).into_iter().map(claim).collect();
         self.drop_license_claims(id);
@@ -201,7 +201,7 @@ impl Cluster {
                 self.durable.jobs.get(&holder).and_then(|entry| time_limit_ns(&entry.resource_request))?;
             Some(self.time_limit_start(holder).saturating_add(limit_ns))
         };
-        let runs = self.min_to_start(id, LimitedResource::Runs);
+        let runs = self.min_amount_to_start(id, LimitedResource::Runs);
         let freed = |(license, count): (usize, u64)| {
             let needed =
                 count * runs + self.other_license_claims(id, license).map(|it| it.count).sum::<u64>();
@@ -227,11 +227,11 @@ impl Cluster {
     pub(crate) fn license_wait_text(&self, id: JobId) -> Option<String> {
         let subqueue_licenses =
             Some(&self.queue_index.subqueue_of(id)?.class.licenses).filter(|it| !it.is_empty())?;
-        let runs = Some(self.min_to_start(id, LimitedResource::Runs)).filter(|runs| *runs > 0)?;
+        let runs = Some(self.min_amount_to_start(id, LimitedResource::Runs)).filter(|runs| *runs > 0)?;
         if self.are_licenses_uncertain(subqueue_licenses) {
             return Some("waits for licenses until all nodes have reported what they run".to_owned());
         }
-        let limit_ns = self.holding_duration(id).limit_ns;
+        let limit_ns = self.core_holding_duration(id).limit_ns;
         self.licenses_of_job(id).into_iter().find_map(|(license, count)| {
             let (SiteLicense { name, count: all }, needed) =
                 (&self.queue_index.policy.licenses[license], count * runs);

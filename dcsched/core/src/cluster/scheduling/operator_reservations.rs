@@ -23,7 +23,7 @@ impl SchedulingPolicy {
     }
 
     /// Why a job may not use the reservation that it names.
-    pub(crate) fn reservation_refusal(
+    pub(crate) fn reservation_refusal_reason(
         &self,
         uid: u32,
         account: usize,
@@ -33,7 +33,7 @@ impl SchedulingPolicy {
         let Some(it) = self.reservation_of(request).map(|at| &self.operator_reservations[at]) else {
             return Some(format!("reservation {name} is not in dc.toml"));
         };
-        (!self.admits(&it.users, &it.accounts, uid, account))
+        (!self.lists_admit_user(&it.users, &it.accounts, uid, account))
             .then(|| format!("reservation {name} is not open to the job's user or account"))
     }
 }

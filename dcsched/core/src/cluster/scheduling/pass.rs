@@ -13,15 +13,15 @@ use std::collections::BTreeSet;
 
 /// After examining this many nodes, a scheduling pass leaves each subqueue at its first job that gets no cores, as
 /// after [`SKIPPED_JOBS_MAX`] such jobs.
-const NODE_SCANS_MAX: u32 = 50_000;
+const NODE_SCANS_PER_PASS_MAX: u32 = 50_000;
 /// A pass stops preempting after this many failed victim searches, or after examining [`EXAMINED_WORK_MAX`] items of
 /// running work.
-const FAILED_SEARCHES_MAX: usize = 16;
+const FAILED_VICTIM_SEARCHES_MAX: usize = 16;
 const EXAMINED_WORK_MAX: usize = 100_000;
 /// The next search for preemption victims waits [`SEARCH_DELAY_NS`] per this many items of running work that the last
 /// one examined. That bounds the share of the scheduler's time that searches take.
-const SEARCH_DELAY_ITEMS: usize = 256;
-const SEARCH_DELAY_NS: u64 = 10_000_000;
+const VICTIM_SEARCH_DELAY_ITEMS: usize = 256;
+const VICTIM_SEARCH_DELAY_NS: u64 = 10_000_000;
 
 /// State of the search for preemption victims within one pass.
 #[derive(Default)]
@@ -37,7 +37,7 @@ impl Cluster {
     pub(crate) fn run_scheduling_pass(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.update_queue_index(out);
         self.refresh_priorities();
-        self.advance_victims(now, out);
+        self.advance_preemption_victims(now, out);
         // A second pass for cores that jobs released during the first.
         for _ in 0..2 {
             if !self.needs_pass || !self.has_disk_space {
@@ -48,7 +48,7 @@ impl Cluster {
             self.needs_pass = false;
             self.schedule_in_allocations(now, out);
             self.schedule_subqueues(now, out);
-            self.advance_victims(now, out);
+            self.advance_preemption_victims(now, out);
         }
     }
 
@@ -82,7 +82,7 @@ impl Cluster {
         self.queue_index.license_usage.claims.clear();
         self.queue_index.exhausted_node_sets.clear();
         let (mut walk, mut awaited) = (PriorityWalk::default(), BTreeSet::new());
-        let (mut skipped, mut scan_budget) = (0, NODE_SCANS_MAX);
+        let (mut skipped, mut scan_budget) = (0, NODE_SCANS_PER_PASS_MAX);
         let proving = std::mem::take(&mut self.preemption.queues_awaiting_proof);
         self.schedule_preemptors(now, out);
         self.schedule_replacement_nodes(now, out);
@@ -100,7 +100,7 @@ impl Cluster {
                 continue;
             }
             if !self.is_waiting_for_nodes(priority_key.id) {
-                self.ensure_decoded(now, priority_key.id, out);
+                self.ensure_job_decoded(now, priority_key.id, out);
             }
             let mut is_served =
                 match self.schedule_if_eligible(now, priority_key, &mut awaited, &mut scan_budget, out) {
@@ -160,7 +160,7 @@ impl Cluster {
                 *left = max
                     .saturating_sub(used + sharing.map(|claim| claim.amount_of(kind)).sum::<u64>())
                     .min(*left);
-                if *left < self.min_to_start(priority_key.id, kind) {
+                if *left < self.min_amount_to_start(priority_key.id, kind) {
                     return Err(BlockedScope::Job);
                 }
             }
@@ -187,14 +187,14 @@ impl Cluster {
                         now,
                         priority_key,
                         &mut BTreeSet::new(),
-                        &mut { NODE_SCANS_MAX },
+                        &mut { NODE_SCANS_PER_PASS_MAX },
                         out,
                     )
                     .is_ok();
             // The job may have reached a limit with the cores that it just got.
             may_start = may_start && self.set_eligibility(priority_key, &mut BTreeSet::new()).is_ok();
             self.queue_index.eligibility = None;
-            self.reduce_claim(priority_key.id, &had);
+            self.reduce_preemption_claim(priority_key.id, &had);
             self.queue_index.backfill_reservations.retain(|it| it.job != priority_key.id);
             let claim = self.preemption.claim_of(priority_key.id);
             let is_unmet = claim.is_some_and(|claim| !claim.claimed.is_empty());
@@ -227,7 +227,7 @@ impl Cluster {
                     now,
                     priority_key,
                     &mut BTreeSet::new(),
-                    &mut { NODE_SCANS_MAX },
+                    &mut { NODE_SCANS_PER_PASS_MAX },
                     out,
                 );
                 // The script makes backfill reservations only in its regular turn.
@@ -269,12 +269,12 @@ impl Cluster {
             return false;
         }
         let has_claim = self.set_eligibility(priority_key, &mut BTreeSet::new()).is_ok()
-            && self.preempt_for(priority_key, scope, &mut search.examined, out);
+            && self.preempt_for_job(priority_key, scope, &mut search.examined, out);
         self.queue_index.eligibility = None;
         search.failed_searches += usize::from(!has_claim);
         self.preemption.next_search =
-            now.saturating_add((search.examined / SEARCH_DELAY_ITEMS) as u64 * SEARCH_DELAY_NS);
-        if search.failed_searches >= FAILED_SEARCHES_MAX || search.examined >= EXAMINED_WORK_MAX {
+            now.saturating_add((search.examined / VICTIM_SEARCH_DELAY_ITEMS) as u64 * VICTIM_SEARCH_DELAY_NS);
+        if search.failed_searches >= FAILED_VICTIM_SEARCHES_MAX || search.examined >= EXAMINED_WORK_MAX {
             search.queues.clear();
         }
         has_claim

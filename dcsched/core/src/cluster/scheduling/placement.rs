@@ -39,7 +39,7 @@ impl Cluster {
         if !is_open {
             return false;
         }
-        request.allows(&node_record.name)
+        request.allows_node(&node_record.name)
             && self.is_node_in_job_queue(id, node)
             && !self.has_node_refused(node, id)
             && self.does_node_outlast_job(node, id)
@@ -60,7 +60,7 @@ impl Cluster {
             self.nodes.get(&node).filter(|node| node.jobs.len() == 1).and_then(|node| node.jobs.first());
         let is_taken_exclusively = alone.is_some_and(|other| *other != id && self.is_exclusive(*other));
         let gets_all =
-            || self.pool(id, node).is_some_and(|pool| pool.free_count() == self.free_cores_for(id, node));
+            || self.core_pool_for_job(id, node).is_some_and(|pool| pool.free_count() == self.free_cores_for(id, node));
         is_shared && !is_taken_exclusively && (!request.exclusive || gets_all())
     }
 
@@ -153,7 +153,7 @@ impl Cluster {
                 return PlacementResult::Placed;
             }
         }
-        self.ensure_decoded(now, id, out);
+        self.ensure_job_decoded(now, id, out);
         let Some(entry) = self.durable.jobs.get(&id) else { return PlacementResult::NoFit };
         let request = entry.resource_request.nodes.clone();
         let Some(live) = self.jobs.get(&id) else { return PlacementResult::NoFit };
@@ -242,7 +242,7 @@ impl Cluster {
         node: NodeId,
         demand: CoreDemand,
     ) -> u32 {
-        let (Some(live), Some(cores)) = (self.jobs.get(&id), self.pool(id, node)) else { return 0 };
+        let (Some(live), Some(cores)) = (self.jobs.get(&id), self.core_pool_for_job(id, node)) else { return 0 };
         let piece = demand.piece.max(1);
         let mut slots = self.free_cores_for(id, node) / piece;
         if request.ranks_per_node > 0 {
@@ -276,7 +276,7 @@ impl Cluster {
             self.assign_gres_shares(now, id, node, available, demand, out);
             return available;
         }
-        let Some(pool) = self.pool(id, node) else { return 0 };
+        let Some(pool) = self.core_pool_for_job(id, node) else { return 0 };
         let count = if request.exclusive { pool.free_count() } else { available };
         let slots = u64::from(available / demand.piece.max(1));
         let mem_bytes_max = demand.piece_mem_bytes;
@@ -321,7 +321,7 @@ impl Cluster {
         cores: &[u32],
         memory_bytes: u64,
     ) -> Option<(u32, Vec<JobEvent>)> {
-        let pool = self.pool_mut(id, node_id)?;
+        let pool = self.core_pool_for_job_mut(id, node_id)?;
         let topology = pool.sub_topology(cores)?;
         pool.take(cores, memory_bytes);
         let devices = pool.device_pool.devices_of_cores(cores);
@@ -340,7 +340,7 @@ impl Cluster {
             topology,
             memory_max_bytes: (memory_bytes > 0).then_some(memory_bytes),
             devices,
-            speed_permille: node.speed(),
+            speed_permille: node.effective_speed_permille(),
             ranks_max: (ranks_per_node > 0).then_some(ranks_per_node),
         };
         live.first_cores_at.get_or_insert(now);

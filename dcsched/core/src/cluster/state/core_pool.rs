@@ -51,7 +51,7 @@ impl NodeCorePool {
     }
 
     /// The number of cores of a pool that was split off another by [`NodeCorePool::carve`].
-    pub fn carved_count(&self) -> u32 {
+    pub fn carved_core_count(&self) -> u32 {
         self.carved_cores.len() as u32
     }
 
@@ -117,7 +117,7 @@ impl NodeCorePool {
     }
 
     /// Splits free cores off into a pool of their own, with their share of the memory.
-    pub fn carve(&mut self, cores: &[u32]) -> Self {
+    pub fn carve_out_pool(&mut self, cores: &[u32]) -> Self {
         let memory_bytes = self.memory_share(cores.len() as u32);
         self.take(cores, memory_bytes);
         let mut carved = Self {
@@ -143,7 +143,7 @@ impl NodeCorePool {
         if free.is_none() {
             all.release(&[core], 0);
         }
-        Some(all.carve(&[core]))
+        Some(all.carve_out_pool(&[core]))
     }
 
     /// Returns a new pool of the cores with these CPUs, or of all cores if `cpus` is empty. The cores also stay
@@ -153,11 +153,11 @@ impl NodeCorePool {
         self.topology.iter().for_each(|topology| all.set_topology(topology, self.memory_bytes));
         let cores =
             if cpus.is_empty() { all.pick_free_cores(all.free_count) } else { all.cores_with_cpus(cpus) };
-        Self { device_pool: DevicePool::new(devices.to_vec()), ..all.carve(&cores) }
+        Self { device_pool: DevicePool::new(devices.to_vec()), ..all.carve_out_pool(&cores) }
     }
 
     /// Takes back a pool made by [`NodeCorePool::carve`]. All its cores become free: jobs that had some have lost them.
-    pub fn merge_carved(&mut self, carved: &Self) {
+    pub fn merge_carved_pool(&mut self, carved: &Self) {
         self.release(&carved.carved_cores, carved.memory_bytes);
     }
 

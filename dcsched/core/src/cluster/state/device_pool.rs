@@ -24,7 +24,7 @@ impl DevicePool {
 
     fn recompute_free(&mut self) {
         // A device stays in use when its node reports another type for it.
-        let mut used: Vec<_> = self.used().map(|device| (&device.kind, device.index)).collect();
+        let mut used: Vec<_> = self.used_devices().map(|device| (&device.kind, device.index)).collect();
         used.sort_unstable();
         self.free = self
             .all
@@ -34,7 +34,7 @@ impl DevicePool {
             .collect();
     }
 
-    pub fn used(&self) -> impl Iterator<Item = &GresDevice> {
+    pub fn used_devices(&self) -> impl Iterator<Item = &GresDevice> {
         self.assignments.iter().flat_map(|(_, devices)| devices)
     }
 

@@ -326,7 +326,7 @@ impl DurableClusterState {
                 match *note {
                     StopNote::Known { subtask, attempt } => stops.mark_stop_known(subtask, attempt),
                     StopNote::Cancelled { subtask, attempt } => stops.mark_cancelled(subtask, attempt),
-                    StopNote::EndedFirst { subtask } => preemptions.undo_latest(subtask),
+                    StopNote::EndedFirst { subtask } => preemptions.undo_latest_preemption(subtask),
                 }
             }
             ClusterRecord::PreemptionBar { job, subtask, is_barred: is_blocked } => {
@@ -353,7 +353,7 @@ impl DurableClusterState {
             ClusterRecord::Forgotten { job } => {
                 let entry = self.jobs.remove(job).ok_or(UNKNOWN_JOB_ERROR)?;
                 drop(entry.record);
-                self.record_bases.prune(entry.uid);
+                self.record_bases.drop_unused_bases(entry.uid);
                 self.job_by_uuid.remove(&entry.uuid);
                 self.job_by_key.remove(&(entry.uid, entry.key));
             }
@@ -442,7 +442,7 @@ impl DurableClusterState {
         };
         if self.jobs.get(&id).is_some_and(|entry| entry.resource_request.scheduling.subtasks > 1) {
             let name = |node: NodeId| self.nodes.get(&node).map_or("", |node_record| &node_record.name);
-            held.positions.assign_missing(held.cpus_by_node.keys().map(|node| (*node, name(*node))));
+            held.positions.assign_missing_positions(held.cpus_by_node.keys().map(|node| (*node, name(*node))));
         }
     }
 

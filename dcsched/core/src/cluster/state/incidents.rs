@@ -85,7 +85,7 @@ impl PreemptionHistory {
         self.latest.entry(None).and_modify(|it| it.is_final = true);
     }
 
-    pub(crate) fn undo_latest(&mut self, subtask: Option<SubtaskId>) {
+    pub(crate) fn undo_latest_preemption(&mut self, subtask: Option<SubtaskId>) {
         let Some(latest) = self.latest.get_mut(&subtask) else { return };
         (latest.when, latest.is_final) = (latest.earlier, true);
         (self.count, self.lost_ms) =

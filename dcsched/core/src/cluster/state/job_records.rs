@@ -11,7 +11,7 @@ use std::sync::Arc;
 /// and would take long to rebuild.
 const DELTA_RECORD_SIZES: std::ops::RangeInclusive<usize> = 512..=1 << 20;
 /// Maximum number of a user's base records that a new record is compared with.
-const BASES_MAX: usize = 16;
+const BASE_RECORDS_MAX: usize = 16;
 /// When a job record is compared with its base, this many equal bytes end a difference.
 const DELTA_MATCH_BYTES: usize = 16;
 /// Maximum length of a single difference between a job record and its base.
@@ -37,7 +37,7 @@ impl StoredJobRecord {
         }
         while !r.rest().is_empty() {
             take(r.bytes()?);
-            take(self.base.get(r.u32()? as usize..r.u32()? as usize).ok_or(BAD_DELTA)?);
+            take(self.base.get(r.u32()? as usize..r.u32()? as usize).ok_or(BAD_DELTA_ERROR)?);
         }
         Ok(())
     }
@@ -58,10 +58,10 @@ impl StoredJobRecord {
     }
 }
 
-const BAD_DELTA: DecodeError = DecodeError::Invalid("differences of a job record");
+const BAD_DELTA_ERROR: DecodeError = DecodeError::Invalid("differences of a job record");
 
 /// The number of equal bytes at the start of both slices.
-fn common_prefix(a: &[u8], b: &[u8]) -> usize {
+fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     let blocks = a.as_chunks::<DELTA_MATCH_BYTES>().0.iter().zip(b.as_chunks::<DELTA_MATCH_BYTES>().0);
     let at = blocks.take_while(|(a, b)| a == b).count() * DELTA_MATCH_BYTES;
     at + a[at..].iter().zip(&b[at..]).take_while(|(a, b)| a == b).count()
@@ -69,7 +69,7 @@ fn common_prefix(a: &[u8], b: &[u8]) -> usize {
 
 /// Encodes `record` as a delta from `base`. `None` if they differ in more than a quarter of the bytes, or in a long
 /// stretch.
-fn delta(base: &[u8], record: &[u8]) -> Option<Box<[u8]>> {
+fn encode_delta(base: &[u8], record: &[u8]) -> Option<Box<[u8]>> {
     let (mut w, mut rest, mut at) = (ByteWriter::new(), record, 0);
     while !rest.is_empty() {
         let found = rest
@@ -82,7 +82,7 @@ fn delta(base: &[u8], record: &[u8]) -> Option<Box<[u8]>> {
                 Some((count * DELTA_MATCH_BYTES, at + near.position(|it| it.first_chunk() == Some(wanted))?))
             });
         let (own, from) = found.or((rest.len() <= DELTA_GAP_BYTES_MAX).then_some((rest.len(), at)))?;
-        let common = common_prefix(&rest[own..], &base[from..]);
+        let common = common_prefix_len(&rest[own..], &base[from..]);
         w.bytes(&rest[..own]);
         (rest, at) = (&rest[own + common..], from + common);
         w.u32(from as u32);
@@ -104,18 +104,18 @@ impl JobRecordBases {
             return StoredJobRecord::without_delta(record);
         }
         let bases = self.0.entry(uid).or_default();
-        let found = (0..bases.len()).rev().find_map(|at| Some((at, delta(&bases[at], &record)?)));
+        let found = (0..bases.len()).rev().find_map(|at| Some((at, encode_delta(&bases[at], &record)?)));
         let stored = found.map_or(StoredJobRecord::without_delta(record), |(at, delta)| StoredJobRecord {
             base: bases.remove(at),
             delta,
         });
         bases.push(Arc::clone(&stored.base));
-        bases.drain(..bases.len().saturating_sub(BASES_MAX));
+        bases.drain(..bases.len().saturating_sub(BASE_RECORDS_MAX));
         stored
     }
 
     /// Drops a user's base records that no job uses, so that the environment of an ended job is not kept.
-    pub fn prune(&mut self, uid: u32) {
+    pub fn drop_unused_bases(&mut self, uid: u32) {
         self.0.entry(uid).and_modify(|bases| bases.retain(|base| Arc::strong_count(base) > 1));
     }
 }
@@ -145,11 +145,11 @@ pub(crate) fn job_record_decoder() -> impl FnMut(&mut ByteReader<'_>) -> Result<
             bases.push(r.bytes()?.into());
         }
         let stored =
-            StoredJobRecord { base: bases.get(number).ok_or(BAD_DELTA)?.clone(), delta: r.bytes()?.into() };
+            StoredJobRecord { base: bases.get(number).ok_or(BAD_DELTA_ERROR)?.clone(), delta: r.bytes()?.into() };
         if stored.delta.is_empty() || DELTA_RECORD_SIZES.contains(&stored.len()) {
             Ok(stored)
         } else {
-            Err(BAD_DELTA)
+            Err(BAD_DELTA_ERROR)
         }
     }
 }
@@ -176,7 +176,7 @@ mod tests {
         for at in 0..same.len() {
             let mut other = same;
             other[at] = 0;
-            assert_eq!((common_prefix(&same, &other), common_prefix(&same[..at], &same)), (at, at));
+            assert_eq!((common_prefix_len(&same, &other), common_prefix_len(&same[..at], &same)), (at, at));
         }
     }
 
@@ -193,7 +193,7 @@ mod tests {
 
         assert!(bases.store(2, record(0)).delta.is_empty(), "users share nothing");
         drop((stored, state));
-        bases.prune(1);
+        bases.drop_unused_bases(1);
         assert!(bases.0[&1].is_empty());
     }
 }

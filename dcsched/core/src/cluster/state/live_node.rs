@@ -82,7 +82,7 @@ impl LiveNode {
     }
 
     /// The node's speed, in thousandths of a typical node's: measured once there is enough data, else as configured.
-    pub fn speed(&self) -> u32 {
+    pub fn effective_speed_permille(&self) -> u32 {
         const SPEED_SAMPLE_NS_MIN: u128 = 1_000_000_000;
         let (took, usual) = self.speed_samples_ns;
         if took < SPEED_SAMPLE_NS_MIN {
@@ -129,13 +129,13 @@ impl LiveNode {
 impl Cluster {
     /// Whether new work may start on a node.
     pub(crate) fn is_node_usable(&self, id: NodeId) -> bool {
-        self.is_node_ready(id) && self.is_in_service(id)
+        self.is_node_ready(id) && self.is_node_in_service(id)
     }
 
     /// Whether a job may start work on a node. Steps may also start on a draining node: their script would never end
     /// without them.
     pub(crate) fn is_node_usable_for(&self, job: JobId, id: NodeId) -> bool {
-        self.is_node_ready(id) && (self.is_in_service(id) || self.is_step(job))
+        self.is_node_ready(id) && (self.is_node_in_service(id) || self.is_step(job))
     }
 
     pub(crate) fn is_node_ready(&self, id: NodeId) -> bool {
@@ -143,7 +143,7 @@ impl Cluster {
     }
 
     /// Whether a node is neither lost nor drained.
-    pub(crate) fn is_in_service(&self, id: NodeId) -> bool {
+    pub(crate) fn is_node_in_service(&self, id: NodeId) -> bool {
         self.durable
             .nodes
             .get(&id)

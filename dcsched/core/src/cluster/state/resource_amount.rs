@@ -1,7 +1,7 @@
 //! Cores, memory and counted resources of one node, as backfill and preemption count them.
 
 use super::core_pool::NodeCorePool;
-use dc_model::node::gres::{GPU, request_matches, split_gres_name};
+use dc_model::node::gres::{GPU_KIND, gres_request_matches, split_gres_name};
 use dc_model::{GresCounts, GresDevice};
 
 #[derive(Clone, Default, Debug)]
@@ -27,11 +27,11 @@ impl ResourceAmount {
 
     /// All resources of an allocation's pool.
     pub fn from_carved_pool(pool: &NodeCorePool) -> Self {
-        Self::from_devices(pool.carved_count(), pool.memory_bytes(), &pool.device_pool.all)
+        Self::from_devices(pool.carved_core_count(), pool.memory_bytes(), &pool.device_pool.all)
     }
 
     pub fn gpus(&self) -> u64 {
-        self.matching_device_counts(GPU).map(u64::from).sum()
+        self.matching_device_counts(GPU_KIND).map(u64::from).sum()
     }
 
     pub fn has_devices(&self) -> bool {
@@ -40,7 +40,7 @@ impl ResourceAmount {
 
     /// The count of each device type that a request accepts.
     fn matching_device_counts(&self, request: &str) -> impl Iterator<Item = u32> {
-        self.devices.iter().filter(move |it| request_matches(request, split_gres_name(&it.0))).map(|it| it.1)
+        self.devices.iter().filter(move |it| gres_request_matches(request, split_gres_name(&it.0))).map(|it| it.1)
     }
 
     /// Subtracts `other`, saturating at zero.
@@ -51,7 +51,7 @@ impl ResourceAmount {
             let mut left = *count;
             for is_exact in [true, false] {
                 let fitting = self.devices.iter_mut().filter(|it| {
-                    (it.0 == *name) == is_exact && request_matches(name, split_gres_name(&it.0))
+                    (it.0 == *name) == is_exact && gres_request_matches(name, split_gres_name(&it.0))
                 });
                 for (_, has) in fitting {
                     (*has, left) = (has.saturating_sub(left), left.saturating_sub(*has));

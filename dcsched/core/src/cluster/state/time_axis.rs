@@ -64,7 +64,7 @@ impl Cluster {
     /// Whether the length of the scheduler's last outage is still an estimate. Time limits, start times and ages do not
     /// count meanwhile.
     #[must_use]
-    pub fn is_time_guessed(&self) -> bool {
+    pub fn is_outage_length_estimated(&self) -> bool {
         self.durable.axis_check.gap.is_some()
     }
 
@@ -81,7 +81,7 @@ impl Cluster {
         noted != self.nodes.get(&node).map(|live| live.incarnation.boot_id)
     }
 
-    pub(crate) fn on_resumed(
+    pub(crate) fn on_scheduler_resumed(
         &mut self,
         now: Tick,
         last: Tick,
@@ -91,17 +91,17 @@ impl Cluster {
         self.downtime.previous_scheduler_seen = Some(last.min(now));
         if is_guessed && !self.durable.axis_check.boots.is_empty() {
             let from = self.confirmed_time(last).min(now);
-            self.commit(ClusterRecord::AxisGap { from, until: now, error_ns: None }, out);
+            self.commit_record(ClusterRecord::AxisGap { from, until: now, error_ns: None }, out);
         }
     }
 
-    pub(crate) fn on_booted(&mut self, node: NodeId, at: Tick, out: &mut Vec<ClusterAction>) {
+    pub(crate) fn on_node_booted(&mut self, node: NodeId, at: Tick, out: &mut Vec<ClusterAction>) {
         let Some(live) = self.nodes.get(&node).filter(|live| live.connection.is_some()) else { return };
         let (boot, noted) = (live.incarnation.boot_id, self.durable.axis_check.boots.get(&node));
         let is_noted =
             noted.is_some_and(|noted| noted.0 == boot && noted.1.abs_diff(at) <= BOOT_TIME_DRIFT_NS_MAX);
-        if !is_noted && self.has_disk_space && !self.is_time_guessed() {
-            self.commit(ClusterRecord::NodeBooted { node, boot, at }, out);
+        if !is_noted && self.has_disk_space && !self.is_outage_length_estimated() {
+            self.commit_record(ClusterRecord::NodeBooted { node, boot, at }, out);
         }
     }
 
@@ -133,14 +133,14 @@ impl Cluster {
     /// Accepts the estimated length of the outage once no node is left that could measure it.
     pub(crate) fn maybe_accept_outage_estimate(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let boots = &self.durable.axis_check.boots;
-        if self.is_time_guessed() && !self.unreported_nodes.iter().any(|node| boots.contains_key(node)) {
+        if self.is_outage_length_estimated() && !self.unreported_nodes.iter().any(|node| boots.contains_key(node)) {
             self.close_axis_gap(now, 0, out);
         }
     }
 
     fn close_axis_gap(&mut self, now: Tick, error_ns: i64, out: &mut Vec<ClusterAction>) {
         let Some((from, until)) = self.durable.axis_check.gap else { return };
-        self.commit(ClusterRecord::AxisGap { from, until, error_ns: Some(error_ns) }, out);
+        self.commit_record(ClusterRecord::AxisGap { from, until, error_ns: Some(error_ns) }, out);
         if error_ns != 0 {
             self.correct_live_times(now, until, error_ns, out);
         }

@@ -104,7 +104,7 @@ fn node_refusal_is_shown_as_pending_and_end_reason() {
 fn archive_of_ended_jobs_is_shortened_and_bounded() {
     let mut world = TestCluster::new();
     world.cluster = Cluster::new(ClusterConfig { ended_bytes_max: 6000, ..ClusterConfig::default() })
-        .with_short_records(|record| (record.len() > 1).then(|| vec![1]));
+        .with_record_shortener(|record| (record.len() > 1).then(|| vec![1]));
     world.step(ClusterEvent::Start);
     world.add_node("a", 4);
     let jobs: Vec<JobId> = (1..=9).map(|key| world.submit(key, &[1, 1])).collect();
@@ -121,7 +121,7 @@ fn archive_of_ended_jobs_is_shortened_and_bounded() {
 fn standby_archives_ended_jobs_like_its_leader() {
     let new = || {
         Cluster::new(ClusterConfig::default())
-            .with_short_records(|record| (record.len() > 1).then(|| vec![1]))
+            .with_record_shortener(|record| (record.len() > 1).then(|| vec![1]))
     };
     let mut world = TestCluster::new();
     world.cluster = new();
@@ -134,7 +134,7 @@ fn standby_archives_ended_jobs_like_its_leader() {
         standby.replay(record, |_, _| Some(spec(&[1, 1]))).unwrap();
     }
     assert_ne!(standby.snapshot().to_vec(), world.cluster.snapshot().to_vec());
-    [ended, running].into_iter().for_each(|job| standby.shrink_replayed(job));
+    [ended, running].into_iter().for_each(|job| standby.shrink_replayed_job(job));
     assert_eq!(standby.snapshot().to_vec(), world.cluster.snapshot().to_vec());
 }
 

@@ -48,7 +48,7 @@ impl TestCluster {
 
     /// Submits as dcbatch does; several tasks make an array.
     fn submit_batch(&mut self, uid: u32, tasks: u32, request: ResourceRequest) -> JobId {
-        let (key, record) = ([self.cluster.last_job() as u8 + 1; 16], vec![1; tasks as usize]);
+        let (key, record) = ([self.cluster.last_job_id() as u8 + 1; 16], vec![1; tasks as usize]);
         let decoded = DecodedSubmission::from_spec(spec(&record).with_options(|options| {
             (options.ranks, options.failure.restart_on) = (1, RestartCauseSet::NONE);
             options.array = Array::from_indices((0..tasks).collect::<Vec<_>>()).ok().filter(|_| tasks > 1);
@@ -63,7 +63,7 @@ impl TestCluster {
         };
         self.step(ClusterEvent::Submit { request: 1, job: Box::new(job) });
         self.sync();
-        self.cluster.last_job()
+        self.cluster.last_job_id()
     }
 
     fn uuid(&self, job: JobId) -> JobUuid {
@@ -161,7 +161,7 @@ fn lost_script_reruns_elsewhere_with_full_time_limit() {
     let mut world = TestCluster::with_nodes(2);
     let job = world.submit_batch(1, 1, script_request(1));
     world.advance_seconds(63 + 99, &[2]);
-    assert_eq!((world.nodes_of(job), world.cluster.job(job).unwrap().reruns()), (vec![2], 1));
+    assert_eq!((world.nodes_of(job), world.cluster.job(job).unwrap().rerun_count()), (vec![2], 1));
     assert!(!world.has_stopped());
     world.advance_seconds(1, &[2]);
     assert!(world.has_stopped());
@@ -180,7 +180,7 @@ fn late_end_report_counts_only_before_the_rerun() {
         world.list_attempt(job, true);
         world.end_attempt(job, 0, Outcome::Exited(0));
         assert_eq!(
-            (world.end_state(job), world.cluster.job(job).unwrap().reruns()),
+            (world.end_state(job), world.cluster.job(job).unwrap().rerun_count()),
             (state, others.len() as u64)
         );
         assert_eq!(TestCluster::from_journal(world.records.clone(), world.now).end_state(job), state);
@@ -273,7 +273,7 @@ fn multi_node_array_releases_nodes_while_queue_is_closed() {
     world.advance_seconds(30, &[1, 2]);
     world.end_attempt(job, 1, Outcome::Exited(0));
     assert_eq!(
-        (world.end_state(job), world.cluster.job(job).unwrap().reruns()),
+        (world.end_state(job), world.cluster.job(job).unwrap().rerun_count()),
         (Some(JobEndState::Completed), 0)
     );
 }

@@ -42,7 +42,7 @@ pub(super) fn spec(record: &[u8]) -> JobSpec {
     }
     let needs =
         record.iter().map(|cores| SubtaskNeed { cells: 1000, cores: u32::from(*cores), mem_bytes: 0 });
-    let mut spec = JobSpec::plain(needs.collect(), record.len() as u32);
+    let mut spec = JobSpec::with_defaults(needs.collect(), record.len() as u32);
     spec.topology.cores.clear();
     spec.topology.numa.clear();
     spec.releases_cores = true;

@@ -13,7 +13,7 @@ impl TestCluster {
         request: ResourceRequest,
         decoded: DecodedSubmission,
     ) -> JobId {
-        let key = [self.cluster.last_job() as u8 + 1; 16];
+        let key = [self.cluster.last_job_id() as u8 + 1; 16];
         let job = JobSubmission {
             uuid: JobUuid(key),
             key,
@@ -221,7 +221,7 @@ fn requeued_script_refuses_jobs_until_its_rerun() {
     let mut world = TestCluster::with_nodes(1);
     let job = world.submit_batch(1, 1, script_request(1));
     let is_accepted = |world: &mut TestCluster| {
-        let last = world.cluster.last_job();
+        let last = world.cluster.last_job_id();
         world.submit_batch(
             1,
             1,

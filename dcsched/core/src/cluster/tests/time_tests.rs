@@ -112,7 +112,7 @@ fn frozen_node_uptime_is_ignored() {
     world.advance_seconds(50, &[1, 2]);
     let mut world = world.rebooted(10 * SECOND);
     world.register_with_uptime(1, 5 * SECOND);
-    assert!(world.cluster.is_time_guessed());
+    assert!(world.cluster.is_outage_length_estimated());
     world.register_with_uptime(2, 61 * SECOND);
     assert!(matches!(
         world.records.iter().rfind(|it| matches!(it, ClusterRecord::AxisGap { .. })),

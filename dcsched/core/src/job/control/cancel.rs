@@ -38,7 +38,7 @@ impl Job {
     pub(crate) fn commit_cancelled(&mut self, subtask: SubtaskId, out: &mut Vec<JobAction>) {
         let attempt = self.durable.subtasks[subtask.index()].attempt;
         let (outcome, checkpoint) = (Outcome::CANCELLED, None);
-        self.commit(
+        self.commit_record(
             Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced: false, retry: false },
             out,
         );

@@ -45,7 +45,7 @@ impl Job {
 
     /// Handles the lost attempt of a script. Returns `true` if its subtask now fails because it may not be requeued,
     /// `false` if it is to run again.
-    pub(crate) fn on_interrupted(&mut self, subtask: SubtaskId, out: &mut Vec<JobAction>) -> bool {
+    pub(crate) fn on_script_interrupted(&mut self, subtask: SubtaskId, out: &mut Vec<JobAction>) -> bool {
         let crate::job::DurableSubtaskState { phase, attempt, node, .. } =
             self.durable.subtasks[subtask.index()];
         if !self.rules.is_script
@@ -60,14 +60,14 @@ impl Job {
         }
         self.live.on_ended(subtask);
         let (outcome, checkpoint) = (Outcome::NODE_FAILED, None);
-        self.commit(
+        self.commit_record(
             Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced: false, retry: false },
             out,
         );
         true
     }
 
-    pub(crate) fn on_reinstated(
+    pub(crate) fn on_attempt_reinstated(
         &mut self,
         subtask: SubtaskId,
         attempt: Attempt,
@@ -87,12 +87,12 @@ impl Job {
                 self.live.queue().remove(&self.spec, subtask);
             }
             self.live.unreported.insert(subtask, Some(node), None);
-            self.commit(Record::Launched { subtask, attempt, rank, cpus, node }, out);
+            self.commit_record(Record::Launched { subtask, attempt, rank, cpus, node }, out);
         }
     }
 
     /// Attempts that the journal places on a node, and that the node has not reported.
-    pub(crate) fn unreported_on(&self, node: u32) -> Vec<(SubtaskId, Attempt)> {
+    pub(crate) fn unreported_attempts_on(&self, node: u32) -> Vec<(SubtaskId, Attempt)> {
         let subtasks = self.live.unreported.subtasks_on(Some(node)).into_iter();
         subtasks.map(|subtask| (subtask, self.durable.subtasks[subtask.index()].attempt)).collect()
     }

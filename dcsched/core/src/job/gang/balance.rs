@@ -6,9 +6,9 @@ use crate::job::SubtaskNeed;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How many of the least loaded nodes or NUMA domains are tried for swapping a rank with the most loaded one.
-const SWAP_CANDIDATES: usize = 8;
+const SWAP_CANDIDATE_GROUPS_MAX: usize = 8;
 /// The most swaps of ranks when a gang's load is balanced once.
-const SWAPS_MAX: usize = 4096;
+const RANK_SWAPS_MAX: usize = 4096;
 /// Loads of nodes or NUMA domains that differ by less than one part in this many are not balanced.
 const IMBALANCE_DIVISOR: u128 = 50;
 
@@ -70,10 +70,10 @@ fn balance_by_swaps(
     mut on_swap: impl FnMut(usize, usize),
 ) {
     let mut loads: BTreeSet<(u128, usize)> = shares.iter().map(|share| share.load(needs)).zip(0..).collect();
-    for _ in 0..SWAPS_MAX {
+    for _ in 0..RANK_SWAPS_MAX {
         let Some((high, most)) = loads.pop_last() else { return };
         let mut partners =
-            loads.iter().take(SWAP_CANDIDATES).filter(|(low, _)| high - low > high / IMBALANCE_DIVISOR);
+            loads.iter().take(SWAP_CANDIDATE_GROUPS_MAX).filter(|(low, _)| high - low > high / IMBALANCE_DIVISOR);
         let swap = partners.find_map(|(low, least)| {
             let (from, to) = (&shares[most], &shares[*least]);
             let excess = from

@@ -198,8 +198,8 @@ impl Job {
             self.live.enqueue(&self.spec, subtask);
             while Some(self.durable.subtasks[subtask.index()].attempt) < last {
                 let attempt = self.durable.subtasks[subtask.index()].attempt.next();
-                self.commit(Record::Granted { subtask, attempt }, out);
-                self.commit(Record::GivenUp { subtask, attempt, why: GiveUp::RunLost }, out);
+                self.commit_record(Record::Granted { subtask, attempt }, out);
+                self.commit_record(Record::GivenUp { subtask, attempt, why: GiveUp::RunLost }, out);
             }
         }
     }
@@ -215,7 +215,7 @@ impl Job {
         if count > 0 && self.live.queue().waiting_count() == count {
             while let Some(subtask) = self.live.queue().first_waiting() {
                 let attempt = self.next_attempt(subtask);
-                self.commit(Record::Granted { subtask, attempt }, out);
+                self.commit_record(Record::Granted { subtask, attempt }, out);
                 self.live.on_granted(subtask, self.durable.seq);
             }
         }
@@ -245,7 +245,7 @@ impl Job {
             for subtask in &list {
                 attempt = self.durable.subtasks[subtask.index()].attempt;
                 let (subtask, cpus, node) = (*subtask, placement.cpus.clone(), placement.node);
-                self.commit(Record::Launched { subtask, attempt, rank, cpus, node }, out);
+                self.commit_record(Record::Launched { subtask, attempt, rank, cpus, node }, out);
                 let (launch_seq, placement) = (self.durable.seq, placement.clone());
                 let running = RunningAttempt {
                     subtask,
@@ -258,7 +258,7 @@ impl Job {
                 };
                 self.live.on_launched(running);
             }
-            let time_s = list.first().map_or(0, |subtask| self.durable.sizes.time_s(*subtask));
+            let time_s = list.first().map_or(0, |subtask| self.durable.sizes.raised_time_limit_s(*subtask));
             let member =
                 GangMember { rank, placement: RankPlacement { time_s, ..placement.clone() }, subtasks: list };
             match members.iter_mut().find(|(node, _)| *node == placement.node) {
@@ -369,7 +369,7 @@ impl Job {
         if gang_attempt.ends.values().all(|end| end.outcome.is_success() && !end.stopped) {
             self.live.starter_losses = 0;
             for (subtask, end) in gang_attempt.ends {
-                self.commit(Record::Done { subtask, attempt, result: end.result }, out);
+                self.commit_record(Record::Done { subtask, attempt, result: end.result }, out);
                 self.live.on_done(subtask, self.durable.seq);
             }
             return;
@@ -401,7 +401,7 @@ impl Job {
             let retry = self.decide_retry(failed, outcome, advanced, failures, out);
             may_continue = retry;
             let subtask = failed;
-            self.commit(
+            self.commit_record(
                 Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry },
                 out,
             );
@@ -417,7 +417,7 @@ impl Job {
             // If the launch is not in the journal it is unknown whether the subtask was launched.
             let is_granted = self.durable.subtasks[subtask.index()].phase == super::SubtaskPhase::Granted;
             let why = if is_granted { GiveUp::NodeLost } else { why };
-            self.commit(Record::GivenUp { subtask, attempt, why }, out);
+            self.commit_record(Record::GivenUp { subtask, attempt, why }, out);
             self.live.enqueue(&self.spec, subtask);
         }
         if !may_continue {
@@ -446,7 +446,7 @@ impl Job {
             // If the launch is not in the journal it is unknown whether the subtask was launched.
             let is_granted = self.durable.subtasks[subtask.index()].phase == super::SubtaskPhase::Granted;
             let why = if is_granted { GiveUp::NodeLost } else { why };
-            self.commit(Record::GivenUp { subtask, attempt, why }, out);
+            self.commit_record(Record::GivenUp { subtask, attempt, why }, out);
             self.live.enqueue(&self.spec, subtask);
         }
         if failed.is_some() {

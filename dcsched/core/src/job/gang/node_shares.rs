@@ -34,7 +34,7 @@ impl GangState {
     }
 
     /// Unfinished subtasks of the ranks in a node share.
-    pub fn running_in(&self, node_share: u32) -> Vec<SubtaskId> {
+    pub fn running_subtasks_in(&self, node_share: u32) -> Vec<SubtaskId> {
         let Some(gang_attempt) = &self.current_attempt else { return Vec::new() };
         let here = gang_attempt.placements.iter().zip(&self.subtasks_by_rank);
         let here = here.filter(|(slot, _)| slot.as_ref().is_some_and(|slot| slot.node_share == node_share));
@@ -229,7 +229,7 @@ impl Job {
         self.live.unreported.remove(subtask);
         if self.durable.subtasks[subtask.index()].phase == SubtaskPhase::Granted {
             let (cpus, node) = (placement.cpus.clone(), placement.node);
-            self.commit(Record::Launched { subtask, attempt, rank, cpus, node }, out);
+            self.commit_record(Record::Launched { subtask, attempt, rank, cpus, node }, out);
         }
         let (launch_seq, predecessor, successor) = (self.durable.seq, None, None);
         self.live.on_launched(RunningAttempt {

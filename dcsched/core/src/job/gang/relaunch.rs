@@ -60,7 +60,7 @@ impl Job {
             *slot = node_shares.find_map(|(_, slots)| slots.try_place_rank(rank, gang.rank_needs[at]));
         }
         let subtasks = gang.subtasks_by_rank[at].clone();
-        let time_s = self.durable.sizes.time_s(*subtasks.first()?);
+        let time_s = self.durable.sizes.raised_time_limit_s(*subtasks.first()?);
         Some(GangMember { rank, placement: RankPlacement { time_s, ..slot.clone()? }, subtasks })
     }
 
@@ -78,7 +78,7 @@ impl Job {
         for subtask in (0..self.durable.subtasks.len() as u32).map(SubtaskId) {
             let DurableSubtaskState { phase, attempt, .. } = self.durable.subtasks[subtask.index()];
             if matches!(phase, SubtaskPhase::Granted | SubtaskPhase::Computing) {
-                self.commit(Record::GivenUp { subtask, attempt, why: GiveUp::RunLost }, out);
+                self.commit_record(Record::GivenUp { subtask, attempt, why: GiveUp::RunLost }, out);
             }
         }
         self.align_gang_attempts(out);

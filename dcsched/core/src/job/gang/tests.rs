@@ -16,7 +16,7 @@ fn ids(list: &[u32]) -> Vec<SubtaskId> {
 #[test]
 fn oversized_gang_fails_instead_of_waiting() {
     let spec =
-        JobSpec::plain(needs(&[1, 1, 1]), 3).with_options(|options| options.mpi = Some(MpiFamily::OpenMpi));
+        JobSpec::with_defaults(needs(&[1, 1, 1]), 3).with_options(|options| options.mpi = Some(MpiFamily::OpenMpi));
     assert_eq!(fitting_gang_ranks(&spec), None, "three ranks on two cores");
     let mut job = Job::new(spec);
     let mut out = Vec::new();
@@ -28,7 +28,7 @@ fn oversized_gang_fails_instead_of_waiting() {
 
 #[test]
 fn rank_time_is_divided_among_its_subtasks() {
-    let spec = JobSpec::plain(needs(&[1, 9, 5, 4, 0]), 2)
+    let spec = JobSpec::with_defaults(needs(&[1, 9, 5, 4, 0]), 2)
         .with_options(|options| options.mpi = Some(MpiFamily::OpenMpi));
     let mut job = Job::new(spec);
     let mut out = Vec::new();
@@ -37,7 +37,7 @@ fn rank_time_is_divided_among_its_subtasks() {
     job.step(1, JobEvent::Durable { seq }, &mut out);
     let shares: Vec<u64> = (0..4).map(|id| job.subtask_time_share_ns(SubtaskId(id), 900)).collect();
     assert_eq!(shares, [90, 810, 500, 400], "ranks of 1 + 9 and 5 + 4 cells");
-    let mut plain = Job::new(JobSpec::plain(needs(&[1, 9]), 2));
+    let mut plain = Job::new(JobSpec::with_defaults(needs(&[1, 9]), 2));
     plain.step(0, JobEvent::Begin, &mut out);
     assert_eq!(plain.subtask_time_share_ns(SubtaskId(1), 900), 900);
 }
@@ -54,7 +54,7 @@ fn fewer_ranks_divide_subtasks_by_cells() {
 }
 
 fn native_mpi_spec(cells: &[u64], ranks: u32) -> JobSpec {
-    JobSpec::plain(needs(cells), ranks).with_options(|options| options.mpi = Some(MpiFamily::Pmi))
+    JobSpec::with_defaults(needs(cells), ranks).with_options(|options| options.mpi = Some(MpiFamily::Pmi))
 }
 
 #[test]

@@ -42,13 +42,13 @@ impl Job {
     }
 
     /// Adopts an attempt that a node reports as running, or stops it if it should not run.
-    pub(crate) fn on_adopted(&mut self, adopted: AdoptedAttempt<'_>, out: &mut Vec<JobAction>) {
+    pub(crate) fn on_attempt_adopted(&mut self, adopted: AdoptedAttempt<'_>, out: &mut Vec<JobAction>) {
         let AdoptedAttempt { subtask, attempt, node_share, .. } = adopted;
         let is_known = self
             .live
             .running(subtask)
             .is_some_and(|running| (running.attempt, running.placement.node_share) == (attempt, node_share));
-        if is_known || self.try_adopt(adopted, out) {
+        if is_known || self.try_adopt_attempt(adopted, out) {
             if self.is_paused || self.is_cancelled(subtask) {
                 out.push(JobAction::Stop { subtask, attempt, node_share, signal: SIGTERM });
             }
@@ -57,7 +57,7 @@ impl Job {
         out.push(JobAction::Stop { subtask, attempt, node_share, signal: SIGKILL });
     }
 
-    fn try_adopt(&mut self, adopted: AdoptedAttempt<'_>, out: &mut Vec<JobAction>) -> bool {
+    fn try_adopt_attempt(&mut self, adopted: AdoptedAttempt<'_>, out: &mut Vec<JobAction>) -> bool {
         let AdoptedAttempt { subtask, attempt, rank, node_share, cores } = adopted;
         let is_current =
             self.durable.subtasks.get(subtask.index()).is_some_and(|entry| entry.attempt == attempt);
@@ -86,14 +86,14 @@ impl Job {
             (None, None) => return false,
         };
         if let Some(Some(rank_slot)) = self.live.unreported.remove(subtask) {
-            self.live.allocator().unhold_rank(rank_slot);
+            self.live.allocator().release_held_rank(rank_slot);
         }
         if behind.is_none() {
             self.live.allocator().hold_rank(rank);
         }
         if self.durable.subtasks[subtask.index()].phase == SubtaskPhase::Granted {
             let (cpus, node) = (placement.cpus.clone(), placement.node);
-            self.commit(Record::Launched { subtask, attempt, rank, cpus, node }, out);
+            self.commit_record(Record::Launched { subtask, attempt, rank, cpus, node }, out);
         }
         let launch_seq = self.durable.seq;
         self.live.on_launched(RunningAttempt {
@@ -130,7 +130,7 @@ impl Job {
             gang.restore_assignment([(subtask, rank)].into_iter(), &self.spec.needs);
         }
         self.live.unreported.insert(subtask, Some(node), None);
-        self.commit(Record::Launched { subtask, attempt, rank, cpus, node }, out);
+        self.commit_record(Record::Launched { subtask, attempt, rank, cpus, node }, out);
     }
 
     /// Abandons attempts that no node has reported: those launched on this node, or all.
@@ -155,7 +155,7 @@ impl Job {
         out: &mut Vec<JobAction>,
     ) {
         if self.is_cancelled(subtask)
-            || !self.on_interrupted(subtask, out) && !self.fail_subtask_if_protected(subtask, why, out)
+            || !self.on_script_interrupted(subtask, out) && !self.fail_subtask_if_protected(subtask, why, out)
         {
             self.return_to_queue(subtask, attempt, why, out);
         }
@@ -172,7 +172,7 @@ impl Job {
         if self.is_cancelled(subtask) {
             return self.commit_cancelled(subtask, out);
         }
-        self.commit(Record::GivenUp { subtask, attempt, why }, out);
+        self.commit_record(Record::GivenUp { subtask, attempt, why }, out);
         self.live.enqueue(&self.spec, subtask);
     }
 }

@@ -19,8 +19,8 @@ impl Job {
                 && attempt < *used
             {
                 let (subtask, attempt) = (*subtask, attempt.next());
-                self.commit(Record::Granted { subtask, attempt }, out);
-                self.commit(Record::GivenUp { subtask, attempt, why: GiveUp::RunLost }, out);
+                self.commit_record(Record::Granted { subtask, attempt }, out);
+                self.commit_record(Record::GivenUp { subtask, attempt, why: GiveUp::RunLost }, out);
             }
         }
         self.align_gang_attempts(out);
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn cluster_resumes_job_of_killed_local_run() {
-        let spec = || JobSpec::plain(vec![SubtaskNeed { cells: 1, cores: 1, mem_bytes: 0 }; 3], 3);
+        let spec = || JobSpec::with_defaults(vec![SubtaskNeed { cells: 1, cores: 1, mem_bytes: 0 }; 3], 3);
         let (subtask, attempt) = (SubtaskId(0), Attempt(1));
         let launched =
             |subtask| Record::Launched { subtask, attempt, rank: Rank(0), cpus: CpuSet::new(), node: 0 };

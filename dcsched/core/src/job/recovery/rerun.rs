@@ -31,7 +31,7 @@ impl Job {
     }
 
     /// The subtask that was not run again, in order to protect its files.
-    pub(crate) fn refused_rerun(&self) -> Option<SubtaskId> {
+    pub(crate) fn subtask_refused_rerun(&self) -> Option<SubtaskId> {
         self.rerun_evidence.refused_subtask
     }
 
@@ -74,7 +74,7 @@ impl Job {
             self.durable.subtasks[id.index()].phase == SubtaskPhase::Computing
                 && self.rerun_evidence.without_files.get(id) != Some(&attempt)
         };
-        let refuses = self.restarted_with(subtask).iter().any(may_have_written);
+        let refuses = self.subtasks_restarted_with(subtask).iter().any(may_have_written);
         if refuses {
             self.rerun_evidence.refused_subtask.get_or_insert(subtask);
         }
@@ -82,7 +82,7 @@ impl Job {
     }
 
     /// Records a lost or stopped attempt as a final failure if it must not run again. Returns whether it did.
-    pub(crate) fn fail_if_protected(
+    pub(crate) fn fail_if_files_protected(
         &mut self,
         subtask: SubtaskId,
         why: GiveUp,
@@ -98,7 +98,7 @@ impl Job {
             GiveUp::Stopped | GiveUp::Gang => Outcome::Signalled(SIGTERM),
         };
         let (checkpoint, advanced, retry) = (None, false, false);
-        self.commit(Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry }, out);
+        self.commit_record(Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry }, out);
         true
     }
 
@@ -111,7 +111,7 @@ impl Job {
     ) -> Option<SubtaskId> {
         let is_launched = |id: &SubtaskId| self.durable.subtasks[id.index()].phase == SubtaskPhase::Computing;
         let first = subtasks.into_iter().find(is_launched)?;
-        self.fail_if_protected(first, why, out).then_some(first)
+        self.fail_if_files_protected(first, why, out).then_some(first)
     }
 
     /// Whether a gang must not run again after a crash lost some records of its end: the remaining ones show its final
@@ -132,7 +132,7 @@ impl Job {
         why: GiveUp,
         out: &mut Vec<JobAction>,
     ) -> bool {
-        if !self.fail_if_protected(subtask, why, out) {
+        if !self.fail_if_files_protected(subtask, why, out) {
             return false;
         }
         self.live.on_ended(subtask);

@@ -3,20 +3,20 @@
 
 use super::restart;
 use crate::job::gang::assignment;
-use crate::job::state::adjustments::{scaled, scaled_bytes};
+use crate::job::state::adjustments::{scale_by_permille, scale_bytes_by_permille};
 use crate::job::{Job, JobAction};
 use dc_model::{Adjustment, LaunchStage, Outcome, Record, SubtaskId};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// Later subtasks get this multiple of the memory or time that an earlier one took, in thousandths.
-const MARGIN_PERMILLE: u32 = 1250;
+const REQUEST_MARGIN_PERMILLE: u32 = 1250;
 /// Memory and time requests change only by this ratio or more, in thousandths, so that they change only a few times in
 /// a job.
-const MIN_CHANGE_PERMILLE: u32 = 1100;
+const REQUEST_CHANGE_PERMILLE_MIN: u32 = 1100;
 /// How many subtasks must have succeeded before the requests of later ones are lowered.
-const SAMPLES_MIN: u32 = 3;
-const TIMED_OUT: Outcome = Outcome::NotLaunched { stage: LaunchStage::Time, errno: 0 };
+const SAMPLES_TO_LOWER_REQUESTS: u32 = 3;
+const TIMED_OUT_OUTCOME: Outcome = Outcome::NotLaunched { stage: LaunchStage::Time, errno: 0 };
 
 /// The subtasks' memory use as observed in this run.
 #[derive(Clone, Copy, Default, Debug)]
@@ -81,9 +81,9 @@ impl Job {
             && policy.growth.time_permille > 1000
         {
             let time_s =
-                scaled(had_s.unsigned_abs().into(), policy.growth.time_permille).min(i32::MAX as u64) as u32;
-            for subtask in self.restarted_with(subtask) {
-                self.commit(Record::Raised { subtask, mem_bytes: 0, time_s }, out);
+                scale_by_permille(had_s.unsigned_abs().into(), policy.growth.time_permille).min(i32::MAX as u64) as u32;
+            for subtask in self.subtasks_restarted_with(subtask) {
+                self.commit_record(Record::Raised { subtask, mem_bytes: 0, time_s }, out);
             }
         }
         retry
@@ -91,13 +91,13 @@ impl Job {
 
     /// Returns the subtasks that restart together with this one: itself, or its whole gang. Their limits are also
     /// raised together, since the ranks of a gang mostly need alike.
-    pub(crate) fn restarted_with(&self, subtask: SubtaskId) -> Vec<SubtaskId> {
+    pub(crate) fn subtasks_restarted_with(&self, subtask: SubtaskId) -> Vec<SubtaskId> {
         self.gang.as_ref().map_or_else(|| vec![subtask], |gang| gang.subtasks_by_rank.concat())
     }
 
     /// Raises the memory of a failed subtask, or of its whole gang. Returns whether more memory was available.
     fn raise_memory(&mut self, failed: SubtaskId, out: &mut Vec<JobAction>) -> bool {
-        let subtasks = self.restarted_with(failed);
+        let subtasks = self.subtasks_restarted_with(failed);
         let had = |id: SubtaskId| {
             self.live.running(id).map_or(self.spec.needs[id.index()].mem_bytes, |it| it.placement.mem_bytes())
         };
@@ -108,7 +108,7 @@ impl Job {
         let fullest = on_nodes.into_values().max().unwrap_or(0).max(1);
         let more = |id: SubtaskId| {
             let share = u128::from(self.node_bytes().unwrap_or(0)) * u128::from(had(id)) / fullest;
-            let grown = scaled_bytes(had(id), self.spec.options.failure.growth.mem_permille);
+            let grown = scale_bytes_by_permille(had(id), self.spec.options.failure.growth.mem_permille);
             grown.max(self.requested_bytes(id)).min(share as u64 >> 20 << 20)
         };
         if more(failed) <= had(failed) {
@@ -116,7 +116,7 @@ impl Job {
         }
         let raise = |id: &SubtaskId| Record::Raised { subtask: *id, mem_bytes: more(*id), time_s: 0 };
         let records: Vec<Record> = subtasks.iter().filter(|id| had(**id) > 0).map(raise).collect();
-        records.into_iter().for_each(|record| self.commit(record, out));
+        records.into_iter().for_each(|record| self.commit_record(record, out));
         self.apply_adjustments(subtasks);
         true
     }
@@ -139,27 +139,27 @@ impl Job {
         }
         // The peak is that of one process. If the subtask failed with more than that, it has several.
         let raised = self.durable.sizes.raised_limits(subtask).mem_bytes;
-        let needs = if scaled(peak_bytes, growth.mem_permille) < raised {
+        let needs = if scale_by_permille(peak_bytes, growth.mem_permille) < raised {
             raised
         } else {
-            scaled(peak_bytes, MARGIN_PERMILLE)
+            scale_by_permille(peak_bytes, REQUEST_MARGIN_PERMILLE)
         };
         self.observed_memory.samples = self.observed_memory.samples.saturating_add(1);
         self.observed_memory.max_needed_permille =
             self.observed_memory.max_needed_permille.max(ratio_permille(needs, asked)).max(1);
         let (later, wanted) =
             (self.durable.sizes.for_later_subtasks, self.observed_memory.max_needed_permille);
-        let is_above = |a: u32, b: u32| u64::from(a) >= scaled(b.into(), MIN_CHANGE_PERMILLE);
+        let is_above = |a: u32, b: u32| u64::from(a) >= scale_by_permille(b.into(), REQUEST_CHANGE_PERMILLE_MIN);
         let changes = match later.mem_permille {
             0 => {
                 is_above(wanted, 1000)
-                    || self.observed_memory.samples >= SAMPLES_MIN && is_above(1000, wanted)
+                    || self.observed_memory.samples >= SAMPLES_TO_LOWER_REQUESTS && is_above(1000, wanted)
             }
             present => is_above(wanted, present),
         };
         if changes {
             let mem_max_bytes = self.node_bytes().unwrap_or(0);
-            self.commit(Record::Adjusted(Adjustment { mem_permille: wanted, mem_max_bytes, ..later }), out);
+            self.commit_record(Record::Adjusted(Adjustment { mem_permille: wanted, mem_max_bytes, ..later }), out);
             self.apply_all_adjustments();
             self.live.allocator().retire_node_shares();
         }
@@ -172,14 +172,14 @@ impl Job {
         let Some(asked_s) = policy.subtask_time_s.filter(|_| policy.growth.time_permille > 1000) else {
             return;
         };
-        let needs_ms = scaled(ran_ns / 1_000_000, MARGIN_PERMILLE);
-        let is_more = needs_ms >= u64::from(asked_s.max(later.time_s)) * u64::from(MIN_CHANGE_PERMILLE);
+        let needs_ms = scale_by_permille(ran_ns / 1_000_000, REQUEST_MARGIN_PERMILLE);
+        let is_more = needs_ms >= u64::from(asked_s.max(later.time_s)) * u64::from(REQUEST_CHANGE_PERMILLE_MIN);
         if is_more
             && !self.live.has_no_waiting_subtasks()
-            && restart::should_retry(&policy, TIMED_OUT, false, 1)
+            && restart::should_retry(&policy, TIMED_OUT_OUTCOME, false, 1)
         {
             let time_s = u32::try_from(needs_ms.div_ceil(1000)).unwrap_or(u32::MAX);
-            self.commit(Record::Adjusted(Adjustment { time_s, ..later }), out);
+            self.commit_record(Record::Adjusted(Adjustment { time_s, ..later }), out);
         }
     }
 

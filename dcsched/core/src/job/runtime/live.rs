@@ -145,7 +145,7 @@ impl JobRuntime {
         if is_over || self.queue.is_empty() {
             return self.allocator.release_free_cores(false, &retained);
         }
-        let withdrawn = self.allocator.release_withdrawn(&retained);
+        let withdrawn = self.allocator.release_withdrawn_cores(&retained);
         if !withdrawn.is_empty() {
             withdrawn
         } else if self.none_fits && self.queue.ready_count() > 0 {
@@ -179,7 +179,7 @@ impl JobRuntime {
     }
 
     /// Takes subtasks that would not finish before the run's end out of the queue, and puts back those that fit again.
-    pub fn postpone(&mut self, spec: &JobSpec, is_too_long: impl Fn(&SubtaskId) -> bool) {
+    pub fn postpone_too_long_subtasks(&mut self, spec: &JobSpec, is_too_long: impl Fn(&SubtaskId) -> bool) {
         let queued = self.queue.len();
         self.queue.set_horizon(spec, is_too_long);
         self.none_fits &= self.queue.len() == queued;
@@ -190,8 +190,8 @@ impl JobRuntime {
     }
 
     /// Sets how many grants to keep ahead of the launches.
-    pub fn set_window(&mut self, grants: u32) {
-        self.queue.set_window(grants);
+    pub fn set_grant_window(&mut self, grants: u32) {
+        self.queue.set_grant_window(grants);
     }
 
     /// The next subtask to be granted, if there are too few grants.
@@ -249,7 +249,7 @@ impl JobRuntime {
         };
         let size = (need.cores.max(1) as usize, need.mem_bytes);
         let mut predecessor =
-            self.running.unchained(size.0, size.1, PREDECESSOR_SEARCH_MAX).find(fits)?.clone();
+            self.running.unchained_attempts(size.0, size.1, PREDECESSOR_SEARCH_MAX).find(fits)?.clone();
         predecessor.rank = self.try_dequeue_successor(spec, &predecessor)?.1;
         Some((subtask, predecessor))
     }
@@ -262,7 +262,7 @@ impl JobRuntime {
     ) -> Option<(SubtaskId, Rank)> {
         let subtask = self.queue.first_ready()?;
         let need = spec.needs[subtask.index()];
-        let fits = predecessor.size() == (need.cores.max(1) as usize, need.mem_bytes);
+        let fits = predecessor.cores_and_memory() == (need.cores.max(1) as usize, need.mem_bytes);
         let rank = self.successor_rank(subtask, predecessor).filter(|_| fits)?;
         self.queue.dequeue_placed(spec, subtask);
         self.allocator.end_reservation(subtask);
@@ -333,7 +333,7 @@ impl JobRuntime {
     /// Frees the slot and cores of an ended attempt, or passes them to its successor.
     pub fn on_ended(&mut self, subtask: SubtaskId) {
         if let Some(rank_slot) = self.unreported.remove(subtask) {
-            rank_slot.into_iter().for_each(|rank_slot| self.allocator.unhold_rank(rank_slot));
+            rank_slot.into_iter().for_each(|rank_slot| self.allocator.release_held_rank(rank_slot));
             self.none_fits = false;
         }
         if self.vacated.remove(&subtask).is_some() {
@@ -357,7 +357,7 @@ impl JobRuntime {
 
     /// The subtasks that run in a node share.
     #[must_use]
-    pub fn running_on(&self, node_share: u32) -> Vec<SubtaskId> {
+    pub fn subtasks_running_in_share(&self, node_share: u32) -> Vec<SubtaskId> {
         let vacated = self.vacated.values().filter(|vacated| vacated.placement.node_share == node_share);
         self.running
             .in_node_share(node_share)
@@ -380,7 +380,7 @@ impl JobRuntime {
             (running.rank, running.placement.node_share, running.placement.cores.as_slice())
                 == (rank, node_share, cores)
         };
-        self.running.unchained(cores.len(), mem_bytes, usize::MAX).find(is_it)
+        self.running.unchained_attempts(cores.len(), mem_bytes, usize::MAX).find(is_it)
     }
 
     /// All running attempts, by subtask.

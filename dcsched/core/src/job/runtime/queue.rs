@@ -1,7 +1,7 @@
 //! The queue of subtasks that wait for a grant, for the grant to be on disk, or for a slot and cores.
 
 use crate::cost::longest_first_order;
-use crate::grant_window::GRANTS_MIN;
+use crate::grant_window::GRANT_WINDOW_MIN;
 use crate::job::spec::JobSpec;
 use crate::slots::{OrderedSubtasks, SlotAllocator, StartOrderQueue};
 use dc_model::SubtaskId;
@@ -52,7 +52,7 @@ impl SubtaskQueue {
             granted_by_class: vec![0; ready.classes() as usize],
             total_cores: 0,
             ready,
-            window: GRANTS_MIN,
+            window: GRANT_WINDOW_MIN,
             horizon: 0,
             postponed: BTreeMap::new(),
             position_of,
@@ -61,7 +61,7 @@ impl SubtaskQueue {
     }
 
     /// Sets how many grants to keep ahead of the launches.
-    pub fn set_window(&mut self, grants: u32) {
+    pub fn set_grant_window(&mut self, grants: u32) {
         self.window = grants;
     }
 
@@ -69,7 +69,7 @@ impl SubtaskQueue {
     pub fn set_horizon(&mut self, spec: &JobSpec, is_too_long: impl Fn(&SubtaskId) -> bool) {
         self.horizon = self.order.partition_point(is_too_long) as u32;
         for (position, is_granted) in self.postponed.split_off(&self.horizon) {
-            let class = self.class(position);
+            let class = self.resource_class_at(position);
             let to = if is_granted { &mut self.ready } else { &mut self.waiting };
             to.insert(position, class);
             self.granted_by_class[class as usize] += u32::from(is_granted);
@@ -85,7 +85,7 @@ impl SubtaskQueue {
             .into_iter()
             .chain(self.waiting.first())
             .find(|position| *position < self.horizon)?;
-        let (class, subtask) = (self.class(position), self.order[position as usize]);
+        let (class, subtask) = (self.resource_class_at(position), self.order[position as usize]);
         let is_granted = self.ready.remove(position, class);
         self.waiting.remove(position, class);
         self.granted_by_class[class as usize] -= u32::from(is_granted);
@@ -99,14 +99,14 @@ impl SubtaskQueue {
         !self.postponed.is_empty()
     }
 
-    fn class(&self, position: u32) -> u32 {
+    fn resource_class_at(&self, position: u32) -> u32 {
         self.class_of.get(position as usize).copied().unwrap_or(0)
     }
 
     /// Puts a subtask into the queue.
     pub fn enqueue(&mut self, spec: &JobSpec, subtask: SubtaskId) {
         let position = self.position_of[subtask.index()];
-        if self.waiting.insert(position, self.class(position)) {
+        if self.waiting.insert(position, self.resource_class_at(position)) {
             self.total_cores += cores_of(spec, subtask);
         }
     }
@@ -141,7 +141,7 @@ impl SubtaskQueue {
     /// Marks a subtask as granted by a record that is not yet durable.
     pub fn on_granted(&mut self, subtask: SubtaskId, seq: u64) {
         let position = self.position_of[subtask.index()];
-        let class = self.class(position);
+        let class = self.resource_class_at(position);
         let waited = self.waiting.remove(position, class);
         assert!(waited, "subtask {subtask} was granted without waiting");
         self.granted_by_class[class as usize] += 1;
@@ -156,7 +156,7 @@ impl SubtaskQueue {
                 break;
             }
             self.unsynced_grants.pop_front();
-            self.ready.insert(position, self.class(position));
+            self.ready.insert(position, self.resource_class_at(position));
         }
         self.unsynced_grants.len() < before
     }
@@ -170,7 +170,7 @@ impl SubtaskQueue {
     /// Dequeues a ready subtask that has a slot or will take one over.
     pub fn dequeue_placed(&mut self, spec: &JobSpec, subtask: SubtaskId) {
         let position = self.position_of[subtask.index()];
-        let class = self.class(position);
+        let class = self.resource_class_at(position);
         let was_ready = self.ready.remove(position, class);
         assert!(was_ready, "subtask {subtask} was seated without being ready");
         self.granted_by_class[class as usize] -= 1;
@@ -180,7 +180,7 @@ impl SubtaskQueue {
     /// Takes a queued subtask out, granted or not.
     pub fn remove(&mut self, spec: &JobSpec, subtask: SubtaskId) {
         let position = self.position_of[subtask.index()];
-        let class = self.class(position);
+        let class = self.resource_class_at(position);
         if !self.waiting.remove(position, class) {
             if !self.ready.remove(position, class) {
                 self.unsynced_grants.retain(|(_, pending)| *pending != position);

@@ -25,7 +25,7 @@ pub struct RunningAttempt {
 
 impl RunningAttempt {
     /// The attempt's core count and memory. A successor must need the same.
-    pub(crate) fn size(&self) -> AttemptSize {
+    pub(crate) fn cores_and_memory(&self) -> AttemptSize {
         (self.placement.cores.len(), self.placement.mem_bytes())
     }
 
@@ -79,7 +79,7 @@ impl RunningAttempts {
 
     /// At most `most` attempts with these cores and memory that have neither successor nor predecessor, in launch
     /// order.
-    pub fn unchained(
+    pub fn unchained_attempts(
         &self,
         cores: usize,
         mem_bytes: u64,
@@ -92,7 +92,7 @@ impl RunningAttempts {
     pub fn insert(&mut self, running: RunningAttempt) {
         let (subtask, node_share, predecessor) =
             (running.subtask, running.placement.node_share, running.predecessor);
-        let unchained = (running.size(), running.launch_seq);
+        let unchained = (running.cores_and_memory(), running.launch_seq);
         let key = self.all.insert(Box::new(running));
         let before = self.key_by_subtask[subtask.index()].replace(key);
         assert!(before.is_none(), "subtask {subtask} is launched twice");
@@ -109,7 +109,7 @@ impl RunningAttempts {
     pub fn remove(&mut self, subtask: SubtaskId) -> Option<RunningAttempt> {
         let running = self.all.remove(self.key_by_subtask.get_mut(subtask.index())?.take()?)?;
         self.by_node_share.remove(&(running.placement.node_share, subtask));
-        self.set_unchained((running.size(), running.launch_seq), subtask, false);
+        self.set_unchained((running.cores_and_memory(), running.launch_seq), subtask, false);
         Some(*running)
     }
 
@@ -118,7 +118,7 @@ impl RunningAttempts {
         let key = self.key_by_subtask.get(subtask.index()).copied().flatten();
         let Some(running) = key.and_then(|key| self.all.get_mut(key)) else { return false };
         change(running);
-        let (unchained, is_unchained) = ((running.size(), running.launch_seq), running.is_unchained());
+        let (unchained, is_unchained) = ((running.cores_and_memory(), running.launch_seq), running.is_unchained());
         self.set_unchained(unchained, subtask, is_unchained);
         true
     }

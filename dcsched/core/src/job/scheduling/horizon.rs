@@ -10,7 +10,7 @@ impl Job {
     pub(crate) fn postpone_long_subtasks(&mut self) {
         let Self { spec, cost_model, live, .. } = self;
         let Some(left_ns) = live.horizon_ns.filter(|_| live.last_done_seq > 0) else { return };
-        live.postpone(spec, |subtask: &SubtaskId| {
+        live.postpone_too_long_subtasks(spec, |subtask: &SubtaskId| {
             let need = spec.needs[subtask.index()];
             let by_cells = || cost_model.predict_ns(need.cells / u64::from(need.cores.max(1)));
             spec.expected_ns(subtask.index()).or_else(by_cells).is_some_and(|ns| ns > left_ns)

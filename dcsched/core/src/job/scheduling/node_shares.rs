@@ -67,7 +67,7 @@ impl GangShape {
     /// Distributes the gang's ranks over idle nodes with these core counts. Returns the number of ranks on each, and
     /// whether all ranks were placed.
     #[must_use]
-    pub fn distribute_over(mut self, nodes: &[u32], request: &NodeRequest) -> (Vec<u32>, bool) {
+    pub fn distribute_over_nodes(mut self, nodes: &[u32], request: &NodeRequest) -> (Vec<u32>, bool) {
         let slot = |(at, cores): (usize, &u32)| {
             self.place_ranks(*cores, max_ranks_on_node(request, at, self.rank_count())).0
         };
@@ -78,7 +78,7 @@ impl GangShape {
     #[must_use]
     pub fn oversubscribed_to_fit(self, nodes: &[u32], request: &NodeRequest) -> Self {
         let fits = |extra_ranks_per_core: u32| {
-            Self { extra_ranks_per_core, ..self.clone() }.distribute_over(nodes, request).1
+            Self { extra_ranks_per_core, ..self.clone() }.distribute_over_nodes(nodes, request).1
         };
         let counts: Vec<u32> = (0..self.rank_count()).collect();
         Self {
@@ -152,7 +152,7 @@ impl Job {
     /// Abandons the attempts of a lost node share; their subtasks wait again.
     pub(crate) fn on_node_share_lost(&mut self, node_share: u32, why: GiveUp, out: &mut Vec<JobAction>) {
         if let Some(gang) = &mut self.gang {
-            let running = gang.running_in(node_share);
+            let running = gang.running_subtasks_in(node_share);
             let node = gang.node_of(node_share).unwrap_or(0);
             if gang.remove_node_share(node_share) {
                 if self.spec.may_span_nodes() {
@@ -163,7 +163,7 @@ impl Job {
             }
         } else {
             self.live.allocator().remove_node_share(node_share);
-            for subtask in self.live.running_on(node_share) {
+            for subtask in self.live.subtasks_running_in_share(node_share) {
                 if let Some(attempt) = self.live.running(subtask).map(|running| running.attempt) {
                     self.abandon_attempt(subtask, attempt, why, out);
                 }
@@ -218,7 +218,7 @@ mod tests {
             let spread = GangShape { ranks: vec![(ranks, 1)], ..GangShape::default() }
                 .oversubscribed_to_fit(&nodes, &request);
             assert_eq!(spread.extra_ranks_per_core, extra_ranks_per_core, "{ranks} ranks");
-            let (each, is_all) = spread.distribute_over(&nodes, &request);
+            let (each, is_all) = spread.distribute_over_nodes(&nodes, &request);
             assert!(is_all && each.iter().sum::<u32>() == ranks, "{ranks} ranks: {each:?}");
         }
     }

@@ -43,14 +43,14 @@ impl Job {
         }
         while let Some(subtask) = self.live.next_to_grant() {
             let attempt = self.next_attempt(subtask);
-            self.commit(Record::Granted { subtask, attempt }, out);
+            self.commit_record(Record::Granted { subtask, attempt }, out);
             self.live.on_granted(subtask, self.durable.seq);
         }
     }
 
     fn launch_ready_subtasks(&mut self, out: &mut Vec<JobAction>) {
         while let Some((subtask, rank, placement)) = self.live.try_launch(&self.spec) {
-            self.launch(subtask, rank, placement, None, out);
+            self.launch_attempt(subtask, rank, placement, None, out);
         }
     }
 
@@ -69,11 +69,11 @@ impl Job {
             };
             let Some((subtask, predecessor)) = live.try_find_predecessor(spec, is_short) else { return };
             let after = (predecessor.subtask, predecessor.attempt);
-            self.launch(subtask, predecessor.rank, predecessor.placement, Some(after), out);
+            self.launch_attempt(subtask, predecessor.rank, predecessor.placement, Some(after), out);
         }
     }
 
-    pub(crate) fn launch(
+    pub(crate) fn launch_attempt(
         &mut self,
         subtask: SubtaskId,
         rank: Rank,
@@ -83,10 +83,10 @@ impl Job {
     ) {
         let entry = &self.durable.subtasks[subtask.index()];
         let (attempt, before) = (entry.attempt, entry.restart_before());
-        let placement = RankPlacement { time_s: self.durable.sizes.time_s(subtask), ..placement };
+        let placement = RankPlacement { time_s: self.durable.sizes.raised_time_limit_s(subtask), ..placement };
         let cpus = placement.cpus.clone();
         let node = placement.node;
-        self.commit(Record::Launched { subtask, attempt, rank, cpus, node }, out);
+        self.commit_record(Record::Launched { subtask, attempt, rank, cpus, node }, out);
         self.live.on_launched(RunningAttempt {
             subtask,
             attempt,
@@ -106,7 +106,7 @@ impl Job {
             && self.live.durable_seq >= self.live.last_done_seq
             && !self.live.is_merging;
         if due {
-            self.commit(Record::Merging, out);
+            self.commit_record(Record::Merging, out);
             self.live.is_merging = true;
             out.push(JobAction::Merge);
         }
@@ -125,10 +125,10 @@ impl Job {
         }
         let status = match self.durable.phase {
             JobPhase::Running if self.spec.has_merge() && self.is_all_computed() => return,
-            JobPhase::Running if self.live.has_no_waiting_subtasks() => self.status_of_subtasks(),
+            JobPhase::Running if self.live.has_no_waiting_subtasks() => self.exit_status_of_subtasks(),
             // The script had already ended by itself, so the stop had no effect.
             JobPhase::Stopping(_) if self.rules.is_script && self.unfinished_count == 0 => {
-                self.status_of_subtasks()
+                self.exit_status_of_subtasks()
             }
             JobPhase::Stopping(reason) => {
                 self.stop_reason = Some(reason);
@@ -141,7 +141,7 @@ impl Job {
             },
             _ => return,
         };
-        self.commit(Record::Ended { status }, out);
+        self.commit_record(Record::Ended { status }, out);
         self.live.ended = Some((self.durable.seq, status));
     }
 
@@ -168,7 +168,7 @@ impl Job {
 
     /// The job's exit status from its subtasks: the highest of the final attempts that ended without being stopped by
     /// dc.
-    fn status_of_subtasks(&self) -> u8 {
+    fn exit_status_of_subtasks(&self) -> u8 {
         if self.is_all_computed() {
             return exit::OK;
         }
@@ -183,7 +183,7 @@ impl Job {
 
     fn status_for_stop_reason(&self, reason: StopReason) -> u8 {
         match reason {
-            StopReason::SubtaskFailed => self.status_of_subtasks(),
+            StopReason::SubtaskFailed => self.exit_status_of_subtasks(),
             StopReason::TimeLimit => exit::TIME_LIMIT,
             StopReason::Interrupted => exit::INTERRUPTED,
             StopReason::Signal(signal) => exit::SIGNAL_BASE.saturating_add(signal),

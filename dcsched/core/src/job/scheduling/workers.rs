@@ -37,7 +37,7 @@ impl Job {
             self.live.waiting_workers.remove(&subtask);
             match launches.then(|| self.live.try_dequeue_successor(&self.spec, &predecessor)).flatten() {
                 Some((next, rank)) => {
-                    self.launch(next, rank, predecessor.placement, Some((subtask, attempt)), out);
+                    self.launch_attempt(next, rank, predecessor.placement, Some((subtask, attempt)), out);
                     self.grant_subtasks(out);
                 }
                 None => out.push(JobAction::DismissWorker {

@@ -26,13 +26,13 @@ pub struct ResourceAdjustments {
 }
 
 /// Scales an amount by thousandths, rounding up.
-pub(crate) fn scaled(amount: u64, permille: u32) -> u64 {
+pub(crate) fn scale_by_permille(amount: u64, permille: u32) -> u64 {
     u64::try_from((u128::from(amount) * u128::from(permille)).div_ceil(1000)).unwrap_or(u64::MAX)
 }
 
 /// Scales a size by thousandths, rounding up to whole MiB.
-pub(crate) fn scaled_bytes(bytes: u64, permille: u32) -> u64 {
-    scaled(bytes, permille).div_ceil(MIB).saturating_mul(MIB)
+pub(crate) fn scale_bytes_by_permille(bytes: u64, permille: u32) -> u64 {
+    scale_by_permille(bytes, permille).div_ceil(MIB).saturating_mul(MIB)
 }
 
 impl ResourceAdjustments {
@@ -60,13 +60,13 @@ impl ResourceAdjustments {
     pub(crate) fn adjusted_bytes(&self, asked: u64) -> u64 {
         match self.for_later_subtasks.mem_permille {
             0 => asked,
-            permille => scaled_bytes(asked, permille)
+            permille => scale_bytes_by_permille(asked, permille)
                 .clamp(asked.min(LOWERED_BYTES_MIN), asked.max(self.for_later_subtasks.mem_max_bytes)),
         }
     }
 
     /// A subtask's raised time limit in seconds, where that is longer than the user's.
-    pub(crate) fn time_s(&self, subtask: SubtaskId) -> u32 {
+    pub(crate) fn raised_time_limit_s(&self, subtask: SubtaskId) -> u32 {
         self.raised_limits(subtask).time_s.max(self.for_later_subtasks.time_s)
     }
 

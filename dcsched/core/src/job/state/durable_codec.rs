@@ -8,11 +8,11 @@ use super::subtask_codec::{SUBTASK_STATE_BYTES_MIN, get_subtask_state, put_subta
 use dc_model::StopReason;
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 
-const VERSION: u16 = 2;
+const JOB_STATE_VERSION: u16 = 2;
 
 impl DurableJobState {
     pub fn encode(&self, w: &mut ByteWriter) {
-        w.u16(VERSION);
+        w.u16(JOB_STATE_VERSION);
         let (phase, value, signal) = match self.phase {
             JobPhase::New => (0, 0, 0),
             JobPhase::Running => (1, 0, 0),
@@ -48,7 +48,7 @@ impl DurableJobState {
     /// # Errors
     /// When the bytes are invalid or of another version.
     pub fn decode(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
-        if r.u16()? != VERSION {
+        if r.u16()? != JOB_STATE_VERSION {
             return Err(DecodeError::Unknown("version of a job's state"));
         }
         let phase = match (r.u8()?, r.u8()?, r.u8()?) {

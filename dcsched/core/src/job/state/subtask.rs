@@ -88,7 +88,7 @@ pub struct CheckpointHistory {
 }
 
 /// After this many failed restarts in a row from one checkpoint, an older one is used.
-const SUSPECT_FAILURES_MAX: u32 = 2;
+const CHECKPOINT_RESTART_FAILURES_MAX: u32 = 2;
 
 impl DurableSubtaskState {
     #[must_use]
@@ -250,7 +250,7 @@ impl DurableSubtaskState {
             _ => 1,
         };
         known.suspect = Some((from, failures));
-        if failures >= SUSPECT_FAILURES_MAX {
+        if failures >= CHECKPOINT_RESTART_FAILURES_MAX {
             known.restart_before = Some(from);
             known.suspect = None;
         }
@@ -264,7 +264,7 @@ impl DurableSubtaskState {
 
     /// The expected starting point of the next attempt, for failure messages.
     #[must_use]
-    pub fn next_start(&self) -> NextRestartPoint {
+    pub fn next_restart_point(&self) -> NextRestartPoint {
         let Some(known) = &self.checkpoints else { return NextRestartPoint::Beginning };
         match (known.newest.max(known.restarted_from), known.restart_before) {
             (Some(newest), Some(before)) if newest >= before => NextRestartPoint::OlderThan(before),

@@ -11,23 +11,23 @@ pub(crate) const SUBTASK_STATE_BYTES_MIN: usize = 1;
 // The first byte: the phase in its lowest three bits, then these flags.
 const PHASE_MASK: u8 = 0b0000_0111;
 /// Flag of an encoded subtask state: the last attempt ended with status 0.
-const HAS_SUCCEEDED: u8 = 0b0000_1000;
+const SUCCEEDED_FLAG: u8 = 0b0000_1000;
 /// Flag of an encoded subtask state: the outcome of the last attempt follows.
-const HAS_LAST_OUTCOME: u8 = 0b0001_0000;
-const HAS_RESULT: u8 = 0b0010_0000;
-const HAS_CHECKPOINTS: u8 = 0b0100_0000;
+const LAST_OUTCOME_FLAG: u8 = 0b0001_0000;
+const RESULT_FLAG: u8 = 0b0010_0000;
+const CHECKPOINTS_FLAG: u8 = 0b0100_0000;
 /// Flag of an encoded subtask state: attempt, rank, node and failure count follow. Without it all are 0.
-const HAS_NUMBERS: u8 = 0b1000_0000;
+const ATTEMPT_NUMBERS_FLAG: u8 = 0b1000_0000;
 
 pub(crate) fn put_subtask_state(w: &mut ByteWriter, entry: &DurableSubtaskState) {
     let numbers = [entry.attempt.0, entry.rank.0, entry.node, entry.failures];
     let has_succeeded = entry.last_outcome == Some(Outcome::Exited(0));
     let has = [
-        (has_succeeded, HAS_SUCCEEDED),
-        (entry.last_outcome.is_some() && !has_succeeded, HAS_LAST_OUTCOME),
-        (entry.result.is_some(), HAS_RESULT),
-        (entry.checkpoints.is_some(), HAS_CHECKPOINTS),
-        (numbers != [0; 4], HAS_NUMBERS),
+        (has_succeeded, SUCCEEDED_FLAG),
+        (entry.last_outcome.is_some() && !has_succeeded, LAST_OUTCOME_FLAG),
+        (entry.result.is_some(), RESULT_FLAG),
+        (entry.checkpoints.is_some(), CHECKPOINTS_FLAG),
+        (numbers != [0; 4], ATTEMPT_NUMBERS_FLAG),
     ];
     let phase = SubtaskPhase::ALL.iter().position(|phase| *phase == entry.phase).unwrap_or(0) as u8;
     w.u8(has.into_iter().filter(|(is, _)| *is).fold(phase, |bits, (_, bit)| bits | bit));
@@ -64,23 +64,23 @@ pub(crate) fn get_subtask_state(r: &mut ByteReader<'_>) -> Result<DurableSubtask
     let phase = SubtaskPhase::ALL.get((has & PHASE_MASK) as usize).copied();
     let phase = phase.ok_or(DecodeError::Unknown("state of a subtask"))?;
     let mut numbers = [0; 4];
-    if has & HAS_NUMBERS != 0 {
+    if has & ATTEMPT_NUMBERS_FLAG != 0 {
         for number in &mut numbers {
             *number = u32::try_from(get_varint(r)?).map_err(|_| DecodeError::Invalid("number"))?;
         }
     }
     let [attempt, rank, node, failures] = numbers;
-    let last_outcome = match has & (HAS_LAST_OUTCOME | HAS_SUCCEEDED) {
+    let last_outcome = match has & (LAST_OUTCOME_FLAG | SUCCEEDED_FLAG) {
         0 => None,
-        HAS_SUCCEEDED => Some(Outcome::Exited(0)),
-        HAS_LAST_OUTCOME => Some(get_outcome(r)?),
+        SUCCEEDED_FLAG => Some(Outcome::Exited(0)),
+        LAST_OUTCOME_FLAG => Some(get_outcome(r)?),
         _ => return Err(DecodeError::Invalid("end of an attempt")),
     };
-    let result = match has & HAS_RESULT {
+    let result = match has & RESULT_FLAG {
         0 => None,
         _ => Some(Box::new(ResultMeta { len: get_varint(r)?, crc: r.u32()? })),
     };
-    let checkpoints = if has & HAS_CHECKPOINTS == 0 { None } else { Some(Box::new(get_checkpoints(r)?)) };
+    let checkpoints = if has & CHECKPOINTS_FLAG == 0 { None } else { Some(Box::new(get_checkpoints(r)?)) };
     Ok(DurableSubtaskState {
         phase,
         attempt: Attempt(attempt),

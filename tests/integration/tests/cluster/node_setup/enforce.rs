@@ -14,7 +14,7 @@ fn is_confined(out: &str) -> bool {
 }
 
 fn groups_of(uuid: &str) -> usize {
-    let homes = parents::prepare_parents(&["cpuset", "memory"], None);
+    let homes = parents::prepare_parent_cgroups(&["cpuset", "memory"], None);
     let entries = homes.iter().flat_map(|home| fs::read_dir(&home.dir).unwrap()).flatten();
     entries.filter(|entry| entry.file_name().to_string_lossy().contains(uuid)).count()
 }

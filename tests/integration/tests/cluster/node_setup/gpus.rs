@@ -60,7 +60,7 @@ fn ranks_of_one_machine_take_turns_at_its_gpus() {
     let two = format!("{alone}; env -u DC_JOB_UUID -u CUDA_VISIBLE_DEVICES dcrun --gpus 1 sh -c '{alone}'");
     let neighbours = ask("--gpus 1", &two).env("DC_CLAIMS", test_dir.path("."));
     assert_eq!(sorted(&neighbours.run().assert_status(0).stdout_text()), ["GPU-a", "GPU-b"]);
-    if can_enforce() && !dc_host::cgroup::parents::prepare_parents(&["devices"], None).is_empty() {
+    if can_enforce() && !dc_host::cgroup::parents::prepare_parent_cgroups(&["devices"], None).is_empty() {
         let opens = "for n in 0 1; do head -c 0 host/dev/nvidia$n && echo $n of $DC_GRES_GPU; done; true";
         let done = ask("-n 2 --oversubscribe --gpus 1", opens).env("DC_ENFORCE", "cores").run();
         assert_eq!(sorted(&done.stdout_text()), ["0 of 0", "1 of 1"]);

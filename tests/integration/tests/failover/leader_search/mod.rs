@@ -6,7 +6,7 @@ mod with_etcd;
 use dc_integration::cluster::{ClusterSpec, LedgerJob, TestCluster};
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::{built_path, until};
-use dc_model::cluster::client::FROM_CLIENT;
+use dc_model::cluster::client::FROM_CLIENT_KINDS;
 use dc_net::{
     FrameSender, LinkConn, LinkSession, LocalListener, LocalSocketPolicy, NotLeaderReason, StreamSocket,
 };
@@ -185,7 +185,7 @@ fn without_a_leader_a_command_gives_the_best_reason_in_one_line() {
                 let Some((stream, who)) = listener.accept().unwrap() else { continue };
                 let mut session = LinkSession::local(
                     who,
-                    dc_test_support::link::settings(&[FrameSender::Local], &[FROM_CLIENT]),
+                    dc_test_support::link::settings(&[FrameSender::Local], &[FROM_CLIENT_KINDS]),
                     0,
                 );
                 session.refuse_as_standby(*why, &format!("this is {name}"));

@@ -39,7 +39,7 @@ fn make_groups(site: &MultiUserSite, is_v2: bool) -> (&'static str, &'static str
 
 #[test]
 fn ranks_of_another_user_are_confined_to_cores_and_memory() {
-    let homes = parents::prepare_parents(&["cpuset", "memory"], None);
+    let homes = parents::prepare_parent_cgroups(&["cpuset", "memory"], None);
     let is_v2 = match &homes[..] {
         [both] if both.is_v2 && both.controllers.len() == 2 && !both.dir.join("cgroup.type").exists() => true,
         [cpuset, memory] if !cpuset.is_v2 && !memory.is_v2 => false,

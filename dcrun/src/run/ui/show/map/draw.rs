@@ -1,7 +1,7 @@
 //! The picture of a machine: nested boxes for packages and their NUMA domains, with the cores grouped by
 //! cache. A large machine is drawn with less detail.
 
-use super::{LoadedCore, LoadedNumaDomain, LoadedPackage, cells};
+use super::{LoadedCore, LoadedNumaDomain, LoadedPackage, total_planned_cells};
 use dc_host::draw::canvas::TextCanvas;
 use dc_host::topology::{DiscoveredTopology, MemoryOnlyNode};
 use dc_model::format::{format_count, plural};
@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 /// The most lines that the drawing of a machine uses for its cores. Above it, each cache gets one line, then each NUMA
 /// domain, then each package.
-const LINES_MAX: usize = 200;
+const DRAWING_LINES_MAX: usize = 200;
 
 /// Draws the machine as lines of text, header first.
 #[must_use]
@@ -22,7 +22,7 @@ pub fn draw(
 ) -> Vec<String> {
     let style = CoreEntryLayout::fit(packages, canvas.width.saturating_sub(8));
     let picture =
-        MachineDrawing { found, canvas, style, total: cells(packages.iter().flat_map(LoadedPackage::cores)) };
+        MachineDrawing { found, canvas, style, total: total_planned_cells(packages.iter().flat_map(LoadedPackage::cores)) };
     let mut out = picture.header(packages);
     let mut drawn = MachineDrawingDetail::Cores;
     for (detail, note) in [
@@ -32,19 +32,19 @@ pub fn draw(
         (MachineDrawingDetail::Packages, "too many domains to be drawn: --json has each"),
     ] {
         let lines: Vec<String> =
-            packages.iter().flat_map(|package| picture.package(package, detail)).collect();
-        if lines.len() <= LINES_MAX || detail == MachineDrawingDetail::Packages {
+            packages.iter().flat_map(|package| picture.draw_package(package, detail)).collect();
+        if lines.len() <= DRAWING_LINES_MAX || detail == MachineDrawingDetail::Packages {
             drawn = detail;
             out.extend((!note.is_empty()).then(|| note.to_owned()));
-            let rest = lines.len().saturating_sub(LINES_MAX);
-            out.extend(lines.into_iter().take(LINES_MAX));
+            let rest = lines.len().saturating_sub(DRAWING_LINES_MAX);
+            out.extend(lines.into_iter().take(DRAWING_LINES_MAX));
             out.extend((rest > 0).then(|| format!("and {rest} more packages")));
             break;
         }
     }
-    out.extend(picture.far_memory());
+    out.extend(picture.far_memory_lines());
     if !found.unused_cpus.is_empty() {
-        out.push(format!("not used: CPUs {} (offline, hidden or not allowed)", shown(&found.unused_cpus)));
+        out.push(format!("not used: CPUs {} (offline, hidden or not allowed)", format_cpu_list(&found.unused_cpus)));
     }
     if drawn == MachineDrawingDetail::Cores
         && packages
@@ -91,20 +91,20 @@ impl CoreEntryLayout {
         let mut widths = [0; 4];
         let mut entries = 0;
         let domains = packages.iter().flat_map(|package| &package.domains);
-        for group in domains.flat_map(|domain| &domain.caches).flat_map(|cache| groups(cache)) {
+        for group in domains.flat_map(|domain| &domain.caches).flat_map(|cache| group_cores_by_subtasks(cache)) {
             entries += 1;
             // Idle cores are grouped, and do not determine the widths.
             if group.iter().any(|loaded_core| loaded_core.rank.is_some()) {
-                for (width, word) in widths.iter_mut().zip(row(group)) {
+                for (width, word) in widths.iter_mut().zip(core_entry_fields(group)) {
                     *width = (*width).max(word.chars().count());
                 }
             }
         }
         let mut style = Self { widths, is_tight: false, column: 0 };
-        style.column = style.entry(&["", "", "", "x"].map(str::to_owned)).chars().count();
+        style.column = style.format_entry(&["", "", "", "x"].map(str::to_owned)).chars().count();
         if style.column * 2 + 3 > room && entries > WIDE_ENTRIES_MAX {
             let tight = Self { is_tight: true, ..style };
-            let column = tight.entry(&["", "", "", "x"].map(str::to_owned)).chars().count();
+            let column = tight.format_entry(&["", "", "", "x"].map(str::to_owned)).chars().count();
             if column * 2 + 3 <= room {
                 return Self { column, ..tight };
             }
@@ -112,7 +112,7 @@ impl CoreEntryLayout {
         style
     }
 
-    fn entry(&self, row: &[String; 4]) -> String {
+    fn format_entry(&self, row: &[String; 4]) -> String {
         let [a, b, c, d] = self.widths;
         let [cpus, beside, rank, sum] = row;
         let (gap, d) = if self.is_tight { (" ", d.saturating_sub(CELLS_SUFFIX.len())) } else { ("  ", d) };
@@ -155,7 +155,7 @@ impl MachineDrawing<'_> {
         }
     }
 
-    fn package(&self, package: &LoadedPackage<'_>, detail: MachineDrawingDetail) -> Vec<String> {
+    fn draw_package(&self, package: &LoadedPackage<'_>, detail: MachineDrawingDetail) -> Vec<String> {
         let title = format!("package {}: {}", package.number, self.totals_text(package.cores()));
         if detail == MachineDrawingDetail::Packages {
             return vec![title];
@@ -168,7 +168,7 @@ impl MachineDrawing<'_> {
             if detail == MachineDrawingDetail::Domains {
                 lines.push(title);
             } else {
-                lines.extend(self.canvas.draw_box(&title, self.domain(domain, detail, inner - 4), inner));
+                lines.extend(self.canvas.draw_box(&title, self.draw_numa_domain(domain, detail, inner - 4), inner));
             }
         }
         self.canvas.draw_box(&title, lines, width)
@@ -178,11 +178,11 @@ impl MachineDrawing<'_> {
         let here = domain.cores().count();
         let all = self.found.topology.cores.iter().filter(|core| core.numa == domain.index).count();
         let part = if here < all { " (a part of it)" } else { "" };
-        let memory = bytes(domain.numa.memory_bytes);
+        let memory = format_memory_prefix(domain.numa.memory_bytes);
         format!("NUMA {}{part}: {memory}{}", domain.numa.os_index, self.totals_text(domain.cores()))
     }
 
-    fn domain(
+    fn draw_numa_domain(
         &self,
         domain: &LoadedNumaDomain<'_>,
         detail: MachineDrawingDetail,
@@ -196,7 +196,7 @@ impl MachineDrawing<'_> {
                 .zip(cache.first())
                 .map(|(name, loaded_core)| format!("{name} {}", loaded_core.core.l3));
             if detail == MachineDrawingDetail::Caches {
-                let cpus = shown(&cpus_of(cache));
+                let cpus = format_cpu_list(&cpus_of(cache));
                 lines.push(format!(
                     "{}: {}, CPUs {cpus}",
                     name.unwrap_or_default(),
@@ -207,11 +207,11 @@ impl MachineDrawing<'_> {
             if let Some(name) = name.filter(|_| domain.caches.len() > 1) {
                 lines.push(self.canvas.horizontal_rule("", &name, "", width));
             }
-            let entries: Vec<String> = groups(cache).map(|group| self.style.entry(&row(group))).collect();
-            lines.extend(self.canvas.columns(&entries, self.style.column, width));
+            let entries: Vec<String> = group_cores_by_subtasks(cache).map(|group| self.style.format_entry(&core_entry_fields(group))).collect();
+            lines.extend(self.canvas.arrange_in_columns(&entries, self.style.column, width));
         }
         let near = |node: &&MemoryOnlyNode| node.local_domains == [domain.index];
-        lines.extend(self.found.memory_only.iter().filter(near).map(|node| memory(node) + ", holds no core"));
+        lines.extend(self.found.memory_only.iter().filter(near).map(|node| format_memory_node(node) + ", holds no core"));
         lines
     }
 
@@ -221,27 +221,27 @@ impl MachineDrawing<'_> {
         loaded_cores: impl Iterator<Item = &'b LoadedCore<'c>> + Clone,
     ) -> String {
         let cores = loaded_cores.clone().count() as u64;
-        let sum = cells(loaded_cores);
+        let sum = total_planned_cells(loaded_cores);
         let share = if self.total == 0 { 0.0 } else { sum as f64 * 100.0 / self.total as f64 };
         let words = (plural(cores, "core", "cores"), plural(sum, "cell", "cells"));
         format!("{} {}, {} {}, {share:.1} %", format_count(cores), words.0, format_count(sum), words.1)
     }
 
     /// Lines for the memory-only NUMA nodes that are not drawn inside a domain.
-    fn far_memory(&self) -> impl Iterator<Item = String> {
+    fn far_memory_lines(&self) -> impl Iterator<Item = String> {
         let far = self.found.memory_only.iter().filter(|node| node.local_domains.len() != 1);
-        far.map(|node| memory(node) + ", holds no core")
+        far.map(|node| format_memory_node(node) + ", holds no core")
     }
 }
 
 /// Groups adjacent cores that have the same subtasks, or none; each group is one entry.
-fn groups<'a, 'b>(cache: &'a [LoadedCore<'b>]) -> impl Iterator<Item = &'a [LoadedCore<'b>]> {
+fn group_cores_by_subtasks<'a, 'b>(cache: &'a [LoadedCore<'b>]) -> impl Iterator<Item = &'a [LoadedCore<'b>]> {
     cache.chunk_by(|a, b| a.load.subtasks == b.load.subtasks)
 }
 
 /// Formats the fields of a core group's entry: CPUs by OS index, cores by hwloc's index if different, rank, and cells.
-fn row(group: &[LoadedCore<'_>]) -> [String; 4] {
-    let many = |set: &CpuSet, one, more| format!("{} {}", plural(set.len() as u64, one, more), shown(set));
+fn core_entry_fields(group: &[LoadedCore<'_>]) -> [String; 4] {
+    let many = |set: &CpuSet, one, more| format!("{} {}", plural(set.len() as u64, one, more), format_cpu_list(set));
     let cpus = cpus_of(group);
     let cores: CpuSet = group.iter().map(|loaded_core| loaded_core.core.logical).collect();
     let beside = if cores == cpus { String::new() } else { many(&cores, "core", "cores") };
@@ -251,7 +251,7 @@ fn row(group: &[LoadedCore<'_>]) -> [String; 4] {
     };
     let more = first.map_or(0, |loaded_core| loaded_core.load.subtasks.len().saturating_sub(1));
     let more = if more > 0 { format!(" +{}", format_count(more as u64)) } else { String::new() };
-    let sum = cells(group.iter());
+    let sum = total_planned_cells(group.iter());
     let sum = format!("{} {}", format_count(sum), plural(sum, "cell", "cells"));
     [many(&cpus, "cpu", "cpus"), beside, format!("rank {rank}{more}"), sum]
 }
@@ -261,7 +261,7 @@ fn cpus_of(loaded_cores: &[LoadedCore<'_>]) -> CpuSet {
 }
 
 /// Formats a CPU set as a list such as `0-3,8`, truncated if it is long.
-fn shown(set: &CpuSet) -> String {
+fn format_cpu_list(set: &CpuSet) -> String {
     let text = set.to_string();
     match text.char_indices().nth(40) {
         Some((end, _)) => {
@@ -272,13 +272,13 @@ fn shown(set: &CpuSet) -> String {
     }
 }
 
-fn memory(node: &MemoryOnlyNode) -> String {
+fn format_memory_node(node: &MemoryOnlyNode) -> String {
     let kind =
         node.kind.as_ref().map_or_else(|| "memory".to_owned(), |kind| kind.escape_default().to_string());
-    format!("NUMA {}: {}{kind}", node.os_index, bytes(node.memory_bytes).replace(", ", " "))
+    format!("NUMA {}: {}{kind}", node.os_index, format_memory_prefix(node.memory_bytes).replace(", ", " "))
 }
 
 /// Formats memory as `64 GiB, `; empty if unknown.
-fn bytes(bytes: u64) -> String {
+fn format_memory_prefix(bytes: u64) -> String {
     if bytes == 0 { String::new() } else { format::format_memory(bytes) + ", " }
 }

@@ -1,18 +1,18 @@
 //! The machine of a plan as an event.
 
-use super::{LoadedCore, LoadedNumaDomain, LoadedPackage, cells};
+use super::{LoadedCore, LoadedNumaDomain, LoadedPackage, total_planned_cells};
 use crate::run::ui::events;
 use crate::run::ui::events::{JsonEvent, MachineCore, MachineDomain, MachineMemory, MachinePackage};
 use dc_host::topology::DiscoveredTopology;
 
 /// Builds the `machine` event, which lists every core.
 #[must_use]
-pub fn event<'a>(found: &'a DiscoveredTopology, packages: &[LoadedPackage<'_>]) -> JsonEvent<'a> {
+pub fn machine_event<'a>(found: &'a DiscoveredTopology, packages: &[LoadedPackage<'_>]) -> JsonEvent<'a> {
     let numa = &found.topology.numa;
     JsonEvent::Machine {
         host: &found.topology.host,
         described_by: found.described_by,
-        packages: packages.iter().map(package).collect(),
+        packages: packages.iter().map(package_to_json).collect(),
         memory_only: found
             .memory_only
             .iter()
@@ -27,31 +27,31 @@ pub fn event<'a>(found: &'a DiscoveredTopology, packages: &[LoadedPackage<'_>]) 
                     .collect(),
             })
             .collect(),
-        left_out: events::cpus(&found.unused_cpus),
+        left_out: events::cpus_to_json(&found.unused_cpus),
     }
 }
 
-fn package(package: &LoadedPackage<'_>) -> MachinePackage {
+fn package_to_json(package: &LoadedPackage<'_>) -> MachinePackage {
     MachinePackage {
         package: package.number,
-        cells_total: cells(package.cores()),
-        domains: package.domains.iter().map(domain).collect(),
+        cells_total: total_planned_cells(package.cores()),
+        domains: package.domains.iter().map(numa_domain_to_json).collect(),
     }
 }
 
-fn domain(domain: &LoadedNumaDomain<'_>) -> MachineDomain {
+fn numa_domain_to_json(domain: &LoadedNumaDomain<'_>) -> MachineDomain {
     MachineDomain {
         numa: domain.numa.os_index,
         memory_bytes: domain.numa.memory_bytes,
-        cells_total: cells(domain.cores()),
-        cores: domain.cores().map(core).collect(),
+        cells_total: total_planned_cells(domain.cores()),
+        cores: domain.cores().map(core_to_json).collect(),
     }
 }
 
-fn core(loaded_core: &LoadedCore<'_>) -> MachineCore {
+fn core_to_json(loaded_core: &LoadedCore<'_>) -> MachineCore {
     MachineCore {
         core: loaded_core.core.logical,
-        cpus: events::cpus(&loaded_core.core.cpus),
+        cpus: events::cpus_to_json(&loaded_core.core.cpus),
         cache: loaded_core.core.l3,
         rank: loaded_core.rank,
         subtasks_total: loaded_core.load.subtasks.len(),

@@ -5,7 +5,7 @@ mod draw;
 mod json;
 
 pub use draw::draw;
-pub use json::event;
+pub use json::machine_event;
 
 use crate::run::prepare::plan::JobPlan;
 use dc_host::topology::DiscoveredTopology;
@@ -59,13 +59,13 @@ impl<'a> LoadedPackage<'a> {
 }
 
 /// Sums the cells of these cores.
-pub fn cells<'a, 'b: 'a>(cores: impl Iterator<Item = &'a LoadedCore<'b>>) -> u64 {
+pub fn total_planned_cells<'a, 'b: 'a>(cores: impl Iterator<Item = &'a LoadedCore<'b>>) -> u64 {
     cores.map(|loaded_core| loaded_core.load.cells).sum()
 }
 
 /// Groups a machine's cores, with their loads, by package. `cells_of` returns a subtask's cells.
 #[must_use]
-pub fn packages<'a>(
+pub fn group_cores_by_package<'a>(
     found: &'a DiscoveredTopology,
     plan: &JobPlan,
     node: u32,
