@@ -162,7 +162,7 @@ fn dc_next_works_from_python() {
             print(dcspool.subtask(), os.environ['DC_PARAM_X'], os.getpid())\n";
     scratch.write("k.py", kernel);
     let ask = scratch.dcrun("-n 1 --keep-going --subtasks list.csv -o out.%T python3 -B k.py");
-    ask.env("DC_LIB", library()).env("PYTHONPATH", crate_dir().join("python")).run().assert_status(1);
+    ask.env("DC_LIB", library()).env("PYTHONPATH", crate_dir().join("../../python")).run().assert_status(1);
     let out = [0, 1, 3, 4].map(|subtask| fs::read_to_string(scratch.path(format!("out.{subtask}"))).unwrap());
     let out = out.concat();
     assert_eq!(subtasks_by_process(&out), "0 1 | 3 4");

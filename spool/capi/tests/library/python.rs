@@ -10,7 +10,7 @@ fn python() -> Command {
             command.env_remove(name);
         }
     }
-    command.env("DC_LIB", library().join("libdcspool.so")).env("PYTHONPATH", crate_dir().join("python"));
+    command.env("DC_LIB", library().join("libdcspool.so")).env("PYTHONPATH", crate_dir().join("../../python"));
     command.env("PYTHONDONTWRITEBYTECODE", "1");
     command
 }
@@ -30,7 +30,7 @@ fn python_unit_tests_pass() {
 #[test]
 fn python_module_matches_the_c_header() {
     let header = std::fs::read_to_string(crate_dir().join("include/dcspool.h")).unwrap();
-    let module = std::fs::read_to_string(crate_dir().join("python/dcspool.py")).unwrap();
+    let module = std::fs::read_to_string(crate_dir().join("../../python/dcspool.py")).unwrap();
     for word in header.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '(') {
         if let Some((name, _)) = word.split_once('(').filter(|(name, _)| name.starts_with("dc_")) {
             assert!(module.contains(&format!("\"{name}\"")), "{name} is not in dcspool.py");

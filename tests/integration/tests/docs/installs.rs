@@ -160,8 +160,11 @@ fn python_module_installs_with_pip() {
         dc_test_support::skip!("there is no pip");
         return;
     }
-    let module = workspace_root().join("python");
-    check_pip_install(&test_dir, module.to_str().unwrap(), Some(&built_path("libdcspool.so")));
+    // The second path is that of release 0.3.0.
+    for (test_dir, path) in [(test_dir, "python"), (TestDir::new(), "spool/capi/python")] {
+        let module = workspace_root().join(path);
+        check_pip_install(&test_dir, module.to_str().unwrap(), Some(&built_path("libdcspool.so")));
+    }
 }
 
 /// Takes minutes to build: run by `tools/trust installs`.

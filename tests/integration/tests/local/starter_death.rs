@@ -14,10 +14,14 @@ fn sum(subtask: u64) -> u64 {
 
 /// Builds a job of six counters on two ranks, with merged results. Each step takes a moment.
 fn job(test_dir: &TestDir) -> TestCommand {
+    job_without_kernel(test_dir).arg(linked_fixture("counter"))
+}
+
+fn job_without_kernel(test_dir: &TestDir) -> TestCommand {
     let list: String = (0..SUBTASKS).map(|i| format!("s{i} {}\n", 100 - i)).collect();
     test_dir.write("list", list);
     let ask = test_dir.dcrun("-n 2 --oversubscribe --subtasks list --spool job --merge concat:out");
-    ask.env("STEP_US", "3000").arg(linked_fixture("counter"))
+    ask.env("STEP_US", "3000")
 }
 
 fn resume(test_dir: &TestDir) -> FinishedCommand {
@@ -199,7 +203,10 @@ fn killed_starter_is_replaced_without_using_restarts() {
 #[test]
 fn job_survives_repeated_starter_kills() {
     let test_dir = TestDir::new();
-    let run = job(&test_dir).start();
+    // The last subtask waits, so that the job cannot end before the last kill.
+    let script = r#"while [ $DC_SUBTASK = 5 ] && [ ! -e go ]; do sleep 0.02; done; exec "$COUNTER""#;
+    let run =
+        job_without_kernel(&test_dir).env("COUNTER", linked_fixture("counter")).shell_kernel(script).start();
     let mut last = 0;
     for count in [9, 30, 55, 80] {
         let _ = test_dir.wait_for_logged("step", count);
@@ -211,6 +218,7 @@ fn job_survives_repeated_starter_kills() {
         process::signal(starter.pid, Signal::SIGKILL);
         last = starter.pid;
     }
+    test_dir.write("go", "");
     run.finish().assert_status(0);
     assert_eq!(fs::read(test_dir.path("out")).unwrap(), expected_merged_file());
     test_dir.assert_no_processes();
