@@ -54,8 +54,10 @@ impl BenchSubmitter {
         let (stream, credentials) =
             dial_local(socket, &LocalSocketPolicy::Everyone).map_err(connection_error)?;
         let from = FrameSenderSet::new(&[FrameSender::Local]);
-        let rules: Vec<_> =
-            TO_CLIENT_KINDS.iter().map(|kind| FrameRule { kind: kind.0, from, body_bytes_max: kind.2 }).collect();
+        let rules: Vec<_> = TO_CLIENT_KINDS
+            .iter()
+            .map(|kind| FrameRule { kind: kind.0, from, body_bytes_max: kind.2 })
+            .collect();
         let settings = LinkSettings {
             outbox_bytes_max: 16 << 20,
             ..LinkSettings::new(

@@ -325,7 +325,10 @@ fn checkpoint_sets_survive_read_faults() {
     with_every_fault("prune sets", &faults, false, |sample, disk| {
         let prune = || {
             let spool = OpenDir::open_on(disk, &sample.path()).ok()?;
-            CheckpointStore::open(&spool, sample.job.uuid).ok()?.prune_checkpoint_sets(&[SUBTASK], 2, &[]).ok()
+            CheckpointStore::open(&spool, sample.job.uuid)
+                .ok()?
+                .prune_checkpoint_sets(&[SUBTASK], 2, &[])
+                .ok()
         };
         let removed = prune();
         assert!(sample.checkpoint(5).exists() && sample.checkpoint(3).exists(), "{removed:?}");

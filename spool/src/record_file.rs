@@ -134,9 +134,8 @@ impl RecordFile {
     pub fn read(&self, at: u64, out: &mut [u8]) -> Result<(), RecordFileError> {
         let end = at.checked_add(out.len() as u64).filter(|end| *end <= self.header.payload_bytes);
         if end.is_none() {
-            return Err(
-                self.invalid_file_error(HeaderError::Length { expected: self.header.payload_bytes, found: at })
-            );
+            return Err(self
+                .invalid_file_error(HeaderError::Length { expected: self.header.payload_bytes, found: at }));
         }
         Ok(self.file.read_exact_at(out, self.payload_offset + at)?)
     }
@@ -157,6 +156,10 @@ impl RecordFile {
 
     /// Compares the CRC of a payload that was read with the header's.
     pub(crate) fn check_crc(&self, crc: u32) -> Result<(), RecordFileError> {
-        if crc == self.header.payload_crc { Ok(()) } else { Err(self.invalid_file_error(HeaderError::Payload)) }
+        if crc == self.header.payload_crc {
+            Ok(())
+        } else {
+            Err(self.invalid_file_error(HeaderError::Payload))
+        }
     }
 }

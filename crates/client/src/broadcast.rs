@@ -31,8 +31,11 @@ pub fn send_to_nodes(
         address: row.address.clone(),
         fingerprint: row.fingerprint.clone(),
     };
-    let nodes: Vec<_> =
-        rows.iter().filter(|row| is_reachable(row) && node_request.allows_node(&row.name)).map(address).collect();
+    let nodes: Vec<_> = rows
+        .iter()
+        .filter(|row| is_reachable(row) && node_request.allows_node(&row.name))
+        .map(address)
+        .collect();
     let dial =
         |node: &NodeAddress| connector.resolve_address(rows.iter().find(|row| row.name == node.name)?).ok();
     let bytes = std::fs::metadata(path).map_err(|error| FileError::io(FileOp::Open, path, error))?.len();

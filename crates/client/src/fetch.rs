@@ -170,8 +170,15 @@ impl ResultFetcher {
                     missing.remove(&one.subtask);
                 }
             };
-            fetch_results(self.job, &wanted, &at, results, FetchRetryTimeout(NODE_FETCH_TRY_DURATION), on_outcome)
-                .map_err(|error| ResultDownloadError::Failed(error.to_string()))?;
+            fetch_results(
+                self.job,
+                &wanted,
+                &at,
+                results,
+                FetchRetryTimeout(NODE_FETCH_TRY_DURATION),
+                on_outcome,
+            )
+            .map_err(|error| ResultDownloadError::Failed(error.to_string()))?;
         }
         Ok(())
     }

@@ -179,7 +179,10 @@ impl SiteConfig {
     pub fn parse(path: &Path, bytes: &[u8], user_dirs: &UserDirs) -> Result<Self, ConfigError> {
         let failed = |mistakes| ConfigError::Mistakes { path: path.to_owned(), mistakes };
         if bytes.len() as u64 > crate::CONFIG_FILE_BYTES_MAX {
-            return Err(ConfigError::TooLarge { path: path.to_owned(), bytes_max: crate::CONFIG_FILE_BYTES_MAX });
+            return Err(ConfigError::TooLarge {
+                path: path.to_owned(),
+                bytes_max: crate::CONFIG_FILE_BYTES_MAX,
+            });
         }
         let text = std::str::from_utf8(bytes)
             .map_err(|error| failed(vec![invalid_utf8_problem(bytes, error.valid_up_to())]))?;

@@ -6,8 +6,8 @@ use crate::endpoint::{HostPort, ServiceEndpoint};
 use crate::key::ConfigKey;
 use crate::keys::{SECOND_MS, path_key, restart_key};
 use crate::kinds::{
-    DurationKind, KeywordKind, NameKind, PathKind, ValueKind, invalid_value_error, expect_string, toml_string,
-    wrong_type_error,
+    DurationKind, KeywordKind, NameKind, PathKind, ValueKind, expect_string, invalid_value_error,
+    toml_string, wrong_type_error,
 };
 use crate::reader::ConfigReader;
 use std::marker::PhantomData;
@@ -92,8 +92,10 @@ pub static FAILOVER_ETCD: ConfigKey<EtcdEndpointsKind> = ConfigKey {
     is_reloadable: true,
 };
 pub static FAILOVER_CA: ConfigKey<PathKind> = path_key(FAILOVER_TABLE, "ca", "none, and the table needs it");
-pub static FAILOVER_CERTIFICATE: ConfigKey<PathKind> = path_key(FAILOVER_TABLE, "certificate", "none, and the table needs it");
-pub static FAILOVER_KEY: ConfigKey<PathKind> = path_key(FAILOVER_TABLE, "key", "none, and the table needs it");
+pub static FAILOVER_CERTIFICATE: ConfigKey<PathKind> =
+    path_key(FAILOVER_TABLE, "certificate", "none, and the table needs it");
+pub static FAILOVER_KEY: ConfigKey<PathKind> =
+    path_key(FAILOVER_TABLE, "key", "none, and the table needs it");
 pub static FAILOVER_NAME: ConfigKey<NameKind> = ConfigKey {
     table: FAILOVER_TABLE,
     name: "name",
@@ -111,7 +113,10 @@ pub static FAILOVER_TAKEOVER: ConfigKey<DurationKind> = restart_key(
 pub static FAILOVER_COMPACT: ConfigKey<KeywordKind<CompactionPolicy>> =
     restart_key(FAILOVER_TABLE, "compact", KeywordKind(PhantomData), CompactionPolicy::Auto);
 
-pub(crate) fn read_failover_table(reader: &mut ConfigReader<'_>, scheduler: &SchedulerSettings) -> Option<FailoverSettings> {
+pub(crate) fn read_failover_table(
+    reader: &mut ConfigReader<'_>,
+    scheduler: &SchedulerSettings,
+) -> Option<FailoverSettings> {
     if !reader.has_table(FAILOVER_TABLE) {
         return None;
     }

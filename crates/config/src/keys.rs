@@ -489,6 +489,10 @@ pub(crate) fn keys_of_table(table: &str) -> impl Iterator<Item = &'static str> +
     let of = if table == "nodes" { "node" } else { table };
     let name = (table == "nodes").then_some(NODES_NAME_KEY);
     name.into_iter().chain(
-        ALL_CONFIG_KEYS.iter().chain(REPEATED_TABLE_KEYS).filter(move |key| key.table() == of).map(|key| key.name()),
+        ALL_CONFIG_KEYS
+            .iter()
+            .chain(REPEATED_TABLE_KEYS)
+            .filter(move |key| key.table() == of)
+            .map(|key| key.name()),
     )
 }

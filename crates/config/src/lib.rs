@@ -43,7 +43,7 @@ pub use endpoint::{
 pub use error::{ConfigError, ConfigProblem};
 pub use failover::{CompactionPolicy, FailoverSettings};
 pub use find::{
-    CONFIG_VARIABLE, CONFIG_FILE_BYTES_MAX, SYSTEM_CONFIG_FILE, find_config_file, load, read_config_file,
+    CONFIG_FILE_BYTES_MAX, CONFIG_VARIABLE, SYSTEM_CONFIG_FILE, find_config_file, load, read_config_file,
 };
 pub use key::{AnyConfigKey, ConfigKey};
 pub use node::{NODES_MAX, NodeConfigSettings, NodeHookSettings};

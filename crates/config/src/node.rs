@@ -282,5 +282,9 @@ fn effective_node_settings(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
         health_interval: Some(node.hooks.health_interval_ms),
         hook_timeout: Some(node.hooks.timeout_ms),
     };
-    table.explicit_values().into_iter().map(|(key, value)| EffectiveSetting { key, value, line: None }).collect()
+    table
+        .explicit_values()
+        .into_iter()
+        .map(|(key, value)| EffectiveSetting { key, value, line: None })
+        .collect()
 }

@@ -1,7 +1,7 @@
 //! The `[alarms]` and `[backup]` tables: when the operator is alerted, and where backups go.
 
 use crate::keys;
-use crate::kinds::{ValueKind, invalid_value_error, expect_string, toml_string};
+use crate::kinds::{ValueKind, expect_string, invalid_value_error, toml_string};
 use crate::reader::ConfigReader;
 use std::path::Path;
 use std::time::Duration;

@@ -54,7 +54,9 @@ impl ValueKind for LongOptionsKind {
         let DeValue::Array(list) = value else { return Err(wrong_type_error(self, value)) };
         let options = list.iter().map(|item| match expect_string(self, item.get_ref())? {
             option if option.len() > 2 && option.starts_with("--") => Ok(option.to_owned()),
-            other => Err(format!("{} is not a long option: write \"--name=value\"", quote_for_message(other))),
+            other => {
+                Err(format!("{} is not a long option: write \"--name=value\"", quote_for_message(other)))
+            }
         });
         options.collect()
     }
@@ -64,7 +66,10 @@ impl ValueKind for LongOptionsKind {
     }
 }
 
-pub(crate) fn read_provider_tables(reader: &mut ConfigReader<'_>, scheduler: &SchedulerSettings) -> Vec<ProviderSettings> {
+pub(crate) fn read_provider_tables(
+    reader: &mut ConfigReader<'_>,
+    scheduler: &SchedulerSettings,
+) -> Vec<ProviderSettings> {
     let mut providers: Vec<ProviderSettings> = Vec::new();
     for (at, table) in reader.take_table_list("provider").into_iter().take(PROVIDERS_MAX + 1) {
         let first_entry = reader.entries.len();

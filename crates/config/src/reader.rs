@@ -98,7 +98,8 @@ impl<'a> ConfigReader<'a> {
             .collect();
         for (name, at) in unknown {
             let home = keys::ALL_CONFIG_KEYS.iter().find(|key| key.name() == name).map(|key| key.table());
-            let near = closest_match(&name, keys::TABLE_NAMES).map(|table| format!("did you mean [{table}]?"));
+            let near =
+                closest_match(&name, keys::TABLE_NAMES).map(|table| format!("did you mean [{table}]?"));
             let message = match (near, home) {
                 (_, Some(table)) => format!("it belongs below [{table}]"),
                 (Some(near), None) => near,
@@ -251,15 +252,18 @@ impl ConfigSection<'_, '_> {
     pub(crate) fn finish(self) {
         for (name, (key, _)) in &self.values {
             let known = keys::keys_of_table(self.table);
-            let elsewhere =
-                keys::ALL_CONFIG_KEYS.iter().find(|other| other.name() == name && other.table() != self.table);
+            let elsewhere = keys::ALL_CONFIG_KEYS
+                .iter()
+                .find(|other| other.name() == name && other.table() != self.table);
             let message = match (closest_match(name, known.clone()), elsewhere) {
                 (Some(near), _) => format!("did you mean `{near}`?"),
                 (None, Some(other)) => format!("it belongs below [{}]", other.table()),
                 (None, None) => format!("known are {}", list(known)),
             };
-            self.reader
-                .add_problem(key.start, format!("unknown key {} in {}: {message}", quote_for_message(name), self.title));
+            self.reader.add_problem(
+                key.start,
+                format!("unknown key {} in {}: {message}", quote_for_message(name), self.title),
+            );
         }
     }
 }

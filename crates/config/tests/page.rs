@@ -55,7 +55,8 @@ fn documentation_gap(key: &dyn AnyConfigKey, item: Option<(bool, String)>) -> Op
     if is_marked == key.is_reloadable() {
         return Some(format!("{name} is marked `Pq restart`: {is_marked}"));
     }
-    let wanted = [format!("Takes {}.", key.describe_accepted_values()), format!("Default: {}.", key.default_text())];
+    let wanted =
+        [format!("Takes {}.", key.describe_accepted_values()), format!("Default: {}.", key.default_text())];
     wanted.into_iter().find(|wanted| !text.contains(wanted)).map(|wanted| format!("{name} lacks: {wanted}"))
 }
 

@@ -174,10 +174,16 @@ fn cells_outside_the_grid_are_not_effective() {
     assert_eq!(domain.effective_cells_in(GridBlock { x0: 1, y0: 1, x1: 900, y1: 900 }), 2);
     assert_eq!(domain.effective_cells_in(GridBlock { x0: 5, y0: 0, x1: 6, y1: 2 }), 0);
     assert_eq!(domain.row_mask(1, 2..5).collect::<Vec<_>>(), [true, false, false]);
-    assert_eq!(domain.effective_runs_in_row(1, 2..5).map(|run| (run.start, run.end)).collect::<Vec<_>>(), [(2, 3)]);
+    assert_eq!(
+        domain.effective_runs_in_row(1, 2..5).map(|run| (run.start, run.end)).collect::<Vec<_>>(),
+        [(2, 3)]
+    );
     assert_eq!(domain.effective_runs_in_row(2, 0..3).count(), 0);
     assert_eq!(domain.effective_runs_in_row(0, 7..9).count(), 0);
-    assert_eq!((domain.row_mask_word(0, 0), domain.row_mask_word(0, 1), domain.row_mask_word(2, 0)), (0b111 << 61, 0, 0));
+    assert_eq!(
+        (domain.row_mask_word(0, 0), domain.row_mask_word(0, 1), domain.row_mask_word(2, 0)),
+        (0b111 << 61, 0, 0)
+    );
 }
 
 /// A small field of weights, many of them 0, and a block that may extend beyond the grid.

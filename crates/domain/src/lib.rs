@@ -257,7 +257,11 @@ impl Domain {
 
     /// The runs of effective cells of row `y` within `columns`, from left to right; a merge copies each run
     /// at once.
-    pub fn effective_runs_in_row(&self, y: u32, columns: Range<u32>) -> impl Iterator<Item = Range<u32>> + '_ {
+    pub fn effective_runs_in_row(
+        &self,
+        y: u32,
+        columns: Range<u32>,
+    ) -> impl Iterator<Item = Range<u32>> + '_ {
         let end = columns.end.min(self.nx);
         let mut at = columns.start;
         std::iter::from_fn(move || {

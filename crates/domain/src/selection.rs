@@ -94,7 +94,9 @@ impl CellCondition {
         if text == VALID_KEYWORD {
             return Ok(Some(Self::Valid));
         }
-        let Some((sign, comparison)) = COMPARISON_OPERATORS.into_iter().find(|(sign, _)| text.starts_with(sign)) else {
+        let Some((sign, comparison)) =
+            COMPARISON_OPERATORS.into_iter().find(|(sign, _)| text.starts_with(sign))
+        else {
             return Ok(None);
         };
         let number = text.get(sign.len()..).unwrap_or_default().trim().parse::<f64>();

@@ -95,7 +95,10 @@ pub(super) fn describe_variable(header: &NetCdfHeader, variable: &NetCdfVariable
     format!("{} ({})", escaped(&variable.name), axes.join(", "))
 }
 
-pub(super) fn variable_axes<'a>(header: &'a NetCdfHeader, variable: &'a NetCdfVariable) -> Vec<VariableAxis<'a>> {
+pub(super) fn variable_axes<'a>(
+    header: &'a NetCdfHeader,
+    variable: &'a NetCdfVariable,
+) -> Vec<VariableAxis<'a>> {
     let shape = variable.dimensions.iter().zip(header.shape(variable));
     let mut axes: Vec<_> = shape
         .map(|(dimension, (name, length))| VariableAxis {
@@ -177,7 +180,7 @@ pub(super) fn locate_grid(
     };
     check_grid_sides(columns.length, rows.length)?;
     Ok(GridLocation {
-        // `check_sides` guarantees that both fit.
+        // `check_grid_sides` guarantees that both fit.
         nx: columns.length as u32,
         ny: rows.length as u32,
         axes: [rows.dimension, columns.dimension],

@@ -64,7 +64,9 @@ pub fn discover_devices(declared: &GresCounts) -> DeviceInventory {
     {
         cards.extend((0..mask.split(',').count()).map(|index| undetected_card(&index.to_string())));
     } else if cards.is_empty() {
-        cards.extend((0..declared.get(GPU_KIND).unwrap_or(0)).map(|index| undetected_card(&index.to_string())));
+        cards.extend(
+            (0..declared.get(GPU_KIND).unwrap_or(0)).map(|index| undetected_card(&index.to_string())),
+        );
     }
     let used = (0..declared.get(GPU_KIND).unwrap_or(u32::MAX)).zip(&cards);
     let named = declared
@@ -169,7 +171,13 @@ fn amd_cards(root: &Path) -> Vec<GpuCard> {
 
 /// Describes a detected GPU from its device file and PCI directory. A card without a UUID gets no device number:
 /// denying access to it would change the numbers of the others.
-fn detected_card(uuid: Option<String>, product: &str, index: usize, device_number: &Path, pci: &Path) -> GpuCard {
+fn detected_card(
+    uuid: Option<String>,
+    product: &str,
+    index: usize,
+    device_number: &Path,
+    pci: &Path,
+) -> GpuCard {
     let device_number = fs::metadata(device_number)
         .ok()
         .filter(|device_number| device_number.file_type().is_char_device() && uuid.is_some());

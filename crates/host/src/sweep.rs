@@ -127,7 +127,8 @@ pub fn kill_job_processes_in(job: JobUuid, dir: &Path) -> io::Result<usize> {
     let is_here =
         |named: PathBuf| named == dir || std::fs::canonicalize(named).is_ok_and(|named| named == dir);
     kill_matching_processes(|pid| {
-        tag::read_job_tag(pid).is_some_and(|tag| tag.job == job) && tag::spool_dir_of_process(pid).is_some_and(is_here)
+        tag::read_job_tag(pid).is_some_and(|tag| tag.job == job)
+            && tag::spool_dir_of_process(pid).is_some_and(is_here)
     })
 }
 

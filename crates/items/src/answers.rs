@@ -41,7 +41,8 @@ pub(crate) fn forward_answers(
                 Some(frame) => return Err(WorkerOutputError::Malformed(ItemProtocolError::Kind(frame.kind))),
             },
         };
-        let (mut left, _) = measure_items(format, &output.front()[..whole], frame::ANSWER_KIND, first, u64::MAX);
+        let (mut left, _) =
+            measure_items(format, &output.front()[..whole], frame::ANSWER_KIND, first, u64::MAX);
         if left == 0 {
             return Ok(());
         }

@@ -113,7 +113,7 @@ struct ItemNodeState {
     /// Maps each worker that has a process to the number by which the program that supplies the items knows that
     /// process.
     workers: BTreeMap<u64, u64>,
-    /// The last `FLUSH`, `END` or `RELEASE` frame sent to the node since items were last sent to it.
+    /// The last `FLUSH_KIND`, `END` or `RELEASE_KIND` frame sent to the node since items were last sent to it.
     last_control_frame: Option<(u8, u64)>,
     knows_caller: bool,
     has_ended: bool,
@@ -123,7 +123,7 @@ struct ItemNodeState {
 pub struct ItemDispatcher {
     settings: ItemDispatcherSettings,
     phase: ItemDispatcherPhase,
-    /// Whether the input began with an `OPEN` frame, so that it comes from a calling program, which exchanges notes
+    /// Whether the input began with an `OPEN_KIND` frame, so that it comes from a calling program, which exchanges notes
     /// with workers and handles failed items itself.
     has_caller: bool,
     nodes: BTreeMap<u32, ItemNodeState>,
@@ -325,7 +325,12 @@ impl ItemDispatcher {
             frame::NOTE_KIND => {}
             frame::FAULT_KIND | frame::MISCOUNT_KIND => {
                 let status = u8::try_from(number).ok().filter(|status| *status != 0)?;
-                self.fail(status, format!("{}: {}", node.name, text(bytes)), kind == frame::MISCOUNT_KIND, out);
+                self.fail(
+                    status,
+                    format!("{}: {}", node.name, text(bytes)),
+                    kind == frame::MISCOUNT_KIND,
+                    out,
+                );
             }
             frame::RETURN_KIND => self
                 .queue
@@ -413,7 +418,9 @@ impl ItemDispatcher {
             ItemDispatcherPhase::Dispatching => {
                 self.send_items_to_nodes(out);
                 match self.queue.count {
-                    0 if has_input_ended || self.are_nodes_full() => (frame::FLUSH_KIND, frame::FLUSH_ALL_ITEMS),
+                    0 if has_input_ended || self.are_nodes_full() => {
+                        (frame::FLUSH_KIND, frame::FLUSH_ALL_ITEMS)
+                    }
                     _ if self.is_reorder_buffer_full() => (frame::FLUSH_KIND, self.reorder.next),
                     _ => return,
                 }

@@ -19,7 +19,7 @@ pub(crate) const BATCH_KIND: u8 = 0x80;
 pub(crate) const FLUSH_KIND: u8 = 0x81;
 pub(crate) const END_KIND: u8 = 0x82;
 pub(crate) const RELEASE_KIND: u8 = 0x83;
-/// The item number in a `FLUSH` that waits for all items.
+/// The item number in a `FLUSH_KIND` that waits for all items.
 pub(crate) const FLUSH_ALL_ITEMS: u64 = u64::MAX;
 // Only from a node to the dispatcher.
 pub(crate) const REQUEST_KIND: u8 = 0x90;

@@ -110,7 +110,7 @@ pub struct NodeDispatcher {
     received: u64,
     /// The total number of items last requested from the dispatcher.
     requested_total: Option<u64>,
-    /// The item whose answer dcrun's dispatcher awaits before it sends more, or [`frame::ALL_ITEMS`] if it awaits all
+    /// The item whose answer dcrun's dispatcher awaits before it sends more, or [`frame::FLUSH_ALL_ITEMS`] if it awaits all
     /// answers.
     awaited_item: Option<u64>,
     /// Whether a worker was found idle with answers outstanding, so it buffers its output.
@@ -287,7 +287,13 @@ impl NodeDispatcher {
         self.fail(frame::FAULT_KIND, DC_ERROR_STATUS, &text, out);
     }
 
-    fn on_worker_ended(&mut self, now_ns: u64, id: u32, end: &ItemWorkerExit, out: &mut NodeDispatcherActions) {
+    fn on_worker_ended(
+        &mut self,
+        now_ns: u64,
+        id: u32,
+        end: &ItemWorkerExit,
+        out: &mut NodeDispatcherActions,
+    ) {
         let has_rest = self.workers.get(&id).is_some_and(|it| !it.process.output.front().is_empty());
         match self.format {
             _ if end.status != 0 || !has_rest => {}
@@ -375,7 +381,10 @@ impl NodeDispatcher {
         if self.phase == NodeDispatcherPhase::Dispatching {
             // Only the end of its input makes a worker flush its buffered output.
             let holds = |process: &ItemWorkerProcess| process.load == 0 && process.outstanding_count() > 0;
-            self.close_worker_inputs(|it| holds(it) && (it.has_suspects || it.has_buffered_too_long(now_ns)), out);
+            self.close_worker_inputs(
+                |it| holds(it) && (it.has_suspects || it.has_buffered_too_long(now_ns)),
+                out,
+            );
             self.restart_workers(out);
             self.retry_suspect_items(now_ns, out);
             self.distribute_queued_items(now_ns, out);
@@ -398,7 +407,11 @@ impl NodeDispatcher {
         }
     }
 
-    fn close_worker_inputs(&mut self, is_due: impl Fn(&ItemWorkerProcess) -> bool, out: &mut NodeDispatcherActions) {
+    fn close_worker_inputs(
+        &mut self,
+        is_due: impl Fn(&ItemWorkerProcess) -> bool,
+        out: &mut NodeDispatcherActions,
+    ) {
         for (id, worker) in
             self.workers.iter_mut().filter(|(_, it)| it.state == ItemWorkerState::Open && is_due(&it.process))
         {

@@ -11,7 +11,7 @@ const WINDOW_ITEMS_MAX: u64 = 1 << 16;
 /// The time below which an item counts as quick, in ns. Slower items are not prefetched for a worker that is still
 /// busy.
 pub(crate) const QUICK_ITEM_NS: u64 = 50_000_000;
-/// How long a worker may buffer its answers, in ns; or [`HOLD_STARTUP_FACTOR`] times its start-up time if that is
+/// How long a worker may buffer its answers, in ns; or [`BUFFERING_STARTUP_FACTOR`] times its start-up time if that is
 /// longer.
 const ANSWER_BUFFERING_NS: u64 = 2_000_000_000;
 const BUFFERING_STARTUP_FACTOR: u64 = 20;

@@ -174,8 +174,11 @@ impl<'a> LeaderSearch<'a> {
             if is_over {
                 return Err(to_search_error(attempts, is_several, tls.and_then(Result::err)));
             }
-            let longest =
-                if is_several && started_count < attempts.len() { UNIX_SOCKET_HEAD_START } else { STOP_POLL_INTERVAL };
+            let longest = if is_several && started_count < attempts.len() {
+                UNIX_SOCKET_HEAD_START
+            } else {
+                STOP_POLL_INTERVAL
+            };
             let waiting = attempts.iter().take(started_count);
             let timeout =
                 waiting.clone().filter_map(SchedulerDialAttempt::timeout).fold(longest, Duration::min);

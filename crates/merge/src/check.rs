@@ -67,7 +67,10 @@ pub fn check_index_grid(
         {
             let index = i128::from(y) * i128::from(nx) + i128::from(x);
             let (right, count) = if effective {
-                (value::encode_exact(dtype, index) == Some(value::pad_to_eight_bytes(found)), &mut report.effective)
+                (
+                    value::encode_exact(dtype, index) == Some(value::pad_to_eight_bytes(found)),
+                    &mut report.effective,
+                )
             } else {
                 // Any NaN matches, whatever its bits.
                 let nan = nan_fill && value::to_f64(dtype, found).is_nan();

@@ -26,7 +26,11 @@ fn concat_keeps_order_of_parts() {
     parts.reverse();
     assert_eq!(concat(&spool.merged_file_path(), parts, &spool.results).unwrap(), 27);
     assert_eq!(fs::read(spool.merged_file_path()).unwrap(), b"three, which is longer\none\n");
-    assert_eq!(concat(&spool.merged_file_path(), [], &spool.results).unwrap(), 0, "no parts make an empty file");
+    assert_eq!(
+        concat(&spool.merged_file_path(), [], &spool.results).unwrap(),
+        0,
+        "no parts make an empty file"
+    );
     assert_eq!(fs::read(spool.merged_file_path()).unwrap(), b"");
 }
 

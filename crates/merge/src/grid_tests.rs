@@ -51,7 +51,8 @@ fn npy_grid_matches_golden_bytes() {
     ];
     let fill = "-1".parse().unwrap();
     let report =
-        merge_grid(&spool.merged_file_path(), GridFormat::Npy, &domain, parts, &spool.results, Some(&fill)).unwrap();
+        merge_grid(&spool.merged_file_path(), GridFormat::Npy, &domain, parts, &spool.results, Some(&fill))
+            .unwrap();
     assert_eq!(
         report,
         GridMergeReport {
@@ -86,9 +87,10 @@ fn grid_error_names_subtask_and_keeps_target() {
         };
         let mut parts = (0..).zip(blocks).map(add).collect();
         change(&spool, &mut parts);
-        let error = merge_grid(&spool.merged_file_path(), GridFormat::Npy, &domain, parts, &spool.results, None)
-            .unwrap_err()
-            .to_string();
+        let error =
+            merge_grid(&spool.merged_file_path(), GridFormat::Npy, &domain, parts, &spool.results, None)
+                .unwrap_err()
+                .to_string();
         assert!(error.contains(words), "{error:?} for {words:?}");
         assert!(!error.contains(char::is_control), "{error:?}");
         assert_eq!(fs::read(spool.merged_file_path()).unwrap(), b"old");
@@ -158,17 +160,31 @@ fn values_of_one_cell_are_contiguous() {
     };
     let values = [1, 0, 11, 0, 255, 255, 255, 255, 4, 0, 14, 0, 2, 0, 12, 0, 3, 0, 13, 0, 255, 255, 255, 255];
     let spool = TestSpool::new();
-    let report =
-        merge_grid(&spool.merged_file_path(), GridFormat::Raw, &domain, parts(&spool), &spool.results, Some(&fill));
+    let report = merge_grid(
+        &spool.merged_file_path(),
+        GridFormat::Raw,
+        &domain,
+        parts(&spool),
+        &spool.results,
+        Some(&fill),
+    );
     assert_eq!(report.unwrap().values_per_cell, 2);
     assert_eq!(fs::read(spool.merged_file_path()).unwrap(), values);
-    merge_grid(&spool.merged_file_path(), GridFormat::Npy, &domain, parts(&spool), &spool.results, Some(&fill))
-        .unwrap();
+    merge_grid(
+        &spool.merged_file_path(),
+        GridFormat::Npy,
+        &domain,
+        parts(&spool),
+        &spool.results,
+        Some(&fill),
+    )
+    .unwrap();
     let npy = fs::read(spool.merged_file_path()).unwrap();
     assert!(npy[10..].starts_with(b"{'descr': '<i2', 'fortran_order': False, 'shape': (2, 3, 2), }"));
     assert_eq!(npy[128..], values);
-    let error = merge_grid(&spool.merged_file_path(), GridFormat::Pgm, &domain, parts(&spool), &spool.results, None)
-        .unwrap_err();
+    let error =
+        merge_grid(&spool.merged_file_path(), GridFormat::Pgm, &domain, parts(&spool), &spool.results, None)
+            .unwrap_err();
     assert!(error.to_string().starts_with("the results have 2 values per cell, an image takes 1"), "{error}");
 }
 
@@ -229,7 +245,10 @@ fn index_check_detects_any_wrong_cell() {
         check_index_grid(&bytes[..], &domain, Some(&fill)),
         Err(IndexCheckError::Wrong { count: 3, .. })
     ));
-    assert!(matches!(check_index_grid(&bytes[..bytes.len() - 1], &domain, None), Err(IndexCheckError::Npy(_))));
+    assert!(matches!(
+        check_index_grid(&bytes[..bytes.len() - 1], &domain, None),
+        Err(IndexCheckError::Npy(_))
+    ));
     assert!(matches!(
         check_index_grid(&[&bytes[..], &[0]].concat()[..], &domain, None),
         Err(IndexCheckError::Npy(_))

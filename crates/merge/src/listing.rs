@@ -15,7 +15,7 @@ pub const RESULT_LISTING_HEADER: &str =
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ResultListing {
-    /// [`LISTING_HEADER`], then a line for each result, in the order of the parts. File names are relative to the job's
+    /// [`RESULT_LISTING_HEADER`], then a line for each result, in the order of the parts. File names are relative to the job's
     /// directory; a missing value is `-`.
     pub text: String,
     /// How many results there are.

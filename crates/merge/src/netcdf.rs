@@ -165,7 +165,11 @@ impl NetCdfOutput {
     }
 
     /// Appends the header, and the values of all variables, each padded to 4 bytes.
-    fn write_header_and_variables(&self, frame: &NetCdfOutputLayout, out: &mut GridFileWriter<'_>) -> Result<(), MergeError> {
+    fn write_header_and_variables(
+        &self,
+        frame: &NetCdfOutputLayout,
+        out: &mut GridFileWriter<'_>,
+    ) -> Result<(), MergeError> {
         out.append(&frame.header.encode())?;
         for (variable, source) in frame.header.variables.iter().zip(&frame.sources) {
             let bytes = frame.header.value_bytes(variable);

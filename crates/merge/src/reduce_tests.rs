@@ -23,7 +23,8 @@ fn reduce_raw(
     let spool = TestSpool::new();
     let parts: Vec<MergePart> =
         (0..).zip(payloads).map(|(i, bytes)| spool.add_result(i, None, kind, bytes)).collect();
-    let report = reduce(&spool.merged_file_path(), how, true, &parts, &spool.results).map_err(|e| e.to_string())?;
+    let report =
+        reduce(&spool.merged_file_path(), how, true, &parts, &spool.results).map_err(|e| e.to_string())?;
     Ok((report.dtype, fs::read(spool.merged_file_path()).unwrap()))
 }
 
@@ -100,7 +101,8 @@ fn numpy_files_keep_their_shape() {
     assert_eq!(spool.output_file_names(), ["merged"]);
     // Several values per cell form an extra axis.
     let typed = spool.add_result(0, None, (Dtype::F8, Layout::Effective, 2), &f8(&[1.0; 6]));
-    let report = reduce(&spool.merged_file_path(), ReductionOp::Sum, false, &[typed], &spool.results).unwrap();
+    let report =
+        reduce(&spool.merged_file_path(), ReductionOp::Sum, false, &[typed], &spool.results).unwrap();
     assert_eq!(report.shape, [3, 2]);
 }
 

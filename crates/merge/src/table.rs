@@ -3,7 +3,7 @@
 mod cell;
 
 use crate::{MergeError, MergePart, ResultStreamError};
-use cell::{append_csv_row, escape_formula, result_fields, read_result_as_text};
+use cell::{append_csv_row, escape_formula, read_result_as_text, result_fields};
 use dc_model::SubtaskArgs;
 use dc_spool::result::ResultStore;
 use dc_sys::files::AtomicFile;
@@ -29,7 +29,7 @@ pub struct TableMergeInput {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SubtaskTableRow {
     pub part: MergePart,
-    /// A value for each of [`TableSheet::columns`].
+    /// A value for each of [`TableMergeInput::columns`].
     pub values: SubtaskArgs,
     /// Why there is no result; `None` for a completed subtask.
     pub failed: Option<Cow<'static, str>>,

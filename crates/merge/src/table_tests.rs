@@ -85,7 +85,8 @@ fn table_error_names_subtask_and_keeps_target() {
         fs::write(spool.merged_file_path(), "old").unwrap();
         let mut sheet = sheet((0..3).map(|i| ("1", spool.add_result(i, None, TEXT, b"x=5"))));
         change(&spool, &mut sheet);
-        let error = table(&spool.merged_file_path(), &sheet, b',', true, &spool.results).unwrap_err().to_string();
+        let error =
+            table(&spool.merged_file_path(), &sheet, b',', true, &spool.results).unwrap_err().to_string();
         assert!(error.contains("subtask 2") && error.contains(words), "{error:?} for {words:?}");
         assert_eq!(fs::read(spool.merged_file_path()).unwrap(), b"old");
         assert_eq!(spool.output_file_names(), ["merged"]);

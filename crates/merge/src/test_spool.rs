@@ -54,7 +54,8 @@ impl TestSpool {
         payload: &[u8],
     ) -> MergePart {
         let subtask = SubtaskId(subtask);
-        let mut writer = self.results.writer(subtask, RESULT_ATTEMPT, dtype, layout, values_per_cell).unwrap();
+        let mut writer =
+            self.results.writer(subtask, RESULT_ATTEMPT, dtype, layout, values_per_cell).unwrap();
         writer.append(payload).unwrap();
         writer.finish().unwrap();
         let meta = self.results.meta(subtask, RESULT_ATTEMPT).unwrap().unwrap();

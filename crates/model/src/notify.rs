@@ -9,7 +9,12 @@ pub const NOTIFY_KEY_PREFIX: &[u8; 8] = b"dcnotify";
 
 /// The notification command's environment variables. `id` is `None` for a job on one machine.
 #[must_use]
-pub fn notify_variables(id: Option<u64>, name: &str, status: u8, state: JobEndState) -> [(&'static str, String); 4] {
+pub fn notify_variables(
+    id: Option<u64>,
+    name: &str,
+    status: u8,
+    state: JobEndState,
+) -> [(&'static str, String); 4] {
     [
         ("DC_NOTIFY_JOB", id.map(|id| id.to_string()).unwrap_or_default()),
         ("DC_NOTIFY_NAME", name.to_owned()),

@@ -49,7 +49,7 @@ pub fn format_per_node_counts(of_nodes: impl IntoIterator<Item = u32>) -> String
     of_nodes.chunk_by(|a, b| a == b).map(run).collect::<Vec<_>>().join(",")
 }
 
-/// Parses the output of [`format_counts`] for at most `nodes_max` nodes.
+/// Parses the output of [`format_per_node_counts`] for at most `nodes_max` nodes.
 #[must_use]
 pub fn parse_per_node_counts(text: &str, nodes_max: usize) -> Option<Vec<u32>> {
     let mut all = Vec::new();
@@ -107,12 +107,20 @@ mod tests {
     #[test]
     fn equal_node_counts_are_compressed() {
         assert_eq!(
-            [format_per_node_counts([4]), format_per_node_counts([2, 2, 2, 1]), format_per_node_counts([1, 2, 1])],
+            [
+                format_per_node_counts([4]),
+                format_per_node_counts([2, 2, 2, 1]),
+                format_per_node_counts([1, 2, 1])
+            ],
             ["4", "2(x3),1", "1,2,1"]
         );
         assert_eq!(parse_per_node_counts("2(x3),1", 4), Some(vec![2, 2, 2, 1]));
         assert_eq!(
-            [parse_per_node_counts("2(x3),1", 3), parse_per_node_counts("", 3), parse_per_node_counts("2(x", 3)],
+            [
+                parse_per_node_counts("2(x3),1", 3),
+                parse_per_node_counts("", 3),
+                parse_per_node_counts("2(x", 3)
+            ],
             [None, None, None]
         );
     }

@@ -12,7 +12,8 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 
 fn settings() -> LinkSettings {
     let from = FrameSenderSet::new(&[FrameSender::Node, FrameSender::Scheduler, FrameSender::Local]);
-    let rules = FrameRules::new(&[FrameRule { kind: FRAME_KIND, from, body_bytes_max: BODY_BYTES_MAX }]).unwrap();
+    let rules =
+        FrameRules::new(&[FrameRule { kind: FRAME_KIND, from, body_bytes_max: BODY_BYTES_MAX }]).unwrap();
     LinkSettings::new(dc_model::PROTOCOL_VERSIONS, Arc::new(rules))
 }
 
@@ -85,7 +86,10 @@ fn main() {
         "bytes", "frames", "TLS frames/s", "MB/s", "plain frames/s", "MB/s"
     );
     for (bytes, frames) in [(64, 1_000_000), (4 << 10, 200_000), (64 << 10, 20_000), (1 << 20, 1_000)] {
-        let seconds = [time_transfer(tls_session_pair(), bytes, frames), time_transfer(plain_session_pair(), bytes, frames)];
+        let seconds = [
+            time_transfer(tls_session_pair(), bytes, frames),
+            time_transfer(plain_session_pair(), bytes, frames),
+        ];
         let [t, p] = seconds.map(|s| (frames as f64 / s, (bytes * frames) as f64 / s / 1e6));
         println!("{bytes:>10} {frames:>8} {:>14.0} {:>10.0} {:>14.0} {:>10.0}", t.0, t.1, p.0, p.1);
     }

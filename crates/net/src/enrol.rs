@@ -214,7 +214,8 @@ mod tests {
         let dir = tmp.path().join("a/b");
         let cluster = ClusterId([7; 16]);
         let nodes = [name("n1"), name("n2")];
-        let made = SingleUserKeyPaths::create_keys(&dir, cluster, &name("s"), &nodes[..1], &name("ann")).unwrap();
+        let made =
+            SingleUserKeyPaths::create_keys(&dir, cluster, &name("s"), &nodes[..1], &name("ann")).unwrap();
         assert_eq!(std::fs::metadata(&dir).unwrap().permissions().mode() & 0o777, 0o700);
         let first = std::fs::read_to_string(&made.peers).unwrap();
         assert_eq!(first.lines().count(), 4, "{first}");

@@ -41,8 +41,8 @@ mod tls;
 pub use conn::{AcceptError, LinkConn, StreamSocket, TlsAcceptor, connect_tcp};
 pub use digest::Sha256;
 pub use enrol::{
-    EnrolError, SingleUserKeyPaths, switch_to_owner_of, check_peers_file_cluster, create_cluster_files, make_dirs,
-    open_or_create_peers, read_or_create_key, trust_if_absent, trust_scheduler,
+    EnrolError, SingleUserKeyPaths, check_peers_file_cluster, create_cluster_files, make_dirs,
+    open_or_create_peers, read_or_create_key, switch_to_owner_of, trust_if_absent, trust_scheduler,
 };
 pub use fingerprint::{BadFingerprint, KeyFingerprint};
 pub use frames::{

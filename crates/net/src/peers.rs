@@ -320,7 +320,9 @@ impl PeersFile {
             let peer = peers.by_key.remove(&fingerprint).ok_or_else(missing)?;
             let key = fingerprint.to_string();
             let has = |line: &str| {
-                crate::text::split_words(line.trim_end_matches('\n')).get(2).is_some_and(|word| word.text == key)
+                crate::text::split_words(line.trim_end_matches('\n'))
+                    .get(2)
+                    .is_some_and(|word| word.text == key)
             };
             *text = text.split_inclusive('\n').filter(|line| !has(line)).collect();
             Ok(peer)

@@ -1,5 +1,5 @@
 //! Blocking messages over a connection that has a thread of its own: sending waits for queue space, receiving has a
-//! timeout, and both sides send keepalives. The session bounds the send queue, `READ_AHEAD_MAX` the messages received
+//! timeout, and both sides send keepalives. The session bounds the send queue, `READ_AHEAD_FRAMES_MAX` the messages received
 //! ahead.
 
 use crate::{KEEP_ALIVE_INTERVAL_NS, clock};

@@ -232,7 +232,8 @@ impl NodeResultFetcher<'_> {
         let mut bytes = 0u64;
         let mut wanted = Vec::new();
         for one in &self.wanted {
-            if wanted.len() == FETCH_RESULTS_MAX || (bytes > 0 && bytes.saturating_add(one.meta.len) > FETCH_BATCH_BYTES)
+            if wanted.len() == FETCH_RESULTS_MAX
+                || (bytes > 0 && bytes.saturating_add(one.meta.len) > FETCH_BATCH_BYTES)
             {
                 break;
             }

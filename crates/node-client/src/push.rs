@@ -76,8 +76,7 @@ pub fn broadcast_file(
             let mut conn = dial(&at).map_err(|error| error.to_string())?;
             let mut line =
                 BlockingConn::dialled(&mut conn, HANDSHAKE_TIMEOUT_NS).map_err(|error| error.to_string())?;
-            let failed =
-                send_file_to_node(&mut line, &upload, below).map_err(|error| error.to_string())?;
+            let failed = send_file_to_node(&mut line, &upload, below).map_err(|error| error.to_string())?;
             line.close();
             Ok(failed)
         };

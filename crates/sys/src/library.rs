@@ -54,8 +54,10 @@ impl LibrarySpec {
     pub fn load(&self) -> Result<LoadedLibrary, LibraryError> {
         let Self { purpose, name, variable, install, .. } = self;
         let given = std::env::var_os(variable).filter(|file| !file.is_empty()).map(PathBuf::from);
-        let files =
-            given.clone().map_or_else(|| candidate_library_files(name, self.versions, library_search_dirs()), |file| vec![file]);
+        let files = given.clone().map_or_else(
+            || candidate_library_files(name, self.versions, library_search_dirs()),
+            |file| vec![file],
+        );
         let mut refusal = None;
         for file in files {
             match self.open_with_dependency(&file) {
@@ -95,7 +97,11 @@ impl LibrarySpec {
         };
         let own = file.parent().filter(|dir| !dir.as_os_str().is_empty());
         let near = own.into_iter().flat_map(|dir| [dir.to_owned()].into_iter().chain(sibling_lib_dirs(dir)));
-        let files = candidate_library_files(dependency.name, dependency.versions, near.chain(library_search_dirs()).collect());
+        let files = candidate_library_files(
+            dependency.name,
+            dependency.versions,
+            near.chain(library_search_dirs()).collect(),
+        );
         if files.iter().any(|file| open(file, libc::RTLD_GLOBAL).is_ok()) {
             return open(file, libc::RTLD_LOCAL);
         }

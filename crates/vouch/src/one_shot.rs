@@ -69,7 +69,8 @@ impl OneShotSchedulerClient {
             std::sync::Arc::new(FrameRules::new(&rules).map_err(error_text)?),
         );
         let keys = || {
-            let endpoint = TlsEndpoint::new(&KeyPair::read(&self.key).map_err(error_text)?).map_err(error_text)?;
+            let endpoint =
+                TlsEndpoint::new(&KeyPair::read(&self.key).map_err(error_text)?).map_err(error_text)?;
             Ok(tls_as_member(endpoint, PeersFile::open(&self.peers).map_err(error_text)?.peers()))
         };
         let search = LeaderSearch {
@@ -95,12 +96,13 @@ impl From<dc_net::LinkError> for OneShotRequestError {
 
 fn send_and_await_reply(mut conn: LinkConn, question: &FromClient) -> Result<ToClient, OneShotRequestError> {
     let started = Instant::now();
-    conn.send(question.kind(), &question.body()).map_err(|error| OneShotRequestError::Failed(error_text(error)))?;
+    conn.send(question.kind(), &question.body())
+        .map_err(|error| OneShotRequestError::Failed(error_text(error)))?;
     loop {
         match conn.next_event()? {
             Some(LinkEvent::Frame { kind, body }) => {
-                let answer =
-                    ToClient::decode(kind, body).map_err(|error| OneShotRequestError::Failed(error_text(error)))?;
+                let answer = ToClient::decode(kind, body)
+                    .map_err(|error| OneShotRequestError::Failed(error_text(error)))?;
                 conn.session().close("");
                 let _ = conn.on_writable(now_ns());
                 return Ok(answer);

@@ -59,8 +59,9 @@ impl JobCgroupParent {
         let name = cgroup_name(request);
         let refusal = |what: &str| DcExecRefusal::from_errno(Stage::Cgroup, format!("cannot {what} {name}"));
         // A dead starter may have created child cgroups, and a v2 cgroup with children takes no process.
-        let is_empty =
-            |group: OwnedFd| read_cgroup_file(&group, "cgroup.events").is_ok_and(|text| text.starts_with(b"populated 0"));
+        let is_empty = |group: OwnedFd| {
+            read_cgroup_file(&group, "cgroup.events").is_ok_and(|text| text.starts_with(b"populated 0"))
+        };
         if self.find(request)?.is_some_and(is_empty) {
             self.remove(request)?;
         }
@@ -116,7 +117,8 @@ impl JobCgroupParent {
     pub fn remove(&self, request: &DcExecRequest) -> Result<(), DcExecRefusal> {
         let Some(group) = self.find(request)? else { return Ok(()) };
         let name = cgroup_name(request);
-        let all = remove_child_cgroups(group, 0).and_then(|()| remove_cgroup_dir(self.fd.as_fd(), name.as_str()));
+        let all =
+            remove_child_cgroups(group, 0).and_then(|()| remove_cgroup_dir(self.fd.as_fd(), name.as_str()));
         all.map_err(DcExecRefusal::from_errno(
             Stage::Cgroup,
             format!("cannot remove {name}: what runs in it must end first"),

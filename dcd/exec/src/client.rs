@@ -54,7 +54,10 @@ impl DcExecReply {
         let length = u32::from_le_bytes(word(12)) as usize;
         let (text, rest) = bytes[REPLY_TEXT_OFFSET..].split_at_checked(length).ok_or(DcExecReplyError)?;
         let is_text = text.iter().all(|byte| (b' '..=b'~').contains(byte));
-        if bytes[..4] != reply::REPLY_MAGIC[..] || bytes[4..6] != reply::REPLY_VERSION.to_le_bytes() || !is_text {
+        if bytes[..4] != reply::REPLY_MAGIC[..]
+            || bytes[4..6] != reply::REPLY_VERSION.to_le_bytes()
+            || !is_text
+        {
             return Err(DcExecReplyError);
         }
         if rest.iter().any(|byte| *byte != 0) {

@@ -9,7 +9,7 @@ use crate::remove::remove;
 use crate::reply::{DcExecReply, DcExecReplyStatus};
 use crate::request::{DcExecRequest, DcExecVerb, NAME_BYTES_MAX, REQUEST_BYTES};
 use crate::stage::{DcExecRefusal, Stage};
-use crate::start::{open_starter, set_limits, start, exec_sweep_helper};
+use crate::start::{exec_sweep_helper, open_starter, set_limits, start};
 use crate::trusted::{self, TrustedFileKind, TrustedOwners};
 use crate::{account, pass_fd, syscalls};
 use nix::errno::Errno;
@@ -142,9 +142,8 @@ fn try_serve_request(
         DcExecVerb::Start => {
             start(&config, &request, &user()?, caller, reply_channel).map(|()| VerbCompletion::Done)
         }
-        DcExecVerb::Sweep => {
-            exec_sweep_helper(&config, &request, &user()?, caller, reply_channel).map(|()| VerbCompletion::Done)
-        }
+        DcExecVerb::Sweep => exec_sweep_helper(&config, &request, &user()?, caller, reply_channel)
+            .map(|()| VerbCompletion::Done),
         DcExecVerb::Kill => kill(&config, &request, &user()?, caller, pidfd).map(|()| VerbCompletion::Done),
         DcExecVerb::Remove => {
             let answered = remove(&config, &request, &user()?, caller, reply_channel)?;

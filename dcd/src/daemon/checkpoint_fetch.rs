@@ -56,7 +56,11 @@ impl DeferredLaunches {
     }
 
     /// Returns the restarted attempts in a launch order whose checkpoints may be on other nodes.
-    fn restarts_needing_checkpoint_fetch(&mut self, job: JobUuid, order: &ToStarter) -> Vec<(SubtaskId, Attempt)> {
+    fn restarts_needing_checkpoint_fetch(
+        &mut self,
+        job: JobUuid,
+        order: &ToStarter,
+    ) -> Vec<(SubtaskId, Attempt)> {
         let of = |launch: &AttemptLaunch| {
             (launch.attempt > Attempt(1)).then_some((launch.subtask, launch.attempt))
         };
@@ -151,7 +155,8 @@ impl NodeSystem {
     ) -> Option<Vec<ToStarter>> {
         for order in &orders {
             if let ToStarter::Gang(gang) = order {
-                self.copies.on_gang_launch(job, gang.ranks.iter().flatten().map(|launch| launch.subtask).collect());
+                self.copies
+                    .on_gang_launch(job, gang.ranks.iter().flatten().map(|launch| launch.subtask).collect());
             }
         }
         if let Some(queue) = self.deferred_launches.by_job.get_mut(&job) {

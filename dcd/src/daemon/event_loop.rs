@@ -189,12 +189,15 @@ impl NodeDaemon {
                 WorkerMessage::SetCopied { job, part } => {
                     self.agent.report(&mut self.system, job, &dc_model::wire::FromStarter::Fence(part), now);
                 }
-                WorkerMessage::Notice { job, text } => self.agent.notify_job_user(&mut self.system, job, text, now),
+                WorkerMessage::Notice { job, text } => {
+                    self.agent.notify_job_user(&mut self.system, job, text, now)
+                }
                 WorkerMessage::StarterConnected { job, reached } => {
                     let host = &self.system.facts.inventory.host;
                     let gate =
                         self.agent.jobs.get(&job).and_then(|job| job.job_dir().gpu_access_controller(host));
-                    let reached = reached.map(|socket| system::starter_control_client(socket).with_gpu_access(gate));
+                    let reached =
+                        reached.map(|socket| system::starter_control_client(socket).with_gpu_access(gate));
                     self.agent.on_starter_connected(&mut self.system, job, reached, now);
                 }
                 WorkerMessage::EphemeralEvent => {}

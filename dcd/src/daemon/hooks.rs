@@ -102,7 +102,9 @@ impl NodeSystem {
             let env = job_variables(id, uid);
             let recorded = state.map_or(Ok(()), |state| record_pending_epilog(&state, job, &env));
             let recorded = recorded.map_err(|error| format!("epilog of job {id}: {error}"));
-            match recorded.and_then(|()| prolog.map_or(Ok(()), |prolog| run_hook_with_job_variables(prolog, &env))) {
+            match recorded
+                .and_then(|()| prolog.map_or(Ok(()), |prolog| run_hook_with_job_variables(prolog, &env)))
+            {
                 Ok(()) => open(),
                 failed => WorkerMessage::HookEnded(HookKind::Prolog(job), failed),
             }
@@ -111,7 +113,8 @@ impl NodeSystem {
 
     /// Runs the epilog, once no process of the job is left on this node.
     pub(super) fn run_epilog(&mut self, job: JobUuid) {
-        let Some(mut epilog) = self.hook_command("epilog of job ".to_owned(), self.settings.hooks.epilog.as_ref())
+        let Some(mut epilog) =
+            self.hook_command("epilog of job ".to_owned(), self.settings.hooks.epilog.as_ref())
         else {
             return;
         };
@@ -137,7 +140,8 @@ impl NodeSystem {
 
     pub(super) fn maybe_check_health(&mut self, now: u64) {
         if self.health_check_due_ns().is_some_and(|due| due <= now)
-            && let Some(check) = self.hook_command("health check".to_owned(), self.settings.hooks.health.as_ref())
+            && let Some(check) =
+                self.hook_command("health check".to_owned(), self.settings.hooks.health.as_ref())
         {
             self.hooks.is_checking = true;
             self.workers.start_on_own_thread(move || WorkerMessage::HookEnded(HookKind::Health, check.run()));

@@ -103,7 +103,8 @@ fn create_job_dir(params: &JobOpenParams, record: &JobRecord) -> Result<bool, St
             Ok(_) => return Err(format!("{} has another job's record", escaped(path))),
             Err(job::JobRecordError::NoJob { .. }) => {
                 // Left by an interrupted removal.
-                client::clean_up_dead_starter(params.job_dir.job(), path).map_err(|error| error.to_string())?;
+                client::clean_up_dead_starter(params.job_dir.job(), path)
+                    .map_err(|error| error.to_string())?;
                 remove_job_dir(path)?;
             }
             Err(error) => return Err(error.to_string()),
@@ -143,7 +144,8 @@ fn ensure_starter(params: &JobOpenParams) -> Result<u64, String> {
         StarterLiveness::Dead => drop(client::clean_up_dead_starter(job, path).map_err(describe)?),
         StarterLiveness::Absent => {}
     }
-    let starting = client::start_with_binding_choice(&params.exe, job, path, FIRST_LEASE_TIMEOUT, params.binds);
+    let starting =
+        client::start_with_binding_choice(&params.exe, job, path, FIRST_LEASE_TIMEOUT, params.binds);
     accept_rival_starter(params, starting.and_then(client::PendingStarter::wait))
         .map_err(|error| error.to_string())?;
     save_starter_number(params, params.number)
@@ -283,7 +285,8 @@ pub fn clean_up_after_starter(params: &StarterCleanup, numbers_dir: &Path) -> Re
 }
 
 fn remove_job_dir(dir: &Path) -> Result<Vec<PathBuf>, String> {
-    let also = [STARTER_NUMBER_FILE, client::SOCKET_FILE, client::LOCK_FILE, client::saved_ends::END_REPORTS_FILE];
+    let also =
+        [STARTER_NUMBER_FILE, client::SOCKET_FILE, client::LOCK_FILE, client::saved_ends::END_REPORTS_FILE];
     Spool::remove_at(dir, &also).map(|removed| removed.foreign_files).map_err(|error| error.to_string())
 }
 

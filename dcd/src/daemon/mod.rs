@@ -210,9 +210,9 @@ impl NodeDaemon {
     fn recover_starters(&mut self) -> Result<(), NodeDaemonError> {
         let Self { agent, system, .. } = self;
         let found =
-            client::find_starters_with_dc_exec(system.state.jobs_dir(), system.exec.as_ref()).map_err(|source| {
-                NodeDaemonError::Jobs { path: job_setup::escaped(system.state.jobs_dir()), source }
-            })?;
+            client::find_starters_with_dc_exec(system.state.jobs_dir(), system.exec.as_ref()).map_err(
+                |source| NodeDaemonError::Jobs { path: job_setup::escaped(system.state.jobs_dir()), source },
+            )?;
         job_setup::remove_stale_starter_numbers(&system.state.starter_numbers_dir(), system.state.jobs_dir());
         let now = clock::boottime_ns();
         for client::DiscoveredJobDir { job, job_dir, liveness } in found {
@@ -221,7 +221,9 @@ impl NodeDaemon {
                 StarterLiveness::Absent => {
                     system.remove_reader_marker(job);
                     let ends = client::saved_ends::load(&job_dir);
-                    let has_number = job_setup::read_starter_number(&job_dir, &system.state.starter_numbers_dir()).is_some();
+                    let has_number =
+                        job_setup::read_starter_number(&job_dir, &system.state.starter_numbers_dir())
+                            .is_some();
                     if has_number || !ends.is_empty() {
                         InheritedStarter::Absent(ends)
                     } else {

@@ -55,7 +55,9 @@ fn lock_state_dir(dir: &OpenDir) -> Result<JobLock, NodeStateDirError> {
     loop {
         match JobLock::acquire(dir) {
             Ok(lock) => return Ok(lock),
-            Err(JobLockError::Held { .. }) if started.elapsed() < LOCK_WAIT_MAX => std::thread::sleep(LOCK_RETRY_INTERVAL),
+            Err(JobLockError::Held { .. }) if started.elapsed() < LOCK_WAIT_MAX => {
+                std::thread::sleep(LOCK_RETRY_INTERVAL)
+            }
             Err(JobLockError::Held { dir, pid }) => return Err(NodeStateDirError::InUse { dir, pid }),
             Err(JobLockError::File(error)) => return Err(error.into()),
         }
@@ -178,7 +180,10 @@ impl NodeStateDir {
 fn load_or_create_state_dir_id(dir: &OpenDir) -> Result<[u8; 16], FileError> {
     let path = dir.path();
     let inode = std::fs::metadata(path).map_err(|error| FileError::io(FileOp::Open, path, error))?.ino();
-    let known = dir.read(STATE_DIR_ID_FILE, NUMBER_FILE_BYTES_MAX).ok().and_then(|bytes| String::from_utf8(bytes).ok());
+    let known = dir
+        .read(STATE_DIR_ID_FILE, NUMBER_FILE_BYTES_MAX)
+        .ok()
+        .and_then(|bytes| String::from_utf8(bytes).ok());
     let known = known.as_deref().and_then(|text| text.trim_end().split_once(' '));
     if let Some(home) =
         known.filter(|(_, of)| *of == inode.to_string()).and_then(|(home, _)| parse_uuid(home))
@@ -245,7 +250,11 @@ mod tests {
         let first = take("a");
         assert_eq!(take("a"), first);
         std::fs::create_dir(tmp.path().join("b")).unwrap();
-        std::fs::copy(tmp.path().join("a").join(STATE_DIR_ID_FILE), tmp.path().join("b").join(STATE_DIR_ID_FILE)).unwrap();
+        std::fs::copy(
+            tmp.path().join("a").join(STATE_DIR_ID_FILE),
+            tmp.path().join("b").join(STATE_DIR_ID_FILE),
+        )
+        .unwrap();
         let copy = take("b");
         assert!(copy != first && take("b") == copy && take("a") == first);
         std::fs::write(tmp.path().join("a").join(STATE_DIR_ID_FILE), "no number").unwrap();

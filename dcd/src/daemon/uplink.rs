@@ -207,9 +207,9 @@ impl SchedulerUplink {
         match &self.connected {
             _ if self.search.is_some() => None,
             None => Some(self.next_search_ns),
-            Some(it) if are_several_schedulers(&self.places) => {
-                Some((it.unanswered_since_ns? + duration_to_ns(LEADER_SILENCE_TIMEOUT)).max(self.next_search_ns))
-            }
+            Some(it) if are_several_schedulers(&self.places) => Some(
+                (it.unanswered_since_ns? + duration_to_ns(LEADER_SILENCE_TIMEOUT)).max(self.next_search_ns),
+            ),
             Some(_) => None,
         }
     }

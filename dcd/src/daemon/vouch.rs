@@ -26,7 +26,10 @@ pub(super) fn start_enrolment_proxy(settings: &NodeSettings, state: &Path) -> Op
     let started = EnrolmentProxy::open(&state.join(VOUCH_SOCKET_FILE), policy, asking).and_then(|service| {
         let variable = format!("{VOUCH_VARIABLE}={place} {}", service.path().display());
         let thread = std::thread::Builder::new().name("vouch".to_owned());
-        thread.spawn(move || serve_enrolment_proxy(&service)).map(|_| variable).map_err(|error| error.to_string())
+        thread
+            .spawn(move || serve_enrolment_proxy(&service))
+            .map(|_| variable)
+            .map_err(|error| error.to_string())
     });
     started.inspect_err(|why| warn!("batch scripts need their users' own keys on this node: {why}")).ok()
 }

@@ -51,7 +51,10 @@ pub(super) fn serve_exec_session(
 
 /// Forwards an exec session's messages between client and starter until the starter's side ends. Only errors of the
 /// client's connection are returned.
-fn forward_both_ways(client: &mut BlockingConn<'_>, starter: &mut BlockingConn<'_>) -> Result<(), BlockingConnError> {
+fn forward_both_ways(
+    client: &mut BlockingConn<'_>,
+    starter: &mut BlockingConn<'_>,
+) -> Result<(), BlockingConnError> {
     while starter.poll([], 0).is_ok() {
         loop {
             match starter.try_receive::<DataReply>() {

@@ -4,7 +4,7 @@ use super::access::{is_node, may_access_files_of, may_access_job, owner_of_file}
 use super::copies::{CopyStore, ResultOwner, StoredCopy};
 use super::serve::{PeerConnectionEnd, PeerPortContext};
 use super::{broadcast, exec_session, results};
-use dc_model::cluster::data::{DataReply, DataRequest, DATA_REQUEST_KINDS};
+use dc_model::cluster::data::{DATA_REQUEST_KINDS, DataReply, DataRequest};
 use dc_model::codec::DecodeError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_net::{LinkConn, PeerIdentity};
@@ -124,9 +124,11 @@ fn handle_request(
                 &below,
             )
         }
-        DataRequest::GetFile { hash, uid } => {
-            broadcast::send_broadcast_file(channel, &serving.blobs.for_user(file_owner(who, uid, serving)?), &hash)
-        }
+        DataRequest::GetFile { hash, uid } => broadcast::send_broadcast_file(
+            channel,
+            &serving.blobs.for_user(file_owner(who, uid, serving)?),
+            &hash,
+        ),
         DataRequest::PutFile { .. } | DataRequest::WatchCopies { .. } => {
             Err(BlockingConnError::Refused("only a starter accepts this request".to_owned()))
         }

@@ -102,7 +102,8 @@ impl TrustedKeysState {
     fn close_untrusted(&mut self) {
         let (peers, now) = (self.peers(), UnixSeconds::now());
         self.connections.retain(|_, (peer, socket)| {
-            let is_good = peers.check_key(peer.fingerprint, &[peer.role], now).is_ok_and(|found| found == peer);
+            let is_good =
+                peers.check_key(peer.fingerprint, &[peer.role], now).is_ok_and(|found| found == peer);
             if !is_good {
                 info!(
                     "the connection of {} {} is closed: its key is no longer trusted",

@@ -2,7 +2,10 @@
 
 use super::*;
 use dc_config::KillSetting;
-use dc_host::abilities::{CPUSET_CONTROLLER, CgroupProbe, CgroupV1Probe, CgroupV2Probe, FREEZER_CONTROLLER, MEMORY_CONTROLLER, PIDS_CONTROLLER};
+use dc_host::abilities::{
+    CPUSET_CONTROLLER, CgroupProbe, CgroupV1Probe, CgroupV2Probe, FREEZER_CONTROLLER, MEMORY_CONTROLLER,
+    PIDS_CONTROLLER,
+};
 use dc_model::CpuSet;
 use std::path::PathBuf;
 
@@ -184,7 +187,12 @@ fn hosts_without_cgroup_v2_are_still_fit() {
             .collect::<Vec<_>>()
     };
     // Version 1, as root.
-    let first = of(None, [MEMORY_CONTROLLER, PIDS_CONTROLLER, CPUSET_CONTROLLER, FREEZER_CONTROLLER].map(|name| v1(name, true)).to_vec());
+    let first = of(
+        None,
+        [MEMORY_CONTROLLER, PIDS_CONTROLLER, CPUSET_CONTROLLER, FREEZER_CONTROLLER]
+            .map(|name| v1(name, true))
+            .to_vec(),
+    );
     assert!(first[0].1.starts_with("cgroup1") && first[0].2.contains("version 2"), "{first:?}");
     assert!(
         first[1..]
@@ -192,7 +200,12 @@ fn hosts_without_cgroup_v2_are_still_fit() {
             .all(|(level, message, _)| *level == FindingLevel::Good && message.contains("version 1"))
     );
     // Version 1, as a normal user.
-    let user = of(None, [MEMORY_CONTROLLER, PIDS_CONTROLLER, CPUSET_CONTROLLER, FREEZER_CONTROLLER].map(|name| v1(name, false)).to_vec());
+    let user = of(
+        None,
+        [MEMORY_CONTROLLER, PIDS_CONTROLLER, CPUSET_CONTROLLER, FREEZER_CONTROLLER]
+            .map(|name| v1(name, false))
+            .to_vec(),
+    );
     assert!(
         user[0].1.contains("cannot create freezer cgroups") && user[1].2.contains("group of memory"),
         "{user:?}"

@@ -1,7 +1,9 @@
 //! Checks of kernel features: killing, limits, namespaces, system calls, clocks.
 
 use super::{DoctorFinding, DoctorHostFacts, NamespaceSupport};
-use dc_host::abilities::{CPUSET_CONTROLLER, FREEZER_CONTROLLER, HostCapabilities, MEMORY_CONTROLLER, PIDS_CONTROLLER};
+use dc_host::abilities::{
+    CPUSET_CONTROLLER, FREEZER_CONTROLLER, HostCapabilities, MEMORY_CONTROLLER, PIDS_CONTROLLER,
+};
 use dc_model::cluster::node::KillMode;
 
 /// The remedy for a user who has no control group of their own.
@@ -65,11 +67,21 @@ pub(super) fn check_memory_limit(facts: &DoctorHostFacts) -> DoctorFinding {
 }
 
 pub(super) fn check_pids_limit(facts: &DoctorHostFacts) -> DoctorFinding {
-    check_controller(facts, "pids", PIDS_CONTROLLER, "a rank that forks without end is limited only by ulimit -u")
+    check_controller(
+        facts,
+        "pids",
+        PIDS_CONTROLLER,
+        "a rank that forks without end is limited only by ulimit -u",
+    )
 }
 
 pub(super) fn check_cpuset_limit(facts: &DoctorHostFacts) -> DoctorFinding {
-    check_controller(facts, "cpuset", CPUSET_CONTROLLER, "ranks are bound by their affinity, which they could change")
+    check_controller(
+        facts,
+        "cpuset",
+        CPUSET_CONTROLLER,
+        "ranks are bound by their affinity, which they could change",
+    )
 }
 
 fn check_controller(

@@ -19,7 +19,8 @@ fn concurrent_ranks_max(facts: &DoctorHostFacts) -> u64 {
 
 pub(super) fn check_open_files(facts: &DoctorHostFacts) -> DoctorFinding {
     const CHECK: &str = "open files";
-    let (ranks, most) = (concurrent_ranks_max(facts), facts.files_max.saturating_sub(STARTER_OPEN_FILES) / FILES_PER_RANK);
+    let (ranks, most) =
+        (concurrent_ranks_max(facts), facts.files_max.saturating_sub(STARTER_OPEN_FILES) / FILES_PER_RANK);
     let enough_for = format!(
         "{} descriptors are enough for {}",
         format_count(facts.files_max),

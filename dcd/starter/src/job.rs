@@ -87,7 +87,8 @@ impl StarterJob {
         let own =
             hello.placement.as_ref().and_then(|_| std::env::var_os(tag::SPOOL_VARIABLE)).map(PathBuf::from);
         env.set_shared_path_var(tag::NODE_SPOOL_VARIABLE, own.filter(|own| *own != spool).as_deref());
-        let modules = std::env::current_exe().ok().and_then(|program| python_path::dcspool_module_dir(&program));
+        let modules =
+            std::env::current_exe().ok().and_then(|program| python_path::dcspool_module_dir(&program));
         modules.iter().for_each(|modules| env.add_python_path(modules));
         if hello.host.is_script || hello.options.mpi.is_step() {
             match crate::launch::slurm_commands::slurm_commands_dir(&spool) {

@@ -162,8 +162,8 @@ pub(crate) fn spawn_serving_starter(
     let read_only = nix::fcntl::OFlag::O_RDONLY;
     actions.add_open(libc::STDIN_FILENO, c"/dev/null", read_only, nix::sys::stat::Mode::empty())?;
     // Needs a different number: dup2 onto the same descriptor would leave it close-on-exec.
-    let output =
-        move_above_reserved_fds(output.try_clone().map_err(errno_from_io_error)?).map_err(|_| nix::errno::Errno::EMFILE)?;
+    let output = move_above_reserved_fds(output.try_clone().map_err(errno_from_io_error)?)
+        .map_err(|_| nix::errno::Errno::EMFILE)?;
     actions.add_dup2(output.as_raw_fd(), libc::STDOUT_FILENO)?;
     actions.add_dup2(output.as_raw_fd(), libc::STDERR_FILENO)?;
     let first_lease_ms = first_lease.as_millis().to_string();

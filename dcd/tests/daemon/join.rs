@@ -2,7 +2,8 @@
 
 use dc_net::{
     ClusterId, ConnectionLimiter, ConnectionLimits, FrameRules, KeyAdmission, KeyPair, LinkConn, LinkEvent,
-    LinkSettings, PeerName, PeerRole, PeersFile, TlsAcceptor, TlsEndpoint, TokensFile, UnixSeconds, create_cluster_files,
+    LinkSettings, PeerName, PeerRole, PeersFile, TlsAcceptor, TlsEndpoint, TokensFile, UnixSeconds,
+    create_cluster_files,
 };
 use dc_test_support::text;
 use dc_test_support::wait::DEADLINE;
@@ -23,8 +24,13 @@ struct FakeJoinScheduler {
 impl FakeJoinScheduler {
     fn new() -> Self {
         let this = Self { tmp: tempfile::tempdir().unwrap() };
-        create_cluster_files(ClusterId([5; 16]), &PeerName::parse("s").unwrap(), &this.at("s/key"), &this.at("s/peers"))
-            .unwrap();
+        create_cluster_files(
+            ClusterId([5; 16]),
+            &PeerName::parse("s").unwrap(),
+            &this.at("s/key"),
+            &this.at("s/peers"),
+        )
+        .unwrap();
         this
     }
 

@@ -1,7 +1,7 @@
 //! Results fetched from a node: whole, many, damaged, missing, from nodes that are unreachable or malicious.
 
 use crate::cluster::*;
-use dc_model::cluster::data::{CHUNK_BYTES_MAX, DataReply, DataRequest, DATA_REQUEST_KINDS, ResultRequest};
+use dc_model::cluster::data::{CHUNK_BYTES_MAX, DATA_REQUEST_KINDS, DataReply, DataRequest, ResultRequest};
 use dc_model::cluster::peer::FROM_PEER_KINDS;
 use dc_model::{Attempt, JobUuid, ResultMeta, SubtaskId};
 use dc_net::{
@@ -195,8 +195,10 @@ impl FakeResultNode {
                         break taken;
                     }
                 };
-                let settings =
-                    dc_test_support::link::settings(&[FrameSender::Local], &[DATA_REQUEST_KINDS, FROM_PEER_KINDS]);
+                let settings = dc_test_support::link::settings(
+                    &[FrameSender::Local],
+                    &[DATA_REQUEST_KINDS, FROM_PEER_KINDS],
+                );
                 let mut conn =
                     LinkConn::new(StreamSocket::Unix(stream), LinkSession::local(who, settings, 1));
                 serve(&mut conn, |wanted| answer(number, wanted));

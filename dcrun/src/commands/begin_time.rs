@@ -15,7 +15,9 @@ pub fn parse_begin_time(given: &str, now: &Zoned) -> Result<u64, String> {
         )
     };
     let at = parse_zoned_begin_time(given, now).ok_or_else(form)?;
-    u64::try_from(at.timestamp().as_nanosecond()).map(|ns| ns.min(Waits::RELATIVE_BEGIN_FLAG - 1)).map_err(|_| form())
+    u64::try_from(at.timestamp().as_nanosecond())
+        .map(|ns| ns.min(Waits::RELATIVE_BEGIN_FLAG - 1))
+        .map_err(|_| form())
 }
 
 /// Converts a begin time given as `now+…` into a delay, since this host's clock may be wrong. Other begin times are

@@ -34,7 +34,8 @@ pub(super) fn update_jobs(
     jobs: &[String],
     settings: &[String],
 ) -> Result<u8, CliError> {
-    let change = settings.iter().try_fold(Change::default(), parse_update_setting).map_err(CliError::message)?;
+    let change =
+        settings.iter().try_fold(Change::default(), parse_update_setting).map_err(CliError::message)?;
     send_job_change(sched, printer, jobs, change)
 }
 
@@ -72,7 +73,8 @@ fn send_job_change(
     crate::signals::block_sigterm_inside_job();
     let mut status = 0;
     for (jobs, change) in requests {
-        let begin_ns = change.begin_ns.map(|ns| begin_time::encode_begin_for_version(ns, connection.version()));
+        let begin_ns =
+            change.begin_ns.map(|ns| begin_time::encode_begin_for_version(ns, connection.version()));
         let change = Box::new(Change { begin_ns, ..change });
         status = status.max(print_scheduler_answer(
             printer,
@@ -83,7 +85,10 @@ fn send_job_change(
 }
 
 /// Fails if the scheduler's protocol version is too old for this job change, which it would misread.
-pub(super) fn require_change_support(connection: &mut SchedulerConnection, change: &Change) -> Result<(), CliError> {
+pub(super) fn require_change_support(
+    connection: &mut SchedulerConnection,
+    change: &Change,
+) -> Result<(), CliError> {
     connection.require_policy_support(change.policy.is_some())?;
     let new = [
         ("priority", change.priority.is_some()),

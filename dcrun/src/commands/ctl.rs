@@ -145,15 +145,21 @@ enum DcctlSubcommand {
 /// Fails if the subcommand had no effect.
 pub fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     match cli.command {
-        DcctlSubcommand::Drain { nodes, reason } => set_nodes_drained(&cli.sched, printer, &nodes, true, reason),
-        DcctlSubcommand::Resume { nodes } => set_nodes_drained(&cli.sched, printer, &nodes, false, String::new()),
+        DcctlSubcommand::Drain { nodes, reason } => {
+            set_nodes_drained(&cli.sched, printer, &nodes, true, reason)
+        }
+        DcctlSubcommand::Resume { nodes } => {
+            set_nodes_drained(&cli.sched, printer, &nodes, false, String::new())
+        }
         DcctlSubcommand::Forget(given) => forget::forget_nodes(&cli.sched, printer, &given),
         DcctlSubcommand::Explain { what } => explain_jobs_or_nodes(&cli.sched, printer, what),
         DcctlSubcommand::Stacks { job } => exec_session::stacks(&cli.sched, printer, job),
         DcctlSubcommand::Hold { jobs } => change::set_job_hold(&cli.sched, printer, &jobs, Hold::ByUser),
         DcctlSubcommand::Release { jobs } => change::set_job_hold(&cli.sched, printer, &jobs, Hold::No),
         DcctlSubcommand::Requeue { jobs, hold } => change::requeue_jobs(&cli.sched, printer, &jobs, hold),
-        DcctlSubcommand::Update { jobs, settings } => change::update_jobs(&cli.sched, printer, &[jobs], &settings),
+        DcctlSubcommand::Update { jobs, settings } => {
+            change::update_jobs(&cli.sched, printer, &[jobs], &settings)
+        }
         DcctlSubcommand::Queues { json } => queues_and_shares::list_queues(&cli.sched, printer, json),
         DcctlSubcommand::Shares { json } => queues_and_shares::list_shares(&cli.sched, printer, json),
         DcctlSubcommand::Qos { json } => site::list_qos(&cli.sched, printer, json),

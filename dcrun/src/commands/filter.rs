@@ -22,7 +22,11 @@ pub(crate) fn expand_hosts<'a>(lists: impl IntoIterator<Item = &'a String>) -> R
 }
 
 /// Parses a comma-separated list of states, each of which must be in `known`. `kind` is used in the error message.
-pub(super) fn parse_state_list(given: &str, kind: &str, known: &[&str]) -> Result<BTreeSet<String>, CliError> {
+pub(super) fn parse_state_list(
+    given: &str,
+    kind: &str,
+    known: &[&str],
+) -> Result<BTreeSet<String>, CliError> {
     let mut found = BTreeSet::new();
     for word in given.split(',').filter(|word| !word.is_empty()) {
         let lower = word.to_ascii_lowercase();
@@ -122,7 +126,10 @@ mod tests {
             CliError::Other(text) => text.to_string(),
             _ => String::new(),
         };
-        assert!(message_of(parse_state_list("up,broken", "node", &["up", "lost"]).unwrap_err()).contains("broken"));
+        assert!(
+            message_of(parse_state_list("up,broken", "node", &["up", "lost"]).unwrap_err())
+                .contains("broken")
+        );
         assert!(
             message_of(parse_users(Some("no-such-user-here"), false).unwrap_err())
                 .contains("no-such-user-here")

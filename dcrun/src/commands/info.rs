@@ -162,7 +162,8 @@ pub fn run(cli: DcinfoCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
     let columns = select_columns(NODE_COLUMNS, names)?;
     let wanted = filter::expand_hosts(&cli.nodes)?;
     let known = NODE_STATES.map(NodeState::as_str);
-    let states = cli.states.as_deref().map(|given| filter::parse_state_list(given, "node", &known)).transpose()?;
+    let states =
+        cli.states.as_deref().map(|given| filter::parse_state_list(given, "node", &known)).transpose()?;
     watch::show(&cli.list, printer, |printer| {
         let mut connection = cli.sched.connect()?;
         let (mut nodes, site) = (connection.all_nodes(&())?, connection.site_policy()?);

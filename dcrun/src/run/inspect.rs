@@ -32,7 +32,9 @@ pub fn print_job_plan(
     }
     let prepare::PlannedJob { record, plan, machine: found, .. } = planned;
     if run_options.json.is_some() {
-        return write_output_with(run_options, at, |out| show::plan::write_plan_events(&record, &plan, &found, out));
+        return write_output_with(run_options, at, |out| {
+            show::plan::write_plan_events(&record, &plan, &found, out)
+        });
     }
     let canvas = show::canvas::TextCanvas::for_terminal(|name| at.var(name));
     let late = plan.forecast.as_ref().and_then(|forecast| {
@@ -79,10 +81,16 @@ pub fn print_job_list(run_options: &RunOptions, at: &ProcessEnv) -> Result<u8, D
 }
 
 pub fn print_mpi_list(kernel: Option<&OsStr>, at: &ProcessEnv) -> Result<u8, DcrunError> {
-    exit_status_of_write(console::write_stdout((prepare::list_mpi_installations(kernel, at)?.join("\n") + "\n").as_bytes()))
+    exit_status_of_write(console::write_stdout(
+        (prepare::list_mpi_installations(kernel, at)?.join("\n") + "\n").as_bytes(),
+    ))
 }
 
-pub fn print_job_report(spool: Option<&Path>, run_options: &RunOptions, at: &ProcessEnv) -> Result<u8, DcrunError> {
+pub fn print_job_report(
+    spool: Option<&Path>,
+    run_options: &RunOptions,
+    at: &ProcessEnv,
+) -> Result<u8, DcrunError> {
     let spool = match spool {
         Some(spool) => spool.to_owned(),
         None => history::latest_job(at, "report", history::latest_reportable_job)?.spool,

@@ -62,7 +62,10 @@ pub struct PendingAllocation {
 
 /// Finds the scheduler's address for a Slurm command that runs in `allocation`, or outside any allocation if that is
 /// `None`.
-pub fn find_scheduler_for_allocation(process_env: &ProcessEnv, allocation: Option<u64>) -> Result<SchedulerTarget, CliError> {
+pub fn find_scheduler_for_allocation(
+    process_env: &ProcessEnv,
+    allocation: Option<u64>,
+) -> Result<SchedulerTarget, CliError> {
     let var = |name: &str| match allocation.filter(|_| name == ALLOCATION_VARIABLE) {
         Some(id) => Some(id.to_string().into()),
         None => process_env.var(name).map(ToOwned::to_owned),
@@ -125,8 +128,10 @@ impl PendingAllocation {
         translate::translate_sbatch_options(&mut options, name)?
             .iter()
             .for_each(|text| print_error_line(name, &format!("Warning: {text}")));
-        let (scheduling, policy) =
-            options.policy.resolve(options.queue.as_deref(), options.account.as_deref()).map_err(slurm_error)?;
+        let (scheduling, policy) = options
+            .policy
+            .resolve(options.queue.as_deref(), options.account.as_deref())
+            .map_err(slurm_error)?;
         let (target, named) = (
             find_scheduler_for_allocation(process_env, None)?,
             filter::expand_hosts(options.nodelist.iter().chain(&options.exclude))?,

@@ -53,7 +53,8 @@ pub fn main() -> ExitCode {
 }
 
 fn run() -> Result<u8, CliError> {
-    let words = variables::options_from_environment(|name| std::env::var_os(name.replace("SBATCH_", "SALLOC_")));
+    let words =
+        variables::options_from_environment(|name| std::env::var_os(name.replace("SBATCH_", "SALLOC_")));
     let Some(matches) = command_line::parse_command_line(
         SallocCli::command(),
         words.into_iter().chain(std::env::args_os().skip(1)),
@@ -71,9 +72,12 @@ fn run() -> Result<u8, CliError> {
     if [&options.output, &options.error, &options.input, &options.export].into_iter().any(Option::is_some) {
         return Err(unsupported_error("-o, -e, -i or --export for salloc"));
     }
+    let on_end = cli
+        .kill_command
+        .as_deref()
+        .map(|given| crate::run::request::parse_time_limit_warning(given).map(|it| it.signal));
     let on_end =
-        cli.kill_command.as_deref().map(|given| crate::run::request::parse_time_limit_warning(given).map(|it| it.signal));
-    let on_end = on_end.transpose().map_err(|_| slurm_error("--kill-command: wanted a signal, such as TERM"))?;
+        on_end.transpose().map_err(|_| slurm_error("--kill-command: wanted a signal, such as TERM"))?;
     let program = cli.command.first().and_then(|program| Path::new(program).file_name());
     options
         .job_name
@@ -111,8 +115,9 @@ fn run() -> Result<u8, CliError> {
     let ended = supervise_command(command, &holder, on_end, &signals);
     notify(format!("Relinquishing job allocation {id}"));
     holder.release(ended.as_ref().is_ok_and(ExitStatus::success));
-    let status = ended
-        .map_err(|why| slurm_error(format!("Unable to exec command \"{}\": {why}", escaped(&cli.command[0]))))?;
+    let status = ended.map_err(|why| {
+        slurm_error(format!("Unable to exec command \"{}\": {why}", escaped(&cli.command[0])))
+    })?;
     status
         .signal()
         .iter()

@@ -82,7 +82,10 @@ fn job_table_columns() -> impl Iterator<Item = SqlColumn> {
 
 /// Lists all columns for an SQL statement. Each `missing` column is replaced by its default value.
 fn column_list(missing: &[SqlColumn]) -> String {
-    job_table_columns().map(|it| if missing.contains(&it) { it.2 } else { it.0 }).collect::<Vec<_>>().join(", ")
+    job_table_columns()
+        .map(|it| if missing.contains(&it) { it.2 } else { it.0 })
+        .collect::<Vec<_>>()
+        .join(", ")
 }
 
 /// Returns the columns that the `jobs` table lacks because an earlier release created it.
@@ -93,8 +96,10 @@ fn missing_columns(connection: &Connection) -> rusqlite::Result<Vec<SqlColumn>> 
 }
 
 fn create_table(connection: &Connection, table: &'static str) -> rusqlite::Result<()> {
-    let columns =
-        job_table_columns().map(|(name, kind, _)| format!("{name} {kind} NOT NULL")).collect::<Vec<_>>().join(", ");
+    let columns = job_table_columns()
+        .map(|(name, kind, _)| format!("{name} {kind} NOT NULL"))
+        .collect::<Vec<_>>()
+        .join(", ");
     connection.execute_batch(&format!("CREATE TABLE {table} ({columns}, month TEXT)"))
 }
 
@@ -115,8 +120,10 @@ fn insert_entries(
     ))?;
     for entry in entries {
         let (numbers, texts) = entry.fields();
-        let values =
-            numbers.into_iter().map(to_sql_integer).chain(texts.into_iter().map(|text| text.to_owned().into()));
+        let values = numbers
+            .into_iter()
+            .map(to_sql_integer)
+            .chain(texts.into_iter().map(|text| text.to_owned().into()));
         statement.execute(params_from_iter(values.chain([to_sql_integer(entry.ended_ms)])))?;
     }
     Ok(())
@@ -202,8 +209,12 @@ impl AccountingReader {
 /// Builds the SELECT statement, and its parameters, for the jobs that match `query` in the tables `jobs` and `recent`.
 /// `columns` has one column list per table.
 fn build_select(columns: [&String; 2], query: &AccountingQuery, until: &'static str) -> (String, Vec<Value>) {
-    let mut values =
-        query.start_key.into_iter().chain([query.until_ms.min(NOT_ENDED_MS)]).map(to_sql_integer).collect::<Vec<_>>();
+    let mut values = query
+        .start_key
+        .into_iter()
+        .chain([query.until_ms.min(NOT_ENDED_MS)])
+        .map(to_sql_integer)
+        .collect::<Vec<_>>();
     let mut bind = |list: Vec<Value>| {
         let marks: Vec<_> = (1..=list.len()).map(|at| format!("?{}", values.len() + at)).collect();
         values.extend(list);

@@ -1,7 +1,7 @@
 //! Adds up the usage of jobs from the journal's records. The ledger does no I/O, and a replay ends in the same state
 //! wherever the journal was cut. See the table in docs/design/accounting.md.
 
-use crate::record::{AccountingRecord, TickAndUnixTime, ResourcesUsed};
+use crate::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::cluster::{ClusterRecord, correct_for_axis_gap};
 use dc_model::codec::NotEncoded;
@@ -50,7 +50,11 @@ impl JobUsageCounters {
     fn end_attempt(&mut self, subtask: SubtaskId, is_done: bool, restarts: bool) -> bool {
         let Some(running) = self.running.remove(&subtask) else { return false };
         let used = running.used.unwrap_or_default();
-        self.used.add(if is_done { ResourcesUsed { lost_us: 0, ..used } } else { ResourcesUsed { cells: 0, ..used } });
+        self.used.add(if is_done {
+            ResourcesUsed { lost_us: 0, ..used }
+        } else {
+            ResourcesUsed { cells: 0, ..used }
+        });
         self.restarts = self.restarts.saturating_add(restarts.into());
         true
     }

@@ -22,7 +22,10 @@ impl LedgerHarness {
     }
 
     fn set_time(&mut self, s: u64) {
-        self.apply_record(&AccountingRecord::Clock(TickAndUnixTime { tick: s * 1_000_000_000, unix_ms: s * 1000 }));
+        self.apply_record(&AccountingRecord::Clock(TickAndUnixTime {
+            tick: s * 1_000_000_000,
+            unix_ms: s * 1000,
+        }));
     }
 
     fn run_attempt(&mut self, job: u64, is_done: bool) {
@@ -120,7 +123,10 @@ fn accounting_record_encoding_is_stable() {
     let used = [words(&[1]), vec![0; 4], words(&[8_000_000, 6_000_000, 500, 3_000_000, 70])].concat();
     let entry = AccountingEntry { id: 1, saved_ms: 2, name: "n".to_owned(), ..AccountingEntry::default() };
     let closing = [words(&[1]), words(&[0; 21]), words(&[2]), vec![1, 0, 0, 0, b'n'], vec![0; 28]].concat();
-    assert_eq!(AccountingRecord::Clock(TickAndUnixTime { tick: 1, unix_ms: 2 }).encode(), (56, words(&[1, 2])));
+    assert_eq!(
+        AccountingRecord::Clock(TickAndUnixTime { tick: 1, unix_ms: 2 }).encode(),
+        (56, words(&[1, 2]))
+    );
     assert_eq!(AccountingRecord::Used { job: 1, subtask: SUBTASK, used: ATTEMPT_USAGE }.encode(), (57, used));
     assert_eq!(AccountingRecord::Holds { job: 1, cores: 2 }.encode(), (58, words(&[1, 2])[..12].to_vec()));
     assert_eq!(AccountingRecord::Closing(vec![entry]).encode(), (59, closing));

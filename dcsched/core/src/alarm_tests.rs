@@ -24,7 +24,9 @@ impl AlarmFixture {
         let mut count = 0;
         for _ in 0..ticks {
             self.now += 1;
-            for change in self.timers.process_findings((self.now, self.now), HOLD_TICKS, &self.alarms, findings) {
+            for change in
+                self.timers.process_findings((self.now, self.now), HOLD_TICKS, &self.alarms, findings)
+            {
                 self.alarms.update(change);
                 count += 1;
             }

@@ -2,7 +2,7 @@
 //! every machine predicts alike and the observations of several runs can be added up.
 
 use dc_model::CostSums;
-use dc_model::cost::{CELL_COUNT_BITS, TIME_NS_BITS, OBSERVATION_WEIGHT};
+use dc_model::cost::{CELL_COUNT_BITS, OBSERVATION_WEIGHT, TIME_NS_BITS};
 
 /// Fractional bits of a fixed-point slope.
 const SLOPE_FRACTION_BITS: u32 = 24;

@@ -59,7 +59,8 @@ impl GrantWindow {
     pub fn on_sync(&mut self, now_ns: u64, sync_ns: u64) -> Option<u32> {
         self.sync_ns = moving_average(self.sync_ns, sync_ns);
         let passed_ns = now_ns.saturating_sub(self.since_ns).max(1);
-        self.launch_rate = moving_average(self.launch_rate, u64::from(self.launches) * LAUNCH_RATE_PERIOD_NS / passed_ns);
+        self.launch_rate =
+            moving_average(self.launch_rate, u64::from(self.launches) * LAUNCH_RATE_PERIOD_NS / passed_ns);
         (self.launches, self.since_ns) = (0, now_ns);
         let ahead_ns = self.group_commit_ns + GRANT_WINDOW_SYNCS.saturating_mul(self.sync_ns);
         let grants =

@@ -39,7 +39,8 @@ pub fn run(args: &InitArgs, out: &mut dyn Write) -> Result<u8, CliError> {
         dc_net::make_dirs(above)?;
     }
     let cluster = create_store(&place)?;
-    let (fingerprint, _) = dc_net::create_cluster_files(ClusterId(cluster.0), &name, &place.key, &place.peers)?;
+    let (fingerprint, _) =
+        dc_net::create_cluster_files(ClusterId(cluster.0), &name, &place.key, &place.peers)?;
     writeln!(out, "{}: cluster {cluster}", escaped(&place.state))?;
     writeln!(out, "the scheduler's key: {fingerprint}")?;
     match nodes {
@@ -48,7 +49,8 @@ pub fn run(args: &InitArgs, out: &mut dyn Write) -> Result<u8, CliError> {
             let client = PeerName::parse(&current_user())
                 .or_else(|_| PeerName::parse("client"))
                 .map_err(|e| CliError::message(e.to_string()))?;
-            let keys = SingleUserKeyPaths::create_keys(&place.state, ClusterId(cluster.0), &name, &nodes, &client)?;
+            let keys =
+                SingleUserKeyPaths::create_keys(&place.state, ClusterId(cluster.0), &name, &nodes, &client)?;
             print_single_user_config(&keys, &place, out)?;
         }
     }

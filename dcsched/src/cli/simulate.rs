@@ -52,8 +52,10 @@ pub fn run(args: &SimulateArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let policy = SitePolicy::from_config(&state_paths::load_config(args.config.as_deref())?).policy;
     let name = args.trace.as_deref().unwrap_or("the synthetic month".as_ref());
     let failed = |why| CliError::message(format!("{}: {why}", escaped(name)));
-    let text =
-        args.trace.as_deref().map_or_else(|| Ok(model::synthetic_month(args.seed, SYNTHETIC_TRACE_PROCESSORS)), read_trace_file);
+    let text = args
+        .trace
+        .as_deref()
+        .map_or_else(|| Ok(model::synthetic_month(args.seed, SYNTHETIC_TRACE_PROCESSORS)), read_trace_file);
     let trace = text.and_then(|text| swf::parse(&text)).map_err(failed)?;
     writeln!(
         out,

@@ -29,7 +29,8 @@ pub struct TokenArgs {
 /// Creates a join token. Prints only the token to standard output, and its description to standard error.
 pub fn run(args: &TokenArgs, out: &mut dyn Write) -> Result<u8, CliError> {
     let place = args.place.resolve_as_owner()?;
-    let (role, owner) = (trust::parse_peer_role(&args.role)?, args.owner.as_deref().map(trust::parse_peer_name).transpose()?);
+    let (role, owner) =
+        (trust::parse_peer_role(&args.role)?, args.owner.as_deref().map(trust::parse_peer_name).transpose()?);
     if role == dc_net::PeerRole::Submit {
         let why = "a submit host cannot join by a token: run dcd keygen --submit there, and follow its instructions";
         return Err(CliError::message(why));

@@ -80,7 +80,9 @@ impl Daemon {
                     if wants.no_requeue
                         || self.core.job(job).is_some_and(|view| view.interruption(subtask).is_some())
                     {
-                        self.job_cache.launch_marks.insert(described.record.uuid, self.journal.last_appended_record());
+                        self.job_cache
+                            .launch_marks
+                            .insert(described.record.uuid, self.journal.last_appended_record());
                     }
                     self.add_script_variables(job, node, &described.record, &mut launch);
                     self.send_rerun_notice(node, job, subtask, attempt);
@@ -109,7 +111,9 @@ impl Daemon {
                 self.add_step_variables(job, node, &nodes, &mut gang);
                 if described.record.options.is_step {
                     // A restarted scheduler treats a step as unstarted if its launch is not in the journal.
-                    self.job_cache.launch_marks.insert(described.record.uuid, self.journal.last_appended_record());
+                    self.job_cache
+                        .launch_marks
+                        .insert(described.record.uuid, self.journal.last_appended_record());
                 }
                 let launches = gang.ranks.iter().flatten();
                 let bytes: usize = launches

@@ -74,7 +74,8 @@ impl Daemon {
         unix_ms: u64,
     ) -> Result<(), DaemonError> {
         let (now, Some(it)) = (clock::now(), self.clocks.nodes.get_mut(&node)) else { return Ok(()) };
-        it.offset_ns = (unix_ms > 0).then(|| clock::recorded_offset_ns(TickAndUnixTime { tick: now, unix_ms }));
+        it.offset_ns =
+            (unix_ms > 0).then(|| clock::recorded_offset_ns(TickAndUnixTime { tick: now, unix_ms }));
         let booted = if up_ns > 0 { now.saturating_sub(up_ns) } else { it.booted };
         it.booted = it.booted.min(booted);
         if now < it.booted_due && !self.core.needs_boot_time(node) {
@@ -108,7 +109,8 @@ impl Daemon {
             self.vote_on_date(date_offset, host_offset)?;
         }
         let last_recorded = self.aux_state.ledger.clock();
-        let has_moved = clock::recorded_offset_ns(last_recorded).abs_diff(clock::date_offset_ns()) > SECOND_NS;
+        let has_moved =
+            clock::recorded_offset_ns(last_recorded).abs_diff(clock::date_offset_ns()) > SECOND_NS;
         let interval_ns = (self.settings.core.lease_ns / CLOCK_RECORDS_PER_LEASE).max(SECOND_NS / 2);
         // The clock record also marks the last contact with every node.
         let is_old = now.saturating_sub(last_recorded.tick) >= interval_ns
@@ -116,7 +118,8 @@ impl Daemon {
             && self.core.unreported_nodes().is_empty();
         if (has_moved || is_old) && !self.journal.is_full() {
             self.append_aux_record(
-                AccountingRecord::Clock(TickAndUnixTime { tick: now, unix_ms: clock::unix_ms_at_tick(now) }).encode(),
+                AccountingRecord::Clock(TickAndUnixTime { tick: now, unix_ms: clock::unix_ms_at_tick(now) })
+                    .encode(),
             )?;
         }
         Ok(())

@@ -143,7 +143,9 @@ impl Daemon {
                     }
                 }
                 LOCAL_SOCKET_POLL_TOKEN => self.accept_local(),
-                port if port < FIRST_CONNECTION_POLL_TOKEN => self.accept_tls((port - FIRST_TLS_PORT_POLL_TOKEN) as usize),
+                port if port < FIRST_CONNECTION_POLL_TOKEN => {
+                    self.accept_tls((port - FIRST_TLS_PORT_POLL_TOKEN) as usize)
+                }
                 connection => self.on_connection_ready(connection, *it)?,
             }
         }
@@ -234,7 +236,7 @@ impl Daemon {
         self.send_durable_replies();
         self.send_durable_join_replies();
         if self.journal.backpressure() < held {
-            // Touch each connection, so that `flush_touched` updates its poll interest.
+            // Touch each connection, so that `flush_touched_connections` updates its poll interest.
             for connection in self.connections.ids() {
                 self.connections.get_mut(connection);
                 self.connections_with_input.insert(connection);
@@ -299,8 +301,11 @@ impl Daemon {
     /// Processes a bounded number of a connection's messages.
     fn process_messages(&mut self, connection: ConnectionId) -> Result<(), DaemonError> {
         let mut submissions = 0;
-        let submissions_max =
-            if self.queues.has_one_connected_user() { SOLE_USER_SUBMISSIONS_PER_ITERATION_MAX } else { SUBMISSIONS_PER_ITERATION_MAX };
+        let submissions_max = if self.queues.has_one_connected_user() {
+            SOLE_USER_SUBMISSIONS_PER_ITERATION_MAX
+        } else {
+            SUBMISSIONS_PER_ITERATION_MAX
+        };
         for _ in 0..MESSAGES_PER_ITERATION_MAX {
             if submissions == submissions_max {
                 break;
@@ -384,8 +389,12 @@ impl Daemon {
         let system = |errno: nix::errno::Errno| DaemonError::System(format!("epoll: {}", errno.desc()));
         self.poller.add(self.journal.ready_fd(), JOURNAL_POLL_TOKEN, PollInterest::READ).map_err(system)?;
         self.poller.add(&self.signals, SIGNALS_POLL_TOKEN, PollInterest::READ).map_err(system)?;
-        self.poller.add(self.validator.ready_fd(), VALIDATOR_POLL_TOKEN, PollInterest::READ).map_err(system)?;
-        self.poller.add(self.accounting.ready_fd(), ACCOUNTING_POLL_TOKEN, PollInterest::READ).map_err(system)?;
+        self.poller
+            .add(self.validator.ready_fd(), VALIDATOR_POLL_TOKEN, PollInterest::READ)
+            .map_err(system)?;
+        self.poller
+            .add(self.accounting.ready_fd(), ACCOUNTING_POLL_TOKEN, PollInterest::READ)
+            .map_err(system)?;
         if let Some(fd) = self.metrics.ready_fd() {
             self.poller.add(fd, METRICS_POLL_TOKEN, PollInterest::READ).map_err(system)?;
         }

@@ -151,7 +151,11 @@ impl Daemon {
             let is_silent = IsolationDetector::is_node_silent(timing, now.saturating_sub(at), true);
             *(if is_silent { &mut silent } else { &mut heard }) += 1;
         }
-        if IsolationDetector::is_node_silent(timing, now.saturating_sub(self.journal.position_at_start().run), false) {
+        if IsolationDetector::is_node_silent(
+            timing,
+            now.saturating_sub(self.journal.position_at_start().run),
+            false,
+        ) {
             silent += self
                 .core
                 .unreported_nodes()
@@ -182,7 +186,9 @@ impl Daemon {
     /// Journals changes of the files of peers and tokens.
     pub(super) fn journal_key_changes(&mut self) -> Result<(), DaemonError> {
         let payloads = self.leadership.as_mut().map(|it| it.keys.take_changes()).unwrap_or_default();
-        payloads.into_iter().try_for_each(|payload| self.append_aux_record((KEY_FILE_CHANGE_RECORD_TYPE, payload)))
+        payloads
+            .into_iter()
+            .try_for_each(|payload| self.append_aux_record((KEY_FILE_CHANGE_RECORD_TYPE, payload)))
     }
 
     /// Replies to a request that changed the trusted keys, once the change is committed, so that every later leader has
@@ -209,7 +215,9 @@ impl Daemon {
     ) -> Result<(), DaemonError> {
         self.journal_key_changes()?;
         match &mut self.leadership {
-            Some(leading) => leading.deferred_joins.push_back((self.journal.last_appended_record(), connection, answer)),
+            Some(leading) => {
+                leading.deferred_joins.push_back((self.journal.last_appended_record(), connection, answer))
+            }
             None => self.send_join_reply(connection, &answer),
         }
         self.send_durable_join_replies();
@@ -289,7 +297,11 @@ impl Daemon {
     }
 
     /// Starts a hand-over to `to`, or to any ready standby if it is empty. Returns the next leader's name.
-    fn start_leadership_hand_over(&mut self, members: &[FailoverMemberRow], to: &str) -> Result<String, String> {
+    fn start_leadership_hand_over(
+        &mut self,
+        members: &[FailoverMemberRow],
+        to: &str,
+    ) -> Result<String, String> {
         let Some(leading) = &mut self.leadership else { return Ok(String::new()) };
         let named = members.iter().find(|it| it.name == to);
         if named.is_some_and(|it| it.is_leader) {

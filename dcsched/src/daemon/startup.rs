@@ -45,7 +45,11 @@ pub fn check_config(options: &DaemonOptions) -> Result<Option<PathBuf>, DaemonEr
 }
 
 pub(crate) fn store_options() -> StoreOptions {
-    StoreOptions { pending_bytes: JOURNAL_PENDING_BYTES_MAX, segment_bytes: JOURNAL_SEGMENT_BYTES, ..StoreOptions::default() }
+    StoreOptions {
+        pending_bytes: JOURNAL_PENDING_BYTES_MAX,
+        segment_bytes: JOURNAL_SEGMENT_BYTES,
+        ..StoreOptions::default()
+    }
 }
 
 /// Opens the state directory; for a cluster of one user it is made if missing.

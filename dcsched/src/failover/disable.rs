@@ -108,8 +108,10 @@ pub fn force_failover_off(
     let epoch = copy.replica.next_epoch()?.max(clock::epoch_from_wall_clock());
     copy.replica.append(epoch, [(EPOCH_RECORD_TYPE, &epoch_payload(epoch)[..])])?;
     let new = ended_log_head(&member, copy.local_journal_state());
-    let cleared =
-        found.as_ref().map_err(String::clone).and_then(|_| retry_etcd_request(|| member.log.clear(old, &new)));
+    let cleared = found
+        .as_ref()
+        .map_err(String::clone)
+        .and_then(|_| retry_etcd_request(|| member.log.clear(old, &new)));
     if matches!(cleared, Ok(HeadSwapOutcome::Conflict(_))) {
         return Err(DaemonError::Startup("another member leads: stop all dcscheds first".to_owned()));
     }

@@ -5,8 +5,10 @@ use dc_test_support::random::TestRng;
 
 fn through_journal(change: &KeyFileChange) -> KeyFileChange {
     let mut pieces = KeyChangeAssembler::default();
-    let mut changes =
-        change.payloads().into_iter().filter_map(|payload| pieces.push(KEY_FILE_CHANGE_RECORD_TYPE, &payload).unwrap());
+    let mut changes = change
+        .payloads()
+        .into_iter()
+        .filter_map(|payload| pieces.push(KEY_FILE_CHANGE_RECORD_TYPE, &payload).unwrap());
     changes.next().unwrap()
 }
 

@@ -96,7 +96,8 @@ impl LogFollower {
         for of_epoch in entries.chunk_by(|a, b| a.span.end.position.epoch == b.span.end.position.epoch) {
             let mut skipped = 0;
             for EtcdLogEntry { span, records } in of_epoch {
-                skipped += Standby::records_already_applied(own, *span).map_err(|fault| self.fault_to_error(&fault))?;
+                skipped += Standby::records_already_applied(own, *span)
+                    .map_err(|fault| self.fault_to_error(&fault))?;
                 if span.end.position.record - span.before.record != records.len() as u64 {
                     return Err(self.fault_to_error(&StandbyFault::Diverged));
                 }
@@ -166,8 +167,10 @@ impl LogFollower {
     }
 
     fn fault_to_error(&self, fault: &StandbyFault) -> DaemonError {
-        const REPLACE_STATE_ADVICE: &str = "move its files away, and run dcsched restore --standby with a new backup";
-        const RESET_FAILOVER_ADVICE: &str = "stop all dcscheds, and run dcsched failover off --force on the last leader";
+        const REPLACE_STATE_ADVICE: &str =
+            "move its files away, and run dcsched restore --standby with a new backup";
+        const RESET_FAILOVER_ADVICE: &str =
+            "stop all dcscheds, and run dcsched failover off --force on the last leader";
         let record = self.copy.local_journal_state().position.record;
         DaemonError::Startup(match fault {
             StandbyFault::NoLog => format!(
@@ -177,7 +180,9 @@ impl LogFollower {
                 "etcd has the log of another cluster with this name: change cluster.name, or if this host is to join that cluster, {REPLACE_STATE_ADVICE}"
             ),
             StandbyFault::Ended(member) => {
-                format!("fail-over was turned off on {member}, so this state is out of date: {REPLACE_STATE_ADVICE}")
+                format!(
+                    "fail-over was turned off on {member}, so this state is out of date: {REPLACE_STATE_ADVICE}"
+                )
             }
             StandbyFault::SameName => format!(
                 "another dcsched leads as {}: give each its own name in [failover], or leave it out",
@@ -190,7 +195,9 @@ impl LogFollower {
                 "this state has record {record}, which etcd's log lacks: etcd was rolled back; {RESET_FAILOVER_ADVICE}"
             ),
             StandbyFault::Gap => {
-                format!("etcd's log does not reach back to record {record} of this state: {REPLACE_STATE_ADVICE}")
+                format!(
+                    "etcd's log does not reach back to record {record} of this state: {REPLACE_STATE_ADVICE}"
+                )
             }
             StandbyFault::Diverged => {
                 format!("this state differs from etcd's log at record {record}: {REPLACE_STATE_ADVICE}")

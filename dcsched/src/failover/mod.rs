@@ -14,7 +14,7 @@ mod standby;
 pub mod standby_listener;
 mod standby_state;
 
-pub use disable::{force_failover_off, turn_off_failover, retry_etcd_request};
+pub use disable::{force_failover_off, retry_etcd_request, turn_off_failover};
 pub use log::ETCD_FULL_MESSAGE;
 pub use member::FailoverMember;
 

@@ -108,7 +108,8 @@ impl<'a> StandbyLoop<'a> {
         self.follower.report_position_if_due();
         self.follower.copy.maybe_snapshot();
         let Some(head) = self.follower.standby.head() else { return };
-        let (name, record) = (&self.follower.member.name, self.follower.copy.local_journal_state().position.record);
+        let (name, record) =
+            (&self.follower.member.name, self.follower.copy.local_journal_state().position.record);
         let leader = match &head.term {
             LeaderTerm::Released { to } if !to.is_empty() => to,
             _ => &head.member,

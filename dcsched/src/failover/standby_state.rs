@@ -78,7 +78,8 @@ impl StandbyState {
         self.mark_as_member(epoch, span.run_id)?;
         let all = entries.iter().flat_map(|entry| &entry.records).skip(overlap);
         let records = all.map(|(kind, payload)| (*kind, &payload[..]));
-        for (seq, (kind, payload)) in (self.local_journal_state().position.record + 1..).zip(records.clone()) {
+        for (seq, (kind, payload)) in (self.local_journal_state().position.record + 1..).zip(records.clone())
+        {
             self.mirror_accounting_write(kind, payload)?;
             self.keys.apply(kind, payload).map_err(DaemonError::System)?;
             let decision =

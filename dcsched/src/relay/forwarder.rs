@@ -100,8 +100,10 @@ impl ForwarderLoop {
         for pair in new {
             let id = self.next;
             self.next += 1;
-            self.pairs
-                .insert(id, PolledSocketPair { pair, interests: [None; 2], started_ns: crate::daemon::now() });
+            self.pairs.insert(
+                id,
+                PolledSocketPair { pair, interests: [None; 2], started_ns: crate::daemon::now() },
+            );
             self.update_interest(id);
         }
     }

@@ -218,15 +218,20 @@ impl JobSimulation {
                     resources.units = vec![0];
                 }
                 let launch = SimLaunch { subtask, attempt, resources, before, after };
-                self.queue.schedule_after(STARTER_MESSAGE_DELAY_NS, ScheduledSimEvent::Launches { starter, launch });
+                self.queue.schedule_after(
+                    STARTER_MESSAGE_DELAY_NS,
+                    ScheduledSimEvent::Launches { starter, launch },
+                );
             }
             JobAction::LaunchGang { attempt, members, before, .. } => {
                 let planned = ScheduledSimEvent::LaunchesGang { starter, attempt, members, before };
                 self.queue.schedule_after(STARTER_MESSAGE_DELAY_NS, planned);
             }
             JobAction::Stop { subtask, attempt, .. } => {
-                self.queue
-                    .schedule_after(STARTER_MESSAGE_DELAY_NS, ScheduledSimEvent::Stops { starter, subtask, attempt });
+                self.queue.schedule_after(
+                    STARTER_MESSAGE_DELAY_NS,
+                    ScheduledSimEvent::Stops { starter, subtask, attempt },
+                );
             }
             JobAction::Interrupted { .. } | JobAction::TasksLost { .. } => {}
             JobAction::StartStarter => self.new_starter(),
@@ -295,10 +300,14 @@ impl JobSimulation {
             {
                 self.on_launch_gang(attempt, &members, before);
             }
-            ScheduledSimEvent::RankEnds { starter, subtask, attempt } if self.is_current_starter_alive(starter) => {
+            ScheduledSimEvent::RankEnds { starter, subtask, attempt }
+                if self.is_current_starter_alive(starter) =>
+            {
                 self.on_rank_end(subtask, attempt);
             }
-            ScheduledSimEvent::Stops { starter, subtask, attempt } if self.is_current_starter_alive(starter) => {
+            ScheduledSimEvent::Stops { starter, subtask, attempt }
+                if self.is_current_starter_alive(starter) =>
+            {
                 self.on_rank_stopped(subtask, attempt);
             }
             ScheduledSimEvent::NewRun => self.on_new_run(),

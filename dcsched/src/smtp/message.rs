@@ -29,7 +29,8 @@ fn encoded_subject(mut subject: &str) -> String {
         return subject.to_owned();
     }
     let mut words = Vec::new();
-    while let Some((word, rest)) = (1..=SUBJECT_WORD_BYTES).rev().find_map(|at| subject.split_at_checked(at)) {
+    while let Some((word, rest)) = (1..=SUBJECT_WORD_BYTES).rev().find_map(|at| subject.split_at_checked(at))
+    {
         words.push(format!("=?utf-8?B?{}?=", STANDARD.encode(word)));
         subject = rest;
     }

@@ -113,7 +113,10 @@ impl SmtpSession {
         let mut first = None;
         loop {
             let mut line = Vec::new();
-            (&mut self.stream).take(REPLY_LINE_BYTES_MAX).read_until(b'\n', &mut line).map_err(describe_io_error)?;
+            (&mut self.stream)
+                .take(REPLY_LINE_BYTES_MAX)
+                .read_until(b'\n', &mut line)
+                .map_err(describe_io_error)?;
             if !line.ends_with(b"\n") {
                 return Err("it has closed the connection, or does not speak SMTP".to_owned());
             }

@@ -3,7 +3,7 @@
 
 #![allow(clippy::unwrap_used)] // A measurement: what cannot be unwrapped ends it.
 
-use dcsched_store::{AppendError, AppendPriority, JournalStore, FIRST_CALLER_RECORD_TYPE, init};
+use dcsched_store::{AppendError, AppendPriority, FIRST_CALLER_RECORD_TYPE, JournalStore, init};
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, Instant};
 
@@ -67,7 +67,8 @@ fn main() {
         }
     }
     let rate = (durable - first) as f64 / begin.elapsed().as_secs_f64();
-    let (floor, single, grouped) = (median_and_p99_us(floor), median_and_p99_us(single), median_and_p99_us(waits));
+    let (floor, single, grouped) =
+        (median_and_p99_us(floor), median_and_p99_us(single), median_and_p99_us(waits));
     println!("write + fdatasync        p50 {} us, p99 {} us", floor.0, floor.1);
     println!("one durable append       p50 {} us, p99 {} us", single.0, single.1);
     println!(

@@ -2,7 +2,7 @@
 //! epoch in one that is not.
 
 use crate::read::{self, RecoveredRecords, StateDirScan};
-use crate::segment::{PAYLOAD_BYTES_MAX, SegmentHeader, EPOCH_RECORD_TYPE, epoch_payload};
+use crate::segment::{EPOCH_RECORD_TYPE, PAYLOAD_BYTES_MAX, SegmentHeader, epoch_payload};
 use crate::{
     ClusterUuid, StoreError, copy_detection, fsck, identity, layout, lock, member, read_cluster_id, snapshot,
 };
@@ -20,7 +20,9 @@ const STATE_DIR_READ_TRIES_MAX: usize = 10;
 #[must_use]
 pub fn is_backup_file(name: &str) -> bool {
     [layout::CLUSTER_FILE, layout::RUNNING_FILE].contains(&name)
-        || layout::parse_segment_number(name.as_ref()).or(layout::parse_snapshot_number(name.as_ref())).is_some()
+        || layout::parse_segment_number(name.as_ref())
+            .or(layout::parse_snapshot_number(name.as_ref()))
+            .is_some()
 }
 
 /// Copies the newest snapshot and the valid records after it into an empty directory, without the lock. The copy has

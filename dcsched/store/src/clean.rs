@@ -18,8 +18,8 @@ pub(crate) fn remove_obsolete_files(dir: &OpenDir, cluster: ClusterUuid) -> Resu
     // A segment is obsolete if the next one begins at or before the kept snapshot's record.
     for pair in segments.windows(2) {
         let [older, next] = pair else { continue };
-        let is_obsolete =
-            read::read_segment_header(dir, cluster, *next)?.is_ok_and(|header| header.before.seq <= kept.position.seq);
+        let is_obsolete = read::read_segment_header(dir, cluster, *next)?
+            .is_ok_and(|header| header.before.seq <= kept.position.seq);
         if !is_obsolete {
             break;
         }

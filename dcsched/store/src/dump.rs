@@ -83,7 +83,9 @@ pub fn dump(
     for segment in &found.records.segments {
         for place in &segment.record_offsets {
             let bytes = segment.bytes.get(*place..).unwrap_or_default();
-            let Some(frame) = frame::parse_with_payload_limit(segment.shared, crate::PAYLOAD_BYTES_MAX, bytes) else {
+            let Some(frame) =
+                frame::parse_with_payload_limit(segment.shared, crate::PAYLOAD_BYTES_MAX, bytes)
+            else {
                 continue;
             };
             let record = JournalRecordRef {

@@ -33,8 +33,12 @@ pub use member::{FailoverMembership, is_failover_member};
 pub use queue::AppendPriority;
 pub use read::{JournalRecordRef, RecoveredRecords, StoreTail};
 pub use replica::StoreReplica;
-pub use segment::{PAYLOAD_BYTES_MAX, SEGMENT_HEADER_BYTES, EPOCH_RECORD_TYPE, FIRST_CALLER_RECORD_TYPE, epoch_payload};
-pub use snapshot::{SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_HEADER_BYTES, SNAPSHOT_HEADER_BYTES, STATE_BYTES_MAX};
+pub use segment::{
+    EPOCH_RECORD_TYPE, FIRST_CALLER_RECORD_TYPE, PAYLOAD_BYTES_MAX, SEGMENT_HEADER_BYTES, epoch_payload,
+};
+pub use snapshot::{
+    SNAPSHOT_CHUNK_BYTES, SNAPSHOT_CHUNK_HEADER_BYTES, SNAPSHOT_HEADER_BYTES, STATE_BYTES_MAX,
+};
 pub use store::{CompletedSnapshot, JournalStore, RecoveredState, StoreOptions, StoreProgress};
 
 #[cfg(test)]

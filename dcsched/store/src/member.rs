@@ -1,7 +1,7 @@
 //! The file `member`. It marks a directory whose journal is shared with other schedulers: they may have records that
 //! it lacks, so it must not run alone.
 
-use crate::layout::{FILE_MODE, FAILOVER_MEMBER_FILE};
+use crate::layout::{FAILOVER_MEMBER_FILE, FILE_MODE};
 use dc_sys::files::{FileError, OpenDir};
 use std::path::Path;
 

@@ -187,7 +187,8 @@ impl StateDirReader<'_> {
     fn scan_state_dir(&mut self) -> Result<(), StoreError> {
         (self.found.snapshots, self.found.segments) = list_file_numbers(self.dir)?;
         let at_seq = self.choose_snapshot()?;
-        let headers = self.found.segments.iter().map(|number| read_segment_header(self.dir, self.cluster, *number));
+        let headers =
+            self.found.segments.iter().map(|number| read_segment_header(self.dir, self.cluster, *number));
         let headers = headers.collect::<Result<Vec<_>, _>>()?;
         let starts = |header: &Result<SegmentHeader, HeaderError>| {
             header.as_ref().is_ok_and(|header| header.before.seq <= at_seq)
@@ -246,7 +247,12 @@ impl StateDirReader<'_> {
                 Err(SnapshotReadError::Header(
                     error
                     @ (HeaderError::Newer { .. } | HeaderError::Foreign { .. } | HeaderError::Misplaced),
-                )) => return Err(StoreError::from_header_error(self.dir.path_of(layout::snapshot_name(number)), error)),
+                )) => {
+                    return Err(StoreError::from_header_error(
+                        self.dir.path_of(layout::snapshot_name(number)),
+                        error,
+                    ));
+                }
                 Err(SnapshotReadError::File(error)) if error.errno() != Some(Errno::EIO) => {
                     return Err(error.into());
                 }

@@ -98,7 +98,10 @@ pub(crate) fn write(
     let head = encode_snapshot_header(cluster, position, state.len() as u64, crc, digest);
     let mut file = dir.new_file(layout::FILE_MODE)?;
     let chunks = state.len().div_ceil(SNAPSHOT_CHUNK_BYTES);
-    file.allocate((head.len() + state.len().next_multiple_of(CHUNK_ALIGN_BYTES) + chunks * SNAPSHOT_CHUNK_HEADER_BYTES) as u64)?;
+    file.allocate(
+        (head.len() + state.len().next_multiple_of(CHUNK_ALIGN_BYTES) + chunks * SNAPSHOT_CHUNK_HEADER_BYTES)
+            as u64,
+    )?;
     file.append(&head)?;
     let seed = crc32c::crc32c(&head);
     let (mut chunk, mut index) = (vec![0; SNAPSHOT_CHUNK_HEADER_BYTES], 0);

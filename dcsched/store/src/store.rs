@@ -3,7 +3,7 @@
 
 use crate::queue::{AppendPriority, AppendQueue};
 use crate::read::{RecoveredRecords, StoreTail};
-use crate::segment::{SEGMENT_HEADER_BYTES, EPOCH_RECORD_TYPE, FIRST_CALLER_RECORD_TYPE, epoch_payload};
+use crate::segment::{EPOCH_RECORD_TYPE, FIRST_CALLER_RECORD_TYPE, SEGMENT_HEADER_BYTES, epoch_payload};
 use crate::{
     AppendError, ClusterUuid, JournalMirror, STATE_BYTES_MAX, SnapshotError, StoreError, StoreReplica,
     copy_detection, journal_thread, snapshot_thread,
@@ -70,7 +70,7 @@ pub struct RecoveredState {
     pub state_seq: u64,
     /// XXH3-128 of the state.
     pub state_digest: u128,
-    /// Every acknowledged record after that, in order; the store's own ([`TYPE_EPOCH`]) among them.
+    /// Every acknowledged record after that, in order; the store's own ([`EPOCH_RECORD_TYPE`]) among them.
     pub records: RecoveredRecords,
     /// This run's epoch: already durable, and higher than any used before. For a [`StoreReplica`], the epoch of the
     /// last record.
@@ -155,8 +155,12 @@ impl JournalStore {
         let writer = writer.ok_or_else(|| FileError::os(FileOp::Write, path, Errno::EBADF))?;
         let descriptor = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
         let ready = Arc::new(descriptor.map_err(|errno| FileError::os(FileOp::Create, path, errno))?);
-        let queue =
-            Arc::new(AppendQueue::new(options, journal_end.seq, writer.free_bytes(), writer.disk_full_error().cloned()));
+        let queue = Arc::new(AppendQueue::new(
+            options,
+            journal_end.seq,
+            writer.free_bytes(),
+            writer.disk_full_error().cloned(),
+        ));
         queue.lock().tail_bytes = tail_bytes;
         let journal = {
             let (queue, ready) = (Arc::clone(&queue), Arc::clone(&ready));
@@ -195,7 +199,7 @@ impl JournalStore {
     /// Returns an [`AppendError`] if the record is refused; it then has no number and leaves no trace.
     ///
     /// # Panics
-    /// When the type is below [`TYPE_FIRST`]: those are the store's own.
+    /// When the type is below [`FIRST_CALLER_RECORD_TYPE`]: those are the store's own.
     pub fn append(&mut self, kind: u16, payload: &[u8], room: AppendPriority) -> Result<u64, AppendError> {
         assert!(kind >= FIRST_CALLER_RECORD_TYPE, "type {kind} is the store's own");
         self.queue.append(kind, payload, room)

@@ -4,7 +4,8 @@
 #![allow(clippy::unwrap_used)] // A test: what cannot be unwrapped fails it.
 
 use dcsched_store::{
-    AppendError, AppendPriority, JournalStore, StoreOptions, EPOCH_RECORD_TYPE, FIRST_CALLER_RECORD_TYPE, check_state_dir, init,
+    AppendError, AppendPriority, EPOCH_RECORD_TYPE, FIRST_CALLER_RECORD_TYPE, JournalStore, StoreOptions,
+    check_state_dir, init,
 };
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;

@@ -17,7 +17,7 @@ use dc_model::{
 };
 use dcsched::daemon::AuxiliaryJournalState;
 use dcsched::daemon::journal::records;
-use dcsched_accounting::record::{AccountingRecord, TickAndUnixTime, ResourcesUsed};
+use dcsched_accounting::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
 use dcsched_core::cluster::{Cluster, ClusterConfig};
 use std::sync::Arc;
 
@@ -213,7 +213,8 @@ fn stored_bytes_match_golden_file() {
     assert_eq!(dc_spool::job::decode(&bytes), Ok(job_record()));
     line(&"job", &bytes);
 
-    let (mut core, mut aux_state) = (Cluster::new(ClusterConfig::default()), AuxiliaryJournalState::default());
+    let (mut core, mut aux_state) =
+        (Cluster::new(ClusterConfig::default()), AuxiliaryJournalState::default());
     for decision in sample_decisions() {
         let (kind, payload) = records::encode(&decision).remove(0);
         assert_eq!(records::decode(kind, &payload).as_ref(), Ok(&decision));

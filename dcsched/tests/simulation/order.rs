@@ -11,7 +11,8 @@ use dc_model::{GresCounts, LaunchStage, Outcome, TimeSpec};
 use dcsched::sim::site::preempt::{PreemptionAssumptions, VictimRecovery, preemption_losses};
 use dcsched::sim::site::replay::{ReplayScheduler, ReplayStatistics, start_times};
 use dcsched::sim::site::{
-    SECOND_NS, SimCheckpointing, SimSite, SiteJobWorkload, SiteObservation, gpu_devices, model, script_request, swf,
+    SECOND_NS, SimCheckpointing, SimSite, SiteJobWorkload, SiteObservation, gpu_devices, model,
+    script_request, swf,
 };
 use dcsched::site_policy::SitePolicy;
 use dcsched_core::cluster::{ClusterEvent, SchedulingPolicy};
@@ -138,8 +139,9 @@ fn play_transcript(transcript: &str) -> String {
         match words[..] {
             [] => {}
             ["nodes", count, "x", cores, ref more @ ..] => {
-                let devices =
-                    gpu_devices(more.first().map_or(0, |it| it.strip_prefix("gpus=").unwrap().parse().unwrap()));
+                let devices = gpu_devices(
+                    more.first().map_or(0, |it| it.strip_prefix("gpus=").unwrap().parse().unwrap()),
+                );
                 site.add_nodes(count.parse().unwrap(), cores.parse().unwrap(), &devices);
             }
             ["update", jobs, ..] => answer = update(&mut site, jobs, &words[2..]).err().unwrap_or_default(),

@@ -105,7 +105,8 @@ impl WebJobView {
     }
 
     fn cells_done(&self, index: usize) -> u64 {
-        let reported = || self.replica.cells_reported(&self.replica.running_attempt(SubtaskId(index as u32))?.0);
+        let reported =
+            || self.replica.cells_reported(&self.replica.running_attempt(SubtaskId(index as u32))?.0);
         if self.is_done(index) { self.subtask_cells(index) } else { reported().unwrap_or(0) }
     }
 

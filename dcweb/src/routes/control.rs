@@ -120,14 +120,17 @@ pub async fn hold(app: SharedWebApp, Path(key): Path<Key>) -> Response {
 /// Lets a held job start.
 #[utoipa::path(post, path = "/jobs/{job}/release", params(Key), responses((status = OK, body = Done)))]
 pub async fn release(app: SharedWebApp, Path(key): Path<Key>) -> Response {
-    respond_json(app, move |app| change_job(app, &key.job, Change { held: Some(Hold::No), ..Change::default() }))
-        .await
+    respond_json(app, move |app| {
+        change_job(app, &key.job, Change { held: Some(Hold::No), ..Change::default() })
+    })
+    .await
 }
 
 /// Stops a batch script, which then waits again.
 #[utoipa::path(post, path = "/jobs/{job}/requeue", params(Key), responses((status = OK, body = Done)))]
 pub async fn requeue(app: SharedWebApp, Path(key): Path<Key>) -> Response {
-    respond_json(app, move |app| change_job(app, &key.job, Change { requeue: true, ..Change::default() })).await
+    respond_json(app, move |app| change_job(app, &key.job, Change { requeue: true, ..Change::default() }))
+        .await
 }
 
 #[derive(Deserialize, ToSchema)]

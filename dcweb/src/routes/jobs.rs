@@ -60,7 +60,8 @@ impl VisibleJobs {
             });
         }
         let mut complete = app.local_jobs.list();
-        let (cluster, error) = app.scheduler_client().map(|cluster| app.job_list.list(cluster)).unwrap_or_default();
+        let (cluster, error) =
+            app.scheduler_client().map(|cluster| app.job_list.list(cluster)).unwrap_or_default();
         // Drop duplicates: a cluster job may have a directory here too.
         let mut local: BTreeSet<_> =
             complete.iter().filter_map(|job| JobUuid::parse(&job.fields.uuid)).collect();

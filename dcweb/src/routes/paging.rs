@@ -71,7 +71,11 @@ impl Page {
 }
 
 /// Splits a comma-separated query parameter into words, and fails on a word that is not in `known`.
-pub fn parse_known_words<'a>(name: &str, filter_value: Option<&'a str>, known: &[&str]) -> Result<Vec<&'a str>> {
+pub fn parse_known_words<'a>(
+    name: &str,
+    filter_value: Option<&'a str>,
+    known: &[&str],
+) -> Result<Vec<&'a str>> {
     let known_words: Vec<_> =
         filter_value.unwrap_or_default().split(',').filter(|word| !word.is_empty()).collect();
     match known_words.iter().find(|word| !known.contains(word)) {

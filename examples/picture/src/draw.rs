@@ -52,7 +52,9 @@ pub fn write_png(field: &Path, survey: &GridStatistics, scale: u32, out: &Path) 
         }
     }
     if legend > 0 {
-        stream.write_all(&legend::draw_legend(width as usize, size, survey.min, survey.max)).map_err(failed)?;
+        stream
+            .write_all(&legend::draw_legend(width as usize, size, survey.min, survey.max))
+            .map_err(failed)?;
     }
     stream.finish()?;
     writer.finish()?;

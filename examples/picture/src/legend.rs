@@ -1,6 +1,6 @@
 //! The legend below the map: the colours from least to greatest, with round numbers under them.
 
-use crate::colours::{TEXT_COLOUR, MAP_COLOUR_COUNT, BACKGROUND_COLOUR};
+use crate::colours::{BACKGROUND_COLOUR, MAP_COLOUR_COUNT, TEXT_COLOUR};
 use crate::font;
 
 /// The legend's height in pixels, for letters magnified `size` times.

@@ -51,7 +51,12 @@ pub fn layout_from_number(number: i32) -> Result<Layout, CApiError> {
     known.ok_or_else(|| CApiError::invalid(format!("there is no layout {number}: see enum dc_layout")))
 }
 
-pub fn write_result(dtype: Dtype, values_per_cell: u32, layout: Layout, data: &[u8]) -> Result<(), CApiError> {
+pub fn write_result(
+    dtype: Dtype,
+    values_per_cell: u32,
+    layout: Layout,
+    data: &[u8],
+) -> Result<(), CApiError> {
     with_kernel(|kernel| kernel.result(dtype, layout, values_per_cell, data).map(drop))
 }
 

@@ -74,7 +74,10 @@ fn checked_slice_len(null: bool, bytes: u64) -> Result<usize, CApiError> {
 
 /// # Safety
 /// `regions` points to `n` regions, or `n` is 0.
-unsafe fn regions_from_c_pointer<'a>(regions: *const DcRegion, n: usize) -> Result<&'a [DcRegion], CApiError> {
+unsafe fn regions_from_c_pointer<'a>(
+    regions: *const DcRegion,
+    n: usize,
+) -> Result<&'a [DcRegion], CApiError> {
     if n == 0 {
         return Ok(&[]);
     }
@@ -328,8 +331,11 @@ pub unsafe extern "C" fn dc_indices(indices: *mut u64, n: usize) -> i64 {
 pub unsafe extern "C" fn dc_halo(block: *mut i64, mask: *mut c_uchar, n: usize) -> c_int {
     call_for_status(|| {
         // SAFETY: valid by the caller's contract.
-        let found =
-            calls::block_with_halo((!mask.is_null()).then(|| unsafe { mut_slice_from_c_pointer(mask.cast(), n as u64) }).transpose()?)?;
+        let found = calls::block_with_halo(
+            (!mask.is_null())
+                .then(|| unsafe { mut_slice_from_c_pointer(mask.cast(), n as u64) })
+                .transpose()?,
+        )?;
         if !block.is_null() {
             // SAFETY: not null, and by the caller's contract there is room for four.
             unsafe { block.cast::<[i64; 4]>().write(found) };

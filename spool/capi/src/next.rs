@@ -73,7 +73,8 @@ impl SubtaskLoop {
             (self.starter, self.reply_buffer) = (connect_to_starter(&name), vec![0; NEXT_ANSWER_BYTES_MAX]);
         }
         // Until the starter has answered, the current subtask can still end with the process.
-        let Some(starter) = self.starter.as_ref().filter(|starter| report_subtask_done(starter).is_ok()) else {
+        let Some(starter) = self.starter.as_ref().filter(|starter| report_subtask_done(starter).is_ok())
+        else {
             return Ok(false);
         };
         let failed = |errno: Errno| CApiError {

@@ -127,7 +127,9 @@ impl IncomingCheckpoint {
                 let (expected, found) = (header.payload_bytes, self.payload_bytes);
                 Err(self.invalid_checkpoint_error(HeaderError::Length { expected, found }))
             }
-            Some(header) if header.payload_crc != self.crc => Err(self.invalid_checkpoint_error(HeaderError::Payload)),
+            Some(header) if header.payload_crc != self.crc => {
+                Err(self.invalid_checkpoint_error(HeaderError::Payload))
+            }
             Some(_) => Ok(self.file.commit(layout::checkpoint(self.restart))?),
             None => Err(self.invalid_checkpoint_error(HeaderError::Short)),
         }

@@ -14,7 +14,7 @@ pub use copy::IncomingCheckpoint;
 pub use prune::PruneOutcome;
 pub use read::CheckpointReader;
 pub use regions::{REGIONS_MAX, Region, RegionMut, RegionTableEntry};
-pub use set::{CheckpointSetChoice, CHECKPOINT_SETS_MAX};
+pub use set::{CHECKPOINT_SETS_MAX, CheckpointSetChoice};
 
 use crate::layout;
 use crate::record_file::RecordFileError;

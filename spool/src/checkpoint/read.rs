@@ -1,7 +1,8 @@
 //! Reads a checkpoint: checks its name, job and subtask, verifies all of it, then copies the regions out.
 
 use super::regions::{
-    REGION_ENTRY_BYTES, RegionMut, RegionTableEntry, decode_region_count, decode_region_table, find_duplicate_id,
+    REGION_ENTRY_BYTES, RegionMut, RegionTableEntry, decode_region_count, decode_region_table,
+    find_duplicate_id,
 };
 use super::{CheckpointError, CheckpointStore};
 use crate::header::{HeaderError, RecordFileKind};
@@ -50,7 +51,9 @@ impl CheckpointStore {
         let mut tries = 1;
         loop {
             match self.verify_in(dir, subtask, restart) {
-                Err(error @ RecordFileError::File(_)) if tries < CHECKPOINT_READ_TRIES && !error.is_not_found() => {
+                Err(error @ RecordFileError::File(_))
+                    if tries < CHECKPOINT_READ_TRIES && !error.is_not_found() =>
+                {
                     tries += 1
                 }
                 other => return other,
@@ -91,8 +94,8 @@ impl CheckpointReader {
             return Err(file.invalid_file_error(HeaderError::Misplaced));
         }
         file.verify()?;
-        let table_bytes =
-            u64::from(decode_region_count(file.header_extension()).map_err(refused)?) * REGION_ENTRY_BYTES as u64;
+        let table_bytes = u64::from(decode_region_count(file.header_extension()).map_err(refused)?)
+            * REGION_ENTRY_BYTES as u64;
         let impossible = HeaderError::Content(dc_model::codec::DecodeError::Invalid("number of regions"));
         let data_bytes = header.payload_bytes.checked_sub(table_bytes).ok_or_else(|| refused(impossible))?;
         // Bounded by the file's length and REGIONS_MAX: a bad header cannot cause a huge allocation.

@@ -67,7 +67,10 @@ pub(super) fn encode_region_table(entries: &[RegionTableEntry]) -> Vec<u8> {
 }
 
 /// Decodes a checkpoint's region table; the regions' lengths must add up to exactly `data_bytes`.
-pub(super) fn decode_region_table(bytes: &[u8], data_bytes: u64) -> Result<Vec<RegionTableEntry>, HeaderError> {
+pub(super) fn decode_region_table(
+    bytes: &[u8],
+    data_bytes: u64,
+) -> Result<Vec<RegionTableEntry>, HeaderError> {
     let read = || {
         let r = &mut ByteReader::new(bytes);
         let mut entries = Vec::with_capacity(bytes.len() / REGION_ENTRY_BYTES);

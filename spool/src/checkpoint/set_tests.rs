@@ -75,7 +75,11 @@ fn a_rank_that_runs_ahead_loses_no_set() {
         save(&checkpoints, 0, restart_at(1, step));
     }
     corrupt(dir.path(), 2, restart_at(1, 30));
-    assert_eq!(checkpoints.prune_checkpoint_sets(&GANG, 2, &[]).unwrap(), 0, "two whole ones are needed for that");
+    assert_eq!(
+        checkpoints.prune_checkpoint_sets(&GANG, 2, &[]).unwrap(),
+        0,
+        "two whole ones are needed for that"
+    );
     save_all(&checkpoints, restart_at(1, 80));
     assert_eq!(checkpoints.prune_checkpoint_sets(&GANG, 2, &[]).unwrap(), 3, "step 10 of three");
     assert_eq!(sets(&checkpoints, None, 2), [restart_at(1, 80), restart_at(1, 20)]);
@@ -88,7 +92,10 @@ fn held_sets_and_held_copies_are_not_pruned() {
     let (_dir, checkpoints) = temp_spool();
     (1..=6).for_each(|step| save_all(&checkpoints, restart_at(1, step)));
     checkpoints.prune_checkpoint_sets(&GANG, 2, &[restart_at(1, 1), restart_at(1, 3)]).unwrap();
-    assert_eq!(checkpoints.list_checkpoint_sets(&GANG).unwrap(), [1, 3, 5, 6].map(|step| restart_at(1, step)));
+    assert_eq!(
+        checkpoints.list_checkpoint_sets(&GANG).unwrap(),
+        [1, 3, 5, 6].map(|step| restart_at(1, step))
+    );
     checkpoints.hold(GANG[0], &[restart_at(1, 3)]).unwrap();
     checkpoints.prune(GANG[0], 1, false).unwrap();
     assert_eq!(checkpoints.list(GANG[0]).unwrap(), [3, 6].map(|step| restart_at(1, step)));

@@ -41,7 +41,8 @@ fn corrupt(dir: &Path, restart: Restart) {
 }
 
 fn names(dir: &Path) -> Vec<String> {
-    let Ok(entries) = std::fs::read_dir(dir.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir_name(SUBTASK)))
+    let Ok(entries) =
+        std::fs::read_dir(dir.join(layout::CHECKPOINT_DIR).join(layout::subtask_dir_name(SUBTASK)))
     else {
         return Vec::new();
     };

@@ -2,7 +2,8 @@
 //! appears only when it is complete and on disk.
 
 use super::regions::{
-    REGION_ENTRY_BYTES, REGIONS_MAX, Region, RegionTableEntry, encode_region_count, encode_region_table, find_duplicate_id,
+    REGION_ENTRY_BYTES, REGIONS_MAX, Region, RegionTableEntry, encode_region_count, encode_region_table,
+    find_duplicate_id,
 };
 use super::{CheckpointError, CheckpointStore};
 use crate::header::{RecordFileHeader, RecordFileKind};
@@ -103,7 +104,8 @@ impl CheckpointStore {
             payload_crc: 0,
         };
         let extension = encode_region_count(count);
-        let front = header.encode(RecordFileKind::Checkpoint, &extension).len() + regions * REGION_ENTRY_BYTES;
+        let front =
+            header.encode(RecordFileKind::Checkpoint, &extension).len() + regions * REGION_ENTRY_BYTES;
         // The header and the table come last; until then the file is no valid checkpoint.
         file.append(&vec![0; front])?;
         Ok(CheckpointWriter {
@@ -146,8 +148,13 @@ impl CheckpointWriter {
     }
 
     fn finish(mut self) -> Result<(), CheckpointError> {
-        let (front, restart) =
-            encode_header_and_table(self.header, &self.extension, &self.entries, self.data_crc, self.data_bytes);
+        let (front, restart) = encode_header_and_table(
+            self.header,
+            &self.extension,
+            &self.entries,
+            self.data_crc,
+            self.data_bytes,
+        );
         self.file.write_all_at(&front, 0)?;
         self.file.commit(layout::checkpoint(restart))?;
         Ok(())
@@ -183,7 +190,8 @@ pub(super) fn encode(job: JobUuid, subtask: SubtaskId, restart: Restart, regions
     let Restart { attempt, step } = restart;
     let header = RecordFileHeader { job, subtask, attempt, step, payload_bytes: 0, payload_crc: 0 };
     let extension = encode_region_count(regions.len() as u32);
-    let (mut bytes, _) = encode_header_and_table(header, &extension, &entries, crc32c::crc32c(&data), data.len() as u64);
+    let (mut bytes, _) =
+        encode_header_and_table(header, &extension, &entries, crc32c::crc32c(&data), data.len() as u64);
     bytes.extend_from_slice(&data);
     bytes
 }

@@ -31,6 +31,12 @@ pub fn run(args: &SpoolResultArgs) -> SubcommandResult {
     let default_layout = if args.dtype.is_some() { Layout::Effective } else { Layout::Bytes };
     let (dtype, layout) = (args.dtype.unwrap_or(Dtype::U1), args.layout.unwrap_or(default_layout));
     let mut input = io::stdin().lock();
-    Kernel::from_env_without_progress()?.result_stream(dtype, layout, args.values, &mut input, "standard input")?;
+    Kernel::from_env_without_progress()?.result_stream(
+        dtype,
+        layout,
+        args.values,
+        &mut input,
+        "standard input",
+    )?;
     Ok(exit::OK)
 }

@@ -195,7 +195,10 @@ fn verify_results(
         let there = inventory.subtasks.get(subtask);
         if !there.is_some_and(|held| held.results.iter().any(|(of, _)| of == attempt)) {
             let name = layout::result(*subtask, *attempt);
-            report.report_damage(format_args!("{}/{name} is missing, though it was committed", layout::RESULT_DIR))?;
+            report.report_damage(format_args!(
+                "{}/{name} is missing, though it was committed",
+                layout::RESULT_DIR
+            ))?;
         }
     }
     Ok(())

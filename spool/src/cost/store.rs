@@ -1,7 +1,7 @@
 //! The directory of cost files. Written under a lock, so that two runs that end at once lose none of each
 //! other's data; read without one, because files are replaced atomically.
 
-use super::codec::{self, COST_BYTES_MAX, CostDecodeError, COST_FILE_VERSION};
+use super::codec::{self, COST_BYTES_MAX, COST_FILE_VERSION, CostDecodeError};
 use super::times::{self, TIMES_BYTES_MAX};
 use super::{CostKey, CostStoreError, KernelCost};
 use crate::layout::{DIR_MODE, FILE_MODE};
@@ -49,7 +49,9 @@ impl CostDir {
 
     /// Reads the measured costs of a kernel; `None` if it has no cost file.
     pub fn read(&self, kernel: ContentHash) -> Result<Option<KernelCost>, CostStoreError> {
-        self.read_file(&name(kernel), (COST_BYTES_MAX, COST_FILE_VERSION), |bytes| codec::decode(kernel, bytes))
+        self.read_file(&name(kernel), (COST_BYTES_MAX, COST_FILE_VERSION), |bytes| {
+            codec::decode(kernel, bytes)
+        })
     }
 
     /// The measured times stored under this key; `None` if there is no file.

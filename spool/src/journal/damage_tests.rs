@@ -222,8 +222,8 @@ fn partial_last_sync_is_at_most_a_torn_tail() {
                 }
                 bytes.truncate(end.next_multiple_of(SECTOR));
                 overwrite(&path, &bytes);
-                let replay =
-                    read_whole_journal(&dir, JOB).unwrap_or_else(|error| panic!("sectors {reached:b}: {error}"));
+                let replay = read_whole_journal(&dir, JOB)
+                    .unwrap_or_else(|error| panic!("sectors {reached:b}: {error}"));
                 assert!(replay.records.len() >= acknowledged.records.len(), "sectors {reached:b}");
                 assert_eq!(replay.records, all[..replay.records.len()], "sectors {reached:b}");
                 let whole = reached + 1 == 1 << sectors.len();

@@ -15,7 +15,7 @@ use dc_model::codec::{ByteWriter, DecodeError};
 pub use error::JournalError;
 pub use frame::{FRAME_HEADER_BYTES, PAYLOAD_BYTES_MAX};
 pub use reader::{
-    JobJournalReplay, JournalScan, JournalSegmentSummary, JournalTail, read_whole_journal, read_until_error,
+    JobJournalReplay, JournalScan, JournalSegmentSummary, JournalTail, read_until_error, read_whole_journal,
 };
 pub use segment::{SEGMENT_BYTES_MAX, SEGMENT_HEADER_BYTES, SegmentEnd};
 pub use tailer::JournalTailer;

@@ -31,7 +31,9 @@ impl JournalTailer {
     /// As [`read_all`].
     pub fn open(dir: &OpenDir, job: JobUuid) -> Result<(Self, Vec<(u64, Record)>), JournalError> {
         // A read that overlaps two writes sees a gap, which looks like damage.
-        let replay = read_whole_journal(dir, job).or_else(|_| read_whole_journal(dir, job)).or_else(|_| read_whole_journal(dir, job))?;
+        let replay = read_whole_journal(dir, job)
+            .or_else(|_| read_whole_journal(dir, job))
+            .or_else(|_| read_whole_journal(dir, job))?;
         let (epoch, mut frame_params, mut open_file) = (replay.epoch, None, None);
         if replay.end.bytes > 0 {
             let file = dir.open_file(layout::journal(epoch))?;

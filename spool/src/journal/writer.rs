@@ -135,7 +135,8 @@ impl JournalWriter {
         let end = self.durable_bytes + self.buffer.len() as u64;
         if end + RESERVE_BYTES > self.allocated_bytes && self.disk_full_error.is_none() {
             let wanted = self.allocated_bytes.clamp(FIRST_ALLOCATION_BYTES, ALLOCATION_BYTES_MAX);
-            let needed = (end + RESERVE_BYTES - self.allocated_bytes).next_multiple_of(FIRST_ALLOCATION_BYTES);
+            let needed =
+                (end + RESERVE_BYTES - self.allocated_bytes).next_multiple_of(FIRST_ALLOCATION_BYTES);
             match self.reserve_disk_space(wanted.max(needed)) {
                 // This batch still fits into the reserved space; `disk_full_error` warns the caller in time.
                 Err(error) if is_out_of_space(&error) && end <= self.allocated_bytes => {

@@ -12,8 +12,12 @@ impl Kernel {
     /// in a mesh.
     pub fn indices(&mut self) -> Result<impl Iterator<Item = u64>, KernelError> {
         let (domain, block) = self.domain()?;
-        let row =
-            move |y| domain.effective_runs_in_row(y, block.x0..block.x1).flatten().map(move |x| domain.cell_index(x, y));
+        let row = move |y| {
+            domain
+                .effective_runs_in_row(y, block.x0..block.x1)
+                .flatten()
+                .map(move |x| domain.cell_index(x, y))
+        };
         Ok((block.y0..block.y1).flat_map(row))
     }
 

@@ -46,7 +46,8 @@ impl CheckpointSchedule {
         match self.fixed_interval {
             Some(interval) => since >= interval,
             None => {
-                since >= CHECKPOINT_INTERVAL_MIN.max(self.last_duration.saturating_mul(INTERVAL_PER_WRITE_TIME))
+                since
+                    >= CHECKPOINT_INTERVAL_MIN.max(self.last_duration.saturating_mul(INTERVAL_PER_WRITE_TIME))
                     && (since >= BUDGET_INTERVAL_MAX || self.budget_allows_another(now))
             }
         }

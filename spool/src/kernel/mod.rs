@@ -15,7 +15,7 @@ mod store;
 mod subtask_list;
 
 pub use checkpoint_schedule::CheckpointSchedule;
-pub use env::{KernelEnv, KernelEnvError, DEFAULT_STANDALONE_SPOOL};
+pub use env::{DEFAULT_STANDALONE_SPOOL, KernelEnv, KernelEnvError};
 pub use error::{KernelDomainError, KernelError};
 pub use standalone::{StandaloneSpoolError, standalone_job_uuid};
 
@@ -127,7 +127,7 @@ impl Kernel {
         self.write_timed_checkpoint(step, |store, subtask, at| store.checkpoints.write(subtask, at, regions))
     }
 
-    /// Writes all of `input` as a checkpoint with one region, [`STREAM_REGION`]. Returns its length in bytes.
+    /// Writes all of `input` as a checkpoint with one region, [`STREAM_REGION_ID`]. Returns its length in bytes.
     ///
     /// # Errors
     /// As [`Kernel::checkpoint`], and when `input` fails; `named` describes it in messages.

@@ -29,14 +29,15 @@ impl Kernel {
         let has_halo = self
             .block_with_halo()
             .is_some_and(|(_, it)| found == drop_unit_axes(&[it.height(), it.width(), values]));
-        let layout = if has_halo || found == drop_unit_axes(&[block.height().into(), block.width().into(), values]) {
-            Layout::Block
-        } else if found.len() < 2 || found.len() == 2 && values > 1 && found[1] == values {
-            layout
-        } else {
-            let advice = reshape_advice(shape, values, block, self.env.grid);
-            return Err(KernelError::Shape { found: shape.to_vec(), values, block, advice });
-        };
+        let layout =
+            if has_halo || found == drop_unit_axes(&[block.height().into(), block.width().into(), values]) {
+                Layout::Block
+            } else if found.len() < 2 || found.len() == 2 && values > 1 && found[1] == values {
+                layout
+            } else {
+                let advice = reshape_advice(shape, values, block, self.env.grid);
+                return Err(KernelError::Shape { found: shape.to_vec(), values, block, advice });
+            };
         self.result(dtype, layout, values_per_cell, data)
     }
 

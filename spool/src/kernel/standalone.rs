@@ -168,7 +168,11 @@ mod tests {
             for bit in 0..8 {
                 let mut bytes = line.clone().into_bytes();
                 bytes[i] ^= 1 << bit;
-                assert_eq!(std::str::from_utf8(&bytes).ok().and_then(parse_marker_line), None, "bit {bit} of byte {i}");
+                assert_eq!(
+                    std::str::from_utf8(&bytes).ok().and_then(parse_marker_line),
+                    None,
+                    "bit {bit} of byte {i}"
+                );
             }
         }
     }

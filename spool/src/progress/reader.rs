@@ -2,8 +2,8 @@
 //! nothing the other side does to the file can crash the reader.
 
 use super::{
-    CELLS_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, POLLING_WORD_INDEX, PROGRESS_SLOT_BYTES, PROGRESS_SLOT_WORDS, STEP_WORD_INDEX, SlotProgress,
-    TAG_WORD_INDEX,
+    CELLS_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, POLLING_WORD_INDEX, PROGRESS_SLOT_BYTES,
+    PROGRESS_SLOT_WORDS, STEP_WORD_INDEX, SlotProgress, TAG_WORD_INDEX,
 };
 use dc_model::{Attempt, Rank, SubtaskId};
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};

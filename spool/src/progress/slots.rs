@@ -2,8 +2,9 @@
 
 use super::map::MappedWords;
 use super::{
-    CELLS_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, CHECKPOINT_REQUEST_WORD_INDEX, POLLING_WORD_INDEX, PROGRESS_SLOT_BYTES, PROGRESS_SLOT_WORDS,
-    STEP_WORD_INDEX, TAG_WORD_INDEX, WORK_TIME_ATTEMPT_WORD_INDEX, WORK_TIME_WORD_INDEX, slot_owner_tag,
+    CELLS_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, CHECKPOINT_REQUEST_WORD_INDEX, POLLING_WORD_INDEX,
+    PROGRESS_SLOT_BYTES, PROGRESS_SLOT_WORDS, STEP_WORD_INDEX, TAG_WORD_INDEX, WORK_TIME_ATTEMPT_WORD_INDEX,
+    WORK_TIME_WORD_INDEX, slot_owner_tag,
 };
 use dc_model::{Attempt, KernelStep, Rank, SubtaskId};
 use nix::fcntl::{FcntlArg, SealFlag, fcntl};
@@ -75,8 +76,9 @@ impl ProgressSlots {
     pub fn read(&self, rank: Rank) -> Option<SlotProgress> {
         let slot = self.slot(rank)?;
         let before = slot[TAG_WORD_INDEX].load(Ordering::Acquire);
-        let [cells, step, checkpoints, asking] = [CELLS_WORD_INDEX, STEP_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, POLLING_WORD_INDEX]
-            .map(|i| slot[i].load(Ordering::Acquire));
+        let [cells, step, checkpoints, asking] =
+            [CELLS_WORD_INDEX, STEP_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, POLLING_WORD_INDEX]
+                .map(|i| slot[i].load(Ordering::Acquire));
         let after = slot[TAG_WORD_INDEX].load(Ordering::Acquire);
         let (subtask, attempt) = (SubtaskId(before as u32), Attempt((before >> 32) as u32));
         (before == after && attempt != Attempt(0)).then_some(SlotProgress {
@@ -92,9 +94,9 @@ impl ProgressSlots {
     /// The time outside MPI that the rank reported for this attempt, in ns; 0 if none.
     #[must_use]
     pub fn worked_ns(&self, rank: Rank, attempt: Attempt) -> u64 {
-        let slot = self
-            .slot(rank)
-            .filter(|slot| slot[WORK_TIME_ATTEMPT_WORD_INDEX].load(Ordering::Acquire) == u64::from(attempt.0));
+        let slot = self.slot(rank).filter(|slot| {
+            slot[WORK_TIME_ATTEMPT_WORD_INDEX].load(Ordering::Acquire) == u64::from(attempt.0)
+        });
         slot.map_or(0, |slot| slot[WORK_TIME_WORD_INDEX].load(Ordering::Acquire))
     }
 

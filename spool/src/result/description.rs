@@ -71,7 +71,9 @@ impl ResultDescription {
         bytes.read_exact(&mut len).map_err(|error| error.to_string())?;
         let len = u32::from_le_bytes(len);
         if len > DESCRIPTION_JSON_BYTES_MAX {
-            return Err(format!("names, attributes and coordinates take more than {DESCRIPTION_JSON_BYTES_MAX} bytes"));
+            return Err(format!(
+                "names, attributes and coordinates take more than {DESCRIPTION_JSON_BYTES_MAX} bytes"
+            ));
         }
         let mut text = vec![0; len as usize];
         bytes.read_exact(&mut text).map_err(|error| error.to_string())?;

@@ -61,7 +61,8 @@ impl ResultStore {
     /// Lists the results by their file names, in ascending order, without opening any.
     pub fn list(&self) -> Result<Vec<(SubtaskId, Attempt)>, FileError> {
         let entries = self.dir.list()?;
-        let mut all: Vec<_> = entries.iter().filter_map(|entry| layout::parse_result_file_name(&entry.name)).collect();
+        let mut all: Vec<_> =
+            entries.iter().filter_map(|entry| layout::parse_result_file_name(&entry.name)).collect();
         all.sort_unstable();
         Ok(all)
     }

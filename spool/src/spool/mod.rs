@@ -160,7 +160,9 @@ impl Spool {
                 Err(error) if error.is_not_found() => continue,
                 other => other?,
             };
-            for file in dir.list()?.iter().filter(|file| layout::parse_checkpoint_file_name(&file.name).is_some()) {
+            for file in
+                dir.list()?.iter().filter(|file| layout::parse_checkpoint_file_name(&file.name).is_some())
+            {
                 dir.remove(&file.name)?;
             }
             dir.sync()?;
@@ -168,7 +170,9 @@ impl Spool {
         job::replace(&self.dir, job)?;
         let results = self.dir.open_or_create_subdir(layout::RESULT_DIR, layout::DIR_MODE)?;
         for file in results.list()? {
-            if layout::parse_result_file_name(&file.name).is_some_and(|(id, _)| changed.binary_search(&id).is_ok()) {
+            if layout::parse_result_file_name(&file.name)
+                .is_some_and(|(id, _)| changed.binary_search(&id).is_ok())
+            {
                 results.remove(&file.name)?;
             }
         }

@@ -42,7 +42,9 @@ pub(super) fn remove_contents(dir: &OpenDir) -> Result<Vec<PathBuf>, FileError> 
             Some(layout::LOCK_FILE) if !is_dir => has_lock = true,
             Some(layout::CHECKPOINT_DIR) if is_dir => remove_checkpoints(dir, &entry, &mut left)?,
             Some(layout::RESULT_DIR) if is_dir => {
-                remove_own_files(dir, &entry, &mut left, |name| layout::parse_result_file_name(name).is_some())?;
+                remove_own_files(dir, &entry, &mut left, |name| {
+                    layout::parse_result_file_name(name).is_some()
+                })?;
             }
             Some(layout::BCAST_DIR) if is_dir => remove_own_files(dir, &entry, &mut left, |_| true)?,
             Some(layout::SLURM_COMMANDS_DIR) if is_dir => {
@@ -82,7 +84,9 @@ pub(super) fn may_be_leftover(entry: &OpenDirEntry) -> bool {
 }
 
 fn is_journal_or_answer_log(entry: &OpenDirEntry) -> bool {
-    layout::parse_journal_file_name(&entry.name).or_else(|| layout::parse_answer_log_file_name(&entry.name)).is_some()
+    layout::parse_journal_file_name(&entry.name)
+        .or_else(|| layout::parse_answer_log_file_name(&entry.name))
+        .is_some()
 }
 
 fn remove_checkpoints(dir: &OpenDir, entry: &OpenDirEntry, left: &mut Vec<PathBuf>) -> Result<(), FileError> {

@@ -77,8 +77,11 @@ impl FakeScheduler {
             while !thread_stop.load(Ordering::Relaxed) {
                 let _ = poll(&mut [PollFd::new(listener.as_fd(), PollFlags::POLLIN)], 50u16);
                 if let Some((stream, credentials)) = listener.accept().unwrap() {
-                    let session =
-                        LinkSession::local(credentials, settings(&[FrameSender::Local], &[FROM_CLIENT_KINDS]), 0);
+                    let session = LinkSession::local(
+                        credentials,
+                        settings(&[FrameSender::Local], &[FROM_CLIENT_KINDS]),
+                        0,
+                    );
                     serve_connection(
                         LinkConn::new(StreamSocket::Unix(stream), session),
                         &nodes,

@@ -209,8 +209,11 @@ impl SimStarter {
                 }));
             }
             ToStarter::Ack { seq } => {
-                let unacknowledged: Vec<_> =
-                    self.ledger.unacked_ended_attempts().map(|it| (self.job, it.subtask, it.attempt)).collect();
+                let unacknowledged: Vec<_> = self
+                    .ledger
+                    .unacked_ended_attempts()
+                    .map(|it| (self.job, it.subtask, it.attempt))
+                    .collect();
                 assert!(self.ledger.ack(seq).is_ok(), "report {seq} is acknowledged, and was never made");
                 for key in unacknowledged {
                     cx.checker.attempt_mut(key).is_acknowledged =

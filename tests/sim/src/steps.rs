@@ -144,7 +144,8 @@ impl ClusterSimulation {
         let mut tasks = self.slurm_steps(script).flat_map(|(step, _)| self.checker.attempts_of_job(step));
         // Nobody knows whether a launch had arrived: after a reboot, after two leases and several schedulers, or while
         // a wrong clock hides the time of the node's boot.
-        let is_time_guessed = self.scheduler.as_ref().is_some_and(|it| it.cluster.is_outage_length_estimated());
+        let is_time_guessed =
+            self.scheduler.as_ref().is_some_and(|it| it.cluster.is_outage_length_estimated());
         let is_in_doubt = |task: &AttemptTrace| {
             let starts = self.scheduler_starts.iter().filter(|at| **at > task.ordered_at).count();
             // The scheduler learns of a reboot up to a lease later.

@@ -301,9 +301,9 @@ impl JobSubscription {
                 return;
             }
             ToClient::Report { job, node, frame, .. } if job == self.job => {
-                return self
-                    .pending
-                    .extend(decode_starter_report(&frame).map(|report| UndeliveredUpdate::Report(node, report)));
+                return self.pending.extend(
+                    decode_starter_report(&frame).map(|report| UndeliveredUpdate::Report(node, report)),
+                );
             }
             ToClient::Merge { job } if job == self.job => {
                 self.deliver_durable();

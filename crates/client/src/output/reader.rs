@@ -194,7 +194,9 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
         let given = |subtask| -> usize {
             self.nodes
                 .values()
-                .map(|node| node.outstanding.count_unreported_attempts(subtask, self.config.streams_per_attempt))
+                .map(|node| {
+                    node.outstanding.count_unreported_attempts(subtask, self.config.streams_per_attempt)
+                })
                 .sum()
         };
         self.skipped_failures.iter().map(|(subtask, count)| count.saturating_sub(given(*subtask))).sum()
@@ -382,8 +384,7 @@ impl<F: Fn(OutputReaderEvent)> JobOutputReader<F> {
             let taken = self.read_node_events(id);
             let Some(node) = self.nodes.get_mut(&id) else { continue };
             if let Err(error) = served.and(taken) {
-                let is_slow =
-                    matches!(&node.connection, NodeStreamState::Up { stream, .. } if stream.is_slow_node_error(&error));
+                let is_slow = matches!(&node.connection, NodeStreamState::Up { stream, .. } if stream.is_slow_node_error(&error));
                 node.on_connection_failed(&error.to_string(), is_slow, now);
             }
         }

@@ -178,7 +178,11 @@ mod tests {
         };
         assert_eq!(find_slowest_subtask(&all).unwrap().cause, SlownessCause::Alone);
         all[7].is_whole = false;
-        assert_eq!(find_slowest_subtask(&all).unwrap().subtask, SubtaskId(19), "part of a subtask's time is no subtask's");
+        assert_eq!(
+            find_slowest_subtask(&all).unwrap().subtask,
+            SubtaskId(19),
+            "part of a subtask's time is no subtask's"
+        );
         let extreme = FinishedSubtaskTimes { ran_ns: u64::MAX, cells: u64::MAX, ..all[3] };
         assert!(find_slowest_subtask(&[extreme; 5]).is_some());
     }

@@ -25,9 +25,10 @@ impl SchedulerConnection {
     /// inside an array task, only that task's.
     pub fn usable_nodes(&mut self, signals: &impl InterruptSource) -> Result<Vec<NodeRow>, ClusterError> {
         match self.allocation {
-            Some(allocation) => {
-                self.request_node_rows(|request| FromClient::ListAllocationNodes { request, allocation }, signals)
-            }
+            Some(allocation) => self.request_node_rows(
+                |request| FromClient::ListAllocationNodes { request, allocation },
+                signals,
+            ),
             None => self.all_nodes(signals),
         }
     }
@@ -221,7 +222,11 @@ impl SchedulerConnection {
         self.collect_pages(|request| FromClient::Accounting { request, query: Box::new(query) }, rows)
     }
 
-    pub fn next_cron_runs(&mut self, uids: Vec<u32>, count_max: u32) -> Result<Vec<NextCronRun>, ClusterError> {
+    pub fn next_cron_runs(
+        &mut self,
+        uids: Vec<u32>,
+        count_max: u32,
+    ) -> Result<Vec<NextCronRun>, ClusterError> {
         let rows = |answer| if let ToClient::NextRuns { runs, .. } = answer { Some(runs) } else { None };
         self.collect_pages(
             |request| FromClient::Cron { request, action: cron::CronRequest::NextRuns { uids, count_max } },

@@ -1,6 +1,6 @@
 //! Value kinds for addresses: to listen at, and of schedulers, nodes and relays.
 
-use super::{ValueKind, invalid_value_error, expect_string, toml_string};
+use super::{ValueKind, expect_string, invalid_value_error, toml_string};
 use crate::choices::RelaySetting;
 use crate::endpoint::{HostPort, ServiceEndpoint, parse_host};
 use crate::error::quote_for_message;

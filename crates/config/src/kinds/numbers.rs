@@ -1,6 +1,6 @@
 //! Value kinds for durations, sizes, counts and factors.
 
-use super::{ValueKind, invalid_value_error, expect_string, toml_string, wrong_type_error};
+use super::{ValueKind, expect_string, invalid_value_error, toml_string, wrong_type_error};
 use dc_model::syntax::size;
 use std::path::Path;
 use toml::de::DeValue;

@@ -1,7 +1,7 @@
 //! Kinds of values for queues, accounts and maintenance.
 
 use crate::error::quote_for_message;
-use crate::kinds::{ValueKind, invalid_value_error, expect_string, toml_string, wrong_type_error};
+use crate::kinds::{ValueKind, expect_string, invalid_value_error, toml_string, wrong_type_error};
 use dc_model::cluster::{Constraint, Licenses};
 use dc_model::syntax::hostlist;
 use jiff::civil::DateTime;
@@ -23,10 +23,9 @@ impl<K: ValueKind> ValueKind for KeywordOrKind<K> {
         if value.as_str() == Some(self.0) {
             return Ok(None);
         }
-        self.1
-            .parse(value, base)
-            .map(Some)
-            .map_err(|why| why.replacen(&self.1.describe_accepted_values(), &self.describe_accepted_values(), 1))
+        self.1.parse(value, base).map(Some).map_err(|why| {
+            why.replacen(&self.1.describe_accepted_values(), &self.describe_accepted_values(), 1)
+        })
     }
 
     fn format(&self, value: &Self::Value) -> String {
@@ -124,7 +123,8 @@ impl ValueKind for HostListKind {
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
         let found = expect_string(self, value)?;
-        hostlist::parse(found, crate::NODES_MAX).map_err(|error| format!("{}: {error}", quote_for_message(found)))?;
+        hostlist::parse(found, crate::NODES_MAX)
+            .map_err(|error| format!("{}: {error}", quote_for_message(found)))?;
         Ok(found.to_owned())
     }
 
@@ -162,7 +162,8 @@ impl WeeklyHours {
         let minute = |time: &str| {
             let (hour, minute) = time.split_once(':')?;
             let (hour, minute): (u8, u8) = (hour.parse().ok()?, minute.parse().ok()?);
-            Some(u16::from(hour) * 60 + u16::from(minute)).filter(|all| minute < 60 && *all <= MINUTES_PER_DAY)
+            Some(u16::from(hour) * 60 + u16::from(minute))
+                .filter(|all| minute < 60 && *all <= MINUTES_PER_DAY)
         };
         let ((first, last), (from, to)) =
             (days.split_once('-').unwrap_or((days, days)), times.split_once('-')?);

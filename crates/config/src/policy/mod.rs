@@ -130,8 +130,12 @@ impl PolicySettings {
         };
         section.finish();
         let mut tables = Vec::new();
-        let accounts =
-            read_repeated_tables(reader, &mut tables, (&keys::ACCOUNT_NAME, ACCOUNTS_MAX), read_account_table);
+        let accounts = read_repeated_tables(
+            reader,
+            &mut tables,
+            (&keys::ACCOUNT_NAME, ACCOUNTS_MAX),
+            read_account_table,
+        );
         let offsets = RefCell::new(Vec::new());
         let queues =
             read_repeated_tables(reader, &mut tables, (&keys::QUEUE_NAME, QUEUES_MAX), |it, name, _| {
@@ -230,7 +234,11 @@ fn read_known_accounts(
     accounts
 }
 
-fn read_account_table(section: &mut ConfigSection<'_, '_>, name: String, before: &[AccountSettings]) -> AccountSettings {
+fn read_account_table(
+    section: &mut ConfigSection<'_, '_>,
+    name: String,
+    before: &[AccountSettings],
+) -> AccountSettings {
     let named = section.value(&keys::ACCOUNT_PARENT);
     let parent = before.iter().position(|it| Some(&it.name) == named.as_ref());
     if let (Some(named), None) = (named, parent) {
@@ -251,7 +259,11 @@ fn read_account_table(section: &mut ConfigSection<'_, '_>, name: String, before:
     }
 }
 
-fn read_queue_table(section: &mut ConfigSection<'_, '_>, name: String, known: &[AccountSettings]) -> QueueSettings {
+fn read_queue_table(
+    section: &mut ConfigSection<'_, '_>,
+    name: String,
+    known: &[AccountSettings],
+) -> QueueSettings {
     let accounts = read_known_accounts(section, &keys::QUEUE_ACCOUNTS, known);
     let hours = section.value(&keys::QUEUE_HOURS);
     if hours.as_ref().is_some_and(Vec::is_empty) {

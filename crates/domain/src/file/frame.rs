@@ -60,7 +60,10 @@ pub fn mesh_origin(path: &Path) -> Option<MeshOrigin> {
     MeshOrigin::from_header(opened.data.header()).filter(|mesh_origin| !mesh_origin.hash.is_empty())
 }
 
-fn output_layout_from_mesh(mesh_origin: &MeshOrigin, cells: u32) -> Result<LayoutWithDataset, DomainFileError> {
+fn output_layout_from_mesh(
+    mesh_origin: &MeshOrigin,
+    cells: u32,
+) -> Result<LayoutWithDataset, DomainFileError> {
     check_file_unchanged(&mesh_origin.path, &mesh_origin.hash)?;
     let selection = DomainSelection::parse(&mesh_origin.selection).unwrap_or_default();
     let data = datasets::open(&File::open(&mesh_origin.path)?, Some(&mesh_origin.path), &selection)?

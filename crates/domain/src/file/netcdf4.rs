@@ -3,7 +3,9 @@
 //! Unsafe because it calls a C library by pointers.
 #![allow(unsafe_code)]
 
-use super::datasets::{SlabDataset, SlabSource, read_first_bytes, to_big_endian, try_alloc_buffer, unreadable};
+use super::datasets::{
+    SlabDataset, SlabSource, read_first_bytes, to_big_endian, try_alloc_buffer, unreadable,
+};
 use crate::DomainError;
 use crate::netcdf::{NetCdfAttribute, NetCdfDimension, NetCdfHeader, NetCdfType, NetCdfVariable};
 use dc_sys::library::LibrarySpec;
@@ -118,7 +120,9 @@ fn silence_hdf5() {
     type SetHandler = unsafe extern "C" fn(i64, *mut c_void, *mut c_void) -> c_int;
     // SAFETY: the function's type in HDF5's header; 0 is the thread's own list of errors, and null no handler.
     unsafe {
-        if let Ok(set) = NETCDF_LIBRARY.load().and_then(|library| library.function::<SetHandler>(c"H5Eset_auto2")) {
+        if let Ok(set) =
+            NETCDF_LIBRARY.load().and_then(|library| library.function::<SetHandler>(c"H5Eset_auto2"))
+        {
             set(0, null_mut(), null_mut());
         }
     }
@@ -268,7 +272,12 @@ impl NetCdf4File {
 
 impl SlabSource for NetCdf4File {
     /// Reads a slab of whole rows of the variable's last two axes.
-    fn read_slab(&mut self, header: &NetCdfHeader, nth: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
+    fn read_slab(
+        &mut self,
+        header: &NetCdfHeader,
+        nth: usize,
+        at: u64,
+    ) -> Result<(u64, Vec<u8>), DomainError> {
         let (variable, (group, id)) = (&header.variables[nth], self.ids[nth]);
         let _lock = lock_library();
         if self.cached.replace(nth) != Some(nth) {
@@ -290,7 +299,9 @@ impl SlabSource for NetCdf4File {
         let mut values = try_alloc_buffer(count * row_bytes)?;
         let to = values.as_mut_ptr().cast();
         // SAFETY: both lists have an entry for each axis, and the buffer has room for the product of the counts.
-        self.check_status(unsafe { (self.api.nc_get_vara)(group, id, starts.as_ptr(), counts.as_ptr(), to) })?;
+        self.check_status(unsafe {
+            (self.api.nc_get_vara)(group, id, starts.as_ptr(), counts.as_ptr(), to)
+        })?;
         to_big_endian(&mut values, size.into());
         Ok((at - at % row_bytes, values))
     }

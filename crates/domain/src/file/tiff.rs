@@ -124,8 +124,9 @@ fn tiff_error(why: &str) -> DomainError {
 pub(super) fn open(file: File, band: u64) -> Result<(SlabDataset<TiffFile>, GeoReference), DomainError> {
     let api = TiffApi::load(&TIFF_LIBRARY)?;
     // SAFETY: an open file, and C strings. Without "m" a file that shrinks would end the process.
-    let handle =
-        api.with_messages_silenced(|| unsafe { (api.TIFFFdOpen)(file.as_raw_fd(), c"domain".as_ptr(), c"rm".as_ptr()) });
+    let handle = api.with_messages_silenced(|| unsafe {
+        (api.TIFFFdOpen)(file.as_raw_fd(), c"domain".as_ptr(), c"rm".as_ptr())
+    });
     if handle.is_null() {
         return Err(tiff_error("is damaged or truncated: copy or download it again"));
     }
@@ -134,12 +135,17 @@ pub(super) fn open(file: File, band: u64) -> Result<(SlabDataset<TiffFile>, GeoR
     let mut it = TiffFile { api, handle, shape: TiffGeometry::default() };
     let long = |tag| it.number::<u32>(tag).map(u64::from);
     let short = |tag| it.number::<u16>(tag).map_or(1, u64::from);
-    let (nx, ny, bands, bits) =
-        (long(WIDTH_TAG).unwrap_or(0), long(HEIGHT_TAG).unwrap_or(0), short(SAMPLES_PER_PIXEL_TAG), short(BITS_PER_SAMPLE_TAG));
+    let (nx, ny, bands, bits) = (
+        long(WIDTH_TAG).unwrap_or(0),
+        long(HEIGHT_TAG).unwrap_or(0),
+        short(SAMPLES_PER_PIXEL_TAG),
+        short(BITS_PER_SAMPLE_TAG),
+    );
     let letter = ["", "u", "i", "f"].get(short(SAMPLE_FORMAT_TAG) as usize).copied().unwrap_or_default();
     let dtype = Dtype::parse(&format!("{letter}{}", bits.div_ceil(8)));
-    let is_plain =
-        bits.is_power_of_two() && (bits >= 8 || letter == "u") && it.number(PHOTOMETRIC_TAG) != Some(PHOTOMETRIC_YCBCR);
+    let is_plain = bits.is_power_of_two()
+        && (bits >= 8 || letter == "u")
+        && it.number(PHOTOMETRIC_TAG) != Some(PHOTOMETRIC_YCBCR);
     let dtype = dtype.filter(|_| is_plain).ok_or_else(|| {
         tiff_error("has values of a rare type; gdal_translate -ot Float32 FILE OUT.tif converts them")
     })?;
@@ -151,7 +157,8 @@ pub(super) fn open(file: File, band: u64) -> Result<(SlabDataset<TiffFile>, GeoR
         return Err(tiff_error("has no cells"));
     }
     let nodata = it.text(GDAL_NODATA_TAG).trim().parse().ok();
-    let (is_tiled, interleaved) = (long(TILE_WIDTH_TAG).is_some(), if short(PLANAR_CONFIG_TAG) == 2 { 1 } else { bands });
+    let (is_tiled, interleaved) =
+        (long(TILE_WIDTH_TAG).is_some(), if short(PLANAR_CONFIG_TAG) == 2 { 1 } else { bands });
     let fill_value = to_native_bytes(dtype, nodata.unwrap_or(0.0));
     it.shape = TiffGeometry { nx, ny, width, height, is_tiled, bits, interleaved, fill_value };
     // Without a declared value none is missing, whatever NetCDF's default is.
@@ -163,7 +170,12 @@ pub(super) fn open(file: File, band: u64) -> Result<(SlabDataset<TiffFile>, GeoR
         attributes.extend(number.map(|number| NetCdfAttribute::from_numbers(name, [number])));
     }
     let mut header = NetCdfHeader::new([("band", bands), ("y", ny), ("x", nx)]);
-    header.variables.push(NetCdfVariable::new(TIFF_VARIABLE_NAME, dtype.netcdf_type(), vec![0, 1, 2], attributes));
+    header.variables.push(NetCdfVariable::new(
+        TIFF_VARIABLE_NAME,
+        dtype.netcdf_type(),
+        vec![0, 1, 2],
+        attributes,
+    ));
     let map = it.map().unwrap_or_else(|| GeoReference::for_plain_image(ny as u32));
     Ok((SlabDataset::new(header, it), map))
 }
@@ -196,7 +208,9 @@ impl TiffFile {
                 return Vec::new();
             }
             match ((api.TIFFFieldPassCount)(field) != 0, (api.TIFFFieldReadCount)(field)) {
-                (true, READ_COUNT_32_BIT) => (api.TIFFGetField)(self.handle, tag, &raw mut long, &raw mut values),
+                (true, READ_COUNT_32_BIT) => {
+                    (api.TIFFGetField)(self.handle, tag, &raw mut long, &raw mut values)
+                }
                 (true, _) => (api.TIFFGetField)(self.handle, tag, &raw mut short, &raw mut values),
                 (false, _) if size_of::<T>() == 1 => (api.TIFFGetField)(self.handle, tag, &raw mut values),
                 (false, _) => 0,
@@ -268,8 +282,10 @@ impl SlabSource for TiffFile {
         let mut tile = try_alloc_buffer(line_bytes.saturating_mul(height))?;
         let mut values = try_alloc_buffer((nx * size).saturating_mul(height.min(ny - top)))?;
         for column in 0..across {
-            let is_present =
-                self.decode_tile_or_strip((plane * ny.div_ceil(height) + y / height) * across + column, &mut tile)?;
+            let is_present = self.decode_tile_or_strip(
+                (plane * ny.div_ceil(height) + y / height) * across + column,
+                &mut tile,
+            )?;
             for (row, line) in
                 values.chunks_exact_mut((nx * size) as usize).zip(tile.chunks_exact(line_bytes as usize))
             {

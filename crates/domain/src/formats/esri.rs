@@ -49,7 +49,8 @@ impl GeoReference {
     /// Reads the georeference of an ESRI ASCII grid of `ny` rows from the file's first bytes; `None` for other files.
     #[must_use]
     pub fn from_esri_header(begin: &[u8], ny: u32) -> Option<Self> {
-        let text = begin.iter().skip(detect_esri_encoding(begin)?.bom_bytes as usize).filter(|byte| **byte != 0);
+        let text =
+            begin.iter().skip(detect_esri_encoding(begin)?.bom_bytes as usize).filter(|byte| **byte != 0);
         let text: String = text.map(|byte| char::from(byte.to_ascii_lowercase())).collect();
         let words: Vec<&str> = text.split_ascii_whitespace().take(2 * HEADER_KEYS.len()).collect();
         let number = |key: &str| words.chunks_exact(2).find(|pair| pair[0] == key)?[1].parse::<f64>().ok();
@@ -208,7 +209,7 @@ impl EsriDecoder {
         let columns = self.columns.ok_or(DomainError::HeaderTruncated { what: "ncols" })?;
         let rows = self.rows.ok_or(DomainError::HeaderTruncated { what: "nrows" })?;
         check_grid_sides(columns, rows)?;
-        // `check_sides` guarantees that both fit.
+        // `check_grid_sides` guarantees that both fit.
         let (nx, ny) = (columns as u32, rows as u32);
         let bytes = self.len_bytes.saturating_sub(self.word_offset);
         // Each value takes at least two bytes, except the last.

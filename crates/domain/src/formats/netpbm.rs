@@ -273,7 +273,7 @@ impl<'a> NetpbmScanner<'a> {
         let nx = self.read_header_number("width")?;
         let ny = self.read_header_number("height")?;
         check_grid_sides(nx, ny)?;
-        // `check_sides` guarantees that both fit.
+        // `check_grid_sides` guarantees that both fit.
         Ok((nx as u32, ny as u32))
     }
 

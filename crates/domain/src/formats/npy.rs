@@ -78,7 +78,7 @@ impl NpyDecoder {
             return Err(DomainError::NotTwoDimensional { axes: shape.len() });
         };
         check_grid_sides(columns, rows)?;
-        // `check_sides` guarantees that both fit.
+        // `check_grid_sides` guarantees that both fit.
         let (nx, ny) = (columns as u32, rows as u32);
         let cells = u64::from(nx) * u64::from(ny);
         let expected = cells.checked_mul(u64::from(descr.bytes)).ok_or(NpyHeaderError::ShapeTooLarge)?;

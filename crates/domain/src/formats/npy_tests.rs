@@ -69,7 +69,10 @@ fn widening_weights_preserves_earlier_values() {
     row.add_to_column_sums(&mut columns);
     assert_eq!(columns, [65_537, 3, u64::from(u32::MAX) + 1]);
     assert_eq!(field.row_mask_word(0, 0), 0b110 << 61);
-    assert_eq!(field.effective_runs_in_row(0, 0..3).map(|run| (run.start, run.end)).collect::<Vec<_>>(), [(0, 2)]);
+    assert_eq!(
+        field.effective_runs_in_row(0, 0..3).map(|run| (run.start, run.end)).collect::<Vec<_>>(),
+        [(0, 2)]
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use super::{GRID_MAPPING_ATTRIBUTE, NetCdfOutputLayout, OutputVariableSource};
 use crate::mesh::MeshConnectivity;
 use crate::netcdf::{NetCdfAttribute, NetCdfHeader, NetCdfType, NetCdfVariable};
-use crate::variable::{variable_axes, find_variable, is_coordinate, locate_grid};
+use crate::variable::{find_variable, is_coordinate, locate_grid, variable_axes};
 use crate::{DomainError, DomainSelection};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -75,8 +75,10 @@ impl NetCdfOutputLayout {
             .zip(&header.variables)
             .filter_map(|(nth, it)| Some((nth, it, indices(it).filter(|_| has_values(it))?)))
             .collect();
-        let (listed, mappings) =
-            (names_in_attribute(field, COORDINATES_ATTRIBUTE), names_in_attribute(field, GRID_MAPPING_ATTRIBUTE));
+        let (listed, mappings) = (
+            names_in_attribute(field, COORDINATES_ATTRIBUTE),
+            names_in_attribute(field, GRID_MAPPING_ATTRIBUTE),
+        );
         let is_there = |name: &&str| placed.iter().any(|(_, it, _)| base_name(&it.name) == *name);
         let is_declared = placed.iter().filter(|(_, it, _)| is_coordinate(it)).count() >= 2;
         let known = KNOWN_LON_LAT_NAMES.into_iter().find(|pair| !is_declared && pair.iter().all(is_there));
@@ -102,7 +104,8 @@ impl NetCdfOutputLayout {
         });
         let mut attributes = Vec::new();
         attributes.extend(
-            (!further.is_empty()).then(|| NetCdfAttribute::from_text(COORDINATES_ATTRIBUTE, &further.join(" "))),
+            (!further.is_empty())
+                .then(|| NetCdfAttribute::from_text(COORDINATES_ATTRIBUTE, &further.join(" "))),
         );
         attributes.extend(field.attribute(GRID_MAPPING_ATTRIBUTE).filter(|_| !mappings.is_empty()).cloned());
         taken.extend(mappings);
@@ -165,8 +168,8 @@ impl NetCdfOutputLayout {
             }
             // Keeps an attribute only if the variables that it refers to are copied too.
             let is_whole = |attribute: &&NetCdfAttribute| {
-                let refers =
-                    BOUNDS_ATTRIBUTES.contains(&attribute.name.as_str()) || attribute.name == COORDINATES_ATTRIBUTE;
+                let refers = BOUNDS_ATTRIBUTES.contains(&attribute.name.as_str())
+                    || attribute.name == COORDINATES_ATTRIBUTE;
                 !refers
                     || names_in_attribute(variable, &attribute.name)
                         .iter()

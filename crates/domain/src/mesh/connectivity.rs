@@ -69,7 +69,8 @@ impl MeshConnectivity {
             )));
         }
         let location = self.topology.as_ref().map(|(_, location)| *location);
-        let beyond = rows.iter().flatten().find(|entry| **entry >= cells).filter(|_| location != Some(FACE_LOCATION));
+        let beyond =
+            rows.iter().flatten().find(|entry| **entry >= cells).filter(|_| location != Some(FACE_LOCATION));
         if let Some(entry) = beyond {
             let name = escaped(&self.table.name);
             return Err(DomainError::Mesh(format!(
@@ -188,7 +189,9 @@ fn find_ugrid_meshes(header: &NetCdfHeader) -> Vec<MeshConnectivity> {
         let rows = if is_second { second } else { first };
         let places = topology.attribute_text("node_coordinates");
         let nodes = places.split(' ').find_map(|name| header.variable(name)?.dimensions.first().copied());
-        for (location, axis) in [(FACE_LOCATION, (of == FACE_LOCATION).then_some(rows)), (NODE_LOCATION, nodes)] {
+        for (location, axis) in
+            [(FACE_LOCATION, (of == FACE_LOCATION).then_some(rows)), (NODE_LOCATION, nodes)]
+        {
             let (topology, table) = (Some((topology.clone(), location)), table.clone());
             all.extend(axis.map(|axis| MeshConnectivity { axis, topology, table, rows, field: None }));
         }

@@ -40,7 +40,8 @@ impl NetCdfHeader {
     /// Assigns file offsets from `at` on to the record variables (if `has_records`) or to the others. Returns the
     /// offset after them.
     fn assign_offsets_from(&mut self, has_records: bool, mut at: u64) -> u64 {
-        let sizes: Vec<_> = self.variables.iter().map(|v| (self.is_record_variable(v), self.value_bytes(v))).collect();
+        let sizes: Vec<_> =
+            self.variables.iter().map(|v| (self.is_record_variable(v), self.value_bytes(v))).collect();
         for (variable, (is_record, bytes)) in self.variables.iter_mut().zip(sizes) {
             if is_record == has_records {
                 variable.begin = at;

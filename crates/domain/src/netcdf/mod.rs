@@ -247,7 +247,8 @@ impl NetCdfHeader {
 
     /// If the header does not state the number of records, derives it from a file length of `len_bytes`.
     pub fn infer_record_count(&mut self, len_bytes: u64) {
-        let begins = self.variables.iter().filter(|variable| self.is_record_variable(variable)).map(|v| v.begin);
+        let begins =
+            self.variables.iter().filter(|variable| self.is_record_variable(variable)).map(|v| v.begin);
         let bytes = len_bytes.saturating_sub(begins.min().unwrap_or(len_bytes));
         self.records = self.records.or(Some(bytes.checked_div(self.record_stride_bytes()).unwrap_or(0)));
     }

@@ -29,7 +29,10 @@ fn capabilities_follow_cgroup_setup() {
     let all = [MEMORY_CONTROLLER, PIDS_CONTROLLER, CPUSET_CONTROLLER];
     // Version 2 only: fully delegated, then partly, as systemd does for users.
     assert_eq!(capabilities_for(Some(v2(&all)), vec![]), (KillMode::Cgroup2, [true; 3]));
-    assert_eq!(capabilities_for(Some(v2(&[MEMORY_CONTROLLER, PIDS_CONTROLLER])), vec![]), (KillMode::Cgroup2, [true, true, false]));
+    assert_eq!(
+        capabilities_for(Some(v2(&[MEMORY_CONTROLLER, PIDS_CONTROLLER])), vec![]),
+        (KillMode::Cgroup2, [true, true, false])
+    );
     // Not delegated: the group belongs to root.
     let foreign = CgroupV2Probe { can_create: false, can_enable_controllers: false, ..v2(&all) };
     assert_eq!(capabilities_for(Some(foreign), vec![]), (KillMode::Subreaper, [false; 3]));

@@ -62,11 +62,16 @@ impl CgroupProbe {
 /// Detects control groups by creating and removing a group in each hierarchy.
 #[must_use]
 pub fn probe_cgroups() -> CgroupProbe {
-    let v1 = [MEMORY_CONTROLLER, PIDS_CONTROLLER, CPUSET_CONTROLLER, FREEZER_CONTROLLER].into_iter().filter_map(|controller| {
-        let (dir, _) = own_cgroup_dir(CgroupVersion::V1(controller))?;
-        Some(CgroupV1Probe { controller, can_create: try_create_subgroup(&dir).0, dir })
-    });
-    CgroupProbe { v2: own_cgroup_dir(CgroupVersion::V2).map(|(dir, _)| probe_cgroup_v2(dir)), v1: v1.collect() }
+    let v1 = [MEMORY_CONTROLLER, PIDS_CONTROLLER, CPUSET_CONTROLLER, FREEZER_CONTROLLER]
+        .into_iter()
+        .filter_map(|controller| {
+            let (dir, _) = own_cgroup_dir(CgroupVersion::V1(controller))?;
+            Some(CgroupV1Probe { controller, can_create: try_create_subgroup(&dir).0, dir })
+        });
+    CgroupProbe {
+        v2: own_cgroup_dir(CgroupVersion::V2).map(|(dir, _)| probe_cgroup_v2(dir)),
+        v1: v1.collect(),
+    }
 }
 
 fn probe_cgroup_v2(dir: PathBuf) -> CgroupV2Probe {

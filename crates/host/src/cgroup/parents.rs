@@ -93,7 +93,8 @@ pub fn enforceable_on_node(wanted: EnforcedLimits, has_exec: bool) -> EnforcedLi
     let Some(config) = config else { return EnforcedLimits::default() };
     let mut parents = Vec::new();
     for dir in config.cgroups_v1 {
-        let files = [(CPUSET_CONTROLLER, "cpuset.cpus"), (MEMORY_CONTROLLER, "memory.limit_in_bytes")].into_iter();
+        let files =
+            [(CPUSET_CONTROLLER, "cpuset.cpus"), (MEMORY_CONTROLLER, "memory.limit_in_bytes")].into_iter();
         let controllers = files.filter(|(_, file)| dir.join(file).exists()).map(|(name, _)| name).collect();
         parents.push(CgroupParent { dir, is_v2: false, controllers });
     }
@@ -157,7 +158,11 @@ mod tests {
             fs::write(dir.join("cgroup.procs"), pids).unwrap();
             assert_eq!(enable_controller(&dir, MEMORY_CONTROLLER, None), is_enabled, "{name}");
             assert_eq!(lists_controller(&dir, "cgroup.subtree_control", "+memory"), is_enabled, "{name}");
-            assert_eq!(lists_controller(&dir.join(MAIN_LEAF_CGROUP_NAME), "cgroup.procs", &me), is_moved, "{name}");
+            assert_eq!(
+                lists_controller(&dir.join(MAIN_LEAF_CGROUP_NAME), "cgroup.procs", &me),
+                is_moved,
+                "{name}"
+            );
         }
     }
 }

@@ -75,12 +75,17 @@ impl RankCgroupPool {
 
     /// Sets one memory limit for the sum of all rank control groups created later.
     pub fn set_joint_memory_limit(&mut self, mem_bytes: u64) -> io::Result<()> {
-        let Some(parent) = self.parents.iter().find(|parent| parent.controllers.contains(&MEMORY_CONTROLLER)) else {
+        let Some(parent) = self.parents.iter().find(|parent| parent.controllers.contains(&MEMORY_CONTROLLER))
+        else {
             return Ok(());
         };
         let name = format!("{}{}", self.prefix, std::process::id());
         let (mut group, dir) = (RankCgroup::default(), parent.dir.join(&name));
-        group.create_in_hierarchy(parent, &name, &RankCgroupLimits { mem_bytes, ..RankCgroupLimits::default() })?;
+        group.create_in_hierarchy(
+            parent,
+            &name,
+            &RankCgroupLimits { mem_bytes, ..RankCgroupLimits::default() },
+        )?;
         if parent.is_v2 {
             parent
                 .controllers
@@ -136,7 +141,12 @@ impl RankCgroupPool {
 }
 
 impl RankCgroup {
-    fn create_in_hierarchy(&mut self, parent: &CgroupParent, name: &str, limits: &RankCgroupLimits) -> io::Result<()> {
+    fn create_in_hierarchy(
+        &mut self,
+        parent: &CgroupParent,
+        name: &str,
+        limits: &RankCgroupLimits,
+    ) -> io::Result<()> {
         let has = |controller| parent.controllers.contains(&controller);
         let cpus = has(CPUSET_CONTROLLER) && !limits.cpus.is_empty();
         let memory = has(MEMORY_CONTROLLER) && limits.mem_bytes > 0;
@@ -195,7 +205,10 @@ impl RankCgroup {
     /// Whether the kernel has killed one of the group's processes for lack of memory.
     #[must_use]
     pub fn was_oom_killed(&self) -> bool {
-        self.memory_files.as_ref().and_then(|[kills, _]| read_oom_kill_count(kills)).is_some_and(|count| count > 0)
+        self.memory_files
+            .as_ref()
+            .and_then(|[kills, _]| read_oom_kill_count(kills))
+            .is_some_and(|count| count > 0)
     }
 
     #[must_use]
@@ -231,8 +244,10 @@ fn rank_cgroup_name_prefix(job: JobUuid, node_job_dir: Option<&Path>) -> String 
 
 /// Kills and removes the rank control groups that a dead starter left; returns how many processes were seen.
 pub fn kill_leftover_cgroups(job: JobUuid, node_job_dir: Option<&Path>) -> io::Result<usize> {
-    let parents: Vec<CgroupParent> =
-        [CPUSET_CONTROLLER, MEMORY_CONTROLLER, DEVICES_CONTROLLER].into_iter().filter_map(locate_parent_cgroup).collect();
+    let parents: Vec<CgroupParent> = [CPUSET_CONTROLLER, MEMORY_CONTROLLER, DEVICES_CONTROLLER]
+        .into_iter()
+        .filter_map(locate_parent_cgroup)
+        .collect();
     kill_groups_with_prefix(&parents, &rank_cgroup_name_prefix(job, node_job_dir))
 }
 
@@ -257,8 +272,11 @@ mod tests {
     #[test]
     fn v2_rank_group_is_reused_while_clean() {
         let top = tempfile::tempdir().unwrap();
-        let parent =
-            CgroupParent { dir: top.path().to_owned(), is_v2: true, controllers: vec![CPUSET_CONTROLLER, MEMORY_CONTROLLER] };
+        let parent = CgroupParent {
+            dir: top.path().to_owned(),
+            is_v2: true,
+            controllers: vec![CPUSET_CONTROLLER, MEMORY_CONTROLLER],
+        };
         let mut groups = RankCgroupPool::new(vec![parent], JobUuid([1; 16]), None);
         let limits = RankCgroupLimits {
             cpus: CpuSet::from_iter(2..5),

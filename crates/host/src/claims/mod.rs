@@ -5,7 +5,7 @@
 mod content;
 mod overlap;
 
-pub use content::{CpuClaimContent, ENCLOSING_JOBS_MAX, CLAIM_JOB_NAME_BYTES_MAX};
+pub use content::{CLAIM_JOB_NAME_BYTES_MAX, CpuClaimContent, ENCLOSING_JOBS_MAX};
 pub use overlap::{NeighbourClaim, core_contention, overlapping_claims};
 
 use dc_sys::files::LockedFile;

@@ -51,7 +51,11 @@ pub fn overlapping_claims<'a>(
 
 /// How many other jobs use each of these cores, in the order of `cores`.
 #[must_use]
-pub fn core_contention(neighbours: &[NeighbourClaim], content: &CpuClaimContent, cores: &[CpuCore]) -> Vec<u32> {
+pub fn core_contention(
+    neighbours: &[NeighbourClaim],
+    content: &CpuClaimContent,
+    cores: &[CpuCore],
+) -> Vec<u32> {
     let others: Vec<&CpuSet> =
         unrelated_claims(neighbours, content).map(|other| &other.content.cpus).collect();
     let users = |core: &CpuCore| others.iter().filter(|cpus| cpus.intersects(&core.cpus)).count() as u32;

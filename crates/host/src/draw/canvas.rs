@@ -21,7 +21,9 @@ impl TextCanvas {
     #[must_use]
     pub fn for_terminal<'a>(var: impl Fn(&str) -> Option<&'a OsStr>) -> Self {
         let terminal = terminal_size::terminal_size_of(std::io::stdout());
-        let width = terminal.map_or(80, |(width, _)| usize::from(width.0)).clamp(DIAGRAM_WIDTH_MIN, DIAGRAM_WIDTH_MAX);
+        let width = terminal
+            .map_or(80, |(width, _)| usize::from(width.0))
+            .clamp(DIAGRAM_WIDTH_MIN, DIAGRAM_WIDTH_MAX);
         Self { width, has_box_chars: is_utf8_locale(var) }
     }
 

@@ -253,7 +253,10 @@ unsafe fn set_up_and_exec(params: &ChildParams) -> Result<(), LaunchStageFailure
             // A script without an interpreter line is run by a shell, as in execvp(3).
             params.argv.write(FALLBACK_SHELL_PATH.as_ptr());
             argv.write(params.program);
-            result = raw_syscall(libc::SYS_execve, [FALLBACK_SHELL_PATH.as_ptr() as usize, params.argv as usize, envp]);
+            result = raw_syscall(
+                libc::SYS_execve,
+                [FALLBACK_SHELL_PATH.as_ptr() as usize, params.argv as usize, envp],
+            );
         }
         Err((LaunchStage::Exec, result.err().unwrap_or(Errno::UnknownErrno)))
     }

@@ -246,7 +246,9 @@ impl ProcessLauncher {
     }
 
     fn clone_and_wait_for_exec(&mut self, plan: &ProcessLaunchPlan<'_>) -> Result<Pid, ProcessLaunchError> {
-        let Some(staging_fds) = &mut self.staging_fds else { return self.context.clone_child(libc::CLONE_VFORK) };
+        let Some(staging_fds) = &mut self.staging_fds else {
+            return self.context.clone_child(libc::CLONE_VFORK);
+        };
         let refused = |errno: Errno| ProcessLaunchError { stage: LaunchStage::Streams, errno: errno as i32 };
         // The PMI socket comes last: its number in the child may be that of another stream's staging descriptor here.
         let streams = [plan.stdin, Some(plan.stdout), Some(plan.stderr), plan.pmi];

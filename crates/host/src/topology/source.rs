@@ -116,7 +116,9 @@ impl TopologySource {
     pub fn require_local_machine(&self) -> Result<(), TopologyError> {
         match self.is_local_machine() {
             true => Ok(()),
-            false => Err(TopologyError::Elsewhere(self.describing_variable().unwrap_or("HWLOC_THISSYSTEM=0"))),
+            false => {
+                Err(TopologyError::Elsewhere(self.describing_variable().unwrap_or("HWLOC_THISSYSTEM=0")))
+            }
         }
     }
 

@@ -64,7 +64,8 @@ pub fn try_decode(input: &mut impl Read) -> Result<NpyArrayHeader, NpyError> {
     if header.fortran_order {
         return Err(NpyError::FortranOrder);
     }
-    let dtype = value::parse_numpy_type_string(&header.descr_text).ok_or(NpyError::Type(header.descr_text))?;
+    let dtype =
+        value::parse_numpy_type_string(&header.descr_text).ok_or(NpyError::Type(header.descr_text))?;
     data_bytes(dtype, &header.shape).ok_or(NpyHeaderError::ShapeTooLarge)?;
     Ok(NpyArrayHeader { dtype, shape: header.shape })
 }

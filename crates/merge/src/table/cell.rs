@@ -21,7 +21,8 @@ pub(super) fn read_result_as_text(part: &MergePart, reader: &ResultReader) -> Re
     let mut payload = Vec::with_capacity(bytes as usize);
     reader.payload().read_to_end(&mut payload).map_err(|error| part.read_error(error))?;
     if head.layout != Layout::Bytes {
-        let values = payload.chunks_exact(head.dtype.bytes()).map(|bytes| value::format_value(head.dtype, bytes));
+        let values =
+            payload.chunks_exact(head.dtype.bytes()).map(|bytes| value::format_value(head.dtype, bytes));
         return Ok(values.collect::<Vec<_>>().join(" ").into_bytes());
     }
     if payload.contains(&0) {

@@ -104,7 +104,7 @@ pub enum DataRequest {
     /// before that.
     FetchResults {
         job: JobUuid,
-        /// At most [`RESULTS_MAX`].
+        /// At most [`FETCH_RESULTS_MAX`].
         results: Vec<ResultRequest>,
     },
     /// Asks the node to store a copy of a checkpoint. [`DataReply::Length`] says whether to send its chunks,
@@ -128,7 +128,7 @@ pub enum DataRequest {
     /// the given ones.
     ListCopies {
         job: JobUuid,
-        /// Subtask, and its attempt that is about to be launched; at most [`COPIES_MAX`].
+        /// Subtask, and its attempt that is about to be launched; at most [`CHECKPOINT_COPIES_MAX`].
         below: Vec<(SubtaskId, Attempt)>,
     },
     GetCopy {

@@ -3,8 +3,8 @@
 use super::client::{ENROL_KIND, EncodedRecord, JobRef, LIST_NODES_KIND};
 use super::cron::{self, CronEntry, CronOverlap, CronRequest, CronTable};
 use super::data::{
-    BACKTRACE_FRAME_BYTES_MAX, BACKTRACE_FRAMES_MAX, CHUNK_BYTES_MAX, CHECKPOINT_COPIES_MAX, FORWARD_NODES_MAX,
-    NodeAddress, FETCH_RESULTS_MAX, ResultRequest, ThreadBacktrace,
+    BACKTRACE_FRAME_BYTES_MAX, BACKTRACE_FRAMES_MAX, CHECKPOINT_COPIES_MAX, CHUNK_BYTES_MAX,
+    FETCH_RESULTS_MAX, FORWARD_NODES_MAX, NodeAddress, ResultRequest, ThreadBacktrace,
 };
 use super::node::{CgroupLimitSupport, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage};
 use super::peer::{FETCHED_STREAMS_MAX, StreamEnd};

@@ -1,8 +1,8 @@
 //! Messages between the processes of a cluster: dcd and dcsched ([`node`]), commands and dcsched
 //! ([`client`]). Data between nodes and commands bypasses dcsched and goes to dcd directly ([`peer`]).
 //!
-//! A message is a kind (u8) and a body, little-endian, in a dc-link frame. The tables [`node::FROM_NODE`],
-//! [`node::TO_NODE`], [`client::FROM_CLIENT`], [`client::TO_CLIENT`], [`peer::FROM_PEER`] and [`peer::TO_PEER`] list
+//! A message is a kind (u8) and a body, little-endian, in a dc-link frame. The tables [`node::FROM_NODE_KINDS`],
+//! [`node::TO_NODE_KINDS`], [`client::FROM_CLIENT_KINDS`], [`client::TO_CLIENT_KINDS`], [`peer::FROM_PEER_KINDS`] and [`peer::TO_PEER_KINDS`] list
 //! the kinds each side may send, with their longest bodies. Both sides send [`crate::PROTOCOL_VERSIONS`] in dc-link's
 //! greeting. `layouts.rs` defines the encoding of all bodies.
 

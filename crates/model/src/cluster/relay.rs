@@ -59,6 +59,8 @@ mod tests {
         for body in [long.body(), b"\xff".to_vec()] {
             assert!(RelayConnectRequest::decode(0xc0, &body).is_err(), "{body:?}");
         }
-        assert!(RelayConnectRequest::decode(0xc1, &[]).is_err() && RelayConnectReply::decode(0xd2, &[]).is_err());
+        assert!(
+            RelayConnectRequest::decode(0xc1, &[]).is_err() && RelayConnectReply::decode(0xd2, &[]).is_err()
+        );
     }
 }

@@ -3,7 +3,8 @@
 
 use super::client::{EncodedRecord, FROM_CLIENT_KINDS, JobRef, TO_CLIENT_KINDS};
 use super::node::{
-    CgroupLimitSupport, FROM_NODE_KINDS, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage, TO_NODE_KINDS,
+    CgroupLimitSupport, FROM_NODE_KINDS, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage,
+    TO_NODE_KINDS,
 };
 use super::peer::{FROM_PEER_KINDS, TO_PEER_KINDS};
 use super::*;
@@ -352,7 +353,12 @@ pub(super) fn assert_round_trips<M: PartialEq + std::fmt::Debug>(
 
 #[test]
 fn cluster_messages_round_trip() {
-    assert_round_trips(&sample_from_node_messages(), FROM_NODE_KINDS, |m| (m.kind(), m.body()), FromNode::decode);
+    assert_round_trips(
+        &sample_from_node_messages(),
+        FROM_NODE_KINDS,
+        |m| (m.kind(), m.body()),
+        FromNode::decode,
+    );
     let added = vec![
         ToNode::Terms(Default::default()),
         ToNode::Position(Default::default()),
@@ -391,7 +397,12 @@ fn cluster_messages_round_trip() {
         |m| (m.kind(), m.body()),
         ToClient::decode,
     );
-    assert_round_trips(&sample_from_peer_messages(), FROM_PEER_KINDS, |m| (m.kind(), m.body()), FromPeer::decode);
+    assert_round_trips(
+        &sample_from_peer_messages(),
+        FROM_PEER_KINDS,
+        |m| (m.kind(), m.body()),
+        FromPeer::decode,
+    );
     let end = super::peer::StreamEnd { subtask: SubtaskId(1), attempt: Attempt(2), rank: Rank(3) };
     assert_round_trips(
         &[sample_to_peer_messages(), vec![ToPeer::Fetched(vec![end])]].concat(),

@@ -150,7 +150,10 @@ impl Array {
     /// The launch argument entry that sets the task's `DC_ARRAY_TASK_ID`.
     #[must_use]
     pub fn task_id_entry(&self, subtask: SubtaskId) -> Option<Vec<u8>> {
-        Some([&[VARIABLE_ENTRY_PREFIX], format!("{TASK_ID_PREFIX}{}", self.index(subtask)?).as_bytes()].concat())
+        Some(
+            [&[VARIABLE_ENTRY_PREFIX], format!("{TASK_ID_PREFIX}{}", self.index(subtask)?).as_bytes()]
+                .concat(),
+        )
     }
 
     /// Parses the index from an [`Array::task_id_entry`].

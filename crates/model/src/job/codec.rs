@@ -133,7 +133,9 @@ fn put_section(job: &JobRecord, tag: u16, w: &mut ByteWriter) {
         (CWD_SECTION, ..) => put(&|w| w.raw(job.cwd.as_os_str().as_bytes())),
         (ENV_SECTION, ..) => put(&|w| put_byte_strings(w, &options.node.env_for_record(&job.env))),
         (OPTIONS_SECTION, ..) => put(&|w| put_options(w, options)),
-        (MERGES_SECTION, ..) => put(&|w| put_merge_targets(w, if has_later() { &[] } else { &options.merges })),
+        (MERGES_SECTION, ..) => {
+            put(&|w| put_merge_targets(w, if has_later() { &[] } else { &options.merges }))
+        }
         (OUTPUTS_SECTION, ..) if has_later() => put(&|w| put_merge_targets(w, &options.merges)),
         (DOMAIN_SECTION, Some(domain), _) => put(&|w| StoredFormat::put(domain, w)),
         (DOMAIN_SELECTION_SECTION, Some(domain), _) if !domain.selection.is_empty() => {
@@ -142,11 +144,15 @@ fn put_section(job: &JobRecord, tag: u16, w: &mut ByteWriter) {
         (BLOCKS_SECTION, Some(DomainIdentity { blocks: Some(blocks), .. }), _) => put(&|w| blocks.encode(w)),
         (SUBTASKS_SECTION, ..) => put(&|w| put_subtasks(w, subtasks)),
         (LIMITS_SECTION, _, Some(limits)) => put(&|w| StoredFormat::put(limits, w)),
-        (MEMORY_SECTION, ..) if memory::needs_memory_section(subtasks) => put(&|w| memory::put_memory_section(w, subtasks)),
+        (MEMORY_SECTION, ..) if memory::needs_memory_section(subtasks) => {
+            put(&|w| memory::put_memory_section(w, subtasks))
+        }
         (PROGRAMS_SECTION, ..) if !job.programs.is_empty() => {
             put(&|w| ItemsToEnd::<StoredFormat>::put(&job.programs, w))
         }
-        (PARAMETERS_SECTION, ..) if !subtasks.parameters().is_empty() => put(&|w| put_byte_strings(w, subtasks.parameters())),
+        (PARAMETERS_SECTION, ..) if !subtasks.parameters().is_empty() => {
+            put(&|w| put_byte_strings(w, subtasks.parameters()))
+        }
         (BIND_SECTION, ..) => binding::put_bind_section(w, options),
         _ => {
             options.put_section(tag, w);
@@ -178,7 +184,11 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: RecordDecodeDepth) -> Result<Job
     let mut parts = DecodedSections::default();
     section::for_each_section(payload, |tag, r| {
         match tag {
-            ARGV_SECTION | ENV_SECTION | LIMITS_SECTION | BLOCKS_SECTION if lists != RecordDecodeDepth::All => drop(take_rest(r)?),
+            ARGV_SECTION | ENV_SECTION | LIMITS_SECTION | BLOCKS_SECTION
+                if lists != RecordDecodeDepth::All =>
+            {
+                take_rest(r)?;
+            }
             MEMORY_SECTION if lists == RecordDecodeDepth::Costs => drop(take_rest(r)?),
             NAME_SECTION => parts.name = Some(decode_text(take_rest(r)?, "name")?),
             KERNEL_SECTION => parts.kernel = Some(StoredFormat::get(r)?),
@@ -372,7 +382,8 @@ fn get_subtasks(r: &mut ByteReader<'_>, lists: RecordDecodeDepth) -> Result<JobS
             }
             continue;
         }
-        let name = if has & HAS_NAME_FLAG != 0 { Some(decode_text(r.bytes()?, "name")?.into()) } else { None };
+        let name =
+            if has & HAS_NAME_FLAG != 0 { Some(decode_text(r.bytes()?, "name")?.into()) } else { None };
         let block = if has & HAS_BLOCK_FLAG != 0 { Some(StoredFormat::get(r)?) } else { None };
         let args = if has & HAS_ARGS_FLAG != 0 { get_args(r)? } else { SubtaskArgs::default() };
         if has & HAS_ARGS_FLAG != 0 && args.is_empty() {

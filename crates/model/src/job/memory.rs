@@ -31,7 +31,10 @@ pub(super) fn get(r: &mut ByteReader<'_>) -> Result<Vec<(u32, u64)>, DecodeError
 
 /// Returns the subtasks with their memory requirements set from the run-length encoded `memory`, which must cover
 /// exactly these subtasks.
-pub(super) fn apply_memory_section(subtasks: &JobSubtasks, memory: &[(u32, u64)]) -> Result<JobSubtasks, DecodeError> {
+pub(super) fn apply_memory_section(
+    subtasks: &JobSubtasks,
+    memory: &[(u32, u64)],
+) -> Result<JobSubtasks, DecodeError> {
     let wrong = DecodeError::Invalid("memory of the subtasks");
     let mut with = JobSubtasks::new();
     let mut memory = memory.iter().copied();

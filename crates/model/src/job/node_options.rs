@@ -127,7 +127,8 @@ impl NodeOptions {
             compat_env.then(|| format!("{COMPAT_ENV_PREFIX}1")),
             has_items.then(|| format!("{ITEMS_ENV_PREFIX}1")),
             mpi_time.then(|| format!("{MPI_TIME_ENV_PREFIX}1")),
-            (!broadcast.is_empty()).then(|| format!("{BROADCAST_ENV_PREFIX}{}", files::format_file_list(broadcast))),
+            (!broadcast.is_empty())
+                .then(|| format!("{BROADCAST_ENV_PREFIX}{}", files::format_file_list(broadcast))),
             resumed_job.map(|job| format!("{RESUMED_JOB_ENV_PREFIX}{job}")),
             NodeMpiHint::KEYWORDS.iter().find(|(it, _)| it == mpi).map(|(_, word)| format!("{MPI}{word}")),
             open_mode.map(|mode| format!("{OPEN_MODE_ENV_PREFIX}{}", mode.keyword())),
@@ -153,9 +154,11 @@ impl NodeOptions {
             options.one_thread |= value(ONE_THREAD_ENV_PREFIX) == Some("1");
             options.protects_files |= value(PROTECTS_FILES_ENV_PREFIX) == Some("1");
             options.watches_launchers |= value(WATCHES_LAUNCHERS_ENV_PREFIX) == Some("1");
-            options.open_mode = options.open_mode.or_else(|| OutputOpenMode::parse(value(OPEN_MODE_ENV_PREFIX)?));
+            options.open_mode =
+                options.open_mode.or_else(|| OutputOpenMode::parse(value(OPEN_MODE_ENV_PREFIX)?));
             if options.broadcast.is_empty() {
-                options.broadcast = value(BROADCAST_ENV_PREFIX).and_then(files::parse_file_list).unwrap_or_default();
+                options.broadcast =
+                    value(BROADCAST_ENV_PREFIX).and_then(files::parse_file_list).unwrap_or_default();
             }
             options.resumed_job = options.resumed_job.or_else(|| value(RESUMED_JOB_ENV_PREFIX)?.parse().ok());
             if let Some((mpi, _)) = NodeMpiHint::KEYWORDS.iter().find(|(_, word)| value(MPI) == Some(word)) {
@@ -215,6 +218,7 @@ fn is_reserved_env_entry(entry: &[u8]) -> bool {
 
 fn without_reserved_env_entries(env: &[Vec<u8>]) -> EnvEntries<'_> {
     let mut entries = Vec::with_capacity(env.len());
-    entries.extend(env.iter().filter(|entry| !is_reserved_env_entry(entry)).map(|entry| Cow::from(&entry[..])));
+    entries
+        .extend(env.iter().filter(|entry| !is_reserved_env_entry(entry)).map(|entry| Cow::from(&entry[..])));
     entries
 }

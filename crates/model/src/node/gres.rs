@@ -78,7 +78,11 @@ impl GresCounts {
             let model = normalize_device_type(product);
             let is_type = kind == name || !model.is_empty() && !product.contains(':');
             let count = count.parse().ok().filter(|count| *count <= DEVICE_COUNT_MAX)?;
-            if !is_valid_gres_kind(kind) || !is_type || counts.get(kind).is_some() || counts.0.len() == GRES_KINDS_MAX {
+            if !is_valid_gres_kind(kind)
+                || !is_type
+                || counts.get(kind).is_some()
+                || counts.0.len() == GRES_KINDS_MAX
+            {
                 return None;
             }
             counts.0.push((join_gres_name(kind, &model), count));
@@ -97,7 +101,8 @@ impl GresCounts {
             .ok_or_else(|| format!("--gres {}: wanted {GRES_SYNTAX}", gres.escape_debug()))?;
         if let Some(gpus) = gpus {
             let has_count = gpus.rsplit(':').next().is_some_and(|count| count.parse::<u32>().is_ok());
-            let asked = Self::parse(&format!("{GPU_KIND}:{gpus}")).filter(|asked| has_count && asked.0.len() == 1);
+            let asked =
+                Self::parse(&format!("{GPU_KIND}:{gpus}")).filter(|asked| has_count && asked.0.len() == 1);
             let wrong = || {
                 format!(
                     "--gpus {}: wanted a number up to {DEVICE_COUNT_MAX}, or TYPE:NUMBER",

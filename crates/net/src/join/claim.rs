@@ -191,7 +191,8 @@ mod tests {
             assert_eq!(peers.iter().count(), 1);
         }
         // Even with a valid signature the key stays ann's.
-        let refused = KeyOwnershipClaim::sign(&key, &bob).record_for_user(&bob, false, &mut file, TODAY).unwrap_err();
+        let refused =
+            KeyOwnershipClaim::sign(&key, &bob).record_for_user(&bob, false, &mut file, TODAY).unwrap_err();
         assert!(matches!(refused, KeyClaimError::Peers(PeersFileError::KeyTaken { .. })), "{refused}");
     }
 
@@ -232,7 +233,8 @@ mod tests {
         };
         file.try_add(other).unwrap();
         let add = |user: &PeerName, file: &mut PeersFile| {
-            KeyOwnershipClaim::sign(&KeyPair::generate().unwrap(), user).record_for_user(user, false, file, TODAY)
+            KeyOwnershipClaim::sign(&KeyPair::generate().unwrap(), user)
+                .record_for_user(user, false, file, TODAY)
         };
         assert!((0..KEYS_PER_USER_MAX).all(|_| add(&ann, &mut file).unwrap()));
         assert_eq!(add(&ann, &mut file), Err(KeyClaimError::TooMany(ann)));

@@ -247,7 +247,9 @@ impl TokensFile {
     }
 
     fn load(&self) -> Result<Vec<JoinTokenRecord>, TokensFileError> {
-        let Some(bytes) = self.file.read(FileSecrecy::Secret, TOKENS_FILE_BYTES_MAX)? else { return Ok(Vec::new()) };
+        let Some(bytes) = self.file.read(FileSecrecy::Secret, TOKENS_FILE_BYTES_MAX)? else {
+            return Ok(Vec::new());
+        };
         let (cluster, tokens) = parse(&self.file.path(), &bytes)?;
         if cluster != self.cluster {
             return Err(TokensFileError::Cluster { found: cluster, expected: self.cluster });

@@ -69,7 +69,8 @@ impl PrivateDaemonDir {
 
     /// Lists the directories of this user's daemons on this host whose tag starts with `tag`, including killed ones.
     pub fn list(tag: &str) -> impl Iterator<Item = PathBuf> {
-        let (uid, mark, prefix) = (nix::unistd::geteuid().as_raw(), marker_file_name(), format!("{DIR_NAME_PREFIX}{tag}"));
+        let (uid, mark, prefix) =
+            (nix::unistd::geteuid().as_raw(), marker_file_name(), format!("{DIR_NAME_PREFIX}{tag}"));
         let is_own = move |entry: &fs::DirEntry| {
             entry.file_name().to_string_lossy().starts_with(&prefix)
                 && entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == uid)

@@ -91,7 +91,8 @@ pub fn send_discovery_reply(mut stream: &UnixStream, answer: &DiscoveryReply) {
 
 /// Sends a request, and reads until the scheduler has answered or ended.
 fn send_request(request: DiscoveryRequest) -> io::Result<(UnixStream, Vec<u8>)> {
-    let (mut stream, mut bytes) = (require_same_user(UnixStream::connect_addr(&discovery_socket_address()?)?)?, Vec::new());
+    let (mut stream, mut bytes) =
+        (require_same_user(UnixStream::connect_addr(&discovery_socket_address()?)?)?, Vec::new());
     let _ = stream.write_all(&[request as u8]).and_then(|()| stream.read_to_end(&mut bytes));
     Ok((stream, bytes))
 }

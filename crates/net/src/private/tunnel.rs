@@ -125,7 +125,8 @@ impl StdioTunnel {
 
     fn wait(&self, timeout: Duration, is_met: impl Fn(&TunnelState) -> bool) -> MutexGuard<'_, TunnelState> {
         let keeps_waiting = |state: &mut TunnelState| !state.is_over && !is_met(state);
-        let waited = self.0.changed.wait_timeout_while(lock_ignoring_poison(&self.0.state), timeout, keeps_waiting);
+        let waited =
+            self.0.changed.wait_timeout_while(lock_ignoring_poison(&self.0.state), timeout, keeps_waiting);
         waited.unwrap_or_else(PoisonError::into_inner).0
     }
 
@@ -197,7 +198,9 @@ impl StdioTunnel {
                     }
                 })?;
             }
-            (DATA_FRAME, _) => drop(lock_ignoring_poison(&self.0.state).inboxes.get(&number).map(|inbox| inbox.send(body))),
+            (DATA_FRAME, _) => {
+                drop(lock_ignoring_poison(&self.0.state).inboxes.get(&number).map(|inbox| inbox.send(body)))
+            }
             (DELIVERED_FRAME, &[a, b, c, d]) => self.update_state(|state| {
                 if let Some(sent) = state.in_flight_bytes.get_mut(&number) {
                     *sent = sent.saturating_sub(u32::from_le_bytes([a, b, c, d]) as usize);

@@ -20,7 +20,11 @@ pub(super) const GOODBYE_TEXT_BYTES_MAX: usize = 256;
 
 /// Checks whether a control frame (greeting, join, goodbye) is allowed from this sender at this point. `joins`: this
 /// side waits for the answer to its own join request.
-pub(super) fn check_control_frame(head: FrameHeader, party: FrameSender, joins: bool) -> Result<(), FrameError> {
+pub(super) fn check_control_frame(
+    head: FrameHeader,
+    party: FrameSender,
+    joins: bool,
+) -> Result<(), FrameError> {
     let wrong = FrameError::FrameSender { kind: head.kind, party };
     let bytes_max = match head.kind {
         HELLO_FRAME => HELLO_BYTES_MAX,

@@ -1,7 +1,8 @@
 //! The sending half of a session: the queue of frames, and the orderly end.
 
 use super::{
-    FrameSendError, LinkError, LinkSession, SessionCloseState, SessionStage, control_frames, link_error_from_io,
+    FrameSendError, LinkError, LinkSession, SessionCloseState, SessionStage, control_frames,
+    link_error_from_io,
 };
 use crate::frames::{FIRST_RESERVED_KIND, FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
 use crate::join::{JoinGrant, JoinRefusal};

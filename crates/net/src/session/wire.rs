@@ -37,7 +37,9 @@ impl SessionTransport {
         };
         while !bytes.is_empty() {
             let taken = connection.read_tls(&mut bytes).map_err(|error| LinkError::Tls(error.to_string()))?;
-            let state = connection.process_new_packets().map_err(|error| link_error_from_tls(error, verdict, *own))?;
+            let state = connection
+                .process_new_packets()
+                .map_err(|error| link_error_from_tls(error, verdict, *own))?;
             let mut left = state.plaintext_bytes_to_read();
             while left > 0 {
                 let room = inbox.spare_capacity(left);

@@ -10,8 +10,10 @@ use std::time::Duration;
 #[must_use]
 pub fn disk_used_percent(path: &Path) -> u8 {
     let Ok(stat) = statvfs(path) else { return 0 };
-    let blocks = used_percent_rounded_up(stat.blocks().saturating_sub(stat.blocks_free()), stat.blocks_available());
-    blocks.max(used_percent_rounded_up(stat.files().saturating_sub(stat.files_free()), stat.files_available()))
+    let blocks =
+        used_percent_rounded_up(stat.blocks().saturating_sub(stat.blocks_free()), stat.blocks_available());
+    blocks
+        .max(used_percent_rounded_up(stat.files().saturating_sub(stat.files_free()), stat.files_available()))
 }
 
 fn used_percent_rounded_up(used: u64, available: u64) -> u8 {
@@ -53,6 +55,9 @@ mod tests {
     #[test]
     fn used_percent_is_rounded_up() {
         let cases = [(0, 0), (0, 9), (891, 109), (9, 0), (u64::MAX, u64::MAX)];
-        assert_eq!(cases.map(|(used, available)| super::used_percent_rounded_up(used, available)), [0, 1, 90, 100, 50]);
+        assert_eq!(
+            cases.map(|(used, available)| super::used_percent_rounded_up(used, available)),
+            [0, 1, 90, 100, 50]
+        );
     }
 }

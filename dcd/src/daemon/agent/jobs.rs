@@ -181,7 +181,9 @@ impl<H: AgentHost> NodeAgent<H> {
                 NodeJobAction::Leftovers(ends) => {
                     let left = super::leftovers::LeftoverJob { ends, since_ns: now, is_unused: false };
                     if matches!(self.link_state, SchedulerLinkState::Accepted { is_settled: true, .. }) {
-                        left.messages_for_scheduler(uuid, now).iter().for_each(|message| self.send(host, message, now));
+                        left.messages_for_scheduler(uuid, now)
+                            .iter()
+                            .for_each(|message| self.send(host, message, now));
                     }
                     self.leftovers.insert(uuid, left);
                 }

@@ -74,7 +74,8 @@ impl<H: AgentHost> NodeAgent<H> {
             return;
         }
         *is_settled = true;
-        let left: Vec<_> = self.leftovers.iter().flat_map(|(job, left)| left.messages_for_scheduler(*job, now)).collect();
+        let left: Vec<_> =
+            self.leftovers.iter().flat_map(|(job, left)| left.messages_for_scheduler(*job, now)).collect();
         left.iter().for_each(|message| self.send(host, message, now));
         if !self.jobs.is_empty() {
             // The answer to this heartbeat resumes paused starters before the first launch reaches them.

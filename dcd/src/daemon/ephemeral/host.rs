@@ -84,7 +84,8 @@ impl EphemeralHost {
             SchedulerRoute::AsAdvertised => advertised,
             SchedulerRoute::Direct(ip) => SocketAddr::new(*ip, advertised.port()),
             SchedulerRoute::Tunnelled(tunnel) => {
-                let open = || tunnel.forward_port(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, advertised.port());
+                let open =
+                    || tunnel.forward_port(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?, advertised.port());
                 let Some(port) = self.forwarded.get(&advertised.port()).copied().or_else(|| open().ok())
                 else {
                     return;

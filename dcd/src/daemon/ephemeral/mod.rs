@@ -112,7 +112,10 @@ fn try_run(from: Option<&Path>) -> Result<(), EphemeralNodeError> {
     Ok(served?)
 }
 
-fn restrict_to_first_cores(found: DiscoveredTopology, count: u32) -> Result<DiscoveredTopology, EphemeralNodeError> {
+fn restrict_to_first_cores(
+    found: DiscoveredTopology,
+    count: u32,
+) -> Result<DiscoveredTopology, EphemeralNodeError> {
     let cores = found.topology.cores.iter().take(count as usize);
     let cpus: CpuSet = cores.flat_map(|core| core.cpus.iter()).collect();
     Ok(found.restricted_to(&cpus)?)

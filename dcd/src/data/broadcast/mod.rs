@@ -12,7 +12,9 @@ use dc_net::Sha256;
 use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::clock;
 use dc_node_client::dial::dial;
-use dc_node_client::tree::{FileReceiveProgress, ForwardedFile, split_into_branches, send_to_branch, truncate_reason};
+use dc_node_client::tree::{
+    FileReceiveProgress, ForwardedFile, send_to_branch, split_into_branches, truncate_reason,
+};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -207,7 +207,9 @@ impl PartnerNodes {
     /// Sends a message to these nodes, ignoring errors: copies that are not removed this way expire.
     pub fn send_to_nodes<'a>(&self, names: impl Iterator<Item = &'a str>, message: &DataRequest) {
         for name in names {
-            let Some(node) = self.known_nodes.other_nodes_in_ring_order().into_iter().find(|node| node.name == name) else {
+            let Some(node) =
+                self.known_nodes.other_nodes_in_ring_order().into_iter().find(|node| node.name == name)
+            else {
                 continue;
             };
             let _ = self.with_connection(&node, |channel| {

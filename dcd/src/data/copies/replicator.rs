@@ -116,7 +116,8 @@ impl CopyReplicator {
     fn wait(&mut self) {
         let now = clock::boottime_ns();
         let has_results = self.jobs.values().any(|job| job.backlog.has_results());
-        self.round_at_ns = has_results.then(|| self.round_at_ns.unwrap_or(now.saturating_add(RESULT_ROUND_DELAY_NS)));
+        self.round_at_ns =
+            has_results.then(|| self.round_at_ns.unwrap_or(now.saturating_add(RESULT_ROUND_DELAY_NS)));
         let push_at_ns = self.unanswered.map(|(_, again_at_ns)| again_at_ns).or(self.round_at_ns);
         let poll_at_ns = self.refresh_at_ns.min(now.saturating_add(self.changes.next_scan_ns()));
         // Short subtasks must not wake this thread one by one: before a round their results stay in the mailbox.

@@ -122,9 +122,11 @@ impl CheckpointFetcher {
             } {
                 let Some(node) = self.nodes.get(index) else { continue };
                 // A busy node may have the only copy: it is asked twice, unless it has left meanwhile.
-                let is_present = || self.known_nodes.other_nodes_in_ring_order().iter().any(|it| it.name == node.name);
-                let again =
-                    |error| if is_present() { self.list_checkpoints_on_node(node, job, launches) } else { Err(error) };
+                let is_present =
+                    || self.known_nodes.other_nodes_in_ring_order().iter().any(|it| it.name == node.name);
+                let again = |error| {
+                    if is_present() { self.list_checkpoints_on_node(node, job, launches) } else { Err(error) }
+                };
                 match self.list_checkpoints_on_node(node, job, launches).or_else(again) {
                     Ok(list) => {
                         let mut found = found.lock().unwrap_or_else(PoisonError::into_inner);

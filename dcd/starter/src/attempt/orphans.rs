@@ -122,7 +122,9 @@ impl OrphanTracker {
         let children = self.children.read().unwrap_or_default().into_iter();
         let orphans = children
             .filter(|pid| context.table.find_by_pid(*pid).is_none() && context.launcher != Some(*pid));
-        orphans.map(|pid| (pid, *self.known.entry(pid).or_insert_with(|| find_orphan_owner(pid, context)))).collect()
+        orphans
+            .map(|pid| (pid, *self.known.entry(pid).or_insert_with(|| find_orphan_owner(pid, context))))
+            .collect()
     }
 }
 

@@ -94,7 +94,9 @@ impl Starter {
             .flat_map(ScriptTmpDirs::variable_names)
             .for_each(|name| job.env.set_shared_path_var(name, None));
         match tmpdir::create_step_tmpdir(hello) {
-            Ok(vars) => vars.into_iter().for_each(|(name, dir)| job.env.set_shared_path_var(name, Some(&dir))),
+            Ok(vars) => {
+                vars.into_iter().for_each(|(name, dir)| job.env.set_shared_path_var(name, Some(&dir)))
+            }
             Err(error) => self.control.send_notice(format!("cannot make the job's TMPDIR: {error}")),
         }
     }

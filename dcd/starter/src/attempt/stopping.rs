@@ -33,8 +33,11 @@ impl Starter {
         let spawned = self.spawned_pids(key);
         let mut roots = self.attempt_processes(key);
         roots.retain(|pid| !spawned.contains(pid));
-        let tree =
-            if i32::from(signal) == SIGCONT { Vec::new() } else { tree::snapshot_process_tree(&roots, signal) };
+        let tree = if i32::from(signal) == SIGCONT {
+            Vec::new()
+        } else {
+            tree::snapshot_process_tree(&roots, signal)
+        };
         let StopPlan { process_actions, awaited_programs } = StopPlan::new(&tree, group);
         let with = |requested: ProcessStopAction| {
             tree.iter()

@@ -187,7 +187,10 @@ impl Starter {
         Ok(process)
     }
 
-    pub(crate) fn launch_args_and_env(&self, key: AttemptKey) -> Result<LaunchArgsAndEnv, ProcessLaunchError> {
+    pub(crate) fn launch_args_and_env(
+        &self,
+        key: AttemptKey,
+    ) -> Result<LaunchArgsAndEnv, ProcessLaunchError> {
         let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else {
             return Err(UNKNOWN_ATTEMPT_ERROR);
         };
@@ -518,7 +521,10 @@ impl Starter {
         }
         let report = self.table.get(key).and_then(|entry| entry.report);
         if report.is_some_and(|report| report.outcome == Outcome::OutOfMemory) {
-            self.write_to_script_stderr(key, "out of memory: a process of the script was killed; raise --mem");
+            self.write_to_script_stderr(
+                key,
+                "out of memory: a process of the script was killed; raise --mem",
+            );
         }
         let event = if self.has_leftovers_to_await(key) { AttemptEvent::Left } else { AttemptEvent::Exited };
         self.on_attempt_event(key, event);

@@ -270,8 +270,12 @@ fn find_gang_restart_sets(
         helper_events.send(HelperEvent::Notice(line));
     }
     // The previous set is not passed to ranks: a single rank that used it would no longer match the others.
-    let origin =
-        |from| restart_checkpoint_from_choice(spool, CheckpointChoice { from: Some(from), older: None, skipped: Vec::new() });
+    let origin = |from| {
+        restart_checkpoint_from_choice(
+            spool,
+            CheckpointChoice { from: Some(from), older: None, skipped: Vec::new() },
+        )
+    };
     let of_set = |(restart, files): (Restart, Vec<ValidCheckpoint>)| {
         let origins = of.iter().zip(files).filter_map(|((key, _), from)| Some((*key, origin(from)?)));
         (restart, origins.collect())

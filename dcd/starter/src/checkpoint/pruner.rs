@@ -5,7 +5,7 @@
 use super::lookups::{CHECKPOINTS_KEPT, HelperEvent, HelperEventSender};
 use super::safe_sets::{SafeSetAgreement, SafeSetContribution};
 use dc_model::{JobUuid, SubtaskId};
-use dc_spool::checkpoint::{CheckpointStore, CHECKPOINT_SETS_MAX};
+use dc_spool::checkpoint::{CHECKPOINT_SETS_MAX, CheckpointStore};
 use dc_spool::layout;
 use dc_sys::files::{FileError, OpenDir};
 use nix::errno::Errno;
@@ -67,10 +67,12 @@ impl GangCheckpointSets {
             let later = checkpoints.list_checkpoint_sets(&self.subtasks)?;
             held.extend(later.into_iter().filter(|set| Some(set) > sets.last()));
         }
-        checkpoints.prune_checkpoint_sets(&self.subtasks, self.recent_sets_to_keep(spool, checkpoints), &held).map(drop)
+        checkpoints
+            .prune_checkpoint_sets(&self.subtasks, self.recent_sets_to_keep(spool, checkpoints), &held)
+            .map(drop)
     }
 
-    /// How many recent sets to keep: where copies are awaited, those within [`COPY_LAG`] of the newest, and one more.
+    /// How many recent sets to keep: where copies are awaited, those within [`CHECKPOINT_COPY_LAG`] of the newest, and one more.
     fn recent_sets_to_keep(&self, spool: &Path, checkpoints: &CheckpointStore) -> usize {
         if self.agreement.as_ref().is_some_and(SafeSetAgreement::is_comparing_newest_sets) {
             return RECENT_CHECKPOINT_SETS_MAX;
@@ -83,7 +85,8 @@ impl GangCheckpointSets {
         let times: Vec<_> =
             checkpoints.list(*first).unwrap_or_default().into_iter().filter_map(written).collect();
         let Some(newest) = times.last() else { return CHECKPOINTS_KEPT };
-        let recent = times.iter().filter(|at| newest.duration_since(**at).unwrap_or_default() < CHECKPOINT_COPY_LAG);
+        let recent =
+            times.iter().filter(|at| newest.duration_since(**at).unwrap_or_default() < CHECKPOINT_COPY_LAG);
         (recent.count() + 1).clamp(CHECKPOINTS_KEPT, RECENT_CHECKPOINT_SETS_MAX)
     }
 }

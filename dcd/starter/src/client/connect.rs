@@ -102,7 +102,8 @@ pub(super) fn connect_socket(dir: &Path) -> Result<OwnedFd, StarterConnectError>
         Err(Errno::EAGAIN) => return Err(StarterConnectError::NotReady { dir: name() }),
         Err(Errno::ENOENT | Errno::ECONNREFUSED) => {
             // A starter takes its lock first: if it is held, the starter will listen in a moment.
-            let held = is_starter_lock_held(&fd).map_err(|e| os(Errno::from_raw(e.raw_os_error().unwrap_or(0))))?;
+            let held =
+                is_starter_lock_held(&fd).map_err(|e| os(Errno::from_raw(e.raw_os_error().unwrap_or(0))))?;
             let dir = name();
             return Err(match held {
                 Some(true) => StarterConnectError::NotReady { dir },

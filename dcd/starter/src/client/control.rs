@@ -57,7 +57,8 @@ impl StarterControlClient {
     /// Wraps an existing connection, whose peer the caller has verified.
     #[must_use]
     pub fn from_socket(socket: OwnedFd, cursor: Option<ReportCursor>) -> Self {
-        let connection = StarterConnection::from_socket(socket, &ToStarter::Open(StarterConnectionKind::Control));
+        let connection =
+            StarterConnection::from_socket(socket, &ToStarter::Open(StarterConnectionKind::Control));
         Self { connection, cursor, seen_seq: None, version: 0, gpus: None }
     }
 

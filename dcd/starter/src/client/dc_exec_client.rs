@@ -78,7 +78,8 @@ impl DcExecClient {
         stderr: BorrowedFd<'_>,
     ) -> Result<Pid, DcExecClientError> {
         let first_lease_ms = u32::try_from(first_lease.as_millis()).unwrap_or(u32::MAX);
-        let request = DcExecRequest { digest, first_lease_ms, ..new_job_request(DcExecVerb::Start, user_job) };
+        let request =
+            DcExecRequest { digest, first_lease_ms, ..new_job_request(DcExecVerb::Start, user_job) };
         let (pid, reply) = self.send_request(&request, stderr, None)?;
         match reply {
             DcExecOutcome::Started => Ok(pid),

@@ -40,7 +40,10 @@ pub fn find_starters(jobs: &Path) -> io::Result<Vec<DiscoveredJobDir>> {
 ///
 /// # Errors
 /// When a directory of this user cannot be checked.
-pub fn find_starters_with_dc_exec(jobs: &Path, exec: Option<&DcExecClient>) -> io::Result<Vec<DiscoveredJobDir>> {
+pub fn find_starters_with_dc_exec(
+    jobs: &Path,
+    exec: Option<&DcExecClient>,
+) -> io::Result<Vec<DiscoveredJobDir>> {
     let entries = match std::fs::read_dir(jobs) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries?,

@@ -45,7 +45,8 @@ impl GpuAccessController {
             _ => return,
         };
         for launch in launches {
-            self.gpus_by_attempt.insert((launch.subtask, launch.attempt), gpu_indices(&launch.resources.devices));
+            self.gpus_by_attempt
+                .insert((launch.subtask, launch.attempt), gpu_indices(&launch.resources.devices));
         }
         self.apply_gpu_access();
     }

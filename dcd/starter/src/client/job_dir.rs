@@ -156,7 +156,12 @@ impl NodeJobDir {
         self.run_sweep_helper(exec, *of, true)
     }
 
-    fn run_sweep_helper(&self, exec: &DcExecClient, of: UserJob, does_kill: bool) -> io::Result<StarterLiveness> {
+    fn run_sweep_helper(
+        &self,
+        exec: &DcExecClient,
+        of: UserJob,
+        does_kill: bool,
+    ) -> io::Result<StarterLiveness> {
         let other = |error: StarterStartError| io::Error::other(error.to_string());
         let mut is_there = true;
         let started = PendingStarter::spawn_with(|output| match exec.sweep(of, does_kill, output)? {

@@ -70,8 +70,12 @@ impl Starter {
                 ToStarter::Lease { until_boottime_ns } => self.renew_lease(until_boottime_ns),
                 ToStarter::LeaseTerms(terms) => self.on_lease_terms(terms),
                 ToStarter::Resume => self.on_resume(),
-                ToStarter::StderrNotice { subtask, attempt, text } => self.on_stderr_message(subtask, attempt, text),
-                ToStarter::Save { subtask, attempt, within_ms } => self.on_checkpoint_requested(subtask, attempt, within_ms),
+                ToStarter::StderrNotice { subtask, attempt, text } => {
+                    self.on_stderr_message(subtask, attempt, text)
+                }
+                ToStarter::Save { subtask, attempt, within_ms } => {
+                    self.on_checkpoint_requested(subtask, attempt, within_ms)
+                }
                 ToStarter::TimeLimit { seconds } => self.on_time_limit_changed(seconds),
                 ToStarter::Close => return Ok(MessageBatchOutcome::Exit(StarterExitReason::Closed)),
                 _ => return Err(self.reject_client("a control connection does not take that message")),

@@ -86,7 +86,12 @@ fn relay_streams(
         if let (Some(status), None, None, true) = (status, &stdout.0, &stderr.0, is_free) {
             return Ok(status);
         }
-        let awaited = [stdin.poll_interest(), stdout.poll_interest(is_free), stderr.poll_interest(is_free), end.poll_interest(true)];
+        let awaited = [
+            stdin.poll_interest(),
+            stdout.poll_interest(is_free),
+            stderr.poll_interest(is_free),
+            end.poll_interest(true),
+        ];
         let [takes_input, has_output, has_errors, has_ended] = line.poll(awaited, u64::MAX)?;
         // After an error no more input is requested.
         if takes_input && stdin.write() == Ok(true) {

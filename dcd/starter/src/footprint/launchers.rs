@@ -53,7 +53,9 @@ impl MpiLauncherWatch {
         self.has_timer = youngest.is_some();
         if let Some(age) = youngest {
             let cost = cpu_time().saturating_sub(cpu_before);
-            let interval = (age / 4).clamp(LAUNCHER_SEARCH_INTERVAL_MIN, LAUNCHER_SEARCH_INTERVAL_MAX).max(cost * INTERVAL_PER_SEARCH_CPU_TIME);
+            let interval = (age / 4)
+                .clamp(LAUNCHER_SEARCH_INTERVAL_MIN, LAUNCHER_SEARCH_INTERVAL_MAX)
+                .max(cost * INTERVAL_PER_SEARCH_CPU_TIME);
             timers.set(now + interval, StarterTimer::CheckMpiLaunchers);
         }
     }

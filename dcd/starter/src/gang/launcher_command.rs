@@ -66,7 +66,11 @@ pub fn launcher_argv(
 }
 
 /// The environment variables that dc sets for the MPI launcher, which override the job's.
-pub fn launcher_env_vars(family: MpiFamily, directory: Option<&Path>, has: impl Fn(&str) -> bool) -> Vec<String> {
+pub fn launcher_env_vars(
+    family: MpiFamily,
+    directory: Option<&Path>,
+    has: impl Fn(&str) -> bool,
+) -> Vec<String> {
     let mut variables = Vec::new();
     match family {
         MpiFamily::OpenMpi => {
@@ -157,6 +161,9 @@ mod tests {
             line(MpiFamily::Mpich, &[0, 0, 1]),
             "/bin/x -n 2 -bind-to none -launcher fork -rmk user -hosts localhost /s rank : -n 1 /s rank"
         );
-        assert_eq!(launcher_env_vars(MpiFamily::Mpich, None, |name| name == "I_MPI_PIN"), ["MV2_ENABLE_AFFINITY=0"]);
+        assert_eq!(
+            launcher_env_vars(MpiFamily::Mpich, None, |name| name == "I_MPI_PIN"),
+            ["MV2_ENABLE_AFFINITY=0"]
+        );
     }
 }

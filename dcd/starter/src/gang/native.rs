@@ -243,7 +243,10 @@ impl Starter {
         let defaults = transports
             .into_iter()
             .chain(
-                native.interfaces.iter().flat_map(|it| LIBFABRIC_INTERFACE_VARS.map(|name| (name, &*it.fastest))),
+                native
+                    .interfaces
+                    .iter()
+                    .flat_map(|it| LIBFABRIC_INTERFACE_VARS.map(|name| (name, &*it.fastest))),
             )
             .chain(launcher_command::DISABLE_MPI_BINDING_VARS)
             .chain([DEFAULT_CHECKPOINT_BUDGET_VAR])
@@ -283,8 +286,10 @@ impl Starter {
         };
         let native = gang.native.as_ref().ok_or(launcher_error(Errno::ECHILD))?;
         let (may_spawn, hint) = (native.may_spawn(), native.mpi_mode);
-        let compat =
-            job.env.sets_compat_vars().then(|| compat_env::gang_vars(native.node, slot as u32, &gang.spec.nodes));
+        let compat = job
+            .env
+            .sets_compat_vars()
+            .then(|| compat_env::gang_vars(native.node, slot as u32, &gang.spec.nodes));
         let compat = to_cstrings(compat.unwrap_or_default());
         let own = [launcher_command::without_overridden(&own, &compat), compat, to_cstrings([list])].concat();
         let made = self.prepare_and_launch(lead_key, |launcher, plan| {
@@ -418,8 +423,9 @@ impl Starter {
     pub(crate) fn on_restart_sets_found(&mut self, sets: Vec<PickedCheckpointSet>) {
         let Some(nodes) = self.native_gang().map(|native| native.node_count).filter(|nodes| *nodes > 1)
         else {
-            return self
-                .on_checkpoint_set_chosen(sets.into_iter().next().map(|(_, origins)| origins).unwrap_or_default());
+            return self.on_checkpoint_set_chosen(
+                sets.into_iter().next().map(|(_, origins)| origins).unwrap_or_default(),
+            );
         };
         let mut w = ByteWriter::new();
         w.u32(sets.len() as u32);

@@ -9,7 +9,8 @@ use super::{GangStage, Starter, launcher_command, launcher_failure};
 use crate::STARTER_ROLE_ARG;
 use crate::pmix::protocol;
 use crate::pmix::protocol::{
-    FromPmixServer, JOB_WORLD_NUMBER, Member, PMIX_ROLE_ARG, PmixJobInfo, PmixWorldInfo, SESSION_DIR, ToPmixServer,
+    FromPmixServer, JOB_WORLD_NUMBER, Member, PMIX_ROLE_ARG, PmixJobInfo, PmixWorldInfo, SESSION_DIR,
+    ToPmixServer,
 };
 use dc_model::wire::{FrameBuffer, MpiFence};
 use dc_model::{CpuSet, Outcome};
@@ -104,7 +105,8 @@ impl Starter {
         } else {
             PMIX_SHARED_STORE_SETTING
         };
-        let store = (!launcher_command::is_env_var_set(job.env.shared_vars(), "PMIX_MCA_gds")).then_some(store);
+        let store =
+            (!launcher_command::is_env_var_set(job.env.shared_vars(), "PMIX_MCA_gds")).then_some(store);
         let env: Vec<_> = PMIX_SERVER_HWLOC_VARS.into_iter().chain(store).map(CString::from).collect();
         self.spawn_launcher(&argv[0], &argv, &env, std::io::stderr().as_fd(), Some(peer_end.as_fd()))?;
         drop(peer_end);
@@ -197,7 +199,9 @@ impl Starter {
                 self.post_to_services(MpiServicePost::Addresses { of, reply })
             }
             FromPmixServer::Connected(who) => {
-                native.with_member_pmi_slot(who, |server, slot| server.set_phase(slot, MpiRankPhase::Initialized));
+                native.with_member_pmi_slot(who, |server, slot| {
+                    server.set_phase(slot, MpiRankPhase::Initialized)
+                });
                 self.kill_stranded_ranks();
             }
             FromPmixServer::Finalized(who) => {

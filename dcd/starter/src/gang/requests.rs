@@ -3,7 +3,8 @@
 
 use super::native::ExchangeWaiter;
 use super::services::{
-    GangServices, MpiRequestId, ServiceRoundContribution, SPAWNED_PROCESSES_MAX, MpiServiceEffect, MpiServicePost,
+    GangServices, MpiRequestId, MpiServiceEffect, MpiServicePost, SPAWNED_PROCESSES_MAX,
+    ServiceRoundContribution,
 };
 use super::{GangDeadline, Starter};
 use crate::pmix::protocol::{
@@ -112,8 +113,12 @@ impl Starter {
         let (spare, free) = self.spare_cores();
         let native = self.native_gang()?;
         let requests = &mut native.requests;
-        let part =
-            ServiceRoundContribution { node: native.node, spare, free, posts: std::mem::take(&mut requests.posts) };
+        let part = ServiceRoundContribution {
+            node: native.node,
+            spare,
+            free,
+            posts: std::mem::take(&mut requests.posts),
+        };
         requests.is_in_round = true;
         requests.rounds_started += 1;
         if native.node_count == 1 {
@@ -121,7 +126,11 @@ impl Starter {
             return None;
         }
         let (id, nodes) = (
-            MpiFenceId { attempt: native.attempt, group: SERVICE_ROUND_FENCE_GROUP, number: requests.rounds_started },
+            MpiFenceId {
+                attempt: native.attempt,
+                group: SERVICE_ROUND_FENCE_GROUP,
+                number: requests.rounds_started,
+            },
             native.node_count,
         );
         let mut w = ByteWriter::new();
@@ -160,7 +169,9 @@ impl Starter {
                 MpiServiceEffect::Reply(ticket, reply) if ticket.node == here => {
                     self.reply_to_requester(ticket, reply)
                 }
-                MpiServiceEffect::NotEnoughCores { ticket, requested, spare, free } if ticket.node == here => {
+                MpiServiceEffect::NotEnoughCores { ticket, requested, spare, free }
+                    if ticket.node == here =>
+                {
                     self.on_spawn_lacks_cores(ticket, requested, spare, free);
                 }
                 MpiServiceEffect::Reply(..) | MpiServiceEffect::NotEnoughCores { .. } => {}

@@ -1,5 +1,5 @@
 //! The services of a gang that span its nodes: published names, spawns, addresses on demand. All nodes keep the same
-//! state by applying the same rounds: in each, every node sends a [`RoundContribution`] and receives those of all. No
+//! state by applying the same rounds: in each, every node sends a [`ServiceRoundContribution`] and receives those of all. No
 //! I/O; `requests` runs the rounds and carries out their effects.
 
 use crate::pmix::protocol::{Member, MpiServiceReply, MpiServiceRequest, MpiSpawnRequest, MpiWireFormat};
@@ -55,7 +55,7 @@ layouts! { MpiWireFormat;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MpiServiceEffect {
     Reply(MpiRequestId, MpiServiceReply),
-    /// Start a world, each rank on its node. Every node answers with [`ServicePost::Started`].
+    /// Start a world, each rank on its node. Every node answers with [`MpiServicePost::Started`].
     Start {
         world: u32,
         nodes: Vec<u32>,
@@ -74,7 +74,7 @@ pub enum MpiServiceEffect {
         world: u32,
         error: String,
     },
-    /// Fetch a process's addresses; its node answers with [`ServicePost::Addresses`].
+    /// Fetch a process's addresses; its node answers with [`MpiServicePost::Addresses`].
     Fetch(Member),
 }
 
@@ -114,7 +114,9 @@ impl GangServices {
                     MpiServicePost::Request { number, request } => {
                         self.on_request(MpiRequestId { node, number }, request, &mut parts, &mut effects);
                     }
-                    MpiServicePost::Started { world, error } => effects.extend(self.on_world_started(world, error)),
+                    MpiServicePost::Started { world, error } => {
+                        effects.extend(self.on_world_started(world, error))
+                    }
                     MpiServicePost::Addresses { of, reply } => {
                         let tickets = self.fetches.remove(&of).unwrap_or_default();
                         effects.extend(
@@ -187,7 +189,8 @@ impl GangServices {
         parts: &mut [ServiceRoundContribution],
     ) -> MpiServiceEffect {
         let requested: u64 = spawn.programs.iter().map(|program| u64::from(program.count)).sum();
-        let sum = |of: fn(&ServiceRoundContribution) -> u32| parts.iter().map(|part| u64::from(of(part))).sum();
+        let sum =
+            |of: fn(&ServiceRoundContribution) -> u32| parts.iter().map(|part| u64::from(of(part))).sum();
         let (spare, free) = (sum(|part| part.spare), sum(|part| part.free));
         if requested == 0
             || requested > if self.may_oversubscribe { SPAWNED_PROCESSES_MAX.max(free) } else { free }
@@ -234,10 +237,18 @@ mod tests {
     const TICKET: MpiRequestId = MpiRequestId { node: 1, number: 7 };
 
     /// A round of three nodes with two spare cores each, in which node 1 posts.
-    fn run_round(services: &mut GangServices, free: [u32; 3], posts: &[MpiServicePost]) -> Vec<MpiServiceEffect> {
+    fn run_round(
+        services: &mut GangServices,
+        free: [u32; 3],
+        posts: &[MpiServicePost],
+    ) -> Vec<MpiServiceEffect> {
         let posts = |node| if node == 1 { posts.to_vec() } else { Vec::new() };
-        let part =
-            |node: u32| ServiceRoundContribution { node, spare: 2, free: free[node as usize], posts: posts(node) };
+        let part = |node: u32| ServiceRoundContribution {
+            node,
+            spare: 2,
+            free: free[node as usize],
+            posts: posts(node),
+        };
         services.apply_round([2, 0, 1].map(part).into())
     }
 

@@ -142,7 +142,9 @@ impl Starter {
             PmiServer::new(format!("{}-{number}", native.name), ranks, programs.clone(), &own_nodes);
         // With --oversubscribe the processes may be more than the cores.
         server.set_universe_size(
-            native.universe_size.max((native.worlds[&JOB_WORLD_NUMBER].rank_nodes.len() + nodes.len()) as u32),
+            native
+                .universe_size
+                .max((native.worlds[&JOB_WORLD_NUMBER].rank_nodes.len() + nodes.len()) as u32),
         );
         server.set_spawned(spawn.values);
         let bound =

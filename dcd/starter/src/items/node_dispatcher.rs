@@ -58,8 +58,9 @@ pub(crate) fn run_node_dispatcher(
         table.step(NodeDispatcherEvent::Dispatch);
         table.apply_commands().unwrap_or_else(|errno| table.fail(errno.desc()));
         dcrun_link.send(&mut table.out.to_dispatcher)?;
-        let mut ready =
-            table.wait([dcrun_link.poll_interest(), PollFd::new(listener.as_fd(), PollFlags::POLLIN)]).into_iter();
+        let mut ready = table
+            .wait([dcrun_link.poll_interest(), PollFd::new(listener.as_fd(), PollFlags::POLLIN)])
+            .into_iter();
         let mut next = || ready.next().unwrap_or(false);
         let (is_dcrun_ready, has_arrival) = (next(), next());
         for id in table.slots.keys().copied().collect::<Vec<_>>() {

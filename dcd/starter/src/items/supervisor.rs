@@ -1,8 +1,11 @@
 //! A rank of `dcrun --items`: runs one worker after another, with the rank's cores, limits and standard error.
 
-use super::{RELEASE_RANK_COMMAND, WORKER_SIGNALLED_FLAG, START_WORKER_COMMAND, RANK_STOPPED_REPORT, dispatcher_address, same_user_peer};
+use super::{
+    RANK_STOPPED_REPORT, RELEASE_RANK_COMMAND, START_WORKER_COMMAND, WORKER_SIGNALLED_FLAG,
+    dispatcher_address, same_user_peer,
+};
 use dc_host::process::syscalls::{
-    ProcessTermination, WaitTarget, reap, reap_blocking, signal_process, own_received_fd,
+    ProcessTermination, WaitTarget, own_received_fd, reap, reap_blocking, signal_process,
 };
 use dc_model::exit;
 use dc_sys::files::escaped;
@@ -115,7 +118,9 @@ impl WorkerSupervisor {
             let _ = poll(&mut fds, PollTimeout::NONE);
             if fds[0].any() == Some(true) {
                 match receive_command(dispatcher).as_ref().map(|(word, fds)| (*word, &fds[..])) {
-                    Some((START_WORKER_COMMAND, [input, output])) => self.worker = Some(self.start_worker(input, output)?),
+                    Some((START_WORKER_COMMAND, [input, output])) => {
+                        self.worker = Some(self.start_worker(input, output)?)
+                    }
                     other => return Ok(matches!(other, Some((RELEASE_RANK_COMMAND, _)))),
                 }
             }

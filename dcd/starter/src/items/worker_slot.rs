@@ -1,7 +1,7 @@
 //! The node dispatcher's handles of one rank: the supervisor's connection, and the pipes of its worker.
 
 use super::idle::{self, WorkerActivity};
-use super::{RELEASE_RANK_COMMAND, WORKER_SIGNALLED_FLAG, START_WORKER_COMMAND, RANK_STOPPED_REPORT};
+use super::{RANK_STOPPED_REPORT, RELEASE_RANK_COMMAND, START_WORKER_COMMAND, WORKER_SIGNALLED_FLAG};
 use dc_host::process::syscalls::bytes_readable;
 use dc_items::frame::ItemByteQueue;
 use dc_items::node_dispatcher::{DrainPollSchedule, ItemWorkerExit, ItemWorkerOrder, WorkerRankOutcome};

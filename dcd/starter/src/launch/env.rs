@@ -211,7 +211,8 @@ impl RankEnvironment {
         // The other selection variables are omitted: a runtime would apply them on top of the first.
         if self.host.hides_gpus || !among(&ids).is_empty() {
             // Intel's cards are known by number only.
-            let outer = self.user_gpu_selection.iter().find_map(|var| env_var_value(var, INTEL_SELECTOR_VARIABLE));
+            let outer =
+                self.user_gpu_selection.iter().find_map(|var| env_var_value(var, INTEL_SELECTOR_VARIABLE));
             let numbers = ids.iter().all(|id| id.parse::<u32>().is_ok()).then(|| ids.clone());
             let of_intel =
                 outer.map(|list| list.split(',').collect()).filter(|list: &Vec<_>| list.len() == ids.len());
@@ -252,7 +253,9 @@ impl RankEnvironment {
             set(format!("DC_BLOCK={block}"))?;
         }
         if self.compat {
-            for (name, value) in compat_env::per_rank_vars(launch.rank.0, local, launch.cores, self.position.node_count()) {
+            for (name, value) in
+                compat_env::per_rank_vars(launch.rank.0, local, launch.cores, self.position.node_count())
+            {
                 set(format!("{name}={value}"))?;
             }
             // How many ranks other nodes can have is not known here: taken to be as many.

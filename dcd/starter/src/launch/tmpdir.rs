@@ -160,7 +160,8 @@ fn run_name(launch: &AttemptLaunch) -> String {
 pub fn create_step_tmpdir(hello: &StarterHello) -> io::Result<Vec<(&'static str, PathBuf)>> {
     let inherited = env_value(&hello.env, TMPDIR_VARIABLES[0]).filter(|_| !hello.host.is_script);
     let (Some(place), Some(given)) = (&hello.placement, inherited) else { return Ok(Vec::new()) };
-    let (Some(top), Some(run_name)) = (path_from_bytes(given).parent(), path_from_bytes(given).file_name()) else {
+    let (Some(top), Some(run_name)) = (path_from_bytes(given).parent(), path_from_bytes(given).file_name())
+    else {
         return Ok(Vec::new());
     };
     let dir = create_run_dir(&run_list_path(top, &place.host), run_name)?;

@@ -20,7 +20,8 @@ impl Starter {
     pub(crate) fn watch_for_mpi(&mut self, key: AttemptKey) {
         let is_wanted = self.hello.as_ref().is_some_and(|hello| hello.options.mpi == NodeMpiHint::Unexpected);
         if is_wanted && !std::mem::replace(&mut self.has_watched_for_mpi, true) {
-            self.timers.set(Instant::now() + FIRST_MPI_LIBRARY_CHECK_DELAY, StarterTimer::CheckMpiLibraries(key));
+            self.timers
+                .set(Instant::now() + FIRST_MPI_LIBRARY_CHECK_DELAY, StarterTimer::CheckMpiLibraries(key));
         }
     }
 
@@ -46,8 +47,8 @@ impl Starter {
         {
             return self.control.send_notice(UNEXPECTED_MPI_NOTICE);
         }
-        let interval =
-            (now.saturating_duration_since(process.started_at) / 4).clamp(FIRST_MPI_LIBRARY_CHECK_DELAY, MPI_LIBRARY_CHECK_INTERVAL_MAX);
+        let interval = (now.saturating_duration_since(process.started_at) / 4)
+            .clamp(FIRST_MPI_LIBRARY_CHECK_DELAY, MPI_LIBRARY_CHECK_INTERVAL_MAX);
         self.timers.set(now + interval, StarterTimer::CheckMpiLibraries(key));
     }
 }

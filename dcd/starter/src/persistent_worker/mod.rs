@@ -14,7 +14,9 @@ use dc_host::launch::ProcessLaunchError;
 use dc_host::process::syscalls::own_received_fd;
 use dc_model::wire::{AttemptLaunch, AttemptUsage, FromStarter};
 use dc_model::{JobUuid, Outcome};
-use dc_spool::kernel::next::{NEXT_ANSWER_BYTES_MAX, SubtaskDoneMessage, encode_env_changes, next_subtask_socket_name};
+use dc_spool::kernel::next::{
+    NEXT_ANSWER_BYTES_MAX, SubtaskDoneMessage, encode_env_changes, next_subtask_socket_name,
+};
 use fit::WorkerReuseObstacle;
 use nix::errno::Errno;
 use nix::sys::epoll::{Epoll, EpollCreateFlags, EpollEvent, EpollFlags, EpollTimeout};
@@ -60,7 +62,10 @@ impl PersistentWorkers {
         let open = || {
             let progress = format!("/proc/{}/fd/{}", std::process::id(), super::PROGRESS_FD);
             let listener = socket(AddressFamily::Unix, SockType::SeqPacket, SOCKET_FLAGS, None)?;
-            bind(listener.as_raw_fd(), &UnixAddr::new_abstract(&next_subtask_socket_name(job, progress.as_ref()))?)?;
+            bind(
+                listener.as_raw_fd(),
+                &UnixAddr::new_abstract(&next_subtask_socket_name(job, progress.as_ref()))?,
+            )?;
             listen(&listener, Backlog::MAXCONN)?;
             let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
             epoll.add(&listener, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER_TOKEN))?;
@@ -132,7 +137,8 @@ impl Starter {
         // The exec of a prelaunched process may not have been noticed yet.
         self.on_attempt_event(key, AttemptEvent::Freed);
         self.poll_pending_execs();
-        let (Ok(strings), Some((epoll, _))) = (self.launch_args_and_env(key), &self.persistent_workers.sockets)
+        let (Ok(strings), Some((epoll, _))) =
+            (self.launch_args_and_env(key), &self.persistent_workers.sockets)
         else {
             return;
         };

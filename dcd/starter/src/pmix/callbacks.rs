@@ -6,12 +6,12 @@
 use super::abi::{
     BYTES, DATA_ARRAY, ERROR, EXISTS, NOT_FOUND, NOT_SUPPORTED, PROC, PmixApp, PmixByteObject, PmixDataArray,
     PmixInfo, PmixInfoCallback, PmixLookupCallback, PmixModexCallback, PmixOpCallback, PmixProc,
-    PmixPublishedData, PmixSpawnCallback, PmixValue, SIZE, STRING, SUCCEEDED, SUCCESS, to_c_array, find_info,
-    slice_or_empty, copy_c_string, copy_c_string_list,
+    PmixPublishedData, PmixSpawnCallback, PmixValue, SIZE, STRING, SUCCEEDED, SUCCESS, copy_c_string,
+    copy_c_string_list, find_info, slice_or_empty, to_c_array,
 };
 use super::protocol::{
-    FromPmixServer, JOB_WORLD_NUMBER, Member, MpiServiceReply, MpiServiceRequest, MpiSpawnRequest, SpawnProgram,
-    encode,
+    FromPmixServer, JOB_WORLD_NUMBER, Member, MpiServiceReply, MpiServiceRequest, MpiSpawnRequest,
+    SpawnProgram, encode,
 };
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use nix::libc::{c_char, c_int, c_void};
@@ -116,7 +116,11 @@ fn start_call(
     SUCCESS
 }
 
-fn send_service_request(completion: PmixCompletion, callback_data: *mut c_void, request: MpiServiceRequest) -> c_int {
+fn send_service_request(
+    completion: PmixCompletion,
+    callback_data: *mut c_void,
+    request: MpiServiceRequest,
+) -> c_int {
     start_call(completion, callback_data, |ticket| FromPmixServer::MpiServiceRequest { ticket, request })
 }
 
@@ -198,7 +202,8 @@ extern "C" fn on_group(
     }
     // SAFETY: arrays come with their lengths; the name and the values are the library's.
     let (name, procs, data) = unsafe {
-        let data = find_info(slice_or_empty(infos, info_count), GROUP_ENDPOINT_DATA_KEY).and_then(|value| value.bytes());
+        let data = find_info(slice_or_empty(infos, info_count), GROUP_ENDPOINT_DATA_KEY)
+            .and_then(|value| value.bytes());
         (copy_c_string(name), slice_or_empty(procs, count), data.unwrap_or_default())
     };
     let (Some(members), Some(shared)) = (to_world_members(procs), SHARED.get()) else { return NOT_FOUND };
@@ -298,17 +303,23 @@ extern "C" fn on_spawn(
             args: copy_c_string_list(app.argv).into_iter().skip(1).collect(),
             count: u32::try_from(app.maxprocs).unwrap_or(0),
             env: copy_c_string_list(app.env),
-            directory: text(slice_or_empty(app.infos, app.info_count), "pmix.wdir").unwrap_or_else(|| copy_c_string(app.cwd)),
+            directory: text(slice_or_empty(app.infos, app.info_count), "pmix.wdir")
+                .unwrap_or_else(|| copy_c_string(app.cwd)),
             path: Vec::new(),
         };
         MpiSpawnRequest {
             programs: slice_or_empty(apps, count).iter().map(program).collect(),
             values: Vec::new(),
             // Since version 5 Open MPI names itself "ompi5".
-            strands_others: text(slice_or_empty(infos, info_count), "pmix.pers").is_none_or(|name| name == b"ompi"),
+            strands_others: text(slice_or_empty(infos, info_count), "pmix.pers")
+                .is_none_or(|name| name == b"ompi"),
         }
     };
-    send_service_request(PmixCompletion::Spawn(done), callback_data, MpiServiceRequest::MpiSpawnRequest(spawn))
+    send_service_request(
+        PmixCompletion::Spawn(done),
+        callback_data,
+        MpiServiceRequest::MpiSpawnRequest(spawn),
+    )
 }
 
 /// Lends a value to libpmix, which calls the returned function with the pointer once it has finished with it.

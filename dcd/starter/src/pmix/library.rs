@@ -5,7 +5,7 @@
 
 use super::abi::{
     DATA_ARRAY, INFO, PROC_RANK, PmixDataArray, PmixInfo, PmixOpCallback, PmixProc, SUCCEEDED, SUCCESS,
-    UINT16, slice_or_empty, copy_c_string_list,
+    UINT16, copy_c_string_list, slice_or_empty,
 };
 use super::callbacks::CALLBACK_TABLE_LEN;
 use super::protocol::{FromPmixServer, Member, MpiServiceReply, PmixJobInfo, PmixWorldInfo, SESSION_DIR};
@@ -126,7 +126,10 @@ impl PmixLibrary {
                 PmixInfo::text("pmix.sys.tmpdir", &directory),
                 PmixInfo::text("pmix.hname", &host),
             ];
-            check_pmix_status("PMIx_server_init", init(&raw const functions, settings.as_ptr(), settings.len()))?;
+            check_pmix_status(
+                "PMIx_server_init",
+                init(&raw const functions, settings.as_ptr(), settings.len()),
+            )?;
             let regex: PmixGenerateFn = std::mem::transmute(find(c"PMIx_generate_regex")?);
             let ppn: PmixGenerateFn = std::mem::transmute(find(c"PMIx_generate_ppn")?);
             let register_world: PmixRegisterNspaceFn =
@@ -192,7 +195,10 @@ impl PmixLibrary {
             unsafe {
                 let status = (self.register_rank)(&raw const who, uid, gid, null_mut(), None, null_mut());
                 check_pmix_status("PMIx_server_register_client", status)?;
-                check_pmix_status("PMIx_server_setup_fork", (self.setup_fork)(&raw const who, &raw mut environment))?;
+                check_pmix_status(
+                    "PMIx_server_setup_fork",
+                    (self.setup_fork)(&raw const who, &raw mut environment),
+                )?;
                 Ok(copy_c_string_list(environment))
             }
         };

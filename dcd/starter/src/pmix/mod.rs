@@ -54,7 +54,8 @@ fn serve(socket: &UnixStream) -> std::io::Result<()> {
 /// otherwise deadlock.
 fn start_reader(mut socket: UnixStream) -> std::io::Result<Receiver<ToPmixServer>> {
     let (sender, messages) = channel();
-    let (mut frames, mut bytes, mut message) = (FrameBuffer::default(), vec![0; SOCKET_READ_BYTES], Vec::new());
+    let (mut frames, mut bytes, mut message) =
+        (FrameBuffer::default(), vec![0; SOCKET_READ_BYTES], Vec::new());
     std::thread::Builder::new().spawn(move || -> Option<()> {
         loop {
             match socket.read(&mut bytes) {

@@ -95,7 +95,9 @@ impl OomDetector {
             self.logged_victims.iter().position(|logged_victim| *logged_victim == pid.as_raw())
         });
         let in_group = match &mut self.group {
-            Some((path, count)) => read_oom_kill_count(path).is_some_and(|now| count.has_increased(now, since)),
+            Some((path, count)) => {
+                read_oom_kill_count(path).is_some_and(|now| count.has_increased(now, since))
+            }
             None => false,
         };
         // A log that names only other processes is counter-evidence; one that names none may have lost lines.
@@ -122,7 +124,8 @@ impl OomDetector {
                 Ok(0) => return,
                 Ok(bytes) => {
                     let text = String::from_utf8_lossy(&line[..bytes]);
-                    if let Some(pid) = parse_oom_victim(&text).filter(|pid| !self.logged_victims.contains(pid))
+                    if let Some(pid) =
+                        parse_oom_victim(&text).filter(|pid| !self.logged_victims.contains(pid))
                         && self.logged_victims.len() < LOGGED_VICTIMS_MAX
                     {
                         self.logged_victims.push(pid);

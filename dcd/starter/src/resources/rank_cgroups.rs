@@ -39,7 +39,8 @@ impl RankConfinement {
 
     fn limits(&self, launch: &AttemptLaunch) -> RankCgroupLimits {
         let (given, host) = (&launch.resources, &self.host);
-        let own: Vec<u32> = given.devices.iter().filter(|it| it.kind == GPU_KIND).map(|it| it.index).collect();
+        let own: Vec<u32> =
+            given.devices.iter().filter(|it| it.kind == GPU_KIND).map(|it| it.index).collect();
         let hides =
             (host.hides_gpus || !own.is_empty()) && host.gpus.iter().all(|gpu| gpu.device_number.is_some());
         let others = (0..).zip(&host.gpus).filter(|(index, _)| hides && !own.contains(index));
@@ -60,9 +61,11 @@ impl Starter {
         }
         let mut controllers = parents::controllers_for_limits(requested);
         // Only root may deny devices.
-        controllers
-            .extend(hello.host.gpus.first().filter(|_| nix::unistd::geteuid().is_root()).map(|_| DEVICES_CONTROLLER));
-        let homes = parents::prepare_parent_cgroups(&controllers, self.serve.is_none().then(nix::unistd::getppid));
+        controllers.extend(
+            hello.host.gpus.first().filter(|_| nix::unistd::geteuid().is_root()).map(|_| DEVICES_CONTROLLER),
+        );
+        let homes =
+            parents::prepare_parent_cgroups(&controllers, self.serve.is_none().then(nix::unistd::getppid));
         let had = parents::enforceable_limits(&homes, requested);
         let lacks_memory = (had.memory, had.scripts) != (requested.memory, requested.scripts);
         for (what, _) in

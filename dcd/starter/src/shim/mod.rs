@@ -17,7 +17,8 @@ use nix::sys::socket::{
     socket,
 };
 use protocol::{
-    FromShim, GANG_VARIABLE, LAUNCH_MESSAGE, PRTE_LAUNCHER_VARS, REAP_MESSAGE, ShimLaunchSpec, SHIM_TOKEN_BYTES,
+    FromShim, GANG_VARIABLE, LAUNCH_MESSAGE, PRTE_LAUNCHER_VARS, REAP_MESSAGE, SHIM_TOKEN_BYTES,
+    ShimLaunchSpec,
 };
 use std::ffi::{CString, OsString};
 use std::fs::File;

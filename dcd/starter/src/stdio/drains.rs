@@ -111,7 +111,8 @@ impl OutputDrains {
             remaining_bytes: None,
             is_truncated: false,
         };
-        let thread = std::thread::Builder::new().name("drain".to_owned()).stack_size(DRAIN_THREAD_STACK_BYTES);
+        let thread =
+            std::thread::Builder::new().name("drain".to_owned()).stack_size(DRAIN_THREAD_STACK_BYTES);
         let run = move || {
             let file = if let DrainTarget::File(file, _) = &target { Some(Arc::clone(file)) } else { None };
             let failed = drain.run(target).err();

@@ -186,7 +186,10 @@ impl StreamFiles {
     /// The files of a launch's output streams, and whether the rank writes each directly.
     pub fn output_paths(&self, launch: &AttemptLaunch) -> impl Iterator<Item = (std::path::PathBuf, bool)> {
         let file = |pattern| {
-            Some((path_from_bytes(&self.expand_name(pattern, launch).ok()?).to_owned(), self.is_direct(pattern)))
+            Some((
+                path_from_bytes(&self.expand_name(pattern, launch).ok()?).to_owned(),
+                self.is_direct(pattern),
+            ))
         };
         self.stdout.iter().chain(&self.stderr).filter_map(file)
     }
@@ -391,7 +394,8 @@ fn reopen_for_reading(fd: &OwnedFd, name: &[u8]) -> Option<File> {
 
 fn open_for_reading(name: &[u8], offset: u64) -> Result<OwnedFd, StreamFileError> {
     let failed = |errno| StreamFileError::new("open", name, errno);
-    let fd = open(path_from_bytes(name), STREAM_FILE_OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty()).map_err(failed)?;
+    let fd = open(path_from_bytes(name), STREAM_FILE_OPEN_FLAGS | OFlag::O_RDONLY, Mode::empty())
+        .map_err(failed)?;
     match file_type(fstat(&fd).map_err(failed)?.st_mode) {
         SFlag::S_IFREG | SFlag::S_IFCHR | SFlag::S_IFBLK => {}
         SFlag::S_IFDIR => return Err(failed(Errno::EISDIR)),

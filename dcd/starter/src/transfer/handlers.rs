@@ -1,7 +1,7 @@
 //! Answers requests for checkpoints, in dcd and in a starter: list, send, store.
 
 use super::location::{CheckpointLocation, LISTED_PER_SUBTASK_MAX, PieceSink, oldest_and_newest};
-use dc_model::cluster::data::{CHUNK_BYTES_MAX, CHECKPOINT_COPIES_MAX, DataReply, DataRequest};
+use dc_model::cluster::data::{CHECKPOINT_COPIES_MAX, CHUNK_BYTES_MAX, DataReply, DataRequest};
 use dc_model::{Attempt, Restart, SubtaskId};
 use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::clock;

@@ -10,7 +10,7 @@ use dc_net::LinkConn;
 use dc_node_client::blocking::{BlockingConn, BlockingConnError};
 use dc_node_client::client::NodeDialTarget;
 use dc_node_client::dial::dial;
-use dc_spool::checkpoint::{CheckpointStore, CHECKPOINT_SETS_MAX};
+use dc_spool::checkpoint::{CHECKPOINT_SETS_MAX, CheckpointStore};
 use dc_sys::files::OpenDir;
 use std::path::Path;
 
@@ -67,7 +67,8 @@ impl<'a> CheckpointLocation<'a> {
         if !job_dir.belongs_to_other_user() {
             return CheckpointLocation::from_local_dir(job_dir.dir(), job_dir.job());
         }
-        let line = BlockingConn::dialled(conn.insert(super::open_data_connection(job_dir)?), CONNECT_TIMEOUT_NS)?;
+        let line =
+            BlockingConn::dialled(conn.insert(super::open_data_connection(job_dir)?), CONNECT_TIMEOUT_NS)?;
         Ok(Self::Remote(job_dir.job(), line))
     }
 
@@ -93,7 +94,10 @@ impl<'a> CheckpointLocation<'a> {
 impl CheckpointLocation<'_> {
     /// The checkpoints in a job's directory.
     pub fn from_local_dir(dir: &Path, job: JobUuid) -> Result<Self, BlockingConnError> {
-        OpenDir::open(dir).and_then(|dir| CheckpointStore::open(&dir, job)).map(Self::Local).map_err(refusal_error)
+        OpenDir::open(dir)
+            .and_then(|dir| CheckpointStore::open(&dir, job))
+            .map(Self::Local)
+            .map_err(refusal_error)
     }
 
     /// Lists the checkpoints of each subtask from attempts before the given one; at most [`LISTED_PER_SUBTASK_MAX`] for

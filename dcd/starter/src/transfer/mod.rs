@@ -12,7 +12,7 @@ pub mod location;
 use crate::client::NodeJobDir;
 use changes::CheckpointWatcher;
 use dc_model::cluster::MessageKindSpec;
-use dc_model::cluster::data::{DataReply, DataRequest, DATA_REQUEST_KINDS, DATA_REPLY_KINDS};
+use dc_model::cluster::data::{DATA_REPLY_KINDS, DATA_REQUEST_KINDS, DataReply, DataRequest};
 use dc_model::cluster::peer::{FROM_PEER_KINDS, TO_PEER_KINDS};
 use dc_model::codec::DecodeError;
 use dc_model::wire::{StarterConnectionKind, ToStarter};
@@ -68,7 +68,10 @@ pub fn open_data_connection(job_dir: &NodeJobDir) -> Result<LinkConn, BlockingCo
     open_starter_connection(job_dir, StarterConnectionKind::Data)
 }
 
-pub fn open_starter_connection(job_dir: &NodeJobDir, opening: StarterConnectionKind) -> Result<LinkConn, BlockingConnError> {
+pub fn open_starter_connection(
+    job_dir: &NodeJobDir,
+    opening: StarterConnectionKind,
+) -> Result<LinkConn, BlockingConnError> {
     let mut socket = UnixStream::from(job_dir.connect().map_err(connection_error)?);
     let mut first = Vec::new();
     ToStarter::Open(opening).encode(&mut first);
@@ -196,7 +199,9 @@ fn stream_checkpoint_changes(
     loop {
         let below: Vec<(SubtaskId, Attempt)> =
             changes.take_changed().into_iter().map(|(_, subtask)| (subtask, Attempt(u32::MAX))).collect();
-        for below in below.chunks(dc_model::cluster::data::CHECKPOINT_COPIES_MAX / location::LISTED_PER_SUBTASK_MAX) {
+        for below in
+            below.chunks(dc_model::cluster::data::CHECKPOINT_COPIES_MAX / location::LISTED_PER_SUBTASK_MAX)
+        {
             handlers::list_checkpoints(line, &mut [CheckpointLocation::from_local_dir(dir, job)?], below)?;
         }
         line.wait(changes.as_fd(), changes.next_scan_ns())?;

@@ -102,7 +102,11 @@ pub fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
         let (mut sums, keys) =
             (dial()?.accounting_sums(query)?, select_columns(columns::SUM_COLUMNS, &keys)?);
         sums.sort_by_cached_key(|sum| keys.iter().map(|key| (key.format_cell)(sum)).collect::<Vec<_>>());
-        let all = || to_json_line(&json!({"v": 1, "sums": sums.iter().map(accounting_row_to_json).collect::<Vec<_>>()}));
+        let all = || {
+            to_json_line(
+                &json!({"v": 1, "sums": sums.iter().map(accounting_row_to_json).collect::<Vec<_>>()}),
+            )
+        };
         printer.print_raw(&if cli.json { all()? } else { cli.render_rows(&columns, &sums)? })?;
         return Ok(0);
     }

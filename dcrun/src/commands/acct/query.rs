@@ -64,7 +64,10 @@ fn parse_states(given: &str) -> Result<Vec<String>, CliError> {
 
 pub fn parse_query_time(given: &str, now: &Zoned) -> Option<Timestamp> {
     if let Some(span) = given.strip_prefix("now-") {
-        return now.timestamp().checked_sub(SignedDuration::from_secs(begin_time::parse_duration_seconds(span)?)).ok();
+        return now
+            .timestamp()
+            .checked_sub(SignedDuration::from_secs(begin_time::parse_duration_seconds(span)?))
+            .ok();
     }
     if let Ok(with_offset) = given.parse() {
         return Some(with_offset);

@@ -84,7 +84,9 @@ fn parse_task_lines(bytes: &[u8]) -> Result<(Array, Vec<SubtaskArgs>), String> {
         }
         if !line.trim_ascii().is_empty() {
             indices.push(number);
-            lines.push(SubtaskArgs::from_iter([[&[VARIABLE_ENTRY_PREFIX][..], b"DC_ARRAY_LINE=", line].concat()]));
+            lines.push(SubtaskArgs::from_iter([
+                [&[VARIABLE_ENTRY_PREFIX][..], b"DC_ARRAY_LINE=", line].concat()
+            ]));
         }
     }
     if lines.is_empty() {

@@ -185,8 +185,9 @@ fn parse_annotation(text: &str) -> Result<String, String> {
 fn parse_signal_option(text: &str) -> Result<TimeLimitWarning, &'static str> {
     let (flags, rest) = text.split_once(':').unwrap_or(("", text));
     let flags = flags.to_ascii_uppercase();
-    let warning =
-        crate::run::request::parse_time_limit_warning(rest).ok().filter(|_| flags.chars().all(|flag| "BR".contains(flag)));
+    let warning = crate::run::request::parse_time_limit_warning(rest)
+        .ok()
+        .filter(|_| flags.chars().all(|flag| "BR".contains(flag)));
     let warning = warning.ok_or("wanted a signal and up to 65535 seconds, as in USR1@60 or B:USR1@60")?;
     Ok(TimeLimitWarning { leaders_only: flags.contains('B'), ..warning })
 }

@@ -8,7 +8,10 @@ use dc_model::syntax::size;
 
 /// Turns `--ntasks-per-gpu`, `--cpus-per-gpu` and `--mem-per-gpu` into `-n`, `-c` and `--mem`, and returns the new
 /// options with their layout. The error is a one-line message.
-pub fn resolve_per_gpu_options(options: &BatchOptions, nodes: &[NodeRow]) -> Result<(BatchOptions, BatchLayout), String> {
+pub fn resolve_per_gpu_options(
+    options: &BatchOptions,
+    nodes: &[NodeRow],
+) -> Result<(BatchOptions, BatchLayout), String> {
     let mut options = options.clone();
     let mut layout = BatchLayout::from_options(&options, nodes)?;
     let on_node = |layout: &BatchLayout, option: &str| {

@@ -70,9 +70,12 @@ fn bootstrap_shell_code(script: &BatchScript, exports: &str) -> Vec<u8> {
     text
 }
 
-/// Chooses the shell that runs [`bootstrap_code`], and its option. dash drops variables whose names it could not set
+/// Chooses the shell that runs [`bootstrap_shell_code`], and its option. dash drops variables whose names it could not set
 /// itself, such as exported functions. bash keeps them, and with `-p` does not even read them.
-fn choose_bootstrap_shell(script: &BatchScript, env: &[(OsString, OsString)]) -> (&'static str, &'static str) {
+fn choose_bootstrap_shell(
+    script: &BatchScript,
+    env: &[(OsString, OsString)],
+) -> (&'static str, &'static str) {
     let is_plain = |name: &[u8]| {
         !name.first().is_some_and(u8::is_ascii_digit)
             && name.iter().all(|it| it.is_ascii_alphanumeric() || *it == b'_')

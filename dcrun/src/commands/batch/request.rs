@@ -35,7 +35,8 @@ impl BatchRequest {
             .map_err(CliError::message)?;
         let waits = parse_start_conditions(options).map_err(CliError::message)?;
         let array = options.array.as_deref().map(BatchArray::parse).transpose().map_err(CliError::message)?;
-        let (options, layout) = per_gpu::resolve_per_gpu_options(options, nodes).map_err(CliError::message)?;
+        let (options, layout) =
+            per_gpu::resolve_per_gpu_options(options, nodes).map_err(CliError::message)?;
         remove_outer_job_variables(&mut from.vars, &options);
         let keeps_tmpdir = exports_tmpdir(&from.vars, &options);
         let (mut record, mut inputs) =

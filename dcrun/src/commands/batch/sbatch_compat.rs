@@ -18,7 +18,9 @@ pub const ALWAYS_EXPORTED_VARIABLES: [&str; 8] = [
 pub fn apply_export_option(given: &str, vars: &mut Vec<(OsString, OsString)>) -> Result<(), String> {
     let items: Vec<&str> = given.split(',').collect();
     if !items.iter().any(|item| item.eq_ignore_ascii_case("all")) {
-        vars.retain(|(name, _)| ALWAYS_EXPORTED_VARIABLES.iter().chain(&items).any(|exported| name == exported));
+        vars.retain(|(name, _)| {
+            ALWAYS_EXPORTED_VARIABLES.iter().chain(&items).any(|exported| name == exported)
+        });
     }
     for item in items {
         let (name, value) = item.split_once('=').map_or((item, None), |(name, value)| (name, Some(value)));

@@ -7,7 +7,7 @@ use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, batch
 use clap::Parser;
 use dc_client::{SchedulerConnection, enrol_for_nodes};
 use dc_model::cluster::FromClient;
-use dc_model::cluster::cron::{CronEntry, CronRequest, CronTable, CRON_TABLE_BYTES_MAX, CRON_TEXT_BYTES_MAX};
+use dc_model::cluster::cron::{CRON_TABLE_BYTES_MAX, CRON_TEXT_BYTES_MAX, CronEntry, CronRequest, CronTable};
 use dc_model::codec::ByteWriter;
 use dc_sys::files::escaped;
 use jiff::tz::TimeZone;
@@ -90,7 +90,8 @@ pub fn run(cli: DccronCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
 
 fn read_cron_table(file: &Path) -> Result<String, CliError> {
     let mut bytes = Vec::new();
-    let mut take = |source: &mut dyn Read| source.take(CRON_TEXT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
+    let mut take =
+        |source: &mut dyn Read| source.take(CRON_TEXT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
     let read = if file == Path::new("-") {
         take(&mut io::stdin())
     } else {

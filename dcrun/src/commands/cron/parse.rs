@@ -66,7 +66,8 @@ impl CronTableParser {
         match (split_first_word(line), parse_assignment(line)) {
             ((mark @ ("#DC" | "#SCRON"), rest), _) => {
                 self.options_line = Some(number);
-                let words = self.extract_cron_options(split_shell_words(rest).ok_or("a quote is not closed")?)?;
+                let words =
+                    self.extract_cron_options(split_shell_words(rest).ok_or("a quote is not closed")?)?;
                 let words = if mark == "#DC" {
                     words
                 } else {

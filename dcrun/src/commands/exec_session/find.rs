@@ -57,7 +57,11 @@ pub(super) fn find_jobs_started_here(sched: &SchedulerArgs) -> Result<Vec<ExecTa
     if jobs.is_empty() { Err(CliError::WithStatus(EXIT_PARTIAL_FAILURE, none.to_owned())) } else { Ok(jobs) }
 }
 
-fn find_job_by_uuid(sched: &SchedulerArgs, uuid: JobUuid, title: String) -> Result<Vec<ExecTargetJob>, CliError> {
+fn find_job_by_uuid(
+    sched: &SchedulerArgs,
+    uuid: JobUuid,
+    title: String,
+) -> Result<Vec<ExecTargetJob>, CliError> {
     if !dc_starter::exec_session::is_running_locally(uuid) {
         return find_job_at_schedulers(sched, JobRef::Uuid(uuid), &title, None);
     }
@@ -99,13 +103,16 @@ fn find_job_at_schedulers(
             connection.list_jobs(ids, false, &())?.into_iter().find(|row| is_it(row) && row.status.is_none());
         Ok::<_, CliError>(row.map(|row| (target, connection, row)))
     };
-    let configured = sched.find_scheduler_target(&dc_config::UserDirs::from_environment())?.map_or(Ok(None), ask);
+    let configured =
+        sched.find_scheduler_target(&dc_config::UserDirs::from_environment())?.map_or(Ok(None), ask);
     let sockets = private_scheduler_sockets().into_iter().filter(|_| sched.sched.is_none());
     // Ignore errors: a socket may belong to another host, or to a scheduler that was killed.
     let private = sockets.filter_map(|socket| {
-        ask(SchedulerArgs { sched: Some(socket.to_str()?.to_owned()), outage_wait: None }.scheduler_target().ok()?)
-            .ok()
-            .flatten()
+        ask(SchedulerArgs { sched: Some(socket.to_str()?.to_owned()), outage_wait: None }
+            .scheduler_target()
+            .ok()?)
+        .ok()
+        .flatten()
     });
     let mut found: Vec<_> = private.collect();
     match configured {

@@ -175,7 +175,8 @@ fn relay_streams(
             }
         }
         let signal_fd = Some((signals.as_fd(), PollFlags::POLLIN));
-        let awaited = [outputs[0].poll_interest(), outputs[1].poll_interest(), stdin.poll_interest(is_free), signal_fd];
+        let awaited =
+            [outputs[0].poll_interest(), outputs[1].poll_interest(), stdin.poll_interest(is_free), signal_fd];
         let [takes_output, takes_errors, has_input, has_signal] = line.poll(awaited, u64::MAX)?;
         for (output, _) in outputs.iter_mut().zip([takes_output, takes_errors]).filter(|it| it.1) {
             match output.write() {

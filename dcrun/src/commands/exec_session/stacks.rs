@@ -53,7 +53,9 @@ fn collect_backtraces(job: &ExecTargetJob) -> (BacktraceTree<'_>, BTreeMap<Strin
     let lock = || found.lock().unwrap_or_else(PoisonError::into_inner);
     let work = || {
         while let Some(host) = job.hosts.get(next.fetch_add(1, Ordering::Relaxed)) {
-            if let Err(why) = fetch_backtraces(job, host, |backtrace| lock().0.add_backtrace(&host.name, backtrace)) {
+            if let Err(why) =
+                fetch_backtraces(job, host, |backtrace| lock().0.add_backtrace(&host.name, backtrace))
+            {
                 lock().1.entry(why).or_default().push(&*host.name);
             }
         }

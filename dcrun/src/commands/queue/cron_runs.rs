@@ -15,7 +15,9 @@ const FOOTER_RUNS_MAX: u32 = 5;
 
 const NEXT_RUN_COLUMNS: &[TableColumn<NextCronRun>] = &[
     TableColumn::left_aligned("next", |it| {
-        next_run_time(it).map(|at| ListingTime::now_local().format_clock_at(at.as_second())).unwrap_or_default()
+        next_run_time(it)
+            .map(|at| ListingTime::now_local().format_clock_at(at.as_second()))
+            .unwrap_or_default()
     }),
     TableColumn::left_aligned("name", |it| it.name.clone()),
     TableColumn::left_aligned("user", owner_name),

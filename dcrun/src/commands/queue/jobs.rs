@@ -175,7 +175,8 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
         }
         let mut text = table::render_table(&columns, &lines, !cli.list.noheader);
         if !cli.list.noheader {
-            let count = |word: &'static str| (lines.iter().filter(|l| job_state_name(&l.row) == word).count(), word);
+            let count =
+                |word: &'static str| (lines.iter().filter(|l| job_state_name(&l.row) == word).count(), word);
             text += &format!(
                 "{}\n",
                 format_state_summary(

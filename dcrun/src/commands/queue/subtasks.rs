@@ -100,7 +100,9 @@ pub(super) fn list_subtasks(
     let columns = select_columns(SUBTASK_COLUMNS, names)?;
     let states = match cli.states.as_deref() {
         None | Some("all") => None,
-        Some(given) => Some(filter::parse_state_list(given, "subtask", &SubtaskState::ALL.map(SubtaskState::word))?),
+        Some(given) => {
+            Some(filter::parse_state_list(given, "subtask", &SubtaskState::ALL.map(SubtaskState::word))?)
+        }
     };
     let one = job.map(parse_job_ref).transpose()?;
     let job_filter = DcqueueJobFilter::from_cli(cli, None)?;

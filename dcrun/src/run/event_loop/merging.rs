@@ -16,7 +16,8 @@ impl<B: Backend> RunLoop<B> {
         let files_max = self.backend.open_file_limits();
         let reporter = self.backend.reporter();
         let (record, entries) = (&reporter.record, &reporter.job.durable().subtasks);
-        let (is_complete, parts) = (only.is_none(), only.unwrap_or_else(|| merge_parts_of_job(record, entries)));
+        let (is_complete, parts) =
+            (only.is_none(), only.unwrap_or_else(|| merge_parts_of_job(record, entries)));
         let (job, sheet, targets) =
             (record.uuid, table_for_job(record, entries), record.options.merges.clone());
         let (blocks, command_context) =
@@ -113,7 +114,8 @@ pub(super) fn result_count_phrase(count: usize) -> String {
 
 /// Formats the message about subtask results that the merge has refused.
 fn refused_results_message(subtasks: &[SubtaskId], is_resumable: bool) -> String {
-    let shown: Vec<String> = subtasks.iter().take(REFUSED_SUBTASKS_SHOWN_MAX).map(SubtaskId::to_string).collect();
+    let shown: Vec<String> =
+        subtasks.iter().take(REFUSED_SUBTASKS_SHOWN_MAX).map(SubtaskId::to_string).collect();
     let more = subtasks.len() - shown.len();
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     let plural = if subtasks.len() > 1 { "s" } else { "" };

@@ -8,7 +8,9 @@ mod partial;
 mod requeue;
 mod shutdown;
 
-pub use backend::{Backend, OutputDrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary};
+pub use backend::{
+    Backend, LoopAction, MergeVerdict, OutputDrainState, ResultLocation, RunEnd, RunExitSummary,
+};
 
 use super::history::HistoryWriter;
 use super::items::ItemPumpHandle;
@@ -106,7 +108,10 @@ pub fn run_job_to_end<B: Backend>(
     print_startup_warnings(&prepared, &run_options, is_resumable);
     let is_requeued = at.var("SLURM_RESTART_COUNT").is_some_and(|count| !count.is_empty() && count != "0");
     let begins_anew = is_requeued && !run_options.continues && prepared.account.next_run() <= 1;
-    if begins_anew && prepared.record.expects_checkpoints_or_results() && run_options.verbosity > Verbosity::Quiet {
+    if begins_anew
+        && prepared.record.expects_checkpoints_or_results()
+        && run_options.verbosity > Verbosity::Quiet
+    {
         messages::print_message(
             "the batch script was requeued, and this job starts from its beginning: with --continue DIR it keeps its \
              checkpoints and results",

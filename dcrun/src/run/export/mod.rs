@@ -85,7 +85,11 @@ pub enum PlanExportError {
         mom_layout::TILE_SIDE_MIN
     )]
     NoLayout { ranks: u32 },
-    #[error("--plan=mom takes at most {} ranks and {} cells", mom_layout::LAYOUT_RANKS_MAX, mom_layout::GRID_CELLS_MAX)]
+    #[error(
+        "--plan=mom takes at most {} ranks and {} cells",
+        mom_layout::LAYOUT_RANKS_MAX,
+        mom_layout::GRID_CELLS_MAX
+    )]
     TooLarge,
     #[error(transparent)]
     Write(#[from] io::Error),

@@ -144,7 +144,11 @@ pub struct AnswerLogWriter {
 impl AnswerLogWriter {
     pub fn append(&mut self, records: &[u8]) -> Result<(), FileError> {
         if self.file.is_none() {
-            let file = AppendOnlyFile::create(&self.dir, layout::answer_log_file_name(self.number), layout::FILE_MODE)?;
+            let file = AppendOnlyFile::create(
+                &self.dir,
+                layout::answer_log_file_name(self.number),
+                layout::FILE_MODE,
+            )?;
             self.file.insert(file).append(&segment_header(self.job.0))?;
         }
         self.file.as_mut().map_or(Ok(()), |file| file.append(records))
@@ -156,7 +160,9 @@ impl AnswerLogWriter {
 
     /// Removes the answer log segments of all runs.
     pub fn remove_all(self) -> Result<(), FileError> {
-        list_segment_numbers(&self.dir)?.into_iter().try_for_each(|it| self.dir.remove(layout::answer_log_file_name(it)).map(drop))?;
+        list_segment_numbers(&self.dir)?
+            .into_iter()
+            .try_for_each(|it| self.dir.remove(layout::answer_log_file_name(it)).map(drop))?;
         self.dir.sync()
     }
 }

@@ -131,7 +131,10 @@ impl ItemConnections {
             let (site, job, request) = (link.site.clone(), self.job, self.request.clone());
             let commands = self.commands.clone();
             let work = move || {
-                commands.push(ItemPumpCommand::Dialled(site.node, connect_to_node_dispatcher(&site, job, &request).map(Box::new)))
+                commands.push(ItemPumpCommand::Dialled(
+                    site.node,
+                    connect_to_node_dispatcher(&site, job, &request).map(Box::new),
+                ))
             };
             if let Err(error) = std::thread::Builder::new().name("dial".to_owned()).spawn(work) {
                 self.commands.push(ItemPumpCommand::Dialled(link.site.node, Err(error.to_string())));
@@ -181,7 +184,11 @@ impl ItemConnections {
     }
 }
 
-fn connect_to_node_dispatcher(site: &ItemNode, job: JobUuid, request: &DataRequest) -> Result<LinkConn, String> {
+fn connect_to_node_dispatcher(
+    site: &ItemNode,
+    job: JobUuid,
+    request: &DataRequest,
+) -> Result<LinkConn, String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let mut conn = match &site.route {
         None => dc_starter::exec_session::connect(job, true)

@@ -188,7 +188,9 @@ impl ItemPump {
                     self.finish_answer_output(AnswerOutputEnd::Invalid)
                 }
                 dispatcher::ItemDispatcherNotice::Finished { .. }
-                | dispatcher::ItemDispatcherNotice::Fault { .. } => self.finish_answer_output(AnswerOutputEnd::Partial),
+                | dispatcher::ItemDispatcherNotice::Fault { .. } => {
+                    self.finish_answer_output(AnswerOutputEnd::Partial)
+                }
                 dispatcher::ItemDispatcherNotice::WorkerDied { .. }
                 | dispatcher::ItemDispatcherNotice::SetAside { .. } => {}
             }
@@ -310,7 +312,11 @@ impl ItemPump {
             Err(AnswerWriteError::Other(text)) => self.notices.push(fault_message(text)),
         }
         (self.is_settled, self.is_ending) = (true, true);
-        self.step_dispatcher(if is_complete { ItemDispatcherEvent::Release } else { ItemDispatcherEvent::Stop });
+        self.step_dispatcher(if is_complete {
+            ItemDispatcherEvent::Release
+        } else {
+            ItemDispatcherEvent::Stop
+        });
         self.notices.push(ItemPumpEvent::Settled { is_complete }.into());
     }
 }

@@ -82,8 +82,8 @@ impl ItemReader {
 
     /// Estimates the total number of items; 0 if unknown.
     pub fn estimated_total(&self) -> u64 {
-        let all =
-            u128::from(self.input.next_item_number()) * u128::from(self.len_bytes.unwrap_or(0).max(self.read_bytes));
+        let all = u128::from(self.input.next_item_number())
+            * u128::from(self.len_bytes.unwrap_or(0).max(self.read_bytes));
         all.checked_div(self.read_bytes.into()).filter(|_| self.len_bytes.is_some()).unwrap_or(0) as u64
     }
 

@@ -79,7 +79,8 @@ impl AnswerSink {
         if own_descriptor::resolve_descriptor(path).is_some()
             || path.metadata().is_ok_and(|meta| !meta.is_file())
         {
-            let file = own_descriptor::open_for_writing(path).map_err(|error| write_error_for_path(path, &error))?;
+            let file =
+                own_descriptor::open_for_writing(path).map_err(|error| write_error_for_path(path, &error))?;
             return Ok(Self::Stream(path.to_owned(), file));
         }
         AtomicFile::for_target(path).map(Self::File).map_err(other_write_error)
@@ -92,7 +93,9 @@ impl AnswerSink {
             Self::Console(pass) => pass
                 .write(false, bytes, MAILBOX_RECHECK_INTERVAL, || Ok(()))
                 .map_err(|_| AnswerWriteError::Console),
-            Self::Stream(path, file) => file.write_all(bytes).map_err(|error| write_error_for_path(path, &error)),
+            Self::Stream(path, file) => {
+                file.write_all(bytes).map_err(|error| write_error_for_path(path, &error))
+            }
             Self::File(file) => file.append(bytes).map_err(other_write_error),
         }
     }

@@ -116,5 +116,7 @@ pub fn script_env_var(work: &SubtaskSource) -> Option<(OsString, OsString)> {
 /// The program and arguments that sort standard input, and run this reducer on it.
 pub fn reduce_command(reducer: &OsStr) -> Vec<Vec<u8>> {
     let script = format!("{STAGES_SCRIPT}reduce \"$1\"");
-    [BASH_PATH.as_bytes(), b"-c", script.as_bytes(), b"reduce", reducer.as_bytes()].map(<[u8]>::to_vec).to_vec()
+    [BASH_PATH.as_bytes(), b"-c", script.as_bytes(), b"reduce", reducer.as_bytes()]
+        .map(<[u8]>::to_vec)
+        .to_vec()
 }

@@ -50,7 +50,9 @@ pub fn split_into_pieces(
         let (most, cost) = if is_packed { (u64::MAX, COMPRESSION_RATIO) } else { (piece_bytes, 1) };
         let named = [&[VARIABLE_ENTRY_PREFIX], "DC_MAP_FILE=".as_bytes(), name].concat();
         let path = cwd.join(file).as_os_str().as_bytes().to_vec();
-        for (offset, bytes) in piece_ranges(BufReader::new(opened), meta.len(), most).map_err(unreadable(file))? {
+        for (offset, bytes) in
+            piece_ranges(BufReader::new(opened), meta.len(), most).map_err(unreadable(file))?
+        {
             let numbers = [offset, bytes, meta.len()].map(|number| number.to_string());
             let numbers = numbers.into_iter().chain([meta.mtime().to_string()]).map(String::into_bytes);
             let args = [named.clone(), path.clone()].into_iter().chain(numbers).collect();

@@ -61,11 +61,18 @@ fn grid_failure(why: impl std::fmt::Display) -> MergeFailure {
 }
 
 /// Builds the NetCDF metadata of a merged grid file from the domain's file.
-fn netcdf_output_metadata(domain_file: &DomainFile, names: Option<&str>) -> Result<NetCdfOutput, MergeFailure> {
+fn netcdf_output_metadata(
+    domain_file: &DomainFile,
+    names: Option<&str>,
+) -> Result<NetCdfOutput, MergeFailure> {
     let (frame, source) = domain_file
         .netcdf_output_layout()
         .map_err(|error| grid_failure(format!("{}: {error}", escaped(&domain_file.file.path))))?;
-    Ok(NetCdfOutput::new(frame, source, names.and_then(NetCdfOutput::parse_variable_names).unwrap_or_default()))
+    Ok(NetCdfOutput::new(
+        frame,
+        source,
+        names.and_then(NetCdfOutput::parse_variable_names).unwrap_or_default(),
+    ))
 }
 
 /// Returns a note for the user on the layout or scale of a merged grid, if its file format does not record them.

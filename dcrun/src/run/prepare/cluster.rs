@@ -68,7 +68,8 @@ pub fn prepare_new_cluster_job(
         ExecutionSite::Cluster(&offer),
     )?;
     let record = &mut draft.record;
-    record.options.streams = adapt_streams_for_detach(std::mem::take(&mut record.options.streams), job.nodes.detach);
+    record.options.streams =
+        adapt_streams_for_detach(std::mem::take(&mut record.options.streams), job.nodes.detach);
     let mut files = broadcast::add_files_to_record(&job.nodes.bcast, &at.cwd, record)?;
     broadcast::use_copied_programs(record, &files);
     let (source, kept_bytes) = draft.stdin_source(at)?;

@@ -6,8 +6,8 @@ use super::kernel::program;
 use super::resources::machine::LocalMachine;
 use super::work::{BuiltSubtasks, build_subtasks};
 use super::{
-    ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction, build_run_inputs, kernel,
-    learned, mpi,
+    ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction, build_run_inputs,
+    kernel, learned, mpi,
 };
 use crate::messages;
 use crate::run::request::{NewJobRequest, RunOptions, SubtaskSource, Verbosity};
@@ -222,7 +222,10 @@ impl JobDraft {
 
     /// Returns the source of the ranks' stdin, and how many bytes of it are buffered for restarted attempts.
     pub fn stdin_source(&self, at: &ProcessEnv) -> Result<(StdinSource, u64), JobSetupError> {
-        Ok((stdin::rank_stdin_source(&self.record, false)?, stdin::parse_buffer_bytes(at.var("DC_STDIN_KEEP"))?))
+        Ok((
+            stdin::rank_stdin_source(&self.record, false)?,
+            stdin::parse_buffer_bytes(at.var("DC_STDIN_KEEP"))?,
+        ))
     }
 }
 
@@ -301,7 +304,10 @@ fn rank_environment(job: &NewJobRequest, cwd: &Path, at: &ProcessEnv) -> Inherit
 
 /// Builds the options stored in the job record: those that the user gave, and those derived from them.
 fn job_record_options(job: &NewJobRequest, ranks: u32, merges: Vec<MergeTarget>) -> JobOptions {
-    let streams = StreamOptions { original_stdin: stdin::detect_original_stdin(&job.options), ..job.options.streams.clone() };
+    let streams = StreamOptions {
+        original_stdin: stdin::detect_original_stdin(&job.options),
+        ..job.options.streams.clone()
+    };
     // Other ranks do not wait for each other: as many run as there are cores.
     let ranks_min = job.options.ranks_min.filter(|_| job.options.mpi.is_some());
     JobOptions { ranks, ranks_min, merges, streams, ..job.options.clone() }

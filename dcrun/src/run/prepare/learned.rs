@@ -110,7 +110,10 @@ impl KernelTimingStore {
         });
         let times = SubtaskTimesFile::for_job(record, at);
         let copy = domain
-            .filter(|it| times::job_grid_identity(record).is_some() && it.full_block().area() <= COPIED_DOMAIN_CELLS_MAX)
+            .filter(|it| {
+                times::job_grid_identity(record).is_some()
+                    && it.full_block().area() <= COPIED_DOMAIN_CELLS_MAX
+            })
             .cloned();
         let mut learning = Self {
             dir,
@@ -138,11 +141,12 @@ impl KernelTimingStore {
             _ => return,
         };
         let Some(subtask_ns) = times::predict_subtask_times(&found, record, domain) else { return };
-        let source = match (found.node_key == node_speed_key(&self.shape), found.arguments_key == self.arguments) {
-            (true, true) => PredictionSource::Same,
-            (true, false) => PredictionSource::OtherArguments,
-            (false, _) => PredictionSource::OtherNode,
-        };
+        let source =
+            match (found.node_key == node_speed_key(&self.shape), found.arguments_key == self.arguments) {
+                (true, true) => PredictionSource::Same,
+                (true, false) => PredictionSource::OtherArguments,
+                (false, _) => PredictionSource::OtherNode,
+            };
         if self.timings.as_ref().is_none_or(|timings| source <= timings.source) {
             let model =
                 self.timings.take().filter(|timings| timings.source == source).map(|timings| timings.model);

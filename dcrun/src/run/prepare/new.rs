@@ -4,7 +4,7 @@
 //! The job exists once its file `job` has been renamed into place. Only then are its cores chosen among the host's
 //! other dcruns, and claimed.
 
-use super::draft::{CheckedJobFiles, ExecutionSite, JobDraft, spans_nodes, generate_job_uuid};
+use super::draft::{CheckedJobFiles, ExecutionSite, JobDraft, generate_job_uuid, spans_nodes};
 use super::files::broadcast;
 use super::learned::{self, KernelTimingStore};
 use super::plan::{JobPlan, PredictionCores, predict_on_identical_nodes};
@@ -88,8 +88,9 @@ fn build_local_job(
     }
     let home = draft.create_directory(directory, &files, at)?;
     let record = &draft.record;
-    let others =
-        machine.topology().and_then(|topology| Ok((topology, machine.take_or_launch_starter(record.options.ranks, uuid)?)));
+    let others = machine
+        .topology()
+        .and_then(|topology| Ok((topology, machine.take_or_launch_starter(record.options.ranks, uuid)?)));
     let (topology, starter) = match others {
         Ok(others) => others,
         Err(error) => {

@@ -227,13 +227,18 @@ impl<'a> PredictionCores<'a> {
     ) -> JobPlan {
         let costs = subtask_costs_in_cells(&self.spec);
         let time = |id: SubtaskId| costs[id.index()].cells.div_ceil(costs[id.index()].cores.max(1).into());
-        let mut plan =
-            plan_in_cells(self, &costs, better_split, simulate_run(self, gang, PlacementTable::default(), time));
+        let mut plan = plan_in_cells(
+            self,
+            &costs,
+            better_split,
+            simulate_run(self, gang, PlacementTable::default(), time),
+        );
         if let Some(timings) = timings {
             let needs = &self.spec.needs;
             let subtask_ns: Vec<u64> =
                 (0..).zip(needs).map(|(id, need)| predict_subtask_ns(timings, id, *need)).collect();
-            let timed = simulate_run(self, gang, std::mem::take(&mut plan.placements), |id| subtask_ns[id.index()]);
+            let timed =
+                simulate_run(self, gang, std::mem::take(&mut plan.placements), |id| subtask_ns[id.index()]);
             let core_ns = subtask_ns.iter().zip(needs).map(|(ns, need)| ns.saturating_mul(need.cores.into()));
             (plan.assignments, plan.placements) = (timed.assignments, timed.places);
             plan.forecast = Some(TimeForecast {
@@ -249,8 +254,9 @@ impl<'a> PredictionCores<'a> {
     /// Estimates the time that the subtasks in `left` take, in ns, without a simulation: the mean load per slot, but at
     /// least the longest subtask. Used for jobs whose plan is not shown.
     fn estimate_time_left_ns(&self, left: impl Iterator<Item = SubtaskId>, timings: &KernelTimings) -> u64 {
-        let times =
-            left.filter_map(|id| Some(predict_subtask_ns(timings, id.index(), *self.spec.needs.get(id.index())?)));
+        let times = left.filter_map(|id| {
+            Some(predict_subtask_ns(timings, id.index(), *self.spec.needs.get(id.index())?))
+        });
         let (sum, longest) = times.fold((0, 0), |(sum, longest), ns| (sum + u128::from(ns), ns.max(longest)));
         let mean = u64::try_from(sum.div_ceil(self.concurrent_subtasks_max().into())).unwrap_or(u64::MAX);
         mean.max(longest).saturating_add(timings.extra_ns)
@@ -318,7 +324,8 @@ impl RunPrediction {
         let learning = KernelTimingStore::load(record, None, &cores.timing_topology(), at);
         let left = (0..).map(SubtaskId).zip(&state.subtasks).filter(|(_, entry)| entry.is_unfinished());
         let left = left.map(|(id, _)| id);
-        let predicted_ns = learning.timings.as_ref().map(|timings| cores.estimate_time_left_ns(left, timings));
+        let predicted_ns =
+            learning.timings.as_ref().map(|timings| cores.estimate_time_left_ns(left, timings));
         Self { plan: None, learning: Some(learning), predicted_ns }
     }
 }

@@ -5,7 +5,8 @@ use super::cluster::PreparedClusterJob;
 use super::files::stdin;
 use super::mpi::{self, MpiLauncher};
 use super::{
-    JobSetupError, PreparedJob, ProcessEnv, RunPrediction, draft, build_run_inputs, kernel, truncate_shared_outputs,
+    JobSetupError, PreparedJob, ProcessEnv, RunPrediction, build_run_inputs, draft, kernel,
+    truncate_shared_outputs,
 };
 use crate::run::request::RunOptions;
 use dc_client::JobBuilder;
@@ -61,12 +62,13 @@ pub fn prepare_step(
     options.streams.original_stdin = stdin::detect_original_stdin(&options);
     let subtasks = JobSubtasks::uniform(options.ranks, 1, options.cores).unwrap_or_default();
     let argv = argv.into_iter().map(OsStringExt::into_vec).collect();
-    let record = JobBuilder::new(draft::generate_job_uuid()?, dc_sys::hash::identify_bytes(&path, &[]), argv, cwd)
-        .name(Some(name))
-        .environment_and_limits(&vars, at.limits.clone())
-        .options(options)
-        .subtasks_and_domain(subtasks, None)
-        .build();
+    let record =
+        JobBuilder::new(draft::generate_job_uuid()?, dc_sys::hash::identify_bytes(&path, &[]), argv, cwd)
+            .name(Some(name))
+            .environment_and_limits(&vars, at.limits.clone())
+            .options(options)
+            .subtasks_and_domain(subtasks, None)
+            .build();
     let mut inputs = build_run_inputs(
         &record,
         run_options,

@@ -167,7 +167,10 @@ fn apply_default_memory(subtasks: JobSubtasks, memory: SubtaskMemory) -> Result<
 
 type TopologyProvider<'a> = &'a mut dyn FnMut() -> Result<Topology, JobSetupError>;
 
-fn build_plain_subtasks(job: &NewJobRequest, topology: TopologyProvider<'_>) -> Result<BuiltSubtasks, JobSetupError> {
+fn build_plain_subtasks(
+    job: &NewJobRequest,
+    topology: TopologyProvider<'_>,
+) -> Result<BuiltSubtasks, JobSetupError> {
     if job.options.cores > 1 {
         check_cores_per_subtask(job, &topology()?)?;
     }
@@ -267,8 +270,8 @@ fn build_from_domain(
 ) -> Result<BuiltSubtasks, JobSetupError> {
     let piped_domain = std::fs::metadata(file).is_ok_and(|meta| !meta.is_file());
     let piped_domain = piped_domain.then(|| with_signals_unblocked(|| read_user_file(file))).transpose()?;
-    let mesh =
-        file::read_mesh(file, piped_domain.as_deref(), meaning, selection).map_err(domain_file_error(file))?;
+    let mesh = file::read_mesh(file, piped_domain.as_deref(), meaning, selection)
+        .map_err(domain_file_error(file))?;
     let mut ranks = || {
         let topology = topology()?;
         check_cores_per_subtask(job, &topology)?;

@@ -77,7 +77,10 @@ pub fn parse_time_limit_warning(given: &str) -> Result<TimeLimitWarning, Request
 }
 
 /// Checks that the warning signal of `--signal` has a time limit to precede, and is not due before the job starts.
-pub fn check_time_limit_warning(warning: Option<TimeLimitWarning>, limit: Option<Duration>) -> Result<(), RequestError> {
+pub fn check_time_limit_warning(
+    warning: Option<TimeLimitWarning>,
+    limit: Option<Duration>,
+) -> Result<(), RequestError> {
     let Some(warning) = warning else { return Ok(()) };
     let before = Duration::from_millis(warning.before_ms);
     match limit {
@@ -115,7 +118,11 @@ mod tests {
             assert_eq!(parse_time_limit_warning(text), Ok(wanted), "{text}");
         }
         for text in ["", "@60", "USR3@60", "0@1", "65@1", "USR1@", "USR1@1m", "USR1@65536", "R:USR1", "B:"] {
-            assert_eq!(parse_time_limit_warning(text), Err(RequestError::Signal { given: text.to_owned() }), "{text:?}");
+            assert_eq!(
+                parse_time_limit_warning(text),
+                Err(RequestError::Signal { given: text.to_owned() }),
+                "{text:?}"
+            );
         }
     }
 

@@ -3,7 +3,8 @@
 use super::work::{SubtaskSource, parse_column_renames, parse_domain_arg, parse_split_option};
 use super::{
     ClusterOptions, DcrunTask, MpmdProgram, RESTARTS_MAX, RequestError, RunOptions, SubtaskMemory,
-    check_merges, cost, failure, items, parse_merge_targets, nodes, parse_count, parse_digits, placement, streams,
+    check_merges, cost, failure, items, nodes, parse_count, parse_digits, parse_merge_targets, placement,
+    streams,
 };
 use crate::run::cli::DcrunArgs;
 use dc_domain::HaloSpec;
@@ -109,7 +110,12 @@ pub(super) fn parse_new_job_task(
         _ if cli.commands.is_some() => SubtaskSource::Commands { file: cli.commands.unwrap_or_default() },
         (Some(given), _) => {
             let (meaning, file, selection) = parse_domain_arg(given)?;
-            SubtaskSource::Domain { file, meaning, selection, split: parse_split_option(cli.split.as_deref())? }
+            SubtaskSource::Domain {
+                file,
+                meaning,
+                selection,
+                split: parse_split_option(cli.split.as_deref())?,
+            }
         }
         (None, Some(file)) => SubtaskSource::List { file, columns },
         (None, None) => {

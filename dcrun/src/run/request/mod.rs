@@ -128,7 +128,8 @@ impl DcrunRequest {
         if let Some(id) = absent.and_then(|given| parse_digits(given.to_str()?)).filter(|_| may_be_number) {
             let detach = std::mem::take(&mut cli.detach);
             check_resume_options(&cli)?;
-            let task = DcrunTask::ResumeJob { id, force: cli.force, merges: parse_merge_targets(&cli)?, detach };
+            let task =
+                DcrunTask::ResumeJob { id, force: cli.force, merges: parse_merge_targets(&cli)?, detach };
             return Ok(Self { run_options, sched, task });
         }
         let task = match (&cli.report, &cli.resume) {

@@ -200,8 +200,10 @@ mod tests {
         for bad in ["%1 %i", "%é", "%99999999999999999999i", "%."] {
             assert_eq!(short(bad), None, "{bad}");
         }
-        let long =
-            draw(SlurmOutputFormat::parse_name_format("jobid,name:.3x,NAME:\x1f,Name:", FIELDS, "job"), "é\nab");
+        let long = draw(
+            SlurmOutputFormat::parse_name_format("jobid,name:.3x,NAME:\x1f,Name:", FIELDS, "job"),
+            "é\nab",
+        );
         assert_eq!(
             long.unwrap(),
             format!("{:20}NAMxNAME\x1fNAME\n{:20}é\\nxé\\nab\x1fé\\nab\n", "JOBID", "1")

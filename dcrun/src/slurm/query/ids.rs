@@ -44,7 +44,9 @@ impl SlurmJobIdFilter {
     /// Parses lists of Slurm job ids into a filter. The error is the first invalid word.
     pub fn parse<'a>(lists: impl IntoIterator<Item = &'a String>) -> Result<Self, &'a str> {
         let mut ids = Self::default();
-        for word in lists.into_iter().flat_map(|list| list.split_whitespace()).flat_map(filter::split_comma_list) {
+        for word in
+            lists.into_iter().flat_map(|list| list.split_whitespace()).flat_map(filter::split_comma_list)
+        {
             let id = SlurmJobSpec::parse(word).ok_or(word)?;
             ids.0.entry(id.job).or_default().push(id);
         }

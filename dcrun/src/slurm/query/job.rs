@@ -5,7 +5,9 @@ use super::state::{PENDING, SlurmJobState};
 use super::values::{self, SlurmSizeUnit};
 use dc_cli::CliError;
 use dc_client::SchedulerConnection;
-use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, NOT_ENDED_MS};
+use dc_model::cluster::query::accounting::{
+    AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, NOT_ENDED_MS,
+};
 use dc_model::cluster::query::detail::{
     ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED_REASON,
 };
@@ -170,7 +172,10 @@ pub fn step_label(number: Option<u32>, id: u64) -> String {
 }
 
 /// Fetches the unfinished steps of these jobs, or of all jobs if `ids` is empty.
-pub fn fetch_job_steps(connection: &mut SchedulerConnection, ids: Vec<u64>) -> Result<Vec<SlurmStepRow>, CliError> {
+pub fn fetch_job_steps(
+    connection: &mut SchedulerConnection,
+    ids: Vec<u64>,
+) -> Result<Vec<SlurmStepRow>, CliError> {
     let all =
         connection.job_details(JobDetailFilter { ids, include_steps: true, ..JobDetailFilter::default() })?;
     let steps = all.into_iter().filter_map(|detail| {
@@ -330,8 +335,9 @@ impl SlurmJobRow {
     /// When the job became eligible to run and waited only for cores, in ms since 1970; 0 while something else blocks
     /// it.
     pub fn eligible_ms(&self) -> u64 {
-        let is_blocked = ["JobHeldUser", "JobHeldAdmin", "Dependency", NEVER_SATISFIED_REASON, "JobArrayTaskLimit"]
-            .contains(&self.reason());
+        let is_blocked =
+            ["JobHeldUser", "JobHeldAdmin", "Dependency", NEVER_SATISFIED_REASON, "JobArrayTaskLimit"]
+                .contains(&self.reason());
         if is_blocked { 0 } else { self.detail.submitted_ms.max(self.detail.begin_ms) }
     }
 

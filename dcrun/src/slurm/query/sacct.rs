@@ -145,8 +145,12 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     let mut known: BTreeMap<u64, Rc<SlurmJobRow>> =
         open.into_iter().map(|job| (job.detail.id, Rc::new(job))).collect();
     if table.has_any_field(FIELDS_NEEDING_SCHEDULER) || selection.include_files {
-        let ended =
-            job::fetch_job_rows(&mut connection, setup, JobDetailFilter { include_ended: true, ..selection }, &ids)?;
+        let ended = job::fetch_job_rows(
+            &mut connection,
+            setup,
+            JobDetailFilter { include_ended: true, ..selection },
+            &ids,
+        )?;
         ended.into_iter().for_each(|job| _ = known.entry(job.detail.id).or_insert_with(|| Rc::new(job)));
     }
     let unit = match cli.units.as_deref().and_then(|given| given.chars().next()) {

@@ -91,7 +91,8 @@ pub fn run(mut cli: ScancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, 
         if !cli.has_only_job_ids() {
             return failed_call_message("slurm_load_jobs error")(outage);
         }
-        let words = cli.jobs.iter().flat_map(|list| list.split_whitespace()).flat_map(filter::split_comma_list);
+        let words =
+            cli.jobs.iter().flat_map(|list| list.split_whitespace()).flat_map(filter::split_comma_list);
         let line = |id| format!("scancel: error: Kill job error on job id {}: {outage}\n", escaped(id));
         (words.map(line).collect(), outage.exit_status())
     })

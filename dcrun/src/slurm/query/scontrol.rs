@@ -243,7 +243,10 @@ impl ScontrolCli {
                     return printer.print_line(&format!("Node {name} not found")).map(|()| SLURM_EXIT_ERROR);
                 }
                 nodes.retain(|node| names.is_empty() || names.contains(&node.row.name));
-                (nodes.iter().map(|node| show::node_record(node, &partitions)).collect(), "No nodes in the system")
+                (
+                    nodes.iter().map(|node| show::node_record(node, &partitions)).collect(),
+                    "No nodes in the system",
+                )
             }
             "partitions" | "partitionname" => {
                 let mut partitions = node_fields::fetch_partitions(&mut connection, setup)?.0;

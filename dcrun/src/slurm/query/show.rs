@@ -43,7 +43,12 @@ pub fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
         format!("JobId={} {}JobName={}", job.raw_id(), array.unwrap_or_default(), detail.name),
         format!("UserId={}({}) GroupId={}({})", user.name, detail.uid, user.group, user.gid),
         format!("Priority={} Nice=0 Account={} QOS={}", job.priority(), text('a'), text('q')),
-        format!("JobState={} Reason={} Dependency={}", job.state.long_name, job.reason(), job.format_dependency()),
+        format!(
+            "JobState={} Reason={} Dependency={}",
+            job.state.long_name,
+            job.reason(),
+            job.format_dependency()
+        ),
         format!(
             "Requeue={} Restarts={} BatchFlag={} Reboot=0 ExitCode={}",
             u8::from(!detail.resource_request.no_requeue),

@@ -144,9 +144,11 @@ impl SqueueCli {
     ) -> Result<SlurmOutputFormat<R>, CliError> {
         match (&self.format, &self.fields) {
             (None, Some(given)) => SlurmOutputFormat::parse_name_format(given, fields, what),
-            (given, _) => {
-                SlurmOutputFormat::parse_letter_format(given.as_deref().unwrap_or(default_format), fields, what)
-            }
+            (given, _) => SlurmOutputFormat::parse_letter_format(
+                given.as_deref().unwrap_or(default_format),
+                fields,
+                what,
+            ),
         }
     }
 

@@ -19,7 +19,8 @@ pub fn exported_environment(
     let mut vars = own.clone();
     if !has("all") {
         vars.retain(|name, _| {
-            name.as_bytes().starts_with(b"SLURM_") || ALWAYS_EXPORTED_VARIABLES.iter().any(|retained| name == retained)
+            name.as_bytes().starts_with(b"SLURM_")
+                || ALWAYS_EXPORTED_VARIABLES.iter().any(|retained| name == retained)
         });
         let login = if has("nil") { ExportedVariables::new() } else { login_shell_variables(&own) };
         vars.extend(login);

@@ -80,9 +80,13 @@ fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     }
     let script = read_script(&DcbatchCli::from_arg_matches(&first)?)?;
     let header = directive_words(command, &script)?;
-    let words = header.iter().map(Into::into).chain(variables::options_from_environment(std::env::var_os)).chain(typed);
-    let matches =
-        parse_sbatch_words(command, words).map_err(|error| bad_option_error(options::clap_error_line(&error)))?;
+    let words = header
+        .iter()
+        .map(Into::into)
+        .chain(variables::options_from_environment(std::env::var_os))
+        .chain(typed);
+    let matches = parse_sbatch_words(command, words)
+        .map_err(|error| bad_option_error(options::clap_error_line(&error)))?;
     let mut cli = DcbatchCli::from_arg_matches(&matches)?;
     let mut warnings = slurm_only::check_slurm_only_options(&matches, &mut cli.options)?;
     if !matches.contains_id("ignore-pbs") {
@@ -163,8 +167,8 @@ fn resolve_script_path(given: &OsString) -> PathBuf {
 /// Returns the option words of the script's `#SBATCH` and `#DC` lines, after checking that each line parses.
 fn directive_words(command: &mut Command, script: &BatchScript) -> Result<Vec<String>, CliError> {
     let checked = script.directive_words(true, |_: DirectivePrefix, words| {
-        let matches =
-            parse_sbatch_words(command, words.iter().map(Into::into)).map_err(|error| options::clap_error_line(&error))?;
+        let matches = parse_sbatch_words(command, words.iter().map(Into::into))
+            .map_err(|error| options::clap_error_line(&error))?;
         match matches.get_raw("script").and_then(|mut words| words.next()) {
             Some(word) => Err(format!("Invalid directive found in batch script: {}", escaped(word))),
             None => Ok(words),

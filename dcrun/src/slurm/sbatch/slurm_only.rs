@@ -94,7 +94,10 @@ pub fn slurm_only_clap_args() -> impl Iterator<Item = Arg> {
 
 /// Applies sbatch's `--nodefile` and rejects the sbatch options that dc does not support. Returns a warning for options
 /// without effect.
-pub fn check_slurm_only_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result<Vec<String>, CliError> {
+pub fn check_slurm_only_options(
+    matches: &ArgMatches,
+    options: &mut BatchOptions,
+) -> Result<Vec<String>, CliError> {
     let given = |wanted: SbatchOptionSupport| {
         let named = SLURM_ONLY_OPTIONS
             .iter()
@@ -107,8 +110,8 @@ pub fn check_slurm_only_options(matches: &ArgMatches, options: &mut BatchOptions
     let lists = [&mut options.nodelist, &mut options.exclude];
     for (list, file) in lists.into_iter().zip([matches.get_one::<String>("nodefile"), None]) {
         if let Some(file) = file.or(list.as_ref().filter(|given| given.contains('/'))) {
-            let text =
-                std::fs::read_to_string(file).map_err(|why| slurm_error(format!("{}: {why}", escaped(file))))?;
+            let text = std::fs::read_to_string(file)
+                .map_err(|why| slurm_error(format!("{}: {why}", escaped(file))))?;
             let names = text.lines().flat_map(|line| line.split('#').next()).flat_map(str::split_whitespace);
             *list = Some(names.collect::<Vec<_>>().join(","));
         }

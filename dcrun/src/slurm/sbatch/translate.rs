@@ -12,7 +12,10 @@ use std::collections::BTreeSet;
 const NO_ARRAY_INDEX: u32 = u32::MAX - 1;
 
 /// Rewrites sbatch's option values for dcbatch. May return a warning.
-pub fn translate_sbatch_options(options: &mut BatchOptions, script: &str) -> Result<Option<String>, CliError> {
+pub fn translate_sbatch_options(
+    options: &mut BatchOptions,
+    script: &str,
+) -> Result<Option<String>, CliError> {
     options.is_slurm = true;
     let BatchOptions { queue, account, dependency, array, gres, nodelist, exclude, policy, .. } = options;
     let of_policy = [&mut policy.constraint, &mut policy.qos, &mut policy.reservation, &mut policy.licenses];

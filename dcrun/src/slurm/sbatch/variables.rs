@@ -54,7 +54,8 @@ mod tests {
             ("SBATCH_WAIT", ""),
             ("SBATCH_REQUEUE", "0"),
         ];
-        let found = options_from_environment(|name| set.iter().find(|var| var.0 == name).map(|var| var.1.into()));
+        let found =
+            options_from_environment(|name| set.iter().find(|var| var.0 == name).map(|var| var.1.into()));
         assert_eq!(found, ["--time", "5", "--job-name", "a b", "--wait"]);
     }
 

@@ -19,7 +19,8 @@ pub fn apply_per_gpu_counts(cli: &mut SrunCli, job: &EnclosingJob) -> Result<(),
     }
     let gpus = |cli: &SrunCli| {
         let plan = SrunStepPlan::new(&SrunCli { overcommit: true, ..cli.clone() }, job)?;
-        let on_node = resources_per_node(&cli.options, plan.nodes.nodes_min, plan.max_tasks_per_node())?.get(GPU_KIND);
+        let on_node =
+            resources_per_node(&cli.options, plan.nodes.nodes_min, plan.max_tasks_per_node())?.get(GPU_KIND);
         Ok::<_, String>((on_node, plan))
     };
     if let (Some(each), None) = (options.ntasks_per_gpu, &options.ntasks)
@@ -51,7 +52,8 @@ pub fn fill_step_request(
         options.gpus_per_task = options.gpus_per_task.or(job.gpus_per_task.clone());
     }
     let all = resources_per_node(&options, plan.nodes.nodes_min, tasks)?;
-    let gpus = if names_gpus || options.gpus_per_task.is_some() { all.get(GPU_KIND) } else { job.gpus_on_node };
+    let gpus =
+        if names_gpus || options.gpus_per_task.is_some() { all.get(GPU_KIND) } else { job.gpus_on_node };
     step_request.mem_bytes =
         step_memory_limit(cli, job, u64::from(tasks) * u64::from(plan.cores_per_task), gpus.unwrap_or(0))?;
     let by_count = options.ntasks_per_gpu.map(|tasks| format!("single:{tasks}"));

@@ -76,7 +76,9 @@ fn run() -> Result<u8, CliError> {
         .and_then(|id| id.to_str()?.parse().ok());
     let Some(id) = explicit_job_id(&cli, &process_env)?.or(own) else {
         if process_env.var(ALLOCATION_VARIABLE).is_some() && process_env.var(DC_JOB_ID_VARIABLE).is_none() {
-            return Err(slurm_error("this script has no SLURM_JOB_ID: submit it again, to an upgraded scheduler"));
+            return Err(slurm_error(
+                "this script has no SLURM_JOB_ID: submit it again, to an upgraded scheduler",
+            ));
         }
         let allocation = HeldAllocation::acquire(
             &split_off_job_options(&mut cli),
@@ -98,13 +100,17 @@ fn run() -> Result<u8, CliError> {
     // Programs such as Snakemake remove most of Slurm's variables before they call srun.
     let is_described = job::JOB_NODE_VARIABLES.iter().all(|name| process_env.var(name).is_some());
     if Some(id) != own || !is_described {
-        let variables = allocation::fetch_job_variables(&allocation::find_scheduler_for_allocation(&process_env, None)?, id, &signals)
-            .map_err(|why| {
-                slurm_error(format!(
-                    "Unable to confirm allocation for job {id}: {}",
-                    outage::failure_message(&why.into())
-                ))
-            })?;
+        let variables = allocation::fetch_job_variables(
+            &allocation::find_scheduler_for_allocation(&process_env, None)?,
+            id,
+            &signals,
+        )
+        .map_err(|why| {
+            slurm_error(format!(
+                "Unable to confirm allocation for job {id}: {}",
+                outage::failure_message(&why.into())
+            ))
+        })?;
         if Some(id) == own {
             process_env.vars.retain(|(name, _)| !job::JOB_NODE_VARIABLES.iter().any(|it| name == it));
             process_env.vars.extend(
@@ -219,8 +225,11 @@ fn exclude_nodes_lacking_features(
         signals,
         ask,
     )?;
-    let all =
-        job::EnclosingJob::from_env(process_env, &[]).map_err(slurm_error)?.nodes.into_iter().map(|(name, _)| name);
+    let all = job::EnclosingJob::from_env(process_env, &[])
+        .map_err(slurm_error)?
+        .nodes
+        .into_iter()
+        .map(|(name, _)| name);
     let lacking = all.filter(|name| matching.iter().all(|row| row.name != *name));
     let excluded: Vec<String> = cli.options.exclude.take().into_iter().chain(lacking).collect();
     cli.options.exclude = Some(excluded.join(",")).filter(|list| !list.is_empty());

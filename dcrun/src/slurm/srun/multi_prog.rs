@@ -47,6 +47,9 @@ mod tests {
     fn multi_prog_uses_first_matching_line_per_task() {
         let wanted = "case $SLURM_PROCID in\n1) exec 'a' '1/0' '$x y' \"$@\";;\n0) exec 'b' \"$@\";;\nesac";
         assert_eq!(build_multi_prog_script("# c\n1 a %t/%o '$x y'\n* b\n", 2).as_deref(), Ok(wanted));
-        assert!(build_multi_prog_script("0 a", 2).unwrap_err().ends_with("task 1") && build_multi_prog_script("0-2 a", 2).is_err());
+        assert!(
+            build_multi_prog_script("0 a", 2).unwrap_err().ends_with("task 1")
+                && build_multi_prog_script("0-2 a", 2).is_err()
+        );
     }
 }

@@ -257,8 +257,11 @@ pub(super) mod tests {
             ["x", "-K x", "-K0 x", "-K1 x", "--kill-on-bad=0 x"].map(|line| cli(line).kill_on_bad_exit);
         assert_eq!(kills, [None, Some(1), Some(0), Some(1), Some(0)]);
         assert_eq!(cli("-ul --cpu_bind=q prog -l -n 2").command, ["prog", "-l", "-n", "2"]);
-        let masks =
-            SrunStepPlan::new(&cli("-n5"), &job()).unwrap().parse_cpu_binding(Some("v,map_cpu:3,1,2")).unwrap().bind;
+        let masks = SrunStepPlan::new(&cli("-n5"), &job())
+            .unwrap()
+            .parse_cpu_binding(Some("v,map_cpu:3,1,2"))
+            .unwrap()
+            .bind;
         assert_eq!(masks, bind::parse("map_cpu:3,1,3,1,3").unwrap().bind);
     }
 }

@@ -169,7 +169,8 @@ fn task_environment(
 ) -> Vec<(OsString, OsString)> {
     let mut vars: BTreeMap<OsString, OsString> =
         strip_outer_rank_variables(process_env.vars.iter().cloned()).vars.into_iter().collect();
-    let items = super::super::sbatch::export::split_export_list(cli.options.export.as_deref().unwrap_or("ALL"));
+    let items =
+        super::super::sbatch::export::split_export_list(cli.options.export.as_deref().unwrap_or("ALL"));
     if !items.iter().any(|item| item.eq_ignore_ascii_case("all")) {
         let is_jobs = |name: &OsString| {
             [&b"SLURM"[..], b"DC_", b"TMPDIR"].iter().any(|it| name.as_bytes().starts_with(it))

@@ -269,7 +269,9 @@ impl Cluster {
         match event {
             ClusterEvent::Start => self.on_start(now, out),
             ClusterEvent::Deadline => {}
-            ClusterEvent::Resumed { last, is_guessed } => self.on_scheduler_resumed(now, last, is_guessed, out),
+            ClusterEvent::Resumed { last, is_guessed } => {
+                self.on_scheduler_resumed(now, last, is_guessed, out)
+            }
             ClusterEvent::Booted { node, at } => self.on_node_booted(node, at, out),
             ClusterEvent::Stalled => self.on_outage_over(now),
             ClusterEvent::Policy(rules) => self.on_policy_changed(rules.0, rules.1, out),
@@ -363,8 +365,8 @@ impl Cluster {
     pub fn next_deadline(&self) -> Option<Tick> {
         let ended =
             self.ended_jobs.first().map(|(since, _)| since.saturating_add(self.config.ended_retention_ns));
-        let [ended, begin] =
-            [ended, self.dependencies.next_start_time()].map(|due| due.filter(|_| !self.is_outage_length_estimated()));
+        let [ended, begin] = [ended, self.dependencies.next_start_time()]
+            .map(|due| due.filter(|_| !self.is_outage_length_estimated()));
         [
             self.leases.next_expiry(),
             self.job_deadlines.first().map(|(due, _)| *due),

@@ -174,7 +174,8 @@ impl CorePool {
         let mut chosen: Vec<u32> =
             open().filter(|(_, unit)| unit.occupancy() < level).map(|(index, _)| index).collect();
         let more = wanted.saturating_sub(chosen.len() as u32);
-        for group in self.choose_cache_groups(cells, more, &|unit| unit.occupancy() == level && is_available(unit))
+        for group in
+            self.choose_cache_groups(cells, more, &|unit| unit.occupancy() == level && is_available(unit))
         {
             let left = (wanted as usize).saturating_sub(chosen.len());
             let here = open().filter(|(_, unit)| unit.group == group && unit.occupancy() == level);
@@ -190,7 +191,12 @@ impl CorePool {
     }
 
     /// The cache groups from which to take `wanted` available units, best first.
-    fn choose_cache_groups(&self, cells: u64, wanted: u32, is_available: &dyn Fn(&CpuUnit) -> bool) -> Vec<usize> {
+    fn choose_cache_groups(
+        &self,
+        cells: u64,
+        wanted: u32,
+        is_available: &dyn Fn(&CpuUnit) -> bool,
+    ) -> Vec<usize> {
         let mut in_group = vec![0u32; self.cache_groups.len()];
         let mut in_domain = vec![0u32; self.domains.len()];
         let mut domain_of = vec![0usize; self.cache_groups.len()];

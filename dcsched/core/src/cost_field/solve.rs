@@ -129,7 +129,8 @@ impl CostFitProblem {
 
     /// The change of `log_costs` that approximately minimises the linearised problem.
     fn gauss_newton_step(&self, prior: &CostFieldPrior, noise: f64) -> Vec<f64> {
-        let (ties, (shares, residuals)) = (self.smoothness_weights(prior, noise), self.linearised_equations());
+        let (ties, (shares, residuals)) =
+            (self.smoothness_weights(prior, noise), self.linearised_equations());
         let (count, damping) = (self.log_costs.len(), STARTUP_DAMPING * noise * noise);
         let spread = |values: &[f64], out: &mut [f64]| {
             for (shares, value) in shares.iter().zip(values) {

@@ -44,8 +44,9 @@ impl SimulatedRuns {
 
     fn true_ns(&self, block: GridBlock) -> f64 {
         let (nx, ny) = (f64::from(self.domain.nx()), f64::from(self.domain.ny()));
-        let cells = (block.y0..block.y1)
-            .flat_map(|y| self.domain.effective_runs_in_row(y, block.x0..block.x1).flatten().map(move |x| (x, y)));
+        let cells = (block.y0..block.y1).flat_map(|y| {
+            self.domain.effective_runs_in_row(y, block.x0..block.x1).flatten().map(move |x| (x, y))
+        });
         cells.map(|(x, y)| 1e6 * (self.truth)((f64::from(x) + 0.5) / nx, (f64::from(y) + 0.5) / ny)).sum()
     }
 

@@ -85,7 +85,10 @@ fn standby_waits_for_longer_of_both_takeover_times() {
         (at(6, 101), 1000, first.isolated_members)
     );
     assert_eq!(standby().claim_leadership(own, 1000, 0).unwrap().end.position, at(1000, 101));
-    assert_eq!(standby().claim_leadership(LocalJournalState { position: at(u32::MAX, 1), ..own }, 0, 0), None);
+    assert_eq!(
+        standby().claim_leadership(LocalJournalState { position: at(u32::MAX, 1), ..own }, 0, 0),
+        None
+    );
 }
 
 #[test]
@@ -119,7 +122,11 @@ fn log_entry_must_continue_local_journal() {
         (at(4, 20), opening, Err(StandbyFault::Diverged)),
         (at(5, 20), inside, Err(StandbyFault::Diverged)),
     ] {
-        assert_eq!(Standby::records_already_applied(own(position, true), entry), overlap, "{position:?} {entry:?}");
+        assert_eq!(
+            Standby::records_already_applied(own(position, true), entry),
+            overlap,
+            "{position:?} {entry:?}"
+        );
     }
 }
 

@@ -105,7 +105,10 @@ impl Job {
             !self.is_cancelled(subtask) && self.decide_retry(subtask, end.outcome, advanced, failures, out);
         self.live.on_ended(subtask);
         let outcome = end.outcome;
-        self.commit_record(Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry }, out);
+        self.commit_record(
+            Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry },
+            out,
+        );
         if retry {
             self.live.enqueue(&self.spec, subtask);
         } else if !self.spec.options.failure.keep_going {

@@ -189,7 +189,9 @@ impl Job {
             JobEvent::Begin => self.on_begin(out),
             JobEvent::Durable { seq } => self.live.on_durable(seq),
             JobEvent::GrantWindow { grants } => self.live.set_grant_window(grants),
-            JobEvent::Started { subtask, attempt, from } => self.on_attempt_started(subtask, attempt, from, out),
+            JobEvent::Started { subtask, attempt, from } => {
+                self.on_attempt_started(subtask, attempt, from, out)
+            }
             JobEvent::SlotVacated { subtask, attempt } => self.on_slot_vacated(subtask, attempt),
             JobEvent::NextRequested { subtask, attempt } => self.on_next_requested(subtask, attempt),
             JobEvent::Ended {
@@ -264,7 +266,10 @@ impl Job {
             JobEvent::Yield(node) => self.on_yield(node, out),
             JobEvent::Recover => self.on_recover(out),
             JobEvent::Adopted { subtask, attempt, rank, node_share, cores } => {
-                self.on_attempt_adopted(AdoptedAttempt { subtask, attempt, rank, node_share, cores: &cores }, out);
+                self.on_attempt_adopted(
+                    AdoptedAttempt { subtask, attempt, rank, node_share, cores: &cores },
+                    out,
+                );
             }
             JobEvent::RanWhileDown { subtask, attempt, rank, cpus, node } => {
                 self.on_ran_while_down((subtask, attempt), rank, cpus, node, out)

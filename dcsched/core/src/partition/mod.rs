@@ -88,7 +88,11 @@ impl<'a> DomainSplitter<'a> {
     ///
     /// # Errors
     /// If the area limit requires more than `parts` blocks.
-    pub fn split_with_max_area(&self, parts: u32, area_max: Option<u64>) -> Result<Vec<DomainBlock>, TooFewBlocks> {
+    pub fn split_with_max_area(
+        &self,
+        parts: u32,
+        area_max: Option<u64>,
+    ) -> Result<Vec<DomainBlock>, TooFewBlocks> {
         let Some(area_max) = area_max else { return Ok(self.split_nested(parts)) };
         Ok(bounded::split_with_area_limit(&self.sums, parts, area_max)?
             .into_iter()

@@ -142,7 +142,8 @@ impl<'a> DomainSums<'a> {
         of: u32,
     ) -> [Option<u32>; 2] {
         let wanted = u128::from(region.cost) * u128::from(share);
-        let low = |at: u32| u128::from(self.cost.sum(cut_block_at(region.block, axis, at).0)) * u128::from(of);
+        let low =
+            |at: u32| u128::from(self.cost.sum(cut_block_at(region.block, axis, at).0)) * u128::from(of);
         let (from, to) = axis.extent(region.block);
         let next = binary_search_first(from, to, |at| low(at) > wanted);
         let within = |at: u32| (at > from && at < to).then_some(at);

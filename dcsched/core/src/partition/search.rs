@@ -11,7 +11,7 @@ const ASPECT_RATIO_LIMITS: [u32; 3] = [3, 6, u32::MAX];
 /// If the costliest block of a split is within this many thousandths of the mean, no looser aspect ratio is tried.
 const GOOD_BALANCE_PERMILLE: u64 = 1020;
 
-/// How many cuts one try of the search for a split may examine, plus [`STEPS_PER_PART`] per part.
+/// How many cuts one try of the search for a split may examine, plus [`CUT_STEPS_PER_PART`] per part.
 const CUT_STEPS_PER_TRY: u64 = 8_000;
 /// Further cuts that a try of the search may examine for each part. Without backtracking, a split takes one step per
 /// part.

@@ -160,9 +160,10 @@ fn record_restore(
         print_notice("the backup is dated in the future, so its age counts as 0: check this host's clock");
     }
     let age_s = now_s.saturating_sub(taken_s);
-    let last_job =
-        last_job.saturating_add(args.skip_jobs.unwrap_or(JOB_IDS_SKIPPED_BASE + JOB_IDS_SKIPPED_PER_S * age_s));
-    let attempts = args.skip_attempts.unwrap_or(ATTEMPT_NUMBERS_SKIPPED_BASE + age_s).min(ATTEMPTS_SKIPPED_MAX) as u32;
+    let last_job = last_job
+        .saturating_add(args.skip_jobs.unwrap_or(JOB_IDS_SKIPPED_BASE + JOB_IDS_SKIPPED_PER_S * age_s));
+    let attempts =
+        args.skip_attempts.unwrap_or(ATTEMPT_NUMBERS_SKIPPED_BASE + age_s).min(ATTEMPTS_SKIPPED_MAX) as u32;
     let mut records = records::encode(&ClusterRecord::Restored { last_job, attempts });
     // Whether jobs kept running after the backup is unknown, so that time counts as a pause.
     let [taken, until] = [taken_s, now_s].map(|seconds| seconds.saturating_mul(1_000_000_000));

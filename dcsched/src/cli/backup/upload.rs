@@ -22,7 +22,8 @@ pub fn upload_archive(destination: &BackupDestination, archive: File, name: &str
     let bytes = archive.metadata()?.len().to_string();
     let (mut command, what) = match destination {
         BackupDestination::Ssh { host, dir } => {
-            let words = [RECEIVE_ARCHIVE_SCRIPT, "sh", dir, name, &bytes].map(|word| quoted(word).to_string());
+            let words =
+                [RECEIVE_ARCHIVE_SCRIPT, "sh", dir, name, &bytes].map(|word| quoted(word).to_string());
             let mut ssh = Command::new("ssh");
             ssh.args(SSH_OPTIONS).arg(host).arg(format!("sh -c {}", words.join(" ")));
             (ssh, format!("ssh to {host}:{}", escaped(dir)))

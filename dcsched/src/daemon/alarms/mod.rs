@@ -126,7 +126,9 @@ impl Daemon {
 
     fn check_alarms(&mut self, limits: &dc_config::AlarmSettings) -> Result<(), DaemonError> {
         let (now, now_s, hold_ns) = (clock::now(), clock::unix_ms() / 1000, duration_ns(limits.hold));
-        self.alarms.check_due = now + (hold_ns / CHECKS_PER_HOLD_TIME).clamp(ALARM_CHECK_INTERVAL_NS_MIN, ALARM_CHECK_INTERVAL_NS_MAX);
+        self.alarms.check_due = now
+            + (hold_ns / CHECKS_PER_HOLD_TIME)
+                .clamp(ALARM_CHECK_INTERVAL_NS_MIN, ALARM_CHECK_INTERVAL_NS_MAX);
         let members = self.failover_members();
         let leader = members.iter().find(|member| member.is_leader);
         // A new leader has not read the members' reports yet.
@@ -141,8 +143,12 @@ impl Daemon {
             self.append_aux_record(records::encode_alarm_record(BACKUP_TIMES_RECORD_TYPE, &backup))?;
         }
         let findings = self.evaluate_alarm_conditions(limits, &members);
-        for alarm in self.alarms.timers.process_findings((now, now_s), hold_ns, &self.aux_state.alarms.alarms, &findings)
-        {
+        for alarm in self.alarms.timers.process_findings(
+            (now, now_s),
+            hold_ns,
+            &self.aux_state.alarms.alarms,
+            &findings,
+        ) {
             self.journal_alarm(&Alarm { text: sanitize_line(&escape_controls(&alarm.text)), ..alarm })?;
         }
         let phase = leader

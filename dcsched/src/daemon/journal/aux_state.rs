@@ -45,7 +45,9 @@ impl AuxiliaryJournalState {
             tables::CRONTAB_INSTALLED_RECORD_TYPE => self.cron.apply_installed_record(payload),
             tables::CRON_RAN_RECORD_TYPE => self.cron.apply_ran_record(payload),
             notify::NOTIFICATION_RECORD_TYPE => self.notifications.on_aux_record(payload),
-            alarms::ALARM_RECORD_TYPE | alarms::BACKUP_TIMES_RECORD_TYPE => self.alarms.on_aux_record(kind, payload),
+            alarms::ALARM_RECORD_TYPE | alarms::BACKUP_TIMES_RECORD_TYPE => {
+                self.alarms.on_aux_record(kind, payload)
+            }
             _ if record::ACCOUNTING_RECORD_KINDS.contains(&kind) => {
                 AccountingRecord::decode(kind, payload).map(|note| self.ledger.on_accounting_record(note))
             }

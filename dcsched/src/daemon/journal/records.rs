@@ -8,7 +8,9 @@ use dc_model::codec::{
 };
 use dc_model::stored::StoredFormat;
 use dc_model::{GresCounts, Record, layout, layouts};
-use dcsched_store::{JournalRecordRef, PAYLOAD_BYTES_MAX, RecordDescription, EPOCH_RECORD_TYPE, describe_record_as_hex};
+use dcsched_store::{
+    EPOCH_RECORD_TYPE, JournalRecordRef, PAYLOAD_BYTES_MAX, RecordDescription, describe_record_as_hex,
+};
 use serde_json::{Value, json};
 
 pub const SUBMITTED_KIND: u16 = 16;
@@ -93,7 +95,10 @@ pub fn encode(record: &ClusterRecord) -> Vec<(u16, Vec<u8>)> {
             let mut w = ByteWriter { bytes: Vec::with_capacity(piece.len() + 4) };
             w.u32(number as u32);
             w.raw(piece);
-            (if number == last { LAST_SUBMISSION_PIECE_RECORD_TYPE } else { SUBMISSION_PIECE_RECORD_TYPE }, w.bytes)
+            (
+                if number == last { LAST_SUBMISSION_PIECE_RECORD_TYPE } else { SUBMISSION_PIECE_RECORD_TYPE },
+                w.bytes,
+            )
         })
         .collect()
 }
@@ -121,7 +126,9 @@ impl DecisionAssembler {
     pub fn push(&mut self, record: JournalRecordRef<'_>) -> Result<Option<ClusterRecord>, DecodeError> {
         if !matches!(record.kind, SUBMISSION_PIECE_RECORD_TYPE | LAST_SUBMISSION_PIECE_RECORD_TYPE) {
             self.clear();
-            return if record.kind == EPOCH_RECORD_TYPE || super::aux_state::aux_record_name(record.kind).is_some() {
+            return if record.kind == EPOCH_RECORD_TYPE
+                || super::aux_state::aux_record_name(record.kind).is_some()
+            {
                 Ok(None)
             } else {
                 decode(record.kind, record.payload).map(Some)
@@ -166,8 +173,11 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
         name: name.to_owned(),
         fields: fields.into_iter().map(|(name, value)| (name.to_owned(), value)).collect(),
     };
-    if let (SUBMISSION_PIECE_RECORD_TYPE | LAST_SUBMISSION_PIECE_RECORD_TYPE, Some((number, rest))) = (kind, payload.split_first_chunk::<4>()) {
-        let name = if kind == SUBMISSION_PIECE_RECORD_TYPE { "submitted-piece" } else { "submitted-last-piece" };
+    if let (SUBMISSION_PIECE_RECORD_TYPE | LAST_SUBMISSION_PIECE_RECORD_TYPE, Some((number, rest))) =
+        (kind, payload.split_first_chunk::<4>())
+    {
+        let name =
+            if kind == SUBMISSION_PIECE_RECORD_TYPE { "submitted-piece" } else { "submitted-last-piece" };
         let number = u32::from_le_bytes(*number);
         return named(name, vec![("piece", json!(number)), ("bytes", json!(rest.len()))]);
     }

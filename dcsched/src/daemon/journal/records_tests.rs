@@ -213,7 +213,12 @@ fn large_submission_is_split_and_reassembled() {
     let pieces = encode(&long);
     assert_eq!(
         pieces.iter().map(|(kind, _)| *kind).collect::<Vec<_>>(),
-        [SUBMISSION_PIECE_RECORD_TYPE, SUBMISSION_PIECE_RECORD_TYPE, SUBMISSION_PIECE_RECORD_TYPE, LAST_SUBMISSION_PIECE_RECORD_TYPE]
+        [
+            SUBMISSION_PIECE_RECORD_TYPE,
+            SUBMISSION_PIECE_RECORD_TYPE,
+            SUBMISSION_PIECE_RECORD_TYPE,
+            LAST_SUBMISSION_PIECE_RECORD_TYPE
+        ]
     );
     assert!(pieces.iter().all(|(_, payload)| payload.len() <= PAYLOAD_BYTES_MAX));
     let assembler = &mut DecisionAssembler::default();

@@ -234,7 +234,7 @@ impl ConnectionTable {
         self.all.get(&id)
     }
 
-    /// Borrows a connection, and marks it for the next [`ConnectionTable::flush_touched`].
+    /// Borrows a connection, and marks it for the next [`ConnectionTable::flush_touched_connections`].
     pub fn get_mut(&mut self, id: ConnectionId) -> Option<&mut PeerConnection> {
         let connection = self.all.get_mut(&id)?;
         self.touched.insert(id);

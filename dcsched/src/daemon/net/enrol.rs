@@ -79,7 +79,10 @@ impl Daemon {
     ) -> Result<ToClient, String> {
         let user = resolve_user(principal, &enrolment.user)?;
         let uid = user.uid.as_raw();
-        let node = enrolment.job.map(|job| self.check_job_runs_on_enrolling_node(connection, principal, job, uid)).transpose()?;
+        let node = enrolment
+            .job
+            .map(|job| self.check_job_runs_on_enrolling_node(connection, principal, job, uid))
+            .transpose()?;
         let principal = match (principal, node) {
             // For the user of one of its jobs, a node has the rights of a submit host.
             (Principal::Node, Some(_)) if !self.settings.is_single_user => Principal::SubmitHost,
@@ -101,9 +104,12 @@ impl Daemon {
         let claim = KeyOwnershipClaim { public: enrolment.public_key, signature: enrolment.signature };
         let is_new = match enrolment.job.zip(node) {
             Some((job, node)) => claim.record_for_job(&name, job, node, &mut tls.peers),
-            None => {
-                claim.record_for_user(&name, enrolment.known_cluster == cluster, &mut tls.peers, UnixSeconds::now())
-            }
+            None => claim.record_for_user(
+                &name,
+                enrolment.known_cluster == cluster,
+                &mut tls.peers,
+                UnixSeconds::now(),
+            ),
         };
         let scheduler = tls.fingerprint().0;
         if is_new.map_err(|error| error.to_string())? {

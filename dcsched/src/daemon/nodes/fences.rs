@@ -4,7 +4,7 @@
 //! Fences are not journalled. A node without a reply repeats its part; the other nodes are then asked for theirs, and
 //! the exchange completes again (docs/design/starter-states.md). Large replies are sent in pieces by [`LargeFenceReplies`].
 
-use super::large_fences::{LargeFenceReplies, FENCE_PIECE_BYTES};
+use super::large_fences::{FENCE_PIECE_BYTES, LargeFenceReplies};
 use crate::daemon::{Daemon, clock};
 use dc_model::wire::{MpiFence, MpiFenceId, ToStarter};
 use dc_model::{JobUuid, Tick};
@@ -82,7 +82,8 @@ impl Daemon {
         let Some(nodes) = self.core.job_by_uuid(job).and_then(|id| self.starter_nodes.get(&id)) else {
             return;
         };
-        if let Some((message, receivers)) = self.fences.on_fence_contribution(clock::now(), job, nodes, node, part)
+        if let Some((message, receivers)) =
+            self.fences.on_fence_contribution(clock::now(), job, nodes, node, part)
         {
             for node in receivers {
                 self.queue_for_starter(node, job, &message);

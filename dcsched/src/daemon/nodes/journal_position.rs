@@ -16,7 +16,8 @@ impl Daemon {
     }
 
     pub(crate) fn send_journal_position(&mut self, node: NodeId) {
-        let position = SchedulerPosition { record: self.journal.last_durable_record(), ..self.start_position() };
+        let position =
+            SchedulerPosition { record: self.journal.last_durable_record(), ..self.start_position() };
         let Some(facts) = self.node_facts.get_mut(&node).filter(|it| it.version >= dc_model::VERSION_6)
         else {
             return;

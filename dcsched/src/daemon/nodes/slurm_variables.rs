@@ -49,7 +49,8 @@ impl Daemon {
         let (nodes, number) = (self.core.nodes_of_script(id, node), job_id(id, task).to_string());
         let list = hostlist::compress(nodes.iter().map(|(node, _)| self.node_name(*node)));
         let cores = || nodes.iter().map(|(_, cores)| *cores);
-        let each: u32 = job_env_value(record, "SLURM_CPUS_PER_TASK").and_then(|it| it.parse().ok()).unwrap_or(1);
+        let each: u32 =
+            job_env_value(record, "SLURM_CPUS_PER_TASK").and_then(|it| it.parse().ok()).unwrap_or(1);
         let mut variables = vec![("SLURM_CLUSTER_NAME", self.settings.name.clone())];
         variables
             .extend(["SLURM_JOB_ID", "SLURM_JOBID", DC_JOB_ID_VARIABLE].map(|name| (name, number.clone())));
@@ -60,7 +61,10 @@ impl Daemon {
         variables.extend([
             ("SLURM_CPUS_ON_NODE", cores().next().unwrap_or(1).to_string()),
             ("SLURM_JOB_CPUS_PER_NODE", format_per_node_counts(cores())),
-            ("SLURM_TASKS_PER_NODE", format_per_node_counts(cores().map(|cores| (cores / each.max(1)).max(1)))),
+            (
+                "SLURM_TASKS_PER_NODE",
+                format_per_node_counts(cores().map(|cores| (cores / each.max(1)).max(1))),
+            ),
         ]);
         if let Some(wants) = self.core.job(id).map(|view| view.resource_request()) {
             variables.extend([
@@ -88,7 +92,9 @@ impl Daemon {
         launch: &mut AttemptLaunch,
     ) {
         // Half a set would mislead MPI libraries, and scripts that an earlier release has submitted lack the other half.
-        if self.core.job(id).is_some_and(|view| view.is_script()) && job_env_value(record, "SLURM_PROCID").is_some() {
+        if self.core.job(id).is_some_and(|view| view.is_script())
+            && job_env_value(record, "SLURM_PROCID").is_some()
+        {
             let task = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
             let mut variables = self.slurm_script_variables((id, task), node, record);
             let reruns =

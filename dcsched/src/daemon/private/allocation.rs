@@ -292,8 +292,12 @@ mod tests {
                        Nodes=n2 CPU_IDs=0 Mem=0 GRES=gpu:1(IDX:0)\n  Nodes=n4 CPU_IDs=0 Mem=0 GRES=\n\n\
                        JobId=8 x\n  Nodes=n2 Mem=0 GRES=gpu:9\n";
         let job = parse_variables("JOB_ID=7 JOB_NODELIST=n[1-4] GPUS=7").unwrap().remove(0);
-        let parts: Vec<_> =
-            job.clone().split_by_job_details(details).iter().map(|it| (it.nodes.len(), it.node_gpus, it.gpus)).collect();
+        let parts: Vec<_> = job
+            .clone()
+            .split_by_job_details(details)
+            .iter()
+            .map(|it| (it.nodes.len(), it.node_gpus, it.gpus))
+            .collect();
         assert_eq!(parts, [(1, Some(0), 0), (1, Some(1), 1), (1, Some(3), 3), (1, Some(3), 3)]);
         let equal = job.clone().split_by_job_details("JobId=7 x\n Nodes=n[1-4] GRES=gpu:2(IDX:0-1)");
         assert_eq!((equal.len(), equal[0].node_gpus), (1, Some(2)));

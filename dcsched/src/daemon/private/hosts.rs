@@ -207,7 +207,9 @@ impl HostCluster<'_> {
                     }
                     PrivateSchedulerEvent::NodeReported(host, report) => self.warn(host, &report.text),
                     PrivateSchedulerEvent::AgentEnded(host, why) => private.on_agent_ended(host, &why),
-                    PrivateSchedulerEvent::RouteFound(host, Err(why)) => private.nodes[host].mark_failed(&why),
+                    PrivateSchedulerEvent::RouteFound(host, Err(why)) => {
+                        private.nodes[host].mark_failed(&why)
+                    }
                     PrivateSchedulerEvent::RouteFound(host, Ok(route))
                         if private.nodes[host].is_awaited() =>
                     {

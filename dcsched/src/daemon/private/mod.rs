@@ -190,7 +190,9 @@ impl PrivateScheduler {
             self.ending_since.get_or_insert(self.last_iteration);
         }
         if self.last_iteration > self.started + REGISTER_TIMEOUT_S * SECOND_NS {
-            self.nodes.iter_mut().for_each(|node| node.mark_failed(&format!("no answer in {REGISTER_TIMEOUT_S} s")));
+            self.nodes
+                .iter_mut()
+                .for_each(|node| node.mark_failed(&format!("no answer in {REGISTER_TIMEOUT_S} s")));
         }
         let _ = agent_pool.events.wakeup.read();
         Ok(agent_pool.inbox.try_iter().collect())

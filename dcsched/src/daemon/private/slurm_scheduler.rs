@@ -82,7 +82,8 @@ pub fn run_allocation_scheduler() -> Result<(), String> {
     // srun must be no descendant of the batch script: at SIGTERM it would kill the nodes before the ranks have saved.
     nix::unistd::daemon(false, false).map_err(|errno| format!("cannot fork: {}", errno.desc()))?;
     let events = agent_pool.events.clone();
-    spawn_detached("door", move || accept_discovery_clients(&listener, &events)).map_err(|error| error.to_string())?;
+    spawn_detached("door", move || accept_discovery_clients(&listener, &events))
+        .map_err(|error| error.to_string())?;
     let allocated: Vec<_> = allocated.into_iter().flat_map(SlurmJobComponent::split_by_gpu_count).collect();
     let mut users = AllocationClients::default();
     let (served, late) = match start_scheduler_and_nodes(&mut agent_pool, &allocated) {
@@ -161,8 +162,9 @@ impl PrivateScheduler {
     ) -> Result<(), String> {
         let identities =
             self.nodes.iter().filter(|node| node.agent == agent).map(|node| node.identity.clone());
-        agent_pool.agents[agent]
-            .write_stdin(self.daemon.boot_message(identities.collect(), component.node_launch_origin(false)).to_line())
+        agent_pool.agents[agent].write_stdin(
+            self.daemon.boot_message(identities.collect(), component.node_launch_origin(false)).to_line(),
+        )
     }
 
     /// Serves the allocation until it ends or is idle. An error says why no node has started.
@@ -187,13 +189,15 @@ impl PrivateScheduler {
                 (used, last_job) = (self.last_iteration, core.last_job_id());
             }
             // Commands that were signalled need the scheduler to stop their jobs.
-            let has_ended =
-                self.ending_since.is_some() && users.served.is_empty() || self.is_shutdown_grace_over() && !awaits_slurm;
+            let has_ended = self.ending_since.is_some() && users.served.is_empty()
+                || self.is_shutdown_grace_over() && !awaits_slurm;
             if has_ended || self.is_idle(&mut used) {
                 break;
             }
             let Ok(events) = self.run_iteration(agent_pool) else { break };
-            if !is_terminated && (!events.is_empty() || self.last_iteration >= looked + super::LOOP_WAIT_NS_MAX) {
+            if !is_terminated
+                && (!events.is_empty() || self.last_iteration >= looked + super::LOOP_WAIT_NS_MAX)
+            {
                 looked = self.last_iteration;
                 is_terminated = self.detect_sigterm(&agent_pool.events);
                 awaits_slurm = is_terminated;
@@ -242,7 +246,10 @@ impl PrivateScheduler {
                         let is_meant = |node: &&mut ExpectedNode| {
                             node.agent == agent && node.identity.host == report.host
                         };
-                        self.nodes.iter_mut().filter(is_meant).for_each(|node| node.mark_failed(&report.text));
+                        self.nodes
+                            .iter_mut()
+                            .filter(is_meant)
+                            .for_each(|node| node.mark_failed(&report.text));
                     }
                     PrivateSchedulerEvent::AgentEnded(agent, why) => {
                         self.on_srun_ended(agent_pool, agent, &allocated[agent], &why)?
@@ -306,7 +313,9 @@ impl PrivateScheduler {
         self.ending_since.get_or_insert(self.last_iteration);
         let events = events.clone();
         spawn_detached("scontrol", move || {
-            events.send(PrivateSchedulerEvent::Terminated { is_preempted: allocation::is_slurm_job_preempted() })
+            events.send(PrivateSchedulerEvent::Terminated {
+                is_preempted: allocation::is_slurm_job_preempted(),
+            })
         })
         .is_ok()
     }

@@ -138,7 +138,12 @@ impl Daemon {
             let names: Vec<String> = providers.sources.iter().map(|source| source.job_name.clone()).collect();
             providers.spawn_command(move || SlurmCommandResult::Listed(slurm::list_slurm_jobs(&names)));
         }
-        providers.due = now + if providers.running_command.is_some() { SLURM_COMMAND_POLL_INTERVAL_NS } else { PROVIDER_POLL_INTERVAL_NS };
+        providers.due = now
+            + if providers.running_command.is_some() {
+                SLURM_COMMAND_POLL_INTERVAL_NS
+            } else {
+                PROVIDER_POLL_INTERVAL_NS
+            };
         Ok(())
     }
 
@@ -196,7 +201,9 @@ impl Daemon {
                 self.providers.list_error = Some(why.clone());
                 self.providers.record_provider_failure(now, index, why);
             }
-            SlurmCommandResult::DryRun(index, Err(why)) => self.providers.record_provider_failure(now, index, why),
+            SlurmCommandResult::DryRun(index, Err(why)) => {
+                self.providers.record_provider_failure(now, index, why)
+            }
             SlurmCommandResult::Cancelled(Err(why)) => warn!("{why}"),
             SlurmCommandResult::DryRun(_, Ok(())) | SlurmCommandResult::Cancelled(Ok(())) => {}
         }
@@ -209,9 +216,9 @@ impl Daemon {
             let source = &mut self.providers.sources[index];
             if !std::mem::replace(&mut source.has_done_dry_run, true) {
                 let options = slurm::sbatch_options(&source.config, &source.job_name, 1);
-                return self
-                    .providers
-                    .spawn_command(move || SlurmCommandResult::DryRun(index, slurm::sbatch_test_only(options)));
+                return self.providers.spawn_command(move || {
+                    SlurmCommandResult::DryRun(index, slurm::sbatch_test_only(options))
+                });
             }
             let rules = source.core.rules;
             let wanted: Vec<ProviderNodeDemand> =
@@ -227,7 +234,11 @@ impl Daemon {
                     let options = slurm::sbatch_options(&source.config, &source.job_name, nodes);
                     return match self.batch_script_with_node_keys(index, nodes) {
                         Ok((script, keys)) => self.providers.spawn_command(move || {
-                            SlurmCommandResult::Submitted(index, slurm::submit_slurm_job(&options, &script), keys)
+                            SlurmCommandResult::Submitted(
+                                index,
+                                slurm::submit_slurm_job(&options, &script),
+                                keys,
+                            )
                         }),
                         Err(why) => self.providers.record_provider_failure(now, index, why),
                     };

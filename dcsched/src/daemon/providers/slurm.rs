@@ -107,10 +107,10 @@ fn parse_squeue_output(text: &str) -> Result<SlurmJobList, String> {
         let reason = if reason == "None" { String::new() } else { format!(" ({reason})") };
         let state_text = crate::daemon::requests::dispatch::sanitize_line(&(state.to_lowercase() + &reason));
         let left_ns = parse_squeue_time_left(left).map(crate::daemon::settings::duration_ns);
-        job_list
-            .entry(name.to_owned())
-            .or_default()
-            .insert(job, LoanListing { phase: loan_phase_from_slurm_state(state), nodes, left_ns, state_text });
+        job_list.entry(name.to_owned()).or_default().insert(
+            job,
+            LoanListing { phase: loan_phase_from_slurm_state(state), nodes, left_ns, state_text },
+        );
     }
     Ok(job_list)
 }

@@ -121,7 +121,8 @@ impl Daemon {
         let needs_record =
             has_files || view.job().is_none() && (array.is_some() || wants.own_allocation.is_none());
         let needs_full_record = has_files && !is_large_job(self.job_cache.job_size(id).subtasks as usize);
-        let decode = if needs_full_record { dc_spool::job::decode } else { dc_spool::job::decode_resource_needs };
+        let decode =
+            if needs_full_record { dc_spool::job::decode } else { dc_spool::job::decode_resource_needs };
         let record = needs_record.then(|| decode(&view.record()).ok()).flatten();
         let options = view.job().map(|job| &job.spec().options).or(record.as_ref().map(|it| &it.options));
         let task_s = wants.task_time_s.or_else(|| options?.failure.subtask_time_s);

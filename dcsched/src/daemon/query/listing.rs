@@ -89,7 +89,9 @@ impl Daemon {
         for (i, chunk) in asked.chunks(ROWS_PER_MESSAGE_MAX).enumerate() {
             let rows = chunk.iter().enumerate();
             let jobs = rows
-                .filter_map(|(j, id)| self.job_row(*id, i * ROWS_PER_MESSAGE_MAX + j < PENDING_REASON_LOOKUPS_MAX))
+                .filter_map(|(j, id)| {
+                    self.job_row(*id, i * ROWS_PER_MESSAGE_MAX + j < PENDING_REASON_LOOKUPS_MAX)
+                })
                 .collect();
             left -= chunk.len();
             self.send_to_client(connection, &ToClient::Jobs { request, jobs, last: left == 0 });

@@ -64,7 +64,9 @@ impl Daemon {
         } else {
             10 * SECOND_NS
         };
-        let due = self.journal.position_at_start().run + (self.settings.core.lease_ns / 10).min(pause_max) + SECOND_NS;
+        let due = self.journal.position_at_start().run
+            + (self.settings.core.lease_ns / 10).min(pause_max)
+            + SECOND_NS;
         (!self.core.unreported_nodes().is_empty() && crate::daemon::clock::now() < due).then_some(due)
     }
 
@@ -227,7 +229,12 @@ impl Daemon {
     /// Sends a reply to a client once all decisions made so far are durable in the journal.
     pub(crate) fn reply_when_durable(&mut self, connection: ConnectionId, message: &ToClient) {
         let (kind, body) = (message.kind(), message.body());
-        self.deferred_replies.push_back(DeferredReply { mark: self.journal.last_appended_record(), connection, kind, body });
+        self.deferred_replies.push_back(DeferredReply {
+            mark: self.journal.last_appended_record(),
+            connection,
+            kind,
+            body,
+        });
         self.send_durable_replies();
     }
 
@@ -278,7 +285,9 @@ impl Daemon {
         let provider = self.providers.explain_provider(what).unwrap_or_default();
         let text = match (job, self.core.node_by_name(what)) {
             (Some(job), _) => {
-                self.core.explain_job(job) + &with_trailing_newline(self.failure_reason(job)) + &self.explain_node_demand(job)
+                self.core.explain_job(job)
+                    + &with_trailing_newline(self.failure_reason(job))
+                    + &self.explain_node_demand(job)
             }
             (None, Some(node)) => self.core.explain_node(node) + &provider,
             (None, None) if !provider.is_empty() => provider,

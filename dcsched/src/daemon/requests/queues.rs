@@ -82,7 +82,9 @@ impl Daemon {
     /// Returns warnings about queued jobs that the scheduling policy once admitted and now holds, one line per reason.
     pub(crate) fn held_job_warnings(&self) -> Vec<String> {
         let mut reasons = std::collections::BTreeMap::new();
-        for (id, why) in self.core.jobs().filter_map(|id| Some((id, self.core.policy_hold_with_update_keys(id)?))) {
+        for (id, why) in
+            self.core.jobs().filter_map(|id| Some((id, self.core.policy_hold_with_update_keys(id)?)))
+        {
             reasons.entry(why).or_insert((id, 0)).1 += 1;
         }
         let line = |((why, keys), (first, count))| {

@@ -167,7 +167,8 @@ pub fn validate_submission(
 }
 
 fn check_open_message_size(record: &JobRecord, inputs: &RunInputs) -> Result<(), String> {
-    let hello_bytes = encode_starter_hello(record, inputs, false, None, ScriptMemoryLimit::None, None, 0).len();
+    let hello_bytes =
+        encode_starter_hello(record, inputs, false, None, ScriptMemoryLimit::None, None, 0).len();
     let open_bytes = dc_spool::job::encode(&record.abridged_for_node()).len() + hello_bytes;
     if open_bytes + OPEN_MESSAGE_OVERHEAD_BYTES > OPEN_MESSAGE_BYTES_MAX {
         return Err(format!(

@@ -109,5 +109,8 @@ fn large_records_are_not_decoded_in_event_loop() {
     assert!(is_read(&|record| record.subtasks = JobSubtasks::uniform(10_000, 1, 1).unwrap()));
     assert!(!is_read(&|record| record.subtasks = JobSubtasks::uniform(10_001, 1, 1).unwrap()));
     assert!(!is_read(&|record| record.env = vec![vec![b'x'; 64 << 10]]));
-    assert!(decode_job_record_if_small(&[1]).is_some_and(|record| record.is_err()), "what is wrong is said at once");
+    assert!(
+        decode_job_record_if_small(&[1]).is_some_and(|record| record.is_err()),
+        "what is wrong is said at once"
+    );
 }

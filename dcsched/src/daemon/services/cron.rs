@@ -155,9 +155,11 @@ impl Daemon {
 
     /// Returns when the scheduler must next submit a job by itself: a cron run or a `--notify` command.
     pub(crate) fn next_internal_submission_due(&self) -> Option<u64> {
-        let run = self.aux_state.cron.next_due_s().filter(|_| !self.core.is_outage_length_estimated()).map(|s| {
-            clock::tick_from_unix_ns(s.saturating_mul(1_000_000_000)).min(clock::now() + CRON_RECHECK_INTERVAL_NS)
-        });
+        let run =
+            self.aux_state.cron.next_due_s().filter(|_| !self.core.is_outage_length_estimated()).map(|s| {
+                clock::tick_from_unix_ns(s.saturating_mul(1_000_000_000))
+                    .min(clock::now() + CRON_RECHECK_INTERVAL_NS)
+            });
         run.into_iter()
             .chain(self.aux_state.notifications.next_submission_due())
             .min()
@@ -168,10 +170,14 @@ impl Daemon {
     pub(crate) fn adjust_crontabs_to_new_date(&mut self, before_s: u64) -> Result<(), DaemonError> {
         let now_s = clock::unix_ms() / 1000;
         // Before the tables are first checked, a jump is the end of an outage, whose runs are missed.
-        let is_small =
-            now_s.saturating_sub(before_s) < tables::CLOCK_CORRECTION_MIN_S && self.cron_lateness.ready.is_some();
+        let is_small = now_s.saturating_sub(before_s) < tables::CLOCK_CORRECTION_MIN_S
+            && self.cron_lateness.ready.is_some();
         self.cron_lateness.skipped_s = if is_small { before_s..now_s } else { 0..0 };
-        self.aux_state.cron.records_after_clock_rewind(now_s).into_iter().try_for_each(|note| self.append_aux_record(note))
+        self.aux_state
+            .cron
+            .records_after_clock_rewind(now_s)
+            .into_iter()
+            .try_for_each(|note| self.append_aux_record(note))
     }
 
     pub(crate) fn submit_due_cron_runs(&mut self) -> Result<(), DaemonError> {

@@ -45,7 +45,8 @@ pub fn start_monitoring_http_server(
 ) -> Result<Mailbox<MonitoringRequest>, String> {
     let accept: Box<dyn Fn() -> Option<OwnedFd> + Send> = match place {
         ServiceEndpoint::Tcp(at) => {
-            let listener = TcpListener::bind(&at.socket_addresses()[..]).map_err(|error| error.to_string())?;
+            let listener =
+                TcpListener::bind(&at.socket_addresses()[..]).map_err(|error| error.to_string())?;
             Box::new(move || Some(listener.accept().ok()?.0.into()))
         }
         ServiceEndpoint::Unix(path) => {

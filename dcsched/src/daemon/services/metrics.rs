@@ -57,7 +57,13 @@ impl MetricsServer {
             let _ = answer.send(match page {
                 MonitoringPage::Metrics => {
                     let mut text = String::new();
-                    write_metric_family(&mut text, "healthy", HEALTHY_HELP, "", [("", u8::from(health.is_ok()))]);
+                    write_metric_family(
+                        &mut text,
+                        "healthy",
+                        HEALTHY_HELP,
+                        "",
+                        [("", u8::from(health.is_ok()))],
+                    );
                     write_role_metrics(&mut text, false, has_quorum);
                     write_disk_metrics(&mut text, host);
                     Ok(text + "# EOF\n")
@@ -169,7 +175,13 @@ impl Daemon {
         self.write_alarm_metrics(&mut text);
         if let Some(leading) = &self.leadership {
             write_role_metrics(&mut text, true, true);
-            write_metric_family(&mut text, "epoch", "Grows with each new leader", "", [("", self.journal.epoch())]);
+            write_metric_family(
+                &mut text,
+                "epoch",
+                "Grows with each new leader",
+                "",
+                [("", self.journal.epoch())],
+            );
             write_metric_family(
                 &mut text,
                 "etcd_log_bytes",

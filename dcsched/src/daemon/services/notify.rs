@@ -27,7 +27,12 @@ const NOTIFY_SCRIPT: &str = r#"out=$(/bin/sh -c "$1" 2>&1); status=$?
 [ -z "$out" ] || printf '%s\n' "$out" >"dc-$DC_NOTIFY_JOB.notify"; exit $status"#;
 
 /// Encodes the journal record of a notification that is due once the job has ended.
-pub fn encode_notification_record(job: JobId, uid: u32, wants: &ResourceRequest, record: &[u8]) -> (u16, Vec<u8>) {
+pub fn encode_notification_record(
+    job: JobId,
+    uid: u32,
+    wants: &ResourceRequest,
+    record: &[u8],
+) -> (u16, Vec<u8>) {
     let mut w = ByteWriter::new();
     w.u64(job);
     w.u32(uid);
@@ -98,9 +103,9 @@ impl PendingNotifications {
 
     pub fn encode(&self, w: &mut ByteWriter) {
         w.u32(self.by_job.len() as u32);
-        self.by_job
-            .iter()
-            .for_each(|(job, it)| w.bytes(&encode_notification_record(*job, it.uid, &it.wants, &it.record).1));
+        self.by_job.iter().for_each(|(job, it)| {
+            w.bytes(&encode_notification_record(*job, it.uid, &it.wants, &it.record).1)
+        });
     }
 
     pub fn decode(r: &mut ByteReader<'_>) -> Result<Self, DecodeError> {
@@ -116,7 +121,13 @@ impl PendingNotifications {
 
 /// Builds the record of the job that runs a `--notify` command, in the directory and with the environment of the job
 /// that ended.
-fn notify_job_record(job: JobId, of: &JobRecord, command: &[u8], status: u8, state: JobEndState) -> JobRecord {
+fn notify_job_record(
+    job: JobId,
+    of: &JobRecord,
+    command: &[u8],
+    status: u8,
+    state: JobEndState,
+) -> JobRecord {
     let mut bytes = 0;
     let inherited = of.env.iter().filter(|var| !var.starts_with(b"DC_NOTIFY_")).take_while(|var| {
         bytes += var.len() + 4;

@@ -48,7 +48,8 @@ fn with_outcome(task: AccountingEntry, outcome: Outcome, ended_ms: u64) -> Accou
 
 fn index_list_entries(array: &AccountingEntry, indices: Vec<u32>) -> Vec<AccountingEntry> {
     let Ok(indices) = Array::from_indices(indices) else { return Vec::new() };
-    let (firsts, texts): (Vec<_>, Vec<_>) = indices.formatted_ranges().take(RANGES_PER_ENTRY_MAX * INDEX_LIST_ENTRIES_MAX).unzip();
+    let (firsts, texts): (Vec<_>, Vec<_>) =
+        indices.formatted_ranges().take(RANGES_PER_ENTRY_MAX * INDEX_LIST_ENTRIES_MAX).unzip();
     let index_list_entries =
         firsts.into_iter().step_by(RANGES_PER_ENTRY_MAX).zip(texts.chunks(RANGES_PER_ENTRY_MAX));
     index_list_entries

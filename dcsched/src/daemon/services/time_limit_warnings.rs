@@ -101,8 +101,9 @@ impl Daemon {
             self.warnings.plan((job, task, TimeLimitWarningKind::Signal), due);
         }
         let sends_mails = task.is_none() || mail_on.contains(MailEvents::ARRAY_TASKS);
-        for (percent, _) in
-            MailEvents::TIME_LIMIT_PERCENT_EVENTS.into_iter().filter(|(_, on)| sends_mails && mail_on.contains(*on))
+        for (percent, _) in MailEvents::TIME_LIMIT_PERCENT_EVENTS
+            .into_iter()
+            .filter(|(_, on)| sends_mails && mail_on.contains(*on))
         {
             let due = run.map(|(started, limit_ns)| started.saturating_add(limit_ns / 100 * percent));
             // An earlier scheduler may have sent those that are overdue.
@@ -116,7 +117,8 @@ impl Daemon {
     /// Schedules the time-limit warnings again for a job that ran before this scheduler started, or whose deadline has
     /// moved.
     pub(crate) fn replan_time_limit_warnings(&mut self, job: JobId) {
-        let Some(machine) = self.core.job(job).and_then(|view| view.job()).filter(|_| self.wants_time_limit_warnings(job))
+        let Some(machine) =
+            self.core.job(job).and_then(|view| view.job()).filter(|_| self.wants_time_limit_warnings(job))
         else {
             return;
         };

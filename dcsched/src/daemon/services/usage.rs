@@ -7,7 +7,7 @@ use dc_model::cluster::query::accounting::{AccountingEntry, ROW_TEXT_BYTES_MAX};
 use dc_model::node::gres::GPU_KIND;
 use dc_model::wire::AttemptUsage;
 use dc_model::{GresCounts, Outcome, Record, SubtaskId, exit};
-use dcsched_accounting::record::{AccountingRecord, TickAndUnixTime, ResourcesUsed};
+use dcsched_accounting::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
 use dcsched_core::cluster::{JobId, JobView};
 use dcsched_core::job::DurableJobState;
 
@@ -207,7 +207,9 @@ impl Daemon {
                 program.to_string_lossy().into_owned()
             },
             state: rows::job_state_name(&view).to_owned(),
-            nodelist: format_node_list(self.aux_state.ledger.nodes_used_by(job).map(|node| self.node_name(node))),
+            nodelist: format_node_list(
+                self.aux_state.ledger.nodes_used_by(job).map(|node| self.node_name(node)),
+            ),
             comment: wants.annotations.as_ref().map(|notes| notes.comment.clone()).unwrap_or_default(),
             wckey: wants.annotations.as_ref().map(|notes| notes.wckey.clone()).unwrap_or_default(),
             step: wants.step.as_ref().map_or_else(String::new, |step| match step.task {
@@ -233,7 +235,8 @@ impl Daemon {
     }
 
     fn final_accounting_entry(&mut self, job: JobId, status: u8) -> Option<AccountingEntry> {
-        let (mut entry, described) = (self.accounting_entry(job)?, self.job_cache.decoded_job(&self.core, job)?);
+        let (mut entry, described) =
+            (self.accounting_entry(job)?, self.job_cache.decoded_job(&self.core, job)?);
         let view = self.core.job(job)?;
         let age_ms = clock::now().saturating_sub(view.ended_at()?) / 1_000_000;
         entry.ended_ms = clock::unix_ms().saturating_sub(age_ms).max(entry.started_ms);

@@ -105,8 +105,12 @@ impl Daemon {
             // environment.
             let JobRecord { argv, env, options, .. } = &described.record;
             let (argv, env, options) = (argv.clone(), env.clone(), options.clone());
-            record =
-                dc_spool::job::encode(&JobRecord { argv, env, options, ..described.record.without_long_lists() });
+            record = dc_spool::job::encode(&JobRecord {
+                argv,
+                env,
+                options,
+                ..described.record.without_long_lists()
+            });
         }
         let is_recent = self.protocol_version(connection) >= dc_model::VERSION_6;
         let Some(view) = self.core.job(id) else { return false };

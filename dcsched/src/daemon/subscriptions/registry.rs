@@ -65,7 +65,9 @@ impl SubscriberRegistry {
         subscriptions.last_seq = seq;
         subscriptions.history_bytes += bytes.payload.len() + RECORD_OVERHEAD_BYTES;
         subscriptions.history.push_back(bytes);
-        while subscriptions.history.len() > DECISION_HISTORY_MAX || subscriptions.history_bytes > HISTORY_BYTES_MAX {
+        while subscriptions.history.len() > DECISION_HISTORY_MAX
+            || subscriptions.history_bytes > HISTORY_BYTES_MAX
+        {
             let Some(old) = subscriptions.history.pop_front() else { break };
             subscriptions.history_bytes -= old.payload.len() + RECORD_OVERHEAD_BYTES;
         }

@@ -44,8 +44,11 @@ pub fn synthetic_month(seed: u64, processors: u32) -> String {
         };
         let number = user * PROGRAMS_PER_USER + random.below(PROGRAMS_PER_USER);
         let (width, usual, limit) = programs[number as usize];
-        let of_day =
-            if random.chance(600) { random.between(8 * HOUR_S, 18 * HOUR_S) } else { random.below(24 * HOUR_S) };
+        let of_day = if random.chance(600) {
+            random.between(8 * HOUR_S, 18 * HOUR_S)
+        } else {
+            random.below(24 * HOUR_S)
+        };
         let mut at = random.below(DAYS_IN_TRACE) * 24 * HOUR_S + of_day;
         for _ in 0..count {
             let is_good = random.chance(900);

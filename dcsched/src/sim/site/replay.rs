@@ -1,7 +1,9 @@
 //! Replays a trace through the real core, and through the schedulers that it is compared with.
 
 use super::swf::{TraceJob, WorkloadTrace};
-use super::{SECOND_NS, SimCheckpointing, SimSite, SiteJobWorkload, SiteObservation, baseline, script_request};
+use super::{
+    SECOND_NS, SimCheckpointing, SimSite, SiteJobWorkload, SiteObservation, baseline, script_request,
+};
 use dc_model::cluster::ResourceRequest;
 use dcsched_core::cluster::{ClusterEvent, QueuePolicy, SchedulingPolicy, SiteCalendar};
 use std::collections::BTreeMap;
@@ -38,8 +40,9 @@ impl ReplayStatistics {
             let wait = start - job.submitted;
             sum.mean_wait += wait as f64 / count;
             sum.longest_wait = sum.longest_wait.max(wait);
-            sum.slowdown +=
-                ((wait + job.run_time) as f64 / job.run_time.max(SLOWDOWN_RUN_TIME_MIN_S) as f64).max(1.0) / count;
+            sum.slowdown += ((wait + job.run_time) as f64 / job.run_time.max(SLOWDOWN_RUN_TIME_MIN_S) as f64)
+                .max(1.0)
+                / count;
         }
         sum
     }
@@ -82,7 +85,8 @@ pub(super) fn replay(
         return Err(format!("it needs {nodes} simulated nodes, and {NODES_MAX} is the most"));
     }
     let SchedulingPolicy { accounts, user_limits, .. } = SchedulingPolicy::default();
-    let policy = SchedulingPolicy { queues, accounts, user_limits, tick_ns: 3600 * SECOND_NS, ..policy.clone() };
+    let policy =
+        SchedulingPolicy { queues, accounts, user_limits, tick_ns: 3600 * SECOND_NS, ..policy.clone() };
     let (mut site, mut kernels) = (SimSite::default(), BTreeMap::new());
     site.step(ClusterEvent::Policy(Box::new((policy, SiteCalendar::default()))));
     site.add_nodes(nodes, 1, &[]);

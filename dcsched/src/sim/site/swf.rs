@@ -59,8 +59,9 @@ fn parse_job(line: &str) -> Result<Option<TraceJob>, String> {
             "wanted 18 numbers with spaces between, as plain UTF-8 text that is not compressed".to_owned()
         );
     };
-    if let Some(odd) =
-        [submitted, run_time, had, asked, time_limit].into_iter().find(|it| !(-1.0..=TRACE_VALUE_MAX).contains(it))
+    if let Some(odd) = [submitted, run_time, had, asked, time_limit]
+        .into_iter()
+        .find(|it| !(-1.0..=TRACE_VALUE_MAX).contains(it))
     {
         return Err(format!("{odd:e} is not a time or number of processors"));
     }

@@ -143,6 +143,11 @@ fn header_field_offsets_match_documentation() {
         ("CRC of the header", u128::from(crc32c::crc32c(&bytes[..92]))),
     ];
     assert_table("snapshot header", &bytes, SNAPSHOT_HEADER_BYTES, &fields);
-    assert_table("chunk", &bytes[SNAPSHOT_HEADER_BYTES..], SNAPSHOT_CHUNK_HEADER_BYTES, &[("length", 9), ("number", 0)]);
+    assert_table(
+        "chunk",
+        &bytes[SNAPSHOT_HEADER_BYTES..],
+        SNAPSHOT_CHUNK_HEADER_BYTES,
+        &[("length", 9), ("number", 0)],
+    );
     assert_table("record", &[], dc_spool::journal::FRAME_HEADER_BYTES, &[]);
 }

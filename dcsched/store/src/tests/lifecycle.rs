@@ -21,7 +21,8 @@ fn appended_records_survive_reopening() {
         let found = scan_dir(&dir);
         assert_eq!(found.error, None);
         assert_eq!(assert_scan_consistent(&found, "closed"), expected);
-        let epochs: Vec<_> = found.records.iter().filter(|r| r.kind == EPOCH_RECORD_TYPE).map(|r| r.epoch).collect();
+        let epochs: Vec<_> =
+            found.records.iter().filter(|r| r.kind == EPOCH_RECORD_TYPE).map(|r| r.epoch).collect();
         assert_eq!(epochs, (1..=epoch).collect::<Vec<_>>());
     }
     assert!(scan_dir(&dir).segments.len() > 10, "segments are rotated");

@@ -21,8 +21,11 @@ fn open_replica(disk: Arc<dyn dc_sys::files::DiskIo>, path: &Path) -> StoreRepli
 fn append_next_record(replica: &mut StoreReplica) -> u64 {
     let seq = replica.last_position().1 + 1;
     let epoch = epoch_of(seq);
-    let (kind, payload) =
-        if epoch == epoch_of(seq - 1) { (KIND, payload(seq)) } else { (EPOCH_RECORD_TYPE, epoch_payload(epoch)) };
+    let (kind, payload) = if epoch == epoch_of(seq - 1) {
+        (KIND, payload(seq))
+    } else {
+        (EPOCH_RECORD_TYPE, epoch_payload(epoch))
+    };
     replica.append(epoch, [(kind, &payload[..])]).unwrap();
     seq
 }

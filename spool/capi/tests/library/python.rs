@@ -10,7 +10,9 @@ fn python() -> Command {
             command.env_remove(name);
         }
     }
-    command.env("DC_LIB", library().join("libdcspool.so")).env("PYTHONPATH", crate_dir().join("../../python"));
+    command
+        .env("DC_LIB", library().join("libdcspool.so"))
+        .env("PYTHONPATH", crate_dir().join("../../python"));
     command.env("PYTHONDONTWRITEBYTECODE", "1");
     command
 }

@@ -6,7 +6,7 @@ use dc_model::cluster::{ClusterRecord, ResourceRequest, cron};
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use dc_model::{Attempt, Record, SubtaskId};
 use dcsched::daemon::AuxiliaryJournalState;
-use dcsched_accounting::record::{AccountingRecord, TickAndUnixTime, ResourcesUsed};
+use dcsched_accounting::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
 
 const JOB: u64 = 7;
 /// Pseudo record types for decisions of the job, with which auxiliary records take effect.
@@ -38,7 +38,9 @@ fn snapshot(aux_state: &AuxiliaryJournalState) -> Vec<u8> {
 /// Reads the input as records and as a snapshot; an accepted state must survive a snapshot.
 pub fn run(data: &[u8]) {
     for aux_state in
-        [replay(data), AuxiliaryJournalState::split_snapshot(data).map(|(_, aux_state)| aux_state)].into_iter().flatten()
+        [replay(data), AuxiliaryJournalState::split_snapshot(data).map(|(_, aux_state)| aux_state)]
+            .into_iter()
+            .flatten()
     {
         let bytes = snapshot(&aux_state);
         let (_, again) = AuxiliaryJournalState::split_snapshot(&bytes).expect("what was written can be read");

@@ -11,7 +11,7 @@ pub fn claim(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let Some(claim) = content::parse_claim(text) else { return };
     assert!(
-        claim.name.len() <= content::NAME_BYTES_MAX
+        claim.name.len() <= content::CLAIM_JOB_NAME_BYTES_MAX
             && claim.enclosing_jobs.len() <= content::ENCLOSING_JOBS_MAX
     );
     assert_eq!(content::parse_claim(&content::show(&claim)), Some(claim), "shown and read again");

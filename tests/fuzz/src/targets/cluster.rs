@@ -53,7 +53,8 @@ pub fn golden_seeds() -> Vec<Vec<u8>> {
 /// A simulated job record: one byte per subtask, its number of cores.
 fn fake_job_spec(record: &[u8]) -> Option<JobSpec> {
     let need = |cores: &u8| SubtaskNeed { cells: 1, cores: u32::from(*cores), mem_bytes: 0 };
-    let mut fake_job_spec = JobSpec::with_defaults(record.iter().map(need).collect(), (record.len() as u32).max(1));
+    let mut fake_job_spec =
+        JobSpec::with_defaults(record.iter().map(need).collect(), (record.len() as u32).max(1));
     fake_job_spec.topology.cores.clear();
     fake_job_spec.topology.numa.clear();
     fake_job_spec.releases_cores = true;

@@ -1,6 +1,6 @@
 //! Messages between nodes and commands without the scheduler, and the list of files in a job's environment.
 
-use dc_model::cluster::data::{DataReply, DataRequest, DATA_REQUEST_KINDS, NodeAddress, DATA_REPLY_KINDS};
+use dc_model::cluster::data::{DATA_REPLY_KINDS, DATA_REQUEST_KINDS, DataReply, DataRequest, NodeAddress};
 use dc_model::cluster::files;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 

@@ -3,7 +3,9 @@
 
 use crate::{checksums, scratch};
 use dc_model::{JobUuid, Record};
-use dc_spool::journal::{JournalError, JournalWriter, SegmentEnd, read_whole_journal, read_until_error, samples};
+use dc_spool::journal::{
+    JournalError, JournalWriter, SegmentEnd, read_until_error, read_whole_journal, samples,
+};
 use dc_spool::layout;
 use dc_sys::files::OpenDir;
 use std::path::Path;

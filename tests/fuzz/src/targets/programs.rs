@@ -5,7 +5,7 @@
 mod elf_file;
 
 pub fn elf(data: &[u8]) {
-    let facts = elf_file::facts(data);
+    let facts = elf_file::read_link_info(data);
     let _ = elf_file::first_defined_function(data, &["MPI_Init", "MPI_Init_thread"]);
     let Some(facts) = facts else { return };
     let names = [&facts.needed, &facts.rpath, &facts.runpath];
@@ -37,7 +37,7 @@ pub fn elf_seeds() -> Vec<Vec<u8>> {
         file.extend(value.to_le_bytes());
     });
     file.extend(STRINGS);
-    let facts = elf_file::facts(&file[..]).expect("it is read");
+    let facts = elf_file::read_link_info(&file[..]).expect("it is read");
     assert_eq!(
         (&facts.needed[..], &facts.runpath[..]),
         (&["libmpi.so.40".to_owned()][..], &["/opt/lib".to_owned(), "$ORIGIN".to_owned()][..])

@@ -187,7 +187,9 @@ impl SimFailoverMember {
                 self.journal_end = head.map_or(self.journal_end, |head| head.end);
             }
             StandbyStep::Claim => {
-                let Some(new) = rules.claim_leadership(own, 1, rules.current_tick_min(now)) else { return Ok(()) };
+                let Some(new) = rules.claim_leadership(own, 1, rules.current_tick_min(now)) else {
+                    return Ok(());
+                };
                 let entry = Some((CommitSpan::new(head.as_ref(), own.position, &new), vec![unique]));
                 self.start_request(
                     now,

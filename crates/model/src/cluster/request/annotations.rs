@@ -35,7 +35,8 @@ impl MailEvents {
     /// Not an event: makes the other events apply to each task of an array.
     pub const ARRAY_TASKS: Self = Self(64);
     /// The events of reaching a percentage of the time limit, each with its percentage.
-    pub const TIME_LIMIT_PERCENT_EVENTS: [(u64, Self); 3] = [(50, Self(128)), (80, Self(256)), (90, Self(512))];
+    pub const TIME_LIMIT_PERCENT_EVENTS: [(u64, Self); 3] =
+        [(50, Self(128)), (80, Self(256)), (90, Self(512))];
 
     const KEYWORDS: [(&str, Self); 13] = [
         ("NONE", Self::NONE),

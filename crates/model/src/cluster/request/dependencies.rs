@@ -130,7 +130,7 @@ pub struct Waits {
     pub after: Vec<After>,
     /// Whether all earlier jobs with the same user and name must have ended.
     pub is_singleton: bool,
-    /// Earliest start, in ns since 1970. In a request it may be a delay, marked by [`Waits::DELAY_FLAG`].
+    /// Earliest start, in ns since 1970. In a request it may be a delay, marked by [`Waits::RELATIVE_BEGIN_FLAG`].
     pub begin_ns: Option<u64>,
     pub held: Hold,
     /// The job is being stopped in order to be requeued.

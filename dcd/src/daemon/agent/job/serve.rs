@@ -1,6 +1,8 @@
 //! Traffic between dcsched and a job's starter: orders and input to the starter, reports from it.
 
-use super::{JobCloseRequest, NodeJob, NodeJobAction, NodeJobState, QUEUED_ORDERS_MAX, STARTER_SEND_QUEUE_BYTES_MAX};
+use super::{
+    JobCloseRequest, NodeJob, NodeJobAction, NodeJobState, QUEUED_ORDERS_MAX, STARTER_SEND_QUEUE_BYTES_MAX,
+};
 use crate::daemon::agent::{StarterChannel, orders};
 use dc_model::cluster::node::{FromNode, HeldAttempt};
 use dc_model::wire::{FromStarter, StarterAttemptPhase, StarterState, ToStarter};

@@ -5,7 +5,7 @@ use super::descriptors;
 use super::job_directory::ClusterJobDirectory;
 use crate::run::backend::journal;
 use crate::run::event_loop::{
-    Backend, OutputDrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary,
+    Backend, LoopAction, MergeVerdict, OutputDrainState, ResultLocation, RunEnd, RunExitSummary,
 };
 use crate::run::ui::reporter::{AttachRole, JobControl, Reporter};
 use dc_client::SchedulerTarget;
@@ -322,7 +322,11 @@ impl Backend for ClusterBackend {
             self.streams.on_scheduler_gone();
         }
         let is_merging = self.merging == ClusterMergeState::Running && self.reporter.detach_status.is_none();
-        if self.reporter.is_output_written() && !is_merging { OutputDrainState::Done } else { OutputDrainState::Busy }
+        if self.reporter.is_output_written() && !is_merging {
+            OutputDrainState::Done
+        } else {
+            OutputDrainState::Busy
+        }
     }
 
     fn has_announced_output_wait(&self) -> bool {

@@ -199,7 +199,11 @@ impl ClusterBackend {
         // The scheduler passes reports on at once, and records at the end of its turn or within the window.
         if let FromStarter::Started { subtask, attempt, .. } | FromStarter::Ended { subtask, attempt, .. } =
             *report
-            && self.reporter.job.running_attempt(subtask).is_none_or(|(rank_slot, _)| rank_slot.attempt != attempt)
+            && self
+                .reporter
+                .job
+                .running_attempt(subtask)
+                .is_none_or(|(rank_slot, _)| rank_slot.attempt != attempt)
         {
             return self.early_reports.entry((subtask, attempt)).or_default().push((node, report.clone()));
         }

@@ -142,7 +142,9 @@ impl ClusterBackend {
     /// plain commands.
     fn has_work_to_resume(&self) -> bool {
         self.has_saved_work()
-            && (self.has_checkpoints || self.named_spool || self.reporter.record.expects_checkpoints_or_results())
+            && (self.has_checkpoints
+                || self.named_spool
+                || self.reporter.record.expects_checkpoints_or_results())
     }
 
     /// Removes the directory that results were copied into, unless a resume needs the domain in it. A copy that cannot be

@@ -25,7 +25,8 @@ pub use private_cluster::HostfileRequest;
 pub use resume::{resume_directory, resume_job};
 pub use submit::{query_cluster_offer, submit, submit_step};
 pub use target::{
-    find_scheduler, find_scheduler_for_job, find_scheduler_for_resume, mark_target_private, socket_of_allocation,
+    find_scheduler, find_scheduler_for_job, find_scheduler_for_resume, mark_target_private,
+    socket_of_allocation,
 };
 
 use crate::error::DcrunError;
@@ -64,7 +65,10 @@ struct SchedulerSession {
 
 impl SchedulerSession {
     /// Connects to the scheduler and fetches its list of usable nodes, which may be empty.
-    fn connect_and_list_nodes(target: SchedulerTarget, session: &DcrunSession<'_>) -> Result<Self, ClusterError> {
+    fn connect_and_list_nodes(
+        target: SchedulerTarget,
+        session: &DcrunSession<'_>,
+    ) -> Result<Self, ClusterError> {
         let nodes = |connection: &mut SchedulerConnection| connection.usable_nodes(&session.signals);
         let (connection, nodes) = SchedulerConnection::retry_until_answered(
             None,
@@ -105,7 +109,11 @@ impl SchedulerSession {
 ///
 /// # Errors
 /// If there is no such job, or it cannot be followed.
-pub fn attach_to_job(mut session: DcrunSession<'_>, target: SchedulerTarget, job: JobRef) -> Result<u8, DcrunError> {
+pub fn attach_to_job(
+    mut session: DcrunSession<'_>,
+    target: SchedulerTarget,
+    job: JobRef,
+) -> Result<u8, DcrunError> {
     let scheduler = SchedulerSession::connect_and_list_nodes(target, &session)?.ensure_enrolled()?;
     let own_allocation = scheduler.target.allocation;
     let attach = |connection: &mut SchedulerConnection| {
@@ -185,15 +193,17 @@ fn follow_job(
     let SchedulerSession { target, connection, nodes } = scheduler;
     let PreparedClusterJob { mut prepared, state, home, .. } = job;
     let (record, at) = (&prepared.record, session.at);
-    let default =
-        || prepare::default_job_directory(&record.name, record.uuid, |name| at.var(name).map(OsStr::to_owned));
+    let default = || {
+        prepare::default_job_directory(&record.name, record.uuid, |name| at.var(name).map(OsStr::to_owned))
+    };
     let results_dir = match spool.map_or_else(default, |directory| Ok(at.cwd.join(directory))) {
         // Without a merge, no results are kept here.
         Err(_) if record.options.merges.is_empty() => PathBuf::new(),
         found => found?,
     };
-    let spec =
-        cluster::cluster_job_spec(record).resuming_from(&state).map_err(|error| connection.invalid_answer(error))?;
+    let spec = cluster::cluster_job_spec(record)
+        .resuming_from(&state)
+        .map_err(|error| connection.invalid_answer(error))?;
     let mut replica = JobReplica::new(Arc::new(spec), prepared.prediction.initial_cost_model());
     let cores = nodes.iter().map(|node| node.cores).fold(0, u32::saturating_add);
     let slots = (cores / record.options.cores.max(1)).min(record.options.ranks).max(1);

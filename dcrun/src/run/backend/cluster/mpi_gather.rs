@@ -181,8 +181,9 @@ fn stop_gather_job(follower: &mut JobSubscription, job: JobUuid) {
     let (job, signal, started_at) = (JobRef::Uuid(job), Signal::SIGTERM as u8, Instant::now());
     follower.send(|request| FromClient::Stop { request, job, reason: STOP_REASON_SIGNAL, signal });
     if follower.is_connected() {
-        let _ =
-            wait_for_exit_status(follower, || (started_at.elapsed() > GATHER_STOP_TIMEOUT).then(|| "it goes on".into()));
+        let _ = wait_for_exit_status(follower, || {
+            (started_at.elapsed() > GATHER_STOP_TIMEOUT).then(|| "it goes on".into())
+        });
     }
 }
 

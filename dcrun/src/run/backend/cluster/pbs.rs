@@ -11,8 +11,9 @@ fn positive_env_number(at: &ProcessEnv, name: &str) -> Option<u32> {
 /// The path of the PBS node file, if this process represents the whole job. The batch script is task 1; a process
 /// started by pbsdsh or MPI stays on its host.
 pub fn node_file_path(at: &ProcessEnv) -> Option<&std::path::Path> {
-    let is_task =
-        ["PBS_TASKNUM", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"].iter().any(|name| positive_env_number(at, name) > Some(1));
+    let is_task = ["PBS_TASKNUM", "OMPI_COMM_WORLD_SIZE", "PMI_SIZE"]
+        .iter()
+        .any(|name| positive_env_number(at, name) > Some(1));
     at.var("PBS_NODEFILE").filter(|path| !path.is_empty() && !is_task).map(std::path::Path::new)
 }
 

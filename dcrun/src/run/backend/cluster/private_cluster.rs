@@ -54,7 +54,8 @@ pub fn start_from_hostfile(
         return Err(format!("-N asks for {min} nodes, and {shown} names {count}"));
     }
     let agent = hosts.agent.as_deref().or_else(|| at.var("DC_AGENT")?.to_str()).unwrap_or(DEFAULT_AGENT);
-    launch_daemons(&file, agent, min, &required_host_paths(job, at)).map_err(|why| format!("the job cannot start: {why}"))
+    launch_daemons(&file, agent, min, &required_host_paths(job, at))
+        .map_err(|why| format!("the job cannot start: {why}"))
 }
 
 /// Like [`start_from_hostfile`], on the hosts of a PBS job. Returns `None` outside PBS, or with a single host.
@@ -81,7 +82,8 @@ pub fn start_in_pbs(job: Option<&NewJobRequest>, at: &ProcessEnv) -> Result<Opti
 /// The cores of the PBS job that this process runs in.
 pub fn pbs_cores(at: &ProcessEnv) -> Option<u32> {
     PBS_CORES.get().copied().or_else(|| {
-        let mut file = read_hostfile(pbs::node_file_path(at).filter(|_| pbs::threads_per_rank(at) > 1)?).ok()?;
+        let mut file =
+            read_hostfile(pbs::node_file_path(at).filter(|_| pbs::threads_per_rank(at) > 1)?).ok()?;
         pbs::set_slots_to_cores(&mut file, at);
         Some(total_cores(&file))
     })
@@ -102,7 +104,11 @@ fn required_host_paths(job: Option<&NewJobRequest>, at: &ProcessEnv) -> Vec<Path
 }
 
 /// Refuses an MPI job that needs hosts which cannot connect to each other: its messages do not pass through dc.
-pub fn check_mpi_connectivity(record: &JobRecord, request: &NodeRequest, nodes: &[NodeRow]) -> Result<(), String> {
+pub fn check_mpi_connectivity(
+    record: &JobRecord,
+    request: &NodeRequest,
+    nodes: &[NodeRow],
+) -> Result<(), String> {
     let may_spread = record.options.ranks > 1 && request.nodes_max != 1 && request.only.len() != 1;
     let is_mpi = record.options.mpi.is_some_and(|family| family.is_native());
     let Some(gap) = UNREACHABLE_HOST_PAIR.get().filter(|_| is_mpi && may_spread) else {

@@ -58,7 +58,13 @@ mod tests {
     fn avoided_idle_time_counts_as_savings() {
         // Two cores for 3 units of time instead of 2, for 4 of work.
         assert_eq!(saved_core_time_permille(vec![1, 1, 2], None, 2), 500);
-        assert_eq!([saved_core_time_permille(vec![2, 1, 1], None, 2), saved_core_time_permille(vec![1, 1, 2], None, 1)], [0, 0]);
+        assert_eq!(
+            [
+                saved_core_time_permille(vec![2, 1, 1], None, 2),
+                saved_core_time_permille(vec![1, 1, 2], None, 1)
+            ],
+            [0, 0]
+        );
         let half_land = Domain::from_mask(8, 4, |x, _| x < 4).unwrap();
         assert_eq!(saved_core_time_permille(vec![4; 4], Some(&half_land), 64), 1000);
         assert_eq!(equal_area_block_costs(&half_land, 13).sum::<u64>(), 16);

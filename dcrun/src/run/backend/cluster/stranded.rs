@@ -21,7 +21,11 @@ const NODE_REASON_WORDS: [&str; 4] = ["cores", "node", "memory", "resources"];
 pub fn no_spare_node_warning(record: &JobRecord, spec: &JobSpec, nodes: &[NodeRow]) -> Option<String> {
     let cores =
         || nodes.iter().filter(|node| node.state != NodeState::Lost).map(|node| u64::from(node.cores));
-    if !record.expects_checkpoints_or_results() || !spec.is_gang() || spec.options.oversubscribe || cores().count() < 2 {
+    if !record.expects_checkpoints_or_results()
+        || !spec.is_gang()
+        || spec.options.oversubscribe
+        || cores().count() < 2
+    {
         return None;
     }
     let needed: u64 =

@@ -131,7 +131,10 @@ pub fn submit(
 
 /// Returns the scheduler's nodes. Inside a job script, adds a placeholder for each node that the allocation has lost,
 /// so that `-N` is not refused.
-fn nodes_with_lost_placeholders<'a>(scheduler: &'a SchedulerSession, session: &DcrunSession<'_>) -> Cow<'a, [NodeRow]> {
+fn nodes_with_lost_placeholders<'a>(
+    scheduler: &'a SchedulerSession,
+    session: &DcrunSession<'_>,
+) -> Cow<'a, [NodeRow]> {
     let is_in_script = scheduler.target.is_in_job && scheduler.target.allocation.is_some();
     let at_start =
         session.at.var("SLURM_JOB_NUM_NODES").and_then(|count| count.to_str()?.parse::<u16>().ok());
@@ -153,7 +156,8 @@ pub fn submit_step(
 ) -> Result<u8, CliError> {
     // With `--jobid` the step is for another task than this process runs in, so it needs the nodes of all.
     let scheduler =
-        SchedulerSession::connect_and_list_nodes(SchedulerTarget { own_job: None, ..target }, &session)?.ensure_enrolled()?;
+        SchedulerSession::connect_and_list_nodes(SchedulerTarget { own_job: None, ..target }, &session)?
+            .ensure_enrolled()?;
     let job = make(&scheduler.nodes, &mut session.run_options)?;
     Ok(submit_and_follow(session, scheduler, job, (false, &Waits::default()), None)?)
 }
@@ -264,7 +268,11 @@ fn send_submission(
     Ok((SchedulerSession { target, connection, nodes }, accepted, attached))
 }
 
-fn report_detached_job(id: u64, job: &PreparedClusterJob, session: &DcrunSession<'_>) -> Result<u8, DcrunError> {
+fn report_detached_job(
+    id: u64,
+    job: &PreparedClusterJob,
+    session: &DcrunSession<'_>,
+) -> Result<u8, DcrunError> {
     let record = &job.prepared.record;
     print_startup_warnings(&job.prepared, &session.run_options, true);
     let _ = HistoryWriter::record_start(record, Path::new(""), Some(id), session.at);

@@ -112,7 +112,8 @@ impl LocalBackend {
     /// Refuses to start a subtask if the beginning of its stdin is no longer buffered, because it would get different
     /// input. Returns whether it refused.
     fn refuse_launch_if_stdin_lost(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
-        let Some(input) = self.reporter.input.as_ref().filter(|input| input.is_input_lost_for(subtask)) else {
+        let Some(input) = self.reporter.input.as_ref().filter(|input| input.is_input_lost_for(subtask))
+        else {
             return false;
         };
         self.reporter.print(format!(

@@ -19,7 +19,8 @@ impl LocalBackend {
             return;
         }
         let is_done = outcome.is_success() && !stopped;
-        let checkpointed_ns = if is_done { 0 } else { self.checkpointed_run_time_ns(subtask, attempt, ran_ns) };
+        let checkpointed_ns =
+            if is_done { 0 } else { self.checkpointed_run_time_ns(subtask, attempt, ran_ns) };
         self.events.push_back(JobEvent::Measured { subtask, attempt, ran_ns, checkpointed_ns, worked_ns });
     }
 
@@ -44,8 +45,10 @@ impl LocalBackend {
     /// The part of an ended attempt's run time that its newest checkpoint preserves. Reads files, but is called only
     /// after a failure or stop.
     fn checkpointed_run_time_ns(&self, subtask: SubtaskId, attempt: Attempt, ran_ns: u64) -> u64 {
-        let dir =
-            self.dir.subdir(layout::CHECKPOINT_DIR).and_then(|dir| dir.subdir(layout::subtask_dir_name(subtask)));
+        let dir = self
+            .dir
+            .subdir(layout::CHECKPOINT_DIR)
+            .and_then(|dir| dir.subdir(layout::subtask_dir_name(subtask)));
         let Ok((dir, entries)) = dir.and_then(|dir| dir.list().map(|entries| (dir, entries))) else {
             return 0;
         };

@@ -16,8 +16,8 @@ use super::journal::JournalThread;
 use crate::error::DcrunError;
 use crate::run::event_loop;
 use crate::run::event_loop::{
-    Backend, DcrunSession, OutputDrainState, LoopAction, MergeVerdict, ResultLocation, RunEnd, RunExitSummary,
-    RunSetup,
+    Backend, DcrunSession, LoopAction, MergeVerdict, OutputDrainState, ResultLocation, RunEnd,
+    RunExitSummary, RunSetup,
 };
 use crate::run::input::StdinForwarder;
 use crate::run::prepare::plan::PredictionCores;
@@ -113,7 +113,8 @@ pub fn run_local_job(session: DcrunSession<'_>, ready: ReadyLocalJob) -> Result<
         named_spool,
         claimed,
     } = ready;
-    let (slots, launcher) = (PredictionCores::local(job.spec()).concurrent_subtasks_max(), prepared.inputs.launcher.clone());
+    let (slots, launcher) =
+        (PredictionCores::local(job.spec()).concurrent_subtasks_max(), prepared.inputs.launcher.clone());
     let replica =
         JobReplica::for_local_job(job.shared_spec(), job.durable().clone(), job.cost_model().clone());
     let directory = Some(spool.path().to_owned());

@@ -113,7 +113,9 @@ impl LocalBackend {
             self.ended_at.is_some_and(|closed| closed.elapsed() >= self.reporter.run_options.grace());
         match self.reporter.stop_reason {
             _ if self.starter.is_none() && self.reporter.is_output_written() => OutputDrainState::Done,
-            Some(StopReason::Interrupted) if is_overdue => OutputDrainState::Interrupted(Signal::SIGINT as u8),
+            Some(StopReason::Interrupted) if is_overdue => {
+                OutputDrainState::Interrupted(Signal::SIGINT as u8)
+            }
             Some(StopReason::Signal(signal)) if is_overdue => OutputDrainState::Interrupted(signal),
             _ => OutputDrainState::Busy,
         }

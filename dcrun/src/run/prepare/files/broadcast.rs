@@ -28,7 +28,10 @@ pub(crate) fn add_files_to_record(
     record: &mut JobRecord,
 ) -> Result<Vec<PathBuf>, JobSetupError> {
     if given.len() > JOB_FILES_MAX {
-        return Err(broadcast_error(format!("{} files are too many: the limit is {JOB_FILES_MAX}", given.len())));
+        return Err(broadcast_error(format!(
+            "{} files are too many: the limit is {JOB_FILES_MAX}",
+            given.len()
+        )));
     }
     let paths: Vec<PathBuf> = given.iter().map(|path| cwd.join(path)).collect();
     let list = &mut record.options.node.broadcast;
@@ -74,7 +77,8 @@ pub(crate) fn copy_into_job_dir(job: &OpenDir, paths: &[PathBuf]) -> Result<(), 
 fn copy_file_into_job_dir(job: &OpenDir, path: &Path) -> Result<(), FileError> {
     let file = std::fs::File::open(path).map_err(|error| FileError::io(FileOp::Open, path, error))?;
     let mut from = BufReader::with_capacity(COPY_BUFFER_BYTES, file);
-    let mut copy = job.open_or_create_subdir(layout::BCAST_DIR, layout::DIR_MODE)?.new_file(BROADCAST_COPY_MODE)?;
+    let mut copy =
+        job.open_or_create_subdir(layout::BCAST_DIR, layout::DIR_MODE)?.new_file(BROADCAST_COPY_MODE)?;
     loop {
         let piece = from.fill_buf().map_err(|error| FileError::io(FileOp::Read, path, error))?;
         let bytes = piece.len();
@@ -107,7 +111,8 @@ pub(crate) fn ensure_broadcast_copies(
                     escaped(&path)
                 ))
             };
-            copy_file_into_job_dir(job, given.iter().find(is_it).ok_or_else(gone)?).map_err(broadcast_error)?;
+            copy_file_into_job_dir(job, given.iter().find(is_it).ok_or_else(gone)?)
+                .map_err(broadcast_error)?;
         }
         Ok(path)
     };

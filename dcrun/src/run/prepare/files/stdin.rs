@@ -58,7 +58,11 @@ pub fn detect_original_stdin(options: &JobOptions) -> OriginalStdin {
         StdinOption::Own(_) | StdinOption::OwnForAll => {
             let own = inspect_stdin();
             // Asked for by name: a terminal or another device is read, too, but not /dev/null.
-            if own.terminal || has_input(&own) { stream_if_nothing(own.found) } else { OriginalStdin::Nothing }
+            if own.terminal || has_input(&own) {
+                stream_if_nothing(own.found)
+            } else {
+                OriginalStdin::Nothing
+            }
         }
     }
 }

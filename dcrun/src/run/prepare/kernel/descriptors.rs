@@ -8,7 +8,10 @@ use std::os::unix::ffi::OsStrExt;
 
 /// Returns the first argument that names a descriptor which dcrun inherited, other than the standard three.
 pub fn find_descriptor_argument(arguments: &[OsString]) -> Option<&OsStr> {
-    arguments.iter().map(OsString::as_os_str).find(|argument| parse_descriptor_number(argument).is_some_and(is_inherited))
+    arguments
+        .iter()
+        .map(OsString::as_os_str)
+        .find(|argument| parse_descriptor_number(argument).is_some_and(is_inherited))
 }
 
 /// Parses the descriptor number from an argument such as `/dev/fd/63` or `--input=/dev/fd/63`.

@@ -173,7 +173,8 @@ mod tests {
 
     #[test]
     fn kernel_errors_escape_control_characters() {
-        let error = find_executable(OsStr::new("\x1b[2Jx"), Some(OsStr::new("")), Path::new("/")).unwrap_err();
+        let error =
+            find_executable(OsStr::new("\x1b[2Jx"), Some(OsStr::new("")), Path::new("/")).unwrap_err();
         assert!(!error.to_string().contains('\x1b'));
     }
 }

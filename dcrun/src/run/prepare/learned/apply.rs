@@ -67,7 +67,8 @@ pub fn apply_learned_times(
     let mut is_cut = false;
     if let Some(domain) = domain.filter(|_| job.split_options.is_learned && !is_tiled) {
         let shape = SplitConstraints { slots, area_max: job.split_options.area_max };
-        let blocks = cost_field::split_by_cost_field(&measurements, domain, &times::subtask_blocks(record), shape);
+        let blocks =
+            cost_field::split_by_cost_field(&measurements, domain, &times::subtask_blocks(record), shape);
         is_cut = blocks.is_some();
         blocks.into_iter().for_each(|blocks| replace_blocks(record, (domain, job.halo), blocks));
         let runs = count_with_noun(measurements.runs.len() as u64, "run", "runs");
@@ -79,7 +80,9 @@ pub fn apply_learned_times(
         });
     }
     applied.has_other_blocks |= is_cut;
-    let Some(mut expected) = times::predict_subtask_times(&measurements, record, domain) else { return Ok(applied) };
+    let Some(mut expected) = times::predict_subtask_times(&measurements, record, domain) else {
+        return Ok(applied);
+    };
     let is_moved = job.split_options.is_learned
         && !is_cut
         && move_slow_block_to_other_core(&measurements, record, slots, &mut expected);

@@ -1,7 +1,9 @@
 //! Adds a complete run's times to those of earlier runs, and writes them out on request.
 
 use super::times::{self, SubtaskTimesFile};
-use super::{KernelTimingStore, apply, is_significant_saving, longest_first_makespan_ns, node_speed_key, now_unix_s};
+use super::{
+    KernelTimingStore, apply, is_significant_saving, longest_first_makespan_ns, node_speed_key, now_unix_s,
+};
 use crate::run::prepare::{JobSetupError, ProcessEnv, work};
 use crate::run::request::{DomainSplit, NewJobRequest, SubtaskSource};
 use dc_client::report::JobReportBuilder;
@@ -99,10 +101,9 @@ impl KernelTimingStore {
             measurements.extra_ns =
                 spans.map_or(measurements.extra_ns, |(wall_ns, busy_ns)| wall_ns.saturating_sub(busy_ns));
             outcome.store_error = is_writable.then(|| times.write(&measurements).err()).flatten();
-            outcome.saving = domain
-                .as_ref()
-                .zip(spans)
-                .and_then(|(it, spans)| self.predict_learned_split_saving(&measurements, record, it, spans.0));
+            outcome.saving = domain.as_ref().zip(spans).and_then(|(it, spans)| {
+                self.predict_learned_split_saving(&measurements, record, it, spans.0)
+            });
         }
         outcome.save_cost_error =
             save.and_then(|file| write_cost_file(file, &measurements, record, domain.as_ref()).err());

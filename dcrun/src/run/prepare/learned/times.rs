@@ -1,6 +1,6 @@
 //! The times of single subtasks in the last runs of a kernel on one domain or list.
 
-use super::{hash_job_arguments, cost_directory, hash_job_programs};
+use super::{cost_directory, hash_job_arguments, hash_job_programs};
 use crate::run::prepare::ProcessEnv;
 use dc_client::report::{AttemptLocation, SubtaskTiming};
 use dc_domain::Domain;
@@ -118,8 +118,9 @@ pub fn predict_subtask_times(
 fn predict_list(measurements: &KernelMeasurements, record: &JobRecord) -> Option<Vec<u64>> {
     let newest: BTreeMap<u64, u64> =
         measurements.runs.iter().flatten().map(|timing| (timing.key, timing.ns)).collect();
-    let find =
-        |(id, subtask): (usize, &Subtask)| (newest.get(&subtask_timing_key(record, id, subtask)).copied(), subtask.cells);
+    let find = |(id, subtask): (usize, &Subtask)| {
+        (newest.get(&subtask_timing_key(record, id, subtask)).copied(), subtask.cells)
+    };
     let all: Vec<(Option<u64>, u64)> = record.subtasks.iter().enumerate().map(find).collect();
     let found = || all.iter().filter_map(|(ns, cells)| Some(((*ns)? as f64, *cells as f64)));
     let cell_ns = found().map(|it| it.0).sum::<f64>() / found().map(|it| it.1).sum::<f64>();
@@ -128,7 +129,11 @@ fn predict_list(measurements: &KernelMeasurements, record: &JobRecord) -> Option
 }
 
 /// Converts a run's times to their stored form. The blocks of one MPI rank share one time.
-pub fn to_stored_timings(record: &JobRecord, took: &[SubtaskTiming], host: &dyn Fn(u32) -> String) -> Vec<RankTiming> {
+pub fn to_stored_timings(
+    record: &JobRecord,
+    took: &[SubtaskTiming],
+    host: &dyn Fn(u32) -> String,
+) -> Vec<RankTiming> {
     let has_blocks = job_grid_identity(record).is_some();
     let mut all: BTreeMap<u32, RankTiming> = BTreeMap::new();
     for (one, subtask) in took.iter().filter_map(|it| Some((it, record.subtasks.get(it.subtask)?))) {

@@ -47,7 +47,9 @@ pub fn first_defined_function<'d, R: ReadRef<'d>>(data: R, names: &[&'static str
     }
 }
 
-fn parse_dynamic_section<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(data: R) -> Option<ElfLinkInfo> {
+fn parse_dynamic_section<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>(
+    data: R,
+) -> Option<ElfLinkInfo> {
     let header = E::parse(data).ok()?;
     let endian = header.endian().ok()?;
     let segments = header.program_headers(endian, data).ok()?;
@@ -73,7 +75,9 @@ fn parse_dynamic_section<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>
     let text = |offset: u64| string_at(strings, offset);
     for (tag, offset) in entries() {
         match u32::try_from(tag) {
-            Ok(elf::DT_NEEDED) if facts.needed.len() < NEEDED_LIBRARIES_MAX => facts.needed.extend(text(offset)),
+            Ok(elf::DT_NEEDED) if facts.needed.len() < NEEDED_LIBRARIES_MAX => {
+                facts.needed.extend(text(offset))
+            }
             Ok(elf::DT_RPATH) => facts.rpath = text(offset).map(split_paths).unwrap_or_default(),
             Ok(elf::DT_RUNPATH) => facts.runpath = text(offset).map(split_paths).unwrap_or_default(),
             _ => {}

@@ -46,8 +46,8 @@ mod tests {
 
     fn gang(ranks: u32, mem_bytes: u64) -> JobSpec {
         let needs = vec![SubtaskNeed { cells: 1, cores: 1, mem_bytes }; ranks as usize];
-        let mut spec =
-            JobSpec::with_defaults(needs, ranks).with_options(|options| options.mpi = Some(MpiFamily::OpenMpi));
+        let mut spec = JobSpec::with_defaults(needs, ranks)
+            .with_options(|options| options.mpi = Some(MpiFamily::OpenMpi));
         spec.topology = Topology::uniform(4, 2, 2);
         spec.topology.numa.iter_mut().for_each(|numa| numa.memory_bytes = 1 << 30);
         spec

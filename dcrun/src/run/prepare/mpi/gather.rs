@@ -63,8 +63,9 @@ impl GatherProgram {
     /// Makes dcgather load the MPI library in this directory instead of the one that it was built with.
     fn use_mpi_in(&mut self, directory: &Path, family: MpiFamily) {
         let real = |directory: &Path| directory.canonicalize().ok();
-        let loads_it =
-            |this: &Self| this.mpi_library_path(family).and_then(|file| real(file.parent()?)) == real(directory);
+        let loads_it = |this: &Self| {
+            this.mpi_library_path(family).and_then(|file| real(file.parent()?)) == real(directory)
+        };
         if loads_it(self) {
             return;
         }
@@ -93,8 +94,8 @@ impl GatherProgram {
         timeout: Duration,
     ) -> Result<(JobRecord, RunInputs), String> {
         self.set_var("DC_MPI_TIMEOUT", timeout.as_secs().to_string().into());
-        let decided =
-            decide_program_launch(MpiLaunchMode::Native, &self.program, &self.at).map_err(|error| error.to_string())?;
+        let decided = decide_program_launch(MpiLaunchMode::Native, &self.program, &self.at)
+            .map_err(|error| error.to_string())?;
         let MpiLauncher { family, path, .. } = decided.launcher.ok_or("dcgather cannot be launched")?;
         let mut argv: Vec<OsString> = ["sh", "-c", STDERR_LOGGING_SCRIPT, "dcgather"].map(Into::into).into();
         argv.push(log.into());

@@ -208,7 +208,8 @@ pub fn decide_job_launch(
         vars: &at.vars,
     };
     let scripts: Vec<&Path> = [Some(program), behind].into_iter().flatten().collect();
-    let wrapped = std::cell::LazyCell::new(|| wrapped::find_wrapped_mpi_program(&job.kernel, &scripts, paths));
+    let wrapped =
+        std::cell::LazyCell::new(|| wrapped::find_wrapped_mpi_program(&job.kernel, &scripts, paths));
     if decision == MpiLaunchDecision::default() && job.mpi == MpiLaunchMode::Auto && !is_alone {
         decision.warning = wrapped.as_ref().map(|wrapped| {
             format!(
@@ -318,13 +319,19 @@ pub fn decide_command_launch(
 ///
 /// # Errors
 /// If the kernel is an MPI program but cannot be launched as one.
-fn decide_program_launch(asked: MpiLaunchMode, program: &Path, at: &ProcessEnv) -> Result<MpiLaunchDecision, MpiSetupError> {
+fn decide_program_launch(
+    asked: MpiLaunchMode,
+    program: &Path,
+    at: &ProcessEnv,
+) -> Result<MpiLaunchDecision, MpiSetupError> {
     let kernel = || program.to_string_lossy().escape_debug().to_string();
     let kind = recognise(program, &at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy());
     let places = launcher::LauncherSearchPath { library: None, path: at.var("PATH"), cwd: &at.cwd };
     let find = |family, by: String| {
-        let path =
-            launcher::find_launcher(family, launcher::LauncherSearchPath { library: kind.library(family), ..places });
+        let path = launcher::find_launcher(
+            family,
+            launcher::LauncherSearchPath { library: kind.library(family), ..places },
+        );
         path.map(|path| (family, path)).ok_or_else(|| MpiSetupError::NoLauncher {
             kernel: kernel(),
             by,
@@ -399,7 +406,9 @@ fn find_pmix_library(program: &Path, kind: &DetectedMpi, at: &ProcessEnv) -> Opt
     let beside =
         library.as_ref().map(|library| library.with_file_name(PMIX_LIBRARY)).filter(|file| file.exists());
     let library_path = at.var("LD_LIBRARY_PATH").unwrap_or_default().to_string_lossy();
-    beside.or_else(|| recognise::find_needed_library(program, PMIX_LIBRARY, &library_path)).map(|file| at.cwd.join(file))
+    beside
+        .or_else(|| recognise::find_needed_library(program, PMIX_LIBRARY, &library_path))
+        .map(|file| at.cwd.join(file))
 }
 
 /// The launcher of a resumed job.
@@ -415,7 +424,9 @@ pub fn launcher_for_resume(
             .unwrap_or_default();
         return Ok(MpiLauncher { family, path, timeout: mpi_timeout_from_env(at)? });
     }
-    decide_program_launch(MpiLaunchMode::Exec(Some(family)), program, at)?.launcher.ok_or(MpiSetupError::NoLauncherInstalled)
+    decide_program_launch(MpiLaunchMode::Exec(Some(family)), program, at)?
+        .launcher
+        .ok_or(MpiSetupError::NoLauncherInstalled)
 }
 
 fn mpi_timeout_from_env(at: &ProcessEnv) -> Result<Duration, MpiSetupError> {

@@ -69,8 +69,9 @@ fn program_args(
     let inherited = first.into_iter().flat_map(|domain| domain.env_variables(true));
     let mut variables: BTreeMap<_, _> = inherited.map(|(name, _)| (name, Vec::new())).collect();
     variables.extend(own.into_iter().flat_map(|domain| domain.env_variables(false)));
-    let variables =
-        variables.into_iter().map(|(name, value)| [&[VARIABLE_ENTRY_PREFIX], name.as_bytes(), b"=", &value].concat());
+    let variables = variables
+        .into_iter()
+        .map(|(name, value)| [&[VARIABLE_ENTRY_PREFIX], name.as_bytes(), b"=", &value].concat());
     let words = part.kernel.iter().map(|word| word.as_bytes().to_vec());
     std::iter::once(encode_program_entry(number, part.file.as_os_str().as_bytes()))
         .chain(words)

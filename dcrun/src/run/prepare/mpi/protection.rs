@@ -1,7 +1,7 @@
 //! Whether a job protects its files from restarts: it runs an MPI program that shows no sign of using dc, and the user
 //! has not asked for restarts. A use of dc that no file shows is noticed when the kernel runs.
 
-use super::elf::{read_link_info, first_defined_function};
+use super::elf::{first_defined_function, read_link_info};
 use super::wrapped::{self, ProgramSearchPaths};
 use crate::run::request::{MpiLaunchMode, NewJobRequest, SubtaskSource};
 use dc_model::job::JobSubtasks;
@@ -52,7 +52,8 @@ pub fn decide_file_protection(
     let words = wrapped::candidate_program_words(argv, scripts, paths).unwrap_or_default();
     let starts_mpi = || {
         let first = argv.first().map(|name| name.to_string_lossy().into_owned());
-        first.iter().chain(&words).any(|word| wrapped::is_mpi_launcher(word)) || !words.is_empty() && wraps_mpi()
+        first.iter().chain(&words).any(|word| wrapped::is_mpi_launcher(word))
+            || !words.is_empty() && wraps_mpi()
     };
     let links_library = || {
         let named = words.iter().filter(|word| word.contains('/'));
@@ -74,7 +75,7 @@ pub fn decide_file_protection(
     }
 }
 
-/// Like [`decide_protection`], for the lines of `--commands`. If one line runs an MPI program that needs the
+/// Like [`decide_file_protection`], for the lines of `--commands`. If one line runs an MPI program that needs the
 /// protection, all lines get it.
 pub fn decide_commands_protection(
     job: &NewJobRequest,
@@ -89,7 +90,14 @@ pub fn decide_commands_protection(
     });
     let argv: Vec<_> =
         job.kernel.iter().cloned().chain(lines.map(|line| OsStr::from_bytes(line).into())).collect();
-    decide_file_protection(job, &argv, &[], false, || wrapped::find_wrapped_mpi_program(&argv, &[], paths).is_some(), paths)
+    decide_file_protection(
+        job,
+        &argv,
+        &[],
+        false,
+        || wrapped::find_wrapped_mpi_program(&argv, &[], paths).is_some(),
+        paths,
+    )
 }
 
 fn links_dc_library(program: &Path) -> bool {

@@ -1,7 +1,7 @@
 //! Which MPI a kernel is linked with, according to its ELF file. Scripts and programs that load their MPI
 //! themselves are not recognised: the user must say so.
 
-use super::elf::{read_link_info, first_defined_function};
+use super::elf::{first_defined_function, read_link_info};
 use super::libraries::LibraryResolver;
 use dc_model::MpiFamily;
 use object::ReadCache;
@@ -38,7 +38,9 @@ impl DetectedMpi {
 /// Whether a program that is linked to an MPI's shared library does not call MPI_Comm_spawn itself.
 pub fn cannot_spawn(program: &Path) -> bool {
     let facts = File::open(program).ok().and_then(|file| read_link_info(&ReadCache::new(file)));
-    facts.is_some_and(|facts| !facts.imports_spawn && facts.needed.iter().any(|name| mpi_hint_from_library_name(name).is_some()))
+    facts.is_some_and(|facts| {
+        !facts.imports_spawn && facts.needed.iter().any(|name| mpi_hint_from_library_name(name).is_some())
+    })
 }
 
 /// The MPI that a library's name indicates.

@@ -63,8 +63,8 @@ pub fn strip_wrappers<'a>(
     let mut found = (argv, file.to_owned());
     while found.0.first().is_some_and(|name| WRAPPER_PROGRAM_NAMES.contains(&file_name(name))) {
         let argv = found.0;
-        let Some(next) =
-            (1..argv.len()).find_map(|at| Some((&argv[at..], kernel::find_executable(&argv[at], path, cwd).ok()?)))
+        let Some(next) = (1..argv.len())
+            .find_map(|at| Some((&argv[at..], kernel::find_executable(&argv[at], path, cwd).ok()?)))
         else {
             break;
         };
@@ -97,11 +97,9 @@ fn imports_mpi4py(script: &Path) -> bool {
                 }
                 let path = directory.join(module.trim_start_matches('.').replace('.', "/"));
                 let files = [path.with_extension("py"), path.join("__init__.py")].into_iter();
-                open.extend(
-                    files.filter(|file| {
-                        seen.len() < PYTHON_MODULES_MAX && file.is_file() && seen.insert(file.clone())
-                    }),
-                );
+                open.extend(files.filter(|file| {
+                    seen.len() < PYTHON_MODULES_MAX && file.is_file() && seen.insert(file.clone())
+                }));
             }
         }
     }
@@ -141,7 +139,11 @@ pub fn find_wrapped_mpi_program(
 
 /// Collects the distinct words that may name a program, from the kernel's arguments, its scripts, and the scripts that
 /// these name. `None` if one of `scripts` is unreadable.
-pub fn candidate_program_words(argv: &[OsString], scripts: &[&Path], paths: ProgramSearchPaths<'_>) -> Option<Vec<String>> {
+pub fn candidate_program_words(
+    argv: &[OsString],
+    scripts: &[&Path],
+    paths: ProgramSearchPaths<'_>,
+) -> Option<Vec<String>> {
     let (mut variables, mut words) = (ShellVariableExpander::new(paths.vars), Vec::new());
     for arg in argv.get(1..).unwrap_or_default() {
         words.extend(split_words(&variables.expand(&arg.to_string_lossy())).map(str::to_owned));
@@ -185,7 +187,8 @@ fn inner_script(word: &str, scripts: &[&Path], paths: ProgramSearchPaths<'_>) ->
             .filter(|file| file.is_file())
             .or_else(|| resolve_program_word(word, scripts, paths));
     }
-    let (file, mut begin) = (word.contains('/').then(|| resolve_program_word(word, scripts, paths))??, [0; 2]);
+    let (file, mut begin) =
+        (word.contains('/').then(|| resolve_program_word(word, scripts, paths))??, [0; 2]);
     File::open(&file).and_then(|mut file| file.read_exact(&mut begin)).ok()?;
     (begin == *b"#!").then_some(file)
 }

@@ -4,7 +4,7 @@
 
 use crate::run::prepare::ProcessEnv;
 use dc_host::claims::{
-    CpuClaimContent, CpuClaimDir, CpuClaimGuard, CLAIM_JOB_NAME_BYTES_MAX, NeighbourClaim, core_contention,
+    CLAIM_JOB_NAME_BYTES_MAX, CpuClaimContent, CpuClaimDir, CpuClaimGuard, NeighbourClaim, core_contention,
 };
 use dc_model::job::JobRecord;
 use dc_model::node::gres::GPU_KIND;
@@ -117,7 +117,8 @@ impl HostClaim {
             self.neighbours.iter().filter(|other| !self.own_claim.enclosing_jobs.contains(&other.content.job))
         };
         let users = |gpu: &GresDevice| others().filter(|other| other.content.gpus.contains(id(gpu))).count();
-        let mut own: Vec<GresDevice> = spec.devices.extract_if(.., |device| device.kind == GPU_KIND).collect();
+        let mut own: Vec<GresDevice> =
+            spec.devices.extract_if(.., |device| device.kind == GPU_KIND).collect();
         own.retain(|gpu| spec.options.resources.accepts_device(gpu));
         own.sort_by_key(users);
         let free = own.iter().filter(|gpu| users(gpu) == 0).count() as u32;

@@ -125,7 +125,11 @@ pub fn check_device_inventory(record: &JobRecord) -> Result<DeviceInventory, Mac
 ///
 /// # Errors
 /// If a need can never be met.
-pub fn check_fits_machine(spec: &mut JobSpec, record: &JobRecord, is_here: bool) -> Result<(), MachineFitError> {
+pub fn check_fits_machine(
+    spec: &mut JobSpec,
+    record: &JobRecord,
+    is_here: bool,
+) -> Result<(), MachineFitError> {
     spec.memory_max_bytes = memory_max_bytes(record, is_here);
     let shown = |id: SubtaskId| {
         record.subtasks.get(id).map_or_else(|| id.to_string(), |s: &Subtask| s.display_name(id))

@@ -102,7 +102,11 @@ impl LocalMachine {
     }
 
     /// Returns the prelaunched starter once it is ready, or launches one now.
-    pub fn take_or_launch_starter(&mut self, ranks: u32, job: JobUuid) -> Result<PrelaunchedStarter, JobSetupError> {
+    pub fn take_or_launch_starter(
+        &mut self,
+        ranks: u32,
+        job: JobUuid,
+    ) -> Result<PrelaunchedStarter, JobSetupError> {
         self.starter.wait()?;
         match std::mem::replace(&mut self.starter, BackgroundResult::Gone) {
             BackgroundResult::Ready(starter) => Ok(starter),

@@ -50,8 +50,9 @@ pub(crate) fn apply_domain_edit(
 ) -> Result<Option<String>, JobSetupError> {
     let Some(old) = record.domain.clone() else { return Ok(None) };
     let mesh = crate::run::prepare::work::is_mesh(&old).then(|| file::mesh_origin(&old.file.path));
-    let is_edited =
-        |mesh: &MeshOrigin| hash::identify_file(&mesh.path).is_ok_and(|file| file.hash.to_string() != mesh.hash);
+    let is_edited = |mesh: &MeshOrigin| {
+        hash::identify_file(&mesh.path).is_ok_and(|file| file.hash.to_string() != mesh.hash)
+    };
     if let Some(MeshOrigin { path, .. }) = mesh.flatten().filter(is_edited) {
         return Err(JobSetupError::DomainChanged {
             path,

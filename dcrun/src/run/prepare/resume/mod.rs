@@ -13,8 +13,8 @@ use super::plan::PredictionCores;
 use super::resources::machine::LocalMachine;
 use super::resources::{claim, fit};
 use super::{
-    JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, ReadyLocalJob, RunPrediction, build_run_inputs, kernel,
-    mpi, work,
+    JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, ReadyLocalJob, RunPrediction,
+    build_run_inputs, kernel, mpi, work,
 };
 use crate::run::request::{RequestError, RunOptions, Verbosity, check_merges, check_time_limit_warning};
 use crate::signals::with_signals_unblocked;
@@ -73,7 +73,8 @@ pub fn resume(
         return Ok(ResumeOutcome::Succeeded { name: record.name });
     }
     broadcast::ensure_broadcast_copies(spool.dir(), &record, changes.files)?;
-    let (account, cores) = (past_runs::report_builder_from_journal(&record, &replay), PredictionCores::local(job.spec()));
+    let (account, cores) =
+        (past_runs::report_builder_from_journal(&record, &replay), PredictionCores::local(job.spec()));
     let prepared =
         prepare_resumed_run(record, account, (job.durable(), &cores), changes.force, run_options, at)?;
     let record = &prepared.record;
@@ -254,7 +255,9 @@ pub(super) fn check_kernel_unchanged(record: &mut JobRecord, force: bool) -> Res
     let path = record.kernel.path.clone();
     kernel::find_executable(path.as_os_str(), None, Path::new("/"))?;
     for file in std::iter::once(&record.kernel).chain(&record.programs) {
-        if !force && !dc_sys::hash::identify_file(&file.path).map_err(SpoolError::File)?.has_same_content(file) {
+        if !force
+            && !dc_sys::hash::identify_file(&file.path).map_err(SpoolError::File)?.has_same_content(file)
+        {
             return Err(JobSetupError::KernelChanged { path: file.path.clone() });
         }
     }
@@ -262,11 +265,16 @@ pub(super) fn check_kernel_unchanged(record: &mut JobRecord, force: bool) -> Res
 }
 
 /// Rereads the domain and checks that it is unchanged. Even with `--force` its shape must not change.
-pub(super) fn check_domain_unchanged(record: &JobRecord, force: bool) -> Result<Option<DomainFile>, JobSetupError> {
+pub(super) fn check_domain_unchanged(
+    record: &JobRecord,
+    force: bool,
+) -> Result<Option<DomainFile>, JobSetupError> {
     let Some(identity) = &record.domain else { return Ok(None) };
     let path = identity.file.path.clone();
     let changed = |remedy| JobSetupError::DomainChanged { path: path.clone(), remedy };
-    if !dc_sys::hash::identify_file(&path).map_err(SpoolError::File)?.has_same_content(&identity.file) && !force {
+    if !dc_sys::hash::identify_file(&path).map_err(SpoolError::File)?.has_same_content(&identity.file)
+        && !force
+    {
         return Err(changed("--force resumes anyway"));
     }
     let meaning = match identity.kind {

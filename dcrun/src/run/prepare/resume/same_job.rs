@@ -50,7 +50,8 @@ fn command_difference(
     machine: &mut LocalMachine,
 ) -> Option<JobDifference> {
     let mut job = typed.clone();
-    let built = find_mpmd_programs(&mut job, at, false).ok().and_then(|()| rebuild_subtasks(job, &at.cwd, machine));
+    let built =
+        find_mpmd_programs(&mut job, at, false).ok().and_then(|()| rebuild_subtasks(job, &at.cwd, machine));
     // Arguments after the shared ones are stored with the subtasks.
     let shared = built.as_ref().map_or(record.argv.len(), |built| built.shared_words);
     let words: Vec<&[u8]> = typed.kernel.iter().map(|word| word.as_bytes()).collect();
@@ -62,7 +63,8 @@ fn command_difference(
         return Some(("other arguments", quoted_line(&stored), quoted_line(&words)));
     }
     let built = built?;
-    let (old, new) = (distinct_subtask_arguments(&record.subtasks), distinct_subtask_arguments(&built.subtasks));
+    let (old, new) =
+        (distinct_subtask_arguments(&record.subtasks), distinct_subtask_arguments(&built.subtasks));
     let at = (0..old.len().max(new.len())).find(|at| old.get(*at) != new.get(*at))?;
     let whole = |own: Option<&Vec<SubtaskArgEntry<'_>>>| {
         let Some(own) = own else { return "the end of the list".to_owned() };

@@ -173,7 +173,8 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
         if !self.has_starter_output() {
             return false;
         }
-        let event_ns = if matches!(self.events, EventSink::Stderr) { self.event_timestamp_ns() } else { None };
+        let event_ns =
+            if matches!(self.events, EventSink::Stderr) { self.event_timestamp_ns() } else { None };
         let Some(source) = self.sources.front_mut() else { return false };
         match source.socket.read(buffer) {
             Ok(0) => {}

@@ -133,7 +133,8 @@ impl Reporter {
         let AttemptEndInfo { rank_slot, outcome, ran_ns, stopped } = *ending;
         let PlacedAttempt { subtask, attempt, rank, node } = rank_slot;
         self.print_verbose(|| {
-            let how = if outcome.is_success() { "done".to_owned() } else { failure::describe_outcome(outcome) };
+            let how =
+                if outcome.is_success() { "done".to_owned() } else { failure::describe_outcome(outcome) };
             let took = format::format_duration(ran_ns);
             format!("rank {rank}: subtask {subtask}, attempt {attempt}: {how} after {took}")
         });
@@ -159,8 +160,8 @@ impl Reporter {
         let PlacedAttempt { subtask, attempt, rank, node } = rank_slot;
         let (durable, spec) = (job.durable(), job.spec());
         let entry = durable.gang.as_ref().or_else(|| durable.subtasks.get(subtask.index()));
-        let from =
-            entry.map_or(NextRestartPoint::Beginning, dcsched_core::job::DurableSubtaskState::next_restart_point);
+        let from = entry
+            .map_or(NextRestartPoint::Beginning, dcsched_core::job::DurableSubtaskState::next_restart_point);
         let has_restarts = entry.is_some_and(|entry| entry.failures <= spec.options.failure.restarts);
         let may_protect_files =
             spec.options.failure.protects_files || spec.options.failure.protects_launched_mpi;
@@ -191,7 +192,9 @@ impl Reporter {
             outcome,
             memory_short,
             then,
-            stops_others: !retry && !spec.options.failure.keep_going && !job.all_running_attempts().is_empty(),
+            stops_others: !retry
+                && !spec.options.failure.keep_going
+                && !job.all_running_attempts().is_empty(),
         };
         let (restarts, raise) =
             (matches!(then, AfterFailure::Restart(_)), durable.sizes.raised_limits(subtask));
@@ -344,7 +347,8 @@ impl Reporter {
             StopReason::BrokenPipe => exit::BROKEN_PIPE,
             _ => exit::DC_ERROR,
         });
-        let own = || self.items.as_ref().map_or(status, |items| items.final_exit_status(status, self.stop_reason));
+        let own =
+            || self.items.as_ref().map_or(status, |items| items.final_exit_status(status, self.stop_reason));
         stdout.filter(|_| status == exit::OK).unwrap_or_else(own)
     }
 
@@ -364,7 +368,8 @@ impl Reporter {
             Verbosity::Verbose => true,
         };
         if !wants_lines {
-            show::report::resized_limits_lines(&self.account.resized).for_each(|line| self.print_unless_quiet(line));
+            show::report::resized_limits_lines(&self.account.resized)
+                .for_each(|line| self.print_unless_quiet(line));
         }
         if !wants_lines && !self.console.has_events() {
             return;

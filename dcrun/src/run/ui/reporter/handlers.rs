@@ -80,7 +80,12 @@ impl Reporter {
 
     /// Reports the recorded end of an attempt, with its starter's details if known. Returns whether the OOM killer
     /// ended any process during the attempt.
-    fn on_attempt_ended(&mut self, ended: Option<ReplicaEndedAttempt>, outcome: Outcome, stopped: bool) -> bool {
+    fn on_attempt_ended(
+        &mut self,
+        ended: Option<ReplicaEndedAttempt>,
+        outcome: Outcome,
+        stopped: bool,
+    ) -> bool {
         let Some(ReplicaEndedAttempt { placed: rank_slot, ran_ns }) = ended else { return false };
         let reported =
             self.pending_ends.remove(&rank_slot.subtask).filter(|end| end.attempt == rank_slot.attempt);
@@ -134,7 +139,10 @@ impl Reporter {
             }
             // Attempts whose end is already recorded have been reported.
             FromStarter::Ended { subtask, attempt, outcome, ran_ns, stopped, oom_seen, .. }
-                if self.job.running_attempt(*subtask).is_some_and(|(rank_slot, _)| rank_slot.attempt == *attempt) =>
+                if self
+                    .job
+                    .running_attempt(*subtask)
+                    .is_some_and(|(rank_slot, _)| rank_slot.attempt == *attempt) =>
             {
                 let (attempt, outcome, ran_ns) = (*attempt, *outcome, *ran_ns);
                 let (stopped, oom_seen) = (*stopped, *oom_seen);
@@ -166,8 +174,13 @@ impl Reporter {
         if self.record.options.ranks_min.is_none() || attempt <= last {
             return;
         }
-        let ranks =
-            self.job.all_running_attempts().iter().map(|rank_slot| rank_slot.rank.0 + 1).max().unwrap_or(known);
+        let ranks = self
+            .job
+            .all_running_attempts()
+            .iter()
+            .map(|rank_slot| rank_slot.rank.0 + 1)
+            .max()
+            .unwrap_or(known);
         self.last_rank_count = (attempt, ranks);
         if ranks != known {
             self.print_unless_quiet(format!(

@@ -241,7 +241,8 @@ impl Reporter {
         self.report_task_failures();
         self.print_held_notices();
         // As in Slurm, a signal takes precedence over any exit code.
-        let worst = self.step.task_outcomes.values().flatten().map(|outcome| task_exit_status(*outcome)).max();
+        let worst =
+            self.step.task_outcomes.values().flatten().map(|outcome| task_exit_status(*outcome)).max();
         let is_complete = self.step.task_outcomes.len() == self.record.options.ranks as usize;
         Some(match (worst.map_or(exit::OK, |(_, status)| status), own) {
             (exit::OK, exit::DC_ERROR) => SLURM_ERROR_STATUS,

@@ -120,12 +120,19 @@ impl Reporter {
 
     /// Time to the job's own limit, or to the end of the Slurm job if that is earlier.
     pub(super) fn limit_left_ns(&self) -> Option<u64> {
-        Some(self.own_time_limit_end_ns().into_iter().chain(self.time_limit.end_ns).min()?.saturating_sub(self.now_ns()))
+        Some(
+            self.own_time_limit_end_ns()
+                .into_iter()
+                .chain(self.time_limit.end_ns)
+                .min()?
+                .saturating_sub(self.now_ns()),
+        )
     }
 
     /// Whether a stop for lack of time is due to the Slurm job, and not to the job's own limit.
     pub(super) fn is_slurm_job_ending(&self) -> bool {
-        let has_own_time = self.own_time_limit_end_ns().is_none_or(|end_ns| self.now_ns() + NS_PER_S < end_ns);
+        let has_own_time =
+            self.own_time_limit_end_ns().is_none_or(|end_ns| self.now_ns() + NS_PER_S < end_ns);
         has_own_time && (self.time_limit.has_horizon || self.time_limit.checkpoint_deadline.is_some())
     }
 
@@ -145,7 +152,11 @@ impl Reporter {
             self.time_limit.due_ns = None;
             return WindDownAdvice::Continue;
         };
-        match self.time_limit.closing.advise_before_deadline(now_ns, end_ns - 2 * self.checkpoint_allowance_ns()) {
+        match self
+            .time_limit
+            .closing
+            .advise_before_deadline(now_ns, end_ns - 2 * self.checkpoint_allowance_ns())
+        {
             WindDownAdvice::Stop | WindDownAdvice::SaveAndStop
                 if now_ns - answered_ns > SLURM_ANSWER_AGE_MAX_NS =>
             {

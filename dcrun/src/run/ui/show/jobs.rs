@@ -20,7 +20,9 @@ fn known_subtask_counts(past: &LoggedJob) -> Option<JobRunProgress> {
 }
 
 fn done_column(past: &LoggedJob) -> String {
-    known_subtask_counts(past).map(|progress| format!("{}/{}", progress.done, progress.total)).unwrap_or_default()
+    known_subtask_counts(past)
+        .map(|progress| format!("{}/{}", progress.done, progress.total))
+        .unwrap_or_default()
 }
 
 fn files_column(past: &LoggedJob) -> String {

@@ -165,7 +165,8 @@ pub fn plan_events<'a>(record: &'a JobRecord, plan: &'a JobPlan) -> impl Iterato
         }),
     };
     let subtasks = record.subtasks.iter().zip(plan.assignments()).enumerate().map(|(id, (subtask, slot))| {
-        let (rank, cpus) = slot.map_or((None, Vec::new()), |(rank, cpus)| (Some(rank), events::cpus_to_json(cpus)));
+        let (rank, cpus) =
+            slot.map_or((None, Vec::new()), |(rank, cpus)| (Some(rank), events::cpus_to_json(cpus)));
         JsonEvent::Subtask {
             id: id as u32,
             name: subtask.display_name(SubtaskId(id as u32)),
@@ -192,7 +193,10 @@ pub fn write_plan_events(
     for node in 0..plan.node_count().max(plan.nodes.len() as u32) {
         let of_cluster = plan.nodes.get(node as usize).map(cluster_node_topology);
         let found = of_cluster.as_ref().unwrap_or(found);
-        out.write_all(&events::encode_json_line(&map::machine_event(found, &loaded_packages_of_node(record, plan, node, found)), None))?;
+        out.write_all(&events::encode_json_line(
+            &map::machine_event(found, &loaded_packages_of_node(record, plan, node, found)),
+            None,
+        ))?;
     }
     all.try_for_each(|event| out.write_all(&events::encode_json_line(&event, None)))
 }

@@ -139,7 +139,10 @@ mod tests {
             restarts: 1,
             ..p
         };
-        assert_eq!(p.progress_line(), "1 of 4 ranks done, 1,500 of 3,000 cells (50 %), about 1:05 left, 1 restart");
+        assert_eq!(
+            p.progress_line(),
+            "1 of 4 ranks done, 1,500 of 3,000 cells (50 %), about 1:05 left, 1 restart"
+        );
         assert_eq!(p.bar_message(), "50 %, 1/4 ranks, 1,500/3,000 cells, about 1:05 left, 1 restart");
         let limited = |s: u64| JobProgress { limit_ns: Some(s * 1_000_000_000), ..p }.bar_message();
         assert!(

@@ -12,7 +12,11 @@ use dc_model::syntax::size;
 
 /// Formats a job's report as text lines. `host` returns the name of a cluster's node.
 #[must_use]
-pub fn report_lines(subtasks: &JobSubtasks, report: &JobRunReport, host: &dyn Fn(u32) -> String) -> Vec<String> {
+pub fn report_lines(
+    subtasks: &JobSubtasks,
+    report: &JobRunReport,
+    host: &dyn Fn(u32) -> String,
+) -> Vec<String> {
     let mut lines = vec![timing_line(report), core_time_line(report)];
     lines.extend(report.slowest.as_ref().map(|slowest| slowest_line(subtasks, slowest, host)));
     lines.extend(resized_limits_lines(&report.resized));
@@ -244,7 +248,8 @@ mod tests {
 
     #[test]
     fn status_line_describes_each_job_state() {
-        let said = |state, done, failed| job_status_line(&JobRunProgress { state, done, failed, total: 1200 });
+        let said =
+            |state, done, failed| job_status_line(&JobRunProgress { state, done, failed, total: 1200 });
         assert_eq!(said(JobRunState::Running, 43, 0), "running, 43 of 1,200 subtasks done");
         assert_eq!(said(JobRunState::Done, 1200, 0), "done, 1,200 subtasks");
         assert_eq!(said(JobRunState::Interrupted, 43, 0), "interrupted at 43 of 1,200 subtasks");

@@ -36,8 +36,9 @@ impl SchedulingPolicy {
 
     /// Returns the named queue, or the first one that admits the user and account.
     fn choose_queue(&self, uid: u32, account: usize, name: &str) -> Result<usize, String> {
-        let admits =
-            |at: &usize| self.lists_admit_user(&self.queues[*at].users, &self.queues[*at].accounts, uid, account);
+        let admits = |at: &usize| {
+            self.lists_admit_user(&self.queues[*at].users, &self.queues[*at].accounts, uid, account)
+        };
         let accessible = || (0..self.queues.len()).filter(admits);
         let chosen = accessible().find(|at| name.is_empty() || ["", name].contains(&&*self.queues[*at].name));
         chosen.ok_or_else(|| {
@@ -129,7 +130,8 @@ impl Cluster {
         let (policy, queues) = (&self.queue_index.policy, self.admitting_queues(uid, named, request)?);
         Ok(move |node: &String| {
             queues.iter().any(|queue| policy.queues[*queue].nodes.contains(node))
-                && (0..request.constraint.alternative_count()).any(|choice| policy.allows_node(request, choice, node))
+                && (0..request.constraint.alternative_count())
+                    .any(|choice| policy.allows_node(request, choice, node))
         })
     }
 
@@ -165,7 +167,11 @@ impl Cluster {
     }
 
     /// Why a stored job would not be admitted to a queue.
-    pub(crate) fn queue_refusal_reason(&self, entry: &JobEntry, queue: &str) -> Option<(String, &'static str)> {
+    pub(crate) fn queue_refusal_reason(
+        &self,
+        entry: &JobEntry,
+        queue: &str,
+    ) -> Option<(String, &'static str)> {
         const UPDATE_KEYS: &str = "queue=NAME or account=NAME";
         let (policy, uid, asked, name) = (
             &self.queue_index.policy,

@@ -128,8 +128,11 @@ impl Cluster {
             self.aftercorr_dependencies(id).map(|after| self.aftercorr_target(after.job)).collect();
         let mut lists: [Vec<SubtaskId>; 3] = Default::default();
         let mut add = |index| {
-            let verdict =
-                others.iter().map(|other| other.verdict_for_task(index)).max().unwrap_or(AftercorrVerdict::Runs);
+            let verdict = others
+                .iter()
+                .map(|other| other.verdict_for_task(index))
+                .max()
+                .unwrap_or(AftercorrVerdict::Runs);
             lists[verdict as usize].extend(array.subtask(index));
         };
         match index {

@@ -48,7 +48,10 @@ impl Cluster {
             Some(eligible_nodes) => self.check_fits_nodes(job, queue, eligible_nodes),
             None => Ok(()),
         };
-        (0..asked.constraint.alternative_count()).map(check).reduce(|first, next| next.or(first)).unwrap_or(Ok(()))
+        (0..asked.constraint.alternative_count())
+            .map(check)
+            .reduce(|first, next| next.or(first))
+            .unwrap_or(Ok(()))
     }
 
     fn unconstrained_nodes(&self, job: &JobSubmission, queue: usize) -> EligibleNodes {
@@ -150,7 +153,9 @@ impl Cluster {
             job.resource_request.allocation.is_some() && job.resource_request.own_allocation.is_none();
         self.check_gres_fits(job, spec, |node| match &only {
             Some(only) => only.contains(&node),
-            None => request.allows_node(self.node_name(node)) && (is_step || self.queue_has_node(queue, node)),
+            None => {
+                request.allows_node(self.node_name(node)) && (is_step || self.queue_has_node(queue, node))
+            }
         })?;
         let is_on_one = spec.is_gang() && !spec.may_span_nodes() && !spec.options.oversubscribe;
         let cores = if is_on_one { most.cores.saturating_mul(spec.ranks_min()) } else { most.cores };

@@ -144,7 +144,8 @@ impl Cluster {
             self.nodes.get(&node).map(|live| &live.cores).is_some_and(|cores| {
                 cores.core_count() >= holds.cores
                     && cores.memory_bytes() >= request.scheduling.mem_bytes
-                    && (holds.resources.is_empty() || holds.resources.times_fitting_in(&cores.device_pool.all) > 0)
+                    && (holds.resources.is_empty()
+                        || holds.resources.times_fitting_in(&cores.device_pool.all) > 0)
             }) && self.is_node_in_service(node)
                 && !self.is_in_maintenance(node, self.queue_index.now)
                 && !self.has_node_refused(node, id)

@@ -336,7 +336,8 @@ impl Cluster {
             let is_checked =
                 is_whole && self.durable.allocations.get(&script).is_none_or(|held| !held.has_lost_node);
             let may_fit = || {
-                let idle = self.idle_script_pools(script, request, step).filter(|(node, _)| left.contains(node));
+                let idle =
+                    self.idle_script_pools(script, request, step).filter(|(node, _)| left.contains(node));
                 let idle: Vec<_> = idle.collect();
                 // After a restart a node's size is unknown until it has registered.
                 idle.len() < left.len() || does_step_fit(&shares, spec.options.oversubscribe, &idle)
@@ -420,7 +421,8 @@ impl Cluster {
                 continue;
             };
             let count = (u64::from(all) * u64::from(tasks) / u64::from(share.tasks)).max(1) as u32;
-            let Some(pool) = self.core_pool_for_job_mut(id, node).filter(|pool| pool.free_count() >= count) else {
+            let Some(pool) = self.core_pool_for_job_mut(id, node).filter(|pool| pool.free_count() >= count)
+            else {
                 continue;
             };
             let (cores, devices) = match (&share.devices.0, is_shared && !served.insert(at)) {
@@ -449,7 +451,9 @@ impl Cluster {
     }
 
     pub(crate) fn devices_of_step(&self, id: JobId, node: NodeId) -> Vec<GresDevice> {
-        let (Some(live), Some(pool)) = (self.jobs.get(&id), self.core_pool_for_job(id, node)) else { return Vec::new() };
+        let (Some(live), Some(pool)) = (self.jobs.get(&id), self.core_pool_for_job(id, node)) else {
+            return Vec::new();
+        };
         let node_shares = live.node_shares.iter().filter(|(_, node_share)| node_share.node == node);
         node_shares
             .flat_map(|(_, node_share)| pool.device_pool.devices_of_cores(&node_share.held_cores()))

@@ -179,8 +179,11 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) -> bool {
         let FromStarter::Ended { subtask, attempt, stopped: false, .. } = *report else { return false };
-        let steps =
-            if self.steps.has_steps_of(id) { self.steps_possibly_lost(id, subtask, node) } else { Vec::new() };
+        let steps = if self.steps.has_steps_of(id) {
+            self.steps_possibly_lost(id, subtask, node)
+        } else {
+            Vec::new()
+        };
         let is_current = || {
             self.job(id)
                 .and_then(|view| view.job())
@@ -210,8 +213,8 @@ impl Cluster {
             return;
         }
         let deferred = self.deferred_ends.0.iter();
-        let due =
-            deferred.filter(|((id, subtask), end)| self.steps_possibly_lost(*id, *subtask, end.node).is_empty());
+        let due = deferred
+            .filter(|((id, subtask), end)| self.steps_possibly_lost(*id, *subtask, end.node).is_empty());
         for (key @ (id, _), end) in due.map(|(key, end)| (*key, end.clone())).collect::<Vec<_>>() {
             let report = end.report.with_added_age(now.saturating_sub(end.received));
             if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {

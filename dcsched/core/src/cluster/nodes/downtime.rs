@@ -216,8 +216,9 @@ impl Cluster {
     fn stalled_since(&self, id: JobId, node: NodeId, since: Tick) -> Option<Tick> {
         let live = self.jobs.get(&id).filter(|_| !self.can_move_placeholder(id))?;
         let job = live.job.as_ref()?;
-        let there = job.attempts_launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node)).len()
-            + job.unreported_attempts_on(node).len();
+        let there =
+            job.attempts_launched_in(|node_share| live.node_shares.node_of(node_share) == Some(node)).len()
+                + job.unreported_attempts_on(node).len();
         match there {
             0 => None,
             // The other ranks of an MPI job only wait for the lost ones; those of a step with --no-kill run on.
@@ -244,8 +245,10 @@ impl Cluster {
         since: Tick,
         out: &mut Vec<ClusterAction>,
     ) {
-        let has_unknown =
-            self.job(id).and_then(|view| view.job()).is_some_and(|job| !job.unreported_attempts_on(node).is_empty());
+        let has_unknown = self
+            .job(id)
+            .and_then(|view| view.job())
+            .is_some_and(|job| !job.unreported_attempts_on(node).is_empty());
         if has_unknown || self.jobs.get(&id).is_some_and(|live| live.node_shares.cores_on(node) > 0) {
             self.credit_downtime(now, id, node, since, out);
         }

@@ -112,7 +112,9 @@ impl Cluster {
 
     /// Whether a job's run time is uncertain, so that its time limit cannot be enforced yet.
     pub(crate) fn is_run_time_uncertain(&self, now: Tick, id: JobId) -> bool {
-        self.is_outage_length_estimated() || self.downtime.has_stall(id) || self.is_awaiting_node_reports(now, id)
+        self.is_outage_length_estimated()
+            || self.downtime.has_stall(id)
+            || self.is_awaiting_node_reports(now, id)
     }
 
     /// Whether the job may be paused without the scheduler knowing.

@@ -66,7 +66,12 @@ impl Cluster {
         }
     }
 
-    fn acknowledge_report(&mut self, (node, uuid, starter): StarterKey, number: u64, out: &mut Vec<ClusterAction>) {
+    fn acknowledge_report(
+        &mut self,
+        (node, uuid, starter): StarterKey,
+        number: u64,
+        out: &mut Vec<ClusterAction>,
+    ) {
         if self.durable_seq >= self.seq {
             out.push(ClusterAction::Acknowledge { node, job: uuid, starter, seq: number });
         } else {

@@ -216,7 +216,8 @@ impl Cluster {
             );
         }
         self.lose_starter(now, id, node, out);
-        if let Some(script) = self.allocation_of(id).filter(|_| self.is_step(id) && !self.is_node_in_service(node))
+        if let Some(script) =
+            self.allocation_of(id).filter(|_| self.is_step(id) && !self.is_node_in_service(node))
         {
             self.request_replacement_node(script, node, out);
         }

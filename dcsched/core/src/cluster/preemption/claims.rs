@@ -240,8 +240,9 @@ impl Cluster {
         }
         let steps =
             self.allocations.get(&id).into_iter().flat_map(|held| &held.jobs).filter(|step| **step != id);
-        let of =
-            |id: JobId| job(id).into_iter().flat_map(|job| job.attempts_launched_in(|_| true)).map(move |it| (id, it));
+        let of = |id: JobId| {
+            job(id).into_iter().flat_map(|job| job.attempts_launched_in(|_| true)).map(move |it| (id, it))
+        };
         std::iter::once(id).chain(steps.copied()).flat_map(of).collect()
     }
 

@@ -68,7 +68,8 @@ impl Cluster {
         if past.count > 0 {
             let times =
                 if past.count == 1 { "once,".to_owned() } else { format!("{} times, last", past.count) };
-            let (ago, lost) = (display_duration(now.saturating_sub(past.at)), core_time_in_whole_seconds(past.lost_ms));
+            let (ago, lost) =
+                (display_duration(now.saturating_sub(past.at)), core_time_in_whole_seconds(past.lost_ms));
             text += &format!(
                 "it was preempted {times} by job {}, {ago} ago; unsaved core time: {lost}\n",
                 past.by

@@ -59,7 +59,8 @@ impl Cluster {
         let runs = |at: usize| {
             let (subtask, entry) = (SubtaskId(at as u32), entries.get(at)?);
             let may_run = entry.phase == SubtaskPhase::Computing || job.is_unreported(subtask, entry.attempt);
-            (may_run && !self.attempt_knows_of_stop(id, subtask, entry.attempt)).then_some((subtask, entry.attempt))
+            (may_run && !self.attempt_knows_of_stop(id, subtask, entry.attempt))
+                .then_some((subtask, entry.attempt))
         };
         for (subtask, attempt) in subtasks.filter_map(runs).collect::<Vec<_>>() {
             self.commit_record(

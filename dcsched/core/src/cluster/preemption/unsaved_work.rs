@@ -36,7 +36,9 @@ impl CheckpointProgressMap {
 
     pub fn on_record(&mut self, now: Tick, id: JobId, record: &Record) {
         match *record {
-            Record::Launched { subtask, .. } => drop(self.0.insert((id, subtask), CheckpointProgress::new(now))),
+            Record::Launched { subtask, .. } => {
+                self.0.insert((id, subtask), CheckpointProgress::new(now));
+            }
             Record::Done { subtask, .. }
             | Record::AttemptFailed { subtask, .. }
             | Record::GivenUp { subtask, .. } => {

@@ -38,8 +38,11 @@ impl Cluster {
         let (mut saved, mut of_parts, mut of_jobs) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for ReleasableCores { job, node, cores, node_share: (node_share, part_cores, memory_bytes) } in pieces
         {
-            let held =
-                self.allocations.get(job).and_then(|held| held.pools.get(node)).map(|it| it.carved_core_count());
+            let held = self
+                .allocations
+                .get(job)
+                .and_then(|held| held.pools.get(node))
+                .map(|it| it.carved_core_count());
             let all =
                 held.or_else(|| Some(self.jobs.get(job)?.node_shares.cores_on(*node))).unwrap_or(0) as usize;
             let Some(live) = self.nodes.get_mut(node) else { continue };

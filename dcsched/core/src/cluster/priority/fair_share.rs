@@ -53,8 +53,11 @@ impl UsageAssociation {
 
     pub fn usage_at(&self, now: Tick, half_life_ns: u64) -> AccountUsage {
         let more_ms = (self.unsaved_ns(now) / NS_PER_MS) as u64;
-        let recent_ms =
-            apply_half_life_decay(self.saved_usage.recent_ms, now.saturating_sub(self.saved_usage.at), half_life_ns);
+        let recent_ms = apply_half_life_decay(
+            self.saved_usage.recent_ms,
+            now.saturating_sub(self.saved_usage.at),
+            half_life_ns,
+        );
         let total_ms = self.saved_usage.total_ms.saturating_add(more_ms);
         let of_gpus_ms = (self.gpu_ms(now) - self.saved_gpu_ms).saturating_mul(self.cores_per_gpu);
         AccountUsage {

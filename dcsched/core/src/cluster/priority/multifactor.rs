@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 /// A job up to this duration in ns gets the full priority for being short. That falls with each doubling of the
-/// duration, [`SIZE_DOUBLINGS`] times.
+/// duration, [`SIZE_FACTOR_DOUBLINGS`] times.
 const SHORT_JOB_NS: u64 = 60 * SECOND_NS;
 const SIZE_FACTOR_DOUBLINGS: u32 = 13;
 /// Only this many jobs of a subqueue gain age, and a longer subqueue counts as longer jobs. Otherwise a backlog of old
@@ -118,7 +118,11 @@ impl Cluster {
         // The fourth power gives the logarithm in quarters.
         let quarters = units.clamp(1, 1 << SIZE_FACTOR_DOUBLINGS).pow(4).ilog2();
         let (weight, all) = (self.queue_index.policy.size_weight, self.queue_size(subqueue.queue).cores);
-        let short = mul_div(weight, (4 * SIZE_FACTOR_DOUBLINGS - quarters).into(), (4 * SIZE_FACTOR_DOUBLINGS).into());
+        let short = mul_div(
+            weight,
+            (4 * SIZE_FACTOR_DOUBLINGS - quarters).into(),
+            (4 * SIZE_FACTOR_DOUBLINGS).into(),
+        );
         let cores = self.durable.jobs.get(&id).map_or(1, |entry| entry.resource_request.scheduling.cores_min);
         (2 * short + mul_div(weight, all.min(cores.into()), all)) / 3
     }

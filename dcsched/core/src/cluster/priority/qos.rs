@@ -50,7 +50,8 @@ impl SchedulingPolicy {
         if self.qos.is_empty() || named.is_none() && request.qos_name() == PolicyRequest::DEFAULT_QOS {
             return Ok(None);
         }
-        let is_open = |at: &usize| self.lists_admit_user(&self.qos[*at].users, &self.qos[*at].accounts, uid, account);
+        let is_open =
+            |at: &usize| self.lists_admit_user(&self.qos[*at].users, &self.qos[*at].accounts, uid, account);
         let (queue, own) = (&self.queues[queue].name, (0..self.qos.len()).filter(is_open));
         let is_valid = |at: &usize| self.qos[*at].queues.contains(queue);
         let fallback = || own.clone().find(is_valid).filter(|_| request.qos.is_empty());
@@ -80,7 +81,12 @@ impl SchedulingPolicy {
     }
 
     /// Checks a time limit against a queue and a QOS.
-    pub(crate) fn check_time_limit(&self, queue: usize, qos: Option<usize>, ns: Option<u64>) -> Result<(), String> {
+    pub(crate) fn check_time_limit(
+        &self,
+        queue: usize,
+        qos: Option<usize>,
+        ns: Option<u64>,
+    ) -> Result<(), String> {
         self.queues[queue].check_time_limit(ns)?;
         qos.map_or(Ok(()), |at| self.qos[at].check_time_limit(ns))
     }

@@ -79,8 +79,9 @@ impl Cluster {
         let has_room =
             |id: &&&NodeId| self.nodes.get(**id).is_some_and(|node| node.cores.free_count() >= demand.piece);
         let free = eligible.iter().filter(has_room).count();
-        let entry =
-            self.backfill_reservation_text(id).or_else(|| Some(format!("; job {} is before it", self.job_ahead_of(id)?)));
+        let entry = self
+            .backfill_reservation_text(id)
+            .or_else(|| Some(format!("; job {} is before it", self.job_ahead_of(id)?)));
         if let Some(allocation) = held {
             let (nodes, cores) = (allocation.missing_node_count(), allocation.request.cores);
             let each = if cores == 0 { "all cores free".to_owned() } else { format!("{cores} free cores") };

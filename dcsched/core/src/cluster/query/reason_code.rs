@@ -18,7 +18,9 @@ impl Cluster {
                 Hold::ByUser => "JobHeldUser",
                 Hold::ByOperator => "JobHeldAdmin",
                 Hold::No if self.policy_hold_reason(id).is_some() => "PartitionConfig",
-                Hold::No if waits.stays && self.unsatisfiable_dependency(id).is_some() => NEVER_SATISFIED_REASON,
+                Hold::No if waits.stays && self.unsatisfiable_dependency(id).is_some() => {
+                    NEVER_SATISFIED_REASON
+                }
                 Hold::No if !waits.after.is_empty() => "Dependency",
                 Hold::No if waits.begin_ns.is_some_and(|ns| ns > self.queue_index.now) => "BeginTime",
                 Hold::No if waits.is_singleton => "Dependency",

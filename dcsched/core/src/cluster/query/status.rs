@@ -87,8 +87,9 @@ impl Cluster {
             _ => match order.exhausted_budget_text(subqueue) {
                 Some(text) => ("AssocGrpCPUMinutesLimit", text),
                 None => {
-                    return order
-                        .blocking_limit_reason(&subqueue.limit_counters, |kind| self.min_amount_to_start(id, kind));
+                    return order.blocking_limit_reason(&subqueue.limit_counters, |kind| {
+                        self.min_amount_to_start(id, kind)
+                    });
                 }
             },
         };

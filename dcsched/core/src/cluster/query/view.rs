@@ -224,7 +224,10 @@ impl<'a> NodeView<'a> {
         let device_pool = self.live.map(|node| &node.cores.device_pool);
         device_pool
             .map(|device_pool| {
-                (GresCounts::from_devices(&device_pool.all), GresCounts::from_devices(device_pool.used_devices()))
+                (
+                    GresCounts::from_devices(&device_pool.all),
+                    GresCounts::from_devices(device_pool.used_devices()),
+                )
             })
             .unwrap_or_default()
     }

@@ -250,8 +250,11 @@ impl Cluster {
         // Where the ends of running jobs cannot be relied on, only resources that are free already are spare.
         let counted_at = if start == Tick::MAX || is_overdue { now } else { start };
         let slot = |(candidate, reserved_amount): (&BackfillCandidate, ResourceAmount)| {
-            let mut spare =
-                if is_fragmented { ResourceAmount::default() } else { candidate.free_resources_at(counted_at) };
+            let mut spare = if is_fragmented {
+                ResourceAmount::default()
+            } else {
+                candidate.free_resources_at(counted_at)
+            };
             spare.subtract(&reserved_amount);
             (candidate.node, ReservedNodeShare { reserved_amount, spare })
         };
@@ -284,8 +287,9 @@ impl Cluster {
             let mut times: Vec<Tick> = ends.chain([self.queue_index.now]).collect();
             times.sort_unstable();
             times.dedup();
-            let first =
-                times.get(times.partition_point(|at| backfill_request.fit_on_nodes_at(candidates, *at).is_none()))?;
+            let first = times.get(
+                times.partition_point(|at| backfill_request.fit_on_nodes_at(candidates, *at).is_none()),
+            )?;
             let start = self.queue_index.calendar.queue_opens_at(eligibility.queue, *first);
             let mut is_clear = true;
             for candidate in candidates.iter_mut() {

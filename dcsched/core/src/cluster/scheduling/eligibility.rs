@@ -117,7 +117,7 @@ impl Cluster {
         })
     }
 
-    /// How long a job would hold its cores if it started in this subqueue's queue; see [`Cluster::holding_duration`].
+    /// How long a job would hold its cores if it started in this subqueue's queue; see [`Cluster::core_holding_duration`].
     /// `None` if the job has started in another of its queues during this pass, or its time limit is too long for this
     /// one.
     fn duration_in_subqueue(&self, id: JobId, subqueue: &Subqueue) -> Option<DurationEstimate> {
@@ -300,7 +300,7 @@ impl Cluster {
         need
     }
 
-    /// How many times [`Cluster::needed_amount`] fits beside a node's backfill reservations and within the GPU limits.
+    /// How many times [`Cluster::needed_resources`] fits beside a node's backfill reservations and within the GPU limits.
     pub(crate) fn ranks_fitting_spare(&self, id: JobId, node: NodeId, mem_bytes: u64, ranks: u32) -> u32 {
         let unclaimed = self.queue_index.eligibility.and_then(|_| self.unclaimed_node_resources(id, node));
         self.backfill_spare_resources(node)

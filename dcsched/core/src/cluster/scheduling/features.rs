@@ -92,8 +92,9 @@ impl Cluster {
 
     /// The terms of a job's `[a|b]` constraint that match all nodes it has. Empty if its nodes need not match one term.
     pub(crate) fn constraint_choices(&self, id: JobId) -> Vec<usize> {
-        let Some(constraint) =
-            self.active_constraint(id).filter(|it| it.alternative_count() > 1 && !self.is_scheduled_per_task(id))
+        let Some(constraint) = self
+            .active_constraint(id)
+            .filter(|it| it.alternative_count() > 1 && !self.is_scheduled_per_task(id))
         else {
             return Vec::new();
         };

@@ -26,7 +26,8 @@ impl Cluster {
         let is_usable = self.is_node_usable(id);
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let free = node.cores.free_count();
-        let key = (is_usable && free > 0).then(|| (Reverse(free), Reverse(node.effective_speed_permille()), id));
+        let key =
+            (is_usable && free > 0).then(|| (Reverse(free), Reverse(node.effective_speed_permille()), id));
         // A change of the measured speed alone takes effect with the next change of free cores.
         if node.free_node_key.map(|(free, ..)| free) == key.map(|(free, ..)| free) {
             return;

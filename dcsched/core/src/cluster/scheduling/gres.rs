@@ -113,7 +113,9 @@ impl Cluster {
         if self.step_shares_devices(id) {
             return placement.devices = self.devices_of_step(id, placement.node);
         }
-        if let Some(pool) = self.core_pool_for_job(id, placement.node).filter(|_| placement.devices.is_empty()) {
+        if let Some(pool) =
+            self.core_pool_for_job(id, placement.node).filter(|_| placement.devices.is_empty())
+        {
             placement.devices.clone_from(&pool.device_pool.all);
         }
         if allocation == id {

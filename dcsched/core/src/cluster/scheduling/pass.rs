@@ -18,7 +18,7 @@ const NODE_SCANS_PER_PASS_MAX: u32 = 50_000;
 /// running work.
 const FAILED_VICTIM_SEARCHES_MAX: usize = 16;
 const EXAMINED_WORK_MAX: usize = 100_000;
-/// The next search for preemption victims waits [`SEARCH_DELAY_NS`] per this many items of running work that the last
+/// The next search for preemption victims waits [`VICTIM_SEARCH_DELAY_NS`] per this many items of running work that the last
 /// one examined. That bounds the share of the scheduler's time that searches take.
 const VICTIM_SEARCH_DELAY_ITEMS: usize = 256;
 const VICTIM_SEARCH_DELAY_NS: u64 = 10_000_000;

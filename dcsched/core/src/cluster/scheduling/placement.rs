@@ -59,8 +59,10 @@ impl Cluster {
         let alone =
             self.nodes.get(&node).filter(|node| node.jobs.len() == 1).and_then(|node| node.jobs.first());
         let is_taken_exclusively = alone.is_some_and(|other| *other != id && self.is_exclusive(*other));
-        let gets_all =
-            || self.core_pool_for_job(id, node).is_some_and(|pool| pool.free_count() == self.free_cores_for(id, node));
+        let gets_all = || {
+            self.core_pool_for_job(id, node)
+                .is_some_and(|pool| pool.free_count() == self.free_cores_for(id, node))
+        };
         is_shared && !is_taken_exclusively && (!request.exclusive || gets_all())
     }
 
@@ -242,7 +244,9 @@ impl Cluster {
         node: NodeId,
         demand: CoreDemand,
     ) -> u32 {
-        let (Some(live), Some(cores)) = (self.jobs.get(&id), self.core_pool_for_job(id, node)) else { return 0 };
+        let (Some(live), Some(cores)) = (self.jobs.get(&id), self.core_pool_for_job(id, node)) else {
+            return 0;
+        };
         let piece = demand.piece.max(1);
         let mut slots = self.free_cores_for(id, node) / piece;
         if request.ranks_per_node > 0 {

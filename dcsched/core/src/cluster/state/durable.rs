@@ -442,7 +442,8 @@ impl DurableClusterState {
         };
         if self.jobs.get(&id).is_some_and(|entry| entry.resource_request.scheduling.subtasks > 1) {
             let name = |node: NodeId| self.nodes.get(&node).map_or("", |node_record| &node_record.name);
-            held.positions.assign_missing_positions(held.cpus_by_node.keys().map(|node| (*node, name(*node))));
+            held.positions
+                .assign_missing_positions(held.cpus_by_node.keys().map(|node| (*node, name(*node))));
         }
     }
 

@@ -144,8 +144,10 @@ pub(crate) fn job_record_decoder() -> impl FnMut(&mut ByteReader<'_>) -> Result<
         if number == bases.len() {
             bases.push(r.bytes()?.into());
         }
-        let stored =
-            StoredJobRecord { base: bases.get(number).ok_or(BAD_DELTA_ERROR)?.clone(), delta: r.bytes()?.into() };
+        let stored = StoredJobRecord {
+            base: bases.get(number).ok_or(BAD_DELTA_ERROR)?.clone(),
+            delta: r.bytes()?.into(),
+        };
         if stored.delta.is_empty() || DELTA_RECORD_SIZES.contains(&stored.len()) {
             Ok(stored)
         } else {

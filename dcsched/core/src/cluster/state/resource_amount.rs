@@ -40,7 +40,10 @@ impl ResourceAmount {
 
     /// The count of each device type that a request accepts.
     fn matching_device_counts(&self, request: &str) -> impl Iterator<Item = u32> {
-        self.devices.iter().filter(move |it| gres_request_matches(request, split_gres_name(&it.0))).map(|it| it.1)
+        self.devices
+            .iter()
+            .filter(move |it| gres_request_matches(request, split_gres_name(&it.0)))
+            .map(|it| it.1)
     }
 
     /// Subtracts `other`, saturating at zero.

@@ -133,7 +133,9 @@ impl Cluster {
     /// Accepts the estimated length of the outage once no node is left that could measure it.
     pub(crate) fn maybe_accept_outage_estimate(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let boots = &self.durable.axis_check.boots;
-        if self.is_outage_length_estimated() && !self.unreported_nodes.iter().any(|node| boots.contains_key(node)) {
+        if self.is_outage_length_estimated()
+            && !self.unreported_nodes.iter().any(|node| boots.contains_key(node))
+        {
             self.close_axis_gap(now, 0, out);
         }
     }

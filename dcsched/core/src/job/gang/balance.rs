@@ -72,8 +72,10 @@ fn balance_by_swaps(
     let mut loads: BTreeSet<(u128, usize)> = shares.iter().map(|share| share.load(needs)).zip(0..).collect();
     for _ in 0..RANK_SWAPS_MAX {
         let Some((high, most)) = loads.pop_last() else { return };
-        let mut partners =
-            loads.iter().take(SWAP_CANDIDATE_GROUPS_MAX).filter(|(low, _)| high - low > high / IMBALANCE_DIVISOR);
+        let mut partners = loads
+            .iter()
+            .take(SWAP_CANDIDATE_GROUPS_MAX)
+            .filter(|(low, _)| high - low > high / IMBALANCE_DIVISOR);
         let swap = partners.find_map(|(low, least)| {
             let (from, to) = (&shares[most], &shares[*least]);
             let excess = from

@@ -15,8 +15,8 @@ fn ids(list: &[u32]) -> Vec<SubtaskId> {
 
 #[test]
 fn oversized_gang_fails_instead_of_waiting() {
-    let spec =
-        JobSpec::with_defaults(needs(&[1, 1, 1]), 3).with_options(|options| options.mpi = Some(MpiFamily::OpenMpi));
+    let spec = JobSpec::with_defaults(needs(&[1, 1, 1]), 3)
+        .with_options(|options| options.mpi = Some(MpiFamily::OpenMpi));
     assert_eq!(fitting_gang_ranks(&spec), None, "three ranks on two cores");
     let mut job = Job::new(spec);
     let mut out = Vec::new();

@@ -98,11 +98,14 @@ impl Job {
             GiveUp::Stopped | GiveUp::Gang => Outcome::Signalled(SIGTERM),
         };
         let (checkpoint, advanced, retry) = (None, false, false);
-        self.commit_record(Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry }, out);
+        self.commit_record(
+            Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry },
+            out,
+        );
         true
     }
 
-    /// Like [`Self::fail_if_protected`] for a gang. The failure is attributed to the first launched of these subtasks.
+    /// Like [`Self::fail_if_files_protected`] for a gang. The failure is attributed to the first launched of these subtasks.
     pub(crate) fn fail_gang_if_protected(
         &mut self,
         subtasks: impl IntoIterator<Item = SubtaskId>,

@@ -80,8 +80,8 @@ impl Job {
             && retry
             && policy.growth.time_permille > 1000
         {
-            let time_s =
-                scale_by_permille(had_s.unsigned_abs().into(), policy.growth.time_permille).min(i32::MAX as u64) as u32;
+            let time_s = scale_by_permille(had_s.unsigned_abs().into(), policy.growth.time_permille)
+                .min(i32::MAX as u64) as u32;
             for subtask in self.subtasks_restarted_with(subtask) {
                 self.commit_record(Record::Raised { subtask, mem_bytes: 0, time_s }, out);
             }
@@ -149,7 +149,8 @@ impl Job {
             self.observed_memory.max_needed_permille.max(ratio_permille(needs, asked)).max(1);
         let (later, wanted) =
             (self.durable.sizes.for_later_subtasks, self.observed_memory.max_needed_permille);
-        let is_above = |a: u32, b: u32| u64::from(a) >= scale_by_permille(b.into(), REQUEST_CHANGE_PERMILLE_MIN);
+        let is_above =
+            |a: u32, b: u32| u64::from(a) >= scale_by_permille(b.into(), REQUEST_CHANGE_PERMILLE_MIN);
         let changes = match later.mem_permille {
             0 => {
                 is_above(wanted, 1000)
@@ -159,7 +160,10 @@ impl Job {
         };
         if changes {
             let mem_max_bytes = self.node_bytes().unwrap_or(0);
-            self.commit_record(Record::Adjusted(Adjustment { mem_permille: wanted, mem_max_bytes, ..later }), out);
+            self.commit_record(
+                Record::Adjusted(Adjustment { mem_permille: wanted, mem_max_bytes, ..later }),
+                out,
+            );
             self.apply_all_adjustments();
             self.live.allocator().retire_node_shares();
         }
@@ -173,7 +177,8 @@ impl Job {
             return;
         };
         let needs_ms = scale_by_permille(ran_ns / 1_000_000, REQUEST_MARGIN_PERMILLE);
-        let is_more = needs_ms >= u64::from(asked_s.max(later.time_s)) * u64::from(REQUEST_CHANGE_PERMILLE_MIN);
+        let is_more =
+            needs_ms >= u64::from(asked_s.max(later.time_s)) * u64::from(REQUEST_CHANGE_PERMILLE_MIN);
         if is_more
             && !self.live.has_no_waiting_subtasks()
             && restart::should_retry(&policy, TIMED_OUT_OUTCOME, false, 1)

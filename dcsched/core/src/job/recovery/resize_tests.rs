@@ -7,7 +7,8 @@ use dc_model::codec::{ByteReader, ByteWriter};
 use std::collections::VecDeque;
 
 fn spec(subtasks: usize, mib: u64) -> JobSpec {
-    let spec = JobSpec::with_defaults(vec![SubtaskNeed { cells: 1, cores: 1, mem_bytes: mib << 20 }; subtasks], 1);
+    let spec =
+        JobSpec::with_defaults(vec![SubtaskNeed { cells: 1, cores: 1, mem_bytes: mib << 20 }; subtasks], 1);
     JobSpec { memory_max_bytes: Some(1000 << 20), ..spec }.with_options(|options| {
         options.failure.growth.mem_permille = 2000;
         options.failure.subtask_time_s = Some(10);

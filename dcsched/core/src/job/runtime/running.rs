@@ -118,7 +118,8 @@ impl RunningAttempts {
         let key = self.key_by_subtask.get(subtask.index()).copied().flatten();
         let Some(running) = key.and_then(|key| self.all.get_mut(key)) else { return false };
         change(running);
-        let (unchained, is_unchained) = ((running.cores_and_memory(), running.launch_seq), running.is_unchained());
+        let (unchained, is_unchained) =
+            ((running.cores_and_memory(), running.launch_seq), running.is_unchained());
         self.set_unchained(unchained, subtask, is_unchained);
         true
     }

@@ -83,7 +83,8 @@ impl Job {
     ) {
         let entry = &self.durable.subtasks[subtask.index()];
         let (attempt, before) = (entry.attempt, entry.restart_before());
-        let placement = RankPlacement { time_s: self.durable.sizes.raised_time_limit_s(subtask), ..placement };
+        let placement =
+            RankPlacement { time_s: self.durable.sizes.raised_time_limit_s(subtask), ..placement };
         let cpus = placement.cpus.clone();
         let node = placement.node;
         self.commit_record(Record::Launched { subtask, attempt, rank, cpus, node }, out);

@@ -37,7 +37,9 @@ const OPENS: &str =
 
 #[test]
 fn dc_setup_creates_a_site_that_enforces_limits() {
-    if parents::prepare_parent_cgroups(&["cpuset", "memory"], None).iter().filter(|home| !home.is_v2).count() < 2 {
+    if parents::prepare_parent_cgroups(&["cpuset", "memory"], None).iter().filter(|home| !home.is_v2).count()
+        < 2
+    {
         return dc_test_support::skip!("dc-setup without systemd takes control groups of version 1");
     }
     let Some(mut site) = MultiUserSite::installed("dc-setup", 2) else { return };

@@ -21,8 +21,12 @@ pub fn draw(
     canvas: TextCanvas,
 ) -> Vec<String> {
     let style = CoreEntryLayout::fit(packages, canvas.width.saturating_sub(8));
-    let picture =
-        MachineDrawing { found, canvas, style, total: total_planned_cells(packages.iter().flat_map(LoadedPackage::cores)) };
+    let picture = MachineDrawing {
+        found,
+        canvas,
+        style,
+        total: total_planned_cells(packages.iter().flat_map(LoadedPackage::cores)),
+    };
     let mut out = picture.header(packages);
     let mut drawn = MachineDrawingDetail::Cores;
     for (detail, note) in [
@@ -44,7 +48,10 @@ pub fn draw(
     }
     out.extend(picture.far_memory_lines());
     if !found.unused_cpus.is_empty() {
-        out.push(format!("not used: CPUs {} (offline, hidden or not allowed)", format_cpu_list(&found.unused_cpus)));
+        out.push(format!(
+            "not used: CPUs {} (offline, hidden or not allowed)",
+            format_cpu_list(&found.unused_cpus)
+        ));
     }
     if drawn == MachineDrawingDetail::Cores
         && packages
@@ -91,7 +98,9 @@ impl CoreEntryLayout {
         let mut widths = [0; 4];
         let mut entries = 0;
         let domains = packages.iter().flat_map(|package| &package.domains);
-        for group in domains.flat_map(|domain| &domain.caches).flat_map(|cache| group_cores_by_subtasks(cache)) {
+        for group in
+            domains.flat_map(|domain| &domain.caches).flat_map(|cache| group_cores_by_subtasks(cache))
+        {
             entries += 1;
             // Idle cores are grouped, and do not determine the widths.
             if group.iter().any(|loaded_core| loaded_core.rank.is_some()) {
@@ -168,7 +177,11 @@ impl MachineDrawing<'_> {
             if detail == MachineDrawingDetail::Domains {
                 lines.push(title);
             } else {
-                lines.extend(self.canvas.draw_box(&title, self.draw_numa_domain(domain, detail, inner - 4), inner));
+                lines.extend(self.canvas.draw_box(
+                    &title,
+                    self.draw_numa_domain(domain, detail, inner - 4),
+                    inner,
+                ));
             }
         }
         self.canvas.draw_box(&title, lines, width)
@@ -207,11 +220,19 @@ impl MachineDrawing<'_> {
             if let Some(name) = name.filter(|_| domain.caches.len() > 1) {
                 lines.push(self.canvas.horizontal_rule("", &name, "", width));
             }
-            let entries: Vec<String> = group_cores_by_subtasks(cache).map(|group| self.style.format_entry(&core_entry_fields(group))).collect();
+            let entries: Vec<String> = group_cores_by_subtasks(cache)
+                .map(|group| self.style.format_entry(&core_entry_fields(group)))
+                .collect();
             lines.extend(self.canvas.arrange_in_columns(&entries, self.style.column, width));
         }
         let near = |node: &&MemoryOnlyNode| node.local_domains == [domain.index];
-        lines.extend(self.found.memory_only.iter().filter(near).map(|node| format_memory_node(node) + ", holds no core"));
+        lines.extend(
+            self.found
+                .memory_only
+                .iter()
+                .filter(near)
+                .map(|node| format_memory_node(node) + ", holds no core"),
+        );
         lines
     }
 
@@ -235,13 +256,16 @@ impl MachineDrawing<'_> {
 }
 
 /// Groups adjacent cores that have the same subtasks, or none; each group is one entry.
-fn group_cores_by_subtasks<'a, 'b>(cache: &'a [LoadedCore<'b>]) -> impl Iterator<Item = &'a [LoadedCore<'b>]> {
+fn group_cores_by_subtasks<'a, 'b>(
+    cache: &'a [LoadedCore<'b>],
+) -> impl Iterator<Item = &'a [LoadedCore<'b>]> {
     cache.chunk_by(|a, b| a.load.subtasks == b.load.subtasks)
 }
 
 /// Formats the fields of a core group's entry: CPUs by OS index, cores by hwloc's index if different, rank, and cells.
 fn core_entry_fields(group: &[LoadedCore<'_>]) -> [String; 4] {
-    let many = |set: &CpuSet, one, more| format!("{} {}", plural(set.len() as u64, one, more), format_cpu_list(set));
+    let many =
+        |set: &CpuSet, one, more| format!("{} {}", plural(set.len() as u64, one, more), format_cpu_list(set));
     let cpus = cpus_of(group);
     let cores: CpuSet = group.iter().map(|loaded_core| loaded_core.core.logical).collect();
     let beside = if cores == cpus { String::new() } else { many(&cores, "core", "cores") };
