@@ -17,6 +17,12 @@ fn job(test_dir: &TestDir) -> TestCommand {
     job_without_kernel(test_dir).arg(linked_fixture("counter"))
 }
 
+/// Like [`job`], but the last subtask waits for the file `go`, so that the job cannot end before a kill.
+fn job_held_until_go(test_dir: &TestDir) -> TestCommand {
+    let script = r#"while [ $DC_SUBTASK = 5 ] && [ ! -e go ]; do sleep 0.02; done; exec "$COUNTER""#;
+    job_without_kernel(test_dir).env("COUNTER", linked_fixture("counter")).shell_kernel(script)
+}
+
 fn job_without_kernel(test_dir: &TestDir) -> TestCommand {
     let list: String = (0..SUBTASKS).map(|i| format!("s{i} {}\n", 100 - i)).collect();
     test_dir.write("list", list);
@@ -52,10 +58,11 @@ fn counts(test_dir: &TestDir, word: &str) -> BTreeMap<u64, usize> {
 
 /// Kills dcrun when `point` returns, resumes the job, and checks everything. Returns both runs' output.
 fn check_dcrun_killed_at(test_dir: &TestDir, point: impl FnOnce()) -> String {
-    let run = job(test_dir).start();
+    let run = job_held_until_go(test_dir).start();
     point();
     let before = run.kill();
     test_dir.assert_no_processes();
+    test_dir.write("go", "");
     let done_before = counts(test_dir, "end");
     let shown = completed(test_dir);
     let done = resume(test_dir).assert_status(0);
@@ -203,10 +210,7 @@ fn killed_starter_is_replaced_without_using_restarts() {
 #[test]
 fn job_survives_repeated_starter_kills() {
     let test_dir = TestDir::new();
-    // The last subtask waits, so that the job cannot end before the last kill.
-    let script = r#"while [ $DC_SUBTASK = 5 ] && [ ! -e go ]; do sleep 0.02; done; exec "$COUNTER""#;
-    let run =
-        job_without_kernel(&test_dir).env("COUNTER", linked_fixture("counter")).shell_kernel(script).start();
+    let run = job_held_until_go(&test_dir).start();
     let mut last = 0;
     for count in [9, 30, 55, 80] {
         let _ = test_dir.wait_for_logged("step", count);
