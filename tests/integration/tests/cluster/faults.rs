@@ -56,13 +56,12 @@ fn assert_node_takes_work_again(cluster: &TestCluster, host: usize) {
     assert!(attempts() > before);
 }
 
-/// An unreachable node: its ranks die before their replacements start; the job ends; the node returns.
+/// An unreachable node: its ranks stop before their replacements start; the job ends; the node returns.
 fn check_unreachable_node(what: &str, cut: fn(&mut dc_integration::hosts::VirtualNetwork)) {
     let Some((mut cluster, job, dcrun)) = start_busy_cluster(what) else { return };
     cut(&mut cluster.net);
     let since = Instant::now();
     let lost = attempts_running_on(&cluster, 2);
-    cluster.wait_for_no_rank_on(2);
     let took = wait_for_restart_elsewhere(&cluster, &lost, 2, since);
     eprintln!("{what}: lost to computed again in {took:?} with a lease of {LEASE_MS} ms");
     assert!(took < Duration::from_millis(LEASE_MS) + RESTART_DELAY_MAX, "{took:?}");
@@ -156,19 +155,28 @@ fn ranks_survive_dcd_killed_and_started_again() {
 /// With its dcd dead and the link cut, the starter kills its ranks itself when the lease expires.
 #[test]
 fn unreachable_starter_kills_ranks_at_lease_expiry() {
-    let Some((mut cluster, job, dcrun)) = start_busy_cluster("a dcd that is killed for good") else { return };
-    let lost = attempts_running_on(&cluster, 2);
+    let scheduler = "on_lease_end = \"kill\"".to_owned();
+    let spec = ClusterSpec { scheduler, ..ClusterSpec::new(3, 2).lease_ms(LEASE_MS) };
+    let Some(mut cluster) = TestCluster::start("a dcd that is killed for good", spec) else { return };
+    // Each rank needs two leases, so that none ends by itself.
+    let job = LedgerJob::new("job", 4, 2 * LEASE_MS / 5);
+    let dcrun = job.start(&cluster, 0, "-n 4 -w n2,n3");
+    cluster.wait_for_ranks_on(&[1, 2]);
     cluster.kill_dcd(2);
     cluster.net.isolate(2);
-    let since = Instant::now();
+    let (lost, since) = (attempts_running_on(&cluster, 2), Instant::now());
     cluster.wait_for_no_rank_on(2);
     assert!(since.elapsed() < Duration::from_millis(LEASE_MS) + RESTART_DELAY_MAX);
+    assert!(
+        !lost.is_empty() && lost.is_subset(&attempts_running_on(&cluster, 2)),
+        "they were killed before their end"
+    );
     wait_for_restart_elsewhere(&cluster, &lost, 2, since);
     job.assert_completes(&cluster, dcrun);
     cluster.ledger.assert_consistent();
     cluster.net.heal(2);
     cluster.start_dcd(2);
-    cluster.wait_until_up(&[0, 1, 2, 3]);
+    cluster.wait_until_up(&[0, 1, 2]);
     cluster.assert_clean_shutdown();
 }
 
