@@ -72,9 +72,8 @@ rpm: dist
 # Installs what `make build` left; so that root needs no toolchain. dc-exec gets its rights from dc-setup.
 install:
 	install -d $(BINDIR) $(LIBDIR) $(LIBEXECDIR) $(INCLUDEDIR)
-	install -m 755 $(RELEASE)/dcrun $(RELEASE)/dcbatch $(RELEASE)/dcinfo $(RELEASE)/dcqueue $(RELEASE)/dccancel $(RELEASE)/dcctl $(BINDIR)
-	install -m 755 $(RELEASE)/dcacct $(RELEASE)/dccron $(RELEASE)/dcmpiexec $(RELEASE)/dcspool $(RELEASE)/dcsched $(RELEASE)/dcd $(BINDIR)
-	install -m 755 $(RELEASE)/dcweb $(BINDIR)
+	install -m 755 $(RELEASE)/dcrun $(RELEASE)/dcspool $(RELEASE)/dcsched $(RELEASE)/dcd $(RELEASE)/dcweb $(BINDIR)
+	for name in dcbatch dcinfo dcqueue dccancel dcctl dcacct dccron dcmpiexec; do ln -sf dcrun $(BINDIR)/$$name || exit; done
 	install -m 755 contrib/systemd/dc-setup $(BINDIR)
 	install -m 755 $(RELEASE)/dc-starter $(RELEASE)/libdcmpitime.so $(LIBEXECDIR)
 	install -m 755 $(RELEASE)/dc-exec contrib/slurm/dc-slurm contrib/hosts/dc-hosts $(LIBEXECDIR)
@@ -87,8 +86,7 @@ install:
 	@[ -e $(RELEASE)/dcgather-mpich ] || [ -e $(RELEASE)/dcgather-openmpi ] || \
 		echo "make install: without dcgather, so results come without MPI: make build needs an mpicc and libclang-dev for it" >&2
 	install -m 644 spool/capi/include/dcspool.h spool/capi/include/dcspool.f90 $(INCLUDEDIR)
-	install -m 644 $(RELEASE)/libdcspool.a $(LIBDIR)
-	! command -v strip >/dev/null || strip --strip-debug -R .llvmbc -R .llvmcmd $(LIBDIR)/libdcspool.a
+	tools/static-library $(RELEASE)/libdcspool.a $(LIBDIR)/libdcspool.a
 	install -m 755 $(RELEASE)/libdcspool.so $(LIBDIR)/libdcspool.so.0
 	ln -sf libdcspool.so.0 $(LIBDIR)/libdcspool.so
 	install -D -m 644 python/dcspool.py $(DESTDIR)$(PYTHONDIR)/dcspool.py

@@ -1,5 +1,5 @@
 //! Lets a client command's executable run dcrun under the command's name: the code of all client commands is in dcrun.
-//! The executables are programs and not links because `cargo build` and `cargo install` make no links.
+//! `make install` makes links instead; `cargo build` and `cargo install` cannot.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
