@@ -11,6 +11,9 @@ use std::path::Path;
 pub const OPENMP_VARIABLES: [&str; 3] = ["OMP_NUM_THREADS", "OMP_PLACES", "OMP_PROC_BIND"];
 
 impl StarterHello {
+    /// The message kind of a hello frame.
+    pub const KIND: u8 = 0x01;
+
     /// Builds the first message for a starter whose job directory is `spool`. Assumes that the starter is not the job's
     /// first (`streams.is_first_open`) and already runs with the job's limits (`limits`); the caller may change both.
     #[must_use]

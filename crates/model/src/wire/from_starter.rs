@@ -133,6 +133,11 @@ pub enum FromStarter {
         attempt: Attempt,
         has_checkpoint: bool,
     },
+    /// An MPI launcher runs in this attempt. Repeated while the attempt runs. Since version 7.
+    LaunchedMpi {
+        subtask: SubtaskId,
+        attempt: Attempt,
+    },
     /// The latest pause of the ranks, which ended `age_ns` ago or still lasts. It may precede the state.
     Paused {
         length_ns: u64,

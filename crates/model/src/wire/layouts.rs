@@ -16,11 +16,12 @@ pub(crate) struct WireFormat;
 
 impl ByteFormat for WireFormat {}
 
+const STARTER_HELLO_KIND: u8 = StarterHello::KIND;
 const STARTER_STATE_KIND: u8 = StarterState::KIND;
 
 layouts! { WireFormat;
     enum ToStarter: u8, "message" {
-        0x01 => Hello(hello: VersionPrefixedLayout),
+        STARTER_HELLO_KIND => Hello(hello: VersionPrefixedLayout),
         0x02 => Launch(launch),
         0x03 => Stop { subtask, attempt, signal },
         0x04 => KillAll,
@@ -87,6 +88,7 @@ layouts! { WireFormat;
         0x64 => Fence(fence),
         0x65 => Paused { length_ns, age_ns },
         0x6b => Saved { subtask, attempt, has_checkpoint },
+        0x6c => LaunchedMpi { subtask, attempt },
     }
     enum Outcome: u8, "outcome" {
         1 => Exited(status), 2 => Signalled(signal), 3 => NotLaunched { stage, errno }, 4 => OutOfMemory,

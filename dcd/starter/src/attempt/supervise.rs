@@ -559,7 +559,12 @@ impl Starter {
             StarterTimer::Gang(serial, deadline) => self.on_gang_deadline(serial, deadline),
             StarterTimer::CheckBinding(key) => self.check_binding(key, now),
             StarterTimer::CheckMpiLaunchers => {
-                self.launcher_watch.search(&mut self.table, &mut self.timers, now)
+                let report = self.launcher_watch.search(&mut self.table, &mut self.timers, now);
+                if let Some(report) =
+                    report.filter(|_| self.control.client_version() >= dc_model::versions::VERSION_7)
+                {
+                    self.control.send(&report);
+                }
             }
             StarterTimer::CheckMpiLibraries(key) => self.check_for_mpi_library(key, now),
             StarterTimer::CheckLeftovers(key) => self.check_leftovers(key, now),

@@ -4,7 +4,7 @@
 use super::batching::SendBatching;
 use super::report_log::{AckOutOfRange, ReportLog};
 use dc_model::codec::DecodeError;
-use dc_model::wire::{FrameBuffer, FromStarter, StarterAttempt, StarterState, ToStarter};
+use dc_model::wire::{FrameBuffer, FromStarter, StarterAttempt, StarterHello, StarterState, ToStarter};
 use dc_model::{Attempt, SubtaskId};
 use nix::errno::Errno;
 use nix::sys::socket::{ControlMessage, MsgFlags, recv, send, sendmsg};
@@ -25,6 +25,8 @@ pub struct ControlSocket {
     ledger: ReportLog,
     /// A descriptor to pass along with the next bytes sent.
     fd_to_send: Option<OwnedFd>,
+    /// The newest protocol version of the client that sent the job.
+    client_version: u16,
 }
 
 /// The client is gone, or broke the protocol: its connection is closed.
@@ -42,6 +44,7 @@ impl ControlSocket {
             scratch: vec![0; SOCKET_READ_BYTES].into_boxed_slice(),
             ledger: ReportLog::default(),
             fd_to_send: None,
+            client_version: 0,
         }
     }
 
@@ -64,7 +67,16 @@ impl ControlSocket {
     /// # Errors
     /// When the bytes are not a valid message: nothing after them can be read.
     pub fn next_message(&mut self) -> Result<Option<ToStarter>, DecodeError> {
-        self.frames.next_frame()?.map(|(kind, body)| ToStarter::decode(kind, body)).transpose()
+        let Some((kind, body)) = self.frames.next_frame()? else { return Ok(None) };
+        if kind == StarterHello::KIND {
+            self.client_version = body.first_chunk().map_or(0, |newest| u16::from_le_bytes(*newest));
+        }
+        ToStarter::decode(kind, body).map(Some)
+    }
+
+    #[must_use]
+    pub fn client_version(&self) -> u16 {
+        self.client_version
     }
 
     /// Queues a message.

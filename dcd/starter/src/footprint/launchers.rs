@@ -5,7 +5,7 @@ use crate::attempt::stop_plan::is_mpi_launcher;
 use crate::attempt::table::AttemptTable;
 use crate::timers::{StarterTimer, StarterTimers};
 use dc_host::process::children::descendants;
-use dc_model::wire::FileFootprint;
+use dc_model::wire::{FileFootprint, FromStarter};
 use nix::time::{ClockId, clock_gettime};
 use nix::unistd::Pid;
 use std::time::{Duration, Instant};
@@ -37,18 +37,33 @@ impl MpiLauncherWatch {
         }
     }
 
-    /// Sets the footprint of attempts that run an MPI launcher, and schedules the next search while others run.
-    pub(crate) fn search(&mut self, table: &mut AttemptTable, timers: &mut StarterTimers, now: Instant) {
+    /// Sets the footprint of attempts that run an MPI launcher, and schedules the next search while any attempt runs.
+    /// Returns the report of one such attempt: the scheduler must know of it before the node is lost, and forgets it
+    /// in a restart.
+    pub(crate) fn search(
+        &mut self,
+        table: &mut AttemptTable,
+        timers: &mut StarterTimers,
+        now: Instant,
+    ) -> Option<FromStarter> {
         let cpu_before = cpu_time();
-        let mut youngest: Option<Duration> = None;
-        for entry in table.values_mut().filter(|entry| entry.report.is_none() && entry.footprint.is_none()) {
+        let (mut youngest, mut report) = (None::<Duration>, None);
+        for entry in table.values_mut().filter(|entry| entry.report.is_none()) {
             let Some(process) = entry.process else { continue };
             let age = now.saturating_duration_since(process.started_at);
-            if age >= LAUNCHER_SEARCH_INTERVAL_MIN / 2 && has_mpi_launcher(process.pid) {
+            if entry.footprint.is_none()
+                && age >= LAUNCHER_SEARCH_INTERVAL_MIN / 2
+                && has_mpi_launcher(process.pid)
+            {
                 entry.footprint = Some(FileFootprint::LaunchedMpi);
-            } else {
-                youngest = Some(youngest.map_or(age, |youngest| youngest.min(age)));
             }
+            if entry.footprint == Some(FileFootprint::LaunchedMpi) {
+                report = Some(FromStarter::LaunchedMpi {
+                    subtask: entry.launch.subtask,
+                    attempt: entry.launch.attempt,
+                });
+            }
+            youngest = Some(youngest.map_or(age, |youngest| youngest.min(age)));
         }
         self.has_timer = youngest.is_some();
         if let Some(age) = youngest {
@@ -58,5 +73,6 @@ impl MpiLauncherWatch {
                 .max(cost * INTERVAL_PER_SEARCH_CPU_TIME);
             timers.set(now + interval, StarterTimer::CheckMpiLaunchers);
         }
+        report
     }
 }

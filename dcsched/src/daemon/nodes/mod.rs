@@ -184,6 +184,7 @@ impl Daemon {
             report,
             FromStarter::Ready { .. }
                 | FromStarter::CgroupCreated { .. }
+                | FromStarter::LaunchedMpi { .. }
                 | FromStarter::Paused { .. }
                 | FromStarter::Saved { .. }
         );

@@ -145,6 +145,10 @@ impl LocalBackend {
                     std::ffi::OsString::from_vec(dir).into(),
                 ));
             }
+            FromStarter::LaunchedMpi { subtask, attempt } => {
+                let footprint = FileFootprint::LaunchedMpi;
+                self.events.push_back(JobEvent::Footprint { subtask, attempt, footprint });
+            }
             FromStarter::Notice { .. } => self.reporter.on_starter_report(0, &message),
             FromStarter::Refused { text } => self.reporter.print(text),
             // The starter connection unwraps numbered reports; the others occur only in a cluster.

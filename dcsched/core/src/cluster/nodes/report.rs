@@ -100,6 +100,10 @@ impl Cluster {
             FromStarter::Saved { subtask, attempt, has_checkpoint } => {
                 self.on_checkpoint_reply(id, subtask, attempt, has_checkpoint)
             }
+            FromStarter::LaunchedMpi { subtask, attempt } => {
+                let footprint = FileFootprint::LaunchedMpi;
+                self.step_job(now, id, JobEvent::Footprint { subtask, attempt, footprint }, out);
+            }
             FromStarter::Paused { length_ns, age_ns } => {
                 self.on_pause_reported(now, node, id, (length_ns, age_ns), out)
             }

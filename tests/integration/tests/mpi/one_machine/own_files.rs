@@ -120,6 +120,24 @@ fn hidden_mpi_launcher_is_detected_at_run_time() {
 }
 
 #[test]
+fn hidden_mpi_job_is_not_repeated_after_a_lost_node() {
+    let Some(mut cluster) = cluster("an mpirun that no file names", 3000) else { return };
+    let shared = cluster.net.shared_dir().to_owned();
+    // The starter searches for launchers after 0.1 s and then at growing intervals, and shows no event.
+    fs::write(shared.join("hidden"), "mpiexec.hydra -n 2 ./unaware saves 'sleep 2; echo $DC_ATTEMPT >state'")
+        .unwrap();
+    fs::write(shared.join("k"), "eval \"$(cat hidden)\"").unwrap();
+    let _ = cluster.command(0, "dcctl").args("drain n1").run().assert_status(0);
+    let dcrun = cluster.command(0, "dcrun").args("sh k").start();
+    until("the program's file", || shared.join("state").exists().then_some(()));
+    let _ = cluster.command(0, "dcctl").args("resume n1").run().assert_status(0);
+    cluster.net.isolate(1);
+    let done = dcrun.finish().assert_status(125);
+    assert!(REFUSED.iter().all(|part| done.stderr.contains(part)), "{}", done.stderr);
+    assert_eq!(fs::read_to_string(shared.join("state")).unwrap(), "1\n");
+}
+
+#[test]
 fn explicit_option_or_dc_aware_kernel_enables_restarts() {
     let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
     // No file shows that this wrapper uses dcspool.
