@@ -259,6 +259,8 @@ impl Cluster {
             event,
             ClusterEvent::Start | ClusterEvent::Registered(_) | ClusterEvent::Heartbeat { .. }
         );
+        let is_refused =
+            matches!(&event, ClusterEvent::Registered(it) if self.duplicate_node(it, now).is_some());
         if is_contact && self.is_scheduler_isolated(now) {
             self.on_outage_over(now);
         }
@@ -335,7 +337,9 @@ impl Cluster {
             ClusterEvent::Drain { node, drain, reason } => self.on_drain(now, node, drain, reason, out),
             ClusterEvent::ForgetNode { node } => self.on_forget_node(node, out),
         }
-        if is_contact {
+        if is_refused {
+            self.leases.on_refused_contact(now);
+        } else if is_contact {
             self.leases.on_contact(now);
         }
         if changes_nodes {

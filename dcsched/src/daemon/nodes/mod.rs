@@ -276,7 +276,12 @@ impl Daemon {
             if let Some(it) = self.connections.get_mut(connection) {
                 it.peer_kind = PeerKind::Registering(side);
             }
-            return Ok(Err(self.refuse_duplicate_node(&registration, duplicate, &from, key_name.is_some())));
+            let why = self.refuse_duplicate_node(&registration, duplicate, &from, key_name.is_some());
+            if duplicate == DuplicateNode::HasLease {
+                // The old lease must end also if no other node is heard.
+                self.step_core(ClusterEvent::Registered(Box::new(registration)))?;
+            }
+            return Ok(Err(why));
         }
         if let Some(old) = self.existing_node_connection(&name) {
             self.close_connection(old, Some("the node has registered again".to_owned()))?;

@@ -65,6 +65,11 @@ impl NodeLeases {
         self.last_contact = (now, self.expiry_of.len());
     }
 
+    /// Notes that a dcd has reached the scheduler and was refused. The silence of the others is then their own fault.
+    pub fn on_refused_contact(&mut self, now: Tick) {
+        self.last_contact = (now, 0);
+    }
+
     /// The time in ns since any node was heard; `None` unless several nodes had a lease then.
     pub fn common_silence_ns(&self, now: Tick) -> Option<u64> {
         (self.last_contact.1 > 1).then(|| now.saturating_sub(self.last_contact.0))

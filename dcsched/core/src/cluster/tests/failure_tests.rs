@@ -157,6 +157,22 @@ fn isolated_scheduler_loses_nodes_after_maximum_outage() {
 }
 
 #[test]
+fn replacements_for_all_nodes_are_accepted_after_a_lease() {
+    let mut world = TestCluster::with_nodes(2);
+    world.submit_batch(1, 1, script_request(1));
+    world.advance_seconds(200, &[]);
+    let replacement =
+        dc_model::cluster::node::NodeIncarnation { boot_id: [2; 16], start_count: 1, state_dir_id: [2; 16] };
+    // The dcd tries less often than twice in a lease.
+    let refusals = (0..10).find(|_| {
+        let is_accepted = world.register_as("n1", 1, replacement, SECOND);
+        world.advance_seconds(40, &[]);
+        is_accepted
+    });
+    assert_eq!(refusals, Some(2));
+}
+
+#[test]
 fn lost_script_reruns_elsewhere_with_full_time_limit() {
     let mut world = TestCluster::with_nodes(2);
     let job = world.submit_batch(1, 1, script_request(1));
