@@ -398,7 +398,10 @@ impl DurableClusterState {
             ClusterRecord::NodeUp { node } => self.node_mut(*node)?.is_up = true,
             ClusterRecord::NodeLost { node } => {
                 self.node_mut(*node)?.is_up = false;
-                self.axis_check.boots.remove(node);
+                // A node that comes back late can still measure an outage.
+                if self.axis_check.gap.is_none() {
+                    self.axis_check.boots.remove(node);
+                }
             }
             ClusterRecord::NodeHome { node, home } => self.node_mut(*node)?.state_dir_id = Some(*home),
             ClusterRecord::NodeForgotten { node } => {

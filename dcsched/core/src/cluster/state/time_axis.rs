@@ -130,11 +130,12 @@ impl Cluster {
         }
     }
 
-    /// Accepts the estimated length of the outage once no node is left that could measure it.
+    /// Accepts the estimated length of the outage once no node is awaited that could measure it, and a job could start.
     pub(crate) fn maybe_accept_outage_estimate(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         let boots = &self.durable.axis_check.boots;
         if self.is_outage_length_estimated()
             && !self.unreported_nodes.iter().any(|node| boots.contains_key(node))
+            && (!self.on_demand.sizes.is_empty() || self.durable.nodes.values().any(|node| node.is_up))
         {
             self.close_axis_gap(now, 0, out);
         }

@@ -107,6 +107,21 @@ fn estimated_outage_starts_and_expires_no_job_over_two_reboots() {
 }
 
 #[test]
+fn node_that_returns_after_its_lease_still_measures_the_outage() {
+    let mut world = TestCluster::with_booted_nodes(1);
+    let mut request = time_limited_request(100);
+    request.waits.begin_ns = Some(START + 3600 * SECOND);
+    let later = world.submit_batch(1, 1, request);
+    let mut world = world.rebooted(TWO_HOURS);
+    world.advance_seconds(200, &[]);
+    assert_eq!(world.node_state(1), "lost");
+    world.register_with_uptime(1, 201 * SECOND);
+    world.step(ClusterEvent::ListingComplete { node: 1 });
+    world.advance_seconds(10, &[1]);
+    assert!(!world.cluster.is_outage_length_estimated() && world.nodes_of(later).is_empty());
+}
+
+#[test]
 fn frozen_node_uptime_is_ignored() {
     let mut world = TestCluster::with_booted_nodes(2);
     world.advance_seconds(50, &[1, 2]);
