@@ -110,6 +110,10 @@ impl Daemon {
             None => options.resources.get(dc_model::node::gres::GPU_KIND).unwrap_or(0).into(),
         };
         let names = if node == 0 { Vec::new() } else { self.node_names_of_task(array.id, node) };
+        let cores = match names.len() {
+            0 | 1 => cores,
+            _ => self.core.nodes_of_script(array.id, node).iter().map(|(_, cores)| u64::from(*cores)).sum(),
+        };
         Some(AccountingEntry {
             gpus,
             gpu_ms: elapsed_ms.saturating_mul(gpus),

@@ -88,6 +88,8 @@ fn dcrun_in_multi_node_task_uses_its_nodes_and_ends_with_it() {
     let lists =
         ["1", "2"].map(|task| books.iter().find(|row| row["tasks"] == task).map(|row| &row["nodelist"]));
     assert_eq!(lists, [Some(&"n1,n3".into()), Some(&"n2,n4".into())], "{books:?}");
+    let cores = books.iter().find(|row| row["tasks"] == "1").map(|row| &row["cores"]);
+    assert_eq!(cores, Some(&2.into()), "a task has the cores of all its nodes");
 }
 
 #[test]

@@ -350,6 +350,10 @@ impl Cluster {
         match self.unfinished_job_by_uuid(uuid) {
             Ok(id) => {
                 self.jobs.entry(id).and_modify(|live| _ = live.faults_mut().leftover_dir_nodes.insert(node));
+                // A node that is just back may have lost the starter at any time of its absence.
+                if let Some(since) = self.nodes.get(&node).and_then(|live| live.away_since) {
+                    self.credit_lost_attempts(now, id, node, since, out);
+                }
                 self.lose_starter(now, id, node, out);
             }
             // The node still has the directory of a job that has ended.
