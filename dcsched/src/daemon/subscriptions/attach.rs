@@ -113,10 +113,17 @@ impl Daemon {
             });
         }
         let is_recent = self.protocol_version(connection) >= dc_model::VERSION_6;
+        let is_watcher_aware = self.protocol_version(connection) >= dc_model::VERSION_7;
         let Some(view) = self.core.job(id) else { return false };
+        // This marks a job of srun or salloc, which `dcrun --attach` only watches.
+        let own_allocation = view
+            .resource_request()
+            .own_allocation
+            .clone()
+            .filter(|_| is_watcher_aware && !view.resource_request().detached);
         // Subscribers do not need these fields, and older versions cannot read them.
         let resource_request = Box::new(ResourceRequest {
-            own_allocation: None,
+            own_allocation,
             waits: Waits::default(),
             // A resumed job inherits these fields.
             scheduling: if is_recent {

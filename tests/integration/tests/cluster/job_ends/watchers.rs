@@ -93,6 +93,18 @@ fn watcher_neither_steals_step_output_nor_ends_the_step() {
 }
 
 #[test]
+fn watcher_does_not_end_a_job_of_srun() {
+    let cluster = OneHostCluster::start();
+    let srun = cluster.command("dcrun", &["sh", "-c", WAITS]).arg0("srun").spawn().unwrap();
+    wait_for_file(&cluster, "begun");
+    let watcher = attach(&cluster, "1");
+    send(&watcher, Signal::SIGTERM);
+    assert_eq!(wait_for_status(watcher), Some(143));
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(wait_for_status(srun), Some(0));
+}
+
+#[test]
 fn srun_reports_cancelled_step_even_if_task_succeeds() {
     let cluster = OneHostCluster::start();
     std::os::unix::fs::symlink(built_path("dcrun"), cluster.path("srun")).unwrap();
