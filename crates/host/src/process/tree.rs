@@ -1,9 +1,12 @@
 //! A snapshot of processes and their descendants: what a signal would do to each, and which pipes connect them.
 
 use super::children;
+use nix::libc::O_NONBLOCK;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::Pid;
 use std::fs;
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 const SHELL_NAMES: [&str; 9] = ["sh", "bash", "dash", "busybox", "ksh", "ksh93", "zsh", "csh", "tcsh"];
@@ -100,6 +103,22 @@ fn list_pipes(process: &mut TreeProcess) {
             process.stdout_pipe = Some(pipe);
         }
     }
+}
+
+/// Whether a pipe that the process reads, other than its standard input, holds data.
+#[must_use]
+pub fn has_unread_pipe(pid: Pid) -> bool {
+    let holds_data = |link: &Path| {
+        let Ok(pipe) = fs::File::options().read(true).custom_flags(O_NONBLOCK).open(link) else {
+            return false;
+        };
+        let mut polled = [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)];
+        poll(&mut polled, PollTimeout::ZERO).is_ok()
+            && polled[0].revents().is_some_and(|it| it.contains(PollFlags::POLLIN))
+    };
+    open_descriptor_links(pid).any(|(link, is_writing)| {
+        !is_writing && !link.ends_with("0") && pipe_behind_descriptor(&link).is_some() && holds_data(&link)
+    })
 }
 
 /// The links in /proc of a process's descriptors, and whether each is open for writing.

@@ -115,13 +115,14 @@ impl StopPlan {
                         && process_actions[*next] == ProcessStopAction::Spare
                 })
             };
-            let last =
-                std::iter::successors(Some(program), filter).take(tree.len()).last().unwrap_or(program);
+            // A rank's output leaves through its launcher.
+            let writers = std::iter::once(program).chain(ancestors(program).filter(|at| is_launcher[*at]));
+            let lasts = writers
+                .filter_map(|writer| std::iter::successors(Some(writer), filter).take(tree.len()).last());
+            let outputs: Vec<_> = lasts.filter_map(|last| tree[last].stdout_pipe).collect();
             let collects = |at: usize| {
                 let feeds = tree[program].stdin_pipe.is_some_and(|pipe| tree[at].write_pipes.contains(&pipe));
-                !survives(at)
-                    && !feeds
-                    && tree[last].stdout_pipe.is_some_and(|pipe| tree[at].read_pipes.contains(&pipe))
+                !survives(at) && !feeds && outputs.iter().any(|pipe| tree[at].read_pipes.contains(pipe))
             };
             let wrappers = ancestors(program).filter(|at| {
                 is_launched(*at) && !is_launcher[*at] && !passes_on(*at)
@@ -196,6 +197,7 @@ mod tests {
             ("python! - 0, sh 0 0, mpirun! 1 0, model! 2 3", "-mpirun"),
             ("make! - 0, mpirun! 0 0, model! 1 2", "~make -mpirun +model"),
             ("make! - 0, mpirun! 0 0, model 1 2", "-mpirun"),
+            ("python - 0 $1, mpirun! 0 0 >1, model! 1 2 >2", "~python -mpirun +model"),
             ("sh - 0, timeout! 0 1, mpirun! 1 1, model! 2 3", "~timeout -mpirun +model"),
             ("dcrun! - 0, dc-starter! 0 1, mpirun! 1 2, model! 2 3", "-dc-starter -mpirun -model"),
             ("sh - 0, mpirun! 0 0 >1 >2, tee 0 0 <1, model 1 3 <2, srun! 1 0", "-mpirun -tee"),

@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 /// Interval at which a stopping attempt is checked for whether the programs run by its suspended wrapper processes have
 /// ended.
 const WRAPPER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a suspended wrapper process runs at a time to read its program's output.
+const WRAPPER_READ_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The wrapper processes (shells, for example) of a stopping attempt that are suspended, and get the stop signal once
 /// the programs they run have ended.
@@ -73,7 +75,8 @@ impl Starter {
         }
     }
 
-    /// Signals and resumes the suspended wrappers, if their programs have ended.
+    /// Signals and resumes the suspended wrappers, if their programs have ended. Until then a wrapper runs only
+    /// while it has output to read.
     pub(crate) fn check_suspended_wrappers(&mut self, key: AttemptKey, now: Instant) {
         let Some(entry) = self.table.get_mut(key).filter(|entry| entry.state.holds_cores()) else { return };
         entry.suspended_wrappers.programs.retain(|pid| tree::is_alive(*pid));
@@ -84,7 +87,14 @@ impl Starter {
                 .drain(..)
                 .for_each(|pid| signal_and_continue(pid, entry.stop_signal));
         } else {
-            self.timers.set(now + WRAPPER_CHECK_INTERVAL, StarterTimer::CheckWrappers(key));
+            // A program whose pipe is full would never get to save.
+            let mut interval = WRAPPER_CHECK_INTERVAL;
+            for pid in &entry.suspended_wrappers.wrappers {
+                let has_output = tree::has_unread_pipe(*pid);
+                let _ = signal_process(*pid, if has_output { SIGCONT } else { SIGSTOP } as u8);
+                interval = if has_output { WRAPPER_READ_INTERVAL } else { interval };
+            }
+            self.timers.set(now + interval, StarterTimer::CheckWrappers(key));
         }
     }
 }

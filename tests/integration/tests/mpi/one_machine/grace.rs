@@ -8,6 +8,8 @@ use nix::sys::signal::Signal;
 use std::fs;
 
 const GRACE: &str = "3000";
+/// Waits for a signal. A long sleep would miss it if it were forked at that moment.
+const IDLES: &str = "while :; do sleep 0.02; done";
 
 /// Runs the script with dcrun, stops dcrun with the signal, and asserts that both ranks saved and reported it.
 #[track_caller]
@@ -53,10 +55,7 @@ fn a_compressor_behind_the_program_finishes_its_file() {
     for (trap, all) in [("trap 'echo saved; exit' TERM", "begun\nsaved\n"), (":", "begun\n")] {
         // gzip sets its handlers before it reads.
         let fills_pipe = "head -c 200000 /dev/zero";
-        test_dir.write_script(
-            "model",
-            &format!("{trap}; {fills_pipe}; echo begun; echo ready >&2; sleep 999 & wait"),
-        );
+        test_dir.write_script("model", &format!("{trap}; {fills_pipe}; echo begun; echo ready >&2; {IDLES}"));
         let dcrun = test_dir.dcrun("-n 1 sh -c").arg("./model | gzip >log.gz").env("DC_GRACE", GRACE).start();
         dcrun.wait_for_stderr("ready");
         dcrun.signal(Signal::SIGTERM);
@@ -64,6 +63,19 @@ fn a_compressor_behind_the_program_finishes_its_file() {
         let log = test_dir.command("gzip").args("-dc log.gz").run().assert_status(0).stdout_text();
         assert_eq!(log.trim_start_matches('\0'), all);
     }
+}
+
+#[test]
+fn program_saves_after_more_output_than_its_parents_pipe_holds() {
+    let test_dir = TestDir::new();
+    let saves = format!("trap 'seq 100000; touch saved; exit' TERM; echo ready >&2; {IDLES}");
+    test_dir.write_script("model", &saves);
+    let dcrun =
+        test_dir.dcrun("-n 1 sh -c").arg("out=$(./model); echo next line").env("DC_GRACE", GRACE).start();
+    dcrun.wait_for_stderr("ready");
+    dcrun.signal(Signal::SIGTERM);
+    let _ = dcrun.finish().assert_status(143);
+    assert!(test_dir.path("saved").exists());
 }
 
 #[test]
