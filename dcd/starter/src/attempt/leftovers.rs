@@ -33,6 +33,7 @@ pub struct LeftoverActivity {
     since: Instant,
     last_checked: Instant,
     work: ProcessActivity,
+    was_busy: bool,
 }
 
 impl LeftoverActivity {
@@ -136,7 +137,7 @@ impl Starter {
         let work = ProcessActivity::measure(&self.leftover_pids(key));
         let now = Instant::now();
         if let Some(entry) = self.table.get_mut(key) {
-            entry.leftovers = Some(LeftoverActivity { since: now, last_checked: now, work });
+            entry.leftovers = Some(LeftoverActivity { since: now, last_checked: now, work, was_busy: false });
         }
         self.schedule_leftover_check(key, now);
     }
@@ -166,7 +167,7 @@ impl Starter {
         let Some(left) = self.table.get_mut(key).and_then(|entry| entry.leftovers.as_mut()) else { return };
         let (is_active, workers) =
             (work.has_changed(&left.work), work.has_worked_since(&left.work, now - left.last_checked));
-        (left.last_checked, left.work) = (now, work);
+        (left.last_checked, left.work, left.was_busy) = (now, work, workers);
         if let Some(signal) = stop {
             return if workers {
                 self.stop_with_signal(key, signal)
@@ -182,6 +183,13 @@ impl Starter {
                 .on_attempt_event(key, if workers { AttemptEvent::Overdue } else { AttemptEvent::Idle });
         }
         self.schedule_leftover_check(key, now);
+    }
+
+    /// Whether leftover processes have worked since their last check, or in the interval before it.
+    pub(crate) fn are_leftovers_busy(&mut self, key: AttemptKey) -> bool {
+        let work = ProcessActivity::measure(&self.leftover_pids(key));
+        let left = self.table.get(key).and_then(|entry| entry.leftovers.as_ref());
+        left.is_some_and(|left| left.was_busy || work.has_worked_since(&left.work, LEFTOVER_CHECK_INTERVAL))
     }
 
     fn has_leftovers_in_group(&mut self, key: AttemptKey) -> bool {
@@ -220,6 +228,8 @@ impl Starter {
         self.mark_attempt_failed(key, LaunchStage::Output, Errno::ETIME);
         let what = format!("still running {} s later, and", self.leftover_grace().as_secs_f64());
         self.report_leftovers(key, &what, "the attempt has failed");
+        let remark = "the script has left busy processes behind, which are killed, so it has failed: end it with `wait`";
+        self.write_to_script_stderr(key, remark);
     }
 
     fn report_leftovers(&mut self, key: AttemptKey, what: &str, then: &str) {

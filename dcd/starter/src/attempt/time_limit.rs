@@ -39,7 +39,10 @@ impl Starter {
             return self.arm_time_limit(key);
         }
         self.reap_exited_children();
-        // An array task's limit is set by the site, so it also applies to the task's leftover processes.
+        if self.is_lingering_script(key) && !self.are_leftovers_busy(key) {
+            return self.on_attempt_event(key, AttemptEvent::Idle);
+        }
+        // An array task's limit is set by the site, so it also applies to the task's busy leftover processes.
         let (is_task, outcome) = (self.is_script(), self.timeout_outcome(key));
         let is_limited =
             |state| state == AttemptState::Running || is_task && state == AttemptState::Lingering;

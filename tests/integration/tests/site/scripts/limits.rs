@@ -56,9 +56,10 @@ fn site_caps_the_grace_period_and_reports_it() {
 #[test]
 fn leftover_processes_keep_their_time_but_not_beyond_a_tasks_limit() {
     let mut one_host = cluster("grace_max = \"0s\"");
-    let works = "(until [ -e go ]; do sleep 0.01; done) &";
-    let task = submit(&one_host, "-a 1 -t 2s", works);
-    assert!(wait_for_job_end(&one_host, &task).contains("timeout"));
+    for (left, state) in [("while :; do :; done", "timeout"), ("while sleep 0.9; do :; done", "completed")] {
+        let task = submit(&one_host, "-a 1 -t 2s", &format!("({left}) &"));
+        assert!(wait_for_job_end(&one_host, &task).contains(state), "{left}");
+    }
     fs::write(one_host.path("kernel"), "(for n in $(seq 100); do sleep 0.01; done; echo $$ >ended) &")
         .unwrap();
     one_host.env.push(("DC_GRACE", "600".into()));
@@ -88,6 +89,27 @@ fn a_node_that_dies_in_an_outage_costs_its_jobs_no_time() {
     for (job, most_ms) in jobs.iter().zip([ran_ms + back.elapsed().as_millis() as u64, ran_ms]) {
         let times = ["elapsed_ms", "core_ms"].map(|field| accounted_values(&one_host, job, field)[0]);
         assert!(times.iter().all(|ms| *ms <= most_ms), "job {job}: {times:?} of {most_ms}");
+    }
+}
+
+#[test]
+fn node_that_returns_within_its_lease_is_not_charged_for_its_absence() {
+    let mut one_host = cluster("lease = \"60s\"");
+    fs::write(one_host.path("kernel"), WAITS).unwrap();
+    let began = Instant::now();
+    let jobs = [detach(&one_host, "").0, submit(&one_host, "", WAITS)];
+    let pids = [1, 2].map(|count| wait_for_pid(&one_host, "began", count));
+    kill_node(&mut one_host, &pids);
+    let ran_ms = began.elapsed().as_millis() as u64;
+    wait_out_outage(3);
+    let back = Instant::now();
+    release_jobs(&one_host);
+    add_node(&mut one_host, "n1");
+    for job in jobs {
+        assert_eq!(wait_for_job_end(&one_host, &job), "completed|1");
+        let most_ms = ran_ms + back.elapsed().as_millis() as u64;
+        let core_ms = accounted_values(&one_host, &job, "core_ms")[0];
+        assert!(core_ms <= most_ms, "job {job}: {core_ms} of {most_ms}");
     }
 }
 
