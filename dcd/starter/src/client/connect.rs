@@ -25,31 +25,31 @@ pub enum StarterConnectError {
     /// No starter lives there: it was killed, has ended, or was never started. Trying again does not help.
     #[error("no starter serves {dir}")]
     Dead {
-        /// The directory, escaped.
+        /// The job's directory, with control characters escaped.
         dir: String,
     },
     /// The starter lives, but does not accept connections at this moment: try again soon.
     #[error("the starter of {dir} does not answer yet")]
     NotReady {
-        /// The directory, escaped.
+        /// The job's directory, with control characters escaped.
         dir: String,
     },
     /// The socket's listener is not the directory's owner.
     #[error("user {uid} listens in {dir} and is not its owner: check the directory's owner and mode")]
     WrongOwner {
-        /// The directory, escaped.
+        /// The job's directory, with control characters escaped.
         dir: String,
         uid: u32,
     },
     #[error("the starter of {dir} cannot be reached: {why}")]
     Exec {
-        /// The directory, escaped.
+        /// The job's directory, with control characters escaped.
         dir: String,
         why: String,
     },
     #[error("the starter of {dir} cannot be reached: {}", .errno.desc())]
     Os {
-        /// The directory, escaped.
+        /// The job's directory, with control characters escaped.
         dir: String,
         errno: Errno,
     },
