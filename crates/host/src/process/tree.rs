@@ -105,19 +105,17 @@ fn list_pipes(process: &mut TreeProcess) {
     }
 }
 
-/// Whether a pipe that the process reads, other than its standard input, holds data.
+/// Whether a pipe that the process reads, other than its standard input, is full.
 #[must_use]
-pub fn has_unread_pipe(pid: Pid) -> bool {
-    let holds_data = |link: &Path| {
-        let Ok(pipe) = fs::File::options().read(true).custom_flags(O_NONBLOCK).open(link) else {
-            return false;
-        };
-        let mut polled = [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)];
-        poll(&mut polled, PollTimeout::ZERO).is_ok()
-            && polled[0].revents().is_some_and(|it| it.contains(PollFlags::POLLIN))
+pub fn reads_full_pipe(pid: Pid) -> bool {
+    let is_full = |link: &Path| {
+        let pipe = fs::File::options().write(true).custom_flags(O_NONBLOCK).open(link);
+        pipe.is_ok_and(|pipe| {
+            poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::POLLOUT)], PollTimeout::ZERO) == Ok(0)
+        })
     };
     open_descriptor_links(pid).any(|(link, is_writing)| {
-        !is_writing && !link.ends_with("0") && pipe_behind_descriptor(&link).is_some() && holds_data(&link)
+        !is_writing && !link.ends_with("0") && pipe_behind_descriptor(&link).is_some() && is_full(&link)
     })
 }
 

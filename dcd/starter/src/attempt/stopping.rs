@@ -76,7 +76,7 @@ impl Starter {
     }
 
     /// Signals and resumes the suspended wrappers, if their programs have ended. Until then a wrapper runs only
-    /// while it has output to read.
+    /// to empty a full pipe.
     pub(crate) fn check_suspended_wrappers(&mut self, key: AttemptKey, now: Instant) {
         let Some(entry) = self.table.get_mut(key).filter(|entry| entry.state.holds_cores()) else { return };
         entry.suspended_wrappers.programs.retain(|pid| tree::is_alive(*pid));
@@ -90,9 +90,9 @@ impl Starter {
             // A program whose pipe is full would never get to save.
             let mut interval = WRAPPER_CHECK_INTERVAL;
             for pid in &entry.suspended_wrappers.wrappers {
-                let has_output = tree::has_unread_pipe(*pid);
-                let _ = signal_process(*pid, if has_output { SIGCONT } else { SIGSTOP } as u8);
-                interval = if has_output { WRAPPER_READ_INTERVAL } else { interval };
+                let must_read = tree::reads_full_pipe(*pid);
+                let _ = signal_process(*pid, if must_read { SIGCONT } else { SIGSTOP } as u8);
+                interval = if must_read { WRAPPER_READ_INTERVAL } else { interval };
             }
             self.timers.set(now + interval, StarterTimer::CheckWrappers(key));
         }
