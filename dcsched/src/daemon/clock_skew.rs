@@ -104,7 +104,7 @@ impl Daemon {
             if std::mem::take(&mut self.clocks.is_host_clock_wrong) {
                 info!("this host's clock agrees with the cluster's time again");
             }
-        } else if now >= self.clocks.vote_due && self.core.unreported_nodes().is_empty() {
+        } else if now >= self.clocks.vote_due && !self.awaits_node_clocks() {
             self.clocks.vote_due = now + DATE_VOTE_INTERVAL_NS;
             self.vote_on_date(date_offset, host_offset)?;
         }
@@ -123,6 +123,13 @@ impl Daemon {
             )?;
         }
         Ok(())
+    }
+
+    /// Whether a node that is not lost has yet to report after the scheduler's start, or to send its first heartbeat.
+    fn awaits_node_clocks(&self) -> bool {
+        let is_up = |node: NodeId| self.core.node(node).is_some_and(|view| view.state != NodeState::Lost);
+        !self.core.unreported_nodes().is_empty()
+            || self.clocks.nodes.iter().any(|(node, it)| it.booted_due == 0 && is_up(*node))
     }
 
     fn vote_on_date(&mut self, date_offset: i64, host_offset: i64) -> Result<(), DaemonError> {

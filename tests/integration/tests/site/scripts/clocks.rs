@@ -107,6 +107,23 @@ fn reboot_with_clock_ahead_changes_no_job_time() {
 }
 
 #[test]
+fn node_that_returns_after_its_lease_corrects_the_date() {
+    let mut one_host = cluster(&format!("lease = \"3s\"\n{ALARMS}"));
+    let clock = FakeWallClock::new(one_host.path("clock"));
+    install(&one_host, &daily_in(60, "early"));
+    wait_for_job_end(&one_host, &submit(&one_host, "", "true"));
+    one_host.kill_dcsched();
+    one_host.kill("dcd");
+    clock.set_offset(HOURS_2);
+    clock.reboot();
+    with_clock(&mut one_host, &clock, OneHostCluster::start_dcsched);
+    wait_for_node_state(&one_host, "n1", "lost");
+    add_node(&mut one_host, "n1");
+    until("the alarm", || read(&one_host, "alarms").contains("begin clock-wrong scheduler").then_some(()));
+    assert_eq!(run_count(&one_host, "early"), 0);
+}
+
+#[test]
 fn reboot_with_clock_behind_extends_no_time_limit() {
     let mut one_host = cluster("");
     let clock = FakeWallClock::new(one_host.path("clock"));
