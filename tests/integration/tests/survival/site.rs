@@ -1,8 +1,11 @@
 //! The cluster of a run under random faults, with one scheduler or three heads, and the faults of its scheduler.
 
-use dc_integration::cluster::HEADS;
-use dc_integration::{ClusterSpec, FailoverCluster, TestCluster};
+use dc_integration::cluster::{HEADS, field};
+use dc_integration::{ClusterSpec, FailoverCluster, TestCluster, process};
+use nix::sys::signal::Signal;
+use serde_json::Value;
 use std::ops::{Deref, DerefMut, Range};
+use std::path::PathBuf;
 
 pub const LEASE_MS: u64 = 2000;
 pub const CORES: usize = 6;
@@ -95,7 +98,28 @@ impl FaultCluster {
         (0..self.len()).for_each(|host| self.clock(host).set_offset(0));
     }
 
+    /// Kills the starters of steps whose script was interrupted. Such a step's srun may have died before it fetched the
+    /// output, which a starter then keeps for an hour.
+    fn kill_starters_of_interrupted_steps(&self) {
+        let rows = self.accounting_rows().unwrap();
+        let row = |id: &Value| rows.iter().find(|row| row["id"] == *id && row["tasks"].is_null());
+        let is_interrupted = |job: &&Value| {
+            let script = row(&job["id"]).and_then(|step| row(&step["parent"]));
+            script.is_some_and(|script| script["restarts"] != 0)
+        };
+        let jobs = self.jobs().unwrap();
+        let uuids: Vec<_> = jobs.iter().filter(is_interrupted).map(|job| field(job, "uuid")).collect();
+        for starter in self.node_hosts().flat_map(|host| self.host(host).processes_named("dc-starter")) {
+            let spool = process::variable(starter.pid, "DC_SPOOL").map(PathBuf::from);
+            if spool.is_some_and(|spool| uuids.iter().any(|uuid| spool.ends_with(uuid))) {
+                println!("killing the starter of an interrupted step: {starter:?}");
+                process::signal(starter.pid, Signal::SIGKILL);
+            }
+        }
+    }
+
     pub fn assert_clean_shutdown(self) {
+        self.kill_starters_of_interrupted_steps();
         match self {
             Self::Single(cluster) => cluster.assert_clean_shutdown(),
             Self::Heads(heads, _) => heads.assert_clean_shutdown(),
