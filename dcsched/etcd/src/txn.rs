@@ -21,10 +21,11 @@ pub enum TxnOp<'a> {
         to: &'a str,
         limit: u32,
     },
-    /// Reads the first key of the range, without its value. A `to` of one zero byte means no end.
+    /// Reads the first key that the range had at a revision, without its value. A `to` of one zero byte means no end.
     FirstKey {
         from: &'a str,
         to: &'a str,
+        revision: u64,
     },
     Put(&'a str, &'a [u8]),
     Delete {
@@ -65,9 +66,10 @@ pub(crate) fn encode_request(
         TxnOp::List { from, to, limit } => {
             json!({ "request_range": { "key": to_base64(from), "range_end": to_base64(to), "limit": limit } })
         }
-        TxnOp::FirstKey { from, to } => {
+        TxnOp::FirstKey { from, to, revision } => {
+            let (key, end) = (to_base64(from), to_base64(to));
             let range =
-                json!({ "key": to_base64(from), "range_end": to_base64(to), "limit": 1, "keys_only": true });
+                json!({ "key": key, "range_end": end, "limit": 1, "keys_only": true, "revision": revision });
             json!({ "request_range": range })
         }
         TxnOp::Put(key, value) => {

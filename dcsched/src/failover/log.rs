@@ -16,6 +16,8 @@ const VALUE_FORMAT_VERSION: u8 = 1;
 const ENTRY_OVERHEAD_BYTES: u64 = 256;
 /// The upper bound of ranges of etcd keys: it sorts after all names and numbers.
 const KEY_RANGE_END: &str = "~";
+/// Each revision takes two of the 128 operations that etcd allows in a transaction by default.
+pub const REVISIONS_PER_SEARCH_MAX: usize = 64;
 pub const ETCD_FULL_MESSAGE: &str = "etcd is full: make room as in A FULL ETCD of dc-failover(7)";
 
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -250,10 +252,14 @@ impl EtcdLog {
         Ok(self.etcd.compact(revision, self.timeout)?)
     }
 
-    /// A key that belongs to no cluster of dc, if etcd has any.
-    pub fn find_non_dc_key(&mut self) -> Result<Option<String>, EtcdLogError> {
+    /// A key that belongs to no cluster of dc, if etcd had any at one of these revisions. Takes up to
+    /// [`REVISIONS_PER_SEARCH_MAX`] of them.
+    pub fn find_non_dc_key(&mut self, revisions: &[u64]) -> Result<Option<String>, EtcdLogError> {
         // "0" follows "/".
-        let ops = [TxnOp::FirstKey { from: "\0", to: "dc/" }, TxnOp::FirstKey { from: "dc0", to: "\0" }];
+        let outside = |&revision| {
+            [("\0", "dc/"), ("dc0", "\0")].map(|(from, to)| TxnOp::FirstKey { from, to, revision })
+        };
+        let ops: Vec<_> = revisions.iter().flat_map(outside).collect();
         let reply = self.etcd.txn(None, &ops, &[], self.timeout)?;
         Ok(reply
             .read_results

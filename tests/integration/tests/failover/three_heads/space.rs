@@ -104,17 +104,22 @@ fn the_history_is_compacted_only_while_no_others_have_keys() {
     let Some(heads) = FailoverCluster::start("the history of a shared etcd", cluster_spec()) else { return };
     let is_kept = |file: &str| succeeds(&heads, &format!("ctl get --rev $(cat {file}) x"));
     let note = |file: &str| format!("ctl get x -w fields | awk '/\"Revision\"/ {{ print $3 }}' >{file}");
-    assert!(succeeds(&heads, &format!("ctl put /other 1; {}", note("shared"))));
-    let logs = |words: &str| {
-        let is_there = || HEADS.into_iter().any(|head| heads.log(head).contains(words)).then_some(());
-        assert!(dc_integration::wait::within(3 * dc_integration::DEADLINE, is_there).is_some(), "{words}");
+    let wait_long = |what: &str, holds: &dyn Fn() -> bool| {
+        assert!(
+            dc_integration::wait::within(3 * dc_integration::DEADLINE, || holds().then_some(())).is_some(),
+            "{what}"
+        );
     };
-    // On a slow machine the first compaction may have come before the key.
-    let is_whole = || succeeds(&heads, "ctl get --rev 1 x");
-    let was_whole = is_whole();
-    logs("etcd has keys of others");
-    assert!(succeeds(&heads, "ctl del /other") && is_kept("shared") && is_whole() == was_whole);
-    logs("so dc compacts it");
-    heads.wait_for("the compaction", || (!is_kept("shared")).then_some(()));
+    assert!(succeeds(&heads, &note("alone")));
+    wait_long("the compaction", &|| !is_kept("alone"));
+    // The other user's key exists at one revision only, as a lock may.
+    assert!(succeeds(
+        &heads,
+        &format!("{}; ctl put /other 1; ctl del /other; {}", note("before"), note("shared"))
+    ));
+    wait_long("the warning", &|| {
+        HEADS.into_iter().any(|head| heads.log(head).contains("etcd has keys of others"))
+    });
+    assert!(is_kept("before") && is_kept("shared"));
     heads.assert_clean_shutdown();
 }
