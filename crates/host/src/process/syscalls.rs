@@ -30,6 +30,23 @@ pub fn signal_text(signal: u8) -> String {
     unsafe { std::ffi::CStr::from_ptr(libc::strsignal(signal.into())) }.to_string_lossy().into_owned()
 }
 
+/// The device and inode of the pipe at `path`, named or not. Only cached attributes are read, so that the call does not
+/// wait for a file server that hangs.
+#[must_use]
+pub fn pipe_identity(path: &std::path::Path) -> Option<(u64, u64)> {
+    let (mut found, mask) = (MaybeUninit::<libc::statx>::zeroed(), libc::STATX_TYPE | libc::STATX_INO);
+    let status = nix::NixPath::with_nix_path(path, |path| {
+        // SAFETY: the path ends with a zero, and the kernel writes one statx there.
+        unsafe {
+            libc::statx(libc::AT_FDCWD, path.as_ptr(), libc::AT_STATX_DONT_SYNC, mask, found.as_mut_ptr())
+        }
+    });
+    // SAFETY: all fields are integers, and were zeroed.
+    let found = unsafe { found.assume_init() };
+    (status == Ok(0) && u32::from(found.stx_mode) & libc::S_IFMT == libc::S_IFIFO)
+        .then(|| (libc::makedev(found.stx_dev_major, found.stx_dev_minor), found.stx_ino))
+}
+
 /// Which children to wait for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum WaitTarget {

@@ -1,12 +1,13 @@
 //! A snapshot of processes and their descendants: what a signal would do to each, and which pipes connect them.
 
 use super::children;
+use super::syscalls::pipe_identity;
 use nix::libc::O_NONBLOCK;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::Pid;
 use std::fs;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 const SHELL_NAMES: [&str; 9] = ["sh", "bash", "dash", "busybox", "ksh", "ksh93", "zsh", "csh", "tcsh"];
@@ -81,23 +82,16 @@ fn read_tree_process(pid: Pid, parent: Option<usize>, signal: u8) -> Option<Tree
             .into_iter()
             .filter_map(mask)
             .any(|mask| mask & bit != 0),
-        stdin_pipe: pipe_behind_descriptor(format!("/proc/{pid}/fd/0").as_ref()),
+        stdin_pipe: pipe_identity(format!("/proc/{pid}/fd/0").as_ref()),
         write_pipes: Vec::new(),
         stdout_pipe: None,
         read_pipes: Vec::new(),
     })
 }
 
-/// The anonymous pipe behind a descriptor. Only the link is read, since a file's own file system may hang.
-fn pipe_behind_descriptor(descriptor: &Path) -> Option<PipeId> {
-    fs::read_link(descriptor).ok().filter(|target| !target.is_absolute())?;
-    let meta = fs::metadata(descriptor).ok().filter(|meta| meta.file_type().is_fifo())?;
-    Some((meta.dev(), meta.ino()))
-}
-
 fn list_pipes(process: &mut TreeProcess) {
     for (descriptor, is_writing) in open_descriptor_links(process.pid) {
-        let Some(pipe) = pipe_behind_descriptor(&descriptor) else { continue };
+        let Some(pipe) = pipe_identity(&descriptor) else { continue };
         if is_writing { &mut process.write_pipes } else { &mut process.read_pipes }.push(pipe);
         if descriptor.ends_with("1") {
             process.stdout_pipe = Some(pipe);
@@ -115,7 +109,7 @@ pub fn reads_full_pipe(pid: Pid) -> bool {
         })
     };
     open_descriptor_links(pid).any(|(link, is_writing)| {
-        !is_writing && !link.ends_with("0") && pipe_behind_descriptor(&link).is_some() && is_full(&link)
+        !is_writing && !link.ends_with("0") && pipe_identity(&link).is_some() && is_full(&link)
     })
 }
 

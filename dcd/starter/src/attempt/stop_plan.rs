@@ -49,10 +49,16 @@ impl StopPlan {
         let is_filter = |at: usize| BUFFERING_FILTER_PROGRAMS.contains(&&*tree[at].name);
         let survives = |at: usize| tree[at].survives_signal && !is_filter(at);
         let ancestors = |at: usize| std::iter::successors(tree[at].parent, |at| tree[*at].parent);
-        let mut is_launcher = vec![false; tree.len()];
+        let (mut is_launcher, mut has_children) = (vec![false; tree.len()], vec![false; tree.len()]);
         for at in tree.iter().filter_map(|process| process.parent) {
-            is_launcher[at] = is_mpi_launcher(&tree[at].name);
+            (is_launcher[at], has_children[at]) = (is_mpi_launcher(&tree[at].name), true);
         }
+        // `cat FIFO` reads a pipe that is not its standard input. A parent that does so collects its child's output.
+        let is_fed_by = |at: usize, writer: &TreeProcess| {
+            let opened = tree[at].read_pipes.iter().filter(|_| !has_children[at] && !tree[at].is_shell);
+            writer.pid != tree[at].pid
+                && tree[at].stdin_pipe.iter().chain(opened).any(|pipe| writer.write_pipes.contains(pipe))
+        };
         let is_launched = |at: usize| ancestors(at).any(|at| is_launcher[at]);
 
         let mut forwards_to_launcher = vec![false; tree.len()];
@@ -82,8 +88,8 @@ impl StopPlan {
         let survivors = || (0..tree.len()).filter(|at| survives(*at));
         let mut writers: Vec<usize> = survivors().collect();
         while let Some(writer) = writers.pop() {
-            for (at, reader) in tree.iter().enumerate().filter(|(at, _)| !survives(*at)) {
-                let is_fed = reader.stdin_pipe.is_some_and(|pipe| tree[writer].write_pipes.contains(&pipe));
+            for at in (0..tree.len()).filter(|at| !survives(*at)) {
+                let is_fed = is_fed_by(at, &tree[writer]);
                 let is_ranks_input = is_launcher[writer] && is_launched(at);
                 if is_fed && !is_ranks_input && process_actions[at] == ProcessStopAction::Signal {
                     process_actions[at] = ProcessStopAction::Spare;
@@ -94,10 +100,7 @@ impl StopPlan {
 
         // A writer that dies of the signal ends the filter's input, and the filter then writes what it holds.
         for at in (0..tree.len()).filter(|at| is_filter(*at)) {
-            if tree[at]
-                .stdin_pipe
-                .is_some_and(|pipe| tree.iter().any(|writer| writer.write_pipes.contains(&pipe)))
-            {
+            if tree.iter().any(|writer| is_fed_by(at, writer)) {
                 process_actions[at] = ProcessStopAction::Spare;
             }
         }

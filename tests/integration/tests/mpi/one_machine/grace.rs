@@ -38,6 +38,8 @@ fn grace_applies_behind_wrappers_and_in_pipelines() {
         ("--mpi=native", "timeout 999 ./unaware saves; exit", Signal::SIGTERM),
         ("--mpi=exec:mpich", "./wrapper saves; exit", Signal::SIGTERM),
         ("--mpi=native", "./wrapper saves | tee log", Signal::SIGINT),
+        ("--mpi=native", "mkfifo in.$$; cat <in.$$ & ./unaware saves >in.$$; wait", Signal::SIGTERM),
+        ("--mpi=native", "mkfifo arg.$$; cat arg.$$ & ./unaware saves >arg.$$; wait", Signal::SIGTERM),
         // tee would die of SIGPIPE without the shell, and the program after it.
         (
             "--mpi=native",
