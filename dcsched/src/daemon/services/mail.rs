@@ -50,15 +50,20 @@ pub struct MailQueue {
     pub runner: BackgroundTaskQueue,
 }
 
+/// The addresses of `--mail-user`.
+fn addresses(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(|address| address.trim_matches(' '))
+}
+
 impl JobMail {
     /// Sends the mail. Blocks.
     fn send(self) -> Result<(), String> {
         let user = || User::from_uid(Uid::from_raw(self.uid)).ok().flatten().map(|user| user.name);
         let to = if self.to.is_empty() { user().ok_or("its user has no name")? } else { self.to.clone() };
-        if !to.split(',').all(is_mail_address) {
+        if !addresses(&to).all(is_mail_address) {
             return Err(format!("{} is not an address", escape_controls(&to)));
         }
-        let to: Vec<&str> = to.split(',').collect();
+        let to: Vec<&str> = addresses(&to).collect();
         match self.mailer {
             MailTransport::Server(server) => smtp::send(
                 &server,
@@ -96,7 +101,8 @@ impl Daemon {
                     .to_owned(),
             );
         }
-        let wrong = notes.mail_user.split(',').find(|to| !notes.mail_user.is_empty() && !is_mail_address(to));
+        let wrong =
+            addresses(&notes.mail_user).find(|to| !notes.mail_user.is_empty() && !is_mail_address(to));
         wrong.map(|to| format!("no mail will be sent: --mail-user {} is not an address", escape_controls(to)))
     }
 

@@ -270,7 +270,7 @@ fn job_mail_is_sent_through_mail_command() {
     assert_eq!(dcctl(&cluster, "reload").0, 0);
     assert!(warning(&["--mail-type=END", "--mail-user=-Sx"]).contains("-Sx is not an address"));
     assert_eq!(warning(&["--mail-type=FAIL", "--mail-user=a"]), "");
-    assert_eq!(warning(&["--mail-type=all", "--mail-user=a@b.org,c", "-J", "$(x)\n~!y"]), "");
+    assert_eq!(warning(&["--mail-type=all", "--mail-user=a@b.org, c", "-J", "$(x)\n~!y"]), "");
     wait_for_status(
         &cluster,
         &submit(&cluster, "--mail-type=FAIL,ARRAY_TASKS --mail-user=a -a 0,3", "exit $SLURM_ARRAY_TASK_ID"),
