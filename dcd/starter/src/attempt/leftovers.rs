@@ -37,6 +37,12 @@ pub struct LeftoverActivity {
 }
 
 impl LeftoverActivity {
+    /// The time since the main process ended, if the last check has found no work that the attempt would lose.
+    #[must_use]
+    pub fn age_if_not_busy(&self) -> Option<Duration> {
+        (self.last_checked > self.since && !self.was_busy).then(|| self.since.elapsed())
+    }
+
     pub fn shift_by_pause(&mut self, pause: Duration) {
         self.since += pause;
         self.last_checked += pause;
@@ -167,6 +173,7 @@ impl Starter {
         let Some(left) = self.table.get_mut(key).and_then(|entry| entry.leftovers.as_mut()) else { return };
         let (is_active, workers) =
             (work.has_changed(&left.work), work.has_worked_since(&left.work, now - left.last_checked));
+        let was_saved = left.age_if_not_busy().is_some();
         (left.last_checked, left.work, left.was_busy) = (now, work, workers);
         if let Some(signal) = stop {
             return if workers {
@@ -181,6 +188,9 @@ impl Starter {
         } else if !is_active || now >= left.since + grace {
             return self
                 .on_attempt_event(key, if workers { AttemptEvent::Overdue } else { AttemptEvent::Idle });
+        }
+        if was_saved != left.age_if_not_busy().is_some() && self.is_script() {
+            self.write_end_reports();
         }
         self.schedule_leftover_check(key, now);
     }

@@ -138,12 +138,22 @@ impl Starter {
 
     /// Saves all unacknowledged end reports, unless report `seq` is already acknowledged or saved.
     pub(crate) fn save_end_reports(&mut self, seq: u64) {
-        let (Some(serve), ledger) = (&mut self.serve, self.control.report_log()) else { return };
-        if seq <= ledger.acked_seq().max(serve.saved_seq) {
-            return;
+        let acked_seq = self.control.report_log().acked_seq();
+        if self.serve.as_ref().is_some_and(|serve| seq > acked_seq.max(serve.saved_seq)) {
+            self.write_end_reports();
         }
+    }
+
+    /// Saves the unacknowledged end reports, and those of scripts that have exited and left no busy process. A monitor
+    /// loop delays such a script's report, but is no reason to run it again after a reboot.
+    pub(crate) fn write_end_reports(&mut self) {
+        let (Some(serve), ledger) = (&mut self.serve, self.control.report_log()) else { return };
         serve.saved_seq = ledger.next_seq() - 1;
-        if let Err(error) = saved_ends::save(&serve.dir, ledger.natural_ends()) {
+        let exited = self.table.values().filter(|it| it.state == AttemptState::Lingering).filter_map(|it| {
+            let age = it.leftovers.as_ref()?.age_if_not_busy()?;
+            Some(it.end_message()?.with_added_age(age.as_nanos() as u64))
+        });
+        if let Err(error) = saved_ends::save(&serve.dir, ledger.natural_ends().chain(exited)) {
             self.control.send_notice(format!(
                 "the script's exit status is not saved, and a reboot would lose it: {error}"
             ));

@@ -233,6 +233,10 @@ pub fn encode_starter_hello(
         // Processes that a rank leaves behind are within the job's time limit, so they keep the whole time.
         hello.host.linger_ms = std::mem::replace(&mut hello.grace_ms, grace_max_ms);
     }
+    if matches!(memory, ScriptMemoryLimit::Own) {
+        // A script may have no time limit, and often leaves a monitor loop.
+        hello.host.linger_ms = hello.host.linger_ms.min(dc_model::job::JobOptions::default().grace_ms);
+    }
     if !matches!(memory, ScriptMemoryLimit::OfParent(_)) {
         tmpdir::strip_script_tmpdir(&mut hello.env);
     }
