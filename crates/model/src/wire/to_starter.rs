@@ -180,6 +180,7 @@ pub enum ToStarter {
         text: String,
     },
     /// Requests a checkpoint of an attempt; [`super::FromStarter::Saved`] answers, unless it takes longer than `within_ms`.
+    /// That time also extends the grace period of a stop; 0 takes the extension back.
     Save {
         subtask: SubtaskId,
         attempt: Attempt,

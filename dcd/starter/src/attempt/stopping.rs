@@ -30,6 +30,16 @@ fn signal_and_continue(pid: Pid, signal: u8) {
 }
 
 impl Starter {
+    /// Sets the timer for SIGKILL: after the job's own grace period, or later if a preemption grants more time and the
+    /// attempt's time limit allows it.
+    pub(crate) fn set_grace_timer(&mut self, key: AttemptKey, now: Instant) {
+        let Some(job) = &self.job else { return };
+        let granted =
+            self.table.get(key).and_then(|entry| entry.grace_end).map_or(Duration::ZERO, |end| end - now);
+        let allowed = self.time_left(key).map_or(granted, |left| left.min(granted));
+        self.timers.set(now + allowed.max(job.grace), StarterTimer::Grace(key));
+    }
+
     /// Signals the processes of an attempt, except MPI-spawned ones. `group` is its rank's process group.
     pub(crate) fn signal_processes(&mut self, key: AttemptKey, group: Pid, signal: u8) {
         let spawned = self.spawned_pids(key);

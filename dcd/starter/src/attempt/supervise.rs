@@ -95,10 +95,9 @@ impl Starter {
             }
             AttemptAction::Insist => self.escalate_to_sigterm(key),
             AttemptAction::StartGrace => {
+                let now = Instant::now();
+                self.set_grace_timer(key, now);
                 if let Some(job) = &self.job {
-                    let now = Instant::now();
-                    let granted = self.table.get(key).and_then(|entry| entry.grace_end);
-                    self.timers.set(granted.unwrap_or(now).max(now + job.grace), StarterTimer::Grace(key));
                     self.timers.set(now + job.grace / 2, StarterTimer::HalfGrace(key));
                 }
             }

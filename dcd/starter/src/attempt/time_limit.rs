@@ -16,7 +16,7 @@ impl Starter {
         }
     }
 
-    fn time_left(&self, key: AttemptKey) -> Option<Duration> {
+    pub(super) fn time_left(&self, key: AttemptKey) -> Option<Duration> {
         let entry = self.table.get(key)?;
         let ran = self.rank_clock().saturating_duration_since(entry.process?.started_at);
         Some(Duration::from_secs(entry.launch.resources.time_limit_s?.into()).saturating_sub(ran))

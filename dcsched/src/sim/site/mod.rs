@@ -292,7 +292,9 @@ impl SimSite {
                 let stopped = SiteAttempt { outcome: Outcome::Signalled(signal), ..running };
                 self.running.insert((self.now, job, subtask), stopped);
             }
-            ClusterAction::RequestCheckpoint { job, subtask, .. } => self.on_checkpoint_request(job, subtask),
+            ClusterAction::RequestCheckpoint { job, subtask, within_ns: 1.., .. } => {
+                self.on_checkpoint_request(job, subtask)
+            }
             ClusterAction::Ended { job, status } => {
                 self.observations.push((self.now, SiteObservation::Ended(job, status)))
             }

@@ -197,8 +197,10 @@ impl Cluster {
     /// Cancels jobs, all before free cores are assigned, so that none of them starts because another has ended.
     pub(crate) fn on_cancel(&mut self, now: Tick, jobs: Vec<JobId>, out: &mut Vec<ClusterAction>) {
         const SIGTERM: u8 = 15;
-        jobs.into_iter()
-            .for_each(|id| self.stop_job(now, id, StopReason::Signal(SIGTERM), String::new(), out));
+        for id in jobs {
+            self.revoke_preempt_grace((id, None), out);
+            self.stop_job(now, id, StopReason::Signal(SIGTERM), String::new(), out);
+        }
     }
 
     /// Stops a job. `why` replaces earlier failures as the reported reason of its end.

@@ -290,7 +290,8 @@ impl Cluster {
         self.needs_pass = true;
     }
 
-    /// Asks attempts to checkpoint. The request also carries the length of the grace period.
+    /// Asks attempts to checkpoint. The request also carries the length of the grace period, which ends with the
+    /// time limit of the job or of its script at the latest.
     fn request_checkpoints(
         &self,
         attempts: Vec<(JobId, RunningAttempt)>,
@@ -298,6 +299,11 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) {
         for (job, RunningAttempt { subtask, attempt, placement, .. }) in attempts {
+            let allocation = self.durable.allocations.get(&self.allocation_of(job).unwrap_or(job));
+            let own = self.jobs.get(&job).and_then(|live| live.time_limit_deadline);
+            let deadlines = own.into_iter().chain(allocation.and_then(|it| it.time_limit_deadline()));
+            let within_ns =
+                deadlines.fold(within_ns, |ns, due| ns.min(due.saturating_sub(self.queue_index.now)));
             let Some(job) = self.job(job).map(|view| view.uuid()) else { continue };
             out.push(ClusterAction::RequestCheckpoint {
                 node: placement.node,
@@ -306,6 +312,14 @@ impl Cluster {
                 attempt,
                 within_ns,
             });
+        }
+    }
+
+    /// Leaves the attempts of a cancelled job or task only their own grace period. They need not be known as victims:
+    /// they may have been spared, or preempted before the scheduler restarted.
+    pub(crate) fn revoke_preempt_grace(&self, key: VictimKey, out: &mut Vec<ClusterAction>) {
+        if self.preemption.is_enabled() && self.preempt_grace_ns(key.0) > 0 {
+            self.request_checkpoints(self.victim_attempts(key), 0, out);
         }
     }
 

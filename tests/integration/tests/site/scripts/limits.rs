@@ -54,6 +54,42 @@ fn site_caps_the_grace_period_and_reports_it() {
 }
 
 #[test]
+fn cancel_and_time_limit_cut_a_preemptions_grace_short() {
+    let mut one_host = cluster("grace_max = \"1s\"");
+    add_node(&mut one_host, "n2");
+    let queues =
+        "[[queues]]\nname = 'main'\npreempt_grace = '1h'\n[[queues]]\nname = 'urgent'\npreempts = ['main']\n";
+    fs::write(one_host.path("dc.toml"), read(&one_host, "dc.toml") + queues).unwrap();
+    run_ok(&one_host, "dcctl", "reload");
+    let script = "trap 'echo $$ >>signalled' TERM; echo $$ >>began; until [ -e go ]; do sleep 0.05; done";
+    let [job, array] = ["", "-a 1"].map(|options| submit(&one_host, options, script));
+    let _limited = ["-t 6s", "-a 1 -t 6s"].map(|options| submit(&one_host, options, script));
+    wait_for_pid(&one_host, "began", 4);
+    let urgent = submit(&one_host, "-p urgent -n 4", "true");
+    wait_for_pid(&one_host, "signalled", 4);
+    run_ok(&one_host, "dccancel", &format!("{job} {array}_1"));
+    assert_eq!(wait_for_job_end(&one_host, &urgent), "completed|0");
+    release_jobs(&one_host);
+}
+
+#[test]
+fn script_that_left_a_monitor_loop_is_not_repeated_after_a_power_cut() {
+    let mut one_host = cluster("grace_max = \"1h\"");
+    one_host.env.push(("DC_GRACE", "3600".into()));
+    let job =
+        submit(&one_host, "", "echo $PPID >>began; sh -c 'echo $$ >monitor; while sleep 0.5; do :; done' &");
+    let (starter, monitor) = (wait_for_pid(&one_host, "began", 1), wait_for_pid(&one_host, "monitor", 1));
+    let job_dirs = || fs::read_dir(one_host.path("node-n1/jobs")).unwrap().flatten();
+    until("the saved end", || job_dirs().find(|dir| dir.path().join("ends").exists()));
+    assert!(process::is_alive(monitor));
+    one_host.kill("dcd");
+    assert!(process::signal(starter, Signal::SIGKILL) && process::signal(monitor, Signal::SIGKILL));
+    add_node(&mut one_host, "n1");
+    assert_eq!(wait_for_job_end(&one_host, &job), "completed|0");
+    assert_eq!(read(&one_host, "began").lines().count(), 1);
+}
+
+#[test]
 fn leftover_processes_keep_their_time_but_not_beyond_a_tasks_limit() {
     let mut one_host = cluster("grace_max = \"0s\"");
     for (left, state) in [("while :; do :; done", "timeout"), ("while sleep 0.9; do :; done", "completed")] {
