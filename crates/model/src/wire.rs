@@ -23,6 +23,7 @@ pub use fence::{MpiFence, MpiFenceId};
 pub use frames::{FRAME_BYTES_MAX, FrameBuffer, write_frame};
 pub use from_starter::{AttemptUsage, FileFootprint, FromStarter};
 pub(crate) use layouts::WireFormat;
+pub use layouts::sender_version;
 pub use output::{LINE_BYTES_MAX, OutputFrame};
 pub use placement::StarterPlacement;
 pub use resources::{EnforcedLimits, HostGpu, LaunchResources, StarterHost};

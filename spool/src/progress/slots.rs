@@ -30,6 +30,13 @@ pub struct SlotProgress {
     pub polls_for_checkpoints: bool,
 }
 
+impl SlotProgress {
+    #[must_use]
+    pub fn uses_checkpoints(&self) -> bool {
+        self.polls_for_checkpoints || self.checkpoints > 0
+    }
+}
+
 /// The progress slots of all ranks of a job.
 #[derive(Debug)]
 pub struct ProgressSlots {

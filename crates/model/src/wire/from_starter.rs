@@ -31,20 +31,11 @@ pub enum FileFootprint {
     /// The attempt has written no files. In a gang this counts only if all subtasks report it: a node's last subtask
     /// answers for the node.
     NoFiles = 1,
-    /// The attempt uses dc's library, or reports progress through dcspool. A gang's rank that does so expects restarts.
-    UsesDc = 2,
+    /// The attempt has written a checkpoint or asked whether one is due, and so expects restarts. Reports of progress
+    /// do not count: a script may send them around a program that knows nothing of dc.
+    UsesCheckpoints = 2,
     /// The attempt has started an MPI launcher, and may have written files.
     LaunchedMpi = 3,
-    /// The attempt has written a checkpoint, and so expects restarts.
-    Checkpointed = 4,
-}
-
-impl FileFootprint {
-    /// The file footprint of an attempt that has opened its progress slot and written this many checkpoints.
-    #[must_use]
-    pub fn from_progress_slot(checkpoints: u32) -> Self {
-        if checkpoints > 0 { Self::Checkpointed } else { Self::UsesDc }
-    }
 }
 
 impl AttemptUsage {

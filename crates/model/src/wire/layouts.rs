@@ -110,6 +110,12 @@ fn has_valid_sequence_numbers(state: &StarterState) -> bool {
 /// Layout of a value prefixed with the sender's protocol versions.
 struct VersionPrefixedLayout;
 
+/// The newest protocol version that the sender of a `Hello` or `State` frame knows; 0 for a truncated body.
+#[must_use]
+pub fn sender_version(body: &[u8]) -> u16 {
+    <WireFormat as ByteLayout<ProtocolVersions>>::get(&mut ByteReader::new(body)).map_or(0, |it| it.newest)
+}
+
 impl<T> ByteLayout<T> for VersionPrefixedLayout
 where
     WireFormat: ByteLayout<T>,
@@ -134,9 +140,8 @@ where
 // An unknown footprint from a later release is read as "may have written".
 layout!(WireFormat: FileFootprint, 1, |footprint, w| w.u8(*footprint as u8), |r| Ok(match r.u8()? {
     1 => FileFootprint::NoFiles,
-    2 => FileFootprint::UsesDc,
+    2 => FileFootprint::UsesCheckpoints,
     3 => FileFootprint::LaunchedMpi,
-    4 => FileFootprint::Checkpointed,
     _ => FileFootprint::MayHaveWritten,
 }));
 

@@ -27,10 +27,13 @@ impl Starter {
         // A rank saves each of its subtasks, and the first one answers for all.
         let sharers = self.attempts_sharing_rank(key).unwrap_or(std::slice::from_ref(&key));
         let (is_first, count) = (sharers.first() == Some(&key), sharers.len() as u64);
-        let saving =
-            self.read_progress(key).filter(|it| is_first && (it.polls_for_checkpoints || it.checkpoints > 0));
+        let saving = self.read_progress(key).filter(|it| is_first && within_ms > 0 && it.uses_checkpoints());
         let until = Instant::now().checked_add(Duration::from_millis(within_ms));
         self.table.get_mut(key).into_iter().for_each(|entry| entry.grace_end = until);
+        if self.table.get(key).is_some_and(|entry| entry.state.is_stopped_by_dc()) {
+            // The earliest timer counts, so this only shortens a running grace period.
+            self.set_grace_timer(key, Instant::now());
+        }
         let (Some(progress), Some(until), Some(entry)) = (saving, until, self.table.get(key)) else {
             return self.control.send(&FromStarter::Saved { subtask, attempt, has_checkpoint: false });
         };

@@ -124,7 +124,7 @@ impl StarterControlClient {
             let message = match self.connection.frames.next_frame() {
                 Ok(Some((kind, body))) => {
                     if kind == StarterState::KIND {
-                        self.version = body.first_chunk().map_or(0, |newest| u16::from_le_bytes(*newest));
+                        self.version = dc_model::wire::sender_version(body);
                     }
                     FromStarter::decode(kind, body)
                 }

@@ -69,7 +69,7 @@ impl ControlSocket {
     pub fn next_message(&mut self) -> Result<Option<ToStarter>, DecodeError> {
         let Some((kind, body)) = self.frames.next_frame()? else { return Ok(None) };
         if kind == StarterHello::KIND {
-            self.client_version = body.first_chunk().map_or(0, |newest| u16::from_le_bytes(*newest));
+            self.client_version = dc_model::wire::sender_version(body);
         }
         ToStarter::decode(kind, body).map(Some)
     }

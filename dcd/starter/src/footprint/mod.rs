@@ -81,21 +81,21 @@ impl Starter {
         let has_started =
             |entry: &AttemptEntry| entry.process.is_some() || entry.state == AttemptState::Running;
         let others_run = self.table.values().any(|entry| entry.state.holds_cores() && has_started(entry));
-        let footprint =
-            if job.progress_slots.as_ref().is_some_and(|slots| slots.read(entry.launch.rank).is_some()) {
-                FileFootprint::UsesDc
-            } else if others_run && !job.gang_subtasks.is_empty() {
-                // The last rank of this node answers for all.
-                FileFootprint::NoFiles
-            } else if others_run || !watch.has_failure || watch.has_written() {
-                FileFootprint::MayHaveWritten
-            } else {
-                watch.waiting.push(key);
-                let now = Instant::now();
-                watch.deadline.get_or_insert(now + WRITE_SEARCH_TIMEOUT);
-                self.timers.set(now, StarterTimer::Footprint);
-                return true;
-            };
+        let progress = job.progress_slots.as_ref().and_then(|slots| slots.read(entry.launch.rank));
+        let footprint = if progress.is_some_and(|it| it.uses_checkpoints()) {
+            FileFootprint::UsesCheckpoints
+        } else if others_run && !job.gang_subtasks.is_empty() {
+            // The last rank of this node answers for all.
+            FileFootprint::NoFiles
+        } else if others_run || !watch.has_failure || watch.has_written() {
+            FileFootprint::MayHaveWritten
+        } else {
+            watch.waiting.push(key);
+            let now = Instant::now();
+            watch.deadline.get_or_insert(now + WRITE_SEARCH_TIMEOUT);
+            self.timers.set(now, StarterTimer::Footprint);
+            return true;
+        };
         self.write_watch.take_if(|watch| !others_run && watch.waiting.is_empty());
         self.table.get_mut(key).into_iter().for_each(|entry| entry.footprint = Some(footprint));
         false

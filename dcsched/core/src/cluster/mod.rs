@@ -308,13 +308,19 @@ impl Cluster {
                 self.on_subscriber_count(now, job, count);
                 self.abandon_merge(now, job, out);
             }
-            ClusterEvent::Stop { job, reason } => self.stop_job(now, job, reason, String::new(), out),
+            ClusterEvent::Stop { job, reason } => {
+                self.revoke_preempt_grace((job, None), out);
+                self.stop_job(now, job, reason, String::new(), out);
+            }
             ClusterEvent::Cancel { jobs } => self.on_cancel(now, jobs, out),
-            ClusterEvent::CancelTasks { job, subtasks } => self.cancel_tasks(now, job, subtasks, out),
+            ClusterEvent::CancelTasks { job, subtasks } => {
+                subtasks.iter().for_each(|subtask| self.revoke_preempt_grace((job, Some(*subtask)), out));
+                self.cancel_tasks(now, job, subtasks, out);
+            }
             ClusterEvent::StopKnown { job, subtask } => self.record_stop_known(job, subtask, out),
             ClusterEvent::Change { job, change } => self.on_change(now, job, change, out),
             ClusterEvent::Checkpoints { job, progress, polls_for_checkpoints } => {
-                self.record_kernel_uses_dc(now, job, &progress, out);
+                self.record_use_of_checkpoints(now, job, &progress, polls_for_checkpoints, out);
                 self.on_checkpoint_counts(now, job, &progress, polls_for_checkpoints);
             }
             ClusterEvent::TimeAxis { boot, offset_ns } => {

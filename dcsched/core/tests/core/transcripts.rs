@@ -227,10 +227,13 @@ impl TranscriptRunner {
                         .map(|len| ResultMeta { len: len.parse().unwrap(), crc: 0 }),
                 }
             }
-            "no-files" | "uses-dc" => {
+            "no-files" | "uses-checkpoints" => {
                 let (subtask, attempt) = attempt(words[1]);
-                let footprint =
-                    if words[0] == "uses-dc" { FileFootprint::UsesDc } else { FileFootprint::NoFiles };
+                let footprint = if words[0] == "uses-checkpoints" {
+                    FileFootprint::UsesCheckpoints
+                } else {
+                    FileFootprint::NoFiles
+                };
                 JobEvent::Footprint { subtask, attempt, footprint }
             }
             "requeue" => JobEvent::Paused(true),

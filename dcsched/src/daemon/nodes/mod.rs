@@ -194,7 +194,12 @@ impl Daemon {
         if let FromStarter::Ended { usage, outcome, ran_ns, .. } = report {
             (self.accounting.reported_usage, self.accounting.reported_run) = (usage, Some((outcome, ran_ns)));
         }
+        let unprotected = id
+            .filter(|id| matches!(report, FromStarter::LaunchedMpi { .. }) && !self.core.protects_files(*id));
         self.step_core(ClusterEvent::StarterReport { node, job, starter, seq, report: Box::new(report) })?;
+        if let Some(job) = unprotected.filter(|id| self.core.protects_files(*id)) {
+            tracing::info!(job, "the job runs an MPI launcher, so it is not restarted without --restarts");
+        }
         Ok(Ok(()))
     }
 

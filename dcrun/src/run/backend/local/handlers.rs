@@ -201,16 +201,16 @@ impl LocalBackend {
             (StarterDisconnect::Ended, None) => "closed its socket".to_owned(),
         };
         self.reporter.print_held_notices();
-        let mut uses_dc = false;
+        let mut uses_checkpoints = false;
         for rank_slot in self.job.all_running() {
-            let Some(slot) = self.slots.read(rank_slot.rank) else { continue };
-            let (subtask, attempt) = (rank_slot.subtask, rank_slot.attempt);
-            let footprint =
-                FileFootprint::from_progress_slot(slot.checkpoints.try_into().unwrap_or(u32::MAX));
-            uses_dc |= self.job.spec().is_gang() || footprint == FileFootprint::Checkpointed;
-            self.events.push_back(JobEvent::Footprint { subtask, attempt, footprint });
+            if self.slots.read(rank_slot.rank).is_some_and(|slot| slot.uses_checkpoints()) {
+                let (subtask, attempt, footprint) =
+                    (rank_slot.subtask, rank_slot.attempt, FileFootprint::UsesCheckpoints);
+                self.events.push_back(JobEvent::Footprint { subtask, attempt, footprint });
+                uses_checkpoints = true;
+            }
         }
-        self.reporter.report_starter_lost(pid, &how, self.job.protects_files() && !uses_dc);
+        self.reporter.report_starter_lost(pid, &how, self.job.protects_files() && !uses_checkpoints);
         self.measure_lost_attempts();
         self.events.push_back(JobEvent::StarterLost);
     }

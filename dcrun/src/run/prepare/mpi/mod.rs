@@ -210,7 +210,9 @@ pub fn decide_job_launch(
     let scripts: Vec<&Path> = [Some(program), behind].into_iter().flatten().collect();
     let wrapped =
         std::cell::LazyCell::new(|| wrapped::find_wrapped_mpi_program(&job.kernel, &scripts, paths));
-    if decision == MpiLaunchDecision::default() && job.mpi == MpiLaunchMode::Auto && !is_alone {
+    // Under `--mpi=none` an MPI program has a warning instead of a launcher.
+    let is_mpi = decision.launcher.is_some() || decision.warning.is_some();
+    if !is_mpi && job.mpi == MpiLaunchMode::Auto && !is_alone {
         decision.warning = wrapped.as_ref().map(|wrapped| {
             format!(
                 "{} is an MPI program ({}), and each of its ranks is rank 0 of 1 here: --mpi=native starts them as one MPI \
@@ -220,7 +222,6 @@ pub fn decide_job_launch(
             )
         });
     }
-    let is_mpi = decision.launcher.is_some();
     decision.protection =
         protection::decide_file_protection(job, &job.kernel, &scripts, is_mpi, || wrapped.is_some(), paths);
     Ok(decision)

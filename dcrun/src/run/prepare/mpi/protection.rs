@@ -1,9 +1,9 @@
 //! Whether a job protects its files from restarts: it runs an MPI program that shows no sign of using dc, and the user
-//! has not asked for restarts. A use of dc that no file shows is noticed when the kernel runs.
+//! has not asked for restarts. A use of checkpoints that no file shows is noticed when the kernel runs.
 
 use super::elf::{first_defined_function, read_link_info};
 use super::wrapped::{self, ProgramSearchPaths};
-use crate::run::request::{MpiLaunchMode, NewJobRequest, SubtaskSource};
+use crate::run::request::{NewJobRequest, SubtaskSource};
 use dc_model::job::JobSubtasks;
 use object::ReadCache;
 use std::ffi::{OsStr, OsString};
@@ -31,7 +31,7 @@ pub enum FileProtection {
 
 /// Decides whether the job's files are protected from being overwritten by restarts. `argv` is the command line to
 /// search. `scripts` are the kernel's file and that of the program it is given. `is_mpi` says whether the ranks form
-/// one MPI job, and `wraps_mpi` whether the command or scripts name an MPI program.
+/// one MPI job or the kernel is an MPI program, and `wraps_mpi` whether the command or scripts name an MPI program.
 pub fn decide_file_protection(
     job: &NewJobRequest,
     argv: &[OsString],
@@ -40,12 +40,15 @@ pub fn decide_file_protection(
     wraps_mpi: impl Fn() -> bool,
     paths: ProgramSearchPaths<'_>,
 ) -> FileProtection {
-    // The kernel of a domain reads its block from dc, and workers and filters write answers only.
+    // Workers and filters write answers only.
     let is_any_program = matches!(
         job.work,
-        SubtaskSource::Plain | SubtaskSource::List { .. } | SubtaskSource::Commands { .. }
+        SubtaskSource::Plain
+            | SubtaskSource::Domain { .. }
+            | SubtaskSource::List { .. }
+            | SubtaskSource::Commands { .. }
     );
-    let may_wrap_mpi = is_any_program && job.mpi == MpiLaunchMode::Auto && job.options.items.is_none();
+    let may_wrap_mpi = is_any_program && job.options.items.is_none();
     if job.wants_restarts || !is_mpi && !may_wrap_mpi {
         return FileProtection::Never;
     }
@@ -67,7 +70,7 @@ pub fn decide_file_protection(
     }
     // A script that only hands over the result, as `lmp && dcspool result`, starts its program from the beginning.
     let has_results = !job.options.merges.is_empty() && !job.options.streams.result_stdout;
-    let is_unaware = if names_dcspool { starts_mpi() } else { !has_results && (is_mpi || starts_mpi()) };
+    let is_unaware = (names_dcspool || !has_results) && (is_mpi || starts_mpi());
     match is_unaware {
         true if !links_library() => FileProtection::Always,
         false if !is_mpi => FileProtection::AfterLauncher,

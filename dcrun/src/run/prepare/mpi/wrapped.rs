@@ -119,7 +119,8 @@ pub fn find_wrapped_mpi_program(
         });
     }
     let words = candidate_program_words(argv, scripts, paths)?;
-    if words.iter().any(|word| is_mpi_launcher(word)) {
+    let kernel = argv.first().map(|name| name.to_string_lossy().into_owned());
+    if kernel.iter().chain(&words).any(|word| is_mpi_launcher(word)) {
         return None;
     }
     words.into_iter().take(PROGRAM_LOOKUPS_MAX).find_map(|word| {

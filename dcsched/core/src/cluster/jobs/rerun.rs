@@ -25,21 +25,23 @@ impl Cluster {
         self.job(id).and_then(|view| view.job()).is_some_and(|job| job.protects_files())
     }
 
-    /// Notifies a job that its kernel uses dc, which is known because it reports progress.
-    pub(crate) fn record_kernel_uses_dc(
+    /// Notifies a job of the ranks whose progress reports show that they use checkpoints.
+    pub(crate) fn record_use_of_checkpoints(
         &mut self,
         now: Tick,
         id: JobId,
         progress: &[RankProgress],
+        polls_for_checkpoints: bool,
         out: &mut Vec<ClusterAction>,
     ) {
         if self.protects_files(id) {
-            let event = |&RankProgress { subtask, attempt, checkpoints, .. }| JobEvent::Footprint {
+            let event = |&RankProgress { subtask, attempt, .. }| JobEvent::Footprint {
                 subtask,
                 attempt,
-                footprint: FileFootprint::from_progress_slot(checkpoints),
+                footprint: FileFootprint::UsesCheckpoints,
             };
-            self.step_job_with_events(now, id, progress.iter().map(event), out);
+            let ranks = progress.iter().filter(|rank| polls_for_checkpoints || rank.checkpoints > 0);
+            self.step_job_with_events(now, id, ranks.map(event), out);
         }
     }
 

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 /// written files.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct RerunEvidence {
-    uses_dc: bool,
+    uses_checkpoints: bool,
     has_launched_mpi: bool,
     /// The last attempt of each subtask that wrote no files.
     without_files: BTreeMap<SubtaskId, Attempt>,
@@ -26,7 +26,7 @@ impl Job {
     pub fn protects_files(&self) -> bool {
         let failure = &self.spec.options.failure;
         (failure.protects_files || failure.protects_launched_mpi && self.rerun_evidence.has_launched_mpi)
-            && !self.rerun_evidence.uses_dc
+            && !self.rerun_evidence.uses_checkpoints
             && self.durable.gang.as_ref().is_none_or(|shared| shared.checkpoints.is_none())
     }
 
@@ -43,20 +43,16 @@ impl Job {
         match footprint {
             FileFootprint::MayHaveWritten => {}
             FileFootprint::NoFiles => drop(self.rerun_evidence.without_files.insert(subtask, attempt)),
-            // Outside a gang, the caller of dc is a script around the MPI program, so only a checkpoint counts.
-            FileFootprint::UsesDc => self.rerun_evidence.uses_dc |= self.spec.is_gang(),
-            FileFootprint::Checkpointed => self.rerun_evidence.uses_dc = true,
+            FileFootprint::UsesCheckpoints => self.rerun_evidence.uses_checkpoints = true,
             FileFootprint::LaunchedMpi => self.rerun_evidence.has_launched_mpi = true,
         }
     }
 
-    /// Infers from the way an attempt ended whether it may have written files or uses dc. Works also with nodes of an
+    /// Infers from the way an attempt ended whether it may have written files or uses checkpoints. Works also with nodes of an
     /// earlier release.
     pub(crate) fn infer_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, end: &JobAttemptEnd) {
         if end.checkpoint.is_some() {
-            self.on_footprint(subtask, attempt, FileFootprint::Checkpointed);
-        } else if end.progress_cells > 0 {
-            self.on_footprint(subtask, attempt, FileFootprint::UsesDc);
+            self.on_footprint(subtask, attempt, FileFootprint::UsesCheckpoints);
         } else if end.outcome.is_start_failure() {
             self.on_footprint(subtask, attempt, FileFootprint::NoFiles);
         }

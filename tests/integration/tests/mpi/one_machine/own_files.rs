@@ -49,6 +49,7 @@ fn file_change_by_unaware_mpi_program_prevents_restart() {
         ("-o out.%t ./unaware", "echo 1 >../beside"),
         ("--mpi=native ./wrapper", "echo 1 >../wrapped"),
         ("--mpi=exec ./unaware", "echo 1 >../launched"),
+        ("./unaware", "dcspool progress 1; echo 1 >progressed"),
     ] {
         let dcrun = test_dir.dcrun(&format!("-n 2 --oversubscribe {command} dies")).arg(writes);
         let done = dcrun.run().assert_status(137).assert_stderr_line(&REFUSED);
@@ -80,6 +81,7 @@ fn lists_and_scripts_that_only_hand_over_a_result_are_protected_too() {
     test_dir
         .write_script("inner", "dcrun -q --oversubscribe -n 2 ./unaware dies 'echo 1 >state' 2>/dev/null");
     test_dir.write("list", "a 1\n");
+    test_dir.write("mask.pbm", "P1\n2 2\n1 1 1 1\n");
     test_dir.write("direct", "true\n./unaware dies 'echo 1 >state'\n");
     test_dir.write("nested", "./model\n");
     for options in [
@@ -90,6 +92,10 @@ fn lists_and_scripts_that_only_hand_over_a_result_are_protected_too() {
         "-n 2 --oversubscribe --mpi=native ./reports",
         "-n 2 --oversubscribe --mpi=native ./pipes",
         "./progress",
+        "-n 2 --oversubscribe --mpi=native ./progress",
+        "-n 1 --domain mask.pbm ./model",
+        "--mpi=none ./model",
+        "--mpi=none ./unaware dies date>state",
         "./inner",
     ] {
         let done = test_dir.dcrun(options).run().assert_status(137).assert_stderr_line(&REFUSED);
@@ -109,10 +115,15 @@ fn lists_and_scripts_that_only_hand_over_a_result_are_protected_too() {
 #[test]
 fn hidden_mpi_launcher_is_detected_at_run_time() {
     let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
-    // The starter's first search comes after 0.1 s.
-    test_dir.write("hidden", "mpiexec.hydra -n 2 ./unaware dies 'echo 1 >state; sleep 2'");
+    test_dir.write(
+        "hidden",
+        "mpiexec.hydra -n 2 ./unaware dies 'echo 1 >state; until [ -e go ]; do sleep 0.05; done'",
+    );
     test_dir.write_script("k", "eval \"$(cat hidden)\" || exit 137");
-    let done = test_dir.dcrun("./k").run().assert_status(137).assert_stderr_line(&REFUSED);
+    let dcrun = test_dir.dcrun("./k").env("DC_LOG", "debug").start();
+    dcrun.wait_for_stderr("LaunchedMpi");
+    test_dir.write("go", "");
+    let done = dcrun.finish().assert_status(137).assert_stderr_line(&REFUSED);
     assert!(!done.stdout_text().contains("attempt 2"));
     assert!(
         test_dir.dcrun("--restarts 1 ./k").run().assert_status(0).stdout_text().contains("attempt 2 runs")
@@ -123,13 +134,12 @@ fn hidden_mpi_launcher_is_detected_at_run_time() {
 fn hidden_mpi_job_is_not_repeated_after_a_lost_node() {
     let Some(mut cluster) = cluster("an mpirun that no file names", 3000) else { return };
     let shared = cluster.net.shared_dir().to_owned();
-    // The starter searches for launchers after 0.1 s and then at growing intervals, and shows no event.
-    fs::write(shared.join("hidden"), "mpiexec.hydra -n 2 ./unaware saves 'sleep 2; echo $DC_ATTEMPT >state'")
-        .unwrap();
+    fs::write(shared.join("hidden"), "mpiexec.hydra -n 2 ./unaware saves 'echo $DC_ATTEMPT >state'").unwrap();
     fs::write(shared.join("k"), "eval \"$(cat hidden)\"").unwrap();
     let _ = cluster.command(0, "dcctl").args("drain n1").run().assert_status(0);
     let dcrun = cluster.command(0, "dcrun").args("sh k").start();
     until("the program's file", || shared.join("state").exists().then_some(()));
+    until("the scheduler's notice", || cluster.daemon_logs().contains("runs an MPI launcher").then_some(()));
     let _ = cluster.command(0, "dcctl").args("resume n1").run().assert_status(0);
     cluster.net.isolate(1);
     let done = dcrun.finish().assert_status(125);
@@ -141,7 +151,7 @@ fn hidden_mpi_job_is_not_repeated_after_a_lost_node() {
 fn explicit_option_or_dc_aware_kernel_enables_restarts() {
     let Some(test_dir) = test_dir_with_program("mpicc.mpich") else { return };
     // No file shows that this wrapper uses dcspool.
-    let hidden = r#"echo 1 >state; "dcsp""ool" progress 0"#;
+    let hidden = r#"echo 1 >state; echo | "dcsp""ool" save --step 1"#;
     for (options, command) in
         [("--restarts 3", "echo 1 >state"), ("--restart-on signal", "echo 1 >state"), ("", hidden)]
     {
