@@ -1,4 +1,4 @@
-//! The I/O around the scheduler's pure core: the daemon, fail-over and relay, and the simulators that test the core.
+//! The I/O around the scheduler's pure core: the daemon, fail-over and relay, and the simulator of a site.
 
 mod cron;
 pub mod daemon;

@@ -1,5 +1,4 @@
-//! The simulators of one machine and of a site.
+//! The simulator of a site.
 #![allow(clippy::unwrap_used, clippy::expect_used)] // A test fails by a panic.
 
-mod one_machine;
 mod order;

@@ -3,6 +3,8 @@
 //!
 //! The product's own code: the scheduler's core, dcd's agent, and the starter's lease table and ledger of reports.
 //! Models: the daemon around the core and its disk, the rest of the starter, ranks, links, clocks and users.
+//!
+//! [`one_machine`] simulates dcrun without a cluster.
 
 mod allocations;
 mod checker;
@@ -14,8 +16,10 @@ mod faults;
 mod link;
 mod machine;
 mod node;
+pub mod one_machine;
 mod orders;
 mod preempt;
+mod queue;
 mod random_jobs;
 mod ranks;
 pub(crate) mod run;

@@ -6,12 +6,13 @@ use crate::disk::SimJournal;
 use crate::faults::{FaultRates, PlantedClusterBug};
 use crate::link::UplinkMessage;
 use crate::node::{SimNode, SimNodeDefect, SimNodeEvent};
+use crate::queue::VirtualTimeQueue;
 use crate::random_jobs::{SimJob, random_job};
 use crate::scheduler::SimScheduler;
 use crate::violation::ClusterViolation;
 use dc_model::Tick;
 use dc_model::lease::{LeaseExpiryAction, LeaseTerms};
-use dcsched::sim::{SimRng, VirtualTimeQueue};
+use dcsched::sim::SimRng;
 use dcsched_core::cluster::{ClusterConfig, ClusterEvent};
 use std::collections::BTreeMap;
 

@@ -1,9 +1,9 @@
 //! Generates random jobs that fit random small machines, moves them to other machines, and generates random cost
 //! models.
 
-use super::random::SimRng;
 use dc_model::job::{FailurePolicy, JobOptions, MergeTarget};
 use dc_model::{CpuBind, CpuSet, MpiFamily, RankDistribution, RestartCauseSet, Topology};
+use dcsched::sim::SimRng;
 use dcsched_core::cost::CostModel;
 use dcsched_core::job::{JobSpec, SubtaskNeed, fitting_gang_ranks};
 use dcsched_core::slots::check_job_fits;
@@ -66,7 +66,7 @@ pub(super) fn random_spec(random: &mut SimRng) -> JobSpec {
         spec.options.bind = None;
         spec.memory_max_bytes = None;
     }
-    debug_assert_eq!(check_job_fits(&spec), Ok(()));
+    assert_eq!(check_job_fits(&spec), Ok(()));
     maybe_make_gang(&mut spec, random);
     spec
 }

@@ -3,11 +3,11 @@
 use super::check::{JobInvariantChecker, JobInvariantViolation, SimRankResources};
 use super::disk::JobSimJournal;
 use super::faults::{InjectedJobBug, JobFaultRates};
-use super::queue::VirtualTimeQueue;
-use super::random::SimRng;
 use super::random_job::{maybe_move_to_other_machine, random_cost_model, random_spec};
 use super::ranks::SimRanks;
+use crate::queue::VirtualTimeQueue;
 use dc_model::{Attempt, Outcome, Restart, RestartCauseSet, StopReason, SubtaskId, exit};
+use dcsched::sim::SimRng;
 use dcsched_core::job::{GangMember, Job, JobAction, JobEvent, JobSpec, SubtaskNeed};
 use std::path::Path;
 

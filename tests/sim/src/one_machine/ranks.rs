@@ -1,8 +1,8 @@
 //! A model of the starter and its ranks as the core sees them: what runs, its files on disk, and how it ends.
 
 use super::faults::JobFaultRates;
-use super::random::SimRng;
 use dc_model::{Attempt, LaunchStage, Outcome, Restart, ResultMeta, SubtaskId, Tick};
+use dcsched::sim::SimRng;
 use std::collections::BTreeMap;
 
 /// A running rank and its planned end.

@@ -1,24 +1,15 @@
-//! Many seeds of the simulated node, with and without planted bugs. `DC_SEED=n` runs that seed, `DC_SEEDS=n`
-//! runs n seeds from DC_SEED or 0 on.
+//! Many seeds of the simulated node, with and without planted bugs.
 
-use dcsched::sim::{InjectedJobBug, JobFaultRates, JobSimReport, simulate_job};
+use super::{env_number, seeds};
+use dc_sim::one_machine::{InjectedJobBug, JobFaultRates, JobSimReport, simulate_job};
 use std::ops::Range;
 
-fn env_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
-fn seeds() -> Range<u64> {
-    match env_number("DC_SEED") {
-        Some(seed) => seed..seed + env_number("DC_SEEDS").unwrap_or(1),
-        None => 0..env_number("DC_SEEDS").unwrap_or(500),
-    }
-}
+const SEEDS: u64 = 500;
 
 #[test]
 fn invariants_hold_under_all_faults() {
     let mut sum = (0, 0, 0, 0, 0);
-    for seed in seeds() {
+    for seed in seeds(SEEDS) {
         let report = simulate_job(seed, JobFaultRates::ALL, InjectedJobBug::Nothing, None);
         assert_eq!(report.violation, None, "repeat with DC_SEED={seed}; {report:?}");
         assert!(report.status.is_some(), "repeat with DC_SEED={seed}; {report:?}");
@@ -32,10 +23,10 @@ fn invariants_hold_under_all_faults() {
         "{} runs, {} ended well; killed: {} dcruns, {} starters; {} ranks failed",
         sum.4, sum.3, sum.0, sum.1, sum.2
     );
-    let Range { start, end } = seeds();
+    let Range { start, end } = seeds(SEEDS);
     println!("trust: simulated runs in which anything dies: {} runs, seed {start} to {}", sum.4, end - 1);
     println!("trust: … in which dcrun or the starter was killed: {} times", sum.0 + sum.1);
-    if seeds().count() > 100 {
+    if seeds(SEEDS).count() > 100 {
         assert!(sum.0 > sum.4 / 4 && sum.1 > sum.4 / 4 && sum.2 > sum.4 / 4, "the faults do happen: {sum:?}");
         assert!(sum.3 > sum.4 / 4, "many runs end well: {sum:?}");
     }
@@ -43,7 +34,7 @@ fn invariants_hold_under_all_faults() {
 
 #[test]
 fn every_job_succeeds_without_faults() {
-    for seed in seeds() {
+    for seed in seeds(SEEDS) {
         let JobSimReport { violation, status, failed_merge, .. } =
             simulate_job(seed, JobFaultRates::NONE, InjectedJobBug::Nothing, None);
         assert_eq!(violation, None, "repeat with DC_SEED={seed}");

@@ -1,10 +1,10 @@
 //! The journal of a simulated job: a list in memory, and optionally a real one in a directory, torn at every crash as
 //! by a power cut. Everything synced must be read back, and nothing that was never written.
 
-use super::random::SimRng;
 use dc_model::{JobUuid, Record};
 use dc_spool::journal::{JournalWriter, SegmentEnd, read_whole_journal};
 use dc_sys::files::OpenDir;
+use dcsched::sim::SimRng;
 use std::fs::OpenOptions;
 use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};

@@ -1,22 +1,9 @@
-//! Many seeds of the simulated cluster, with and without planted bugs. `DC_SEED=n` runs that seed,
-//! `DC_SEEDS=n` runs n seeds from DC_SEED or 0 on; `DC_TRACE=1` prints every event.
+//! Many seeds of the simulated cluster, with and without planted bugs. `DC_TRACE=1` prints every event.
 
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
+use super::seeds;
 use dc_sim::{FaultRates, PlantedClusterBug, failover, run_simulation};
 use std::collections::BTreeMap;
 use std::ops::Range;
-
-fn env_number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
-fn seeds(usual: u64) -> Range<u64> {
-    match env_number("DC_SEED") {
-        Some(seed) => seed..seed + env_number("DC_SEEDS").unwrap_or(1),
-        None => 0..env_number("DC_SEEDS").unwrap_or(usual),
-    }
-}
 
 /// Runs the seeds, and requires that each of `expected` has occurred.
 fn check_seeds(name: &str, seeds: Range<u64>, faults: FaultRates, expected: &[&str]) {
