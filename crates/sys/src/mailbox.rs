@@ -1,6 +1,7 @@
 //! Messages from one thread to another that waits in poll: a queue and an eventfd. Neither side ever blocks.
 
-use nix::poll::PollTimeout;
+use nix::errno::Errno;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -65,6 +66,14 @@ impl<T> Mailbox<T> {
         items
     }
 
+    /// Like [`Self::take`], but waits up to `timeout` for the first item.
+    #[must_use]
+    pub fn take_within(&self, timeout: Duration) -> Vec<T> {
+        let timeout = PollTimeout::try_from(timeout).unwrap_or(PollTimeout::MAX);
+        while poll(&mut [PollFd::new(self.as_fd(), PollFlags::POLLIN)], timeout) == Err(Errno::EINTR) {}
+        self.take()
+    }
+
     #[must_use]
     pub fn queued_count(&self) -> usize {
         self.queue().len()
@@ -94,7 +103,6 @@ impl<T> AsFd for Mailbox<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use nix::poll::{PollFd, PollFlags, poll};
 
     fn is_readable(mailbox: &Mailbox<u32>) -> bool {
         let mut fds = [PollFd::new(mailbox.as_fd(), PollFlags::POLLIN)];

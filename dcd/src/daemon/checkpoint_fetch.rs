@@ -4,7 +4,6 @@
 //! starter.
 
 use super::uplink::NodeCredentials;
-use super::workers::PoolResultSender;
 use super::{NodeDaemon, NodeSettings, NodeStateDir, NodeSystem, WorkerMessage};
 use crate::data::copies::{CopyEvent, CopyService, CopyStore, CopyTarget, FinishedResult};
 use crate::data::nodes::KnownNodes;
@@ -12,6 +11,7 @@ use dc_config::{CheckpointStorage, PartnerSetting};
 use dc_model::wire::{AttemptLaunch, FromStarter, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
 use dc_starter::client::NodeJobDirs;
+use dc_sys::mailbox::Mailbox;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -82,7 +82,7 @@ pub(super) fn start_replicator(
     state: &NodeStateDir,
     job_dirs: NodeJobDirs,
     own: Option<&NodeCredentials>,
-    answers: PoolResultSender<WorkerMessage>,
+    answers: Mailbox<WorkerMessage>,
 ) -> CopyService {
     let target = match (settings.checkpoint_storage, &settings.partner) {
         (CheckpointStorage::Shared, _) => None,
@@ -99,7 +99,7 @@ pub(super) fn start_replicator(
     };
     let tls = own.map(|own| (own.endpoint.clone(), own.trust.clone()));
     let notify = Box::new(move |job, event| {
-        answers.send(match event {
+        answers.push(match event {
             CopyEvent::Notice(text) => WorkerMessage::Notice { job, text },
             CopyEvent::SetCopied(part) => WorkerMessage::SetCopied { job, part },
         });

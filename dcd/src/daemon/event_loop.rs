@@ -7,6 +7,7 @@ use dc_model::cluster::node::FromNode;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::signal::Signal;
+use std::os::fd::AsFd;
 use tracing::{debug, error, info, warn};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -82,8 +83,8 @@ impl NodeDaemon {
         let deadline = deadlines.into_iter().flatten().min();
         let mut who = vec![NodePollSource::Signals, NodePollSource::WorkerPool];
         let mut fds = vec![
-            PollFd::new(std::os::fd::AsFd::as_fd(&self.signals), PollFlags::POLLIN),
-            PollFd::new(self.system.workers.wake_fd(), PollFlags::POLLIN),
+            PollFd::new(self.signals.as_fd(), PollFlags::POLLIN),
+            PollFd::new(self.system.workers.results.as_fd(), PollFlags::POLLIN),
         ];
         if let Some((fd, flags)) = self.system.uplink.poll_interest() {
             who.push(NodePollSource::Uplink);
@@ -174,8 +175,7 @@ impl NodeDaemon {
     }
 
     fn on_worker_messages(&mut self, now: u64) {
-        self.system.workers.clear_wake_fd();
-        while let Some(answer) = self.system.workers.next() {
+        for answer in self.system.workers.results.take() {
             match answer {
                 WorkerMessage::Opened { job, opened } => {
                     self.agent.on_opened(&mut self.system, job, opened, now)

@@ -176,7 +176,7 @@ impl NodeDaemon {
             &state,
             job_dirs,
             identities.as_ref(),
-            workers.sender(),
+            workers.results.clone(),
         );
         let vouch_variable = vouch::start_enrolment_proxy(&settings, state.path());
         let close_wait_ns = u64::try_from(settings.close_wait.as_nanos()).unwrap_or(u64::MAX);

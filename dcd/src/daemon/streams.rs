@@ -105,7 +105,7 @@ impl NodeSystem {
 
     /// Opens the peer port and returns its address for others; empty if there is none.
     pub(super) fn open_peer_port(&self) -> Result<String, PeerPortError> {
-        let answers = self.workers.sender();
+        let answers = self.workers.results.clone();
         let serving = PeerPortContext {
             jobs: self.state.jobs_dir().to_owned(),
             exec: self.exec.clone(),
@@ -114,7 +114,7 @@ impl NodeSystem {
             blobs: self.blob_store(),
             known_nodes: self.copies.known_nodes().clone(),
             receipts: Default::default(),
-            events: PeerPortEventSender::new(move |event| answers.send(WorkerMessage::FromPeerPort(event))),
+            events: PeerPortEventSender::new(move |event| answers.push(WorkerMessage::FromPeerPort(event))),
         };
         let (Some(peer), Some(identities)) = (&self.settings.peer, &self.identities) else {
             let path = self.state.path().join(PEER_SOCKET_FILE);

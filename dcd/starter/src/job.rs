@@ -1,6 +1,6 @@
 //! The starter's per-job state, and its budget of file descriptors.
 
-use crate::checkpoint::lookups::HelperEventSender;
+use crate::checkpoint::lookups::HelperMailbox;
 use crate::checkpoint::pruner::{CheckpointPruner, GangCheckpointSets};
 use crate::checkpoint::safe_sets::SafeSetAgreement;
 use crate::launch::env::RankEnvironment;
@@ -153,7 +153,7 @@ impl StarterJob {
     }
 
     /// Starts the pruner thread, because checkpoints exist or soon may.
-    pub fn start_pruner(&mut self, helper_events: HelperEventSender) {
+    pub fn start_pruner(&mut self, helper_events: HelperMailbox) {
         if matches!(self.pruner, CheckpointPruner::NotStarted)
             && self.needs_agreement == self.agreement.is_some()
         {

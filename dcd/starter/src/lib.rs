@@ -361,7 +361,7 @@ impl Starter {
         let mut pipes = PollFlags::empty();
         pipes.set(PollFlags::POLLIN, !self.output.is_full());
         // A missing descriptor is replaced by the eventfd with no events requested: cheaper than building a list.
-        let wakeup = self.lookups.wakeup().as_fd();
+        let wakeup = self.lookups.helper_events.as_fd();
         let maybe = |fd: Option<BorrowedFd<'a>>, flags| match fd {
             Some(fd) => PollFd::new(fd, flags),
             None => PollFd::new(wakeup, PollFlags::empty()),

@@ -38,9 +38,9 @@ impl Starter {
         let end = Instant::now() + FINAL_FLUSH_TIMEOUT;
         while !self.drains.is_empty() && Instant::now() < end {
             let left = end.saturating_duration_since(Instant::now()).as_millis();
-            let mut wakeup = [PollFd::new(self.lookups.wakeup().as_fd(), PollFlags::POLLIN)];
+            let mut wakeup = [PollFd::new(self.lookups.helper_events.as_fd(), PollFlags::POLLIN)];
             let _ = poll(&mut wakeup, u16::try_from(left).unwrap_or(u16::MAX));
-            for answer in self.lookups.take_events() {
+            for answer in self.lookups.helper_events.take() {
                 // Nothing is launched any more.
                 if !matches!(answer, HelperEvent::Picked { .. } | HelperEvent::PickedSets(_)) {
                     self.on_helper_event(answer);

@@ -2,11 +2,10 @@
 
 use super::super::daemon::{EventPoller, PollInterest};
 use super::pair::{CHUNK_BYTES, RelayedSocketPair};
+use dc_sys::mailbox::Mailbox;
 use nix::errno::Errno;
-use nix::sys::eventfd::{EfdFlags, EventFd};
 use std::collections::HashMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
 use tracing::{debug, warn};
 
 /// Idle timeout of a connection, in ns. Both ends send keep-alives more often.
@@ -17,22 +16,16 @@ const HALF_CLOSED_TIMEOUT_NS: u64 = 5_000_000_000;
 const IDLE_CHECK_INTERVAL_NS: u64 = 1_000_000_000;
 const WAKEUP_TOKEN: u64 = u64::MAX;
 
-struct ForwarderInbox {
-    pairs: Mutex<Vec<RelayedSocketPair>>,
-    wake: EventFd,
-}
-
 /// A handle for passing established connections to the forwarding thread.
-pub(super) struct RelayForwarder(Arc<ForwarderInbox>);
+pub(super) struct RelayForwarder(Mailbox<RelayedSocketPair>);
 
 impl RelayForwarder {
     pub fn start() -> io::Result<Self> {
-        let wake = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?;
-        let inbox = Arc::new(ForwarderInbox { pairs: Mutex::default(), wake });
+        let inbox = Mailbox::new()?;
         let poller = EventPoller::new()?;
-        poller.add(&inbox.wake, WAKEUP_TOKEN, PollInterest::READ)?;
+        poller.add(&inbox, WAKEUP_TOKEN, PollInterest::READ)?;
         let mut running = ForwarderLoop {
-            inbox: Arc::clone(&inbox),
+            inbox: inbox.clone(),
             poller,
             pairs: HashMap::new(),
             next: 0,
@@ -50,9 +43,7 @@ impl RelayForwarder {
     }
 
     pub fn add_pair(&self, pair: RelayedSocketPair) {
-        self.0.pairs.lock().unwrap_or_else(PoisonError::into_inner).push(pair);
-        // A full counter means that the loop is being woken already.
-        let _ = self.0.wake.write(1);
+        self.0.push(pair);
     }
 }
 
@@ -64,7 +55,7 @@ struct PolledSocketPair {
 }
 
 struct ForwarderLoop {
-    inbox: Arc<ForwarderInbox>,
+    inbox: Mailbox<RelayedSocketPair>,
     poller: EventPoller,
     pairs: HashMap<u64, PolledSocketPair>,
     next: u64,
@@ -79,7 +70,6 @@ impl ForwarderLoop {
             self.poller.wait(Some(IDLE_CHECK_INTERVAL_NS), &mut ready)?;
             for one in &ready {
                 if one.token == WAKEUP_TOKEN {
-                    let _ = self.inbox.wake.read();
                     self.register_new_pairs();
                     continue;
                 }
@@ -96,8 +86,7 @@ impl ForwarderLoop {
     }
 
     fn register_new_pairs(&mut self) {
-        let new = std::mem::take(&mut *self.inbox.pairs.lock().unwrap_or_else(PoisonError::into_inner));
-        for pair in new {
+        for pair in self.inbox.take() {
             let id = self.next;
             self.next += 1;
             self.pairs.insert(

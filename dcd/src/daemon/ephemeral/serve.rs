@@ -2,10 +2,10 @@
 
 use super::slurm;
 use crate::daemon::event_loop::NodeDaemonExit;
-use crate::daemon::workers::PoolResultSender;
 use crate::daemon::{NodeDaemon, WorkerMessage, clock};
 use dc_model::wire::ToStarter;
 use dc_net::private::{NodeLaunchOrigin, SIGTERM_DRAIN_REASON, StdioTunnel, spawn_detached};
+use dc_sys::mailbox::Mailbox;
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
@@ -47,7 +47,7 @@ pub struct EphemeralEventSender(Arc<Mutex<EphemeralEventQueue>>);
 #[derive(Default)]
 struct EphemeralEventQueue {
     events: Vec<EphemeralEvent>,
-    waker: Option<PoolResultSender<WorkerMessage>>,
+    waker: Option<Mailbox<WorkerMessage>>,
 }
 
 impl EphemeralEventSender {
@@ -58,7 +58,7 @@ impl EphemeralEventSender {
     fn send(&self, event: EphemeralEvent) {
         let mut queue = self.queue();
         queue.events.push(event);
-        queue.waker.iter().for_each(|waker| waker.send(WorkerMessage::EphemeralEvent));
+        queue.waker.iter().for_each(|waker| waker.push(WorkerMessage::EphemeralEvent));
     }
 
     /// Reads standard input to its end, for the tunnel if there is one.
@@ -167,7 +167,7 @@ impl NodeDaemon {
         mut lifetime: EphemeralLifetime,
     ) -> io::Result<()> {
         self.signals.set_mask(&SigSet::empty())?;
-        events.queue().waker = Some(self.system.workers.sender());
+        events.queue().waker = Some(self.system.workers.results.clone());
         events.watch_signals()?;
         loop {
             let (all, now) = (std::mem::take(&mut events.queue().events), clock::boottime_ns());

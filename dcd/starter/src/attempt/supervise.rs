@@ -137,7 +137,7 @@ impl Starter {
         if attempt <= Attempt(1) {
             return Some(AttemptEvent::Picked);
         }
-        job.start_pruner(self.lookups.event_sender());
+        job.start_pruner(self.lookups.helper_events.clone());
         self.lookups.request_restart_checkpoint(job.spool_and_uuid(), key, (subtask, attempt), resume_before);
         None
     }
@@ -401,7 +401,7 @@ impl Starter {
         if let Some(progress) = progress.filter(|p| (p.subtask, p.attempt) == (subtask, attempt)) {
             report.progress_cells = progress.cells;
             if progress.checkpoints > 0 {
-                job.start_pruner(self.lookups.event_sender());
+                job.start_pruner(self.lookups.helper_events.clone());
             }
         }
         if !report.outcome.is_success() {
@@ -576,7 +576,7 @@ impl Starter {
 
     /// Handles the events from helper threads.
     pub(crate) fn on_helper_events(&mut self) {
-        for answer in self.lookups.take_events() {
+        for answer in self.lookups.helper_events.take() {
             self.on_helper_event(answer);
         }
     }

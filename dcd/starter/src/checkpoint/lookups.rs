@@ -9,9 +9,8 @@ use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_spool::checkpoint::{CheckpointChoice, CheckpointStore, ValidCheckpoint};
 use dc_spool::layout;
 use dc_sys::files::{FileError, OpenDir};
-use nix::sys::eventfd::{EfdFlags, EventFd};
+use dc_sys::mailbox::Mailbox;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 
@@ -62,20 +61,8 @@ pub enum HelperEvent {
 /// A checkpoint set from which a gang can restart, with the checkpoint files of each of its attempts.
 pub type PickedCheckpointSet = (Restart, Vec<(AttemptKey, RestartCheckpoint)>);
 
-/// Sends events from helper threads to the event loop: a queue, and an eventfd that wakes the loop.
-#[derive(Clone, Debug)]
-pub struct HelperEventSender {
-    queue: Sender<HelperEvent>,
-    wakeup: Arc<EventFd>,
-}
-
-impl HelperEventSender {
-    /// Queues an event, or drops it if the loop has ended.
-    pub fn send(&self, answer: HelperEvent) {
-        let _ = self.queue.send(answer);
-        let _ = self.wakeup.write(1);
-    }
-}
+/// Carries events from helper threads to the event loop.
+pub type HelperMailbox = Mailbox<HelperEvent>;
 
 #[derive(Debug)]
 enum CheckpointQuery {
@@ -87,35 +74,14 @@ enum CheckpointQuery {
 /// The event loop's handle of the lookup thread and of the queue of helper events.
 #[derive(Debug)]
 pub struct CheckpointLookups {
-    received: Receiver<HelperEvent>,
-    helper_events: HelperEventSender,
+    pub helper_events: HelperMailbox,
     queries: Option<Sender<CheckpointQuery>>,
 }
 
 impl CheckpointLookups {
     /// Creates the event queue, but does not start the lookup thread yet: most jobs never need it.
-    pub fn new() -> nix::Result<Self> {
-        let wakeup = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
-        let (queue, received) = channel();
-        Ok(Self { received, helper_events: HelperEventSender { queue, wakeup }, queries: None })
-    }
-
-    /// An eventfd that is readable when helper events are pending.
-    #[must_use]
-    pub fn wakeup(&self) -> &EventFd {
-        &self.helper_events.wakeup
-    }
-
-    /// A sender for another helper thread.
-    #[must_use]
-    pub fn event_sender(&self) -> HelperEventSender {
-        self.helper_events.clone()
-    }
-
-    /// Takes all pending helper events.
-    pub fn take_events(&mut self) -> Vec<HelperEvent> {
-        let _ = self.helper_events.wakeup.read();
-        self.received.try_iter().collect()
+    pub fn new() -> std::io::Result<Self> {
+        Ok(Self { helper_events: Mailbox::new()?, queries: None })
     }
 
     /// Requests the checkpoint from which an attempt restarts; [`HelperEvent::Picked`] follows.
@@ -168,10 +134,10 @@ impl CheckpointLookups {
             None => Some(query),
         };
         if let Some(query) = unsent {
-            self.helper_events.send(HelperEvent::Notice(
+            self.helper_events.push(HelperEvent::Notice(
                 "cannot start a thread to read checkpoints: none is used".to_owned(),
             ));
-            self.helper_events.send(no_checkpoint_event(&query));
+            self.helper_events.push(no_checkpoint_event(&query));
         }
     }
 }
@@ -191,17 +157,17 @@ fn run_lookup_thread(
     spool: &Path,
     job: JobUuid,
     queries: &Receiver<CheckpointQuery>,
-    helper_events: &HelperEventSender,
+    helper_events: &HelperMailbox,
 ) {
     for query in queries {
         // Tried twice: a transient error must not make a rank start from scratch.
         let found = run_checkpoint_query(spool, job, &query, helper_events)
             .or_else(|_| run_checkpoint_query(spool, job, &query, helper_events));
         let found = found.unwrap_or_else(|e| {
-            helper_events.send(HelperEvent::Notice(format!("checkpoints cannot be read: {e}")));
+            helper_events.push(HelperEvent::Notice(format!("checkpoints cannot be read: {e}")));
             no_checkpoint_event(&query)
         });
-        helper_events.send(found);
+        helper_events.push(found);
     }
 }
 
@@ -209,7 +175,7 @@ fn run_checkpoint_query(
     spool: &Path,
     job: JobUuid,
     query: &CheckpointQuery,
-    helper_events: &HelperEventSender,
+    helper_events: &HelperMailbox,
 ) -> Result<HelperEvent, FileError> {
     let checkpoints = CheckpointStore::open(&OpenDir::open(spool)?, job)?;
     if let CheckpointQuery::PickSet { of, attempt, before } = query {
@@ -221,13 +187,13 @@ fn run_checkpoint_query(
             // No attempt of the subtask is alive, so that its half-written files can be removed. Pruning
             // comes first, so that it cannot remove the checkpoint that is picked.
             if let Err(e) = checkpoints.prune(subtask, CHECKPOINTS_KEPT, true) {
-                helper_events.send(HelperEvent::Notice(format!(
+                helper_events.push(HelperEvent::Notice(format!(
                     "checkpoints of subtask {subtask} were not pruned: {e}"
                 )));
             }
             let choice = checkpoints.newest_valid(subtask, before, attempt)?;
             for line in &choice.skipped {
-                helper_events.send(HelperEvent::Notice(format!("subtask {subtask}: {line}")));
+                helper_events.push(HelperEvent::Notice(format!("subtask {subtask}: {line}")));
             }
             Ok(HelperEvent::Picked { key, origin: restart_checkpoint_from_choice(spool, choice) })
         }
@@ -258,16 +224,16 @@ fn find_gang_restart_sets(
     of: &[(AttemptKey, SubtaskId)],
     attempt: Attempt,
     before: Option<Restart>,
-    helper_events: &HelperEventSender,
+    helper_events: &HelperMailbox,
 ) -> Result<HelperEvent, FileError> {
     let subtasks: Vec<SubtaskId> = of.iter().map(|(_, subtask)| *subtask).collect();
     // No set is pruned: any may be the only one that all nodes have.
     if let Err(e) = checkpoints.remove_temp_files(&subtasks) {
-        helper_events.send(HelperEvent::Notice(format!("checkpoints were not pruned: {e}")));
+        helper_events.push(HelperEvent::Notice(format!("checkpoints were not pruned: {e}")));
     }
     let found = checkpoints.newest_checkpoint_sets(&subtasks, before, attempt)?;
     for line in found.skipped {
-        helper_events.send(HelperEvent::Notice(line));
+        helper_events.push(HelperEvent::Notice(line));
     }
     // The previous set is not passed to ranks: a single rank that used it would no longer match the others.
     let origin = |from| {

@@ -2,7 +2,7 @@
 //! thread starts when a rank has run for a while or reports checkpoints: jobs of short ranks go without it,
 //! because closing an inotify descriptor takes longer than such a job.
 
-use super::lookups::{CHECKPOINTS_KEPT, HelperEvent, HelperEventSender};
+use super::lookups::{CHECKPOINTS_KEPT, HelperEvent, HelperMailbox};
 use super::safe_sets::{SafeSetAgreement, SafeSetContribution};
 use dc_model::{JobUuid, SubtaskId};
 use dc_spool::checkpoint::{CHECKPOINT_SETS_MAX, CheckpointStore};
@@ -53,14 +53,14 @@ impl GangCheckpointSets {
         &mut self,
         spool: &Path,
         checkpoints: &CheckpointStore,
-        helper_events: &HelperEventSender,
+        helper_events: &HelperMailbox,
     ) -> Result<(), FileError> {
         let mut held = Vec::new();
         if let Some(agreement) = &mut self.agreement {
             let sets = checkpoints.list_checkpoint_sets(&self.subtasks)?;
             let is_valid = |set| checkpoints.is_valid_set(&self.subtasks, set).unwrap_or(false);
             if let Some(part) = agreement.next_contribution(&self.subtasks, &sets, is_valid) {
-                helper_events.send(HelperEvent::SetPart { attempt: agreement.attempt, part });
+                helper_events.push(HelperEvent::SetPart { attempt: agreement.attempt, part });
             }
             held = agreement.protected_sets(&sets);
             // Sets that were completed since the list was made: one of them may be the next to offer.
@@ -114,7 +114,7 @@ impl CheckpointPruner {
         spool: &Path,
         job: JobUuid,
         gang: GangCheckpointSets,
-        helper_events: HelperEventSender,
+        helper_events: HelperMailbox,
     ) {
         let Self::NotStarted = self else { return };
         let Ok(wakeup) = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK) else { return };
@@ -185,7 +185,7 @@ struct PrunerThread {
     gang: GangCheckpointSets,
     inotify: Option<Inotify>,
     wakeup: Arc<EventFd>,
-    helper_events: HelperEventSender,
+    helper_events: HelperMailbox,
     /// The watches on subtasks' directories; the only other watch is on their parent directory.
     watched: HashMap<WatchDescriptor, SubtaskId>,
     dirty: BTreeSet<SubtaskId>,
@@ -198,7 +198,7 @@ impl PrunerThread {
             Ok(inotify) => self.inotify = Some(inotify),
             Err(e) => self
                 .helper_events
-                .send(HelperEvent::Notice(format!("checkpoints cannot be watched: {e}; polling instead"))),
+                .push(HelperEvent::Notice(format!("checkpoints cannot be watched: {e}; polling instead"))),
         }
         self.watch_all_subtask_dirs();
         let (mut reported, mut is_last) = (false, false);
@@ -207,7 +207,7 @@ impl PrunerThread {
                 && !reported
             {
                 reported = true;
-                self.helper_events.send(HelperEvent::Notice(format!("old checkpoints are not removed: {e}")));
+                self.helper_events.push(HelperEvent::Notice(format!("old checkpoints are not removed: {e}")));
             }
             if is_last {
                 return;

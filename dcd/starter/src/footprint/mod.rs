@@ -110,10 +110,10 @@ impl Starter {
             return self.resolve_footprint(FileFootprint::MayHaveWritten);
         }
         if is_all_reaped && !std::mem::replace(&mut watch.is_searching, true) {
-            let (search, helper_events) = (watch.search.clone(), self.lookups.event_sender());
+            let (search, helper_events) = (watch.search.clone(), self.lookups.helper_events.clone());
             let counted_bytes = watch.counted_bytes();
             let run = move || {
-                helper_events.send(HelperEvent::WriteSearchDone {
+                helper_events.push(HelperEvent::WriteSearchDone {
                     deadline,
                     is_found: search.may_have_written(counted_bytes),
                 })

@@ -221,7 +221,7 @@ impl Starter {
             return self.on_checkpoint_set_chosen(Vec::new());
         }
         if let Some(job) = &mut self.job {
-            job.start_pruner(self.lookups.event_sender());
+            job.start_pruner(self.lookups.helper_events.clone());
             self.lookups.request_restart_sets(
                 job.spool_and_uuid(),
                 keys.into_iter().zip(subtasks).collect(),

@@ -12,7 +12,7 @@ impl Starter {
         let Some(job) = &mut self.job else { return };
         job.start_checkpoint_agreement(SafeSetAgreement::new(attempt, from));
         if attempt > Attempt(1) {
-            job.start_pruner(self.lookups.event_sender());
+            job.start_pruner(self.lookups.helper_events.clone());
         }
     }
 

@@ -182,7 +182,7 @@ impl Starter {
         // The next subtask overwrites the progress slot.
         if job.progress_slots.as_ref().and_then(|slots| slots.read(rank)).is_some_and(|it| it.checkpoints > 0)
         {
-            job.start_pruner(self.lookups.event_sender());
+            job.start_pruner(self.lookups.helper_events.clone());
         }
         if !self.offer_successor(key) {
             self.control.send(&FromStarter::Vacated { subtask, attempt, is_persistent: true });

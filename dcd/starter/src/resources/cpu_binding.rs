@@ -67,7 +67,7 @@ impl Starter {
         let (Some(process), None) = (entry.process, &entry.report) else { return };
         if let Some(job) = &mut self.job {
             // A rank that runs this long may write checkpoints.
-            job.start_pruner(self.lookups.event_sender());
+            job.start_pruner(self.lookups.helper_events.clone());
         }
         if entry.launch.cpus.is_empty() || !self.binds_cpus {
             return;

@@ -5,7 +5,7 @@ use super::files::StreamFileError;
 use super::lines::LineSplitter;
 use super::shared_file::SharedOutputFile;
 use crate::attempt::table::AttemptKey;
-use crate::checkpoint::lookups::{HelperEvent, HelperEventSender};
+use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
 use dc_host::process::syscalls::bytes_readable;
 use dc_model::wire::{AttemptLaunch, LINE_BYTES_MAX, OutputFrame};
 use dc_model::{Attempt, LaunchStage, Rank, SubtaskId};
@@ -93,7 +93,7 @@ impl OutputDrains {
         pipe: OwnedFd,
         target: DrainTarget,
         unbuffered: bool,
-        helper_events: HelperEventSender,
+        helper_events: HelperMailbox,
     ) -> nix::Result<()> {
         let wakeup = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK)?);
         let (sender, commits) = channel();
@@ -118,8 +118,8 @@ impl OutputDrains {
             let failed = drain.run(target).err();
             file.and_then(|file| file.lock_warning())
                 .into_iter()
-                .for_each(|text| helper_events.send(HelperEvent::Notice(text)));
-            helper_events.send(HelperEvent::Drained { key, failed });
+                .for_each(|text| helper_events.push(HelperEvent::Notice(text)));
+            helper_events.push(HelperEvent::Drained { key, failed });
         };
         thread.spawn(run).map_err(|_| Errno::EAGAIN)?;
         let (left, held) = self.handles.entry(key).or_default();

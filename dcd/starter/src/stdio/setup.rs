@@ -114,7 +114,7 @@ impl Starter {
         let mut direct_files = Vec::new();
         let relays = job.files.plan().stdin.is_relayed_to(launch.subtask);
         let stdin = match relays {
-            true => Some(self.feeds.start(key, self.lookups.event_sender())?),
+            true => Some(self.feeds.start(key, self.lookups.helper_events.clone())?),
             false => job.files.open_input(launch)?,
         };
         let is_one = job.files.has_merged_outputs(launch)?;
@@ -145,7 +145,7 @@ impl Starter {
                     }
                     OpenedOutput::Shared(file, mark) => {
                         let (pipe, peer_end) = pipe2(OFlag::O_CLOEXEC)?;
-                        let helper_events = self.lookups.event_sender();
+                        let helper_events = self.lookups.helper_events.clone();
                         let into = DrainTarget::File(file, mark);
                         self.drains.start(key, (launch, stderr), pipe, into, unbuffered, helper_events)?;
                         peer_end
@@ -154,7 +154,7 @@ impl Starter {
                 OutputSink::Result => {
                     let into = result_drain_target(job, launch)?;
                     let (pipe, peer_end) = pipe2(OFlag::O_CLOEXEC)?;
-                    let helper_events = self.lookups.event_sender();
+                    let helper_events = self.lookups.helper_events.clone();
                     self.drains.start(key, (launch, stderr), pipe, into, unbuffered, helper_events)?;
                     peer_end
                 }

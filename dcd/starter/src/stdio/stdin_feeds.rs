@@ -6,7 +6,7 @@
 //! Only a rank that has read a lot gets read-ahead.
 
 use crate::attempt::table::AttemptKey;
-use crate::checkpoint::lookups::{HelperEvent, HelperEventSender};
+use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
 use dc_host::process::syscalls::bytes_readable;
 use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
@@ -75,7 +75,7 @@ impl StdinFeeds {
     ///
     /// # Errors
     /// When no thread or descriptor is available.
-    pub fn start(&mut self, key: AttemptKey, helper_events: HelperEventSender) -> nix::Result<OwnedFd> {
+    pub fn start(&mut self, key: AttemptKey, helper_events: HelperMailbox) -> nix::Result<OwnedFd> {
         let (read, write_end) = pipe2(OFlag::O_CLOEXEC)?;
         // A larger pipe would only make the count of bytes read less exact.
         let _ = fcntl(&write_end, FcntlArg::F_SETPIPE_SZ(SMALL_PIPE_BYTES as i32));
@@ -113,7 +113,7 @@ fn run_feed_thread(
     key: AttemptKey,
     pipe: &StdinPipe,
     pieces: &Receiver<Vec<u8>>,
-    helper_events: &HelperEventSender,
+    helper_events: &HelperMailbox,
 ) {
     let mut taken = 0;
     for piece in pieces {
@@ -133,6 +133,6 @@ fn run_feed_thread(
             return;
         }
         taken += piece.len() as u64;
-        helper_events.send(HelperEvent::InputConsumed { key, at: taken });
+        helper_events.push(HelperEvent::InputConsumed { key, at: taken });
     }
 }

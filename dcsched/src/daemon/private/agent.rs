@@ -1,6 +1,6 @@
 //! A launch agent: the srun, ssh or PBS process that runs `dcd ephemeral` on other hosts.
 
-use super::{PrivateEventSender, PrivateSchedulerEvent};
+use super::{PrivateEventMailbox, PrivateSchedulerEvent};
 use dc_model::syntax::shell::quoted;
 use dc_net::private::{self, AllowedTunnelPorts, NodeBootReport, StdioTunnel, TunnelSide, spawn_detached};
 use nix::sys::signal::{SigSet, SigmaskHow};
@@ -68,7 +68,7 @@ impl LaunchAgent {
     pub fn start(
         command: &mut Command,
         index: usize,
-        events: &PrivateEventSender,
+        events: &PrivateEventMailbox,
         ports: &AllowedTunnelPorts,
     ) -> Result<Self, String> {
         let mut child = spawn_with_signals_unblocked(command)?;
@@ -88,7 +88,7 @@ impl LaunchAgent {
     fn start_watcher_threads(
         &mut self,
         index: usize,
-        events: PrivateEventSender,
+        events: PrivateEventMailbox,
         silent: String,
     ) -> io::Result<()> {
         if let Some(output) = self.child.stdout.take() {
@@ -102,7 +102,7 @@ impl LaunchAgent {
             for line in errors.into_iter().flat_map(stderr_lines) {
                 info!(agent = index, "{}", line.escape_debug());
                 match NodeBootReport::parse(&line) {
-                    Some(report) => reports.send(PrivateSchedulerEvent::NodeReported(index, report)),
+                    Some(report) => reports.push(PrivateSchedulerEvent::NodeReported(index, report)),
                     None => *last_line.lock().unwrap_or_else(PoisonError::into_inner) = line,
                 }
             }
@@ -113,7 +113,7 @@ impl LaunchAgent {
             let _ = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
             let _ = read.recv_timeout(LAST_LINE_TIMEOUT);
             has_ended.store(true, Ordering::SeqCst);
-            events.send(PrivateSchedulerEvent::AgentEnded(
+            events.push(PrivateSchedulerEvent::AgentEnded(
                 index,
                 last.lock().unwrap_or_else(PoisonError::into_inner).clone(),
             ));

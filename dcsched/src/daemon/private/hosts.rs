@@ -72,7 +72,7 @@ pub fn serve_hosts(plan: &HostClusterPlan) -> Result<bool, String> {
         let events = agent_pool.events.clone();
         spawn_detached("input", move || {
             let _ = io::copy(&mut io::stdin(), &mut io::sink());
-            events.send(PrivateSchedulerEvent::ClientDisconnected(0));
+            events.push(PrivateSchedulerEvent::ClientDisconnected(0));
         })?;
         io::Result::Ok((File::from(streams.0), File::from(streams.1)))
     };
@@ -256,7 +256,7 @@ impl HostCluster<'_> {
         let (ports, events) = (self.ports.clone(), self.agent_pool.events.clone());
         private.nodes[host].state = ExpectedNodeState::Routing;
         let find = move || {
-            events.send(PrivateSchedulerEvent::RouteFound(
+            events.push(PrivateSchedulerEvent::RouteFound(
                 host,
                 routes::find_route_to_node(&name, &announced, &tunnel, &ports),
             ))
@@ -313,7 +313,7 @@ impl HostCluster<'_> {
         let (ring, events): (Vec<_>, _) =
             (self.routes.iter().map(member).collect(), self.agent_pool.events.clone());
         let probe =
-            move || events.send(PrivateSchedulerEvent::ProbeFinished(routes::find_unreachable_pair(&ring)));
+            move || events.push(PrivateSchedulerEvent::ProbeFinished(routes::find_unreachable_pair(&ring)));
         spawn_detached("probe", probe).map_err(|error| format!("cannot start a thread: {error}"))
     }
 }

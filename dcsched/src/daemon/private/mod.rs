@@ -23,12 +23,10 @@ use agent::LaunchAgent;
 use dc_model::Tick;
 use dc_net::private::discovery::DiscoveryRequest;
 use dc_net::private::{NodeBootIdentity, NodeBootReport, PrivateDaemonDir};
+use dc_sys::mailbox::Mailbox;
 use dcsched_core::cluster::NodeView;
-use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::signal::SigSet;
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
-use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -58,23 +56,11 @@ enum PrivateSchedulerEvent {
     ClientDisconnected(u64),
 }
 
-#[derive(Clone)]
-struct PrivateEventSender {
-    queue: Sender<PrivateSchedulerEvent>,
-    wakeup: Arc<EventFd>,
-}
-
-impl PrivateEventSender {
-    fn send(&self, event: PrivateSchedulerEvent) {
-        let _ = self.queue.send(event);
-        let _ = self.wakeup.write(1);
-    }
-}
+type PrivateEventMailbox = Mailbox<PrivateSchedulerEvent>;
 
 /// The launch agents and their event queue.
 struct LaunchAgentPool {
-    events: PrivateEventSender,
-    inbox: Receiver<PrivateSchedulerEvent>,
+    events: PrivateEventMailbox,
     agents: Vec<LaunchAgent>,
     /// How long to wait for agents to exit. On their own they would wait much longer for lost hosts.
     exit_timeout: Duration,
@@ -86,11 +72,8 @@ impl LaunchAgentPool {
     fn new() -> Result<Self, String> {
         SigSet::all().thread_block().map_err(|errno| errno.to_string())?;
         nix::sys::stat::umask(nix::sys::stat::Mode::from_bits_truncate(0o077));
-        let wakeup = EventFd::from_flags(EfdFlags::EFD_CLOEXEC | EfdFlags::EFD_NONBLOCK);
-        let (wakeup, (queue, inbox)) = (Arc::new(wakeup.map_err(|errno| errno.to_string())?), channel());
         Ok(Self {
-            events: PrivateEventSender { queue, wakeup },
-            inbox,
+            events: Mailbox::new().map_err(|error| error.to_string())?,
             agents: Vec::new(),
             exit_timeout: Duration::from_secs(4),
         })
@@ -104,10 +87,8 @@ impl LaunchAgentPool {
     fn stop_agents(&mut self) -> Vec<PrivateSchedulerEvent> {
         self.agents.iter().for_each(|agent| agent.tunnel.close());
         let (end, mut events) = (Instant::now() + self.exit_timeout, Vec::new());
-        while !self.have_all_ended()
-            && let Ok(event) = self.inbox.recv_timeout(end.saturating_duration_since(Instant::now()))
-        {
-            events.push(event);
+        while !self.have_all_ended() && Instant::now() < end {
+            events.extend(self.events.take_within(end - Instant::now()));
         }
         self.agents.drain(..).for_each(LaunchAgent::kill);
         events
@@ -165,7 +146,7 @@ impl PrivateScheduler {
     ) -> Result<Self, String> {
         daemon
             .poller
-            .add(&*agent_pool.events.wakeup, PRIVATE_SCHEDULER_POLL_TOKEN, PollInterest::READ)
+            .add(&agent_pool.events, PRIVATE_SCHEDULER_POLL_TOKEN, PollInterest::READ)
             .map_err(|errno| errno.to_string())?;
         let now = clock::now();
         Ok(Self {
@@ -194,8 +175,7 @@ impl PrivateScheduler {
                 .iter_mut()
                 .for_each(|node| node.mark_failed(&format!("no answer in {REGISTER_TIMEOUT_S} s")));
         }
-        let _ = agent_pool.events.wakeup.read();
-        Ok(agent_pool.inbox.try_iter().collect())
+        Ok(agent_pool.events.take())
     }
 
     fn is_shutdown_grace_over(&self) -> bool {

@@ -4,7 +4,7 @@
 use super::agent::LaunchAgent;
 use super::allocation::{self, SlurmJobComponent};
 use super::{
-    ExpectedNode, ExpectedNodeState, LaunchAgentPool, PrivateEventSender, PrivateScheduler,
+    ExpectedNode, ExpectedNodeState, LaunchAgentPool, PrivateEventMailbox, PrivateScheduler,
     PrivateSchedulerEvent, SECOND_NS, files,
 };
 use dc_model::{StopReason, Tick};
@@ -93,29 +93,30 @@ pub fn run_allocation_scheduler() -> Result<(), String> {
         ),
         Err(why) => (Err(why), agent_pool.stop_agents()),
     };
-    late.into_iter().chain(agent_pool.inbox.try_iter()).for_each(|event| users.on_event(event));
+    late.into_iter().chain(agent_pool.events.take()).for_each(|event| users.on_event(event));
     if let Err(why) = served {
         while users.waiting.is_empty()
             && users.awaiting_shutdown.is_empty()
-            && let Ok(event) = agent_pool.inbox.recv_timeout(FIRST_CLIENT_TIMEOUT)
+            && let events = agent_pool.events.take_within(FIRST_CLIENT_TIMEOUT)
+            && !events.is_empty()
         {
-            users.on_event(event);
+            events.into_iter().for_each(|event| users.on_event(event));
         }
         users.reply_to_waiting_clients(&DiscoveryReply::Failed(why));
     }
     Ok(())
 }
 
-fn accept_discovery_clients(listener: &UnixListener, events: &PrivateEventSender) {
+fn accept_discovery_clients(listener: &UnixListener, events: &PrivateEventMailbox) {
     for (number, stream) in (0..).zip(listener.incoming()) {
         let Ok(stream) = stream.inspect_err(|_| std::thread::sleep(ACCEPT_RETRY_DELAY)) else { continue };
         let events = events.clone();
         let _ = spawn_detached("door", move || {
             let Ok((mut stream, request)) = discovery::read_discovery_request(stream) else { return };
             let Ok(copy) = stream.try_clone() else { return };
-            events.send(PrivateSchedulerEvent::ClientConnected(number, copy, request));
+            events.push(PrivateSchedulerEvent::ClientConnected(number, copy, request));
             let _ = io::copy(&mut stream, &mut io::sink());
-            events.send(PrivateSchedulerEvent::ClientDisconnected(number));
+            events.push(PrivateSchedulerEvent::ClientDisconnected(number));
         });
     }
 }
@@ -306,14 +307,14 @@ impl PrivateScheduler {
 
     /// Whether a node has received SIGTERM, and so stopped its ranks. If so, asks Slurm for the cause in the
     /// background.
-    fn detect_sigterm(&mut self, events: &PrivateEventSender) -> bool {
+    fn detect_sigterm(&mut self, events: &PrivateEventMailbox) -> bool {
         if self.daemon.core.nodes().all(|node| node.drain_reason() != Some(SIGTERM_DRAIN_REASON)) {
             return false;
         }
         self.ending_since.get_or_insert(self.last_iteration);
         let events = events.clone();
         spawn_detached("scontrol", move || {
-            events.send(PrivateSchedulerEvent::Terminated {
+            events.push(PrivateSchedulerEvent::Terminated {
                 is_preempted: allocation::is_slurm_job_preempted(),
             })
         })
