@@ -83,7 +83,7 @@ pub struct Job {
     is_yielding: bool,
     max_need: MaxSubtaskNeed,
     observed_memory: recovery::resize::ObservedMemoryUse,
-    rerun_evidence: recovery::rerun::RerunEvidence,
+    rerun_evidence: recovery::file_protection::RerunEvidence,
 }
 
 impl Job {
@@ -158,7 +158,7 @@ impl Job {
             cancelled: Default::default(),
             is_yielding: false,
             observed_memory: recovery::resize::ObservedMemoryUse::default(),
-            rerun_evidence: recovery::rerun::RerunEvidence::default(),
+            rerun_evidence: recovery::file_protection::RerunEvidence::default(),
         };
         job.recount_subtasks();
         job.apply_all_adjustments();

@@ -58,35 +58,22 @@ impl Job {
             .unwrap_or(self.spec.needs[subtask.index()].mem_bytes)
     }
 
-    /// Decides whether a failed attempt is retried, and raises the resource that it lacked. `failures` includes this
-    /// failure.
-    pub(crate) fn decide_retry(
+    /// Raises the time limit of a subtask that is retried after running out of time, or of its whole gang.
+    pub(super) fn raise_time_limit(
         &mut self,
         subtask: SubtaskId,
         outcome: Outcome,
-        advanced: bool,
-        failures: u32,
         out: &mut Vec<JobAction>,
-    ) -> bool {
-        let policy = self.spec.options.failure;
-        if outcome == Outcome::OutOfMemory && policy.growth.grows_memory() && self.raise_memory(subtask, out)
-        {
-            return true;
-        }
-        let failures = failures.saturating_sub(self.durable.sizes.raised_limits(subtask).excused_failures);
-        let retry =
-            restart::should_retry(&policy, outcome, advanced, failures) && !self.refuses_rerun(subtask);
+    ) {
+        let permille = self.spec.options.failure.growth.time_permille;
         if let Outcome::NotLaunched { stage: LaunchStage::Time, errno: had_s } = outcome
-            && retry
-            && policy.growth.time_permille > 1000
+            && permille > 1000
         {
-            let time_s = scale_by_permille(had_s.unsigned_abs().into(), policy.growth.time_permille)
-                .min(i32::MAX as u64) as u32;
+            let time_s = scale_by_permille(had_s.unsigned_abs().into(), permille).min(i32::MAX as u64) as u32;
             for subtask in self.subtasks_restarted_with(subtask) {
                 self.commit_record(Record::Raised { subtask, mem_bytes: 0, time_s }, out);
             }
         }
-        retry
     }
 
     /// Returns the subtasks that restart together with this one: itself, or its whole gang. Their limits are also
@@ -96,7 +83,7 @@ impl Job {
     }
 
     /// Raises the memory of a failed subtask, or of its whole gang. Returns whether more memory was available.
-    fn raise_memory(&mut self, failed: SubtaskId, out: &mut Vec<JobAction>) -> bool {
+    pub(super) fn raise_memory(&mut self, failed: SubtaskId, out: &mut Vec<JobAction>) -> bool {
         let subtasks = self.subtasks_restarted_with(failed);
         let had = |id: SubtaskId| {
             self.live.running(id).map_or(self.spec.needs[id.index()].mem_bytes, |it| it.placement.mem_bytes())

@@ -1,8 +1,33 @@
-//! The restart policy: whether a subtask runs again after its attempt failed. A pure function, to be replaced
-//! in the source.
+//! The restart policy: whether a subtask runs again after its attempt failed.
 
+use crate::job::{Job, JobAction};
 use dc_model::job::FailurePolicy;
-use dc_model::{LaunchStage, Outcome, RestartCause, RestartCauseSet};
+use dc_model::{LaunchStage, Outcome, RestartCause, RestartCauseSet, SubtaskId};
+
+impl Job {
+    /// Decides whether a failed attempt is retried, and raises the resource that it lacked. `failures` includes this
+    /// failure.
+    pub(crate) fn decide_retry(
+        &mut self,
+        subtask: SubtaskId,
+        outcome: Outcome,
+        advanced: bool,
+        failures: u32,
+        out: &mut Vec<JobAction>,
+    ) -> bool {
+        let policy = self.spec.options.failure;
+        if outcome == Outcome::OutOfMemory && policy.growth.grows_memory() && self.raise_memory(subtask, out)
+        {
+            return true;
+        }
+        let failures = failures.saturating_sub(self.durable.sizes.raised_limits(subtask).excused_failures);
+        let retry = should_retry(&policy, outcome, advanced, failures) && !self.refuses_rerun(subtask);
+        if retry {
+            self.raise_time_limit(subtask, outcome, out);
+        }
+        retry
+    }
+}
 
 /// Whether a subtask is retried after a failed attempt. `failures` counts its failures in this run, including this one.
 pub(crate) fn should_retry(policy: &FailurePolicy, outcome: Outcome, advanced: bool, failures: u32) -> bool {

@@ -1,4 +1,4 @@
-//! Jobs that are not rerun because they would overwrite their files (see the job's `rerun` module): what the cluster
+//! Jobs that are not rerun because they would overwrite their files (see the job's `file_protection` module): what the cluster
 //! sends them, and how they end.
 
 use crate::cluster::state::durable::JobEntry;
