@@ -33,7 +33,7 @@ pub struct BatchOptions {
     #[arg(long, alias = "tasks-per-node", value_name = "COUNT")]
     pub ntasks_per_node: Option<String>,
     /// Time limit of the script and its jobs
-    #[arg(short, long, value_name = "TIME")]
+    #[arg(short, long, value_name = "TIME", allow_negative_numbers = true)]
     pub time: Option<String>,
     /// The file of the script's standard output [default: dc-%j.out]
     #[arg(short, long, value_name = "FILE")]

@@ -37,11 +37,11 @@ fn site_caps_the_grace_period_and_reports_it() {
     let (_, with_step, warned) = one_host.run_captured("dcbatch", &["--parsable", "--wrap", &step]);
     let with_step = with_step.trim().to_owned();
     assert!(warned.contains("DC_GRACE is 86400 s"), "{warned}");
-    let ((late, told), (cancelled, _)) = (detach(&one_host, "-t 1s"), detach(&one_host, ""));
+    let ((late, printed), (cancelled, _)) = (detach(&one_host, "-t 1s"), detach(&one_host, ""));
     assert_eq!(
-        told.lines().filter(|line| line.contains("after 1 s (grace_max in dc.toml)")).count(),
+        printed.lines().filter(|line| line.contains("after 1 s (grace_max in dc.toml)")).count(),
         1,
-        "{told}"
+        "{printed}"
     );
     wait_for_pid(&one_host, "began", 4);
     let stopped = Instant::now();
@@ -204,4 +204,13 @@ fn a_script_has_the_grace_of_its_submission() {
     run_ok(&one_host, "dccancel", &script);
     assert_eq!(wait_for_job_end(&one_host, &script), "cancelled|0");
     assert!(accounted_values(&one_host, &script, "elapsed_ms")[0] < 29_000, "it had the default grace");
+}
+
+#[test]
+fn dcbatch_takes_slurms_words_for_no_time_limit() {
+    let one_host = cluster("");
+    for limit in ["0", "-1", "unlimited", "INFINITE"] {
+        let job = submit(&one_host, &format!("-t {limit}"), "true");
+        assert_eq!(wait_for_job_end(&one_host, &job), "completed|0", "{limit}");
+    }
 }
