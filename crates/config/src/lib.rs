@@ -19,6 +19,7 @@ mod find;
 mod key;
 pub mod keys;
 mod kinds;
+pub mod log;
 mod node;
 mod operation;
 mod pattern;

@@ -1,10 +1,11 @@
 //! `dcsched run`, and dcsched without a command: the daemon.
 
 use super::CliError;
+use dc_config::log::parse_log_filter;
 use dc_model::exit;
 use dcsched::daemon::{self, DaemonOptions};
 use std::path::PathBuf;
-use tracing_subscriber::EnvFilter;
+use tracing_subscriber::prelude::*;
 
 /// The environment variable with the log filter.
 const LOG_FILTER_ENV_VAR: &str = "DC_LOG";
@@ -32,8 +33,9 @@ pub fn run(args: DaemonArgs) -> Result<u8, CliError> {
 /// Logs to standard error, one line per event.
 pub(super) fn init_logging() {
     let filter = std::env::var(LOG_FILTER_ENV_VAR).unwrap_or_else(|_| "info".to_owned());
-    let filter = EnvFilter::try_new(filter).unwrap_or_else(|_| EnvFilter::new("trace"));
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_target(false).with_ansi(false);
+    let lines =
+        tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_ansi(false).with_target(false);
+    let subscriber = tracing_subscriber::registry().with(parse_log_filter(&filter));
     // A closed standard error is ignored. The call only fails if there is a subscriber already.
-    let _ = subscriber.with_writer(std::io::stderr).log_internal_errors(false).try_init();
+    let _ = subscriber.with(lines.log_internal_errors(false)).try_init();
 }
