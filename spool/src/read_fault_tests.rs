@@ -140,7 +140,7 @@ fn with_every_fault(
     }
     println!("trust: reads made to fail, {what}: {faults_hit} calls");
     println!("{what}: {failed} of {faults_hit} ended with an error, all others with the right data");
-    assert!(faults_hit > 0 && failed > 0, "{what}: {faults_hit} faults were met, {failed} told");
+    assert!(faults_hit > 0 && failed > 0, "{what}: {faults_hit} faults were met, {failed} reported");
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn choosing_returns_only_valid_checkpoints_and_changes_none() {
         assert!(found.is_sorted_by(|newer, older| newer > older), "{found:?}");
         let newest = found.first().copied().unwrap_or(0);
         let newer = [5, 4, 3, 2, 1].iter().filter(|step| **step > newest).count();
-        assert!(choice.skipped.len() >= newer.min(1), "what is passed over is told: {choice:?}");
+        assert!(choice.skipped.len() >= newer.min(1), "what is passed over is reported: {choice:?}");
         found == [5, 3]
     });
 }

@@ -31,7 +31,7 @@ fn run_decisions_process(jobs: u64, subtasks: u64) -> Result<Value, BenchError> 
     let output = command.output().map_err(BenchError::io("start", &this))?;
     serde_json::from_slice(&output.stdout).map_err(|error| BenchError::Failed {
         program: "dc-bench decisions".into(),
-        how: format!("ended with {} and told nothing: {error}", output.status),
+        how: format!("ended with {} and printed no result: {error}", output.status),
         words: String::from_utf8_lossy(&output.stderr).trim().escape_debug().to_string(),
     })
 }

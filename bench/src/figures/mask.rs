@@ -56,7 +56,7 @@ fn run_split_process(mask: &Path) -> Result<Value, BenchError> {
         words: String::from_utf8_lossy(&output.stderr).trim().escape_debug().to_string(),
     };
     let results: Value = serde_json::from_slice(&output.stdout)
-        .map_err(|error| failed(format!("ended with {} and told nothing: {error}", output.status)))?;
+        .map_err(|error| failed(format!("ended with {} and printed no result: {error}", output.status)))?;
     if results["in_blocks"] != results["effective"] {
         let found = format!("{} of {} cells are in blocks", results["in_blocks"], results["effective"]);
         return Err(BenchError::Split(found));

@@ -75,7 +75,7 @@ impl ListingTime {
 }
 
 /// Formats a duration as squeue does; empty if there is none.
-pub fn format_duration(ms: Option<u64>) -> String {
+pub fn format_optional_clock(ms: Option<u64>) -> String {
     ms.map(dc_model::format::format_clock).unwrap_or_default()
 }
 
@@ -103,12 +103,12 @@ mod tests {
 
     #[test]
     fn durations_and_memory_sizes_are_formatted() {
-        let formatted = |s: u64| format_duration(Some(s * 1000));
+        let formatted = |s: u64| format_optional_clock(Some(s * 1000));
         assert_eq!(
             (formatted(5), formatted(61), formatted(3600)),
             ("0:05".into(), "1:01".into(), "1:00:00".into())
         );
-        assert_eq!((formatted(90_061), format_duration(None)), ("1-01:01:01".into(), String::new()));
+        assert_eq!((formatted(90_061), format_optional_clock(None)), ("1-01:01:01".into(), String::new()));
         assert_eq!(
             (format_short_memory(0), format_short_memory(1 << 30), format_short_memory(1023 << 30)),
             ("0.0K".into(), "1.0G".into(), "1.0T".into())

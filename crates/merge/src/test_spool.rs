@@ -133,6 +133,6 @@ pub(crate) fn fail_every_read(
             }
         }
     }
-    assert!(reported > injected / 2, "{reported} of {injected} were told");
+    assert!(reported > injected / 2, "{reported} of {injected} were reported");
     println!("trust: reads made to fail, {what}: {injected} calls");
 }

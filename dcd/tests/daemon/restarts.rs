@@ -62,7 +62,7 @@ fn a_killed_dcd_loses_nothing() {
     node.restart();
     let (mut session, register, reported) = sched.accept_and_settle(1);
     assert_eq!(register.incarnation.start_count, 2);
-    let (number, held) = reported_attempts(&reported, job.uuid).expect("what runs is told");
+    let (number, held) = reported_attempts(&reported, job.uuid).expect("running attempts are reported");
     assert_eq!(number, first.0, "the same starter");
     let held: Vec<(u32, bool)> = held.iter().map(|held| (held.subtask.0, held.ended)).collect();
     assert_eq!(held, [(0, true), (1, true), (2, true), (3, false)]);
@@ -142,7 +142,7 @@ fn orders_from_a_lost_connection_do_not_run_unreported() {
         let now = reported_attempts(&reported, job.uuid).map_or(0, |(_, held)| held.len());
         let received: Vec<FromNode> = session.idle(Duration::from_millis(100));
         let ran = std::fs::read_to_string(tmp.path().join("ran")).unwrap_or_default().lines().count();
-        assert!(ran <= now.max(known), "{ran} ran, {now} were told: {received:?}");
+        assert!(ran <= now.max(known), "{ran} ran, {now} were reported: {received:?}");
         drop(session);
     }
 }
@@ -216,7 +216,7 @@ fn a_killed_starter_takes_its_ranks_with_it_and_is_replaced() {
             other => panic!("{other:?}"),
         }
     }
-    assert!(!is_alive(pid) && !is_alive(escaped), "nothing runs when that is told");
+    assert!(!is_alive(pid) && !is_alive(escaped), "nothing runs when that is reported");
     session.open(&job);
     session.order(job.uuid, &[shell(0, 2, "exit 4")]);
     assert_eq!(session.wait_for_end(job.uuid, 0, 2).2, Outcome::Exited(4));

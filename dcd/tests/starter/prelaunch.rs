@@ -156,7 +156,7 @@ fn prelaunched_attempt_with_offline_cpus_runs_unbound() {
     release(&job);
     let reported = job.wait_for(|message| match message {
         FromStarter::BindingChanged { subtask, .. } => Some(*subtask),
-        FromStarter::Ended { subtask: SubtaskId(1), outcome, .. } => panic!("not told: {outcome}"),
+        FromStarter::Ended { subtask: SubtaskId(1), outcome, .. } => panic!("not reported: {outcome}"),
         _ => None,
     });
     assert_eq!(reported, SubtaskId(1));

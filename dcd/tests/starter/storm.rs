@@ -373,7 +373,7 @@ impl StarterStressTest {
             }
             assert!(it.stream_ends.iter().all(|stream_ends| *stream_ends < 2), "{key:?}");
             if ran && is_alone {
-                assert!(it.started, "{key:?} ran, and was told");
+                assert!(it.started, "{key:?} ran, and was reported");
             }
         }
         for entry in std::fs::read_dir(self.job.dir.path().join("result")).unwrap() {

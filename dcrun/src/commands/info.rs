@@ -4,7 +4,7 @@ use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, ListOutputArgs, Sche
 use clap::Parser;
 use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
-use dc_cli::times::{fixed_point_to_f64, format_duration};
+use dc_cli::times::{fixed_point_to_f64, format_optional_clock};
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::format::format_short_memory;
 use dc_model::node::gres::{GPU_KIND, GresCounts};
@@ -78,7 +78,7 @@ const NODE_COLUMNS: &[TableColumn<NodeWithFeatures>] = &[
     TableColumn::numeric("load", |n| format!("{:.2}", fixed_point_to_f64(n.load_centi, 100))),
     TableColumn::numeric("memory", |n| format_short_memory(n.memory_bytes)),
     TableColumn::numeric("speed", |n| format!("{:.2}", fixed_point_to_f64(n.speed_permille, 1000))),
-    TableColumn::numeric("silent", |n| format_duration(Some(n.silent_ms))),
+    TableColumn::numeric("silent", |n| format_optional_clock(Some(n.silent_ms))),
     TableColumn::numeric("number", |n| n.number.to_string()),
     TableColumn::left_aligned("enforced", |n| n.enforced.map_or("", EnforcedLimits::keyword).to_owned()),
     TableColumn::left_aligned("resources", |n| {

@@ -3,7 +3,7 @@
 use super::{CliError, CommandPrinter, SchedulerArgs, filter, to_json_line};
 use dc_cli::columns::TableColumn;
 use dc_cli::table;
-use dc_cli::times::format_duration;
+use dc_cli::times::format_optional_clock;
 use dc_model::cluster::{QueueRow, ShareRow};
 use serde_json::{Value, json};
 
@@ -25,11 +25,11 @@ const QUEUE_COLUMNS: &[TableColumn<RowWithGpus<QueueRow>>] = &[
     TableColumn::left_aligned("queue", |it| it.row.name.clone()),
     TableColumn::left_aligned("state", |it| match it.row.opens_ms {
         0 => "open".to_owned(),
-        ms => format!("opens in {}", format_duration(Some(ms))),
+        ms => format!("opens in {}", format_optional_clock(Some(ms))),
     }),
     TableColumn::numeric("priority", |it| it.row.priority.to_string()),
-    TableColumn::numeric("time", |it| format_duration(it.row.time_default_ms)),
-    TableColumn::numeric("time_max", |it| format_duration(it.row.time_max_ms)),
+    TableColumn::numeric("time", |it| format_optional_clock(it.row.time_default_ms)),
+    TableColumn::numeric("time_max", |it| format_optional_clock(it.row.time_max_ms)),
     TableColumn::numeric("jobs", |it| it.row.jobs.to_string()),
     TableColumn::numeric("cores", |it| it.row.cores.to_string()),
     TableColumn::left_aligned("nodes", |it| abbreviate_node_list(&it.row.nodes)),

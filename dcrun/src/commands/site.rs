@@ -3,7 +3,7 @@
 use super::queues_and_shares::{abbreviate_node_list, print_table_or_json};
 use super::{CliError, CommandPrinter, SchedulerArgs};
 use dc_cli::columns::TableColumn;
-use dc_cli::times::format_duration;
+use dc_cli::times::format_optional_clock;
 use dc_model::cluster::{LicenseRow, QosRow, ReservationRow};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 const QOS_COLUMNS: &[TableColumn<QosRow>] = &[
     TableColumn::left_aligned("qos", |it| it.name.clone()),
     TableColumn::numeric("priority", |it| it.priority.to_string()),
-    TableColumn::numeric("time_max", |it| format_duration(it.time_max_ms)),
+    TableColumn::numeric("time_max", |it| format_optional_clock(it.time_max_ms)),
     TableColumn::numeric("jobs", |it| it.jobs.to_string()),
     TableColumn::numeric("cores", |it| it.cores.to_string()),
     TableColumn::numeric("gpus", |it| it.gpus.to_string()),

@@ -41,7 +41,7 @@ impl StandbyListener {
         let failed = |error: std::io::Error| format!("cannot start to turn connections away: {error}");
         let (end, ended) = UnixStream::pair().map_err(failed)?;
         let listener_loop = StandbyListenerLoop { listeners, why, text, connections: Vec::new() };
-        let thread = dc_leader::spawn_without_signals("doorman", move || listener_loop.serve(&ended))
+        let thread = dc_leader::spawn_without_signals("standby", move || listener_loop.serve(&ended))
             .map_err(failed)?;
         Ok(Self { running: Some((end, thread)) })
     }

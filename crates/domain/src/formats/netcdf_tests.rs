@@ -134,7 +134,7 @@ fn all_versions_and_types_are_read() {
             assert_eq!(render_mask(&file, "v:<=1"), "101 011");
             let (weights, selection) = read(&file, CellInterpretation::Weights, "").unwrap();
             assert_eq!((weights.cost(), weights.effective_cells(), weights.weight(1, 0)), (10, 3, 7));
-            assert_eq!(selection, "v", "the variable that was taken is told");
+            assert_eq!(selection, "v", "the variable that was taken is reported");
         }
     }
 }

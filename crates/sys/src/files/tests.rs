@@ -72,7 +72,7 @@ fn replace_is_atomic() {
         match (&result, met) {
             (Ok(()), None) => assert_eq!(content, "new content"),
             (Ok(()), Some(_)) => {
-                assert_eq!(fault, DiskFault::ShortIo, "an error that was not told");
+                assert_eq!(fault, DiskFault::ShortIo, "an unreported error");
                 assert_eq!(content, "new content");
             }
             (Err(error), Some((disk, n))) => {

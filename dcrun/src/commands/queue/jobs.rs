@@ -6,7 +6,7 @@ use super::super::{
 use super::DcqueueCli;
 use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
-use dc_cli::times::{ListingTime, format_duration};
+use dc_cli::times::{ListingTime, format_optional_clock};
 use dc_client::{JobFields, JobState, SchedulerConnection};
 use dc_model::JobEndState;
 use dc_model::cluster::JobRow;
@@ -53,10 +53,10 @@ const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
     TableColumn::numeric("nodes", |l| l.row.nodes.to_string()),
     TableColumn::numeric("cells", |l| format!("{}/{}", l.row.cells_done, l.row.cells)),
     TableColumn::numeric("subtasks", |l| format!("{}/{}", l.row.subtasks_done, l.row.subtasks)),
-    TableColumn::numeric("time", |l| format_duration(l.row.ran_ms)),
+    TableColumn::numeric("time", |l| format_optional_clock(l.row.ran_ms)),
     TableColumn::left_aligned("end", |l| l.now.format_clock_ahead(l.row.left_ms)),
     TableColumn::left_aligned("reason", |l| l.row.reason.clone()),
-    TableColumn::numeric("left", |l| format_duration(l.row.left_ms)),
+    TableColumn::numeric("left", |l| format_optional_clock(l.row.left_ms)),
     TableColumn::left_aligned("started", |l| {
         l.now.format_clock_ago(l.row.ran_ms.filter(|_| l.row.status.is_none()))
     }),

@@ -7,7 +7,7 @@ use super::DcqueueCli;
 use super::jobs::DcqueueJobFilter;
 use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
-use dc_cli::times::{ListingTime, format_duration};
+use dc_cli::times::{ListingTime, format_optional_clock};
 use dc_client::{ClusterError, SubtaskState};
 use dc_model::JobUuid;
 use dc_model::cluster::SubtaskRow;
@@ -34,8 +34,8 @@ const SUBTASK_COLUMNS: &[TableColumn<DcqueueSubtaskRow>] = &[
     TableColumn::left_aligned("node", |l| l.row.node.clone()),
     TableColumn::left_aligned("started", |l| l.now.format_clock_ago(l.row.ran_ms)),
     TableColumn::left_aligned("end", |l| l.now.format_clock_ahead(l.row.left_ms)),
-    TableColumn::numeric("time", |l| format_duration(l.row.ran_ms)),
-    TableColumn::numeric("left", |l| format_duration(l.row.left_ms)),
+    TableColumn::numeric("time", |l| format_optional_clock(l.row.ran_ms)),
+    TableColumn::numeric("left", |l| format_optional_clock(l.row.left_ms)),
 ];
 const DEFAULT_COLUMNS: &str = "job,subtask,state,cells,done,attempt,rank,node,started,end";
 const LONG_COLUMNS: &str = "job,subtask,state,cells,done,attempt,rank,node,started,time,left,end";

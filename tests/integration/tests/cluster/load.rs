@@ -64,8 +64,8 @@ fn thousands_of_queued_jobs_end_with_expected_status() {
     cluster.start_dcsched();
     let mut ids = BTreeSet::new();
     for submitter in submitters {
-        let told = submitter.finish_within(limit).assert_status(0).stdout;
-        ids.extend(told.lines().map(|id| id.parse::<u64>().unwrap()));
+        let printed = submitter.finish_within(limit).assert_status(0).stdout;
+        ids.extend(printed.lines().map(|id| id.parse::<u64>().unwrap()));
     }
     let submitted = began.elapsed();
 

@@ -55,8 +55,9 @@ impl SingleUserCluster {
     /// The first row of a command's JSON output.
     fn row(&self, program: &str, line: &str, what: &str) -> Value {
         let ask = self.scratch.command(built_path(program)).env("DC_CONFIG", self.scratch.path("dc.toml"));
-        let told: Value = serde_json::from_str(&ask.args(line).run().assert_status(0).stdout_text()).unwrap();
-        told[what][0].clone()
+        let printed: Value =
+            serde_json::from_str(&ask.args(line).run().assert_status(0).stdout_text()).unwrap();
+        printed[what][0].clone()
     }
 
     /// Runs a command line on the cluster, and with `--local`.
@@ -457,7 +458,7 @@ fn unreachable_node_keeps_its_output() {
     let finished = finished.assert_stderr_line(&["output of ranks on n2", unreachable.0.to_str().unwrap()]);
     assert_eq!(finished.stdout_text(), "");
     let err = finished.stderr_text();
-    let (_, id) = err.split_once("dcrun --attach ").expect("how to get it is told");
+    let (_, id) = err.split_once("dcrun --attach ").expect("how to get it is printed");
     unreachable.restore();
     let id = id.split(' ').next().unwrap();
     assert_eq!(cluster.dcrun("--attach").arg(id).run().assert_status(0).stdout_text(), "kept\n");

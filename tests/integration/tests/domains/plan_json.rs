@@ -241,8 +241,8 @@ fn ocean_mask_balance_meets_readme_figures() {
         let mean = cells.iter().sum::<u64>() as f64 / blocks as f64;
         let balance = *cells.iter().max().unwrap() as f64 / mean;
         assert!(balance <= most, "{blocks} blocks: balance {balance}");
-        let told = only_event(&events, "plan")["balance"].as_f64().unwrap();
-        assert!((told - balance).abs() < 0.001, "told {told}, is {balance}");
+        let printed = only_event(&events, "plan")["balance"].as_f64().unwrap();
+        assert!((printed - balance).abs() < 0.001, "printed {printed}, is {balance}");
     }
 }
 

@@ -14,8 +14,8 @@ fn dcspool_saves_and_restores_without_dcrun() {
     let back = test_dir.dcspool("restore").run().assert_status(0);
     assert_eq!(back.stdout, b"seven\0\xff");
     assert!(back.stderr.is_empty(), "{back}");
-    let told = test_dir.dcspool("restore -v").run().assert_status(0);
-    assert!(told.stderr_text().contains('7') && told.stdout == back.stdout, "{told}");
+    let printed = test_dir.dcspool("restore -v").run().assert_status(0);
+    assert!(printed.stderr_text().contains('7') && printed.stdout == back.stdout, "{printed}");
 }
 
 #[test]

@@ -236,7 +236,7 @@ fn termination_signal_sets_exit_status() {
         let _ = test_dir.wait_for_logged("start", 2);
         run.signal(signal);
         let done = run.finish().assert_status(status);
-        assert!(done.stderr_text().contains("--resume"), "how to go on is told: {done}");
+        assert!(done.stderr_text().contains("--resume"), "the message says how to resume: {done}");
         test_dir.assert_no_processes();
         assert_eq!(test_dir.job_dirs().len(), 1, "the job can be resumed");
     }

@@ -168,8 +168,8 @@ fn junk_in_claims_directory_blocks_no_job() {
     let _turn = nix::fcntl::Flock::lock(turn, nix::fcntl::FlockArg::LockExclusiveNonblock).unwrap();
     let quiet = with_claims(test_dir.dcrun("-n 1 echo done"), &shared).run().assert_status(0);
     assert_eq!((quiet.stdout_text(), quiet.stderr_text()), ("done\n".to_owned(), String::new()));
-    let told = with_claims(test_dir.dcrun("-v -n 1 true"), &shared).run().assert_status(0);
-    told.assert_stderr(&[
+    let printed = with_claims(test_dir.dcrun("-v -n 1 true"), &shared).run().assert_status(0);
+    printed.assert_stderr(&[
         "long.claim is not a valid CPU claim file; it is ignored",
         "is locked by another process",
     ]);

@@ -30,8 +30,8 @@ fn rank_gets_the_requested_cpus() {
     assert_eq!(cpus_by_rank(&done), BTreeMap::from([(0, vec![second]), (1, vec![first])]));
     let done = done.assert_stderr_line(&["bind: rank 0, subtask 0,", &format!("CPUs {second} (mask")]);
     // The printed binding is accepted as input: as numbers, and as a mask.
-    let told = done.stderr_text();
-    let line = told.lines().find(|line| line.contains("bind: rank 0")).unwrap();
+    let printed = done.stderr_text();
+    let line = printed.lines().find(|line| line.contains("bind: rank 0")).unwrap();
     let mask = line.rsplit_once("(mask ").unwrap().1.trim_end_matches(')');
     let cpus = line.rsplit_once("CPUs ").unwrap().1.split(' ').next().unwrap();
     for again in [format!("mask_cpu:{mask}"), format!("map_cpu:{cpus}")] {

@@ -28,7 +28,7 @@ fn without_a_terminal_one_sigint_stops() {
     let mut got = received_signals(&test_dir);
     got.sort();
     assert_eq!(got, ["15", "15", "2", "2"], "INT, TERM after half of the grace, then KILL: {done}");
-    assert!(done.stderr_text().contains("--resume"), "how to go on is told: {done}");
+    assert!(done.stderr_text().contains("--resume"), "the message says how to resume: {done}");
     test_dir.assert_no_processes();
     let test_dir = TestDir::new();
     let run = start_stubborn_ranks(&test_dir, "600");

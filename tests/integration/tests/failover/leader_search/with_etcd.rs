@@ -40,8 +40,8 @@ fn start_services(heads: &FailoverCluster, head: usize) -> [HostProcess; 2] {
     };
     let key = out(head, "dcd", "keygen --submit");
     let trust = heads.command(heads.leader(), "dcsched").args("trust submit services").arg(key.trim());
-    let told = trust.run().assert_status(0).stderr;
-    let word = told.split_whitespace().find(|word| word.starts_with("dcknow")).expect(&told);
+    let printed = trust.run().assert_status(0).stderr;
+    let word = printed.split_whitespace().find(|word| word.starts_with("dcknow")).expect(&printed);
     out(head, "dcd", &format!("join --submit {word}"));
     heads.host(head).sh("rm -r $XDG_STATE_HOME/dc/client").run().assert_status(0);
     let services = ["vouch", "relay"].map(|it| heads.command(head, "dcsched").arg(it).start());

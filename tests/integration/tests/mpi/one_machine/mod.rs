@@ -261,12 +261,12 @@ fn only_gangs_have_a_default_checkpoint_budget() {
 fn ranks_of_open_mpi_yield_only_if_they_share_cpus() {
     if installed_mpis().iter().any(|mpi| mpi.name == "openmpi") {
         let test_dir = TestDir::new();
-        let told = |ranks: usize| {
+        let printed = |ranks: usize| {
             let ask = test_dir.dcrun(&format!("-n {ranks} --oversubscribe --mpi=native sh -c"));
             ask.arg("echo $OMPI_MCA_mpi_yield_when_idle").run().assert_status(0).stdout_text()
         };
         let cpus = fs::read_to_string("/proc/stat").unwrap().matches("\ncpu").count();
-        assert_eq!([told(1), told(cpus + 1)], ["\n".to_owned(), "1\n".repeat(cpus + 1)]);
+        assert_eq!([printed(1), printed(cpus + 1)], ["\n".to_owned(), "1\n".repeat(cpus + 1)]);
     }
 }
 

@@ -129,11 +129,11 @@ fn multi_user_output_and_status_match_local_run() {
         assert_eq!(there.code, here.code, "{line} {script}: {}", there.stderr);
         assert_eq!(sorted(&there.stdout), sorted(&here.stdout), "{line} {script}");
         // Only a local job has a directory that can be resumed.
-        let told = |text: &str| -> Vec<String> {
+        let printed = |text: &str| -> Vec<String> {
             let lines = sorted(text).into_iter().filter(|line| !line.contains("dcrun --resume"));
             lines.map(str::to_owned).collect()
         };
-        assert_eq!(told(&there.stderr), told(&here.stderr), "{line} {script}");
+        assert_eq!(printed(&there.stderr), printed(&here.stderr), "{line} {script}");
     }
     site.assert_clean_shutdown();
 }
