@@ -8,6 +8,8 @@ INCLUDEDIR = $(DESTDIR)$(PREFIX)/include
 PYTHONDIR ?= $(PREFIX)/lib/dc/python
 MANDIR = $(DESTDIR)$(PREFIX)/share/man
 COMPLETIONDIR = $(DESTDIR)$(PREFIX)/share/bash-completion/completions
+# Symbols are a sixth of the programs' size. Remove -s to keep them for profiles and backtraces.
+INSTALL_PROGRAM ?= install -s -m 755
 RELEASE = $(or $(CARGO_TARGET_DIR),target)/release
 
 .PHONY: build gather demo test check fuzz trust soak bench deb dist rpm install clean
@@ -72,22 +74,22 @@ rpm: dist
 # Installs what `make build` left; so that root needs no toolchain. dc-exec gets its rights from dc-setup.
 install:
 	install -d $(BINDIR) $(LIBDIR) $(LIBEXECDIR) $(INCLUDEDIR)
-	install -m 755 $(RELEASE)/dcrun $(RELEASE)/dcspool $(RELEASE)/dcsched $(RELEASE)/dcd $(RELEASE)/dcweb $(BINDIR)
+	$(INSTALL_PROGRAM) $(RELEASE)/dcrun $(RELEASE)/dcspool $(RELEASE)/dcsched $(RELEASE)/dcd $(RELEASE)/dcweb $(BINDIR)
 	for name in dcbatch dcinfo dcqueue dccancel dcctl dcacct dccron dcmpiexec; do ln -sf dcrun $(BINDIR)/$$name || exit; done
 	install -m 755 contrib/systemd/dc-setup $(BINDIR)
-	install -m 755 $(RELEASE)/dc-starter $(RELEASE)/libdcmpitime.so $(LIBEXECDIR)
-	install -m 755 $(RELEASE)/dc-exec contrib/slurm/dc-slurm contrib/hosts/dc-hosts $(LIBEXECDIR)
+	$(INSTALL_PROGRAM) $(RELEASE)/dc-starter $(RELEASE)/dc-exec $(RELEASE)/libdcmpitime.so $(LIBEXECDIR)
+	install -m 755 contrib/slurm/dc-slurm contrib/hosts/dc-hosts $(LIBEXECDIR)
 	install -m 755 contrib/systemd/dc-certificates contrib/systemd/dc-etcd $(LIBEXECDIR)
 	install -m 644 contrib/systemd/dc-setup-etcd contrib/systemd/dc-setup-heads $(LIBEXECDIR)
 	tools/slurm-links ../../../bin/dcrun $(LIBEXECDIR)/slurm
 	for mpi in mpich openmpi; do \
-		[ ! -e $(RELEASE)/dcgather-$$mpi ] || install -m 755 $(RELEASE)/dcgather-$$mpi $(LIBEXECDIR) || exit; \
+		[ ! -e $(RELEASE)/dcgather-$$mpi ] || $(INSTALL_PROGRAM) $(RELEASE)/dcgather-$$mpi $(LIBEXECDIR) || exit; \
 	done
 	@[ -e $(RELEASE)/dcgather-mpich ] || [ -e $(RELEASE)/dcgather-openmpi ] || \
 		echo "make install: without dcgather, so results come without MPI: make build needs an mpicc and libclang-dev for it" >&2
 	install -m 644 spool/capi/include/dcspool.h spool/capi/include/dcspool.f90 $(INCLUDEDIR)
 	tools/static-library $(RELEASE)/libdcspool.a $(LIBDIR)/libdcspool.a
-	install -m 755 $(RELEASE)/libdcspool.so $(LIBDIR)/libdcspool.so.0
+	$(INSTALL_PROGRAM) $(RELEASE)/libdcspool.so $(LIBDIR)/libdcspool.so.0
 	ln -sf libdcspool.so.0 $(LIBDIR)/libdcspool.so
 	install -D -m 644 python/dcspool.py $(DESTDIR)$(PYTHONDIR)/dcspool.py
 	install -D -m 644 -t $(DESTDIR)$(PYTHONDIR)/dc python/dc/*.py python/dc/py.typed
