@@ -8,7 +8,7 @@ INCLUDEDIR = $(DESTDIR)$(PREFIX)/include
 PYTHONDIR ?= $(PREFIX)/lib/dc/python
 MANDIR = $(DESTDIR)$(PREFIX)/share/man
 COMPLETIONDIR = $(DESTDIR)$(PREFIX)/share/bash-completion/completions
-# Symbols are a sixth of the programs' size. Remove -s to keep them for profiles and backtraces.
+# Symbols are a seventh of the programs' size. Remove -s to keep them for profiles and backtraces.
 INSTALL_PROGRAM ?= install -s -m 755
 RELEASE = $(or $(CARGO_TARGET_DIR),target)/release
 
