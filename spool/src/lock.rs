@@ -6,11 +6,15 @@ use nix::errno::Errno;
 use std::fs::File;
 use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use thiserror::Error;
 
 /// The most bytes read from a lock file; more than any owner writes into it.
 const LOCK_FILE_BYTES_MAX: u64 = 128;
+/// The size of the first read of /proc/locks: the largest page.
+const LOCK_LIST_READ_BYTES: usize = 64 << 10;
+/// How often a list of locks that took several reads is searched before a lock counts as free.
+const LOCK_LIST_TRIES: u32 = 4;
 
 /// Why a job's lock could not be acquired.
 #[derive(Clone, PartialEq, Eq, Debug, Error)]
@@ -85,9 +89,27 @@ impl JobLock {
 
 fn lock_holder_pids(dir: &OpenDir) -> Vec<String> {
     let Ok(inode) = dir.open_file(layout::LOCK_FILE).map(|file| file.inode()) else { return Vec::new() };
-    let locks = std::fs::read_to_string(Path::new("/proc/locks")).unwrap_or_default();
-    let lines = locks.lines().filter(|line| is_flock_on_inode(line, inode));
-    lines.filter_map(|line| line.split_ascii_whitespace().nth(4).map(str::to_owned)).collect()
+    for _ in 0..LOCK_LIST_TRIES {
+        let (locks, is_consistent) = read_lock_list();
+        let lines = locks.lines().filter(|line| is_flock_on_inode(line, inode));
+        let pids: Vec<_> =
+            lines.filter_map(|line| line.split_ascii_whitespace().nth(4).map(str::to_owned)).collect();
+        if is_consistent || !pids.is_empty() {
+            return pids;
+        }
+    }
+    Vec::new()
+}
+
+/// Reads /proc/locks, and returns whether one read has delivered all of it. Linux lists a page of locks at a time, and
+/// skips a lock if an earlier one is released between two reads.
+fn read_lock_list() -> (String, bool) {
+    let Ok(mut file) = File::open("/proc/locks") else { return (String::new(), true) };
+    let mut bytes = vec![0; LOCK_LIST_READ_BYTES];
+    let first = file.read(&mut bytes).unwrap_or(0);
+    bytes.truncate(first);
+    let _ = file.read_to_end(&mut bytes);
+    (String::from_utf8_lossy(&bytes).into_owned(), first == bytes.len())
 }
 
 /// Whether this line of /proc/locks is a flock on that inode: `1: FLOCK ADVISORY WRITE pid major:minor:inode 0 EOF`.
@@ -135,6 +157,19 @@ mod tests {
         std::fs::write(tmp.path().join("lock"), "rubbish").unwrap();
         let _lock = JobLock::acquire(&dir).unwrap();
         assert_eq!(std::fs::read_to_string(tmp.path().join("lock")).unwrap(), format!("{pid}\n"));
+    }
+
+    #[test]
+    fn held_lock_is_seen_while_other_locks_come_and_go() {
+        let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
+        let [held, other] = dirs.each_ref().map(|dir| OpenDir::open(dir.path()).unwrap());
+        let _lock = JobLock::acquire(&held).unwrap();
+        std::thread::scope(|scope| {
+            let churn = scope.spawn(|| (0..5000).for_each(|_| drop(JobLock::acquire(&other))));
+            while !churn.is_finished() {
+                assert!(JobLock::is_held(&held));
+            }
+        });
     }
 
     #[test]
