@@ -19,6 +19,17 @@ macro_rules! skip {
     };
 }
 
+/// Whether one of these programs is not on `PATH`, which is then reported as a skip. The caller must return by itself.
+#[must_use]
+#[track_caller]
+pub fn lacks_programs(names: &[&str]) -> bool {
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let is_missing = |name: &&&str| !std::env::split_paths(&path).any(|dir| dir.join(name).is_file());
+    let Some(name) = names.iter().find(is_missing) else { return false };
+    report(&format!("{name} is not installed"));
+    true
+}
+
 #[doc(hidden)]
 #[track_caller]
 pub fn report(why: &str) {

@@ -33,6 +33,8 @@ pub const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The scheduler's end of one connection.
 pub struct FakeSchedulerSession {
+    /// The starter and sequence number of each job's last report that the test has taken.
+    last_reports: std::collections::HashMap<JobUuid, (u64, u64)>,
     pub conn: LinkConn,
     pub epoch: u32,
     pub lease_ms: u64,
@@ -141,6 +143,7 @@ impl FakeNodeScheduler {
                 heartbeat_ms: 200,
                 grants_leases: true,
                 heartbeats: 0,
+                last_reports: Default::default(),
                 received: VecDeque::new(),
                 close_reason: None,
             };
@@ -225,6 +228,10 @@ impl FakeSchedulerSession {
                         if self.grants_leases && self.close_reason.is_none() {
                             self.send(&ToNode::Lease { number });
                         }
+                    }
+                    FromNode::Report { job, starter, seq: seq @ 1.., .. } => {
+                        self.last_reports.insert(job, (starter, seq));
+                        return Some(message);
                     }
                     other => return Some(other),
                 }
@@ -331,6 +338,10 @@ impl FakeSchedulerSession {
 
     /// Closes a job, acknowledging the reports that still arrive.
     pub fn close(&mut self, job: JobUuid, remove: bool) {
+        // A job is closed only when its reports are acknowledged.
+        if let Some((starter, seq)) = self.last_reports.remove(&job) {
+            self.send(&ToNode::Acknowledge { job, starter, seq });
+        }
         self.send(&ToNode::Close { job, remove });
         self.wait_for_job_closed(job);
     }

@@ -57,6 +57,9 @@ fn c_with_the_shared_library() {
 
 #[test]
 fn cpp_with_the_static_library() {
+    if dc_test_support::skip::lacks_programs(&["g++"]) {
+        return;
+    }
     compile_and_run_api_test(&["g++", "-std=c++11", "-x", "c++"], false);
 }
 

@@ -438,8 +438,10 @@ fn pages() -> Vec<PathBuf> {
 
 #[test]
 fn man_pages_pass_mandoc_lint() {
-    let mandoc = Command::new("mandoc").args(["-Tlint", "-W", "warning"]).args(pages()).output();
-    let mandoc = mandoc.unwrap_or_else(|e| panic!("mandoc (Debian package mandoc) is needed: {e}"));
+    if dc_test_support::skip::lacks_programs(&["mandoc"]) {
+        return;
+    }
+    let mandoc = Command::new("mandoc").args(["-Tlint", "-W", "warning"]).args(pages()).output().unwrap();
     let said =
         String::from_utf8_lossy(&mandoc.stdout).into_owned() + &String::from_utf8_lossy(&mandoc.stderr);
     assert!(mandoc.status.success() && said.is_empty(), "{said}");

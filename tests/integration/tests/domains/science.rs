@@ -22,6 +22,9 @@ fn with_wheels(ask: TestCommand) -> Option<TestCommand> {
 
 #[test]
 fn files_interoperate_with_xarray_and_gdal() {
+    if dc_test_support::skip::lacks_programs(&["ncgen", "gpmetis", "tiffcp"]) {
+        return;
+    }
     let test_dir = TestDir::new();
     let Some(python) = with_wheels(test_dir.command("python3")) else { return };
     let tests = python.arg(workspace_root().join("tests/integration/tests/domains/science/test_science.py"));
@@ -98,6 +101,9 @@ fn spreadsheet_csv_is_read_and_merged() {
 
 #[test]
 fn meshes_and_halos_combine_with_other_options() {
+    if dc_test_support::skip::lacks_programs(&["ncgen", "gpmetis"]) {
+        return;
+    }
     let test_dir = TestDir::new();
     test_dir.write("pair", "2 1\n2\n1\n");
     test_dir.write("other", "2 1\n2\n1\n\n");

@@ -100,8 +100,8 @@ fn shell(test_dir: &TestDir, set: &str, words: &str) -> TestCommand {
 fn ranks_inherit_umask_and_rlimits() {
     let test_dir = TestDir::new();
     test_dir.write_script("kernel", &format!("if [ -e fail ]; then exit 3; fi; {PRINT_LIMITS}"));
-    let set = "umask 0137; ulimit -S -c 1000; ulimit -S -n 200; ulimit -S -s 4096; ulimit -H -s 10240";
-    let wanted = "0137\n2000\n200\n4096\n10240\n";
+    let set = "umask 0037; ulimit -S -c 1000; ulimit -S -n 200; ulimit -S -s 4096; ulimit -H -s 10240";
+    let wanted = "0037\n2000\n200\n4096\n10240\n";
     let done = shell(&test_dir, set, "-n 1 ./kernel").run().assert_status(0);
     assert_eq!(done.stdout_text(), wanted, "{done}");
     // The starter raises its limit for all the pipes; its ranks keep dcrun's.
@@ -118,12 +118,12 @@ fn resume_uses_original_umask_and_rlimits() {
     let test_dir = TestDir::new();
     test_dir.write_script("kernel", &format!("if [ -e fail ]; then exit 3; fi; {PRINT_LIMITS}"));
     test_dir.write("fail", "");
-    let set = "umask 0137; ulimit -S -c 1000; ulimit -S -n 200; ulimit -S -s 4096; ulimit -H -s 10240";
+    let set = "umask 0037; ulimit -S -c 1000; ulimit -S -n 200; ulimit -S -s 4096; ulimit -H -s 10240";
     shell(&test_dir, set, "-n 1 --spool job ./kernel").run().assert_status(3);
     std::fs::remove_file(test_dir.path("fail")).unwrap();
     let others = "umask 022; ulimit -S -c 0; ulimit -S -n 300";
     let done = shell(&test_dir, others, "--keep --resume job").run().assert_status(0);
-    assert_eq!(done.stdout_text(), "0137\n2000\n200\n4096\n10240\n", "{done}");
+    assert_eq!(done.stdout_text(), "0037\n2000\n200\n4096\n10240\n", "{done}");
 }
 
 /// The hard limit was lowered: only root could raise it again.

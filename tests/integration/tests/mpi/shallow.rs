@@ -12,12 +12,11 @@ use std::path::{Path, PathBuf};
 fn models(test_dir: &TestDir, mpis: &[&str]) -> Vec<PathBuf> {
     let mut models = Vec::new();
     for mpi in mpis {
-        for (program, variable, compiler) in
-            [("shallow", "MPICC", "mpicc"), ("shallow-fortran", "MPIFC", "mpifort")]
+        for (program, variable, compiler, backend) in
+            [("shallow", "MPICC", "mpicc", "gcc"), ("shallow-fortran", "MPIFC", "mpifort", "gfortran")]
         {
             let compiler = format!("{compiler}.{mpi}");
-            if test_dir.command("sh").arg("-c").arg(format!("command -v {compiler}")).run().code() != 0 {
-                dc_test_support::skip!("{program} with {mpi}, whose {compiler} is not installed");
+            if dc_test_support::skip::lacks_programs(&[&compiler, backend]) {
                 continue;
             }
             let out = test_dir.path(mpi);
@@ -100,6 +99,9 @@ fn field_is_bit_identical_for_any_decomposition() {
 /// Installs the built commands, and types the README's cluster and its MPI job in a copy of the sources.
 #[test]
 fn readme_runs_from_installation_to_mpi_results() {
+    if dc_test_support::skip::lacks_programs(&["mpicc"]) {
+        return;
+    }
     let test_dir = TestDir::new();
     let commands = dc_integration::commands::directory();
     if !commands.join("dcgather-mpich").exists() {
