@@ -219,11 +219,15 @@ fn a_waiting_job_s_checkpoint_is_copied_again_when_either_node_is_lost() {
         let dir = tempfile::tempdir().unwrap();
         let mut three = ThreeNodeCluster::new(PARTNER);
         let job = waiting_job(&mut three, dir.path());
+        let has_result_copy = |node: &DcdProcess| {
+            let results = node.state.join("copies").join(job.uuid.to_string()).join(layout::RESULT_DIR);
+            results.join(layout::result(SubtaskId(0), Attempt(1))).exists()
+        };
+        until("the result's first copy", || has_result_copy(&three.nodes[1]));
         three.nodes[lost].kill();
         three.announce_peers(&others);
         until("the second copy", || copy_of(&three.nodes[2], job.uuid, STEPS).exists());
-        let results = three.nodes[2].state.join("copies").join(job.uuid.to_string()).join(layout::RESULT_DIR);
-        until("that of the result", || results.join(layout::result(SubtaskId(0), Attempt(1))).exists());
+        until("the result's second copy", || has_result_copy(&three.nodes[2]));
         three.nodes[others[0]].kill();
         three.announce_peers(&[2]);
         let resumed_from_file = dir.path().join("went-on");
