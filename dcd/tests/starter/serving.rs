@@ -145,7 +145,7 @@ fn repeated_commands_are_idempotent() {
     proc::until("the trap", || job.path("ready").exists());
     let stop = ToStarter::Stop { subtask: SubtaskId(1), attempt: Attempt(1), signal: 15 };
     job.send(&stop);
-    proc::until("the signal", || job.path("terms").exists());
+    proc::until("the signal", || job.path("terms").metadata().is_ok_and(|file| file.len() > 0));
     job.send(&stop);
     job.send_hello();
     std::fs::write(job.path("go"), "").unwrap();
@@ -367,7 +367,7 @@ fn a_gang_is_admitted_once() {
     let launcher = job.path("launcher").into_os_string().into_encoded_bytes();
     job.send(&gang(1, &launcher));
     job.send(&gang(1, &launcher));
-    proc::until("the launcher", || job.path("launched").exists());
+    proc::until("the launcher", || job.path("launched").metadata().is_ok_and(|file| file.len() > 0));
     job.send(&gang(2, b"/bin/false"));
     for rank in 0..2 {
         assert_eq!(
