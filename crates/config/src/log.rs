@@ -1,4 +1,4 @@
-//! The filter of `DC_LOG`.
+//! Which log messages the variable `DC_LOG` enables, for dcrun and both daemons.
 
 use tracing_subscriber::filter::{LevelFilter, Targets};
 

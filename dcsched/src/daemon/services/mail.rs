@@ -50,8 +50,7 @@ pub struct MailQueue {
     pub runner: BackgroundTaskQueue,
 }
 
-/// The addresses of `--mail-user`.
-fn addresses(list: &str) -> impl Iterator<Item = &str> {
+fn split_addresses(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(|address| address.trim_matches(' '))
 }
 
@@ -60,10 +59,10 @@ impl JobMail {
     fn send(self) -> Result<(), String> {
         let user = || User::from_uid(Uid::from_raw(self.uid)).ok().flatten().map(|user| user.name);
         let to = if self.to.is_empty() { user().ok_or("its user has no name")? } else { self.to.clone() };
-        if !addresses(&to).all(is_mail_address) {
+        if !split_addresses(&to).all(is_mail_address) {
             return Err(format!("{} is not an address", escape_controls(&to)));
         }
-        let to: Vec<&str> = addresses(&to).collect();
+        let to: Vec<&str> = split_addresses(&to).collect();
         match self.mailer {
             MailTransport::Server(server) => smtp::send(
                 &server,
@@ -102,7 +101,7 @@ impl Daemon {
             );
         }
         let wrong =
-            addresses(&notes.mail_user).find(|to| !notes.mail_user.is_empty() && !is_mail_address(to));
+            split_addresses(&notes.mail_user).find(|to| !notes.mail_user.is_empty() && !is_mail_address(to));
         wrong.map(|to| format!("no mail will be sent: --mail-user {} is not an address", escape_controls(to)))
     }
 

@@ -48,8 +48,8 @@ impl Job {
         }
     }
 
-    /// Infers from the way an attempt ended whether it may have written files or uses checkpoints. Works also with nodes of an
-    /// earlier release.
+    /// Infers from the way an attempt ended whether it may have written files or uses checkpoints. Works also with
+    /// nodes of an earlier release.
     pub(crate) fn infer_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, end: &JobAttemptEnd) {
         if end.checkpoint.is_some() {
             self.on_footprint(subtask, attempt, FileFootprint::UsesCheckpoints);
