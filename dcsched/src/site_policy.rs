@@ -6,8 +6,8 @@ use dc_config::{NODES_MAX, SiteConfig, SocketUsers};
 use dc_model::Tick;
 use dc_model::syntax::hostlist;
 use dcsched_core::cluster::{
-    AccountPolicy, AllowList, ClusterEvent, JobLimits, MaintenanceWindow, NodeFeatures, OperatorReservation,
-    QosPolicy, QueuePolicy, SchedulingPolicy, SiteCalendar, SiteLicense,
+    AccountPolicy, AllowList, ClusterEvent, JobLimits, MaintenanceWindow, NodeFeatures, NodeWeights,
+    OperatorReservation, QosPolicy, QueuePolicy, SchedulingPolicy, ShapeRules, SiteCalendar, SiteLicense,
 };
 use jiff::civil::DateTime;
 use jiff::{ToSpan, Zoned};
@@ -62,6 +62,11 @@ impl SitePolicy {
             priority: it.priority,
             time_default_ns: it.time_default.or(it.time_max).map(|ms| ms * NS_PER_MS),
             time_max_ns: it.time_max.map(|ms| ms * NS_PER_MS),
+            shape_rules: ShapeRules {
+                memory_default: it.memory_default.unwrap_or_default(),
+                memory_max: it.memory_max.unwrap_or_default(),
+                cores_per_gpu: it.cores_per_gpu.unwrap_or(0) as u32,
+            },
             per_user: limits(it.jobs_per_user, it.cores_per_user, it.gpus_per_user),
             per_account: limits(it.jobs_per_account, it.cores_per_account, it.gpus_per_account),
             preempts: it
@@ -103,6 +108,7 @@ impl SitePolicy {
             accounts: to_allow_list(it.accounts.clone()),
         });
         let (usual, own) = config.node_features();
+        let (usual_weight, weights) = config.node_weights();
         let auto = |value: u64| (scheduler.users != SocketUsers::Own).then_some(value);
         let policy = SchedulingPolicy {
             queues,
@@ -118,6 +124,11 @@ impl SitePolicy {
                 usual.to_vec(),
                 own.map(|(node, it)| (node.to_string(), it.into())).collect(),
             ),
+            node_weights: NodeWeights {
+                by_node: weights.map(|(node, weight)| (node.to_string(), weight as u32)).collect(),
+                of_others: usual_weight as u32,
+            },
+            counts_threads: scheduler.counts_threads,
             cores_per_gpu: order.priority.gpu_cores,
             user_limits: JobLimits {
                 jobs: order.limits.jobs.or(auto(scheduler.jobs_max.div_ceil(2))),

@@ -94,3 +94,14 @@ pub enum RelaySetting {
     /// Through a relay at this address.
     At(HostPort),
 }
+
+/// What a CPU is in the requests and variables of scripts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum CpuUnit {
+    Core,
+    Thread,
+}
+
+impl KeywordValue for CpuUnit {
+    const ALL: &'static [(&'static str, Self)] = &[("core", Self::Core), ("thread", Self::Thread)];
+}

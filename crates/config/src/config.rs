@@ -95,6 +95,8 @@ pub struct SchedulerSettings {
     pub ended_jobs_keep: Duration,
     /// How long squeue and scontrol know an ended job.
     pub min_job_age: Duration,
+    /// Whether the CPUs of scripts are hardware threads, instead of cores.
+    pub counts_threads: bool,
     /// The SMTP server for `--mail-type` and `dcsched mail`.
     pub mail_server: Option<HostPort>,
     /// The program that sends the mails of `--mail-type`, instead of an SMTP server.
@@ -306,6 +308,7 @@ fn read_scheduler_table(reader: &mut ConfigReader<'_>, base: &Path, is_system: b
         ended_jobs_bytes_max: section.value(&keys::ENDED_JOBS_BYTES_MAX),
         ended_jobs_keep: ms(section.value(&keys::ENDED_JOBS_KEEP)),
         min_job_age: ms(section.value(&keys::MIN_JOB_AGE)),
+        counts_threads: section.value(&keys::CPU_UNIT) == crate::choices::CpuUnit::Thread,
         listen,
         addresses,
         socket,

@@ -204,6 +204,8 @@ pub static MIN_JOB_AGE: ConfigKey<DurationKind> = reloadable_key(
     DurationKind { min_ms: SECOND_MS, max_ms: 3650 * DAY_MS },
     5 * MINUTE_MS,
 );
+pub static CPU_UNIT: ConfigKey<KeywordKind<crate::choices::CpuUnit>> =
+    reloadable_key("scheduler", "cpu", KeywordKind(PhantomData), crate::choices::CpuUnit::Core);
 
 pub static NODE_SCHEDULER: ConfigKey<SchedulerEndpointsKind> = ConfigKey {
     table: "node",
@@ -387,6 +389,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &ENDED_JOBS_BYTES_MAX,
     &ENDED_JOBS_KEEP,
     &MIN_JOB_AGE,
+    &CPU_UNIT,
     &failover::FAILOVER_ETCD,
     &failover::FAILOVER_CA,
     &failover::FAILOVER_CERTIFICATE,
@@ -420,6 +423,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &NODE_MEMORY,
     &NODE_RESOURCES,
     &order::NODE_FEATURES,
+    &order::NODE_WEIGHT,
     &NODE_ENFORCE,
     &NODE_SPEED,
     &NODE_KILL,

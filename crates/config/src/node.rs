@@ -6,7 +6,7 @@ use crate::endpoint::{HostPort, ServiceEndpoint};
 use crate::key::AnyConfigKey;
 use crate::kinds::{AdvertisedAddressKind, ValueKind};
 use crate::pattern::expand_pattern;
-use crate::policy::keys::NODE_FEATURES;
+use crate::policy::keys::{NODE_FEATURES, NODE_WEIGHT};
 use crate::reader::ConfigSection;
 use crate::{ConfigError, ConfigKey, SiteConfig, keys};
 use dc_model::wire::EnforcedLimits;
@@ -36,6 +36,7 @@ pub(crate) struct NodeTable {
     memory: Option<Option<u64>>,
     resources: Option<GresCounts>,
     features: Option<Vec<String>>,
+    weight: Option<u64>,
     enforce: Option<EnforcedLimits>,
     speed: Option<u32>,
     kill: Option<crate::KillSetting>,
@@ -65,6 +66,7 @@ impl NodeTable {
             memory: section.take(&keys::NODE_MEMORY),
             resources: section.take(&keys::NODE_RESOURCES),
             features: section.take(&NODE_FEATURES),
+            weight: section.take(&NODE_WEIGHT),
             enforce: section.take(&keys::NODE_ENFORCE),
             speed: section.take(&keys::NODE_SPEED),
             kill: section.take(&keys::NODE_KILL),
@@ -104,6 +106,7 @@ impl NodeTable {
         push_if_set(&mut out, &keys::NODE_MEMORY, self.memory.as_ref());
         push_if_set(&mut out, &keys::NODE_RESOURCES, self.resources.as_ref());
         push_if_set(&mut out, &NODE_FEATURES, self.features.as_ref());
+        push_if_set(&mut out, &NODE_WEIGHT, self.weight.as_ref());
         push_if_set(&mut out, &keys::NODE_ENFORCE, self.enforce.as_ref());
         push_if_set(&mut out, &keys::NODE_SPEED, self.speed.as_ref());
         push_if_set(&mut out, &keys::NODE_KILL, self.kill.as_ref());
@@ -154,6 +157,7 @@ pub struct NodeConfigSettings {
     pub memory_bytes: Option<u64>,
     pub resources: GresCounts,
     pub features: Vec<String>,
+    pub weight: u64,
     pub enforce: EnforcedLimits,
     /// The node's speed, in thousandths of a typical node's; 0 means that it is measured.
     pub speed_permille: u32,
@@ -216,6 +220,7 @@ impl SiteConfig {
             memory_bytes: said!(memory).flatten(),
             resources: said!(resources).unwrap_or_default(),
             features: said!(features).unwrap_or_default(),
+            weight: said!(weight).unwrap_or_default(),
             enforce: said!(enforce).unwrap_or(keys::NODE_ENFORCE.default_value),
             speed_permille: said!(speed).unwrap_or(keys::NODE_SPEED.default_value),
             kill: said!(kill).unwrap_or(keys::NODE_KILL.default_value),
@@ -245,6 +250,14 @@ impl SiteConfig {
         (self.node.features.as_deref().unwrap_or_default(), own)
     }
 
+    /// Returns the weight set in `[node]`, and the nodes that have their own in `[[nodes]]`.
+    pub fn node_weights(&self) -> (u64, impl Iterator<Item = (&PeerName, u64)>) {
+        (
+            self.node.weight.unwrap_or(0),
+            self.nodes.iter().filter_map(|(name, table)| Some((name, table.weight?))),
+        )
+    }
+
     /// The names of all nodes in `[[nodes]]`, sorted.
     pub fn node_names(&self) -> impl Iterator<Item = &PeerName> {
         self.nodes.keys()
@@ -270,6 +283,7 @@ fn effective_node_settings(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
         memory: Some(node.memory_bytes),
         resources: Some(node.resources.clone()),
         features: Some(node.features.clone()),
+        weight: Some(node.weight),
         enforce: Some(node.enforce),
         speed: Some(node.speed_permille),
         kill: Some(node.kill),

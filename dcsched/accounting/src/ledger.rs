@@ -113,6 +113,9 @@ impl UsageLedger {
             {
                 self.counters_by_job.entry(*allocation).or_default().nodes.insert(*node);
             }
+            ClusterRecord::TaskHolds { job, holdings, .. } if self.submitted_ms.contains_key(job) => {
+                self.counters_by_job.entry(*job).or_default().nodes.extend(holdings.iter().map(|it| it.node));
+            }
             ClusterRecord::Paused { job, until, ns } => {
                 let Some(counters) =
                     self.counters_by_job.get_mut(job).filter(|counters| counters.counted_until > 0)

@@ -242,9 +242,11 @@ impl Daemon {
             | ClusterRecord::Timed { .. }
             | ClusterRecord::LeaseTold { .. }
             | ClusterRecord::NodeHome { .. }
+            | ClusterRecord::NodeSized { .. }
             | ClusterRecord::NodeDrain { .. }
             | ClusterRecord::Allocation { .. }
             | ClusterRecord::AllocationHolds { .. }
+            | ClusterRecord::TaskHolds { .. }
             | ClusterRecord::AllocationBegan { .. }
             | ClusterRecord::AllocationFreed { .. }
             | ClusterRecord::AllocationEnded { .. } => {}
@@ -311,10 +313,10 @@ impl Daemon {
 
         let script =
             view.resource_request().allocation.and_then(|id| self.core.job(id)).filter(|it| it.is_script());
-        let memory = match script.and_then(|script| script.job()) {
+        let memory = match script.filter(|script| script.job().is_some()) {
             Some(script) => {
                 let limits = [
-                    script.max_need().mem_bytes,
+                    self.core.script_memory_limit(script.id, view.resource_request().parent_task(), node),
                     view.resource_request().step.as_ref().map_or(0, |step| step.mem_bytes),
                 ];
                 ScriptMemoryLimit::OfParent(limits.into_iter().filter(|bytes| *bytes > 0).min().unwrap_or(0))

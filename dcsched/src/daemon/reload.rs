@@ -60,6 +60,9 @@ impl Daemon {
         if new.site_policy.policy.features != self.settings.site_policy.policy.features {
             diff.live.push("features".to_owned());
         }
+        if new.site_policy.policy.node_weights != self.settings.site_policy.policy.node_weights {
+            diff.live.push("weight".to_owned());
+        }
         self.config.policy = config.policy.clone();
         if !diff.live.is_empty() {
             lines.push(format!("changed: {}", diff.live.join(" ")));

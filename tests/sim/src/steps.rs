@@ -90,7 +90,8 @@ impl ClusterSimulation {
             return;
         };
         let cluster = &scheduler.cluster;
-        let nodes = cluster.nodes_of_script(id, node).into_iter().filter_map(|(node, _)| cluster.node(node));
+        let nodes =
+            cluster.nodes_of_script(id, None, node).into_iter().filter_map(|it| cluster.node(it.node));
         let names: Vec<_> = nodes.map(|node| node.name().to_owned()).collect();
         self.checker
             .require(names.len() == holds.nodes.nodes_min as usize, ClusterViolation::NodesMissing(key));

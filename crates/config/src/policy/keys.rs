@@ -1,7 +1,8 @@
 //! The keys of priorities, limits, queues, accounts, QOS, licenses, reservations and maintenance. A reload applies all of them.
 
 use super::kinds::{
-    CheckedWordKind, HostListKind, KeywordOrKind, ListKind, LocalTimeKind, UserNameKind, WeeklyHoursKind,
+    CheckedWordKind, HostListKind, KeywordOrKind, ListKind, LocalTimeKind, MemoryRuleKind, UserNameKind,
+    WeeklyHoursKind,
 };
 use crate::key::{AnyConfigKey, ConfigKey};
 use crate::keys::{DAY_MS, SECOND_MS, reloadable_key};
@@ -76,6 +77,12 @@ pub static QUEUE_TIME_DEFAULT: ConfigKey<KeywordOrKind<DurationKind>> =
     reloadable_key("queues", "time_default", KeywordOrKind("none", DURATION_RANGE), None);
 pub static QUEUE_TIME_MAX: ConfigKey<KeywordOrKind<DurationKind>> =
     reloadable_key("queues", "time_max", KeywordOrKind("none", DURATION_RANGE), None);
+pub static QUEUE_MEMORY_DEFAULT: ConfigKey<KeywordOrKind<MemoryRuleKind>> =
+    reloadable_key("queues", "memory_default", KeywordOrKind("none", MemoryRuleKind), None);
+pub static QUEUE_MEMORY_MAX: ConfigKey<KeywordOrKind<MemoryRuleKind>> =
+    reloadable_key("queues", "memory_max", KeywordOrKind("none", MemoryRuleKind), None);
+pub static QUEUE_CORES_PER_GPU: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("queues", "cores_per_gpu", KeywordOrKind("none", CountKind { min: 1, max: 10_000 }), None);
 pub static QUEUE_PREEMPTS: ConfigKey<ListKind<NameKind>> =
     reloadable_key("queues", "preempts", ListKind(NameKind::ANY), Vec::new());
 pub static QUEUE_PREEMPT_GRACE: ConfigKey<DurationKind> =
@@ -160,6 +167,8 @@ pub static RESERVATION_ACCOUNTS: ConfigKey<KeywordOrKind<ListKind<NameKind>>> =
 pub static NODE_FEATURES: ConfigKey<ListKind<CheckedWordKind>> =
     reloadable_key("node", "features", ListKind(CheckedWordKind::FEATURE), Vec::new());
 
+pub static NODE_WEIGHT: ConfigKey<CountKind> = reloadable_key("node", "weight", WEIGHT_RANGE, 0);
+
 pub static MAINTENANCE_NAME: ConfigKey<NameKind> =
     required_key("maintenance", "name", NameKind::ANY, String::new());
 pub static MAINTENANCE_NODES: ConfigKey<KeywordOrKind<HostListKind>> =
@@ -183,6 +192,9 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &QUEUE_PRIORITY,
     &QUEUE_TIME_DEFAULT,
     &QUEUE_TIME_MAX,
+    &QUEUE_MEMORY_DEFAULT,
+    &QUEUE_MEMORY_MAX,
+    &QUEUE_CORES_PER_GPU,
     &QUEUE_PREEMPTS,
     &QUEUE_PREEMPT_GRACE,
     &QUEUE_PREEMPT_AFTER,

@@ -2,8 +2,8 @@
 
 use crate::error::quote_for_message;
 use crate::kinds::{ValueKind, expect_string, invalid_value_error, toml_string, wrong_type_error};
-use dc_model::cluster::{Constraint, Licenses};
-use dc_model::syntax::hostlist;
+use dc_model::cluster::{Constraint, Licenses, MemoryRequest};
+use dc_model::syntax::{hostlist, size};
 use jiff::civil::DateTime;
 use std::path::Path;
 use toml::de::DeValue;
@@ -130,6 +130,39 @@ impl ValueKind for HostListKind {
 
     fn format(&self, list: &String) -> String {
         toml_string(list)
+    }
+}
+
+/// Value kind of dc.toml: an amount of memory for each node, CPU or GPU of a job.
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryRuleKind;
+
+impl ValueKind for MemoryRuleKind {
+    type Value = MemoryRequest;
+
+    fn describe_accepted_values(&self) -> String {
+        "an amount for each CPU, GPU or node, such as \"4G/cpu\", \"60G/gpu\" or \"240G/node\"".to_owned()
+    }
+
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<MemoryRequest, String> {
+        let found = expect_string(self, value)?;
+        let (amount, unit) = found.split_once('/').unwrap_or((found, "node"));
+        match (size::parse(amount).ok().filter(|bytes| *bytes > 0), unit) {
+            (Some(bytes), "cpu" | "core") => Ok(MemoryRequest::PerCpu(bytes)),
+            (Some(bytes), "gpu") => Ok(MemoryRequest::PerGpu(bytes)),
+            (Some(bytes), "node") => Ok(MemoryRequest::PerNode(bytes)),
+            _ => Err(invalid_value_error(self, found)),
+        }
+    }
+
+    fn format(&self, rule: &MemoryRequest) -> String {
+        let (bytes, unit) = match *rule {
+            MemoryRequest::PerCpu(bytes) => (bytes, "cpu"),
+            MemoryRequest::PerGpu(bytes) => (bytes, "gpu"),
+            MemoryRequest::PerNode(bytes) => (bytes, "node"),
+            MemoryRequest::Default | MemoryRequest::All => return toml_string("none"),
+        };
+        toml_string(&format!("{}/{unit}", size::format_size(bytes)))
     }
 }
 

@@ -11,6 +11,7 @@ pub use site::{LicenseSettings, QosSettings, ReservationSettings};
 use crate::kinds::{NameKind, ValueKind};
 use crate::reader::{ConfigReader, ConfigSection};
 use crate::{AnyConfigKey, ConfigKey, EffectiveSetting};
+use dc_model::cluster::MemoryRequest;
 use jiff::civil::DateTime;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -70,6 +71,9 @@ pub struct QueueSettings {
     pub priority: u64,
     pub time_default: Option<u64>,
     pub time_max: Option<u64>,
+    pub memory_default: Option<MemoryRequest>,
+    pub memory_max: Option<MemoryRequest>,
+    pub cores_per_gpu: Option<u64>,
     /// Names of other queues; none of them leads back to this one.
     pub preempts: Vec<String>,
     pub preempt_grace: u64,
@@ -277,6 +281,18 @@ fn read_queue_table(
     if time_max.is_some() && time_default > time_max {
         section.add_problem(section.last_offset(), "queues.time_default is longer than time_max".to_owned());
     }
+    let (memory_max, memory_default) =
+        (section.value(&keys::QUEUE_MEMORY_MAX), section.value(&keys::QUEUE_MEMORY_DEFAULT));
+    if let Some(
+        (MemoryRequest::PerNode(default), MemoryRequest::PerNode(max))
+        | (MemoryRequest::PerCpu(default), MemoryRequest::PerCpu(max))
+        | (MemoryRequest::PerGpu(default), MemoryRequest::PerGpu(max)),
+    ) = memory_default.zip(memory_max)
+        && default > max
+    {
+        section
+            .add_problem(section.last_offset(), "queues.memory_default is more than memory_max".to_owned());
+    }
     QueueSettings {
         name,
         nodes: section.value(&keys::QUEUE_NODES),
@@ -286,6 +302,9 @@ fn read_queue_table(
         priority: section.value(&keys::QUEUE_PRIORITY),
         time_default,
         time_max,
+        memory_default,
+        memory_max,
+        cores_per_gpu: section.value(&keys::QUEUE_CORES_PER_GPU),
         preempts: section.value(&keys::QUEUE_PREEMPTS),
         preempt_grace: section.value(&keys::QUEUE_PREEMPT_GRACE),
         preempt_after: section.value(&keys::QUEUE_PREEMPT_AFTER),

@@ -95,6 +95,7 @@ fn sample_client_requests() -> Vec<FromClient> {
 
 fn sample_client_replies() -> Vec<ToClient> {
     let node = NodeRow {
+        added: Default::default(),
         number: 1,
         name: "n1".into(),
         state: NodeState::Up,

@@ -166,7 +166,7 @@ layouts! { WireFormat;
     struct ResourceRequest {
         nodes, time_limit_ns, detached, keep_dirs, inputs;
         allocation: ZeroIsNone<WireFormat>, resume_state, own_allocation: OwnAllocationLayout<WireFormat>, waits, scheduling, no_requeue | priority | task_time_s,
-        policy, annotations, step, no_kill, array_task,
+        policy, annotations, step, no_kill, array_task, shape, step_layout,
     }
     struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyRequest {
@@ -223,7 +223,7 @@ layouts! { WireFormat;
         0x63 => Report { job, node, frame },
         0x64 => Merge { job },
         0x65 => Ended { job, status },
-        0x66 => Nodes { request, nodes },
+        0x66 => Nodes { request, nodes: NodeRowsLayout },
         0x67 => Jobs { request, jobs, last },
         0x68 => Subtasks { request, subtasks, last },
         0x69 => Text { request, text: BoundedText<{ 1 << 20 }> },
@@ -251,8 +251,9 @@ layouts! { WireFormat;
     struct NodeRow {
         number, name: NodeName, state, reason: ReasonText, address: AddressText, fingerprint: FingerprintText, cores, cores_used,
         ranks, memory_bytes, done, heartbeats, silent_ms, load_centi, speed_permille, enforced, resources,
-        resources_used,
+        resources_used, added: crate::codec::NotEncoded,
     }
+    struct NodeRowAdditions { memory_used_bytes, threads_per_core, weight }
     enum NodeState: u8, "node state" {
         1 => Up, 2 => Draining, 3 => Drained, 4 => Suspect, 5 => Lost, 6 => Requested, 7 => OnDemand,
     }
@@ -287,6 +288,23 @@ layout!(WireFormat: CancelOutcome, 2,
     [5, 0] => CancelOutcome::UnknownJob,
     _ => return Err(DecodeError::Unknown("answer to a cancel")),
 }));
+
+/// Layout of a list of nodes at the end of a body. The added fields follow the list if any row has some.
+struct NodeRowsLayout;
+layout!(NodeRowsLayout: Vec<NodeRow>, 4,
+|rows, w| {
+    WireFormat::put(rows, w);
+    if rows.iter().any(|row| row.added != NodeRowAdditions::default()) {
+        rows.iter().for_each(|row| WireFormat::put(&row.added, w));
+    }
+},
+|r| {
+    let mut rows: Vec<NodeRow> = WireFormat::get(r)?;
+    if !r.rest().is_empty() {
+        rows.iter_mut().try_for_each(|row| WireFormat::get(r).map(|added| row.added = added))?;
+    }
+    Ok(rows)
+});
 
 /// Layout of a list of [`AccountingRow`]s at the end of a body. The added fields follow the list if any row has some.
 struct AccountingRowsLayout;

@@ -31,7 +31,7 @@ pub use peer::{FromPeer, ToPeer};
 pub use position::SchedulerPosition;
 pub use progress::{PROGRESS_RANKS_MAX, RankProgress};
 pub use query::queues::{AccountUsage, QueueRow, SchedulerQuery, ShareRow};
-pub use query::rows::{JobRow, NodeRow, NodeState, SubtaskRow};
+pub use query::rows::{JobRow, NodeRow, NodeRowAdditions, NodeState, SubtaskRow};
 pub use query::site::{LicenseRow, QosRow, ReservationRow, SiteStatus};
 pub use record::{ClusterRecord, StopNote, correct_for_axis_gap};
 pub use relay::{RelayConnectReply, RelayConnectRequest};
@@ -46,6 +46,9 @@ pub(crate) use request::resources::OwnAllocationLayout;
 pub use request::resources::{AllocationRequest, NodeRequest, ResourceRequest};
 pub(crate) use request::scheduling_info::LabelLayout;
 pub use request::scheduling_info::SchedulingInfo;
+pub use request::shape::{
+    HoldingShare, MemoryRequest, NodeHolding, NodeSize, RequiredNode, ShapeRequest, StepLayout,
+};
 pub use request::step::StepRequest;
 
 /// A kind of message: its number, its name, and the longest body it may have, in bytes.

@@ -117,7 +117,16 @@ pub enum ClusterRecord {
         resource_request: Arc<AllocationRequest>,
     },
     /// An allocation holds these CPUs of a node.
-    AllocationHolds { allocation: u64, node: u32, cpus: CpuSet, devices: Vec<crate::GresDevice> },
+    AllocationHolds {
+        allocation: u64,
+        node: u32,
+        cpus: CpuSet,
+        devices: Vec<crate::GresDevice>,
+        /// `None` in the journals of earlier releases: the memory is the cores' share.
+        share: Option<super::HoldingShare>,
+    },
+    /// A task of an array has this allocation, and runs on its first node. Empty: the allocation has ended.
+    TaskHolds { job: u64, subtask: SubtaskId, holdings: Vec<super::NodeHolding> },
     /// A script's allocation releases a failed node, and waits for another.
     AllocationDrops { allocation: u64, node: u32 },
     /// An allocation holds everything it requested: its time limit counts from here.
@@ -136,6 +145,8 @@ pub enum ClusterRecord {
         node: u32,
         name: String,
     },
+    /// A node registered with other hardware than before. Jobs are admitted by this size while the node is away.
+    NodeSized { node: u32, size: super::NodeSize },
     /// A node is up, and may be given work.
     NodeUp { node: u32 },
     /// A node's lease has ended: no process of dc runs there.

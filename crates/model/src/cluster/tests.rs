@@ -15,6 +15,8 @@ const JOB: JobUuid = JobUuid([7; 16]);
 
 fn sample_request() -> Box<ResourceRequest> {
     Box::new(ResourceRequest {
+        shape: None,
+        step_layout: None,
         no_requeue: false,
         no_kill: false,
         array_task: None,

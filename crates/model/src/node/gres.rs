@@ -117,6 +117,24 @@ impl GresCounts {
         Ok(counts)
     }
 
+    /// This request with each count changed.
+    #[must_use]
+    pub fn map_counts(&self, change: impl Fn(u32) -> u32) -> Self {
+        Self(self.0.iter().map(|(name, count)| (name.clone(), change(*count))).collect())
+    }
+
+    /// The sum of two requests.
+    #[must_use]
+    pub fn plus(mut self, other: &Self) -> Self {
+        for (name, count) in &other.0 {
+            match self.0.binary_search_by(|known| known.0.cmp(name)) {
+                Ok(at) => self.0[at].1 = self.0[at].1.saturating_add(*count),
+                Err(at) => self.0.insert(at, (name.clone(), *count)),
+            }
+        }
+        self
+    }
+
     /// Counts devices by kind and type.
     #[must_use]
     pub fn from_devices<'a>(devices: impl IntoIterator<Item = &'a GresDevice>) -> Self {

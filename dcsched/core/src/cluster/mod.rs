@@ -14,6 +14,7 @@ mod preemption;
 mod priority;
 mod query;
 mod scheduling;
+mod shape;
 mod state;
 
 #[cfg(test)]
@@ -28,9 +29,11 @@ pub use event::{
     NodeRegistration, is_large_job,
 };
 pub use jobs::ended::ShortenRecordFn;
+pub use jobs::holdings::ScriptNode;
 pub use nodes::duplicate::DuplicateNode;
 pub use priority::policy::{
-    AccountPolicy, AllowList, JobLimits, MaintenanceWindow, QueuePolicy, SchedulingPolicy, SiteCalendar,
+    AccountPolicy, AllowList, JobLimits, MaintenanceWindow, NodeWeights, QueuePolicy, SchedulingPolicy,
+    SiteCalendar,
 };
 pub use priority::qos::QosPolicy;
 pub use query::status::PendingReason;
@@ -39,6 +42,7 @@ pub use scheduling::features::NodeFeatures;
 pub use scheduling::gang_plan::plan_gang;
 pub use scheduling::licenses::SiteLicense;
 pub use scheduling::operator_reservations::OperatorReservation;
+pub use shape::{ArrayTaskNeed, ShapeRules};
 pub use state::durable::ClusterReplayError;
 pub use state::incidents::{PreemptionHistory, ScriptInterruption};
 
@@ -50,7 +54,7 @@ use jobs::allocation::LiveAllocation;
 use nodes::lease::NodeLeases;
 use nodes::report::PendingReportAcks;
 use priority::queue_index::{PendingJobSet, QueueIndex};
-use scheduling::free_nodes::FreeNodeKey;
+use scheduling::free_nodes::FreeNodes;
 use state::durable::DurableClusterState;
 use state::live_job::LiveJob;
 use state::live_node::LiveNode;
@@ -131,6 +135,7 @@ pub struct Cluster {
     jobs: BTreeMap<JobId, Box<LiveJob>>,
     nodes: BTreeMap<NodeId, LiveNode>,
     allocations: BTreeMap<JobId, LiveAllocation>,
+    task_allocations: jobs::task_allocations::TaskAllocations,
     /// Gather jobs, keyed by the job whose results they collect.
     gathers: BTreeMap<JobId, jobs::gather::GatherJob>,
     steps: jobs::step::StepTracker,
@@ -138,8 +143,7 @@ pub struct Cluster {
     /// Allocation requests that are answered once their record is durable.
     unsynced_allocations: Vec<(u64, ClientRequestId, JobId)>,
     queue_index: QueueIndex,
-    /// Usable nodes with at least one free core.
-    free_nodes: BTreeSet<FreeNodeKey>,
+    free_nodes: FreeNodes,
     leases: NodeLeases,
     downtime: nodes::downtime::JobDowntimes,
     on_demand: nodes::on_demand::OnDemandNodes,
@@ -196,12 +200,13 @@ impl Cluster {
             jobs: BTreeMap::new(),
             nodes: BTreeMap::new(),
             allocations: BTreeMap::new(),
+            task_allocations: Default::default(),
             gathers: BTreeMap::new(),
             steps: jobs::step::StepTracker::default(),
             deferred_ends: Default::default(),
             unsynced_allocations: Vec::new(),
             queue_index: QueueIndex::default(),
-            free_nodes: BTreeSet::new(),
+            free_nodes: FreeNodes::default(),
             leases: NodeLeases::default(),
             downtime: nodes::downtime::JobDowntimes::default(),
             on_demand: nodes::on_demand::OnDemandNodes::default(),
@@ -277,7 +282,12 @@ impl Cluster {
             ClusterEvent::Booted { node, at } => self.on_node_booted(node, at, out),
             ClusterEvent::Stalled => self.on_outage_over(now),
             ClusterEvent::Policy(rules) => self.on_policy_changed(rules.0, rules.1, out),
-            ClusterEvent::Durable { seq } => self.on_durable(now, seq, out),
+            ClusterEvent::Durable { seq } => {
+                self.on_durable(now, seq, out);
+                for array in std::mem::take(&mut self.task_allocations.awaiting_sync) {
+                    self.release_task_allocations(now, array, out);
+                }
+            }
             ClusterEvent::DiskSpace { has_space } => self.on_disk_space(has_space),
             ClusterEvent::Registered(registration) => self.on_node_registered(now, *registration, out),
             ClusterEvent::AttemptsListed { node, job, starter, held } => {

@@ -43,7 +43,7 @@ layouts! { DecisionFormat;
         33 => JobOver { job, at, reason: BoundedText<4096>; state: UnflaggedOption<StoredFormat> },
         34 => Axis { boot, offset_ns },
         35 => Allocation { allocation, key, uid, resource_request: StoredFormat },
-        36 => AllocationHolds { allocation, node, cpus, devices },
+        36 => AllocationHolds { allocation, node, cpus, devices; share: UnflaggedOption<StoredFormat> },
         37 => AllocationBegan { allocation, at },
         38 => AllocationFreed { allocation },
         39 => AllocationEnded { allocation },
@@ -65,6 +65,8 @@ layouts! { DecisionFormat;
         78 => NodeDown { job, ns, nodes, subtasks },
         79 => StopNoted { job, note },
         80 => PreemptionBar { job, subtask, is_barred },
+        81 => NodeSized { node, size },
+        83 => TaskHolds { job, subtask, holdings },
     }
     enum StopNote: u8, "note on a stop" {
         1 => Known { subtask, attempt }, 2 => Cancelled { subtask, attempt }, 3 => EndedFirst { subtask },
@@ -279,18 +281,34 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
             let of = vec![("allocation", json!(allocation)), ("uid", json!(uid))];
             named("allocation", of.into_iter().chain(fields).collect())
         }
-        Ok(ClusterRecord::AllocationHolds { allocation, node, cpus, devices }) => {
-            let cpus = json!(cpus.to_string());
+        Ok(ClusterRecord::AllocationHolds { allocation, node, cpus, devices, share }) => {
+            let mut fields = vec![
+                ("allocation", json!(allocation)),
+                ("node", json!(node)),
+                ("cpus", json!(cpus.to_string())),
+                ("resources", json!(GresCounts::from_devices(&devices).to_string())),
+            ];
+            fields.extend(
+                share.iter().flat_map(|it| [("tasks", json!(it.tasks)), ("mem_bytes", json!(it.mem_bytes))]),
+            );
+            named("allocation-holds", fields)
+        }
+        Ok(ClusterRecord::TaskHolds { job, subtask, holdings }) => {
+            let nodes: Vec<u32> = holdings.iter().map(|it| it.node).collect();
             named(
-                "allocation-holds",
-                vec![
-                    ("allocation", json!(allocation)),
-                    ("node", json!(node)),
-                    ("cpus", cpus),
-                    ("resources", json!(GresCounts::from_devices(&devices).to_string())),
-                ],
+                "task-holds",
+                vec![("job", json!(job)), ("subtask", json!(subtask.0)), ("nodes", json!(nodes))],
             )
         }
+        Ok(ClusterRecord::NodeSized { node, size }) => named(
+            "node-sized",
+            vec![
+                ("node", json!(node)),
+                ("cores", json!(size.cores)),
+                ("mem_bytes", json!(size.mem_bytes)),
+                ("resources", json!(GresCounts::from_devices(&size.devices).to_string())),
+            ],
+        ),
         Ok(ClusterRecord::AllocationBegan { allocation, at }) => {
             named("allocation-began", vec![("allocation", json!(allocation)), ("at_ns", json!(at))])
         }

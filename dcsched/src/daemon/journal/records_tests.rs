@@ -14,6 +14,8 @@ fn submitted(record: &[u8]) -> ClusterRecord {
         key: [0xee; 16],
         uid: 1000,
         resource_request: Box::new(ResourceRequest {
+            shape: None,
+            step_layout: None,
             no_kill: false,
             array_task: None,
             no_requeue: false,
@@ -76,6 +78,7 @@ fn sample_records() -> Vec<ClusterRecord> {
             }),
         },
         ClusterRecord::AllocationHolds {
+            share: None,
             allocation: 8,
             node: 2,
             cpus: CpuSet::from_iter([0, 65]),

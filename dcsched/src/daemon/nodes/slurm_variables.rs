@@ -46,9 +46,9 @@ impl Daemon {
         node: NodeId,
         record: &JobRecord,
     ) -> SlurmVariables {
-        let (nodes, number) = (self.core.nodes_of_script(id, node), job_id(id, task).to_string());
-        let list = hostlist::compress(nodes.iter().map(|(node, _)| self.node_name(*node)));
-        let cores = || nodes.iter().map(|(_, cores)| *cores);
+        let (nodes, number) = (self.core.nodes_of_script(id, task, node), job_id(id, task).to_string());
+        let list = hostlist::compress(nodes.iter().map(|it| self.node_name(it.node)));
+        let cores = || nodes.iter().map(|it| it.cpus);
         let each: u32 =
             job_env_value(record, "SLURM_CPUS_PER_TASK").and_then(|it| it.parse().ok()).unwrap_or(1);
         let mut variables = vec![("SLURM_CLUSTER_NAME", self.settings.name.clone())];
@@ -91,11 +91,14 @@ impl Daemon {
         record: &JobRecord,
         launch: &mut AttemptLaunch,
     ) {
+        let task = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
+        if self.core.job(id).is_some_and(|view| view.is_script()) {
+            launch.resources.mem_bytes = self.core.script_memory_limit(id, task, node);
+        }
         // Half a set would mislead MPI libraries, and scripts that an earlier release has submitted lack the other half.
         if self.core.job(id).is_some_and(|view| view.is_script())
             && job_env_value(record, "SLURM_PROCID").is_some()
         {
-            let task = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
             let mut variables = self.slurm_script_variables((id, task), node, record);
             let reruns =
                 self.core.job(id).and_then(|view| view.interruption(launch.subtask)).map(|it| it.reruns);

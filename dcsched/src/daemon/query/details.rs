@@ -31,11 +31,7 @@ impl ClockReading {
 }
 
 fn estimated_bytes(job: &JobDetail) -> usize {
-    let nodes = &job
-        .resource_request
-        .own_allocation
-        .as_ref()
-        .map_or(&job.resource_request.nodes, |holds| &holds.nodes);
+    let nodes = job.resource_request.node_request();
     let names =
         nodes.only.len() + nodes.except.len() + job.runs.iter().map(|run| run.nodes.len()).sum::<usize>();
     let waits = job.resource_request.waits.after.len();
@@ -106,8 +102,7 @@ impl Daemon {
                 );
             let mut job = self.job_detail(&view, has_files, now);
             if version < dc_model::VERSION_7 {
-                // An older command cannot read these fields.
-                (job.resource_request.no_kill, job.resource_request.array_task) = (false, None);
+                job.resource_request.downgrade_to_version_6();
             }
             bytes += estimated_bytes(&job);
             jobs.push(job);
@@ -128,6 +123,12 @@ impl Daemon {
         let task_s = wants.task_time_s.or_else(|| options?.failure.subtask_time_s);
         let resources =
             wants.own_allocation.as_ref().map(|it| &it.resources).or(options.map(|it| &it.resources));
+        let resources = wants
+            .shape
+            .as_ref()
+            .filter(|it| it.has_task_allocations)
+            .map(|it| &it.gres_per_node)
+            .or(resources);
         let ranks = self.job_cache.job_size(id).ranks;
         let mut shown = ResourceRequest { inputs: Vec::new(), resume_state: Vec::new(), ..wants.clone() };
         if !wants.policy().queues.is_empty() {
@@ -226,8 +227,16 @@ impl Daemon {
             runs.push(JobRunDetail {
                 tasks: Array::from_indices(vec![index]).ok(),
                 state: state.to_owned(),
-                nodes: self.node_names_of_task(view.id, entry.node),
-                cores,
+                nodes: self.node_names_of_task((view.id, index), entry.node),
+                cores: match wants.has_task_allocations() {
+                    true => self
+                        .core
+                        .nodes_of_script(view.id, Some(index), entry.node)
+                        .iter()
+                        .map(|it| it.cores)
+                        .sum(),
+                    false => cores,
+                },
                 started_ms: now.to_unix_ms(since),
                 elapsed_ms: now.tick.saturating_sub(since) / 1_000_000,
                 restarts: view.interruption(subtask).map_or(0, |lost| lost.reruns),

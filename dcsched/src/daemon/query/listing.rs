@@ -54,7 +54,15 @@ impl Daemon {
             .filter(|(node, _)| self.core.task_has_node(allocation, task, *node));
         let row = |(node, cores)| Some(NodeRow { cores, ..self.node_row(node)? });
         let mut nodes: Vec<NodeRow> = held.filter_map(row).collect();
-        if self.core.job(allocation).is_some_and(|view| view.resource_request().own_allocation.is_none()) {
+        if self.core.job(allocation).is_some_and(|view| view.resource_request().has_task_allocations()) {
+            let first = self.core.placement_of(allocation, task).map_or(0, |at| at.node);
+            let own = self.core.nodes_of_script(allocation, task, first).into_iter().filter(|_| first != 0);
+            nodes = own.map(|it| (it.node, it.cores)).filter_map(row).collect();
+        } else if self
+            .core
+            .job(allocation)
+            .is_some_and(|view| view.resource_request().own_allocation.is_none())
+        {
             // The steps of an array's tasks may be on any node.
             nodes = self.node_rows();
         } else if nodes.is_empty() && self.core.allocation_cpus(allocation).is_none() {

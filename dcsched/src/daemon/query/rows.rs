@@ -51,12 +51,21 @@ impl Daemon {
         let (cores, cores_used) = view.total_and_used_cores();
         let (heartbeats, heard) = view.heartbeats();
         let (resources, resources_used) = view.resources();
+        let policy = &self.settings.site_policy.policy;
         let remark = self
             .core
             .maintenance_texts(view.id)
             .next()
             .or_else(|| self.providers.describe_node_origin(view.name()));
         NodeRow {
+            added: dc_model::cluster::NodeRowAdditions {
+                memory_used_bytes: view.memory_used_bytes(),
+                threads_per_core: view
+                    .size()
+                    .filter(|_| policy.counts_threads)
+                    .map_or(0, |size| size.threads_per_core),
+                weight: policy.node_weights.of(view.name()),
+            },
             number: view.id,
             name: view.name().to_owned(),
             state: view.state,

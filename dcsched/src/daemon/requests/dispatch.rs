@@ -26,10 +26,16 @@ impl Daemon {
     pub(crate) fn must_wait_for_nodes(&self, connection: ConnectionId, request: &FromClient) -> bool {
         let expected = self.core.unreported_nodes();
         match request {
-            FromClient::ListAllocationNodes { allocation, .. } => self
-                .core
-                .allocation_cpus(*allocation)
-                .is_some_and(|holds| holds.keys().any(|node| expected.contains(node))),
+            FromClient::ListAllocationNodes { allocation, .. } => {
+                self.core
+                    .allocation_cpus(*allocation)
+                    .is_some_and(|holds| holds.keys().any(|node| expected.contains(node)))
+                    || !expected.is_empty()
+                        && self.core.is_script_unreported(
+                            *allocation,
+                            self.connections.get(connection).and_then(|it| it.in_job?.1),
+                        )
+            }
             FromClient::Submit { resource_request, .. } => self.core.must_step_wait(resource_request),
             FromClient::Query { query: SchedulerQuery::Variables { job, task }, .. } => {
                 self.core.is_script_unreported(*job, *task)

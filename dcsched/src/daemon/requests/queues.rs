@@ -6,12 +6,14 @@ use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::net::connections::ConnectionId;
 use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::Tick;
+use dc_model::cluster::ShapeRequest;
 use dc_model::cluster::client::WARNING_REQUEST_ID;
 use dc_model::cluster::{
     PolicyRequest, ReservationRow, ResourceRequest, SchedulerQuery, SchedulingInfo, SiteStatus, ToClient,
 };
-use dc_model::codec::ByteWriter;
+use dc_model::codec::{ByteLayout, ByteWriter};
 use dc_model::job::JobRecord;
+use dc_model::stored::StoredFormat;
 use dcsched_core::cluster::{ClusterEvent, JobId};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -54,6 +56,7 @@ pub fn runtime_estimate_key(uid: u32, wants: &ResourceRequest, record: &JobRecor
     let (nodes, cores) =
         wants.own_allocation.as_ref().map_or((0, 0), |holds| (holds.nodes.nodes_min, holds.cores));
     [uid, record.options.cores, nodes, cores].into_iter().for_each(|value| w.u32(value));
+    wants.shape.iter().for_each(|shape| w.raw(&<StoredFormat as ByteLayout<ShapeRequest>>::to_bytes(shape)));
     record.programs.iter().chain([&record.kernel]).for_each(|file| w.raw(&file.hash.0.to_le_bytes()));
     record.argv.iter().for_each(|arg| w.bytes(arg));
     // Without cells only the same work on as many MPI ranks takes the same time.
@@ -200,12 +203,8 @@ impl Daemon {
                 self.running_script_variables(uid, job, task).map(|text| ToClient::Text { request, text })
             }
             SchedulerQuery::TestSubmit { resource_request, record } => {
-                let warning = self.dry_run_submission(RawSubmission {
-                    uid,
-                    key: [0; 16],
-                    wants: resource_request,
-                    record,
-                });
+                let warning =
+                    self.dry_run_submission(RawSubmission::new(uid, [0; 16], resource_request, record));
                 warning.map(|text| ToClient::Text { request, text: text.unwrap_or_default() })
             }
         };
@@ -252,7 +251,8 @@ impl Daemon {
         self.config.policy.reservations.iter().enumerate().map(row).collect()
     }
 
-    fn dry_run_submission(&mut self, sent: RawSubmission) -> Result<Option<String>, String> {
+    fn dry_run_submission(&mut self, mut sent: RawSubmission) -> Result<Option<String>, String> {
+        self.apply_queue_defaults(&mut sent);
         let record = dc_spool::job::decode(&sent.record);
         if record.as_ref().is_ok_and(|record| record.subtasks.len() > 1) {
             return Err("only a batch script can be checked with --test-only".to_owned());

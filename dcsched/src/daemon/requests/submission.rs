@@ -2,14 +2,15 @@
 //! is stored, so that an accepted job never needs a message too long for the wire.
 
 use crate::daemon::query::job_cache::DecodedJob;
-use dc_model::cluster::ResourceRequest;
+use dc_model::cluster::{MemoryRequest, ResourceRequest};
 use dc_model::job::{JobRecord, RunInputs};
+use dc_model::node::gres::GPU_KIND;
 use dc_model::node::tmpdir;
 use dc_model::syntax::size;
 use dc_model::wire::{StarterHello, StarterPlacement};
-use dc_model::{JobUuid, Topology};
+use dc_model::{JobUuid, Subtask, Topology};
 use dc_spool::header::{HeaderError, RecordFileHeader, RecordFileKind};
-use dcsched_core::cluster::{DecodedSubmission, JobSubmission, is_large_job};
+use dcsched_core::cluster::{ArrayTaskNeed, DecodedSubmission, JobSubmission, is_large_job};
 use dcsched_core::job::JobSpec;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -40,6 +41,50 @@ pub struct RawSubmission {
     pub key: [u8; 16],
     pub wants: Box<ResourceRequest>,
     pub record: Vec<u8>,
+    /// What the scheduler writes into the record's subtasks.
+    pub needs: QueueNeeds,
+}
+
+/// The needs of a job's subtasks that follow from its queue.
+#[derive(Default, Debug)]
+pub struct QueueNeeds {
+    /// Set for an array whose tasks are plain subtasks.
+    pub of_array_task: Option<ArrayTaskNeed>,
+    /// For the subtasks of any other job that ask for no memory.
+    pub memory_default: MemoryRequest,
+}
+
+impl RawSubmission {
+    #[must_use]
+    pub fn new(uid: u32, key: [u8; 16], wants: Box<ResourceRequest>, record: Vec<u8>) -> Self {
+        Self { uid, key, wants, record, needs: QueueNeeds::default() }
+    }
+}
+
+impl QueueNeeds {
+    /// Writes the needs into a job record. Returns whether it has changed.
+    fn apply_to(&self, record: &mut JobRecord) -> bool {
+        let gpus = u64::from(record.options.resources.get(GPU_KIND).unwrap_or(0));
+        let default_bytes = |subtask: &Subtask| match self.memory_default {
+            MemoryRequest::PerCpu(bytes) => bytes.saturating_mul(subtask.cores.max(1).into()),
+            MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus),
+            // A rank is no node.
+            _ => 0,
+        };
+        let change = |subtask: Subtask| match &self.of_array_task {
+            Some(need) => Subtask { cores: need.cores, mem_bytes: need.mem_bytes, ..subtask },
+            None if subtask.mem_bytes == 0 => Subtask { mem_bytes: default_bytes(&subtask), ..subtask },
+            None => subtask,
+        };
+        if self.of_array_task.is_none() && record.subtasks.iter().take(1).all(|it| default_bytes(it) == 0) {
+            return false;
+        }
+        record.subtasks = std::mem::take(&mut record.subtasks).map(change);
+        if let Some(need) = &self.of_array_task {
+            (record.options.cores, record.options.resources) = (need.cores, need.resources.clone());
+        }
+        true
+    }
 }
 
 /// A submission that has passed validation.
@@ -121,7 +166,7 @@ pub fn validate_submission(
     record: Result<JobRecord, HeaderError>,
     is_known: impl FnOnce(JobUuid) -> bool,
 ) -> Result<ValidatedSubmission, String> {
-    let RawSubmission { uid, key, wants: mut resource_request, record: mut bytes } = sent;
+    let RawSubmission { uid, key, wants: mut resource_request, record: mut bytes, needs } = sent;
     if bytes.len() > limits.bytes_max {
         let (has, most) = (size::format_size(bytes.len() as u64), size::format_size(limits.bytes_max as u64));
         return Err(format!(
@@ -134,11 +179,13 @@ pub fn validate_submission(
     // A resubmission of a known job gets its old answer, regardless of the limit.
     check_subtask_count(u64::from(record.subtasks.len()), limits)
         .or_else(|why| if is_known(record.uuid) { Ok(()) } else { Err(why) })?;
-    if limits.task_time_s.is_some()
+    let gets_time = limits.task_time_s.is_some()
         && record.options.array.is_some()
-        && record.options.failure.subtask_time_s.is_none()
-    {
+        && record.options.failure.subtask_time_s.is_none();
+    if gets_time {
         record.options.failure.subtask_time_s = limits.task_time_s;
+    }
+    if needs.apply_to(&mut record) || gets_time {
         bytes = dc_spool::job::encode(&record);
     }
     check_job_record_lengths(&record)?;

@@ -21,7 +21,8 @@ fn check_bytes(
     record: Vec<u8>,
     is_known: bool,
 ) -> Result<ValidatedSubmission, String> {
-    let sent = RawSubmission { uid: 1000, key: [1; 16], wants: request, record };
+    let sent =
+        RawSubmission { needs: QueueNeeds::default(), uid: 1000, key: [1; 16], wants: request, record };
     let record = dc_spool::job::decode(&sent.record);
     validate_submission(limits, sent, record, |_| is_known)
 }

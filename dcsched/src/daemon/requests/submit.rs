@@ -58,10 +58,9 @@ impl Daemon {
         if let Some(begin_ns) = &mut resource_request.waits.begin_ns {
             *begin_ns = clock::tick_from_begin_time(*begin_ns);
         }
-        let (limits, sent) = (
-            self.submission_limits(uid, &resource_request),
-            RawSubmission { uid, key, wants: resource_request, record },
-        );
+        let mut sent = RawSubmission::new(uid, key, resource_request, record);
+        self.apply_queue_defaults(&mut sent);
+        let limits = self.submission_limits(uid, &sent.wants);
         let is_known = |uuid: JobUuid| self.core.job_by_uuid(uuid).is_some();
         let Some(record) = submission::decode_job_record_if_small(&sent.record) else {
             if let Some(it) = self.connections.get_mut(connection) {
@@ -97,7 +96,8 @@ impl Daemon {
         getrandom::fill(&mut uuid.0).map_err(|error| DaemonError::System(format!("getrandom: {error}")))?;
         let decoded = dc_spool::job::decode(record).map(|record| JobRecord { uuid, ..record });
         let record = decoded.as_ref().map(dc_spool::job::encode).unwrap_or_default();
-        let sent = RawSubmission { uid, key, wants: Box::new(wants), record };
+        let mut sent = RawSubmission::new(uid, key, Box::new(wants), record);
+        self.apply_queue_defaults(&mut sent);
         match submission::validate_submission(self.submission_limits(uid, &sent.wants), sent, decoded, |_| {
             false
         }) {
@@ -105,6 +105,11 @@ impl Daemon {
             Err(why) => return Ok(Err(why)),
         }
         Ok(self.core.job_by_key(uid, key).ok_or(self.internal_submit_error.take().unwrap_or_default()))
+    }
+
+    pub(crate) fn apply_queue_defaults(&self, sent: &mut RawSubmission) {
+        sent.needs.of_array_task = self.core.complete_shape(sent.uid, &mut sent.wants);
+        sent.needs.memory_default = self.core.default_subtask_memory(sent.uid, &sent.wants);
     }
 
     pub(crate) fn submission_limits(

@@ -4,6 +4,7 @@ use super::usage::format_node_list;
 use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::job::Array;
+use dc_model::node::gres::GPU_KIND;
 use dc_model::{JobEndState, Outcome, Record, SubtaskId, exit};
 use dcsched_accounting::record::AccountingRecord;
 use dcsched_core::cluster::{JobId, NodeId};
@@ -86,8 +87,8 @@ impl Daemon {
     }
 
     /// The nodes of an array's task whose script runs on `first`, beginning with that one.
-    pub(crate) fn node_names_of_task(&self, array: JobId, first: NodeId) -> Vec<String> {
-        let others = self.core.nodes_of_script(array, first).into_iter().map(|(node, _)| node);
+    pub(crate) fn node_names_of_task(&self, (array, index): (JobId, u32), first: NodeId) -> Vec<String> {
+        let others = self.core.nodes_of_script(array, Some(index), first).into_iter().map(|it| it.node);
         let others = others.filter(|node| *node != first);
         std::iter::once(first).chain(others).map(|node| self.node_name(node)).collect()
     }
@@ -105,15 +106,16 @@ impl Daemon {
         let uncounted_ms =
             self.accounting.reported_usage.age_ns.saturating_add(self.accounting.reported_usage.paused_ns)
                 / 1_000_000;
-        let gpus = match view.resource_request().own_allocation {
-            Some(_) => array.gpus / u64::from(view.resource_request().policy().array_lanes_or(options.ranks)),
-            None => options.resources.get(dc_model::node::gres::GPU_KIND).unwrap_or(0).into(),
+        let nodes =
+            if node == 0 { Vec::new() } else { self.core.nodes_of_script(array.id, Some(index), node) };
+        let request = view.resource_request();
+        let (cores, gpus) = if request.own_allocation.is_some() || request.has_task_allocations() {
+            let gpus = nodes.iter().flat_map(|it| &it.devices).filter(|it| it.kind == GPU_KIND).count();
+            (nodes.iter().map(|it| u64::from(it.cores)).sum::<u64>().max(cores), gpus as u64)
+        } else {
+            (cores, options.resources.get(GPU_KIND).unwrap_or(0).into())
         };
-        let names = if node == 0 { Vec::new() } else { self.node_names_of_task(array.id, node) };
-        let cores = match names.len() {
-            0 | 1 => cores,
-            _ => self.core.nodes_of_script(array.id, node).iter().map(|(_, cores)| u64::from(*cores)).sum(),
-        };
+        let names = if node == 0 { Vec::new() } else { self.node_names_of_task((array.id, index), node) };
         Some(AccountingEntry {
             gpus,
             gpu_ms: elapsed_ms.saturating_mul(gpus),

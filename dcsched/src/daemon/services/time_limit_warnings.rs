@@ -159,7 +159,9 @@ impl Daemon {
             return;
         };
         let message = |only| ToStarter::Signal { signal, only, leaders_only, wants_checkpoint: true };
-        let is_own = leaders_only || view.resource_request().own_allocation.is_none();
+        let is_own = leaders_only
+            || view.resource_request().own_allocation.is_none()
+                && !view.resource_request().has_task_allocations();
         if view.is_script() && !leaders_only {
             for step in self.core.steps_of(job, task.map(|task| self.user_subtask_number(job, task).0)) {
                 self.send_to_job_starters(step, &message(None));

@@ -46,6 +46,11 @@ impl Daemon {
                     self.core.allocation_cores(allocation).map(|(_, cores)| cores).sum(),
                 )?;
             }
+            ClusterRecord::TaskHolds { job, .. }
+                if self.core.job(job).is_some_and(|view| view.status().is_none()) =>
+            {
+                self.record_held_cores(job, self.core.allocation_cores(job).map(|(_, cores)| cores).sum())?;
+            }
             // A running script loses a node, or gets a replacement.
             ClusterRecord::AllocationDrops { allocation, .. }
             | ClusterRecord::AllocationHolds { allocation, .. }
@@ -197,7 +202,10 @@ impl Daemon {
             preempted_by: view.preemptions().by,
             limit_ms: view.time_limit_ns().unwrap_or(0) / 1_000_000,
             subtasks: record.subtasks.len().into(),
-            asked_bytes: view.job().map_or(0, |job| job.max_need().mem_bytes),
+            asked_bytes: match wants.shape {
+                Some(_) => ticket.mem_bytes,
+                None => view.job().map_or(0, |job| job.max_need().mem_bytes),
+            },
             name: record.name.clone(),
             account: ticket.account.clone(),
             queue: ticket.queue.clone(),
@@ -225,7 +233,9 @@ impl Daemon {
         let gpus_in = |request: &GresCounts| u64::from(request.get(GPU_KIND).unwrap_or(0));
         if let Some(holds) = view.resource_request().own_allocation.as_ref().filter(|_| used.started_ms > 0) {
             let asked = gpus_in(&holds.resources) * u64::from(holds.nodes.nodes_min);
-            let gpus = self.core.gpus_held(view.id).max(asked);
+            let held = self.core.gpus_held(view.id);
+            let gpus =
+                if held > 0 && view.resource_request().shape.is_some() { held } else { held.max(asked) };
             return (gpus, gpus.saturating_mul(used.elapsed_ms));
         }
         let Some(job) = view.job() else { return (0, 0) };

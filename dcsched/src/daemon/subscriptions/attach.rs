@@ -134,6 +134,8 @@ impl Daemon {
             policy: view.resource_request().policy.clone().filter(|_| is_recent),
             no_kill: false,
             array_task: None,
+            shape: None,
+            step_layout: None,
             ..view.resource_request().clone()
         });
         if record.len() + state.len() + resource_request.inputs.len() > BYTES_MAX {

@@ -78,6 +78,17 @@ pub struct NodeRow {
     pub resources: GresCounts,
     /// Counted resources given to jobs.
     pub resources_used: GresCounts,
+    pub added: NodeRowAdditions,
+}
+
+/// The fields of a [`NodeRow`] since version 7.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct NodeRowAdditions {
+    /// Memory given to jobs, in bytes.
+    pub memory_used_bytes: u64,
+    /// The hardware threads of a core at a site that counts them as CPUs; else 0.
+    pub threads_per_core: u32,
+    pub weight: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -7,4 +7,5 @@ pub(super) mod dependencies;
 pub(super) mod policy;
 pub(super) mod resources;
 pub(super) mod scheduling_info;
+pub(super) mod shape;
 pub(super) mod step;

@@ -1,6 +1,6 @@
 //! What a job requires of the cluster beyond its job record: which nodes, how many, whether exclusively.
 
-use crate::cluster::{JobAnnotations, PolicyRequest, SchedulingInfo, Waits};
+use crate::cluster::{JobAnnotations, PolicyRequest, SchedulingInfo, ShapeRequest, StepLayout, Waits};
 use crate::codec::ByteLayout;
 use crate::{GresCounts, layout};
 use std::marker::PhantomData;
@@ -63,9 +63,14 @@ pub struct ResourceRequest {
     /// Index of the array task that submitted this job, if `allocation` is an array's and this is no srun step. Since
     /// version 7.
     pub array_task: Option<u32>,
+    /// What a script, or each task of an array, asks for. Since version 7.
+    pub shape: Option<Arc<ShapeRequest>>,
+    /// Set for a step whose tasks are not spread evenly. Since version 7.
+    pub step_layout: Option<Arc<StepLayout>>,
 }
 
-/// The resources that an allocation requests.
+/// The resources that an allocation requests: equal nodes. With a [`ResourceRequest::shape`], only the names of nodes
+/// and the time limit count, and the scheduler fills in the rest from the shape on an idle cluster, for display.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct AllocationRequest {
     /// How many nodes (`nodes_min`, at least 1), and which.
@@ -83,6 +88,23 @@ impl ResourceRequest {
     #[must_use]
     pub fn policy(&self) -> &PolicyRequest {
         self.policy.as_deref().unwrap_or(PolicyRequest::none())
+    }
+
+    /// The number and names of the nodes that the job, or its allocation, requests.
+    #[must_use]
+    pub fn node_request(&self) -> &NodeRequest {
+        self.own_allocation.as_ref().map_or(&self.nodes, |holds| &holds.nodes)
+    }
+
+    /// Whether the job is an array whose tasks each get an allocation.
+    #[must_use]
+    pub fn has_task_allocations(&self) -> bool {
+        self.shape.as_ref().is_some_and(|shape| shape.has_task_allocations)
+    }
+
+    /// Clears the fields that a peer of version 6 cannot read.
+    pub fn downgrade_to_version_6(&mut self) {
+        (self.no_kill, self.array_task, self.shape, self.step_layout) = (false, None, None, None);
     }
 
     /// Index of the array task that this job runs in, as an srun step or as another job.

@@ -5,6 +5,7 @@ use crate::cluster::priority::limits::JobLoad;
 use crate::cluster::priority::policy::{QueuePolicy, SECOND_NS, SchedulingPolicy};
 use crate::cluster::priority::predict::{cells_on_busiest_core, time_limit_ns};
 use crate::cluster::query::status::display_duration;
+use crate::cluster::shape::{ShapeDemand, describe_shape};
 use crate::cluster::state::durable::JobEntry;
 use crate::cluster::{Cluster, JobId, JobSubmission, NodeId};
 use dc_model::cluster::{PolicyRequest, ResourceRequest, SchedulingInfo};
@@ -120,6 +121,10 @@ impl Cluster {
         Ok(if open.is_empty() { vec![policy.choose_queue(uid, account, &named.queue)?] } else { open })
     }
 
+    pub(crate) fn first_admitting_queue(&self, uid: u32, request: &ResourceRequest) -> Option<usize> {
+        self.admitting_queues(uid, &request.scheduling, request.policy()).ok()?.first().copied()
+    }
+
     /// Returns a predicate on node names: whether a user's job could get that node.
     pub fn eligible_node_filter<'a>(
         &'a self,
@@ -213,11 +218,22 @@ impl Cluster {
         self.durable.nodes.keys().copied().filter(move |node| self.queue_has_node(queue, *node))
     }
 
-    /// Checks a job as a submission would, without storing it. Returns the warning that the job would get.
+    /// Checks a job as a submission would, without storing it. Returns the warning that the job would get,
+    /// after a line that describes its shape if it has one.
     pub fn dry_run_submission(&mut self, mut job: JobSubmission) -> Result<Option<String>, String> {
         self.admit_job(&mut job)?;
         self.check_job_fits(&job)?;
-        Ok(self.time_limit_warning(&job.resource_request))
+        let warning = self.time_limit_warning(&job.resource_request);
+        let request = &mut *job.resource_request;
+        let Some(shape) = request.shape.as_mut().map(std::sync::Arc::make_mut) else { return Ok(warning) };
+        shape.has_task_allocations = true;
+        let queue = self.queue_index.policy.find_queue(&request.scheduling.queue).unwrap_or(0);
+        let describe = |it: ShapeDemand| {
+            describe_shape(&self.expected_shape(request, &it, queue), it.request.is_exclusive)
+        };
+        Ok(self
+            .submitted_demand(request, queue)
+            .map(|it| format!("{}\n{}", describe(it), warning.unwrap_or_default())))
     }
 
     /// Admits a submitted job under the site's policy and completes its scheduling info and time limit, or refuses the
@@ -228,6 +244,12 @@ impl Cluster {
         let options = &job.decoded.spec().options;
         let has_lanes =
             options.array.is_some() && options.ranks > 1 && job.resource_request.own_allocation.is_some();
+        let request = &job.resource_request;
+        let is_script =
+            request.own_allocation.is_some() != options.array.is_some() && request.allocation.is_none();
+        if request.shape.is_some() && !is_script {
+            return Err("only a script or an array can ask for a shape".to_owned());
+        }
         let lanes = if has_lanes { options.ranks } else { 0 };
         edit_policy_request(&mut job.resource_request, |it| {
             (it.has_default_time, it.array_lanes) = (false, lanes)
@@ -331,7 +353,8 @@ impl Cluster {
             Some(holds) => (&holds.nodes, &mut holds.time_limit_ns),
             None => (&request.nodes, &mut request.time_limit_ns),
         };
-        if let Some(name) = nodes.only.iter().find(|name| !queue.nodes.contains(name)) {
+        let required = request.shape.iter().flat_map(|shape| &shape.required_nodes).map(|it| &it.name);
+        if let Some(name) = nodes.only.iter().chain(required).find(|name| !queue.nodes.contains(name)) {
             return Err(format!(
                 "-w: queue {} has no node {}: dcctl queues lists its nodes",
                 queue.name,
@@ -371,7 +394,7 @@ impl Cluster {
     /// Writes the job's size into its scheduling info.
     pub(crate) fn fill_job_size(&self, job: &mut JobSubmission, queue: usize) {
         let lanes = job.resource_request.policy().array_lanes_or(job.decoded.spec().options.ranks);
-        let (spec, ResourceRequest { scheduling, nodes, own_allocation, .. }) =
+        let (spec, ResourceRequest { scheduling, nodes, .. }) =
             (job.decoded.spec(), &mut *job.resource_request);
         let (mut widest, mut all) = (1, 0u32);
         scheduling.subtasks = spec.needs.len() as u32;
@@ -384,18 +407,37 @@ impl Cluster {
             scheduling.mem_bytes = scheduling.mem_bytes.max(need.mem_bytes);
         }
         let whole_node = self.queue_size(queue).smallest_node_cores;
-        if let Some(own_allocation) = own_allocation {
-            let each = if own_allocation.cores == 0 { whole_node } else { own_allocation.cores };
-            scheduling.cores = each.saturating_mul(own_allocation.nodes.nodes_min.max(1));
-            // Each run of the script counts as one cell on each of its cores.
-            scheduling.cells = u64::from(scheduling.subtasks) * u64::from(scheduling.cores / lanes);
-            scheduling.cores_min = scheduling.cores;
-            return;
-        }
         scheduling.cores = all.min(widest.saturating_mul(spec.options.ranks));
         let each = if nodes.exclusive { whole_node.max(widest) } else { widest };
         let at_once = if spec.is_gang() && !spec.options.oversubscribe { scheduling.cores } else { 0 };
         scheduling.cores_min = each.saturating_mul(nodes.nodes_min.max(1)).max(at_once);
+        let at_once = if job.resource_request.own_allocation.is_some() { 1 } else { spec.options.ranks };
+        self.fill_size_of_shape(&mut job.resource_request, queue, (lanes, at_once));
+    }
+
+    /// Writes the size of a script's expected shape into its scheduling info and its allocation. The shape is for
+    /// `lanes` runs of the script, and the job may have `at_once` of them.
+    fn fill_size_of_shape(&self, request: &mut ResourceRequest, queue: usize, (lanes, at_once): (u32, u32)) {
+        let Some(demand) = self.submitted_demand(request, queue) else { return };
+        let shape = self.expected_shape(request, &demand, queue);
+        let cores = shape.iter().fold(0u32, |sum, it| sum.saturating_add(it.cores));
+        let scheduling = &mut request.scheduling;
+        (scheduling.cores_min, scheduling.cores) = (cores, cores.saturating_mul(at_once));
+        // Each run of the script counts as one cell on each of its cores.
+        let runs = if request.own_allocation.is_some() { lanes } else { 1 };
+        scheduling.cells = u64::from(scheduling.subtasks) * u64::from(cores / runs);
+        if request.shape.is_none() {
+            return;
+        }
+        scheduling.mem_bytes = shape.iter().map(|it| it.mem_bytes).max().unwrap_or(0);
+        if let Some(holds) = request.own_allocation.as_mut().map(std::sync::Arc::make_mut) {
+            let widest = shape.iter().max_by_key(|it| it.cores);
+            holds.nodes.nodes_min = shape.len() as u32;
+            holds.cores = widest.filter(|_| !demand.request.is_exclusive).map_or(0, |it| it.cores);
+            holds.resources = widest.map(|it| it.gres.clone()).unwrap_or_default();
+        } else {
+            request.nodes.nodes_min = shape.len() as u32;
+        }
     }
 
     /// Checks a waiting job's new time limit against its QOS and queues, one of which has to allow it. `ns` is 0 for no

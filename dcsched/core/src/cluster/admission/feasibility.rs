@@ -1,13 +1,10 @@
 //! Refuses a job that can never run on the nodes that its queue, constraint and reservation allow.
 
 use crate::cluster::{AllowList, Cluster, DecodedSubmission, JobSubmission, NodeId};
-use crate::job::MaxSubtaskNeed;
-use dc_model::cluster::NodeRequest;
+use crate::job::{JobSpec, MaxSubtaskNeed};
+use dc_model::cluster::MemoryRequest;
+use dc_model::syntax::size::format_size;
 use std::collections::BTreeSet;
-
-fn node_request_of(job: &JobSubmission) -> &NodeRequest {
-    job.resource_request.own_allocation.as_ref().map_or(&job.resource_request.nodes, |holds| &holds.nodes)
-}
 
 /// The nodes that a submitted job may use, for the check that it can ever run.
 struct EligibleNodes {
@@ -27,16 +24,24 @@ impl Cluster {
         let held = job.resource_request.own_allocation.iter().flat_map(|holds| &holds.nodes.only);
         // A step may name a node that its script has lost, and that was forgotten since.
         let only = job.resource_request.nodes.only.iter().filter(|_| job.resource_request.step.is_none());
-        if let Some(name) = only.chain(held).find(is_unknown).filter(|_| !self.durable.nodes.is_empty()) {
+        let required =
+            job.resource_request.shape.iter().flat_map(|shape| &shape.required_nodes).map(|it| &it.name);
+        if let Some(name) =
+            only.chain(held).chain(required).find(is_unknown).filter(|_| !self.durable.nodes.is_empty())
+        {
             return Err(format!("no node is called {name}: dcinfo lists them"));
-        }
-        if let Some(holds) = &job.resource_request.own_allocation {
-            self.check_allocation_fits(holds)?;
         }
         let (asked, queue) = (
             job.resource_request.policy(),
             self.queue_index.policy.find_queue(&job.resource_request.scheduling.queue).unwrap_or(0),
         );
+        if let Some(demand) = self.submitted_demand(&job.resource_request, queue) {
+            self.shape_on_idle_nodes(&job.resource_request, &demand, queue)?;
+            return self.check_providers_can_serve(job, job.decoded.spec(), queue);
+        }
+        if job.resource_request.allocation.is_none() {
+            self.check_subtask_memory(job.decoded.spec(), queue)?;
+        }
         if asked.constraint.is_empty() && asked.reservation.is_empty() && asked.queues.is_empty() {
             return self.check_fits_nodes(job, queue, self.unconstrained_nodes(job, queue));
         }
@@ -54,18 +59,46 @@ impl Cluster {
             .unwrap_or(Ok(()))
     }
 
+    /// Refuses a job with a subtask that asks for more memory than its queue allows.
+    fn check_subtask_memory(&self, spec: &JobSpec, queue: usize) -> Result<(), String> {
+        let gpus = spec.options.resources.get(dc_model::node::gres::GPU_KIND).unwrap_or(1);
+        let allowed = |cores: u32| match self.queue_index.policy.queues[queue].shape_rules.memory_max {
+            MemoryRequest::PerNode(bytes) => bytes,
+            MemoryRequest::PerCpu(bytes) => {
+                let sizes = self
+                    .queue_size(queue)
+                    .distinct_sizes
+                    .keys()
+                    .filter(|_| self.queue_index.policy.counts_threads);
+                let threads = sizes.map(|size| size.threads_per_core).max().unwrap_or(1);
+                bytes.saturating_mul(u64::from(cores) * u64::from(threads))
+            }
+            MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus.into()),
+            MemoryRequest::Default | MemoryRequest::All => u64::MAX,
+        };
+        match spec.needs.iter().find(|need| need.mem_bytes > 0 && need.mem_bytes > allowed(need.cores)) {
+            Some(need) => Err(format!(
+                "a subtask asks for {}, and its queue allows it {} (memory_max in dc.toml)",
+                format_size(need.mem_bytes),
+                format_size(allowed(need.cores))
+            )),
+            None => Ok(()),
+        }
+    }
+
     fn unconstrained_nodes(&self, job: &JobSubmission, queue: usize) -> EligibleNodes {
-        if let Some(id) =
-            job.resource_request.allocation.filter(|_| job.resource_request.own_allocation.is_none())
-        {
+        if let Some(id) = job.resource_request.allocation {
             let held = self
                 .durable
                 .allocations
                 .get(&id)
                 .map(|held| held.cpus_by_node.len() + held.missing_node_count());
             let task = job.resource_request.array_task;
-            let node_count =
-                held.map_or(usize::MAX, |held| held / task.map_or(1, |_| self.array_lane_count(id) as usize));
+            let node_count = match self.task_allocation(id, task) {
+                Some(task) => task.holdings.len(),
+                None => held
+                    .map_or(usize::MAX, |held| held / task.map_or(1, |_| self.array_lane_count(id) as usize)),
+            };
             return EligibleNodes {
                 only: None,
                 sizes: self.allocation_node_sizes(id, task),
@@ -88,34 +121,35 @@ impl Cluster {
     /// `None` if their sizes are unknown.
     fn constrained_nodes(&self, job: &JobSubmission, queue: usize, choice: usize) -> Option<EligibleNodes> {
         let (asked, policy) = (job.resource_request.policy(), &self.queue_index.policy);
-        let outer = job.resource_request.allocation.filter(|_| job.resource_request.own_allocation.is_none());
+        let outer = job.resource_request.allocation;
         let scope_text = match (asked.constraint.is_empty(), asked.reservation.is_empty()) {
             (false, true) => " within its --constraint",
             (true, false) => " within its reservation",
             (true, true) => " in its queue",
             (false, false) => " within its --constraint and reservation",
         };
-        let (request, mut only, mut sizes) = (node_request_of(job), BTreeSet::new(), Vec::new());
+        let (request, mut only, mut sizes) = (&job.resource_request.nodes, BTreeSet::new(), Vec::new());
         for (node, node_record) in &self.durable.nodes {
-            let pool = match outer {
-                Some(id) if !self.task_has_node(id, job.resource_request.array_task, *node) => None,
-                Some(id) => {
-                    self.allocation_cpus(id)?.get(node).map(|_| self.allocations.get(&id)?.pools.get(node))
-                }
-                None => {
-                    self.queue_has_node(queue, *node).then(|| self.nodes.get(node).map(|node| &node.cores))
-                }
-            };
-            if let Some(pool) = pool.filter(|_| {
-                request.allows_node(&node_record.name) && policy.allows_node(asked, choice, &node_record.name)
-            }) {
-                let pool = pool.filter(|pool| pool.core_count() > 0)?;
-                sizes.push((
-                    if outer.is_some() { pool.carved_core_count() } else { pool.core_count() },
-                    pool.memory_bytes(),
-                ));
-                only.insert(*node);
+            if !request.allows_node(&node_record.name)
+                || !policy.allows_node(asked, choice, &node_record.name)
+            {
+                continue;
             }
+            let task = job.resource_request.array_task;
+            let size = match outer {
+                Some(id) if !self.task_has_node(id, task, *node) || !self.script_holds_node(id, *node) => {
+                    continue;
+                }
+                Some(id) => {
+                    let of_task = self.task_allocation(id, task).map(|task| &task.pools);
+                    let pool = of_task.or_else(|| Some(&self.allocations.get(&id)?.pools))?.get(node)?;
+                    (pool.carved_core_count(), pool.memory_bytes())
+                }
+                None if !self.queue_has_node(queue, *node) => continue,
+                None => node_record.size.as_ref().map(|size| (size.cores, size.mem_bytes))?,
+            };
+            sizes.push(size);
+            only.insert(*node);
         }
         let may_grow = outer.is_none() && request.only.is_empty();
         sizes.extend(
@@ -124,14 +158,7 @@ impl Cluster {
         if sizes.is_empty() && may_grow && self.may_suitable_node_join(asked, choice, queue) {
             return None;
         }
-        let each = job.resource_request.own_allocation.as_ref().map_or(0, |holds| holds.cores);
-        let large = sizes.iter().filter(|(cores, _)| *cores >= each).count();
-        Some(EligibleNodes {
-            only: Some(only),
-            node_count: if large > 0 { large } else { sizes.len() },
-            sizes,
-            scope_text,
-        })
+        Some(EligibleNodes { only: Some(only), node_count: sizes.len(), sizes, scope_text })
     }
 
     fn check_fits_nodes(
@@ -141,7 +168,7 @@ impl Cluster {
         eligible_nodes: EligibleNodes,
     ) -> Result<(), String> {
         let (EligibleNodes { only, sizes, node_count, scope_text }, request) =
-            (eligible_nodes, node_request_of(job));
+            (eligible_nodes, &job.resource_request.nodes);
         if sizes.is_empty() {
             return Ok(());
         }
@@ -149,8 +176,7 @@ impl Cluster {
             DecodedSubmission::Small(spec) => (&**spec, MaxSubtaskNeed::from_needs(&spec.needs)),
             DecodedSubmission::Large(job) => (job.spec(), job.max_need()),
         };
-        let is_step =
-            job.resource_request.allocation.is_some() && job.resource_request.own_allocation.is_none();
+        let is_step = job.resource_request.allocation.is_some();
         self.check_gres_fits(job, spec, |node| match &only {
             Some(only) => only.contains(&node),
             None => {
@@ -159,12 +185,10 @@ impl Cluster {
         })?;
         let is_on_one = spec.is_gang() && !spec.may_span_nodes() && !spec.options.oversubscribe;
         let cores = if is_on_one { most.cores.saturating_mul(spec.ranks_min()) } else { most.cores };
-        let cores = cores.max(job.resource_request.own_allocation.as_ref().map_or(0, |holds| holds.cores));
         let largest = sizes.iter().map(|(cores, _)| *cores).max().unwrap_or(0);
         if cores > largest {
             let what = match spec.is_gang() {
                 true => "an MPI kernel's ranks run on one node",
-                false if job.resource_request.own_allocation.is_some() => "spread it over more nodes with -N",
                 false => "a subtask runs on one node",
             };
             return Err(format!(

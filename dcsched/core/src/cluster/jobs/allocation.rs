@@ -1,4 +1,4 @@
-//! Allocations that users ask for: a number of cores on each of several nodes, held until they are released
+//! Allocations that users ask for: cores, memory and devices on several nodes, held until they are released
 //! or their time limit ends, whether anything runs there or not. An allocation gets all its nodes at once, or
 //! nothing. Jobs that are submitted into it take their cores from it, one after another or at the same time;
 //! every other job takes them from the cluster. docs/design/cluster-states.md has the table.
@@ -6,9 +6,8 @@
 use crate::cluster::state::core_pool::NodeCorePool;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{AllocationSubmission, ClientRequestId, Cluster, ClusterAction, JobId, NodeId};
-use crate::job::GangShape;
-use dc_model::cluster::{AllocationRequest, ClusterRecord};
-use dc_model::{StopReason, Tick, exit};
+use dc_model::cluster::{ClusterRecord, NodeHolding, ResourceRequest};
+use dc_model::{CpuSet, GresDevice, StopReason, Tick, exit};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Stop reason for the jobs of a released allocation: as by SIGTERM.
@@ -51,6 +50,9 @@ impl Cluster {
         if let Some(own) = self.step_pools_key(id) {
             return self.steps.pools.get(&own);
         }
+        if let Some(task) = self.task_allocations.of_inner_job(id) {
+            return Some(&task.pools);
+        }
         let Some(live) = self.allocations.get(&allocation) else {
             return self.gathers.get(&allocation).map(|gather| &gather.pools);
         };
@@ -60,6 +62,10 @@ impl Cluster {
     /// Cores and memory in bytes that an allocation holds on each of its nodes, or on those of an array's task; empty
     /// while one of its nodes is away.
     pub(crate) fn allocation_node_sizes(&self, allocation: JobId, task: Option<u32>) -> Vec<(u32, u64)> {
+        if let Some(task) = self.task_allocation(allocation, task) {
+            let pools = task.pools.values().filter(|_| task.pools.len() == task.holdings.len());
+            return pools.map(|cores| (cores.carved_core_count(), cores.memory_bytes())).collect();
+        }
         let held = self
             .durable
             .allocations
@@ -83,7 +89,12 @@ impl Cluster {
         if let Some(own) = self.step_pools_key(id) {
             return self.steps.pools.get_mut(&own)?.get_mut(&node);
         }
+        if self.task_allocations.of_inner_job(id).is_some() {
+            return self.task_allocations.of_inner_job_mut(id)?.pools.get_mut(&node);
+        }
         match self.allocation_of(id) {
+            // The core of a task's script is one of the task's allocation.
+            None if self.has_task_allocations(id) => None,
             Some(allocation) => {
                 let Some(live) = self.allocations.get_mut(&allocation) else {
                     return self.gathers.get_mut(&allocation)?.pools.get_mut(&node);
@@ -142,7 +153,11 @@ impl Cluster {
         if !self.has_disk_space {
             return out.push(refused("the scheduler's disk is full: try again later".to_owned()));
         }
-        if let Err(text) = self.check_allocation_fits(&resource_request) {
+        let as_job =
+            ResourceRequest { own_allocation: Some(resource_request.clone()), ..ResourceRequest::default() };
+        if let Some(Err(text)) =
+            self.submitted_demand(&as_job, 0).map(|it| self.shape_on_idle_nodes(&as_job, &it, 0))
+        {
             return out.push(refused(text));
         }
         let allocation = self.durable.last_job + 1;
@@ -152,17 +167,6 @@ impl Cluster {
         self.pending_jobs.insert(allocation);
         self.needs_pass = true;
         self.request_sync(out);
-    }
-
-    /// Refuses an allocation with more cores on a node than the largest node has.
-    pub(crate) fn check_allocation_fits(&self, request: &AllocationRequest) -> Result<(), String> {
-        let on_demand = self.on_demand.sizes.iter().map(|(cores, _)| *cores);
-        let most =
-            self.nodes.values().map(|node| node.cores.core_count()).chain(on_demand).max().unwrap_or(0);
-        if request.cores > most && most > 0 {
-            return Err(format!("it wants {} cores on a node, and the largest has {most}", request.cores));
-        }
-        Ok(())
     }
 
     /// Answers allocation requests whose records are on disk.
@@ -187,8 +191,6 @@ impl Cluster {
         out: &mut Vec<ClusterAction>,
     ) -> bool {
         let Some(allocation) = self.durable.allocations.get(&id) else { return true };
-        let (request, cores_per_node) = (allocation.request.nodes.clone(), allocation.request.cores);
-        let resources = allocation.request.resources.clone();
         let (count, has_started) = (allocation.missing_node_count(), allocation.started_at.is_some());
         if count == 0 || self.durable.jobs.get(&id).is_some_and(|script| script.end.is_some()) {
             self.dequeue_allocation(id);
@@ -197,25 +199,20 @@ impl Cluster {
         if self.has_lost_client(id) {
             return false;
         }
-        let free = self.nodes_for_allocation(id, scan_budget);
-        if free.len() < count || self.is_client_absent(id) {
-            let whole = crate::cluster::scheduling::backfill::WholeJobRequest {
-                nodes_min: count,
-                cores_per_node,
-                ranks: GangShape::default(),
-                is_exclusive: cores_per_node == 0,
-            };
-            self.reserve_for_backfill(id, &request, whole);
+        let node_count = has_started.then(|| allocation.node_count() as u32);
+        let Some(demand) = self.shape_demand(id) else { return false };
+        let shape = self.shape_on_free_nodes(id, &demand, scan_budget).filter(|_| !self.is_client_absent(id));
+        let Some(shape) = shape else {
+            self.reserve_shape_for_backfill(id, demand);
             return false;
-        }
-        for node in free {
-            let Some(of) = self.nodes.get(&node).map(|node| &node.cores) else { continue };
-            let (picked, devices) = match cores_per_node {
-                0 => (of.pick_free_cores(of.free_count()), of.device_pool.free.clone()),
-                _ => of.pick_with_devices(cores_per_node, &resources, 1),
-            };
-            let cpus = of.cpus_of(&picked);
-            self.commit_record(ClusterRecord::AllocationHolds { allocation: id, node, cpus, devices }, out);
+        };
+        let had = self.allocation_cpus(id).map_or(0, |held| held.len() as u32);
+        for NodeHolding { node, cpus, devices, mut share } in self.pick_holdings(id, &demand, &shape) {
+            share.node_count = node_count.unwrap_or(had + share.node_count);
+            self.commit_record(
+                ClusterRecord::AllocationHolds { allocation: id, node, cpus, devices, share: Some(share) },
+                out,
+            );
             self.carve_allocation_cores(id, node);
         }
         self.dequeue_allocation(id);
@@ -229,41 +226,6 @@ impl Cluster {
         self.set_allocation_deadline(id);
         out.push(ClusterAction::AllocationGranted { allocation: id });
         true
-    }
-
-    /// Returns free nodes that a waiting allocation could get now; fewer than it lacks if there are not enough.
-    pub(crate) fn nodes_for_allocation(&self, id: JobId, scan_budget: &mut u32) -> Vec<NodeId> {
-        let Some(allocation) = self.durable.allocations.get(&id).filter(|it| it.missing_node_count() > 0)
-        else {
-            return Vec::new();
-        };
-        let (request, cores, count) =
-            (&allocation.request.nodes, allocation.request.cores, allocation.missing_node_count());
-        let cores_max = self.queue_index.eligibility.map_or(u64::MAX, |eligibility| eligibility.cores_left)
-            / count as u64;
-        let mem_bytes = self.requested_memory_bytes(id);
-        let least = self
-            .queue_index
-            .eligibility
-            .filter(|_| cores == 0)
-            .map_or(cores, |eligibility| self.queue_size(eligibility.queue).smallest_node_cores);
-        let is_free = |node: &NodeId| {
-            *scan_budget = scan_budget.saturating_sub(1);
-            let free = self.free_cores_for(id, *node);
-            free >= least
-                && self.nodes.get(node).map(|node| &node.cores).is_some_and(|of| {
-                    let needed = if cores == 0 { of.core_count() } else { cores };
-                    u64::from(needed) <= cores_max
-                        && free >= needed
-                        && of.memory_free_bytes() >= mem_bytes
-                        && self.ranks_fitting_free_gres(id, of) > 0
-                        && self.ranks_fitting_spare(id, *node, of.memory_share(needed), 1) > 0
-                        && self.can_use_node(id, request, *node)
-                })
-        };
-        let large = self.free_nodes.iter().take_while(|(free, ..)| free.0 >= least).map(|(.., node)| *node);
-        let are_enough = large.clone().nth(count - 1).is_some();
-        if are_enough { large.filter(is_free).take(count).collect() } else { Vec::new() }
     }
 
     /// The memory that a script needs on each node, or another job for one subtask.
@@ -283,32 +245,52 @@ impl Cluster {
 
     /// Takes the cores that an allocation holds out of the node's pool.
     fn carve_allocation_cores(&mut self, id: JobId, node_id: NodeId) {
-        let cpus =
-            self.durable.allocations.get(&id).and_then(|allocation| allocation.cpus_by_node.get(&node_id));
-        let (Some(cpus), Some(node)) = (cpus, self.nodes.get_mut(&node_id)) else { return };
-        let Some(live) = self.allocations.get_mut(&id).filter(|live| !live.pools.contains_key(&node_id))
-        else {
-            return;
-        };
-        let mut cores = node.cores.cores_with_cpus(cpus);
-        cores.retain(|core| node.cores.are_free(&[*core]));
-        if cores.is_empty() {
+        let Some(held) = self.durable.allocations.get(&id) else { return };
+        let Some(cpus) = held.cpus_by_node.get(&node_id).cloned() else { return };
+        if self.allocations.get(&id).is_none_or(|live| live.pools.contains_key(&node_id)) {
             return;
         }
-        let devices =
-            self.durable.allocations.get(&id).and_then(|allocation| allocation.devices.get(&node_id));
-        node.cores.device_pool.assign_with_cores(&cores, devices.cloned().unwrap_or_default());
-        let carved = node.cores.carve_out_pool(&cores);
+        let devices = held.devices.get(&node_id).cloned().unwrap_or_default();
+        let mem_bytes = held.shares.get(&node_id).map(|share| share.mem_bytes).or_else(|| {
+            // An earlier release held the cores' share, and let the script use what it had asked for.
+            let pool = &self.nodes.get(&node_id)?.cores;
+            let asked =
+                self.durable.jobs.get(&id).map_or(0, |entry| entry.resource_request.scheduling.mem_bytes);
+            Some(pool.memory_share(pool.cores_with_cpus(&cpus).len() as u32).max(asked))
+        });
+        let Some(carved) = self.carve_from_node(id, node_id, (&cpus, devices, mem_bytes.unwrap_or(0))) else {
+            return;
+        };
+        let (Some(live), Some(node)) = (self.allocations.get_mut(&id), self.nodes.get(&node_id)) else {
+            return;
+        };
         if self.durable.jobs.contains_key(&id) {
             // The script's memory is a limit, and is not counted a second time.
             live.script_pools.insert(node_id, carved.with_memory(node.cores.memory_bytes()));
         }
-        let taken = ResourceAmount::from_carved_pool(&carved);
         live.pools.insert(node_id, carved);
+    }
+
+    /// Takes CPUs, devices and memory out of a node's pool, and returns them as a pool of their own.
+    pub(crate) fn carve_from_node(
+        &mut self,
+        id: JobId,
+        node_id: NodeId,
+        (cpus, devices, mem_bytes): (&CpuSet, Vec<GresDevice>, u64),
+    ) -> Option<NodeCorePool> {
+        let node = self.nodes.get_mut(&node_id)?;
+        let mut cores = node.cores.cores_with_cpus(cpus);
+        cores.retain(|core| node.cores.are_free(&[*core]));
+        if cores.is_empty() {
+            return None;
+        }
+        node.cores.device_pool.assign_with_cores(&cores, devices);
+        let carved = node.cores.carve_with_memory(&cores, mem_bytes);
         node.jobs.insert(id);
         self.pending_jobs.mark_changed(id);
-        self.track_taken_resources(node_id, &taken);
+        self.track_taken_resources(node_id, &ResourceAmount::from_carved_pool(&carved));
         self.update_free_node(node_id);
+        Some(carved)
     }
 
     /// Gives allocations back their cores on a node that has just registered with all cores free, before any job can
@@ -319,6 +301,7 @@ impl Cluster {
         for id in holders.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.carve_allocation_cores(id, node);
         }
+        self.restore_task_cores(node);
         self.needs_pass = true;
     }
 
@@ -330,6 +313,11 @@ impl Cluster {
             if live.release_node(*id, node_id, node) {
                 self.pending_jobs.mark_changed(*id);
             }
+        }
+        for (array, pool) in self.task_allocations.take_pools_on(node_id) {
+            node.cores.merge_carved_pool(&pool);
+            node.jobs.remove(&array);
+            self.pending_jobs.mark_changed(array);
         }
         self.update_free_node(node_id);
     }
@@ -447,6 +435,7 @@ impl Cluster {
     /// Adds a job to its allocation, which lasts until all its jobs have ended.
     pub(crate) fn enter_allocation(&mut self, job: JobId) {
         self.register_step(job);
+        self.enter_task_allocation(job);
         let allocation = self.allocation_of(job);
         if let Some(live) = allocation.and_then(|id| self.allocations.get_mut(&id)) {
             live.jobs.insert(job);
@@ -456,6 +445,7 @@ impl Cluster {
     /// Removes an ended job from its allocation. The end of a script also frees the script's allocation.
     pub(crate) fn leave_allocation(&mut self, now: Tick, job: JobId, out: &mut Vec<ClusterAction>) {
         self.clean_up_steps(now, job, out);
+        self.leave_task_allocation(now, job, out);
         let Some(id) = self.allocation_of(job) else { return };
         if let Some(live) = self.allocations.get_mut(&id) {
             live.jobs.remove(&job);
@@ -503,7 +493,7 @@ impl Cluster {
 
     /// Removes a job from a node on which it has no cores left.
     pub(crate) fn remove_job_from_node(&mut self, id: JobId, node: NodeId) {
-        let holds = self.allocations.get(&id).is_some_and(|live| live.pools.contains_key(&node));
+        let holds = self.allocation_cores_on(id, node) > 0;
         let Some(node) = self.nodes.get_mut(&node) else { return };
         node.stop_signals.remove(&id);
         if !holds {
@@ -521,6 +511,12 @@ impl Cluster {
         match self.durable.allocations.get(&id) {
             Some(allocation) if allocation.uid != uid => Err(format!("allocation {id} is another user's")),
             Some(allocation) if !allocation.is_freed && !self.is_being_requeued(id) && !is_between_runs() => {
+                Ok(())
+            }
+            None if self
+                .job(id)
+                .is_some_and(|it| it.uid() == uid && it.resource_request().has_task_allocations()) =>
+            {
                 Ok(())
             }
             _ => Err(format!("there is no allocation {id} any more")),

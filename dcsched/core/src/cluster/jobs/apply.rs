@@ -59,6 +59,7 @@ impl Cluster {
             self.apply_job_action(now, id, action, out);
         }
         self.scratch_actions = actions;
+        self.release_task_allocations(now, id, out);
         self.acknowledge_gang_reports(id, out);
         self.downtime.mark_changed(id);
         self.update_job_demand(id);
@@ -120,6 +121,7 @@ impl Cluster {
             JobAction::Sync => self.request_sync(out),
             JobAction::Launch { subtask, attempt, rank, mut placement, before, after } => {
                 self.widen_placement_in_allocation(id, &mut placement);
+                self.on_task_launch((id, subtask), &mut placement, out);
                 let Some(node) = self.prepare_launch(now, id, placement.node_share, out) else { return };
                 out.push(ClusterAction::Launch {
                     node,

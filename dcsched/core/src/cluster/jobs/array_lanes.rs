@@ -1,4 +1,4 @@
-//! Arrays whose tasks have several nodes. The nodes of such an array's allocation are divided into lanes, each of which
+//! Arrays whose tasks have several nodes, as clients of protocol 6 submit them. The nodes of such an array's allocation are divided into lanes, each of which
 //! runs one task at a time and the jobs that this task submits. docs/design/cluster-states.md has the rules.
 
 use super::step::script_subtask;
@@ -93,6 +93,9 @@ impl Cluster {
     /// `None`.
     #[must_use]
     pub fn task_has_node(&self, id: JobId, task: Option<u32>, node: NodeId) -> bool {
+        if let Some(own) = self.task_allocation(id, task) {
+            return own.holdings.iter().any(|it| it.node == node);
+        }
         let first = task.and_then(|_| {
             let job = self.decoded_job(id)?;
             Some(job.durable().subtasks.get(script_subtask(job, task)?.index())?.node)
@@ -119,6 +122,8 @@ impl Cluster {
     /// The jobs that a task has submitted and that have not ended, without its srun steps.
     pub(crate) fn jobs_of_task(&self, array: JobId, index: u32) -> impl Iterator<Item = JobId> + '_ {
         let inside = self.allocations.get(&array).into_iter().flat_map(|live| &live.jobs);
+        let inside =
+            inside.chain(self.task_allocation(array, Some(index)).into_iter().flat_map(|task| &task.jobs));
         inside.copied().filter(move |id| self.array_task_of(*id) == Some(index))
     }
 
@@ -127,6 +132,9 @@ impl Cluster {
         match request.allocation.zip(request.array_task) {
             Some((array, index)) if self.placement_of(array, Some(index)).is_none() => {
                 Err(format!("task {array}_{index} does not run: submit the job from a running task"))
+            }
+            None if request.allocation.is_some_and(|array| self.has_task_allocations(array)) => {
+                Err("only a running task of an array can submit a job into it".to_owned())
             }
             _ => Ok(()),
         }

@@ -79,7 +79,8 @@ fn is_killed(world: &TestCluster, key: u8) -> bool {
 
 /// The nodes of each running task.
 fn nodes_by_task(world: &TestCluster, array: JobId) -> Vec<Vec<NodeId>> {
-    let lane = |first| world.cluster.nodes_of_script(array, first).into_iter().map(|it| it.0).collect();
+    let lane =
+        |first| world.cluster.nodes_of_script(array, None, first).into_iter().map(|it| it.node).collect();
     world.nodes_of(array).into_iter().map(lane).collect()
 }
 

@@ -8,7 +8,6 @@ use crate::cluster::{Cluster, ClusterAction, JobId, JobSubmission, NodeId};
 use crate::core_pool::RankPlacement;
 use crate::job::{Job, JobEvent, JobSpec, MaxSubtaskNeed};
 use dc_model::cluster::{ResourceRequest, StepRequest};
-use dc_model::syntax::hostlist;
 use dc_model::{CpuBind, GresCounts, GresDevice, Record, StopReason, SubtaskId, Tick, slurm};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -57,6 +56,12 @@ pub(crate) fn script_subtask(script: &Job, task: Option<u32>) -> Option<SubtaskI
     }
 }
 
+/// A step's tasks in order, as runs of (index among its nodes, number of tasks).
+fn task_runs(tasks: u32, request: &ResourceRequest, step: &StepRequest) -> Vec<(u32, u32)> {
+    let even = || slurm::task_runs(tasks, request.nodes.nodes_min, step.plane);
+    request.step_layout.as_ref().map_or_else(even, |layout| layout.task_runs.clone())
+}
+
 /// The cores and devices that a step needs on one node.
 struct StepNodeDemand {
     tasks: u32,
@@ -68,7 +73,8 @@ struct StepNodeDemand {
 impl StepNodeDemand {
     fn for_all_nodes(spec: &JobSpec, request: &ResourceRequest, step: &StepRequest) -> Vec<Self> {
         let (each, options) = (MaxSubtaskNeed::from_needs(&spec.needs).cores, &spec.options);
-        let share = |tasks: u32| Self {
+        let own_devices = |at: usize| request.step_layout.as_ref()?.resources.get(at);
+        let share = |(at, tasks): (usize, u32)| Self {
             tasks,
             // CPUs by number may be any of the script's.
             cores: if matches!(spec.bind(), CpuBind::Fixed(_)) {
@@ -76,13 +82,16 @@ impl StepNodeDemand {
             } else {
                 tasks.saturating_mul(each)
             },
-            devices: step
-                .resources
-                .clone()
+            devices: own_devices(at)
+                .or(step.resources.as_ref())
+                .cloned()
                 .map_or_else(|| (options.resources.clone(), tasks), |all| (all, 1)),
         };
-        let runs = slurm::task_runs(options.ranks, request.nodes.nodes_min, step.plane);
-        slurm::tasks_per_node(&runs).into_iter().map(share).collect()
+        slurm::tasks_per_node(&task_runs(options.ranks, request, step))
+            .into_iter()
+            .enumerate()
+            .map(share)
+            .collect()
     }
 
     /// The number of cores that a step would take from this node's pool; `None` unless those cores and the step's
@@ -130,6 +139,7 @@ impl Cluster {
         let range = ((script, task), 0)..=((script, task.or(Some(u32::MAX))), JobId::MAX);
         let mut ids: BTreeSet<JobId> = self.steps.unfinished.range(range).map(|(_, id)| *id).collect();
         let held = self.allocations.get(&script).into_iter().flat_map(|live| &live.jobs);
+        let held = held.chain(self.task_allocations.of_array(script).flat_map(|task| &task.jobs));
         let is_of_other = |id: JobId| task.zip(self.array_task_of(id)).is_some_and(|(task, its)| its != task);
         ids.extend(
             held.filter(|id| **id != script && self.step_request_of(**id).is_none() && !is_of_other(**id)),
@@ -168,25 +178,11 @@ impl Cluster {
         };
         self.allocation_cpus(script)
             .is_some_and(|holds| holds.keys().any(|node| self.unreported_nodes.contains(node)))
+            || self
+                .task_allocation(script, task)
+                .is_some_and(|task| task.holdings.iter().any(|it| self.unreported_nodes.contains(&it.node)))
             || is_unknown() == Some(true)
             || self.is_moving_placeholder(script)
-    }
-
-    /// The nodes of a script or task that runs on `node`, with its cores on each. That node is the first.
-    #[must_use]
-    pub fn nodes_of_script(&self, script: JobId, node: NodeId) -> Vec<(NodeId, u32)> {
-        let Some(view) = self.job(script) else { return Vec::new() };
-        let Some(options) = view.job().map(|job| &job.spec().options) else { return Vec::new() };
-        if view.resource_request().own_allocation.is_none() {
-            let whole = self.nodes.get(&node).filter(|_| view.resource_request().nodes.exclusive);
-            return vec![(node, whole.map_or(options.cores, |it| it.cores.core_count()))];
-        }
-        let mut own: Vec<_> = self
-            .allocation_cores(script)
-            .filter(|(id, _)| self.are_in_same_lane(script, node, *id))
-            .collect();
-        own.sort_by_key(|(id, _)| (*id != node, hostlist::natural_sort_key(self.node_name(*id))));
-        own
     }
 
     #[must_use]
@@ -202,6 +198,11 @@ impl Cluster {
             && spec.may_span_nodes()
             && spec.needs.len() == spec.options.ranks as usize
             && (1..=spec.options.ranks).contains(&request.nodes.nodes_min)
+            && request
+                .step_layout
+                .as_ref()
+                .is_none_or(|it| it.is_valid_for(spec.options.ranks, request.nodes.nodes_min))
+            && request.shape.is_none()
             && request.own_allocation.is_none();
         let (Some(id), Some(mut step), true) =
             (request.allocation, request.step.as_deref().cloned(), is_step)
@@ -214,14 +215,16 @@ impl Cluster {
         let at = self.placement_of(id, step.task).filter(|_| is_own && !self.is_being_requeued(id));
         let at = at.ok_or("Job/step already completing or completed")?;
         step.number = self.steps.counts.get(&(id, step.task)).copied().unwrap_or(0);
-        (step.cpus, step.devices) = match self.durable.allocations.contains_key(&id) {
-            true => Default::default(),
-            false => (at.cpus.clone(), at.devices.clone()),
-        };
+        (step.cpus, step.devices) =
+            match self.durable.allocations.contains_key(&id) || self.has_task_allocations(id) {
+                true => Default::default(),
+                false => (at.cpus.clone(), at.devices.clone()),
+            };
         request.no_kill &= self.job(id).is_some_and(|script| script.resource_request().no_kill);
-        let own = self.nodes_of_script(id, at.node);
-        let is_own = |name: &String| own.iter().any(|(node, _)| self.node_name(*node) == name);
-        let has_lost_node = self.durable.allocations.get(&id).is_some_and(|held| held.has_lost_node);
+        let own = self.nodes_of_script(id, step.task, at.node);
+        let is_own = |name: &String| own.iter().any(|it| self.node_name(it.node) == name);
+        let has_lost_node = self.durable.allocations.get(&id).is_some_and(|held| held.has_lost_node)
+            || self.task_allocation(id, step.task).is_some_and(|task| task.pools.len() < task.holdings.len());
         // The script's variables still name a lost node. `place_step` decides if the step can do without it.
         let names_lost_node = has_lost_node && !request.nodes.only.iter().all(is_own);
         request.nodes.only.retain(|name| names_lost_node || is_own(name));
@@ -261,15 +264,22 @@ impl Cluster {
         request: &'a ResourceRequest,
         step: &'a StepRequest,
     ) -> impl Iterator<Item = (NodeId, NodeCorePool)> + 'a {
+        let task = self.task_allocation(script, step.task);
         self.step_nodes(request).filter_map(move |node| {
-            let (cpus, devices) = match self.durable.allocations.get(&script) {
-                Some(held) => {
+            let (cpus, devices) = match (self.durable.allocations.get(&script), task) {
+                (Some(held), _) => {
                     (held.cpus_by_node.get(&node)?, held.devices.get(&node).map_or(&[][..], |all| all))
                 }
-                None => (&step.cpus, &step.devices[..]),
+                (None, Some(task)) => {
+                    task.holdings.iter().find(|it| it.node == node).map(|it| (&it.cpus, &it.devices[..]))?
+                }
+                (None, None) => (&step.cpus, &step.devices[..]),
             };
             let all = &self.nodes.get(&node).filter(|it| it.cores.core_count() > 0)?.cores;
-            Some((node, all.shared_pool(cpus, devices)))
+            Some(match self.shape_of(script).is_some_and(|shape| shape.counts_threads) {
+                true => (node, all.by_thread().shared_pool(cpus, devices)),
+                false => (node, all.shared_pool(cpus, devices)),
+            })
         })
     }
 
@@ -279,15 +289,19 @@ impl Cluster {
             return None;
         }
         let (script, _, step) = self.step_request_of(id)?;
-        let holds = self
-            .durable
-            .jobs
-            .get(&script.0)
-            .is_some_and(|entry| entry.resource_request.own_allocation.is_some());
+        // The steps of a script that counts threads have pools of threads.
+        let holds = self.durable.jobs.get(&script.0).map(|entry| &entry.resource_request).is_some_and(|it| {
+            (it.own_allocation.is_some() || it.has_task_allocations())
+                && it.shape.as_ref().is_none_or(|shape| !shape.counts_threads)
+        });
         (step.overlaps || !holds).then_some((script, step.overlaps.then_some(id)))
     }
 
+    /// Whether the jobs in a script have different pools.
     pub(crate) fn has_steps_with_pools(&self, script: JobId) -> bool {
+        if self.task_allocations.has_any_of(script) {
+            return true;
+        }
         let mut steps =
             self.steps.unfinished.range(((script, None), 0)..=((script, Some(u32::MAX)), JobId::MAX));
         steps.any(|(_, id)| self.step_pools_key(*id).is_some())
@@ -408,11 +422,7 @@ impl Cluster {
         chosen: impl Fn(usize) -> Option<(NodeId, u32)>,
     ) -> Vec<JobEvent> {
         let Some((_, request, step)) = self.step_request_of(id) else { return Vec::new() };
-        let runs = slurm::task_runs(
-            shares.iter().map(|share| share.tasks).sum(),
-            request.nodes.nodes_min,
-            step.plane,
-        );
+        let runs = task_runs(shares.iter().map(|share| share.tasks).sum(), request, step);
         let (turn, is_shared) = (if step.overlaps { step.number } else { 0 }, step.resources.is_some());
         let (mut events, mut served) = (Vec::new(), BTreeSet::new());
         // Ranks get their slots in the order of the node shares, so each run of tasks is one node share.
@@ -504,11 +514,14 @@ impl Cluster {
         if let Record::Done { subtask, .. }
         | Record::AttemptFailed { subtask, .. }
         | Record::GivenUp { subtask, .. } = record
-            && (!self.steps.counts.is_empty() || self.allocations.contains_key(&id))
+            && (!self.steps.counts.is_empty()
+                || self.allocations.contains_key(&id)
+                || self.task_allocations.has_any_of(id))
             && let Some(array) = self.job(id).and_then(|view| view.job()?.spec().options.array.as_ref())
         {
             // No task is launched beside the steps of a lost run, and an allocation keeps their cores.
-            let has_time = matches!(record, Record::GivenUp { .. }) && self.allocation_cpus(id).is_some();
+            let has_time = matches!(record, Record::GivenUp { .. })
+                && (self.allocation_cpus(id).is_some() || self.task_allocations.has_any_of(id));
             let reason = if has_time { super::allocation::STOPPED_BY_SIGTERM } else { STOPPED_BY_SIGKILL };
             self.end_steps(now, (id, array.index(*subtask)), reason, out);
         }

@@ -152,6 +152,12 @@ impl Cluster {
                 ..demand
             });
         }
+        if entry.resource_request.has_task_allocations() {
+            let (nodes, scheduling) = (request.nodes_min.max(1), &entry.resource_request.scheduling);
+            let (pieces_min, cores) = (u64::from(nodes), scheduling.cores_min.div_ceil(nodes));
+            let pieces = pieces_min * live.core_demand().cores.max(1);
+            return Some(ProviderJobDemand { pieces, pieces_min, cores, nodes_min: nodes, ..demand });
+        }
         demand.per_node = request.ranks_per_node;
         demand.nodes_min =
             if live.node_shares.is_empty() { request.nodes_min.min(self.nodes_needed(id)) } else { 0 };

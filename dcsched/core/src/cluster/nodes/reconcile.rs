@@ -36,11 +36,27 @@ impl Cluster {
         for allocation in torn.map(|(id, _)| *id).collect::<Vec<_>>() {
             self.commit_record(ClusterRecord::AllocationBegan { allocation, at: now }, out);
         }
+        // Or only some of the former: what is missing may not be free any more, and the shape is chosen anew.
+        let partial = self
+            .durable
+            .allocations
+            .iter()
+            .filter(|(_, it)| it.started_at.is_none() && it.shape_nodes.is_some());
+        let partial = partial.flat_map(|(id, it)| it.cpus_by_node.keys().map(|node| (*id, *node)));
+        for (allocation, node) in partial.collect::<Vec<_>>() {
+            self.commit_record(ClusterRecord::AllocationDrops { allocation, node }, out);
+        }
         self.recover_allocations();
+        self.task_allocations =
+            super::super::jobs::task_allocations::TaskAllocations::recover(&self.durable.task_holdings);
         for id in self.durable.jobs.keys().copied().collect::<Vec<_>>() {
             self.recover_job(now, id, out);
         }
         self.resume_freeing_allocations(now, out);
+        self.task_allocations
+            .arrays()
+            .into_iter()
+            .for_each(|array| self.release_task_allocations(now, array, out));
         self.stop_gathers(now, out);
         self.rebuild_queue_index(out);
         for id in self.unreconciled_jobs.clone() {
@@ -88,6 +104,11 @@ impl Cluster {
             live.register(now, &registration, self.config.lease_ns);
             live.away_since.get_or_insert(away_since);
         }
+        let size = self.nodes.get(&id).map(|live| live.cores.size());
+        if let Some(size) = size.filter(|size| self.node_size(id) != Some(size)) {
+            self.commit_record(ClusterRecord::NodeSized { node: id, size }, out);
+        }
+        self.update_node_tier(id);
         self.restore_allocation_cores(id);
         self.notify_node_usability(now, id, out);
         // The lease must be durable before anything is launched on the node.
@@ -189,7 +210,9 @@ impl Cluster {
             self.record_job_start(now, id, out);
             self.step_job_with_events(now, id, ran, out);
         }
-        if self.job_with_gres(id).is_some_and(|job| !job.spec().is_gang()) {
+        if self.has_task_allocations(id) {
+            adoptable.iter().for_each(|held| self.adopt_task(now, id, (node, uuid), held, out));
+        } else if self.job_with_gres(id).is_some_and(|job| !job.spec().is_gang()) {
             // One node share for each rank, which then has exactly the devices that the rank uses.
             adoptable.sort_by(|a, b| a.devices.cmp(&b.devices));
             for rank in adoptable.chunk_by(|a, b| a.devices == b.devices) {
@@ -239,7 +262,9 @@ impl Cluster {
                 let free = pool.pick_free_cores(pool.free_count());
                 free.into_iter().filter(|core| !all.contains(core)).take(wanted as usize).collect()
             } else {
-                pool.cores_with_cpus(&held.cpus)
+                // A script with a shape is bound to all its cores on the node, and its job needs only one.
+                let most = if self.allocations.contains_key(&id) { wanted as usize } else { usize::MAX };
+                pool.cores_with_cpus(&held.cpus).into_iter().take(most).collect::<Vec<_>>()
             };
             let is_possible = !cores.is_empty() && pool.are_free(&cores);
             if is_possible {

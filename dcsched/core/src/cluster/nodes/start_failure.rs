@@ -48,11 +48,7 @@ impl Cluster {
             return false;
         };
         let Some(most) = live.job.as_ref().map(|job| job.max_need()) else { return false };
-        let request = entry
-            .resource_request
-            .own_allocation
-            .as_ref()
-            .map_or(&entry.resource_request.nodes, |holds| &holds.nodes);
+        let request = entry.resource_request.node_request();
         let is_step = self.is_step(id);
         let cores = |(node, there): (&NodeId, &crate::cluster::state::live_node::LiveNode)| {
             let pool = if is_step { self.core_pool_for_job(id, *node)? } else { &there.cores };

@@ -200,7 +200,7 @@ impl Cluster {
     /// The number of cores that a preempting job already has on each node where it has claimed cores.
     pub(crate) fn cores_on_claimed_nodes(&self, id: JobId) -> Vec<(NodeId, u32)> {
         let nodes = self.preemption.claim_of(id).into_iter().flat_map(|claim| claim.claimed.keys());
-        nodes.map(|node| (*node, self.cores_on(id, *node))).collect()
+        nodes.map(|node| (*node, self.cores_on(id, *node).max(self.allocation_cores_on(id, *node)))).collect()
     }
 
     /// Reduces a job's preemption claim by the cores that it has got since. `had` holds its earlier core count on each

@@ -74,7 +74,8 @@ impl Cluster {
         };
         let is_whole =
             self.job(priority_key.id).and_then(|view| view.job()).is_none_or(|job| job.spec().is_gang())
-                || self.durable.allocations.contains_key(&priority_key.id);
+                || self.durable.allocations.contains_key(&priority_key.id)
+                || self.has_task_allocations(priority_key.id);
         if scope == PreemptionScope::OneStart && !is_whole {
             // Taken from the victims for the whole job, so that the later ones do not make it needless.
             (chosen, claimed) = self.minimal_victims(priority_key.id, 1, &leaving, &chosen);
@@ -97,6 +98,7 @@ impl Cluster {
         }
         let runs =
             match self.jobs.get(&priority_key.id).filter(|_| self.is_scheduled_per_task(priority_key.id)) {
+                Some(_) if self.has_task_allocations(priority_key.id) => 1,
                 Some(live) => placed_cores(&claimed) / u64::from(live.core_demand().piece.max(1)),
                 None => self.min_amount_to_start(priority_key.id, LimitedResource::Runs),
             };
@@ -118,7 +120,11 @@ impl Cluster {
         };
         let (request, most) = (view.resource_request(), job.max_need());
         let needs_nodes = request.nodes.nodes_min > 1 && view.cores_and_nodes().0 == 0;
-        if request.own_allocation.is_some() || job.spec().is_gang() || needs_nodes {
+        if request.own_allocation.is_some()
+            || request.has_task_allocations()
+            || job.spec().is_gang()
+            || needs_nodes
+        {
             VictimStopGroup::All
         } else if most.cores > 1
             || most.mem_bytes > 0
@@ -275,6 +281,17 @@ impl Cluster {
         let Some((live, job)) = self.jobs.get(&id).and_then(|live| Some((live, live.job.as_deref()?))) else {
             return Vec::new();
         };
+        if self.has_task_allocations(id) {
+            let of_task = |(number, task): (u32, &crate::cluster::jobs::task_allocations::TaskAllocation)| {
+                let subtask = task.subtask.filter(|subtask| job.running(*subtask).is_some())?;
+                let pieces = task
+                    .pools
+                    .iter()
+                    .map(|(node, it)| piece(*node, number, it.carved_cores().to_vec(), it.memory_bytes()));
+                Some(unit(vec![(id, Some(subtask))], pieces.collect()))
+            };
+            return self.task_allocations.entries_of(id).filter_map(of_task).collect();
+        }
         let node_shares = live
             .node_shares
             .iter()

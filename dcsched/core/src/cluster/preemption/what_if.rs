@@ -2,11 +2,10 @@
 //! is asked, so the answer obeys every rule that a scheduling pass does.
 
 use crate::cluster::scheduling::free_nodes::NodeOfferMode;
-use crate::cluster::state::history::mul_div;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, JobId, NodeId};
 use crate::job::{CoreDemand, Job};
-use dc_model::cluster::NodeRequest;
+use dc_model::cluster::{NodeHolding, NodeRequest};
 use std::collections::BTreeMap;
 
 /// Cores of one node that a running job would release.
@@ -38,13 +37,10 @@ impl Cluster {
         let (mut saved, mut of_parts, mut of_jobs) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         for ReleasableCores { job, node, cores, node_share: (node_share, part_cores, memory_bytes) } in pieces
         {
-            let held = self
-                .allocations
-                .get(job)
-                .and_then(|held| held.pools.get(node))
-                .map(|it| it.carved_core_count());
-            let all =
-                held.or_else(|| Some(self.jobs.get(job)?.node_shares.cores_on(*node))).unwrap_or(0) as usize;
+            let all = match self.allocation_cores_on(*job, *node) {
+                0 => self.cores_on(*job, *node),
+                cores => cores,
+            } as usize;
             let Some(live) = self.nodes.get_mut(node) else { continue };
             saved.entry(*node).or_insert_with(|| (live.cores.clone(), live.jobs.clone()));
             let [of_part, of_job] = [
@@ -84,16 +80,14 @@ impl Cluster {
             takes.cores = cores;
             (node, takes)
         };
-        if let Some(held) = self.durable.allocations.get(&id) {
-            let nodes = self.nodes_for_allocation(id, &mut { u32::MAX });
-            let cores = |node| if held.request.cores == 0 { all_of(node) } else { held.request.cores };
-            // An allocation gets memory with its cores, whether it has asked for any or not.
-            let memory = |node| {
-                let all = self.nodes.get(&node).map_or(0, |live| live.cores.memory_bytes());
-                mul_div(all, cores(node).into(), all_of(node).into()).max(self.requested_memory_bytes(id))
+        if let Some(mut fewest) = self.shape_demand(id) {
+            fewest.request.prefers_most_nodes = false;
+            let shape = self.shape_on_free_nodes(id, &fewest, &mut { u32::MAX })?;
+            let takes = |it: NodeHolding| {
+                let cores = shape.iter().find(|shape| shape.node == it.node).map_or(0, |shape| shape.cores);
+                (it.node, ResourceAmount::from_devices(cores, it.share.mem_bytes, &it.devices))
             };
-            let slots = nodes.iter().map(|node| take(*node, cores(*node), memory(*node), 1));
-            return (nodes.len() == held.missing_node_count()).then(|| slots.collect());
+            return Some(self.pick_holdings(id, &fewest, &shape).into_iter().map(takes).collect());
         }
         let (job, request) =
             (self.jobs.get(&id)?.job.as_deref()?, &self.durable.jobs.get(&id)?.resource_request.nodes);

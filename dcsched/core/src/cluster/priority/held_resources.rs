@@ -26,6 +26,9 @@ impl Cluster {
         if let Some(holds) = self.allocation_cpus(id) {
             return if holds.is_empty() { 0 } else { self.array_lane_count(id).into() };
         }
+        if self.task_allocations.has_any_of(id) {
+            return self.task_allocations.of_array(id).count() as u64;
+        }
         let Some(live) = self.jobs.get(&id).filter(|live| !live.node_shares.is_empty()) else { return 0 };
         match live.job.as_ref().map(|job| job.spec()).filter(|spec| spec.options.array.is_some()) {
             None => 1,
@@ -41,24 +44,12 @@ impl Cluster {
     pub fn gpus_held(&self, id: JobId) -> u64 {
         match self.durable.allocations.get(&id) {
             Some(held) => held.devices.values().map(|devices| count_gpus(devices)).sum(),
-            None => self.jobs.get(&id).map_or(0, |live| live.node_shares.gpus()),
-        }
-    }
-
-    fn gpus_of_node(&self, node: NodeId) -> u64 {
-        self.nodes.get(&node).map_or(0, |node| count_gpus(&node.cores.device_pool.all))
-    }
-
-    /// The smallest GPU count among these nodes that is at least `asked`; `asked` if no node has that many.
-    fn smallest_node_gpus(&self, nodes: impl Iterator<Item = NodeId>, asked: u64) -> u64 {
-        let mut fewest = None;
-        for gpus in nodes.map(|node| self.gpus_of_node(node)).filter(|gpus| *gpus >= asked) {
-            if gpus == asked {
-                return asked;
+            None => {
+                let of_tasks = self.task_allocations.of_array(id).flat_map(|task| &task.holdings);
+                of_tasks.map(|it| count_gpus(&it.devices)).sum::<u64>()
+                    + self.jobs.get(&id).map_or(0, |live| live.node_shares.gpus())
             }
-            fewest = Some(fewest.map_or(gpus, |fewest| gpus.min(fewest)));
         }
-        fewest.unwrap_or(asked)
     }
 
     /// The least amount of cores, GPUs or runs that a job must be allowed to add in order to start anything now.
@@ -73,16 +64,36 @@ impl Cluster {
     }
 
     fn min_gpus_to_start(&self, id: JobId) -> u64 {
-        let asked = self.gres_request(id).map_or(0, requested_gpus);
-        if let Some(held) = self.durable.allocations.get(&id) {
-            let nodes = self
-                .nodes
-                .keys()
-                .copied()
-                .filter(|node| self.is_node_eligible(id, &held.request.nodes, *node));
-            return held.missing_node_count() as u64
-                * if held.request.cores == 0 { self.smallest_node_gpus(nodes, asked) } else { asked };
+        if self.durable.allocations.get(&id).is_some_and(|held| held.missing_node_count() == 0) {
+            return 0;
         }
+        if let Some(demand) = self.shape_demand(id) {
+            let request = &demand.request;
+            let tasks = request.tasks.max(request.nodes_min.saturating_mul(if request.tasks == 0 {
+                request.tasks_per_node.max(1)
+            } else {
+                1
+            }));
+            let mut per_node = requested_gpus(&request.gres_per_node);
+            if request.is_exclusive {
+                // A whole node comes with all its GPUs.
+                let is_eligible = |node: &&NodeId| {
+                    self.node_request_of(id).is_some_and(|it| self.is_node_eligible(id, it, **node))
+                };
+                let offers = self
+                    .nodes
+                    .keys()
+                    .filter(is_eligible)
+                    .filter_map(|node| Some(demand.idle_offer(*node, self.node_size(*node)?)));
+                let fewest =
+                    offers.filter(|offer| demand.capacity(offer).is_some()).map(|offer| offer.all_gpus).min();
+                per_node = per_node.max(fewest.unwrap_or(0).into());
+            }
+            let in_all =
+                requested_gpus(&request.gres_per_task) * u64::from(tasks) + u64::from(request.gpu_total());
+            return (per_node * u64::from(request.nodes_min)).max(in_all);
+        }
+        let asked = self.gres_request(id).map_or(0, requested_gpus);
         let nodes = self.nodes_needed(id);
         asked * u64::from(self.job_with_gres(id).and_then(Job::gang_size).unwrap_or(nodes).max(1))
     }
@@ -90,14 +101,16 @@ impl Cluster {
     /// The fewest GPUs that a submitted job can start with.
     pub(crate) fn gpus_at_start(&self, job: &JobSubmission, queue: usize) -> u64 {
         let (spec, request) = (job.decoded.spec(), &job.resource_request);
-        let Some(holds) = &request.own_allocation else {
-            let ranks = if spec.is_gang() { spec.options.ranks } else { request.nodes.nodes_min };
-            return requested_gpus(&spec.options.resources) * u64::from(ranks.max(1));
-        };
-        let asked = requested_gpus(&holds.resources);
-        let nodes = self.nodes_in_queue(queue).filter(|node| holds.nodes.allows_node(self.node_name(*node)));
-        u64::from(holds.nodes.nodes_min)
-            * if holds.cores == 0 { self.smallest_node_gpus(nodes, asked) } else { asked }
+        if let Some(demand) = self.submitted_demand(request, queue) {
+            let may_have = demand.request.has_gres() || demand.request.is_exclusive;
+            return if may_have {
+                self.expected_shape(request, &demand, queue).iter().map(|it| it.gpus).sum()
+            } else {
+                0
+            };
+        }
+        let ranks = if spec.is_gang() { spec.options.ranks } else { request.nodes.nodes_min };
+        requested_gpus(&spec.options.resources) * u64::from(ranks.max(1))
     }
 
     /// How many groups of `ranks` ranks fit into the GPU limit of the job being scheduled.
@@ -110,17 +123,5 @@ impl Cluster {
         let times =
             left.and_then(|left| left.checked_div(requested_gpus(self.gres_request(id)?) * u64::from(ranks)));
         times.and_then(|times| u32::try_from(times).ok()).unwrap_or(u32::MAX)
-    }
-
-    /// Whether the limits of the job being scheduled allow all GPUs of a node, which come with a whole node.
-    pub(crate) fn is_within_gpu_limit(&self, id: JobId, node: NodeId) -> bool {
-        self.queue_index.eligibility.filter(|eligibility| eligibility.gpus_left < u64::MAX).is_none_or(
-            |eligibility| {
-                let whole = self.durable.allocations.get(&id).filter(|held| held.request.cores == 0);
-                whole.is_none_or(|held| {
-                    self.gpus_of_node(node) * held.missing_node_count() as u64 <= eligibility.gpus_left
-                })
-            },
-        )
     }
 }

@@ -20,6 +20,9 @@ pub struct SchedulingPolicy {
     /// The reservations of operators. The calendar has their times.
     pub operator_reservations: Vec<OperatorReservation>,
     pub features: NodeFeatures,
+    pub node_weights: NodeWeights,
+    /// Whether a CPU of a script's request is a hardware thread, instead of a core.
+    pub counts_threads: bool,
     /// How many cores one GPU counts as in fair share.
     pub cores_per_gpu: u64,
     pub user_limits: JobLimits,
@@ -46,6 +49,8 @@ impl Default for SchedulingPolicy {
             licenses: Vec::new(),
             operator_reservations: Vec::new(),
             features: NodeFeatures::default(),
+            node_weights: NodeWeights::default(),
+            counts_threads: false,
             cores_per_gpu: 8,
             user_limits: JobLimits::default(),
             age_weight: 20_000,
@@ -94,6 +99,20 @@ impl SchedulingPolicy {
     }
 }
 
+/// The operator's order of nodes: jobs get those with the lowest weight first.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct NodeWeights {
+    pub by_node: std::collections::BTreeMap<String, u32>,
+    pub of_others: u32,
+}
+
+impl NodeWeights {
+    #[must_use]
+    pub fn of(&self, node: &str) -> u32 {
+        self.by_node.get(node).copied().unwrap_or(self.of_others)
+    }
+}
+
 /// Upper bounds for jobs that have not ended; `None`: no limit.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct JobLimits {
@@ -139,6 +158,7 @@ pub struct QueuePolicy {
     pub priority: u64,
     pub time_default_ns: Option<u64>,
     pub time_max_ns: Option<u64>,
+    pub shape_rules: crate::cluster::ShapeRules,
     /// Indices of the queues that this queue preempts. They form no cycle.
     pub preempts: Vec<usize>,
     /// How long the queue's jobs may take to checkpoint when they are preempted.

@@ -125,6 +125,19 @@ impl Cluster {
                         .iter()
                         .map(|(node, pool)| (*node, end, ResourceAmount::from_carved_pool(pool))),
                 );
+            } else if self.task_allocations.has_any_of(id) {
+                let (length, shares) =
+                    (self.subtask_duration(id), self.jobs.get(&id).map(|live| &live.node_shares));
+                for task in self.task_allocations.of_array(id) {
+                    let share = shares.zip(task.script_share).and_then(|(shares, number)| shares.get(number));
+                    let end = share
+                        .map_or(now + 1, |share| length.expected_end(share.last_launch.unwrap_or(now), now));
+                    all.extend(
+                        task.pools
+                            .iter()
+                            .map(|(node, pool)| (*node, end, ResourceAmount::from_carved_pool(pool))),
+                    );
+                }
             } else if let Some((live, entry)) = self.jobs.get(&id).zip(entry) {
                 let subtask =
                     can_yield_cores(live, &entry.resource_request).then(|| self.subtask_duration(id));

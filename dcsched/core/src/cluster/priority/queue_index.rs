@@ -296,6 +296,12 @@ impl Cluster {
                 incomplete_allocations,
                 ..QueueIndex::default()
             };
+            self.nodes
+                .keys()
+                .copied()
+                .collect::<Vec<_>>()
+                .into_iter()
+                .for_each(|node| self.update_node_tier(node));
             self.rebuild_queue_index(out);
             for id in self.queue_index.jobs.keys().copied().collect::<Vec<_>>() {
                 if self.policy_hold_reason(id).is_some() {
@@ -483,7 +489,7 @@ impl Cluster {
     fn load_of_job(&self, id: JobId) -> JobLoad {
         let entry = self.durable.jobs.get(&id);
         let cores = match self.jobs.get(&id).filter(|live| live.ended_at.is_none()) {
-            _ if self.allocations.contains_key(&id) => {
+            _ if self.allocations.contains_key(&id) || self.task_allocations.has_any_of(id) => {
                 self.allocation_cores(id).map(|(_, cores)| cores).sum()
             }
             None => return JobLoad::default(),

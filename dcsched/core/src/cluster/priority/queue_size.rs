@@ -1,13 +1,18 @@
 //! The size of each queue, cached so that a submission does not look up every node.
 
 use crate::cluster::Cluster;
+use dc_model::cluster::NodeSize;
+use std::collections::BTreeMap;
 
+/// The nodes of a queue. Those that are away count with their last known size.
 #[derive(Debug)]
 pub(crate) struct QueueSize {
-    /// Number of nodes, including those that have not registered since the scheduler's start.
+    /// Number of nodes, including those whose size is unknown.
     pub node_count: usize,
-    /// Cores and memory in bytes of each registered node.
+    /// Cores and memory in bytes of each node.
     pub node_sizes: Vec<(u32, u64)>,
+    /// How many nodes have each size.
+    pub distinct_sizes: BTreeMap<NodeSize, usize>,
     pub cores: u64,
     /// Cores of the smallest node; at least 1.
     pub smallest_node_cores: u32,
@@ -22,13 +27,16 @@ impl Cluster {
     }
 
     fn compute_queue_size(&self, queue: usize) -> QueueSize {
-        let pools = self.nodes_in_queue(queue).filter_map(|id| self.nodes.get(&id)).map(|node| &node.cores);
-        let node_sizes: Vec<_> =
-            pools.filter(|it| it.core_count() > 0).map(|it| (it.core_count(), it.memory_bytes())).collect();
+        let (mut node_sizes, mut counts) = (Vec::new(), BTreeMap::new());
+        for size in self.nodes_in_queue(queue).filter_map(|id| self.node_size(id)) {
+            node_sizes.push((size.cores, size.mem_bytes));
+            *counts.entry(size).or_insert(0) += 1;
+        }
         QueueSize {
             node_count: self.nodes_in_queue(queue).count(),
             cores: node_sizes.iter().map(|it| u64::from(it.0)).sum(),
             smallest_node_cores: node_sizes.iter().map(|it| it.0).min().unwrap_or(1),
+            distinct_sizes: counts.into_iter().map(|(size, count)| (size.clone(), count)).collect(),
             node_sizes,
         }
     }

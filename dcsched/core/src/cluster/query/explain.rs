@@ -1,8 +1,9 @@
 //! Explanations for users: why a job waits, and why a node is in its state.
 
+use crate::cluster::shape::ShapeDemand;
 use crate::cluster::{Cluster, JobId, NodeId};
 use crate::job::JobPhase;
-use dc_model::cluster::NodeState;
+use dc_model::cluster::{MemoryRequest, NodeState};
 
 impl Cluster {
     /// Explains to the user why a job is not running; empty where there is nothing to say.
@@ -71,6 +72,11 @@ impl Cluster {
         {
             return format!("{} cannot run it: {why}", self.node_name(*node));
         }
+        if let Some(demand) = self.shape_demand(id).filter(|_| !self.is_inside_allocation(id)) {
+            let ahead = || Some(format!("; job {} is before it", self.job_ahead_of(id)?));
+            let entry = self.backfill_reservation_text(id).or_else(ahead).unwrap_or_default();
+            return format!("waits for {}{entry}", self.shape_shortage_text(&demand, &eligible));
+        }
         if let Some(reason) =
             self.gres_shortage_text(id, &eligible).or_else(|| self.memory_shortage_text(id, &eligible))
         {
@@ -82,11 +88,6 @@ impl Cluster {
         let entry = self
             .backfill_reservation_text(id)
             .or_else(|| Some(format!("; job {} is before it", self.job_ahead_of(id)?)));
-        if let Some(allocation) = held {
-            let (nodes, cores) = (allocation.missing_node_count(), allocation.request.cores);
-            let each = if cores == 0 { "all cores free".to_owned() } else { format!("{cores} free cores") };
-            return format!("waits for {nodes} nodes with {each}{}", entry.unwrap_or_default());
-        }
         if live.job.as_ref().is_some_and(|job| job.spec().is_gang()) {
             return format!("waits for {} cores at once{}", demand.cores, entry.unwrap_or_default());
         }
@@ -100,6 +101,38 @@ impl Cluster {
         match self.job_ahead_of(id) {
             Some(first) => format!("job {first} is before it"),
             None => "waits for cores".to_owned(),
+        }
+    }
+
+    /// What a waiting script lacks on these nodes.
+    fn shape_shortage_text(&self, demand: &ShapeDemand, nodes: &[&NodeId]) -> String {
+        let request = &demand.request;
+        let pools = || nodes.iter().filter_map(|node| self.nodes.get(node)).map(|it| &it.cores);
+        let gres = demand.gres(1, request.gpu_total());
+        let free: Vec<_> = pools().flat_map(|pool| pool.device_pool.free.iter().cloned()).collect();
+        let has_gres = match request.gpu_total() {
+            0 => pools().any(|pool| gres.times_fitting_in(&pool.device_pool.free) > 0),
+            _ => gres.times_fitting_in(&free) > 0,
+        };
+        let is_equal = request.tasks == 0 && request.gpu_total() == 0;
+        match request.memory {
+            _ if !has_gres => format!("resources: {gres}"),
+            MemoryRequest::PerNode(bytes) if pools().all(|pool| pool.memory_free_bytes() < bytes) => {
+                format!("{} of memory on a node", dc_model::syntax::size::format_size(bytes))
+            }
+            _ if request.is_exclusive && is_equal => {
+                format!("{} nodes with all cores free", request.nodes_min)
+            }
+            MemoryRequest::Default if is_equal && !request.has_gres() => {
+                let cores = request.tasks_per_node.max(1).saturating_mul(request.cpus_per_task.max(1));
+                format!(
+                    "{} nodes with {} free cores",
+                    request.nodes_min,
+                    cores.max(request.cpus_per_node_min)
+                )
+            }
+            _ if request.is_exclusive => format!("whole nodes for {}", demand.describe()),
+            _ => format!("room for {}", demand.describe()),
         }
     }
 

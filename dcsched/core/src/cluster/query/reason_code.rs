@@ -36,11 +36,7 @@ impl Cluster {
         if self.job_ahead_of(id).is_some() {
             return "Priority";
         }
-        let request = entry
-            .resource_request
-            .own_allocation
-            .as_ref()
-            .map_or(&entry.resource_request.nodes, |holds| &holds.nodes);
+        let request = entry.resource_request.node_request();
         let usable = self.durable.nodes.keys().filter(|node| {
             self.is_node_usable_for(id, **node)
                 && request.allows_node(self.node_name(**node))
@@ -48,12 +44,12 @@ impl Cluster {
                 && self.meets_constraint(id, **node)
                 && self.blocking_maintenance(id, **node).is_none()
         });
-        let needed = if entry.resource_request.own_allocation.is_some() {
-            request.nodes_min.max(1)
-        } else {
-            self.nodes_needed(id)
-        } as usize;
-        if usable.take(needed).count() < needed { "ReqNodeNotAvail" } else { "Resources" }
+        let needed = self.nodes_needed(id) as usize;
+        let has_nodes = match self.shape_demand(id) {
+            Some(demand) => self.fits_on_idle(&demand, usable.copied()),
+            None => usable.take(needed).count() == needed,
+        };
+        if has_nodes { "Resources" } else { "ReqNodeNotAvail" }
     }
 
     /// The priority of a job that has not ended.

@@ -48,11 +48,11 @@ impl Cluster {
         self.blocking_rule(id).map(|pending_reason| pending_reason.text).or_else(|| {
             self.queue_index.calendar.maintenance.first()?;
             let request = &self.durable.jobs.get(&id)?.resource_request;
-            let request = request.own_allocation.as_ref().map_or(&request.nodes, |holds| &holds.nodes);
+            let request = request.node_request();
             let mut free = self
                 .free_nodes
                 .iter()
-                .map(|room| room.2)
+                .map(|room| room.node)
                 .filter(|node| self.is_node_eligible(id, request, *node));
             let it = free.find_map(|node| self.blocking_maintenance(id, node))?;
             let why =

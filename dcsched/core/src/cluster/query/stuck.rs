@@ -32,7 +32,8 @@ impl Cluster {
     pub fn find_stuck_job(&self, now: Tick) -> Option<StuckJob> {
         self.queue_index.heads.first()?;
         let is_open = |node: NodeId| !self.is_in_maintenance(node, now) && !self.is_reserved_now(node);
-        let idle_cores = self.free_nodes.iter().filter(|it| is_open(it.2)).map(|it| u64::from(it.0.0)).sum();
+        let idle_cores =
+            self.free_nodes.iter().filter(|it| is_open(it.node)).map(|it| u64::from(it.cores())).sum();
         let (mut scans, mut longest) = (0, None);
         for head in self.queue_index.heads.iter().filter(|_| idle_cores > 0) {
             let subqueue = &self.queue_index.subqueues[head.subqueue];
@@ -69,43 +70,37 @@ impl Cluster {
         if !self.has_disk_space || self.unreconciled_jobs.contains(&id) {
             return true;
         }
-        let request = entry
-            .resource_request
-            .own_allocation
-            .as_ref()
-            .map_or(&entry.resource_request.nodes, |holds| &holds.nodes);
+        let (request, demand) = (entry.resource_request.node_request(), self.shape_demand(id));
         let is_gang =
             self.jobs.get(&id).and_then(|live| live.job.as_ref()).is_some_and(|job| job.spec().is_gang());
         let piece = self.jobs.get(&id).filter(|_| !is_gang).map_or(1, |live| live.core_demand().piece.max(1));
-        let each = entry.resource_request.own_allocation.as_ref().map_or(piece, |holds| holds.cores.max(1));
-        let nodes_min = if entry.resource_request.own_allocation.is_some() {
-            request.nodes_min.max(1)
-        } else {
-            self.nodes_needed(id)
-        };
-        let (cores_min, bytes) = (self.min_cores_to_start(id), self.requested_memory_bytes(id));
-        let cores_for_it = |node: NodeId| {
-            let cores = &self.nodes.get(&node)?.cores;
-            let suits =
-                cores.core_count() >= each && cores.memory_bytes() >= bytes && self.is_node_usable(node);
-            (suits && self.is_node_eligible(id, request, node)).then(|| u64::from(cores.core_count()))
-        };
-        let mut are_enough = |nodes: &mut dyn Iterator<Item = Option<u64>>| {
+        let (nodes_min, cores_min, bytes) =
+            (self.nodes_needed(id), self.min_cores_to_start(id), self.requested_memory_bytes(id));
+        let is_open = |node: NodeId| self.is_node_usable(node) && self.is_node_eligible(id, request, node);
+        let mut are_enough = |nodes: &mut dyn Iterator<Item = NodeId>| {
+            let mut nodes = nodes.inspect(|_| *scans += 1);
+            if let Some(demand) = &demand {
+                return self.fits_on_idle(demand, nodes);
+            }
             let (mut count, mut sum) = (0, 0_u64);
-            nodes.inspect(|_| *scans += 1).flatten().any(|cores| {
-                (count, sum) = (count + 1, sum.saturating_add(cores));
+            nodes.any(|node| {
+                let size =
+                    self.node_size(node).map_or((u32::MAX, u64::MAX), |size| (size.cores, size.mem_bytes));
+                if size.0 >= piece && size.1 >= bytes {
+                    (count, sum) = (count + 1, sum.saturating_add(size.0.into()));
+                }
                 count >= nodes_min && sum >= cores_min
             })
         };
-        // A node in maintenance is expected back, with whatever the job needs.
+        // A node in maintenance is expected back.
         let will_return = |node: NodeId| {
             self.is_in_maintenance(node, self.queue_index.now)
                 && request.allows_node(self.node_name(node))
                 && self.is_node_in_job_queue(id, node)
         };
-        let nodes = self.durable.nodes.keys();
-        if !are_enough(&mut nodes.map(|node| cores_for_it(*node).or(will_return(*node).then_some(u64::MAX))))
-        {
+        if !are_enough(
+            &mut self.durable.nodes.keys().copied().filter(|node| is_open(*node) || will_return(*node)),
+        ) {
             return self.on_demand.sizes.is_empty() || !self.may_use_new_node(id);
         }
         // Under a shared limit or license a job also yields to earlier ones. MPI jobs and `[a|b]` need more than a sum of cores.
@@ -133,7 +128,9 @@ impl Cluster {
                 && self.unclaimed_node_resources(id, node).is_none()
                 && self.blocking_maintenance(id, node).is_none()
         };
-        are_enough(&mut self.free_nodes.iter().map(|(.., node)| is_idle(*node).then(|| cores_for_it(*node))?))
+        are_enough(
+            &mut self.free_nodes.iter().map(|it| it.node).filter(|node| is_idle(*node) && is_open(*node)),
+        )
     }
 }
 

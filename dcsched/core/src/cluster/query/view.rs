@@ -203,9 +203,20 @@ impl<'a> NodeView<'a> {
     /// The node's total number of cores, and how many are allocated.
     #[must_use]
     pub fn total_and_used_cores(&self) -> (u32, u32) {
-        self.live.map_or((0, 0), |node| {
-            (node.cores.core_count(), node.cores.core_count() - node.cores.free_count())
-        })
+        let used = self.live.map_or(0, |node| node.cores.core_count() - node.cores.free_count());
+        (self.size().map_or(0, |size| size.cores), used)
+    }
+
+    /// The node's hardware when it last registered.
+    #[must_use]
+    pub fn size(&self) -> Option<&'a dc_model::cluster::NodeSize> {
+        self.node_record.size.as_ref()
+    }
+
+    /// The memory that is given to jobs, in bytes.
+    #[must_use]
+    pub fn memory_used_bytes(&self) -> u64 {
+        self.live.map_or(0, |node| node.cores.memory_bytes() - node.cores.memory_free_bytes())
     }
 
     #[must_use]
@@ -215,21 +226,17 @@ impl<'a> NodeView<'a> {
 
     #[must_use]
     pub fn memory_bytes(&self) -> u64 {
-        self.live.map_or(0, |node| node.cores.memory_bytes())
+        self.size().map_or(0, |size| size.mem_bytes)
     }
 
     /// The node's counted resources: all of them, and those assigned to jobs.
     #[must_use]
     pub fn resources(&self) -> (GresCounts, GresCounts) {
-        let device_pool = self.live.map(|node| &node.cores.device_pool);
-        device_pool
-            .map(|device_pool| {
-                (
-                    GresCounts::from_devices(&device_pool.all),
-                    GresCounts::from_devices(device_pool.used_devices()),
-                )
-            })
-            .unwrap_or_default()
+        let used = self.live.into_iter().flat_map(|node| node.cores.device_pool.used_devices());
+        (
+            GresCounts::from_devices(self.size().into_iter().flat_map(|size| &size.devices)),
+            GresCounts::from_devices(used),
+        )
     }
 
     /// Subtasks finished on the node since this scheduler started.
@@ -270,10 +277,17 @@ impl Cluster {
         self.durable.allocations.get(&allocation).map(|allocation| &allocation.cpus_by_node)
     }
 
-    /// The nodes that an allocation has, and how many cores of each.
+    /// The nodes that an allocation has, or those of an array's tasks, and how many cores of each.
     pub fn allocation_cores(&self, allocation: JobId) -> impl Iterator<Item = (NodeId, u32)> + '_ {
         let live = self.allocations.get(&allocation);
-        live.into_iter().flat_map(|live| &live.pools).map(|(node, cores)| (*node, cores.carved_core_count()))
+        let mut of_tasks = BTreeMap::new();
+        for (node, pool) in self.task_allocations.of_array(allocation).flat_map(|task| &task.pools) {
+            *of_tasks.entry(*node).or_insert(0) += pool.carved_core_count();
+        }
+        live.into_iter()
+            .flat_map(|live| &live.pools)
+            .map(|(node, cores)| (*node, cores.carved_core_count()))
+            .chain(of_tasks)
     }
 
     /// The job that a user has submitted with this idempotency key.

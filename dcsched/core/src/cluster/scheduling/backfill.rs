@@ -4,7 +4,9 @@
 //! before it, so no two jobs block each other.
 
 use super::eligibility::JobEligibility;
+use super::free_nodes::NodeTier;
 use crate::cluster::priority::predict::DurationEstimate;
+use crate::cluster::shape::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, JobId, NodeId};
 use crate::job::GangShape;
@@ -72,6 +74,9 @@ pub(crate) struct WholeJobRequest {
 /// A node that could be reserved for the job.
 struct BackfillCandidate {
     node: NodeId,
+    tier: NodeTier,
+    /// For a job with a shape, the offer of the idle node.
+    idle_offer: Option<NodeOffer>,
     capacity: ResourceAmount,
     free_cores: u32,
     was_reserved: bool,
@@ -94,6 +99,32 @@ struct BackfillRequest<'a> {
     whole: WholeJobRequest,
     /// Memory and devices for each of [`WholeJobRequest::ranks`]; without ranks, for each node.
     per_rank: ResourceAmount,
+    /// Takes the place of the two above for a script.
+    shape: Option<ShapeDemand>,
+}
+
+/// Fits a shape onto the candidate nodes at time `at`, like [`BackfillRequest::fit_on_nodes_at`].
+fn fit_shape_at<'a>(
+    demand: &ShapeDemand,
+    candidates: &'a [BackfillCandidate],
+    at: Tick,
+) -> Option<Vec<(&'a BackfillCandidate, ResourceAmount)>> {
+    let offer = |(index, it): (NodeId, &BackfillCandidate)| {
+        let free = it.free_resources_at(at);
+        let fit_count = |asked: &_| ResourceAmount::new(0, 0, asked).fit_count(&free);
+        let offer = demand.reduced_offer(it.idle_offer.clone()?, (free.cores, free.mem_bytes), fit_count);
+        Some(NodeOffer { node: index, ..offer })
+    };
+    let offers: Vec<_> = (0..).zip(candidates).filter_map(offer).collect();
+    let reserved = |it: NodeShape| {
+        let candidate = &candidates[it.node as usize];
+        match demand.request.is_exclusive {
+            true => (candidate, candidate.capacity.clone()),
+            // A job without a request needs some memory too.
+            false => (candidate, ResourceAmount::new(it.cores, it.mem_bytes.max(1), &it.gres)),
+        }
+    };
+    Some(choose_shape(demand, &offers, ShapeLimits::NONE)?.into_iter().map(reserved).collect())
 }
 
 impl BackfillRequest<'_> {
@@ -104,7 +135,10 @@ impl BackfillRequest<'_> {
         candidates: &'a [BackfillCandidate],
         at: Tick,
     ) -> Option<Vec<(&'a BackfillCandidate, ResourceAmount)>> {
-        let Self { request, whole, per_rank } = self;
+        let Self { request, whole, per_rank, shape } = self;
+        if let Some(demand) = shape {
+            return fit_shape_at(demand, candidates, at);
+        }
         let (mut left, mut slots) = (whole.ranks.clone(), Vec::new());
         let per_node = if request.ranks_per_node > 0 { request.ranks_per_node } else { u32::MAX };
         let ranks_max = per_node.min(left.rank_count().div_ceil(whole.nodes_min.max(1) as u32));
@@ -138,11 +172,36 @@ impl BackfillRequest<'_> {
 impl Cluster {
     /// Makes a backfill reservation for the job being scheduled, unless its queue has enough of them.
     pub(crate) fn reserve_for_backfill(&mut self, id: JobId, request: &NodeRequest, whole: WholeJobRequest) {
+        self.reserve_nodes(id, request, whole, None);
+    }
+
+    /// Like [`Cluster::reserve_for_backfill`], for the fewest nodes that a script can start on.
+    pub(crate) fn reserve_shape_for_backfill(&mut self, id: JobId, mut demand: ShapeDemand) {
+        let Some(request) = self.node_request_of(id).cloned() else { return };
+        demand.request.prefers_most_nodes = false;
+        let (nodes_min, is_exclusive) = (demand.request.nodes_min as usize, demand.request.is_exclusive);
+        self.reserve_nodes(
+            id,
+            &request,
+            WholeJobRequest { nodes_min, is_exclusive, ..Default::default() },
+            Some(demand),
+        );
+    }
+
+    fn reserve_nodes(
+        &mut self,
+        id: JobId,
+        request: &NodeRequest,
+        whole: WholeJobRequest,
+        shape: Option<ShapeDemand>,
+    ) {
         let (order, Some(eligibility)) = (&self.queue_index, self.queue_index.eligibility) else { return };
         if order.backfill_reservations.iter().any(|it| it.job == id) {
             return;
         }
-        let class = (eligibility.queue, self.gres_request(id).is_some(), eligibility.reservation);
+        let has_gres =
+            self.gres_request(id).is_some() || shape.as_ref().is_some_and(|it| it.request.has_gres());
+        let class = (eligibility.queue, has_gres, eligibility.reservation);
         let mut of_queue = order.backfill_reservations.iter().filter(|it| it.class == class);
         // Nodes that are reserved for an unknown time stay idle, so a queue has one such reservation.
         if of_queue.clone().count() >= order.policy.backfill_depth || of_queue.any(|it| it.start == Tick::MAX)
@@ -155,6 +214,7 @@ impl Cluster {
             return self.queue_index.backfill_reservations.push(reused);
         }
         let per_rank = match self.jobs.get(&id).and_then(|live| live.job.as_ref()) {
+            _ if shape.is_some() => ResourceAmount::default(),
             _ if whole.ranks.rank_count() > 0 => self.needed_resources(id, whole.ranks.mem_bytes, 1),
             Some(job) if job.spec().is_gang() => self.needed_resources(
                 id,
@@ -163,13 +223,15 @@ impl Cluster {
             ),
             _ => self.needed_resources(id, self.requested_memory_bytes(id), 1),
         };
-        let backfill_request = BackfillRequest { request, whole, per_rank };
+        let backfill_request = BackfillRequest { request, whole, per_rank, shape };
         let reservation = self.compute_backfill_reservation(
             &eligibility,
             &backfill_request,
             self.backfill_candidates(id, &backfill_request, before),
         );
-        self.queue_index.backfill_reservations.extend(reservation);
+        self.queue_index
+            .backfill_reservations
+            .extend(reservation.map(|it| BackfillReservation { class, ..it }));
     }
 
     fn backfill_candidates(
@@ -178,7 +240,8 @@ impl Cluster {
         backfill_request: &BackfillRequest<'_>,
         before: Option<&BackfillReservation>,
     ) -> Vec<BackfillCandidate> {
-        let BackfillRequest { request, whole, per_rank } = backfill_request;
+        let BackfillRequest { request, whole, per_rank, shape } = backfill_request;
+        let idle_offer = |node| Some(shape.as_ref()?.idle_offer(node, self.node_size(node)?));
         let all_of = |live: &crate::cluster::LiveNode| {
             ResourceAmount::from_devices(
                 live.cores.core_count(),
@@ -188,7 +251,10 @@ impl Cluster {
         };
         let could = |(node, live): &(&NodeId, &crate::cluster::LiveNode)| {
             live.cores.core_count() >= whole.cores_per_node.max(1)
-                && per_rank.fit_count(&all_of(live)) > 0
+                && match shape {
+                    Some(demand) => idle_offer(**node).is_some_and(|offer| demand.capacity(&offer).is_some()),
+                    None => per_rank.fit_count(&all_of(live)) > 0,
+                }
                 && self.is_node_usable(**node)
                 && self.is_node_eligible(id, request, **node)
         };
@@ -211,7 +277,14 @@ impl Cluster {
                 .filter_map(|it| Some((it.end, it.nodes.get(&node)?.reserved_amount.clone())));
             let was_reserved = before.is_some_and(|it| it.nodes.contains_key(&node));
             let busy = running.chain(reserved).collect();
-            BackfillCandidate { node, capacity, free_cores, was_reserved, busy }
+            let required = shape
+                .iter()
+                .flat_map(|it| &it.request.required_nodes)
+                .find(|it| it.name == self.node_name(node));
+            let required_tasks = required.map(|it| it.tasks);
+            let idle_offer =
+                idle_offer(node).map(|offer| NodeOffer { tier: live.tier, required_tasks, ..offer });
+            BackfillCandidate { node, tier: live.tier, idle_offer, capacity, free_cores, was_reserved, busy }
         };
         nodes.into_iter().map(candidate).collect()
     }
@@ -227,12 +300,13 @@ impl Cluster {
         candidates.sort_by_key(|it| {
             if backfill_request.whole.is_exclusive {
                 (
+                    it.tier,
                     u32::from(it.free_cores == it.capacity.cores),
                     !it.was_reserved,
                     it.capacity.cores - it.free_cores,
                 )
             } else {
-                (it.free_cores, !it.was_reserved, 0)
+                (it.tier, it.free_cores, !it.was_reserved, 0)
             }
         });
         let mut start = self.earliest_backfill_start(eligibility, backfill_request, &mut candidates)?;
@@ -244,7 +318,7 @@ impl Cluster {
         if start == Tick::MAX {
             let is_blocked = |node| self.maintenance_blocks_until(eligibility, node, now).is_some();
             candidates.sort_by_cached_key(|it| {
-                (is_blocked(it.node), !it.was_reserved, Reverse(it.free_cores), it.node)
+                (is_blocked(it.node), it.tier, !it.was_reserved, Reverse(it.free_cores), it.node)
             });
         }
         // Where the ends of running jobs cannot be relied on, only resources that are free already are spare.
@@ -266,7 +340,7 @@ impl Cluster {
             .max(self.queue_index.jobs_with_cores.len());
         Some(BackfillReservation {
             job: eligibility.priority_key.id,
-            class: (eligibility.queue, backfill_request.per_rank.has_devices(), eligibility.reservation),
+            class: Default::default(),
             start,
             end: eligibility.duration.expected_ns().map_or(Tick::MAX, |ns| start.saturating_add(ns)),
             is_overdue,

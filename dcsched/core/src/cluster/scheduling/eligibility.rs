@@ -48,11 +48,12 @@ impl Cluster {
     pub(crate) fn min_cores_to_start(&self, id: JobId) -> u64 {
         let entry = self.durable.jobs.get(&id);
         if let Some(held) = self.durable.allocations.get(&id) {
-            let whole_node = entry.map_or(1, |entry| {
-                entry.resource_request.scheduling.cores / held.request.nodes.nodes_min.max(1)
-            });
-            let each = if held.request.cores == 0 { whole_node } else { held.request.cores };
-            return held.missing_node_count() as u64 * u64::from(each);
+            let asked = u64::from(held.request.cores.max(1)) * held.node_count() as u64;
+            let all = entry.map_or(asked, |entry| entry.resource_request.scheduling.cores_min.into());
+            return all * held.missing_node_count() as u64 / held.node_count() as u64;
+        }
+        if let Some(entry) = entry.filter(|entry| entry.resource_request.has_task_allocations()) {
+            return entry.resource_request.scheduling.cores_min.into();
         }
         let Some(live) = self.jobs.get(&id) else { return 1 };
         if live.job.as_ref().is_some_and(|job| job.spec().is_gang()) {
@@ -173,9 +174,9 @@ impl Cluster {
         let mut cores = self.jobs.get(&id).map_or(0, |live| u64::from(live.node_shares.cores()));
         let (least, mut free_nodes) = (self.min_cores_to_start(id), self.free_nodes.iter());
         while cores.max(least) < wanted
-            && let Some((free, ..)) = free_nodes.next()
+            && let Some(free) = free_nodes.next()
         {
-            cores += u64::from(free.0);
+            cores += u64::from(free.cores());
         }
         let (whole, started_at, now) =
             (self.job_duration(id, cores.max(least)), self.time_limit_start(id), self.queue_index.now);
@@ -292,6 +293,12 @@ impl Cluster {
         delayed.filter_map(move |it| Some(&it.nodes.get(&node)?.spare))
     }
 
+    /// What backfill reservations and claims of preemptors leave of a node to the job being scheduled.
+    pub(crate) fn resources_left_by_others(&self, id: JobId, node: NodeId) -> Vec<ResourceAmount> {
+        let unclaimed = self.queue_index.eligibility.and_then(|_| self.unclaimed_node_resources(id, node));
+        self.backfill_spare_resources(node).cloned().chain(unclaimed).collect()
+    }
+
     /// Builds a resource amount of `mem_bytes` of memory and the devices that a job needs for this many ranks.
     pub(crate) fn needed_resources(&self, id: JobId, mem_bytes: u64, ranks: u32) -> ResourceAmount {
         let mut need =
@@ -331,6 +338,7 @@ impl Cluster {
     /// Whether the cores of a subtask that has ended go back to the cluster, for the next pass to assign.
     pub(crate) fn must_yield_cores(&self, id: JobId, node: NodeId) -> bool {
         (self.job_ahead_of(id).is_some() || self.is_forbidden_by_policy(id, node)) && self.can_yield_cores(id)
+            || self.task_allocations.has_any_of(id)
     }
 
     /// Whether the site's rules would refuse a job the cores that it has on a node.

@@ -129,7 +129,7 @@ impl Cluster {
                     && constraint.is_met_by_any_alternative(self.features_of(node))
                     && (eligibility.reservation.is_some() || !self.is_reserved_now(node))
             };
-            if self.free_nodes.iter().any(|room| is_open(room.2)) {
+            if self.free_nodes.iter().any(|room| is_open(room.node)) {
                 return;
             }
             self.queue_index.exhausted_node_sets.push(ExhaustedNodeSet {

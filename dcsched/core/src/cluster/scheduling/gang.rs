@@ -63,18 +63,14 @@ pub(crate) fn check_gang_layout(
 }
 
 impl Cluster {
-    /// Cores and memory of the nodes that `-w` and `-x` allow; `unknown_size` for those that have not registered since
-    /// a restart.
+    /// Cores and memory of the nodes that `-w` and `-x` allow; `unknown_size` for those whose size is unknown.
     pub(crate) fn allowed_node_sizes(
         &self,
         queue: usize,
         request: &NodeRequest,
         unknown_size: (u32, u64),
     ) -> Vec<(u32, u64)> {
-        let size = |id| match self.nodes.get(&id).map(|node| &node.cores) {
-            Some(cores) if cores.core_count() > 0 => (cores.core_count(), cores.memory_bytes()),
-            _ => unknown_size,
-        };
+        let size = |id| self.node_size(id).map_or(unknown_size, |size| (size.cores, size.mem_bytes));
         let nodes = self.nodes_in_queue(queue).filter(|id| request.allows_node(&self.durable.nodes[id].name));
         nodes
             .map(size)
@@ -103,6 +99,9 @@ impl Cluster {
         if is_for_one
             && let Some(node) =
                 self.offered_nodes(id, request, demand, NodeOfferMode::BestFit, scan_budget).first()
+            && !spread
+                .as_ref()
+                .is_some_and(|spread| self.fits_below_tier_of(*node, id, request, spread, scan_budget))
         {
             let node = *node;
             self.assign_cores(now, id, node, demand.piece, request, demand, out);
@@ -167,6 +166,24 @@ impl Cluster {
         }
         self.step_job_with_events(now, id, events, out);
         PlacementResult::Placed
+    }
+
+    /// Whether a gang fits on nodes that are all of a lower tier than this one.
+    fn fits_below_tier_of(
+        &self,
+        node: NodeId,
+        id: JobId,
+        request: &NodeRequest,
+        ranks: &GangShape,
+        scan_budget: &mut u32,
+    ) -> bool {
+        let tier = |node: &NodeId| self.nodes.get(node).map(|live| live.tier);
+        if self.allocation_of(id).is_some() || self.free_nodes.tiers().next() >= tier(&node) {
+            return false;
+        }
+        let slots = self.distribute_ranks(id, request, ranks.clone(), scan_budget);
+        slots.iter().map(|slot| slot.1).sum::<u32>() == ranks.rank_count()
+            && slots.iter().all(|slot| tier(&slot.0) < tier(&node))
     }
 
     /// Returns the oversubscribed shape and node request of a gang whose ranks may share cores, if its eligible nodes

@@ -5,7 +5,9 @@ use crate::cluster::state::core_pool::NodeCorePool;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobSubmission, NodeId};
 use crate::core_pool::RankPlacement;
 use crate::job::{CoreDemand, Job, JobSpec};
+use dc_model::node::gres::GPU_KIND;
 use dc_model::{CpuSet, GresCounts, GresDevice, Tick};
+use std::collections::BTreeSet;
 
 impl NodeCorePool {
     /// Picks `count` free cores, and devices for this many ranks, each rank's cores near its devices.
@@ -37,6 +39,46 @@ impl NodeCorePool {
         cores.sort_unstable();
         (cores, devices)
     }
+
+    /// The NUMA nodes that have a free GPU for this request, each with its number of free cores, the most first. `None`
+    /// if the place of such a GPU is unknown.
+    pub fn domains_near(&self, request: &GresCounts) -> Option<Vec<(u32, u32)>> {
+        let gpus =
+            self.device_pool.free.iter().filter(|it| it.kind == GPU_KIND && request.accepts_device(it));
+        let homes: BTreeSet<u32> = gpus.map(|it| it.numa).collect::<Option<_>>()?;
+        let free = self.pick_free_cores(self.free_count());
+        let near =
+            |home| (home, free.iter().filter(|core| self.numa_node_of(**core) == Some(home)).count() as u32);
+        let mut domains: Vec<_> = homes.into_iter().map(near).collect();
+        domains.sort_by_key(|it| std::cmp::Reverse(it.1));
+        Some(domains)
+    }
+
+    /// Picks devices for a request, and `count` free cores from the NUMA nodes of its GPUs alone.
+    pub fn pick_bound_to_devices(&self, count: u32, request: &GresCounts) -> (Vec<u32>, Vec<GresDevice>) {
+        let Some(domains) = self.domains_near(request).filter(|domains| !domains.is_empty()) else {
+            return self.pick_with_devices(count, request, 1);
+        };
+        let (mut cores, mut first_gpus) = (Vec::new(), Vec::new());
+        let all = self.pick_free_cores(self.free_count());
+        for (home, _) in domains {
+            if cores.len() < count as usize {
+                cores.extend(all.iter().filter(|core| self.numa_node_of(**core) == Some(home)));
+                let is_there = |it: &&GresDevice| {
+                    it.kind == GPU_KIND && it.numa == Some(home) && request.accepts_device(it)
+                };
+                first_gpus.extend(self.device_pool.free.iter().find(is_there));
+            }
+        }
+        cores.truncate(count as usize);
+        cores.sort_unstable();
+        // One GPU from each of these NUMA nodes; with only one node, all that it has.
+        let is_near = |it: &GresDevice| match first_gpus[..] {
+            [only] => it.numa == only.numa,
+            _ => first_gpus.contains(&it),
+        };
+        (cores, request.take_devices(&mut self.device_pool.free.clone(), is_near))
+    }
 }
 
 impl Cluster {
@@ -45,11 +87,10 @@ impl Cluster {
         self.jobs.get(&id)?.job.as_deref().filter(|job| !job.spec().options.resources.is_empty())
     }
 
-    /// The counted resources that must be free on a node for one rank of a job, or for an allocation.
+    /// The counted resources that must be free on a node for one rank of a job. Allocations have a shape instead.
     pub(crate) fn gres_request(&self, id: JobId) -> Option<&GresCounts> {
         match self.durable.allocations.get(&id) {
-            Some(allocation) => Some(&allocation.request.resources)
-                .filter(|each| !each.is_empty() && allocation.missing_node_count() > 0),
+            Some(_) => None,
             None => self.job_with_gres(id).map(|job| &job.spec().options.resources),
         }
     }
@@ -110,6 +151,11 @@ impl Cluster {
     /// and the script may use all cores.
     pub(crate) fn widen_placement_in_allocation(&self, id: JobId, placement: &mut RankPlacement) {
         let Some(allocation) = self.allocation_of(id) else { return };
+        if allocation == id && self.shape_of(id).is_some() && !placement.cpus.is_empty() {
+            let cpus = self.allocation_cpus(id).and_then(|all| all.get(&placement.node));
+            placement.cpus = cpus.cloned().unwrap_or_default();
+            (placement.threads, placement.numa) = (self.allocation_cores_on(id, placement.node), None);
+        }
         if self.step_shares_devices(id) {
             return placement.devices = self.devices_of_step(id, placement.node);
         }
@@ -142,36 +188,31 @@ impl Cluster {
             .then(|| format!("waits for resources: {each}"))
     }
 
-    /// Refuses a job for which the nodes have too few resources. A node that has not registered since the
-    /// scheduler's start may have any.
+    /// Refuses a job for which the nodes have too few resources. A node of an unknown size may have any.
     pub(crate) fn check_gres_fits(
         &self,
         job: &JobSubmission,
         spec: &JobSpec,
         may_use: impl Fn(NodeId) -> bool,
     ) -> Result<(), String> {
-        let holds = job.resource_request.own_allocation.as_ref();
-        let (each, request) = holds.map_or((&spec.options.resources, &job.resource_request.nodes), |holds| {
-            (&holds.resources, &holds.nodes)
-        });
+        let (each, request) = (&spec.options.resources, &job.resource_request);
         if each.is_empty() {
             return Ok(());
         }
-        let allocation = job
-            .resource_request
-            .allocation
-            .filter(|_| holds.is_none())
-            .and_then(|id| self.durable.allocations.get(&id));
+        let allocation = request.allocation.and_then(|id| self.holdings_of(id, request.parent_task()));
         let mut slots = Vec::new();
-        for id in self.durable.nodes.keys().filter(|id| may_use(**id)) {
-            slots.push(match (allocation, self.nodes.get(id).filter(|node| node.cores.core_count() > 0)) {
-                (Some(allocation), _) => {
-                    allocation.devices.get(id).map_or(0, |devices| each.times_fitting_in(devices))
+        match &allocation {
+            Some(held) => slots.extend(
+                held.iter().filter(|it| may_use(it.node)).map(|it| each.times_fitting_in(&it.devices)),
+            ),
+            None => {
+                for id in self.durable.nodes.keys().filter(|id| may_use(**id)) {
+                    let Some(size) = self.node_size(*id) else { return Ok(()) };
+                    slots.push(each.times_fitting_in(&size.devices));
                 }
-                (None, Some(node)) => each.times_fitting_in(&node.cores.device_pool.all),
-                (None, None) => return Ok(()),
-            });
+            }
         }
+        let request = &request.nodes;
         slots.retain(|slots| *slots > 0);
         let of = if allocation.is_some() { "of its allocation" } else { "that it may use" };
         let nodes = request.nodes_min.max(1) as usize;

@@ -45,7 +45,6 @@ impl Cluster {
             && self.does_node_outlast_job(node, id)
             && self.has_requested_gres(id, node)
             && self.meets_constraint(id, node)
-            && self.is_within_gpu_limit(id, node)
     }
 
     pub(crate) fn can_use_node(&self, id: JobId, request: &NodeRequest, node: NodeId) -> bool {
@@ -86,6 +85,15 @@ impl Cluster {
         }
         if entry.started_at.is_some() || live.is_some_and(|live| !live.node_shares.is_empty()) {
             return 1;
+        }
+        if let Some(task) = self.task_allocations.of_inner_job(id) {
+            return asked.min(
+                task.holdings
+                    .iter()
+                    .filter(|it| self.durable.nodes.get(&it.node).is_some_and(|it| it.is_up))
+                    .count()
+                    .max(1) as u32,
+            );
         }
         let script = entry.resource_request.allocation.and_then(|id| self.durable.allocations.get(&id));
         script.filter(|held| held.has_lost_node).map_or(asked, |held| {
@@ -167,6 +175,9 @@ impl Cluster {
         let (spec, is_new) = (job.spec(), live.node_shares.is_empty());
         if spec.options.is_step {
             return self.place_step(now, id, out);
+        }
+        if entry.resource_request.has_task_allocations() {
+            return self.place_array_tasks(now, id, scan_budget, out);
         }
         if spec.is_gang() {
             return self.place_gang(now, id, &request, demand, scan_budget, out);

@@ -1,6 +1,7 @@
 //! The cores and memory of a node or an allocation, and which of them are free.
 
 use super::device_pool::DevicePool;
+use dc_model::cluster::NodeSize;
 use dc_model::{CpuSet, GresDevice, Topology};
 use std::sync::Arc;
 
@@ -13,8 +14,9 @@ pub(crate) struct NodeCorePool {
     /// Number of free cores in each NUMA domain.
     free_per_domain: Vec<u32>,
     memory_bytes: u64,
-    memory_free_bytes: u64,
-    /// The cores of a pool that was split off another by [`NodeCorePool::carve`]; empty for a node's own pool.
+    /// May exceed `memory_bytes`, after a node has come back with less.
+    memory_used_bytes: u64,
+    /// The cores of a pool that was split off another by [`NodeCorePool::carve_with_memory`]; empty for a node's own pool.
     carved_cores: Vec<u32>,
     pub device_pool: DevicePool,
 }
@@ -25,17 +27,14 @@ impl NodeCorePool {
         let all: u64 = topology.numa.iter().fold(0, |sum, numa| sum.saturating_add(numa.memory_bytes));
         let memory_bytes = if memory_max_bytes > 0 { memory_max_bytes.min(all) } else { all };
         let is_same = self.topology.as_ref().is_some_and(|known| known.cores == topology.cores);
-        if is_same {
-            let used = self.memory_bytes - self.memory_free_bytes;
-            self.memory_free_bytes = memory_bytes.saturating_sub(used);
-        } else {
+        if !is_same {
             self.is_free = vec![true; topology.cores.len()];
             self.free_count = topology.cores.len() as u32;
             self.domain_of_core = topology.cores.iter().map(|core| core.numa).collect();
             let domains = self.domain_of_core.iter().max().map_or(0, |last| *last as usize + 1);
             self.free_per_domain = vec![0; domains];
             self.domain_of_core.iter().for_each(|domain| self.free_per_domain[*domain as usize] += 1);
-            self.memory_free_bytes = memory_bytes;
+            self.memory_used_bytes = 0;
         }
         self.memory_bytes = memory_bytes;
         self.topology = Some(Arc::new(topology.clone()));
@@ -50,7 +49,7 @@ impl NodeCorePool {
         self.is_free.len() as u32
     }
 
-    /// The number of cores of a pool that was split off another by [`NodeCorePool::carve`].
+    /// The number of cores of a pool that was split off another by [`NodeCorePool::carve_with_memory`].
     pub fn carved_core_count(&self) -> u32 {
         self.carved_cores.len() as u32
     }
@@ -68,7 +67,32 @@ impl NodeCorePool {
     }
 
     pub fn memory_free_bytes(&self) -> u64 {
-        self.memory_free_bytes
+        self.memory_bytes.saturating_sub(self.memory_used_bytes)
+    }
+
+    /// The hardware of a node's own pool.
+    pub fn size(&self) -> NodeSize {
+        let cores = self.topology.iter().flat_map(|topology| &topology.cores);
+        NodeSize {
+            cores: self.core_count(),
+            threads_per_core: cores.map(|core| core.cpus.len() as u32).min().unwrap_or(1),
+            mem_bytes: self.memory_bytes,
+            devices: self.device_pool.all.clone(),
+        }
+    }
+
+    /// An idle pool in which each hardware thread of this one is a core.
+    pub fn by_thread(&self) -> Self {
+        let mut pool = Self::default();
+        if let Some(topology) = self.topology.as_deref() {
+            let threads = topology.cores.iter().flat_map(|core| {
+                core.cpus
+                    .iter()
+                    .map(|cpu| dc_model::CpuCore { cpus: CpuSet::from_iter([cpu]), ..core.clone() })
+            });
+            pool.set_topology(&Topology { cores: threads.collect(), ..topology.clone() }, self.memory_bytes);
+        }
+        pool
     }
 
     pub fn topology(&self) -> Option<&Topology> {
@@ -98,7 +122,7 @@ impl NodeCorePool {
 
     /// A copy of the pool with this much memory, all of it free.
     pub fn with_memory(&self, memory_bytes: u64) -> Self {
-        Self { memory_bytes, memory_free_bytes: memory_bytes, ..self.clone() }
+        Self { memory_bytes, memory_used_bytes: 0, ..self.clone() }
     }
 
     /// The CPUs of these cores.
@@ -110,22 +134,26 @@ impl NodeCorePool {
             .fold(CpuSet::new(), |set, core| set.union(&core.cpus))
     }
 
-    /// The memory that [`NodeCorePool::carve`] would give to this many cores.
+    /// The share of the memory that goes with this many cores, as far as it is free.
     pub fn memory_share(&self, cores: u32) -> u64 {
         let share = super::history::mul_div(self.memory_bytes, cores.into(), self.core_count().into());
-        share.min(self.memory_free_bytes)
+        share.min(self.memory_free_bytes())
     }
 
     /// Splits free cores off into a pool of their own, with their share of the memory.
     pub fn carve_out_pool(&mut self, cores: &[u32]) -> Self {
-        let memory_bytes = self.memory_share(cores.len() as u32);
+        self.carve_with_memory(cores, self.memory_share(cores.len() as u32))
+    }
+
+    /// Splits free cores and memory off into a pool of their own.
+    pub fn carve_with_memory(&mut self, cores: &[u32], memory_bytes: u64) -> Self {
         self.take(cores, memory_bytes);
         let mut carved = Self {
             is_free: vec![false; self.is_free.len()],
             free_count: 0,
             free_per_domain: vec![0; self.free_per_domain.len()],
             memory_bytes,
-            memory_free_bytes: 0,
+            memory_used_bytes: memory_bytes,
             carved_cores: cores.to_vec(),
             device_pool: DevicePool::new(self.device_pool.devices_of_cores(cores)),
             ..self.clone()
@@ -156,7 +184,7 @@ impl NodeCorePool {
         Self { device_pool: DevicePool::new(devices.to_vec()), ..all.carve_out_pool(&cores) }
     }
 
-    /// Takes back a pool made by [`NodeCorePool::carve`]. All its cores become free: jobs that had some have lost them.
+    /// Takes back a pool made by [`NodeCorePool::carve_with_memory`]. All its cores become free: jobs that had some have lost them.
     pub fn merge_carved_pool(&mut self, carved: &Self) {
         self.release(&carved.carved_cores, carved.memory_bytes);
     }
@@ -198,7 +226,7 @@ impl NodeCorePool {
             self.free_per_domain[self.domain_of_core[*core as usize] as usize] -= 1;
         }
         self.free_count -= cores.len() as u32;
-        self.memory_free_bytes = self.memory_free_bytes.saturating_sub(memory_bytes);
+        self.memory_used_bytes = self.memory_used_bytes.saturating_add(memory_bytes);
     }
 
     pub fn release(&mut self, cores: &[u32], memory_bytes: u64) {
@@ -210,6 +238,6 @@ impl NodeCorePool {
         }
         self.free_count += cores.len() as u32;
         self.device_pool.on_cores_released(cores);
-        self.memory_free_bytes = (self.memory_free_bytes.saturating_add(memory_bytes)).min(self.memory_bytes);
+        self.memory_used_bytes = self.memory_used_bytes.saturating_sub(memory_bytes);
     }
 }

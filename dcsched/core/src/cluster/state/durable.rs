@@ -8,8 +8,11 @@ use crate::cluster::preemption::preemptor::PreemptorState;
 use crate::cluster::preemption::stop_notes::AttemptStopNotes;
 use crate::cluster::{JobId, NodeId, RenameJobFn};
 use crate::job::{self, JobSpec};
-use dc_model::cluster::{AllocationRequest, Change, ClusterRecord, Hold, ResourceRequest, StopNote};
-use dc_model::{CpuSet, JobEndState, JobUuid, Tick};
+use dc_model::cluster::{
+    AllocationRequest, Change, ClusterRecord, Hold, HoldingShare, NodeHolding, NodeSize, ResourceRequest,
+    StopNote,
+};
+use dc_model::{CpuSet, JobEndState, JobUuid, SubtaskId, Tick};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -96,6 +99,10 @@ pub(crate) struct AllocationEntry {
     pub cpus_by_node: BTreeMap<NodeId, CpuSet>,
     /// The allocation's devices, on the nodes where it has any.
     pub devices: BTreeMap<NodeId, Vec<dc_model::GresDevice>>,
+    /// Tasks and memory, by node; empty for an allocation from an earlier release.
+    pub shares: BTreeMap<NodeId, HoldingShare>,
+    /// The number of nodes of the shape that the allocation got.
+    pub shape_nodes: Option<u32>,
     /// Positions of an array's nodes in its array lanes; empty for other allocations, and before the start.
     pub positions: ArrayLanePositions,
 }
@@ -111,13 +118,17 @@ impl AllocationEntry {
             has_lost_node: false,
             cpus_by_node: BTreeMap::new(),
             devices: BTreeMap::new(),
+            shares: BTreeMap::new(),
+            shape_nodes: None,
             positions: ArrayLanePositions::default(),
         }
     }
 
     fn drop_node(&mut self, node: NodeId) {
-        self.has_lost_node |= self.cpus_by_node.remove(&node).is_some();
+        self.has_lost_node |= self.cpus_by_node.remove(&node).is_some() && self.started_at.is_some();
         self.devices.remove(&node);
+        self.shares.remove(&node);
+        self.shape_nodes.take_if(|_| self.started_at.is_none() && self.cpus_by_node.is_empty());
         self.positions.remove(node);
     }
 
@@ -128,8 +139,12 @@ impl AllocationEntry {
 
     /// How many nodes the allocation still needs.
     pub fn missing_node_count(&self) -> usize {
-        let wanted = if self.is_freed { 0 } else { self.request.nodes.nodes_min.max(1) as usize };
-        wanted.saturating_sub(self.cpus_by_node.len())
+        if self.is_freed { 0 } else { self.node_count().saturating_sub(self.cpus_by_node.len()) }
+    }
+
+    /// The number of nodes of the complete allocation; before its start, the number that it is expected to get.
+    pub fn node_count(&self) -> usize {
+        self.shape_nodes.unwrap_or(self.request.nodes.nodes_min).max(1) as usize
     }
 }
 
@@ -160,12 +175,16 @@ pub(crate) struct NodeRecord {
     pub drain_reason: Option<String>,
     /// ID of the state directory of the dcd that is registered under this name.
     pub state_dir_id: Option<[u8; 16]>,
+    /// The node's hardware when it last registered; `None` if that was with an earlier release.
+    pub size: Option<NodeSize>,
 }
 
 #[derive(Clone, Default, Debug)]
 pub(crate) struct DurableClusterState {
     pub jobs: BTreeMap<JobId, Box<JobEntry>>,
     pub allocations: BTreeMap<JobId, AllocationEntry>,
+    /// What the running tasks of arrays hold, if each has an allocation.
+    pub task_holdings: BTreeMap<(JobId, SubtaskId), Vec<NodeHolding>>,
     pub job_by_uuid: BTreeMap<JobUuid, JobId>,
     pub job_by_key: BTreeMap<(u32, [u8; 16]), JobId>,
     pub nodes: BTreeMap<NodeId, NodeRecord>,
@@ -365,12 +384,24 @@ impl DurableClusterState {
                 self.allocations
                     .insert(*allocation, AllocationEntry::new(*key, *uid, resource_request.clone()));
             }
-            ClusterRecord::AllocationHolds { allocation, node, cpus, devices } => {
+            ClusterRecord::AllocationHolds { allocation, node, cpus, devices, share } => {
+                if let Some(share) = share {
+                    let held = self.allocation_mut(*allocation)?;
+                    held.shares.insert(*node, *share);
+                    held.shape_nodes = Some(share.node_count);
+                }
                 if !devices.is_empty() {
                     self.allocation_mut(*allocation)?.devices.insert(*node, devices.clone());
                 }
                 self.allocation_mut(*allocation)?.cpus_by_node.insert(*node, cpus.clone());
                 self.assign_lane_positions(*allocation);
+            }
+            ClusterRecord::TaskHolds { job, subtask, holdings } if holdings.is_empty() => {
+                self.task_holdings.remove(&(*job, *subtask));
+            }
+            ClusterRecord::TaskHolds { job, subtask, holdings } => {
+                self.job_mut(*job)?;
+                self.task_holdings.insert((*job, *subtask), holdings.clone());
             }
             ClusterRecord::AllocationDrops { allocation, node } => {
                 self.allocation_mut(*allocation)?.drop_node(*node)
@@ -392,9 +423,16 @@ impl DurableClusterState {
                 }
                 self.insert_node(
                     *node,
-                    NodeRecord { name: name.clone(), is_up: false, drain_reason: None, state_dir_id: None },
+                    NodeRecord {
+                        name: name.clone(),
+                        is_up: false,
+                        drain_reason: None,
+                        state_dir_id: None,
+                        size: None,
+                    },
                 );
             }
+            ClusterRecord::NodeSized { node, size } => self.node_mut(*node)?.size = Some(size.clone()),
             ClusterRecord::NodeUp { node } => self.node_mut(*node)?.is_up = true,
             ClusterRecord::NodeLost { node } => {
                 self.node_mut(*node)?.is_up = false;
@@ -467,6 +505,14 @@ impl DurableClusterState {
             .filter(|last| last.resource_request.policy == entry.resource_request.policy)
         {
             entry.resource_request.policy.clone_from(&last.resource_request.policy);
+        }
+        if let Some(last) = self
+            .jobs
+            .values()
+            .next_back()
+            .filter(|last| last.resource_request.shape == entry.resource_request.shape)
+        {
+            entry.resource_request.shape.clone_from(&last.resource_request.shape);
         }
         self.last_job = self.last_job.max(id);
         self.job_by_uuid.insert(entry.uuid, id);

@@ -1,7 +1,7 @@
 //! A node's live state: its connection, its cores, and which jobs have them.
 
 use super::core_pool::NodeCorePool;
-use crate::cluster::scheduling::free_nodes::FreeNodeKey;
+use crate::cluster::scheduling::free_nodes::{FreeNode, NodeTier};
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, NodeRegistration};
 use dc_model::cluster::NodeState;
 use dc_model::cluster::node::NodeIncarnation;
@@ -39,7 +39,8 @@ pub(crate) struct LiveNode {
     /// The node's cores; empty before its first registration.
     pub cores: NodeCorePool,
     /// The node's entry in `Cluster::free_nodes`.
-    pub free_node_key: Option<FreeNodeKey>,
+    pub free_node_key: Option<FreeNode>,
+    pub tier: NodeTier,
     pub speed_permille: u32,
     /// Jobs that have cores on this node.
     pub jobs: BTreeSet<JobId>,
@@ -67,6 +68,7 @@ impl LiveNode {
             blamed_by: BTreeMap::new(),
             cores: NodeCorePool::default(),
             free_node_key: None,
+            tier: NodeTier::default(),
             speed_permille: 1000,
             jobs: BTreeSet::new(),
             starter_jobs: BTreeSet::new(),

@@ -70,6 +70,10 @@ impl JobNodeShares {
         self.by_number.entry(number).and_modify(|node_share| node_share.last_launch = Some(now));
     }
 
+    pub fn get(&self, number: u32) -> Option<&NodeShare> {
+        self.by_number.get(&number)
+    }
+
     pub fn node_of(&self, number: u32) -> Option<NodeId> {
         self.by_number.get(&number).map(|node_share| node_share.node)
     }

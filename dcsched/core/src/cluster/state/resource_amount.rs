@@ -34,10 +34,6 @@ impl ResourceAmount {
         self.matching_device_counts(GPU_KIND).map(u64::from).sum()
     }
 
-    pub fn has_devices(&self) -> bool {
-        !self.devices.is_empty()
-    }
-
     /// The count of each device type that a request accepts.
     fn matching_device_counts(&self, request: &str) -> impl Iterator<Item = u32> {
         self.devices

@@ -57,12 +57,16 @@ impl Cluster {
             }
         }
         StoredFormat::put(&self.durable.allocations, state.writer());
-        let has_axis_check = self.durable.axis_check != Default::default();
+        let has_task_holdings = !self.durable.task_holdings.is_empty();
+        let has_axis_check = self.durable.axis_check != Default::default() || has_task_holdings;
         if !self.durable.history.gpu_ms.is_empty() || has_axis_check {
             StoredFormat::put(&self.durable.history.gpu_ms, state.writer());
         }
         if has_axis_check {
             StoredFormat::put(&self.durable.axis_check, state.writer());
+        }
+        if has_task_holdings {
+            StoredFormat::put(&self.durable.task_holdings, state.writer());
         }
         state
     }
@@ -149,6 +153,7 @@ impl Cluster {
         }
         durable.history.gpu_ms = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
         durable.axis_check = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        durable.task_holdings = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
         r.expect_end()?;
         (durable.last_job, durable.last_node) = last;
         Ok(Self::from_durable(config, durable))
@@ -162,14 +167,18 @@ impl Cluster {
             self.durable.last_job, self.durable.last_node, self.durable.lease_ns
         );
         for (id, node_record) in &self.durable.nodes {
-            let _ = writeln!(text, "node {id} {node_record:?}");
+            let _ = writeln!(text, "node {id} {}", format!("{node_record:?}").replace(", size: None", ""));
         }
         text += &self.durable.history.projection();
         if self.durable.axis_check != Default::default() {
             let _ = writeln!(text, "{:?}", self.durable.axis_check);
         }
         for (id, allocation) in &self.durable.allocations {
-            let _ = writeln!(text, "allocation {id} {allocation:?}");
+            let fields = format!("{allocation:?}").replace(" shares: {}, shape_nodes: None,", "");
+            let _ = writeln!(text, "allocation {id} {fields}");
+        }
+        for (task, holdings) in &self.durable.task_holdings {
+            let _ = writeln!(text, "task {task:?} {holdings:?}");
         }
         for (id, entry) in &self.durable.jobs {
             let _ = writeln!(text, "job {id} {:?} {:?} {}", entry.uuid, entry.key, entry.uid);
@@ -188,7 +197,7 @@ impl Cluster {
 }
 
 layout!(StoredFormat: AllocationEntry, 37 + <StoredFormat as ByteLayout<AllocationRequest>>::BYTES_MIN,
-|AllocationEntry { key, uid, request, started_at, is_freed, has_lost_node, cpus_by_node, devices, positions }, w| {
+|AllocationEntry { key, uid, request, started_at, is_freed, has_lost_node, cpus_by_node, devices, shares, shape_nodes, positions }, w| {
     // Until a node is lost, the positions follow from the names.
     let has_positions = *has_lost_node && !positions.is_empty();
     StoredFormat::put(&(*key, *uid), w);
@@ -196,35 +205,43 @@ layout!(StoredFormat: AllocationEntry, 37 + <StoredFormat as ByteLayout<Allocati
     w.u8(u8::from(started_at.is_some())
         | u8::from(*is_freed) << 1
         | u8::from(*has_lost_node) << 2
-        | u8::from(has_positions) << 3);
+        | u8::from(has_positions) << 3
+        | u8::from(shape_nodes.is_some()) << 4);
     w.u64(started_at.unwrap_or(0));
     StoredFormat::put(cpus_by_node, w);
     StoredFormat::put(devices, w);
     if has_positions {
         StoredFormat::put(positions, w);
     }
+    if let Some(count) = shape_nodes {
+        w.u32(*count);
+        StoredFormat::put(shares, w);
+    }
 },
 |r| {
     let ((key, uid), request) = StoredFormat::get(r)?;
-    let (bits @ 0..=15, at) = (r.u8()?, r.u64()?) else { return Err(DecodeError::Invalid("allocation")) };
+    let (bits @ 0..=31, at) = (r.u8()?, r.u64()?) else { return Err(DecodeError::Invalid("allocation")) };
     let (started_at, is_freed, has_lost_node) = ((bits & 1 != 0).then_some(at), bits & 2 != 0, bits & 4 != 0);
     let (cpus_by_node, devices) = StoredFormat::get(r)?;
     let positions = if bits & 8 != 0 { StoredFormat::get(r)? } else { ArrayLanePositions::default() };
-    Ok(AllocationEntry { key, uid, request, started_at, is_freed, has_lost_node, cpus_by_node, devices, positions })
+    let (shape_nodes, shares) = if bits & 16 != 0 { (Some(r.u32()?), StoredFormat::get(r)?) } else { Default::default() };
+    Ok(AllocationEntry { key, uid, request, started_at, is_freed, has_lost_node, cpus_by_node, devices, shares, shape_nodes, positions })
 });
 
 layout!(StoredFormat: NodeRecord, 9,
-|NodeRecord { name, is_up, drain_reason, state_dir_id }, w| {
+|NodeRecord { name, is_up, drain_reason, state_dir_id, size }, w| {
     StoredFormat::put(name, w);
-    w.u8(u8::from(*is_up) | u8::from(drain_reason.is_some()) << 1 | u8::from(state_dir_id.is_some()) << 2);
+    w.u8(u8::from(*is_up) | u8::from(drain_reason.is_some()) << 1 | u8::from(state_dir_id.is_some()) << 2 | u8::from(size.is_some()) << 3);
     w.bytes(drain_reason.as_deref().unwrap_or_default().as_bytes());
     state_dir_id.iter().for_each(|state_dir_id| w.raw(state_dir_id));
+    size.iter().for_each(|size| StoredFormat::put(size, w));
 },
 |r| {
     let (name, bits, reason): (_, u8, _) = StoredFormat::get(r)?;
     let state_dir_id = if bits & 4 != 0 { Some(r.array()?) } else { None };
-    let node_record = NodeRecord { name, is_up: bits & 1 != 0, drain_reason: (bits & 2 != 0).then_some(reason), state_dir_id };
-    if bits > 7 { Err(DecodeError::Invalid("node")) } else { Ok(node_record) }
+    let size = if bits & 8 != 0 { Some(StoredFormat::get(r)?) } else { None };
+    let node_record = NodeRecord { name, is_up: bits & 1 != 0, drain_reason: (bits & 2 != 0).then_some(reason), state_dir_id, size };
+    if bits > 15 { Err(DecodeError::Invalid("node")) } else { Ok(node_record) }
 });
 
 /// Writes when a job started and ended, and why.

@@ -1,0 +1,97 @@
+//! What a running script or task of an array holds on each of its nodes.
+
+use crate::cluster::{Cluster, JobId, NodeId};
+use dc_model::GresDevice;
+use dc_model::cluster::{HoldingShare, NodeHolding, ShapeRequest};
+use dc_model::syntax::hostlist;
+
+/// One node of a running script or task.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ScriptNode {
+    pub node: NodeId,
+    pub cores: u32,
+    /// Cores, or their hardware threads if the job counts those.
+    pub cpus: u32,
+    pub tasks: u32,
+    /// The limit on memory; 0: none.
+    pub mem_bytes: u64,
+    pub devices: Vec<GresDevice>,
+}
+
+impl Cluster {
+    pub(crate) fn shape_of(&self, id: JobId) -> Option<&ShapeRequest> {
+        self.durable.jobs.get(&id)?.resource_request.shape.as_deref()
+    }
+
+    /// The journalled holdings of an allocation, or of an array's task; `None` if it has no allocation.
+    pub(crate) fn holdings_of(&self, script: JobId, task: Option<u32>) -> Option<Vec<NodeHolding>> {
+        if let Some(task) = self.task_allocation(script, task) {
+            return Some(task.holdings.clone());
+        }
+        let held = self.durable.allocations.get(&script)?;
+        let holding = |(&node, cpus): (&NodeId, &dc_model::CpuSet)| NodeHolding {
+            node,
+            cpus: cpus.clone(),
+            devices: held.devices.get(&node).cloned().unwrap_or_default(),
+            share: held.shares.get(&node).copied().unwrap_or_default(),
+        };
+        Some(held.cpus_by_node.iter().map(holding).collect())
+    }
+
+    /// The cores of a node that a job holds for its allocation, or for those of its tasks.
+    pub(crate) fn allocation_cores_on(&self, id: JobId, node: NodeId) -> u32 {
+        let own = self.allocations.get(&id).and_then(|live| live.pools.get(&node));
+        let of_tasks = self.task_allocations.of_array(id).filter_map(|task| task.pools.get(&node));
+        own.into_iter().chain(of_tasks).map(|pool| pool.carved_core_count()).sum()
+    }
+
+    /// The limit on the memory of a running script or task, and of all jobs in it, on one of its nodes; 0: none.
+    #[must_use]
+    pub fn script_memory_limit(&self, script: JobId, task: Option<u32>, node: NodeId) -> u64 {
+        let share = match self.task_allocation(script, task) {
+            Some(task) => task.holdings.iter().find(|it| it.node == node).map(|it| &it.share),
+            None => self.durable.allocations.get(&script).and_then(|held| held.shares.get(&node)),
+        };
+        self.memory_limit_of(script, share)
+    }
+
+    fn memory_limit_of(&self, script: JobId, share: Option<&HoldingShare>) -> u64 {
+        match share.filter(|share| share.is_memory_limit) {
+            Some(share) => share.mem_bytes,
+            None => self.job(script).and_then(|view| view.job()).map_or(0, |job| job.max_need().mem_bytes),
+        }
+    }
+
+    /// The nodes of a script, or of the array's task with this index, which runs on `node`. That node is the first.
+    #[must_use]
+    pub fn nodes_of_script(&self, script: JobId, task: Option<u32>, node: NodeId) -> Vec<ScriptNode> {
+        let Some(view) = self.job(script) else { return Vec::new() };
+        let Some(options) = view.job().map(|job| &job.spec().options) else { return Vec::new() };
+        let shape = view.resource_request().shape.as_deref();
+        let describe = |node: NodeId, cores: u32, share: Option<&HoldingShare>, devices| {
+            let threads = self.node_size(node).filter(|_| shape.is_some_and(|it| it.counts_threads));
+            let cpus = cores * threads.map_or(1, |size| size.threads_per_core);
+            let asked = shape.map(|it| {
+                if it.tasks > 0 { it.tasks } else { it.tasks_per_node.max(it.tasks_per_gpu * it.gpu_total()) }
+            });
+            let tasks = share.map(|share| share.tasks).or(asked).unwrap_or(1).max(1);
+            ScriptNode { node, cores, cpus, tasks, mem_bytes: self.memory_limit_of(script, share), devices }
+        };
+        let Some(holdings) = self.holdings_of(script, task) else {
+            let whole = self.node_size(node).filter(|_| view.resource_request().nodes.exclusive);
+            let devices = self.placement_of(script, task).map(|at| at.devices.clone()).unwrap_or_default();
+            return vec![describe(node, whole.map_or(options.cores, |size| size.cores), None, devices)];
+        };
+        let pools = match self.task_allocation(script, task) {
+            Some(task) => Some(&task.pools),
+            None => self.allocations.get(&script).map(|live| &live.pools),
+        };
+        let own = holdings.into_iter().filter(|it| self.are_in_same_lane(script, node, it.node));
+        let of_holding = |it: NodeHolding| {
+            Some(describe(it.node, pools?.get(&it.node)?.carved_core_count(), Some(&it.share), it.devices))
+        };
+        let mut own: Vec<_> = own.filter_map(of_holding).collect();
+        own.sort_by_key(|it| (it.node != node, hostlist::natural_sort_key(self.node_name(it.node))));
+        own
+    }
+}

@@ -1,0 +1,286 @@
+//! A submitted script's shape on the idle nodes of its queue, by their last known sizes. Without one it is refused.
+
+use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape};
+use crate::cluster::{Cluster, NodeId};
+use dc_model::GresCounts;
+use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest, ShapeRequest};
+use dc_model::syntax::size::format_size;
+use std::sync::Arc;
+
+/// The most nodes of the shape that a job is taken to have while the sizes of its nodes are unknown.
+const UNKNOWN_NODES_MAX: usize = 1 << 16;
+
+/// What each task of an array needs, if its tasks are plain subtasks.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ArrayTaskNeed {
+    pub cores: u32,
+    pub mem_bytes: u64,
+    pub resources: GresCounts,
+}
+
+/// The idle nodes that a submitted job may use.
+struct IdleOffers {
+    offers: Vec<NodeOffer>,
+    /// Whether nodes of an unknown size may yet serve the job.
+    is_open: bool,
+}
+
+fn count(number: impl Into<u64>, what: &str) -> String {
+    let number = number.into();
+    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Describes a shape, such as "14 tasks would get 2 nodes with 14 cores in all".
+pub(crate) fn describe_shape(shape: &[NodeShape], is_exclusive: bool) -> String {
+    let tasks = count(shape.iter().map(|it| it.tasks).sum::<u32>(), "task");
+    let all = shape.iter().fold(GresCounts::NONE, |all, it| all.plus(&it.gres));
+    let is_equal =
+        shape.windows(2).all(|it| (is_exclusive || it[0].cores == it[1].cores) && it[0].gres == it[1].gres);
+    let (cores, gres, scope) = match shape.first().filter(|_| is_equal) {
+        Some(first) => (first.cores, &first.gres, "each"),
+        None => (shape.iter().map(|it| it.cores).sum(), &all, "in all"),
+    };
+    let cores = if is_exclusive { "all cores".to_owned() } else { count(cores, "core") };
+    let gres = if gres.is_empty() { String::new() } else { format!(" and {gres}") };
+    format!("{tasks} would get {} with {cores}{gres} {scope}", count(shape.len() as u64, "node"))
+}
+
+impl ShapeDemand {
+    /// Describes what a job asks for, such as "4 tasks of 2 cores and gpu:1 on a node".
+    pub(crate) fn describe(&self) -> String {
+        let request = &self.request;
+        let cpu = if request.counts_threads { "CPU" } else { "core" };
+        let tasks = match (request.tasks, request.tasks_per_gpu) {
+            (0, 0) => request.nodes_min.saturating_mul(request.tasks_per_node.max(1)),
+            (0, each) => request.gpu_total().saturating_mul(each),
+            (tasks, _) => tasks,
+        };
+        let mut parts =
+            vec![format!("{} of {}", count(tasks, "task"), count(request.cpus_per_task.max(1), cpu))];
+        let of = |gres: &GresCounts, scope: &str| (!gres.is_empty()).then(|| format!("{gres}{scope}"));
+        parts.extend(of(&request.gres_per_node, " on a node"));
+        parts.extend(of(&request.gres_per_task, " for a task"));
+        parts.extend(of(&request.gpus, ""));
+        parts.extend(
+            (request.cpus_per_gpu > 0).then(|| format!("{} for a GPU", count(request.cpus_per_gpu, cpu))),
+        );
+        parts.extend(match request.memory {
+            MemoryRequest::PerNode(bytes) => Some(format!("{} on a node", format_size(bytes))),
+            MemoryRequest::PerCpu(bytes) => Some(format!("{} for a {cpu}", format_size(bytes))),
+            MemoryRequest::PerGpu(bytes) => Some(format!("{} for a GPU", format_size(bytes))),
+            MemoryRequest::All => Some("all memory".to_owned()),
+            MemoryRequest::Default => None,
+        });
+        let nodes = match (request.nodes_min, request.nodes_max) {
+            (1, 0) => String::new(),
+            (least, most) if least == most => format!(" on {}", count(least, "node")),
+            (least, 0) => format!(" on {least} or more nodes"),
+            (least, most) => format!(" on {least} to {most} nodes"),
+        };
+        parts.join(" and ") + &nodes
+    }
+
+    /// Why no shape was found on these idle nodes.
+    fn refusal(&self, offers: &[NodeOffer], rules: ShapeRules, scope: &str) -> String {
+        const HINT: &str = "see dcinfo -o name,cores,memory,resources";
+        let request = &self.request;
+        if offers.is_empty() {
+            return format!("there is no node for it{scope}: see dcinfo -o name,features and dcctl queues");
+        }
+        let without_max =
+            Self::new(request.clone(), ShapeRules { memory_max: MemoryRequest::Default, ..rules });
+        if choose_shape(&without_max, offers, ShapeLimits::NONE).is_some() {
+            return format!(
+                "{}: that is more memory than its queue allows (memory_max in dc.toml)",
+                self.describe()
+            );
+        }
+        if request.nodes_min as usize > offers.len() {
+            return format!(
+                "it wants {} nodes (-N), and there are {}{scope}",
+                request.nodes_min,
+                offers.len()
+            );
+        }
+        let most = |of: fn(&NodeOffer) -> u64| offers.iter().map(of).max().unwrap_or(0);
+        format!(
+            "{} do not fit: it may use {}{scope}, with up to {} and {}; {HINT}",
+            self.describe(),
+            count(offers.len() as u64, "node"),
+            count(most(|it| it.all_cores.into()), "core"),
+            format_size(most(|it| it.all_mem_bytes)),
+        )
+    }
+}
+
+impl Cluster {
+    pub(crate) fn node_size(&self, node: NodeId) -> Option<&NodeSize> {
+        self.durable.nodes.get(&node)?.size.as_ref()
+    }
+
+    /// What a submitted job with an allocation, or with one for each task, asks for in a queue.
+    pub(crate) fn submitted_demand(&self, request: &ResourceRequest, queue: usize) -> Option<ShapeDemand> {
+        let shape = match (&request.shape, &request.own_allocation) {
+            (Some(shape), holds) if holds.is_some() || shape.has_task_allocations => {
+                ShapeRequest::clone(shape)
+            }
+            (_, holds) => ShapeRequest::from_equal_nodes(holds.as_ref()?, request.scheduling.mem_bytes),
+        };
+        Some(ShapeDemand::new(shape, self.queue_index.policy.queues[queue].shape_rules))
+    }
+
+    /// The offers of the nodes that match alternative number `choice` of a job's constraint, the smallest first. With
+    /// `is_abridged`, equal nodes are left out beyond the number that the job could use.
+    fn idle_offers(
+        &self,
+        (request, demand): (&ResourceRequest, &ShapeDemand),
+        (queue, choice): (usize, usize),
+        is_abridged: bool,
+    ) -> IdleOffers {
+        let (nodes, asked, policy) = (request.node_request(), request.policy(), &self.queue_index.policy);
+        let (all, shape) = (self.queue_size(queue), &demand.request);
+        let is_plain = nodes.only.is_empty()
+            && nodes.except.is_empty()
+            && shape.required_nodes.is_empty()
+            && !shape.binds_cores_to_gpus
+            && asked.constraint.is_empty()
+            && asked.reservation.is_empty();
+        let most = shape.nodes_min.max(shape.tasks).max(shape.gpu_total());
+        let most = if is_abridged { most as usize } else { usize::MAX };
+        let (mut offers, mut is_open) = (Vec::new(), false);
+        if is_plain {
+            for (size, count) in &all.distinct_sizes {
+                offers.extend(std::iter::repeat_n(demand.idle_offer(0, size), most.min(*count)));
+            }
+            is_open = all.node_sizes.len() < all.node_count;
+        }
+        for node in self.nodes_in_queue(queue).take(if is_plain { 0 } else { usize::MAX }) {
+            let name = self.node_name(node);
+            if nodes.allows_node(name) && policy.allows_node(asked, choice, name) {
+                let mut offer = self.node_size(node).map(|size| demand.idle_offer(node, size));
+                let live =
+                    self.nodes.get(&node).filter(|it| shape.binds_cores_to_gpus && it.cores.core_count() > 0);
+                if let Some((offer, live)) = offer.as_mut().zip(live) {
+                    let idle = live.cores.shared_pool(&Default::default(), &live.cores.device_pool.all);
+                    demand.bind_offer(offer, &idle);
+                }
+                is_open |= offer.is_none();
+                offers.extend(offer);
+            }
+        }
+        let may_grow = nodes.only.is_empty();
+        let on_demand =
+            self.on_demand_node_sizes(queue).iter().filter(|_| may_grow && policy.allows_new_nodes(asked));
+        offers.extend(on_demand.map(|&(cores, mem_bytes)| {
+            demand.idle_offer(0, &NodeSize { cores, threads_per_core: 1, mem_bytes, devices: Vec::new() })
+        }));
+        is_open |= offers.is_empty()
+            && (all.node_count == 0 && is_plain
+                || may_grow && self.may_suitable_node_join(asked, choice, queue));
+        is_open |= self.durable.nodes.is_empty() && offers.is_empty();
+        self.mark_required_offers(demand, &mut offers);
+        offers.sort_by_key(|it| (it.all_gpus, it.all_cores));
+        IdleOffers { offers, is_open }
+    }
+
+    /// The shape with the fewest nodes that a job would get in a queue of idle nodes. `None` if that depends on nodes
+    /// of an unknown size. An error is a one-line message.
+    pub(crate) fn shape_on_idle_nodes(
+        &self,
+        request: &ResourceRequest,
+        demand: &ShapeDemand,
+        queue: usize,
+    ) -> Result<Option<Vec<NodeShape>>, String> {
+        let (asked, policy) = (request.policy(), &self.queue_index.policy.queues[queue]);
+        let mut fewest = demand.clone();
+        fewest.request.prefers_most_nodes = false;
+        let mut is_open = false;
+        for choice in 0..asked.constraint.alternative_count() {
+            let idle = self.idle_offers((request, demand), (queue, choice), true);
+            if let Some(shape) = choose_shape(&fewest, &idle.offers, ShapeLimits::NONE) {
+                return Ok(Some(shape));
+            }
+            is_open |= idle.is_open;
+        }
+        let scope = match (asked.constraint.is_empty(), asked.reservation.is_empty()) {
+            (false, true) => " within its --constraint",
+            (true, false) => " within its reservation",
+            (false, false) => " within its --constraint and reservation",
+            (true, true) if policy.nodes == crate::cluster::AllowList::All => "",
+            (true, true) => " of its queue",
+        };
+        let refusal = || {
+            demand.refusal(
+                &self.idle_offers((request, demand), (queue, 0), false).offers,
+                policy.shape_rules,
+                scope,
+            )
+        };
+        if is_open { Ok(None) } else { Err(refusal()) }
+    }
+
+    /// The shape that a job is taken to have for its size, before it starts.
+    pub(crate) fn expected_shape(
+        &self,
+        request: &ResourceRequest,
+        demand: &ShapeDemand,
+        queue: usize,
+    ) -> Vec<NodeShape> {
+        self.shape_on_idle_nodes(request, demand, queue).ok().flatten().unwrap_or_else(|| {
+            // Equal nodes stand for those that are unknown.
+            let (shape, size) = (&demand.request, NodeSize::default());
+            let gpus = shape.gpu_total().div_ceil(shape.nodes_min);
+            let tasks = match shape.tasks {
+                0 => shape.tasks_per_node.max(gpus.saturating_mul(shape.tasks_per_gpu)).max(1),
+                tasks => tasks.div_ceil(shape.nodes_min),
+            };
+            let (cores, mem_bytes) = demand.need(&demand.idle_offer(0, &size), tasks, gpus);
+            let (cores, gres) = (u32::try_from(cores).unwrap_or(u32::MAX), demand.gres(tasks, gpus));
+            let node =
+                NodeShape { node: 0, tasks, cores, mem_bytes, gres, gpus: demand.gpu_count(tasks, gpus) };
+            vec![node; (shape.nodes_min as usize).min(UNKNOWN_NODES_MAX)]
+        })
+    }
+
+    /// Completes a submitted request by the site's rules. For an array whose tasks fit on one node of its queue,
+    /// returns what each needs: they run as plain subtasks. Any other array gets an allocation for each task.
+    pub fn complete_shape(&self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
+        let is_array = request.own_allocation.is_none();
+        let shape = Arc::make_mut(request.shape.as_mut()?);
+        shape.counts_threads &= self.queue_index.policy.counts_threads;
+        shape.has_task_allocations = is_array;
+        let is_simple = shape.nodes_min <= 1
+            && shape.required_nodes.len() <= 1
+            && !(shape.prefers_most_nodes && shape.nodes_max != 1)
+            && !shape.binds_cores_to_gpus
+            && shape.memory != MemoryRequest::All;
+        let queue = self.first_admitting_queue(uid, request).filter(|_| is_array && is_simple)?;
+        let mut demand = self.submitted_demand(request, queue)?;
+        let is_exclusive = std::mem::take(&mut demand.request.is_exclusive);
+        demand.request.nodes_max = 1;
+        self.shape_on_idle_nodes(request, &demand, queue).ok()?;
+        let one = self.expected_shape(request, &demand, queue).pop()?;
+        // The task may run on any node, so it gets enough cores for those with the fewest threads.
+        let sizes = self.queue_size(queue).distinct_sizes.keys();
+        let threads_per_core = sizes.map(|size| size.threads_per_core).min().unwrap_or(1);
+        let offer = demand.idle_offer(0, &NodeSize { threads_per_core, ..NodeSize::default() });
+        let (cores, mem_bytes) = demand.need(&offer, one.tasks, demand.request.gpu_total());
+        if let [required] = &demand.request.required_nodes[..] {
+            request.nodes.only = vec![required.name.clone()];
+        }
+        (request.nodes.exclusive, request.nodes.ranks_per_node) = (is_exclusive, is_exclusive.into());
+        Arc::make_mut(request.shape.as_mut()?).has_task_allocations = false;
+        Some(ArrayTaskNeed { cores: u32::try_from(cores).ok()?, mem_bytes, resources: one.gres })
+    }
+
+    /// The memory that a subtask without a request gets in the queue of a user's job.
+    #[must_use]
+    pub fn default_subtask_memory(&self, uid: u32, request: &ResourceRequest) -> MemoryRequest {
+        let is_plain =
+            request.allocation.is_none() && request.own_allocation.is_none() && request.shape.is_none();
+        let queue = is_plain.then(|| self.first_admitting_queue(uid, request)).flatten();
+        queue.map_or_else(Default::default, |queue| {
+            self.queue_index.policy.queues[queue].shape_rules.memory_default
+        })
+    }
+}

@@ -1,0 +1,17 @@
+//! The shape of a script's allocation: its nodes, and the tasks, cores, memory and GPUs on each. One function,
+//! [`choose_shape`], finds it among the nodes that are offered. Admission offers idle nodes, a start and a trial of
+//! preemption offer what is free, and backfill offers what is expected to be free.
+
+mod admission;
+mod choose;
+mod need;
+mod start;
+
+#[cfg(test)]
+mod tests;
+
+pub use admission::ArrayTaskNeed;
+pub(crate) use admission::describe_shape;
+pub(crate) use choose::{NodeShape, ShapeLimits, choose_shape};
+pub use need::ShapeRules;
+pub(crate) use need::{NodeOffer, ShapeDemand};

@@ -1,0 +1,224 @@
+//! What a number of tasks and GPUs needs on one node, and how many of them a node has room for.
+
+use crate::cluster::NodeId;
+use crate::cluster::scheduling::free_nodes::NodeTier;
+use dc_model::GresCounts;
+use dc_model::cluster::{MemoryRequest, NodeSize, ShapeRequest};
+use dc_model::node::gres::GPU_KIND;
+
+/// A queue's defaults and limits for the memory and cores of its jobs.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct ShapeRules {
+    pub memory_default: MemoryRequest,
+    /// A maximum for each CPU is met by giving a job more cores.
+    pub memory_max: MemoryRequest,
+    /// Cores for each GPU of a job that names no number of CPUs.
+    pub cores_per_gpu: u32,
+}
+
+/// A request, with the rules of the queue in which it is tried.
+#[derive(Clone, Debug)]
+pub(crate) struct ShapeDemand {
+    pub request: ShapeRequest,
+    rules: ShapeRules,
+    /// One of the GPUs in total.
+    pub one_gpu: GresCounts,
+}
+
+/// What a job could have of one node.
+#[derive(Clone, Debug)]
+pub(crate) struct NodeOffer {
+    pub node: NodeId,
+    pub tier: NodeTier,
+    pub cores: u32,
+    pub mem_bytes: u64,
+    pub all_cores: u32,
+    pub all_mem_bytes: u64,
+    pub all_gpus: u32,
+    pub cpus_per_core: u32,
+    /// How often the devices for a node fit, those for a task, and one of the GPUs in total.
+    pub device_fits: [u32; 3],
+    /// If cores are bound to GPUs: the cores of each NUMA domain that has such a GPU, the most first.
+    pub cores_near_gpus: Option<Vec<u32>>,
+    /// Set if the job requires the node: its exact number of tasks, or 0 for any.
+    pub required_tasks: Option<u32>,
+}
+
+/// The most tasks, and GPUs of the total, that a node has room for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct NodeCapacity {
+    pub tasks: u32,
+    pub gpus: u32,
+}
+
+impl ShapeDemand {
+    pub fn new(mut request: ShapeRequest, rules: ShapeRules) -> Self {
+        let has_gpus = [&request.gres_per_node, &request.gres_per_task, &request.gpus]
+            .iter()
+            .any(|it| it.get(GPU_KIND).is_some());
+        let is_usable = has_gpus || !matches!(rules.memory_default, MemoryRequest::PerGpu(_));
+        if request.memory == MemoryRequest::Default && is_usable {
+            request.memory = rules.memory_default;
+        }
+        request.nodes_min = request.nodes_min.max(1);
+        Self { one_gpu: request.gpus.map_counts(|_| 1), request, rules }
+    }
+
+    /// An offer of a whole idle node.
+    pub fn idle_offer(&self, node: NodeId, size: &NodeSize) -> NodeOffer {
+        let whole = self.offer_without_devices(node, size);
+        self.reduced_offer(whole, (size.cores, size.mem_bytes), |asked| asked.times_fitting_in(&size.devices))
+    }
+
+    /// An offer of a node's cores and memory, in which devices are no limit.
+    pub fn offer_without_devices(&self, node: NodeId, size: &NodeSize) -> NodeOffer {
+        NodeOffer {
+            node,
+            tier: NodeTier::default(),
+            cores: size.cores,
+            mem_bytes: size.mem_bytes,
+            all_cores: size.cores,
+            all_mem_bytes: size.mem_bytes,
+            all_gpus: crate::cluster::priority::held_resources::count_gpus(&size.devices) as u32,
+            cpus_per_core: if self.request.counts_threads { size.threads_per_core.max(1) } else { 1 },
+            device_fits: [u32::MAX; 3],
+            cores_near_gpus: None,
+            required_tasks: None,
+        }
+    }
+
+    /// An offer with at most these cores and bytes, and with devices for `fit_count` times a request.
+    pub fn reduced_offer(
+        &self,
+        offer: NodeOffer,
+        (cores, mem_bytes): (u32, u64),
+        fit_count: impl Fn(&GresCounts) -> u32,
+    ) -> NodeOffer {
+        let asked = [&self.request.gres_per_node, &self.request.gres_per_task, &self.one_gpu];
+        let fits = |at: usize| {
+            if asked[at].is_empty() { u32::MAX } else { fit_count(asked[at]).min(offer.device_fits[at]) }
+        };
+        let (cores, mem_bytes, device_fits) =
+            (cores.min(offer.cores), mem_bytes.min(offer.mem_bytes), [0, 1, 2].map(fits));
+        NodeOffer { cores, mem_bytes, device_fits, ..offer }
+    }
+
+    /// The devices of a node that has these tasks, and these GPUs of the total.
+    pub fn gres(&self, tasks: u32, gpus: u32) -> GresCounts {
+        let of_tasks = self.request.gres_per_task.map_counts(|count| count.saturating_mul(tasks));
+        self.request.gres_per_node.clone().plus(&of_tasks).plus(&self.one_gpu.map_counts(|_| gpus))
+    }
+
+    /// All GPUs of a node that has these tasks, and these GPUs of the total.
+    pub fn gpu_count(&self, tasks: u32, gpus: u32) -> u64 {
+        let count = |asked: &GresCounts| u64::from(asked.get(GPU_KIND).unwrap_or(0));
+        count(&self.request.gres_per_node)
+            + count(&self.request.gres_per_task) * u64::from(tasks)
+            + u64::from(gpus)
+    }
+
+    /// The cores, and the memory in bytes, that these tasks and GPUs of the total need on a node. The memory is 0 if
+    /// none was requested.
+    pub fn need(&self, offer: &NodeOffer, tasks: u32, gpus: u32) -> (u64, u64) {
+        let (request, per_core) = (&self.request, u64::from(offer.cpus_per_core));
+        let gpus = self.gpu_count(tasks, gpus);
+        let cpus_per_gpu = match (request.cpus_per_gpu, request.cpus_per_task) {
+            (0, 0) => u64::from(self.rules.cores_per_gpu) * per_core,
+            (cpus, _) => cpus.into(),
+        };
+        let cpus = (u64::from(tasks) * u64::from(request.cpus_per_task.max(1)))
+            .max(gpus.saturating_mul(cpus_per_gpu))
+            .max(request.cpus_per_node_min.into());
+        let cores = cpus.div_ceil(per_core);
+        let mem_bytes = match request.memory {
+            MemoryRequest::Default => 0,
+            MemoryRequest::PerNode(bytes) => bytes,
+            MemoryRequest::PerCpu(bytes) => bytes.saturating_mul(cores.saturating_mul(per_core)),
+            MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus),
+            MemoryRequest::All => {
+                offer.all_mem_bytes.min(self.memory_max(offer, offer.all_cores.into(), gpus))
+            }
+        };
+        match self.rules.memory_max {
+            MemoryRequest::PerCpu(most) => {
+                (cores.max(mem_bytes.div_ceil(most.max(1)).div_ceil(per_core)), mem_bytes)
+            }
+            _ => (cores, mem_bytes),
+        }
+    }
+
+    /// The memory of a whole node's job. What it asks for each CPU counts for all of them, as far as the node has it.
+    pub fn exclusive_memory(&self, offer: &NodeOffer, needed_bytes: u64) -> u64 {
+        match self.request.memory {
+            MemoryRequest::PerCpu(bytes) => bytes
+                .saturating_mul(u64::from(offer.all_cores) * u64::from(offer.cpus_per_core))
+                .min(offer.mem_bytes)
+                .min(self.memory_max(offer, offer.all_cores.into(), offer.all_gpus.into())),
+            _ => needed_bytes,
+        }
+    }
+
+    /// The most memory that the queue allows on a node.
+    pub fn memory_max(&self, offer: &NodeOffer, cores: u64, gpus: u64) -> u64 {
+        match self.rules.memory_max {
+            MemoryRequest::PerNode(bytes) => bytes,
+            MemoryRequest::PerCpu(bytes) => {
+                bytes.saturating_mul(cores.saturating_mul(offer.cpus_per_core.into()))
+            }
+            MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus.max(1)),
+            MemoryRequest::Default | MemoryRequest::All => u64::MAX,
+        }
+    }
+
+    pub fn fits(&self, offer: &NodeOffer, tasks: u32, gpus: u32) -> bool {
+        let ((cores, mem_bytes), all_gpus) = (self.need(offer, tasks, gpus), self.gpu_count(tasks, gpus));
+        let near =
+            offer.cores_near_gpus.as_ref().map(|near| near.iter().take(all_gpus as usize).sum::<u32>());
+        cores <= offer.cores.min(near.unwrap_or(u32::MAX)).into()
+            && mem_bytes <= offer.mem_bytes.min(self.memory_max(offer, cores, all_gpus))
+    }
+
+    /// The room for the job on a node; `None` if the node cannot be one of the job's.
+    pub fn capacity(&self, offer: &NodeOffer) -> Option<NodeCapacity> {
+        let (request, [nodes, by_devices, gpus]) = (&self.request, offer.device_fits);
+        // A job without a request would use memory that is promised to others.
+        let lacks_memory = offer.mem_bytes == 0 && offer.all_mem_bytes > 0;
+        if nodes == 0 || lacks_memory || request.is_exclusive && offer.cores < offer.all_cores {
+            return None;
+        }
+        let gpus = gpus.min(request.gpu_total());
+        if request.tasks_per_gpu > 0 && request.gpu_total() > 0 {
+            let tasks = |gpus: u32| gpus.saturating_mul(request.tasks_per_gpu);
+            let most = gpus.min(or_unlimited(request.tasks_per_node) / request.tasks_per_gpu);
+            let gpus = largest(1, most, |gpus| self.fits(offer, tasks(gpus), gpus))?;
+            return Some(NodeCapacity { tasks: tasks(gpus), gpus });
+        }
+        let (least, most) = match offer.required_tasks.filter(|tasks| *tasks > 0) {
+            Some(tasks) => (tasks, tasks),
+            None if request.tasks == 0 => (request.tasks_per_node.max(1), request.tasks_per_node.max(1)),
+            None => (1, request.tasks.min(or_unlimited(request.tasks_per_node))),
+        };
+        let least_gpus = request.gpu_total().min(1);
+        // More GPUs may bring more bound cores, or a higher maximum of memory, so fewer need not fit.
+        let gpus = (least_gpus..=gpus).rev().find(|gpus| self.fits(offer, least, *gpus))?;
+        let most = most.min(by_devices).min(offer.cores.saturating_mul(offer.cpus_per_core));
+        Some(NodeCapacity { tasks: largest(least, most, |tasks| self.fits(offer, tasks, gpus))?, gpus })
+    }
+}
+
+pub(super) fn or_unlimited(count: u32) -> u32 {
+    if count == 0 { u32::MAX } else { count }
+}
+
+/// The largest number from `least` to `most` that fits, if all smaller ones do.
+fn largest(least: u32, most: u32, fits: impl Fn(u32) -> bool) -> Option<u32> {
+    if least > most || !fits(least) {
+        return None;
+    }
+    let (mut low, mut high) = (least, most);
+    while low < high {
+        let middle = high - (high - low) / 2;
+        if fits(middle) { low = middle } else { high = middle - 1 }
+    }
+    Some(low)
+}

@@ -1,0 +1,204 @@
+//! Finds the shape of a waiting script on the free nodes, and picks its cores and devices there.
+
+use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
+use crate::cluster::state::core_pool::NodeCorePool;
+use crate::cluster::state::history::mul_div;
+use crate::cluster::state::resource_amount::ResourceAmount;
+use crate::cluster::{Cluster, JobId, NodeId};
+use dc_model::GresCounts;
+use dc_model::cluster::{HoldingShare, MemoryRequest, NodeHolding, NodeRequest, ShapeRequest};
+
+/// A job with GPUs gets the tightest of this many nodes that each have room for it.
+const GPU_NODES_COMPARED_MAX: usize = 16;
+
+impl ShapeDemand {
+    /// The requested GPUs, of any count.
+    fn gpu_kinds(&self) -> GresCounts {
+        self.gres(1, 1)
+    }
+
+    /// Limits an offer to the cores near the job's GPUs, if it is bound to them.
+    pub(super) fn bind_offer(&self, offer: &mut NodeOffer, pool: &NodeCorePool) {
+        if self.request.binds_cores_to_gpus && !self.request.is_exclusive && self.gpu_count(1, 1) > 0 {
+            offer.cores_near_gpus = pool
+                .domains_near(&self.gpu_kinds())
+                .map(|domains| domains.into_iter().map(|it| it.1).collect());
+        }
+    }
+}
+
+impl Cluster {
+    /// What a waiting script or the next task of an array asks for, in the queue in which it is being scheduled. For a
+    /// script that has lost nodes, what it lacks.
+    pub(crate) fn shape_demand(&self, id: JobId) -> Option<ShapeDemand> {
+        let (entry, held) = (self.durable.jobs.get(&id), self.durable.allocations.get(&id));
+        let mem_bytes = entry.map_or(0, |entry| entry.resource_request.scheduling.mem_bytes);
+        let mut request = match entry.and_then(|entry| entry.resource_request.shape.as_deref()) {
+            Some(shape) if held.is_some() || shape.has_task_allocations => shape.clone(),
+            _ => ShapeRequest::from_equal_nodes(&held?.request, mem_bytes),
+        };
+        if let Some(held) = held.filter(|held| !held.cpus_by_node.is_empty() || held.started_at.is_some()) {
+            let nodes = held.missing_node_count() as u32;
+            let rest = |all: u32, has: u32| if all == 0 { 0 } else { all.saturating_sub(has).max(nodes) };
+            (request.nodes_min, request.nodes_max) = (nodes, nodes);
+            request.tasks = rest(request.tasks, held.shares.values().map(|share| share.tasks).sum());
+            request.gpus = request.gpus.map_counts(|all| rest(all, self.gpus_held(id) as u32));
+            request.required_nodes.clear();
+        }
+        let of_pass = self.queue_index.eligibility.filter(|it| it.priority_key.id == id).map(|it| it.queue);
+        let queue = of_pass.or_else(|| Some(self.queue_index.subqueue_of(id)?.queue)).unwrap_or(0);
+        Some(ShapeDemand::new(request, self.queue_index.policy.queues[queue].shape_rules))
+    }
+
+    /// The names of nodes that a job, or an allocation without a job, is restricted to.
+    pub(crate) fn node_request_of(&self, id: JobId) -> Option<&NodeRequest> {
+        match self.durable.allocations.get(&id) {
+            Some(held) => Some(&held.request.nodes),
+            None => Some(&self.durable.jobs.get(&id)?.resource_request.nodes),
+        }
+    }
+
+    /// Marks the offers of the nodes that a job requires.
+    pub(crate) fn mark_required_offers(&self, demand: &ShapeDemand, offers: &mut [NodeOffer]) {
+        let required = demand.request.required_nodes.iter();
+        let tasks: std::collections::BTreeMap<NodeId, u32> =
+            required.filter_map(|it| Some((self.node_by_name(&it.name)?, it.tasks))).collect();
+        offers.iter_mut().for_each(|offer| offer.required_tasks = tasks.get(&offer.node).copied());
+    }
+
+    /// What the job being scheduled may take of a node now, if that is of use to it.
+    fn free_offer(
+        &self,
+        id: JobId,
+        demand: &ShapeDemand,
+        request: &NodeRequest,
+        node: NodeId,
+    ) -> Option<NodeOffer> {
+        let live = self.nodes.get(&node)?;
+        let (pool, size) = (&live.cores, self.durable.nodes.get(&node)?.size.as_ref()?);
+        let whole = NodeOffer { tier: live.tier, ..demand.offer_without_devices(node, size) };
+        let fit_count = |asked: &GresCounts| asked.times_fitting_in(&pool.device_pool.free);
+        let mut offer = demand.reduced_offer(whole, (pool.free_count(), pool.memory_free_bytes()), fit_count);
+        // The cheap test first: on a busy cluster most nodes fail it.
+        demand.capacity(&offer)?;
+        for left in self.resources_left_by_others(id, node) {
+            let fit_count = |asked: &GresCounts| ResourceAmount::new(0, 0, asked).guaranteed_fit_count(&left);
+            offer = demand.reduced_offer(offer, (left.cores, left.mem_bytes), fit_count);
+        }
+        offer.cores = offer.cores.min(self.free_cores_for(id, node));
+        demand.bind_offer(&mut offer, pool);
+        (demand.capacity(&offer).is_some() && self.can_use_node(id, request, node)).then_some(offer)
+    }
+
+    /// The shape that the job being scheduled could get now. `scan_budget` counts down the nodes that are examined.
+    pub(crate) fn shape_on_free_nodes(
+        &self,
+        id: JobId,
+        demand: &ShapeDemand,
+        scan_budget: &mut u32,
+    ) -> Option<Vec<NodeShape>> {
+        let eligibility = self.queue_index.eligibility;
+        let (request, asked) = (self.node_request_of(id)?, &demand.request);
+        if eligibility.is_some_and(|it| !it.can_start_now) {
+            return None;
+        }
+        let limits = eligibility
+            .map_or(ShapeLimits::NONE, |it| ShapeLimits { cores: it.cores_left, gpus: it.gpus_left });
+        let mut offer = |node: NodeId| {
+            *scan_budget = scan_budget.saturating_sub(1);
+            self.free_offer(id, demand, request, node)
+        };
+        let named = !request.only.is_empty() || !asked.required_nodes.is_empty();
+        // Most jobs need only the first few nodes that suit them.
+        let tasks_per_node = asked.tasks.div_ceil(asked.nodes_min);
+        let gpus_per_node = asked.gpu_total().div_ceil(asked.nodes_min);
+        let is_ample = |offer: &NodeOffer| {
+            demand
+                .capacity(offer)
+                .is_some_and(|room| room.tasks >= tasks_per_node && room.gpus >= gpus_per_node)
+        };
+        let enough = match asked.prefers_most_nodes {
+            _ if named || asked.is_exclusive && (limits.cores, limits.gpus) != (u64::MAX, u64::MAX) => {
+                usize::MAX
+            }
+            true => super::need::or_unlimited(asked.nodes_max) as usize,
+            false if asked.has_gres() => GPU_NODES_COMPARED_MAX.max(asked.nodes_min as usize),
+            false => asked.nodes_min as usize,
+        };
+        let cores_min =
+            if asked.counts_threads { 1 } else { asked.cpus_per_task.max(asked.cpus_per_node_min) };
+        let mut offers = Vec::new();
+        for tier in self.free_nodes.tiers() {
+            let mut ample = 0;
+            for node in self.free_nodes.tightest_first(tier, cores_min) {
+                let is_named = || request.allows_node(self.node_name(node));
+                let Some(offer) = (request.only.is_empty() || is_named()).then(|| offer(node)).flatten()
+                else {
+                    continue;
+                };
+                ample += usize::from(is_ample(&offer));
+                offers.push(offer);
+                if ample >= enough {
+                    break;
+                }
+            }
+            if ample >= enough {
+                break;
+            }
+        }
+        if asked.has_gres() {
+            offers.sort_by_cached_key(|it| (it.tier, self.nodes[&it.node].cores.device_pool.free.len()));
+        }
+        self.mark_required_offers(demand, &mut offers);
+        choose_shape(demand, &offers, limits)
+    }
+
+    /// Picks the cores and devices of a shape.
+    pub(crate) fn pick_holdings(
+        &self,
+        id: JobId,
+        demand: &ShapeDemand,
+        shape: &[NodeShape],
+    ) -> Vec<NodeHolding> {
+        let request = &demand.request;
+        let holding = |it: &NodeShape| {
+            let pool = &self.nodes.get(&it.node)?.cores;
+            let (cores, devices) = match request.gres_per_task.is_empty() {
+                _ if request.is_exclusive => (pool.pick_free_cores(it.cores), pool.device_pool.free.clone()),
+                _ if request.binds_cores_to_gpus => pool.pick_bound_to_devices(it.cores, &it.gres),
+                false if request.gres_per_node.is_empty() => {
+                    pool.pick_with_devices(it.cores, &request.gres_per_task, it.tasks)
+                }
+                _ => pool.pick_with_devices(it.cores, &it.gres, 1),
+            };
+            let is_memory_limit = request.memory != MemoryRequest::Default;
+            let mem_bytes =
+                if is_memory_limit { it.mem_bytes } else { self.memory_share_of_shape(id, demand, it) };
+            let share =
+                HoldingShare { node_count: shape.len() as u32, tasks: it.tasks, mem_bytes, is_memory_limit };
+            Some(NodeHolding { node: it.node, cpus: pool.cpus_of(&cores), devices, share })
+        };
+        shape.iter().filter_map(holding).collect()
+    }
+
+    /// The memory that a job without a request gets on a node: its cores' share of all, or less, so that the other free
+    /// cores keep as much each.
+    pub(crate) fn memory_share_of_shape(&self, id: JobId, demand: &ShapeDemand, shape: &NodeShape) -> u64 {
+        let (Some(live), Some(size)) = (self.nodes.get(&shape.node), self.node_size(shape.node)) else {
+            return 0;
+        };
+        let pool = &live.cores;
+        let of_free = mul_div(pool.memory_free_bytes(), shape.cores.into(), pool.free_count().into());
+        let allowed = demand.memory_max(&demand.idle_offer(shape.node, size), shape.cores.into(), shape.gpus);
+        let left = self.resources_left_by_others(id, shape.node).into_iter().map(|left| left.mem_bytes);
+        left.fold(pool.memory_share(shape.cores).min(of_free).min(allowed), u64::min)
+    }
+
+    /// Whether a waiting script would fit on these nodes if they were idle.
+    pub(crate) fn fits_on_idle(&self, demand: &ShapeDemand, nodes: impl Iterator<Item = NodeId>) -> bool {
+        let mut offers: Vec<_> =
+            nodes.filter_map(|node| Some(demand.idle_offer(node, self.node_size(node)?))).collect();
+        self.mark_required_offers(demand, &mut offers);
+        choose_shape(demand, &offers, ShapeLimits::NONE).is_some()
+    }
+}
