@@ -2,7 +2,7 @@
 
 use crate::run::{MS, SECOND};
 use crate::work::{SimJobKind, SimSubmitCommand, SimWorkload};
-use dc_model::cluster::{AllocationRequest, Hold, NodeRequest, ResourceRequest, When};
+use dc_model::cluster::{AllocationRequest, Hold, NodeRequest, ResourceRequest, ShapeRequest, When};
 use dc_model::{Attempt, JobUuid, Tick};
 use dcsched::sim::SimRng;
 use dcsched_core::job::SubtaskNeed;
@@ -75,6 +75,15 @@ pub fn random_work(random: &mut SimRng, kind: SimJobKind, subtasks_max: u64) -> 
     }
 }
 
+fn equal_shape(nodes: usize, tasks_per_node: u32) -> ShapeRequest {
+    ShapeRequest {
+        nodes_min: nodes as u32,
+        nodes_max: nodes as u32,
+        tasks_per_node,
+        ..ShapeRequest::default()
+    }
+}
+
 /// Creates a random job. With `has_limits`, scripts get a time limit that is enough if pauses do not count.
 pub fn random_job(random: &mut SimRng, at: usize, cores: &[u64], has_limits: bool) -> SimJob {
     let (kind, subtasks_max) = match random.below(10) {
@@ -111,6 +120,14 @@ pub fn random_job(random: &mut SimRng, at: usize, cores: &[u64], has_limits: boo
             time_limit_ns,
             ..AllocationRequest::default()
         }));
+        if random.chance(500) {
+            job.request.shape = Some(equal_shape(count, std::mem::replace(&mut need.cores, 1)).into());
+        }
+    }
+    if kind == SimJobKind::Array && random.chance(400) {
+        let count = random.between(1, cores.len().min(3) as u64) as usize;
+        let shape = equal_shape(count, random.between(1, cores[count - 1]) as u32);
+        job.request.shape = Some(ShapeRequest { has_task_allocations: true, ..shape }.into());
     }
     if kind.is_script() {
         (job.request.detached, job.request.no_requeue) = (true, random.chance(300));

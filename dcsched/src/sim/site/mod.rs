@@ -11,7 +11,7 @@ pub mod swf;
 pub use checkpoints::SimCheckpointing;
 
 use dc_model::cluster::node::NodeIncarnation;
-use dc_model::cluster::{AllocationRequest, ClusterRecord, NodeRequest, ResourceRequest};
+use dc_model::cluster::{AllocationRequest, ClusterRecord, NodeRequest, ResourceRequest, ShapeRequest};
 use dc_model::codec::{ByteReader, ByteWriter};
 use dc_model::job::Array;
 use dc_model::wire::FromStarter;
@@ -111,6 +111,14 @@ impl SiteJobWorkload {
     }
 }
 
+/// The topology of a node with one NUMA domain.
+#[must_use]
+pub fn node_topology(cores: u32, mem_bytes: u64) -> Topology {
+    let mut topology = Topology::uniform(cores, cores, cores);
+    topology.numa.iter_mut().for_each(|domain| domain.memory_bytes = mem_bytes);
+    topology
+}
+
 #[must_use]
 pub fn gpu_devices(count: u32) -> Vec<GresDevice> {
     (0..count)
@@ -201,17 +209,45 @@ impl SimSite {
     /// Registers the nodes n1, n2, ... with 16 GiB each.
     pub fn add_nodes(&mut self, count: u32, cores: u32, devices: &[GresDevice]) {
         for node in 1..=count {
-            self.step(ClusterEvent::Registered(Box::new(NodeRegistration {
-                name: format!("n{node}"),
-                incarnation: NodeIncarnation { boot_id: [1; 16], start_count: 1, state_dir_id: [1; 16] },
-                uptime_ns: 0,
-                topology: Topology::uniform(cores, cores, cores),
-                speed_permille: 0,
-                memory_max_bytes: 0,
-                devices: devices.to_vec(),
-            })));
-            self.step(ClusterEvent::ListingComplete { node });
+            self.add_node(&format!("n{node}"), Topology::uniform(cores, cores, cores), devices);
         }
+    }
+
+    /// Registers a node on which nothing runs.
+    pub fn add_node(&mut self, name: &str, topology: Topology, devices: &[GresDevice]) {
+        self.step(ClusterEvent::Registered(Box::new(NodeRegistration {
+            name: name.to_owned(),
+            incarnation: NodeIncarnation { boot_id: [1; 16], start_count: 1, state_dir_id: [1; 16] },
+            uptime_ns: 0,
+            topology,
+            speed_permille: 0,
+            memory_max_bytes: 0,
+            devices: devices.to_vec(),
+        })));
+        self.core
+            .node_by_name(name)
+            .into_iter()
+            .for_each(|node| self.step(ClusterEvent::ListingComplete { node }));
+    }
+
+    /// Submits a script with this shape, or an array of so many tasks, as sbatch does.
+    pub fn submit_shape(
+        &mut self,
+        request: ResourceRequest,
+        shape: ShapeRequest,
+        array_tasks: Option<u32>,
+        run_time_ns: u64,
+    ) -> Result<JobId, String> {
+        const UID: u32 = 1000;
+        let own_allocation = request.own_allocation.filter(|_| array_tasks.is_none());
+        let mut request = ResourceRequest { shape: Some(shape.into()), own_allocation, ..request };
+        let mut work = SiteJobWorkload::single_subtask(run_time_ns);
+        (work.is_array, work.subtasks) = (array_tasks.is_some(), array_tasks.unwrap_or(1));
+        if let Some(need) = self.core.complete_shape(UID, &mut request) {
+            (work.cores, work.mem_bytes, work.gpus) =
+                (need.cores, need.mem_bytes, need.resources.get("gpu").unwrap_or(0));
+        }
+        self.submit(UID, request, work)
     }
 
     /// Simulates a power cut: rebuilds the core from the journal, through a snapshot, with all nodes gone. Returns

@@ -6,7 +6,7 @@
 use crate::cluster::state::core_pool::NodeCorePool;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{AllocationSubmission, ClientRequestId, Cluster, ClusterAction, JobId, NodeId};
-use dc_model::cluster::{ClusterRecord, NodeHolding, ResourceRequest};
+use dc_model::cluster::{AllocationRequest, ClusterRecord, NodeHolding, ResourceRequest};
 use dc_model::{CpuSet, GresDevice, StopReason, Tick, exit};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -153,8 +153,10 @@ impl Cluster {
         if !self.has_disk_space {
             return out.push(refused("the scheduler's disk is full: try again later".to_owned()));
         }
-        let as_job =
-            ResourceRequest { own_allocation: Some(resource_request.clone()), ..ResourceRequest::default() };
+        // It may wait for nodes to join, but one of those that are known must be large enough.
+        let mut one_node = AllocationRequest::clone(&resource_request);
+        one_node.nodes.nodes_min = 1;
+        let as_job = ResourceRequest { own_allocation: Some(one_node.into()), ..ResourceRequest::default() };
         if let Some(Err(text)) =
             self.submitted_demand(&as_job, 0).map(|it| self.shape_on_idle_nodes(&as_job, &it, 0))
         {

@@ -66,7 +66,7 @@ impl Cluster {
     #[must_use]
     pub fn nodes_of_script(&self, script: JobId, task: Option<u32>, node: NodeId) -> Vec<ScriptNode> {
         let Some(view) = self.job(script) else { return Vec::new() };
-        let Some(options) = view.job().map(|job| &job.spec().options) else { return Vec::new() };
+        let Some(need) = view.job().map(|job| job.max_need()) else { return Vec::new() };
         let shape = view.resource_request().shape.as_deref();
         let describe = |node: NodeId, cores: u32, share: Option<&HoldingShare>, devices| {
             let threads = self.node_size(node).filter(|_| shape.is_some_and(|it| it.counts_threads));
@@ -80,7 +80,7 @@ impl Cluster {
         let Some(holdings) = self.holdings_of(script, task) else {
             let whole = self.node_size(node).filter(|_| view.resource_request().nodes.exclusive);
             let devices = self.placement_of(script, task).map(|at| at.devices.clone()).unwrap_or_default();
-            return vec![describe(node, whole.map_or(options.cores, |size| size.cores), None, devices)];
+            return vec![describe(node, whole.map_or(need.cores, |size| size.cores), None, devices)];
         };
         let pools = match self.task_allocation(script, task) {
             Some(task) => Some(&task.pools),

@@ -7,9 +7,6 @@ mod choose;
 mod need;
 mod start;
 
-#[cfg(test)]
-mod tests;
-
 pub use admission::ArrayTaskNeed;
 pub(crate) use admission::describe_shape;
 pub(crate) use choose::{NodeShape, ShapeLimits, choose_shape};
