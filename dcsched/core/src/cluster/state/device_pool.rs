@@ -2,10 +2,12 @@
 //! those cores is released.
 
 use dc_model::GresDevice;
+use dc_model::node::gres::remove_unavailable;
 
 #[derive(Clone, Default, Debug)]
 pub(crate) struct DevicePool {
     pub all: Vec<GresDevice>,
+    /// Without the shards of a GPU that is in use, and without a GPU of which a shard is.
     pub free: Vec<GresDevice>,
     /// Groups of cores, each with the devices that are assigned with it.
     assignments: Vec<(Vec<u32>, Vec<GresDevice>)>,
@@ -23,15 +25,9 @@ impl DevicePool {
     }
 
     fn recompute_free(&mut self) {
-        // A device stays in use when its node reports another type for it.
-        let mut used: Vec<_> = self.used_devices().map(|device| (&device.kind, device.index)).collect();
-        used.sort_unstable();
-        self.free = self
-            .all
-            .iter()
-            .filter(|device| used.binary_search(&(&device.kind, device.index)).is_err())
-            .cloned()
-            .collect();
+        let mut free = self.all.clone();
+        remove_unavailable(&mut free, self.used_devices());
+        self.free = free;
     }
 
     pub fn used_devices(&self) -> impl Iterator<Item = &GresDevice> {

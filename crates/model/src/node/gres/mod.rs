@@ -1,7 +1,14 @@
 //! Counted resources of a node besides cores and memory, such as GPUs.
 
+mod matching;
+mod shards;
+
+pub use matching::gres_request_matches;
+pub use shards::{SHARD_KIND, gpu_indices, remove_unavailable};
+
 use crate::codec::{ByteFormat, ByteReader, DecodeError};
 use crate::layout;
+use matching::Assignment;
 use std::fmt;
 
 pub const GPU_KIND: &str = "gpu";
@@ -56,14 +63,6 @@ fn join_gres_name(kind: &str, model: &str) -> String {
     if model.is_empty() { kind.to_owned() } else { format!("{kind}:{model}") }
 }
 
-/// Whether a request matches a device. A requested type matches every type that contains its words: a100 matches
-/// nvidia_a100_80gb, but not a1000.
-#[must_use]
-pub fn gres_request_matches(request: &str, (kind, model): (&str, &str)) -> bool {
-    let (wanted, words) = split_gres_name(request);
-    wanted == kind && (words.is_empty() || format!("_{model}_").contains(&format!("_{words}_")))
-}
-
 impl GresCounts {
     pub const NONE: Self = Self(Vec::new());
 
@@ -80,7 +79,7 @@ impl GresCounts {
             let count = count.parse().ok().filter(|count| *count <= DEVICE_COUNT_MAX)?;
             if !is_valid_gres_kind(kind)
                 || !is_type
-                || counts.get(kind).is_some()
+                || counts.iter().any(|(name, _)| split_gres_name(name) == (kind, &model))
                 || counts.0.len() == GRES_KINDS_MAX
             {
                 return None;
@@ -100,20 +99,27 @@ impl GresCounts {
         let mut counts = Self::parse(gres)
             .ok_or_else(|| format!("--gres {}: wanted {GRES_SYNTAX}", gres.escape_debug()))?;
         if let Some(gpus) = gpus {
-            let has_count = gpus.rsplit(':').next().is_some_and(|count| count.parse::<u32>().is_ok());
-            let asked =
-                Self::parse(&format!("{GPU_KIND}:{gpus}")).filter(|asked| has_count && asked.0.len() == 1);
+            let has_count = |item: &str| item.rsplit(':').next().is_some_and(|it| it.parse::<u32>().is_ok());
+            let items: Vec<_> = gpus.split(',').map(|item| format!("{GPU_KIND}:{item}")).collect();
+            let asked = Self::parse(&items.join(",")).filter(|_| gpus.split(',').all(has_count));
             let wrong = || {
                 format!(
                     "--gpus {}: wanted a number up to {DEVICE_COUNT_MAX}, or TYPE:NUMBER",
                     gpus.escape_debug()
                 )
             };
+            let has_gpus = counts.get(GPU_KIND).is_some();
             counts.0.extend(asked.ok_or_else(wrong)?.0);
             counts = Self::parse(&counts.to_string())
+                .filter(|_| !has_gpus)
                 .ok_or("--gpus conflicts with this --gres: name GPUs in one of them")?;
         }
         counts.0.retain(|(_, count)| *count > 0);
+        if counts.of_kind(SHARD_KIND).count() + usize::from(counts.get(GPU_KIND).is_some()) > 1 {
+            return Err(format!(
+                "{counts}: shards are parts of one GPU: ask for GPUs, or for shards of one type"
+            ));
+        }
         Ok(counts)
     }
 
@@ -161,34 +167,80 @@ impl GresCounts {
         self.0.iter().map(|(name, count)| (name.as_str(), *count))
     }
 
+    /// The types of one kind with their counts. The type is empty where none is named.
+    pub fn of_kind(&self, kind: &str) -> impl Iterator<Item = (&str, u32)> {
+        self.iter().filter_map(move |(name, count)| {
+            let (its_kind, model) = split_gres_name(name);
+            (its_kind == kind).then_some((model, count))
+        })
+    }
+
     /// Whether a device can serve this request.
     #[must_use]
     pub fn accepts_device(&self, device: &GresDevice) -> bool {
         self.iter().any(|(name, _)| device.matches(name))
     }
 
+    /// Whether two names may compete for one device.
+    fn repeats_a_kind(&self) -> bool {
+        let kinds = || self.iter().map(|(name, _)| split_gres_name(name).0);
+        kinds().enumerate().any(|(at, kind)| kinds().take(at).any(|earlier| earlier == kind))
+    }
+
     /// How many times this request fits into these devices.
     #[must_use]
     pub fn times_fitting_in(&self, devices: &[GresDevice]) -> u32 {
-        let there = |kind| devices.iter().filter(|device| device.matches(kind)).count() as u32;
-        self.iter().filter_map(|(kind, count)| there(kind).checked_div(count)).min().unwrap_or(u32::MAX)
+        let alone =
+            self.iter().filter(|(_, count)| *count > 0).map(|(name, count)| match split_gres_name(name).0 {
+                SHARD_KIND => shards::times_fitting_in(name, count, devices),
+                _ => devices.iter().filter(|device| device.matches(name)).count() as u32 / count,
+            });
+        match alone.min() {
+            Some(most) if most > 0 && self.repeats_a_kind() => Assignment::new(self, devices).fill(most),
+            most => most.unwrap_or(u32::MAX),
+        }
     }
 
-    /// Takes the devices for this request out of `free`, preferring those for which `is_near` holds.
+    /// Takes the devices for this request out of `free`, preferring those for which `is_near` holds. What remains fits
+    /// the request once less than before. A GPU takes its shards out of `free` too, and a shard its GPU.
     pub fn take_devices(
         &self,
         free: &mut Vec<GresDevice>,
         is_near: impl Fn(&GresDevice) -> bool,
     ) -> Vec<GresDevice> {
+        let mut best_first: Vec<&GresDevice> = free.iter().filter(|it| self.accepts_device(it)).collect();
+        best_first.sort_by_key(|device| (!is_near(device), device.index));
+        let assignment = self.repeats_a_kind().then(|| {
+            let mut assignment = Assignment::new(self, best_first.iter().copied());
+            assignment.fill(self.times_fitting_in(free).max(1));
+            assignment
+        });
         let mut taken = Vec::new();
-        for (kind, count) in self.iter() {
-            let mut of_kind: Vec<&GresDevice> = free.iter().filter(|device| device.matches(kind)).collect();
-            of_kind.sort_by_key(|device| (!is_near(device), device.index));
-            taken.extend(of_kind.into_iter().take(count as usize).cloned());
+        for (at, (name, count)) in
+            self.iter().enumerate().filter(|it| split_gres_name(it.1.0).0 != SHARD_KIND)
+        {
+            let is_for_name = |(place, device): &(usize, &&GresDevice)| {
+                assignment.as_ref().map_or_else(|| device.matches(name), |it| it.name_of(*place) == Some(at))
+            };
+            let own = best_first.iter().enumerate().filter(is_for_name).take(count as usize);
+            taken.extend(own.map(|(_, device)| (*device).clone()));
+        }
+        remove_unavailable(free, &taken);
+        for (name, count) in self.iter().filter(|(name, _)| split_gres_name(name).0 == SHARD_KIND) {
+            let shards = shards::choose(name, count, free, &is_near);
+            remove_unavailable(free, &shards);
+            taken.extend(shards);
         }
         taken.sort();
-        free.retain(|device| taken.binary_search(device).is_err());
         taken
+    }
+
+    /// Assigns devices to the names of this list, each device to one name at most. Returns each device's name.
+    #[must_use]
+    pub fn names_for(&self, devices: &[GresDevice]) -> Vec<Option<&str>> {
+        let mut assignment = Assignment::new(self, devices);
+        assignment.fill(1);
+        (0..devices.len()).map(|place| assignment.name_of(place).map(|at| &*self.0[at].0)).collect()
     }
 
     /// The NUMA nodes with devices for this request, those with the most first.
@@ -258,11 +310,92 @@ mod tests {
         assert_eq!(read(Some("2"), Some("scratch:3,fpga")).unwrap(), "fpga:1,gpu:2,scratch:3");
         assert_eq!(read(Some("0"), None).unwrap(), "none");
         assert_eq!(read(Some("A100-80GB:2"), Some("fpga:u250")).unwrap(), "fpga:u250:1,gpu:a100_80gb:2");
-        for gres in
-            ["", "gpu:", "gpu::1", "gpu:a:b:1", "gpu:a:1,gpu:b:1", "GPU", "gpu:1025", "a,a", "a=1", "a:-1"]
-        {
+        for gres in [
+            "",
+            "gpu:",
+            "gpu::1",
+            "gpu:a:b:1",
+            "gpu:a:1,gpu:A:2",
+            "gpu,shard",
+            "shard,shard:a:1",
+            "GPU",
+            "gpu:1025",
+            "a,a",
+            "a=1",
+            "a:-1",
+        ] {
             assert!(read(None, Some(gres)).is_err(), "{gres}");
         }
         assert!(read(Some("1,a"), None).is_err() && read(Some("1"), Some("gpu")).is_err());
+        assert_eq!(read(None, Some("gpu:t4:2,gpu,gpu:a100")).unwrap(), "gpu:1,gpu:a100:1,gpu:t4:2");
+        assert_eq!(read(Some("t4:2,a100:1"), None).unwrap(), "gpu:a100:1,gpu:t4:2");
+        assert!(read(Some("t4:1"), Some("gpu:a100:1")).is_err());
+    }
+
+    fn gpus(products: &[&str]) -> Vec<GresDevice> {
+        let gpu = |(index, product): (u32, &&str)| GresDevice {
+            kind: GPU_KIND.into(),
+            index,
+            numa: None,
+            model: normalize_device_type(product),
+        };
+        (0..).zip(products).map(gpu).collect()
+    }
+
+    /// Takes the request as often as it fits, and returns the GPUs of each time.
+    fn take_all(request: &str, free: &mut Vec<GresDevice>) -> Vec<Vec<u32>> {
+        let request = GresCounts::parse(request).unwrap();
+        let count: u32 = request.iter().map(|(_, count)| count).sum();
+        let times = request.times_fitting_in(free);
+        let take = |left| {
+            let taken = request.take_devices(free, |_| false);
+            assert_eq!((taken.len() as u32, request.times_fitting_in(free)), (count, left), "{request}");
+            gpu_indices(&taken)
+        };
+        (0..times).rev().map(take).collect()
+    }
+
+    #[test]
+    fn types_match_by_the_names_that_people_type() {
+        for (asked, product, matches) in [
+            ("rtx3090", "NVIDIA GeForce RTX 3090", true),
+            ("rtx_3090", "rtx3090", true),
+            ("2080ti", "GeForce RTX 2080 Ti", true),
+            ("a100_80gb", "NVIDIA A100-SXM4-80GB", true),
+            ("v100", "Tesla V100-SXM2-32GB", true),
+            ("1g.5gb", "1g.5gb", true),
+            ("a100_80gb", "NVIDIA A100-SXM4-40GB", false),
+            ("a100", "NVIDIA RTX A1000", false),
+            ("a10", "NVIDIA A100", false),
+            ("100", "NVIDIA A100", false),
+            ("a100", "", false),
+        ] {
+            let request = GresCounts::parse(&format!("gpu:{asked}:1")).unwrap();
+            assert_eq!(request.accepts_device(&gpus(&[product])[0]), matches, "{asked} {product}");
+        }
+    }
+
+    #[test]
+    fn no_device_serves_two_types_of_a_request() {
+        let node = gpus(&["A100 80GB", "A100 40GB", "T4", "T4"]);
+        let taken = |request| take_all(request, &mut node.clone());
+        assert_eq!(taken("gpu:a100:1,gpu:t4:2"), [[0, 2, 3]]);
+        assert_eq!(taken("gpu:a100:1,gpu:1"), [[0, 2], [1, 3]]);
+        assert_eq!(taken("gpu:a100:1,gpu:a100_80gb:1"), [[0, 1]]);
+        assert!(taken("gpu:a100:2,gpu:80gb:1").is_empty() && taken("gpu:t4:2,gpu:3").is_empty());
+    }
+
+    #[test]
+    fn a_card_is_given_whole_or_in_shards() {
+        let mut free = gpus(&["A100", "A100", "T4"]);
+        let shards: Vec<_> = free.iter().flat_map(|gpu| (0..4).map(|number| gpu.shard(number))).collect();
+        free.extend(shards);
+        assert_eq!(take_all("shard:3", &mut free.clone()), [[0], [1], [2]]);
+        assert!(take_all("shard:5", &mut free.clone()).is_empty());
+        let mut take =
+            |request| gpu_indices(&GresCounts::parse(request).unwrap().take_devices(&mut free, |_| false));
+        assert_eq!([take("shard:t4:1"), take("shard:2"), take("gpu:1")], [[2], [2], [0]]);
+        assert_eq!(take_all("gpu:1", &mut free.clone()), [[1]]);
+        assert_eq!(take_all("shard:1", &mut free), [[2], [1], [1], [1], [1]]);
     }
 }
