@@ -153,6 +153,7 @@ const SCRIPT_JOB_VARIABLES: &[&str] = &[
     "DC_ARRAY_*",
     "DC_JOB_NODELIST",
     dc_model::slurm::NO_KILL_VARIABLE,
+    dc_model::slurm::GPUS_BY_NODE_VARIABLE,
     DC_JOB_ID_VARIABLE,
     "SLURMD_NODENAME",
     "SLURM_ARRAY_*",

@@ -114,14 +114,14 @@ pub fn enter_job_environment(process_env: &mut ProcessEnv, variables: &JobVariab
 }
 
 impl PendingAllocation {
-    /// Submits the placeholder job for an allocation, and also returns its number of tasks. With `is_detached`, the job
+    /// Submits the placeholder job for an allocation. With `is_detached`, the job
     /// stays until it is cancelled.
     pub fn submit(
         options: &BatchOptions,
         process_env: &ProcessEnv,
         name: &str,
         is_detached: bool,
-    ) -> Result<(Self, u32), CliError> {
+    ) -> Result<Self, CliError> {
         let mut options =
             BatchOptions { error: None, input: None, export: None, no_requeue: true, ..options.clone() };
         (options.output, options.chdir) = (Some("/dev/null".to_owned()), Some("/".to_owned()));
@@ -139,15 +139,15 @@ impl PendingAllocation {
         let nodes = |connection: &mut SchedulerConnection| {
             connection.queue_nodes(&scheduling, policy.as_deref(), &named, &())
         };
-        let (connection, nodes) =
+        let (mut connection, nodes) =
             SchedulerConnection::retry_until_answered(None, &target, PRE_SUBMIT_RETRY_TIMEOUT, &(), nodes)?;
         let vars = process_env.vars.iter().filter(|(name, _)| name == "PATH").cloned().collect();
         let from = SubmitContext { cwd: process_env.cwd.clone(), vars, scheduler: None, config: None };
-        let BatchRequest { record, mut resource_request, layout, .. } = BatchRequest::new(
+        let BatchRequest { record, mut resource_request, .. } = BatchRequest::new(
             &BatchScript::from_wrap_command(PLACEHOLDER_SCRIPT.as_ref()),
             &[],
             &options,
-            &nodes,
+            (&nodes, connection.version()),
             from,
         )?;
         resource_request.detached = is_detached;
@@ -156,7 +156,7 @@ impl PendingAllocation {
         accepted.warning.iter().for_each(|text| print_error_line(name, &format!("Warning: {text}")));
         let target = Arc::new(target);
         let subscription = JobSubscription::new(connection, Arc::clone(&target), record.uuid, attached)?;
-        Ok((Self { id: accepted.id, target, subscription }, layout.tasks))
+        Ok(Self { id: accepted.id, target, subscription })
     }
 
     /// Waits until the placeholder job runs, and returns its environment variables. Calls `notify` once the wait has
@@ -266,7 +266,7 @@ impl HeldAllocation {
         timeout_s: Option<u32>,
         signals: &SignalReceiver,
     ) -> Result<Self, CliError> {
-        let (mut pending, _) = PendingAllocation::submit(options, process_env, name, false)?;
+        let mut pending = PendingAllocation::submit(options, process_env, name, false)?;
         let (id, mut has_waited) = (pending.id, false);
         let notify = |text: &str| (!is_quiet).then(|| print_error_line(name, &format!("job {id} {text}")));
         let variables = pending.wait_until_running(timeout_s, signals, || {

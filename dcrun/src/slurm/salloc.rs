@@ -83,7 +83,7 @@ fn run() -> Result<u8, CliError> {
         .job_name
         .get_or_insert_with(|| program.map_or("interactive".into(), |it| it.to_string_lossy().into_owned()));
     let (signals, mut process_env) = (SignalReceiver::install()?, ProcessEnv::capture()?);
-    let (mut pending, tasks) = PendingAllocation::submit(options, &process_env, COMMAND_NAME, cli.no_shell)?;
+    let mut pending = PendingAllocation::submit(options, &process_env, COMMAND_NAME, cli.no_shell)?;
     let (id, mut has_waited) = (pending.id, false);
     let mut variables = pending.wait_until_running(cli.immediate, &signals, || {
         notify(format!("Pending job allocation {id}"));
@@ -96,10 +96,9 @@ fn run() -> Result<u8, CliError> {
     if cli.no_shell {
         return Ok(0);
     }
-    variables.extend(
-        [(ALLOCATION_VARIABLE, id), ("DC_NTASKS", tasks.into())]
-            .map(|(name, it)| (name.into(), it.to_string().into())),
-    );
+    let value = |wanted: &str| variables.iter().find(|(name, _)| name == wanted).map(|it| it.1.clone());
+    let tasks = value("SLURM_NTASKS").or_else(|| value("SLURM_NNODES")).unwrap_or_default();
+    variables.extend([(ALLOCATION_VARIABLE.into(), id.to_string().into()), ("DC_NTASKS".into(), tasks)]);
     variables.extend(search_path_with_srun(&process_env).map(|path| ("PATH".into(), path)));
     let holder = pending.hold_in_background(variables)?;
     allocation::enter_job_environment(&mut process_env, &holder.variables);

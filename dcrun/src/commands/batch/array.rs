@@ -33,6 +33,10 @@ impl BatchArray {
         Ok(Self { indices, concurrency_limit: (limit > 0).then_some(limit), line_variables })
     }
 
+    pub fn max_concurrent_tasks(&self) -> u32 {
+        self.concurrency_limit.unwrap_or(u32::MAX).min(super::shape::COUNT_MAX).min(self.indices.count())
+    }
+
     pub fn subtasks(&self, each: &Subtask) -> JobSubtasks {
         let tasks = if self.line_variables.is_empty() {
             JobSubtasks::uniform(self.indices.count(), 1, 1).map(|all| all.map(|_| each.clone()))

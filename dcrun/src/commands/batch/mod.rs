@@ -1,14 +1,14 @@
 //! `dcbatch`: submits a script, which runs in an allocation of its own.
 
 mod array;
-pub(crate) mod layout;
+mod equal_nodes;
 pub(crate) mod options;
-pub(super) mod per_gpu;
 pub(crate) mod policy;
 pub(crate) mod record;
 pub(crate) mod request;
 mod sbatch_compat;
 pub(crate) mod script;
+pub(crate) mod shape;
 mod stored;
 mod variables;
 mod wait;
@@ -113,7 +113,7 @@ pub fn run(cli: DcbatchCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliE
 pub(crate) struct BatchSubmitResult {
     /// The job's number; `None` with `--test-only`.
     pub id: Option<u64>,
-    /// A human-readable summary of the resources that the script gets.
+    /// With `--test-only`, the resources that the script would get.
     pub summary: String,
     pub warnings: Vec<String>,
     pub target: SchedulerTarget,
@@ -149,8 +149,13 @@ pub(crate) fn submit_script(
         scheduler: target.is_explicit.then(|| target.display_address()),
         config: dc_config::find_config_file(&user_dirs).map_err(ClusterError::from)?,
     };
-    let mut request =
-        BatchRequest::new(script, cli.script.get(1..).unwrap_or_default(), options, &nodes, from)?;
+    let mut request = BatchRequest::new(
+        script,
+        cli.script.get(1..).unwrap_or_default(),
+        options,
+        (&nodes, connection.version()),
+        from,
+    )?;
     let mut warnings = Vec::new();
     if connection.version() < dc_model::VERSION_6 {
         warnings = downgrade_to_version_5(options, &mut request)?;
@@ -161,13 +166,21 @@ pub(crate) fn submit_script(
             connection.version(),
         );
     }
-    let BatchRequest { record, resource_request, layout, array } = request;
-    let times = array.map(|array| {
-        format!(", {} times, at most {} at once", array.indices.count(), layout.max_concurrent_tasks(&array))
-    });
-    let summary = layout.describe_allocation() + &times.unwrap_or_default();
+    let BatchRequest { record, resource_request, equal_nodes } = request;
     if cli.test_only {
-        warnings.extend(connection.test_submission(resource_request, record)?);
+        let times = record
+            .options
+            .array
+            .as_ref()
+            .map(|array| format!(", {} times, at most {} at once", array.count(), record.options.ranks));
+        let text = connection.test_submission(resource_request, record)?.unwrap_or_default();
+        let described = equal_nodes.map(|it| it.describe());
+        let (shape, warning) = match &described {
+            Some(shape) => (&**shape, &*text),
+            None => text.split_once('\n').unwrap_or((&text, "")),
+        };
+        warnings.extend((!warning.is_empty()).then(|| warning.to_owned()));
+        let summary = shape.to_owned() + &times.unwrap_or_default();
         return Ok(BatchSubmitResult { id: None, summary, warnings, target });
     }
     let submission = PreparedSubmission::new(&record, resource_request)?;
@@ -175,7 +188,7 @@ pub(crate) fn submit_script(
     let (connection, accepted) = submission.send(connection, &target, &())?;
     connection.close();
     warnings.extend(accepted.warning);
-    Ok(BatchSubmitResult { id: Some(accepted.id), summary, warnings, target })
+    Ok(BatchSubmitResult { id: Some(accepted.id), summary: String::new(), warnings, target })
 }
 
 /// Removes from a batch request the options that protocol version 5 lacks, and returns a warning for each. When run as

@@ -91,7 +91,7 @@ pub struct BatchOptions {
     /// The script's environment: ALL, NONE, NAME and NAME=VALUE, with commas between
     #[arg(long, value_name = "LIST")]
     pub export: Option<String>,
-    /// GPUs in all, equally many on each node
+    /// GPUs in all
     #[arg(short = 'G', long, value_name = "COUNT")]
     pub gpus: Option<String>,
     /// GPUs on each node
@@ -152,6 +152,22 @@ pub struct BatchOptions {
     /// They were given to a command of Slurm's name.
     #[arg(skip)]
     pub is_slurm: bool,
+    #[arg(skip)]
+    pub slurm_only: SlurmResourceOptions,
+}
+
+/// The options for resources that only Slurm's commands have.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct SlurmResourceOptions {
+    pub mincpus: Option<String>,
+    pub uses_min_nodes: bool,
+    /// `--spread-job`.
+    pub spreads: bool,
+    /// `--gres-flags=enforce-binding`.
+    pub enforces_binding: bool,
+    pub tres_per_task: Option<String>,
+    /// What `--tres-per-task` names besides CPUs and GPUs.
+    pub gres_per_task: dc_model::GresCounts,
 }
 
 #[derive(Parser, Debug)]
@@ -162,6 +178,12 @@ struct BatchDirective {
 }
 
 impl BatchOptions {
+    /// Whether `-w` lists the node of each task.
+    pub fn is_distribution_arbitrary(&self) -> bool {
+        let first = self.distribution.as_deref().and_then(|given| given.split([':', ',']).next());
+        first.is_some_and(|word| word.eq_ignore_ascii_case("arbitrary"))
+    }
+
     /// Whether processes get one hardware thread of each core.
     pub fn uses_one_thread_per_core(&self) -> bool {
         let by_hint = self.hint.as_ref().is_some_and(|hint| hint != "multithread");

@@ -2,9 +2,10 @@
 //! on the node, and then executes its interpreter.
 
 use super::array::BatchArray;
-use super::layout::BatchLayout;
+use super::equal_nodes::EqualNodes;
 use super::options::BatchOptions;
 use super::script::BatchScript;
+use super::shape::ScriptResources;
 use crate::commands::CliError;
 use crate::run::request::parse_grace;
 use dc_client::environment::is_script_job_variable;
@@ -122,7 +123,7 @@ pub fn login_environment() -> Vec<(OsString, OsString)> {
 fn script_environment(
     from: &SubmitContext,
     options: &BatchOptions,
-    layout: &BatchLayout,
+    (asked, equal_nodes): (&ScriptResources, Option<&EqualNodes>),
     name: &str,
 ) -> Result<Vec<(OsString, OsString)>, CliError> {
     let mut vars = super::variables::inherited_variables(&from.vars);
@@ -138,8 +139,9 @@ fn script_environment(
         vars.push((name.into(), value));
     };
     set("SLURM_SUBMIT_DIR", from.cwd.clone().into());
-    super::variables::slurm_request_variables(options, layout, name)
+    super::variables::slurm_request_variables(options, name)
         .into_iter()
+        .chain(equal_nodes.into_iter().flat_map(|it| it.slurm_variables(&asked.shape)))
         .for_each(|(name, value)| set(name, value.into()));
     // The script may change its directory, so relative paths must be made absolute.
     from.scheduler.iter().for_each(|place| set(SCHEDULER_VARIABLE, place.into()));
@@ -153,21 +155,24 @@ pub fn build_job_record(
     script: &BatchScript,
     args: &[OsString],
     options: &BatchOptions,
-    layout: &BatchLayout,
+    (asked, equal_nodes): (&ScriptResources, Option<&EqualNodes>),
     array: Option<&BatchArray>,
     from: &SubmitContext,
 ) -> Result<(JobRecord, RunInputs), CliError> {
     let job_name = options.job_name.as_ref().unwrap_or(&script.name);
-    let env = script_environment(from, options, layout, job_name)?;
+    let env = script_environment(from, options, (asked, equal_nodes), job_name)?;
     let sets = |name: &&str| env.iter().any(|(set, _)| set == name);
-    let mut exports = format!("export DC_NTASKS={} SLURM_TASK_PID=$$;", layout.tasks);
+    let mut exports = "export DC_NTASKS=${SLURM_NTASKS:-$SLURM_NNODES} SLURM_TASK_PID=$$;".to_owned();
     if options.is_slurm {
         exports += ": \"${SLURM_JOB_ID:?is not set: the scheduler must be upgraded for sbatch}\";";
+    } else {
+        // A dcbatch script may rely on SLURM_NTASKS without having asked for tasks.
+        exports += "export SLURM_NTASKS=$DC_NTASKS SLURM_NPROCS=$DC_NTASKS;";
     }
     if sets(&"HOSTNAME") {
         exports += "read -r HOSTNAME </proc/sys/kernel/hostname;";
     }
-    if layout.needs_allocation(array) {
+    if equal_nodes.is_some_and(|it| it.needs_allocation(array)) {
         exports += "export DC_ALLOCATION=$DC_JOB_ID;";
     }
     if !OPENMP_VARIABLES.iter().any(sets) {
@@ -194,13 +199,14 @@ pub fn build_job_record(
         .map(|given| parse_output_option("-e", given, array.is_some()))
         .transpose()?;
     // On a whole node the core count is the node's own, so the script is not bound to cores.
-    let whole = layout.allocation.cores == 0;
+    let whole = equal_nodes.map_or(asked.shape.is_exclusive, |it| it.allocation.cores == 0);
+    let (cores, mem_bytes) = equal_nodes.map_or((1, 0), |it| (it.allocation.cores.max(1), it.mem_bytes));
     let uuid = new_uuid().map_err(|error| CliError::message(format!("cannot generate a job id: {error}")))?;
     let name = |arg: &OsString| arg.as_bytes().to_vec();
     let (shell, option) = choose_bootstrap_shell(script, &env);
     let argv = [b"sh".to_vec(), option.into(), text, script.name.clone().into_bytes()];
-    let each = Subtask { mem_bytes: layout.mem_bytes, ..Subtask::unnamed(1, layout.allocation.cores.max(1)) };
-    let task_ns = layout.allocation.time_limit_ns.filter(|_| array.is_some());
+    let each = Subtask { mem_bytes, ..Subtask::unnamed(1, cores) };
+    let task_ns = asked.time_limit_ns.filter(|_| array.is_some());
     let grace = from.vars.iter().find(|(name, _)| name == "DC_GRACE").map(|(_, given)| parse_grace(given));
     let grace_ms = grace
         .transpose()
@@ -208,15 +214,15 @@ pub fn build_job_record(
         .map(|grace| grace.as_millis() as u64);
     let job_options = JobOptions {
         grace_ms: grace_ms.unwrap_or(JobOptions::default().grace_ms),
-        ranks: array.map_or(1, |array| layout.max_concurrent_tasks(array)),
+        ranks: array.map_or(1, |array| {
+            equal_nodes.map_or(array.max_concurrent_tasks(), |it| it.max_concurrent_tasks(array))
+        }),
         array: array.map(|array| array.indices.clone()),
         bind: whole.then_some(CpuBind::None),
-        resources: if layout.needs_allocation(array) {
-            GresCounts::NONE
-        } else {
-            layout.allocation.resources.clone()
-        },
-        cores: layout.allocation.cores.max(1),
+        resources: equal_nodes
+            .filter(|it| !it.needs_allocation(array))
+            .map_or(GresCounts::NONE, |it| it.allocation.resources.clone()),
+        cores,
         streams: StreamOptions {
             stderr: Some(stderr.unwrap_or_else(|| stdout.clone())),
             stdout: Some(stdout),

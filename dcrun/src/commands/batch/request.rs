@@ -1,12 +1,15 @@
 //! Turns a script and its options into the job that dcbatch, sbatch or dccron submits.
 
 use super::array::BatchArray;
-use super::layout::BatchLayout;
+use super::equal_nodes::EqualNodes;
 use super::options::BatchOptions;
+use super::record;
 use super::script::BatchScript;
-use super::{per_gpu, record};
+use super::shape::ScriptResources;
 use crate::commands::{CliError, begin_time};
-use dc_model::cluster::{Hold, JobAnnotations, NodeRow, ResourceRequest, Waits};
+use dc_model::cluster::{
+    AllocationRequest, Hold, JobAnnotations, NodeRequest, NodeRow, ResourceRequest, Waits,
+};
 use dc_model::job::{JobRecord, OutputOpenMode, RunInputs, StdinOption, StdinSource};
 use dc_model::node::tmpdir::KEEP_TMPDIR_VARIABLE;
 use dc_model::syntax::pattern::FilePattern;
@@ -17,16 +20,17 @@ use std::ffi::OsString;
 pub struct BatchRequest {
     pub record: JobRecord,
     pub resource_request: ResourceRequest,
-    pub layout: BatchLayout,
-    pub array: Option<BatchArray>,
+    /// Set for a scheduler that does not choose shapes.
+    pub equal_nodes: Option<EqualNodes>,
 }
 
 impl BatchRequest {
+    /// `version` is the protocol version of the scheduler that has these `nodes`.
     pub fn new(
         script: &BatchScript,
         args: &[OsString],
         options: &BatchOptions,
-        nodes: &[NodeRow],
+        (nodes, version): (&[NodeRow], u16),
         mut from: record::SubmitContext,
     ) -> Result<Self, CliError> {
         let (scheduling, policy) = options
@@ -35,17 +39,24 @@ impl BatchRequest {
             .map_err(CliError::message)?;
         let waits = parse_start_conditions(options).map_err(CliError::message)?;
         let array = options.array.as_deref().map(BatchArray::parse).transpose().map_err(CliError::message)?;
-        let (options, layout) =
-            per_gpu::resolve_per_gpu_options(options, nodes).map_err(CliError::message)?;
-        remove_outer_job_variables(&mut from.vars, &options);
-        let keeps_tmpdir = exports_tmpdir(&from.vars, &options);
-        let (mut record, mut inputs) =
-            record::build_job_record(script, args, &options, &layout, array.as_ref(), &from)?;
+        let asked = ScriptResources::from_options(options, nodes).map_err(CliError::message)?;
+        let equal_nodes = (version < dc_model::VERSION_7).then(|| EqualNodes::new(&asked, nodes));
+        let equal_nodes = equal_nodes.transpose().map_err(CliError::message)?;
+        remove_outer_job_variables(&mut from.vars, options);
+        let keeps_tmpdir = exports_tmpdir(&from.vars, options);
+        let (mut record, mut inputs) = record::build_job_record(
+            script,
+            args,
+            options,
+            (&asked, equal_nodes.as_ref()),
+            array.as_ref(),
+            &from,
+        )?;
         record.options.failure.warning = options.signal;
         record.options.node.open_mode =
             options.open_mode.or(options.is_slurm.then_some(OutputOpenMode::Truncate));
         record.options.node.one_thread = options.uses_one_thread_per_core();
-        for (name, value) in srun_default_variables(&options)
+        for (name, value) in srun_default_variables(options)
             .into_iter()
             .chain([(KEEP_TMPDIR_VARIABLE, keeps_tmpdir.then(|| "1".into()))])
         {
@@ -70,11 +81,27 @@ impl BatchRequest {
             policy,
             inputs: inputs.encode(),
             waits,
-            annotations: job_annotations(script, &options),
-            ..layout.resource_request(array.as_ref())
+            annotations: job_annotations(script, options),
+            ..match &equal_nodes {
+                Some(nodes) => nodes.resource_request(array.as_ref()),
+                None => request_with_shape(asked, array.is_some()),
+            }
         };
-        Ok(Self { record, resource_request, layout, array })
+        Ok(Self { record, resource_request, equal_nodes })
     }
+}
+
+/// The scheduler fills in the size of a script's allocation, and decides whether an array's tasks get allocations.
+fn request_with_shape(asked: ScriptResources, is_array: bool) -> ResourceRequest {
+    let ScriptResources { shape, nodes, time_limit_ns } = asked;
+    let nodes_min = shape.nodes_min;
+    let request = ResourceRequest { shape: Some(shape.into()), ..ResourceRequest::default() };
+    if is_array {
+        return ResourceRequest { nodes, ..request };
+    }
+    let nodes = NodeRequest { nodes_min, ..nodes };
+    let holds = AllocationRequest { nodes, time_limit_ns, ..AllocationRequest::default() };
+    ResourceRequest { own_allocation: Some(holds.into()), ..request }
 }
 
 fn parse_start_conditions(options: &BatchOptions) -> Result<Waits, String> {

@@ -11,7 +11,7 @@ pub fn build_stored_job(
     text: Vec<u8>,
     options: &BatchOptions,
     vars: Vec<(OsString, OsString)>,
-    nodes: &[NodeRow],
+    cluster: (&[NodeRow], u16),
     target: &SchedulerTarget,
 ) -> Result<(ResourceRequest, Vec<u8>), CliError> {
     let script = BatchScript::parse("SHELL".to_owned(), text)?;
@@ -19,6 +19,6 @@ pub fn build_stored_job(
     let scheduler = target.is_explicit.then(|| target.display_address());
     let from = record::SubmitContext { cwd: std::env::current_dir()?, vars, scheduler, config };
     let BatchRequest { record, resource_request, .. } =
-        BatchRequest::new(&script, &[], options, nodes, from)?;
+        BatchRequest::new(&script, &[], options, cluster, from)?;
     Ok((resource_request, dc_spool::job::encode(&record)))
 }

@@ -154,7 +154,7 @@ impl DccronCli {
                 line.script,
                 &line.options,
                 line.vars,
-                own.as_ref().unwrap_or(&nodes),
+                (own.as_ref().unwrap_or(&nodes), connection.version()),
                 &target,
             );
             let (resource_request, record) =

@@ -1,6 +1,7 @@
 //! `sbatch`: dcbatch with Slurm's defaults, variables, messages and statuses.
 
 pub(super) mod export;
+mod resources;
 pub(super) mod slurm_only;
 pub(super) mod translate;
 pub(super) mod variables;

@@ -33,16 +33,21 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("ignore-pbs", None, NoValue, Implemented("Accept a script with #PBS or #BSUB lines")),
     ("nodefile", Some('F'), Value, Implemented("A file with the nodes for -w")),
     ("quiet", Some('Q'), NoValue, Implemented("Do not print the job's number")),
+    ("gres-flags", None, Value, Implemented("With enforce-binding, only cores near the job's GPUs")),
+    ("mincpus", None, Value, Implemented("CPUs on each node, at least")),
+    ("spread-job", None, NoValue, Implemented("Spread the tasks over as many nodes as possible")),
+    ("tres-bind", None, Value, Implemented("gres/gpu:METHOD, the same as --gpu-bind")),
+    ("tres-per-task", None, Value, Implemented("Resources of each task: cpu=4,gres/gpu=1")),
+    ("use-min-nodes", None, NoValue, Implemented("Prefer the fewest nodes of -N MIN-MAX")),
     ("usage", None, NoValue, Implemented("Print the usage")),
     ("version", Some('V'), NoValue, Implemented("Print version")),
     ("acctg-freq", None, Value, AlreadySatisfied),
     ("delay-boot", None, Value, AlreadySatisfied),
     ("get-user-env", None, Optional, AlreadySatisfied),
-    ("gres-flags", None, Value, AlreadySatisfied),
+    ("stepmgr", None, NoValue, AlreadySatisfied),
     ("oversubscribe", Some('s'), NoValue, AlreadySatisfied),
     ("prefer", None, Value, AlreadySatisfied),
     ("time-min", None, Value, AlreadySatisfied),
-    ("use-min-nodes", None, NoValue, AlreadySatisfied),
     ("verbose", Some('v'), NoValue, AlreadySatisfied),
     ("wait-all-nodes", None, Value, AlreadySatisfied),
     ("cluster-constraint", None, Value, Ignored),
@@ -57,12 +62,13 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("network", None, Value, Ignored),
     ("nice", None, Optional, Ignored),
     ("ntasks-per-socket", None, Value, Ignored),
+    ("oom-kill-step", None, Optional, Ignored),
     ("power", None, Value, Ignored),
     ("priority", None, Value, Ignored),
     ("profile", None, Value, Ignored),
     ("propagate", None, Optional, Ignored),
+    ("segment", None, Value, Ignored),
     ("sockets-per-node", None, Value, Ignored),
-    ("spread-job", None, NoValue, Ignored),
     ("switches", None, Value, Ignored),
     ("thread-spec", None, Value, Ignored),
     ("tmp", None, Value, Ignored),
@@ -74,10 +80,10 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("export-file", None, Value, Refused),
     ("gid", None, Value, Refused),
     ("gpus-per-socket", None, Value, Refused),
-    ("mincpus", None, Value, Refused),
     ("overcommit", Some('O'), NoValue, Refused),
     ("reboot", None, NoValue, Refused),
     ("uid", None, Value, Refused),
+    ("x11", None, Optional, Refused),
 ];
 
 pub fn slurm_only_clap_args() -> impl Iterator<Item = Arg> {
@@ -92,7 +98,7 @@ pub fn slurm_only_clap_args() -> impl Iterator<Item = Arg> {
     })
 }
 
-/// Applies sbatch's `--nodefile` and rejects the sbatch options that dc does not support. Returns a warning for options
+/// Applies the options that only sbatch implements, and rejects the sbatch options that dc does not support. Returns a warning for options
 /// without effect.
 pub fn check_slurm_only_options(
     matches: &ArgMatches,
@@ -107,13 +113,28 @@ pub fn check_slurm_only_options(
     if let Some(option) = given(Refused).first() {
         return Err(slurm_error(format!("{option} is not supported by dc: see dcbatch(1)")));
     }
+    super::resources::apply_resource_options(matches, options).map_err(slurm_error)?;
+    let mut nodefile = matches.get_one::<String>("nodefile").cloned();
+    if let Ok(file) = std::env::var("SLURM_HOSTFILE")
+        && !file.is_empty()
+        && nodefile.is_none()
+        && options.nodelist.is_none()
+    {
+        (nodefile, options.distribution) = (Some(file), Some("arbitrary".to_owned()));
+    }
     let lists = [&mut options.nodelist, &mut options.exclude];
-    for (list, file) in lists.into_iter().zip([matches.get_one::<String>("nodefile"), None]) {
+    for (list, file) in lists.into_iter().zip([nodefile.as_ref(), None]) {
         if let Some(file) = file.or(list.as_ref().filter(|given| given.contains('/'))) {
             let text = std::fs::read_to_string(file)
                 .map_err(|why| slurm_error(format!("{}: {why}", escaped(file))))?;
             let names = text.lines().flat_map(|line| line.split('#').next()).flat_map(str::split_whitespace);
-            *list = Some(names.collect::<Vec<_>>().join(","));
+            let repeated = names.flat_map(|word| word.split(',')).flat_map(|word| {
+                let counted =
+                    word.split_once('*').and_then(|(name, times)| Some((name, times.parse().ok()?)));
+                let (name, times): (_, u16) = counted.unwrap_or((word, 1));
+                std::iter::repeat_n(name, times.into())
+            });
+            *list = Some(repeated.collect::<Vec<_>>().join(","));
         }
     }
     let unused = Some(given(Ignored)).filter(|unused| !unused.is_empty());

@@ -2,6 +2,7 @@
 
 use super::bad_option_error;
 use crate::commands::batch::options::BatchOptions;
+use crate::commands::batch::shape::parse_node_count_range;
 use crate::commands::filter;
 use dc_cli::CliError;
 use dc_model::syntax::pattern::PAD_WIDTH_MAX;
@@ -37,28 +38,17 @@ pub fn translate_sbatch_options(
     translate_node_count(options)
 }
 
-/// Adjusts `-N` to Slurm's rules: `-w` requests all its nodes, and every node needs a task.
+/// Lowers `-N` to the number of tasks: in Slurm every node needs one.
 fn translate_node_count(options: &mut BatchOptions) -> Result<Option<String>, CliError> {
-    let named = BTreeSet::from_iter(filter::expand_hosts(&options.nodelist)?).len();
-    if named > 0 {
-        options.nodes.get_or_insert(named.to_string());
-    }
-    let Some(given) = &options.nodes else { return Ok(None) };
-    let (min, max) = given.split_once('-').unwrap_or((given, given));
-    let (Ok(min), Ok(max)) = (min.parse::<usize>(), max.parse::<usize>()) else { return Ok(None) };
-    if named > 0 && min > named {
-        return Err(CliError::message(format!("-N {min}: dc adds no nodes to those of -w; name all {min}")));
-    }
+    let named = BTreeSet::from_iter(filter::expand_hosts(&options.nodelist)?).len() as u32;
+    let range = options.nodes.as_deref().map_or(Ok((1, u32::MAX)), parse_node_count_range);
+    let (min, max) = range.map_err(CliError::message)?;
     let least = min.max(named.min(max));
-    let tasks = options.ntasks.as_ref().and_then(|given| given.parse::<usize>().ok());
-    if let Some(tasks) = tasks.filter(|tasks| (1..least).contains(tasks)) {
+    let tasks = options.ntasks.as_ref().and_then(|given| given.parse().ok());
+    Ok(tasks.filter(|tasks| (1..least).contains(tasks)).map(|tasks| {
         options.nodes = Some(tasks.to_string());
-        return Ok(Some(format!("can't run {tasks} processes on {least} nodes, setting nnodes to {tasks}")));
-    }
-    if least > min {
-        options.nodes = Some(format!("{least}-{max}"));
-    }
-    Ok(None)
+        format!("can't run {tasks} processes on {least} nodes, setting nnodes to {tasks}")
+    }))
 }
 
 /// Translates a Slurm file name pattern for a script into dc's syntax.
@@ -110,14 +100,14 @@ mod tests {
     }
 
     #[test]
-    fn nodelist_requests_all_its_nodes() {
+    fn every_node_needs_a_task() {
         let nodes = |line: &str| {
             let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
             let mut options = crate::commands::batch::options::parse(&words).unwrap();
             translate_sbatch_options(&mut options, "job").ok().and(options.nodes)
         };
-        let lines = ["-w a,b,a", "-w n[1-3] -N 1-4", "-w a,b -n 1", "-N 3 -n 2", "-w a,b -N 1"];
-        assert_eq!(lines.map(|line| nodes(line).unwrap()), ["2", "3-4", "1", "2", "1"]);
+        let lines = ["-w a,b -n 1", "-N 3 -n 2", "-w a,b -N 1"];
+        assert_eq!(lines.map(|line| nodes(line).unwrap()), ["1", "2", "1"]);
         assert_eq!([nodes("-w a -N 2"), nodes("-n 2")], [None, None]);
     }
 }

@@ -7,7 +7,7 @@ use std::ffi::OsString;
 const ENV_VALUE_OPTIONS: &str = "account acctg-freq batch clusters constraint container core-spec cpus-per-gpu distribution \
     error export gpu-bind gpu-freq gpus gpus-per-node gpus-per-task gres gres-flags hint input job-name mem-bind \
     mem-per-cpu mem-per-gpu network open-mode output partition power profile qos reservation signal thread-spec \
-    threads-per-core wckey";
+    threads-per-core tres-bind tres-per-task wckey";
 /// The sbatch options without a value that can be set by an environment variable named `SBATCH_` plus the option's name
 /// in capitals.
 const ENV_FLAG_OPTIONS: &str = "exclusive ignore-pbs no-kill no-requeue overcommit requeue spread-job wait";

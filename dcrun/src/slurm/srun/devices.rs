@@ -3,7 +3,7 @@
 use super::job::EnclosingJob;
 use super::options::SrunCli;
 use super::plan::SrunStepPlan;
-use crate::commands::batch::layout::{parse_size_option, resources_per_node};
+use crate::commands::batch::shape::{GresOptions, parse_size_option};
 use dc_model::GresCounts;
 use dc_model::cluster::StepRequest;
 use dc_model::node::gres::GPU_KIND;
@@ -19,14 +19,18 @@ pub fn apply_per_gpu_counts(cli: &mut SrunCli, job: &EnclosingJob) -> Result<(),
     }
     let gpus = |cli: &SrunCli| {
         let plan = SrunStepPlan::new(&SrunCli { overcommit: true, ..cli.clone() }, job)?;
-        let on_node =
-            resources_per_node(&cli.options, plan.nodes.nodes_min, plan.max_tasks_per_node())?.get(GPU_KIND);
+        let on_node = GresOptions::parse(&cli.options)?
+            .for_equal_nodes(plan.nodes.nodes_min, plan.max_tasks_per_node())
+            .get(GPU_KIND);
         Ok::<_, String>((on_node, plan))
     };
     if let (Some(each), None) = (options.ntasks_per_gpu, &options.ntasks)
         && let (Some(on_node), plan) = gpus(cli)?
     {
-        let tasks = u64::from(on_node) * u64::from(plan.nodes.nodes_min);
+        let tasks = match GresOptions::parse(options)?.total {
+            0 => u64::from(on_node) * u64::from(plan.nodes.nodes_min),
+            total => total.into(),
+        };
         cli.options.ntasks = Some(tasks.saturating_mul(each.into()).to_string());
     }
     if let (Some(each), None) = (cli.options.cpus_per_gpu, &cli.options.cpus_per_task) {
@@ -51,9 +55,14 @@ pub fn fill_step_request(
     if !names_gpus && !cli.external_launcher {
         options.gpus_per_task = options.gpus_per_task.or(job.gpus_per_task.clone());
     }
-    let all = resources_per_node(&options, plan.nodes.nodes_min, tasks)?;
+    let all = GresOptions::parse(&options)?
+        .for_equal_nodes(plan.nodes.nodes_min, tasks)
+        .plus(&options.slurm_only.gres_per_task.map_counts(|count| count.saturating_mul(tasks)));
+    let of_job = job.nodes.iter().filter_map(|node| node.gpus).max();
+    let of_job = of_job.filter(|_| options.gpu_bind.is_none()).or(job.gpus_on_node);
+    let by_node = resources_by_node(cli, job, plan)?.iter().filter_map(|it| it.get(GPU_KIND)).max();
     let gpus =
-        if names_gpus || options.gpus_per_task.is_some() { all.get(GPU_KIND) } else { job.gpus_on_node };
+        if names_gpus || options.gpus_per_task.is_some() { by_node.or(all.get(GPU_KIND)) } else { of_job };
     step_request.mem_bytes =
         step_memory_limit(cli, job, u64::from(tasks) * u64::from(plan.cores_per_task), gpus.unwrap_or(0))?;
     let by_count = options.ntasks_per_gpu.map(|tasks| format!("single:{tasks}"));
@@ -62,7 +71,8 @@ pub fn fill_step_request(
         _ if cli.external_launcher => None,
         // The scheduler picks each task's cores near its own GPUs.
         None if !names_gpus && per_task.is_some() => {
-            return GresCounts::from_options(options.gpus_per_task.as_deref(), None);
+            let gpus = GresCounts::from_options(options.gpus_per_task.as_deref(), None)?;
+            return Ok(gpus.plus(&options.slurm_only.gres_per_task));
         }
         given => given.or(per_task.map(|count| format!("per_task:{count}"))),
     };
@@ -73,6 +83,31 @@ pub fn fill_step_request(
         step_request.gpu_masks = gpu_bind_masks(&given, tasks.min(GPU_MASKS_MAX), gpus).ok_or_else(wrong)?;
     }
     Ok(GresCounts::NONE)
+}
+
+/// The devices that a step's tasks share on each of its nodes; empty if all nodes have the same.
+pub fn resources_by_node(
+    cli: &SrunCli,
+    job: &EnclosingJob,
+    plan: &SrunStepPlan,
+) -> Result<Vec<GresCounts>, String> {
+    let mut options = cli.options.clone();
+    if [&options.gres, &options.gpus, &options.gpus_per_node].into_iter().all(Option::is_none) {
+        options.gpus_per_task = options.gpus_per_task.or(job.gpus_per_task.clone());
+    }
+    let (asked, tasks) = (GresOptions::parse(&options)?, plan.tasks_per_node());
+    let held = |name: &String| job.nodes.iter().find(|node| node.name == *name)?.gpus;
+    let held: Option<Vec<u32>> = plan.nodes.only.iter().map(held).collect();
+    let Some(held) = held.filter(|held| held.len() == tasks.len() && asked.per_node == 0) else {
+        return Ok(Vec::new());
+    };
+    let times = |each: u32| tasks.iter().map(|tasks| tasks.saturating_mul(each)).collect();
+    let counts: Vec<u32> = match asked.per_task {
+        0 => super::layout::deal(asked.total, &held).unwrap_or_default(),
+        each => times(each),
+    };
+    let is_equal = counts.windows(2).all(|pair| pair[0] == pair[1]);
+    Ok(counts.into_iter().filter(|_| !is_equal).map(|count| asked.with_gpus(count)).collect())
 }
 
 /// Returns the step's memory limit per node; 0 means the job's limit.
@@ -165,7 +200,7 @@ mod tests {
             ("--gres gpu:2", Some("2"), "None Some(2) []"),
             ("--gres none", None, "None Some(0) []"),
             ("-G 3", None, "None Some(1) []"),
-            ("--gres gpu:2 --gpus-per-task 1", None, "error"),
+            ("--gres gpu:2 --gpus-per-task 1", None, "None Some(2) [1, 2]"),
             ("--gpu-bind closest", None, "None None [3, 12]"),
             ("-n12 --ntasks-per-gpu 2", None, "None None [1, 1, 2, 2]"),
             ("--gpu-bind verbose,map_gpu:3,0", None, "None None [8, 1]"),

@@ -9,12 +9,19 @@ const NODES_MAX: usize = 1 << 16;
 /// The environment variables that list the enclosing job's nodes and the cores on each.
 pub const JOB_NODE_VARIABLES: [&str; 2] = ["DC_JOB_NODELIST", "SLURM_JOB_CPUS_PER_NODE"];
 
+/// What a job has of one of its nodes.
+#[derive(Clone, Default, Debug)]
+pub struct JobNode {
+    pub name: String,
+    pub cpus: u32,
+    /// The job's own tasks there; 0 if unknown.
+    pub tasks: u32,
+    pub gpus: Option<u32>,
+}
+
 #[derive(Clone, Default, Debug)]
 pub struct EnclosingJob {
-    /// The job's nodes, each with the number of cores that the job holds there.
-    pub nodes: Vec<(String, u32)>,
-    /// The total number of cores that the job requested.
-    pub cores: u64,
+    pub nodes: Vec<JobNode>,
     pub node_count: Option<u32>,
     pub tasks: Option<u32>,
     pub tasks_per_node: Option<u32>,
@@ -31,23 +38,26 @@ impl EnclosingJob {
         let number = |name: &str| text(name)?.parse::<u32>().ok().filter(|number| *number > 0);
         let [names, cpus] = JOB_NODE_VARIABLES.map(text);
         let names = names.and_then(|list| hostlist::parse(list, NODES_MAX).ok());
-        let cpus = cpus.and_then(|list| slurm::parse_per_node_counts(list, NODES_MAX));
-        let (mut names, mut cpus) =
-            names.zip(cpus).ok_or("DC_JOB_NODELIST or SLURM_JOB_CPUS_PER_NODE is unset or invalid")?;
-        // A job holds whole nodes, or equally many cores on each.
-        let most = cpus.iter().copied().max().unwrap_or(1);
-        let sizes: std::collections::BTreeMap<_, _> = rows.iter().map(|row| (&row.name, row.cores)).collect();
-        if text(slurm::NO_KILL_VARIABLE).is_some() && names.iter().any(|name| sizes.contains_key(name)) {
-            // As in Slurm, a job with `--no-kill` shrinks by the nodes that it loses.
-            (names, cpus) = names.into_iter().zip(cpus).filter(|(name, _)| sizes.contains_key(name)).unzip();
-        }
-        // A node that has not registered since the scheduler's restart is listed without cores.
-        let held = |name: &String| {
-            sizes.get(name).filter(|cores| **cores > 0).map_or(most, |cores| most.min(*cores))
+        let counts = |list: Option<&str>| slurm::parse_per_node_counts(list?, NODES_MAX);
+        let (names, cpus) = names
+            .zip(counts(cpus))
+            .ok_or("DC_JOB_NODELIST or SLURM_JOB_CPUS_PER_NODE is unset or invalid")?;
+        let [tasks, gpus] = ["SLURM_TASKS_PER_NODE", slurm::GPUS_BY_NODE_VARIABLE]
+            .map(|name| counts(text(name)).filter(|all| all.len() == names.len()).unwrap_or_default());
+        let node = |(at, (name, cpus)): (usize, (String, u32))| JobNode {
+            name,
+            cpus,
+            tasks: tasks.get(at).copied().unwrap_or(0),
+            gpus: gpus.get(at).copied(),
         };
+        let mut nodes: Vec<_> = names.into_iter().zip(cpus).enumerate().map(node).collect();
+        let held: std::collections::BTreeSet<_> = rows.iter().map(|row| &row.name).collect();
+        if text(slurm::NO_KILL_VARIABLE).is_some() && nodes.iter().any(|it| held.contains(&it.name)) {
+            // As in Slurm, a job with `--no-kill` shrinks by the nodes that it loses.
+            nodes.retain(|it| held.contains(&it.name));
+        }
         Ok(Self {
-            nodes: names.iter().map(|name| (name.clone(), held(name))).collect(),
-            cores: cpus.iter().copied().map(u64::from).sum(),
+            nodes,
             node_count: number("SLURM_JOB_NUM_NODES"),
             tasks: number("SLURM_NTASKS").or(number("SLURM_NPROCS")),
             tasks_per_node: number("SLURM_NTASKS_PER_NODE"),

@@ -2,6 +2,7 @@
 
 mod devices;
 mod job;
+mod layout;
 mod multi_prog;
 mod options;
 mod plan;
@@ -147,7 +148,10 @@ fn split_off_job_options(cli: &mut SrunCli) -> crate::commands::batch::options::
         (job.ntasks, job.ntasks_per_node) = (None, None);
     }
     (cli.options.exclusive, cli.options.time, cli.options.nodes) = (false, None, None);
-    (cli.options.nodelist, cli.options.exclude, cli.options.policy) = Default::default();
+    (cli.options.exclude, cli.options.policy) = Default::default();
+    cli.options.nodelist.take_if(|_| !job.is_distribution_arbitrary());
+    // The step gets the job's CPUs, and its nodes may have unequally many of the GPUs.
+    cli.options.cpus_per_gpu.take_if(|_| job.gpus.is_some());
     if job.ntasks.is_some() {
         cli.options.ntasks_per_node = None;
     }
@@ -229,7 +233,7 @@ fn exclude_nodes_lacking_features(
         .map_err(slurm_error)?
         .nodes
         .into_iter()
-        .map(|(name, _)| name);
+        .map(|node| node.name);
     let lacking = all.filter(|name| matching.iter().all(|row| row.name != *name));
     let excluded: Vec<String> = cli.options.exclude.take().into_iter().chain(lacking).collect();
     cli.options.exclude = Some(excluded.join(",")).filter(|list| !list.is_empty());

@@ -1,8 +1,9 @@
 //! Computes a step's tasks, nodes and cores from its options and its job, without I/O.
 
-use super::job::EnclosingJob;
+use super::job::{EnclosingJob, JobNode};
+use super::layout::{self, TaskRuns};
 use super::options::SrunCli;
-use crate::commands::batch::layout::{parse_count_option, parse_node_count_range};
+use crate::commands::batch::shape::{parse_count_option, parse_hosts, parse_node_count_range};
 use crate::commands::filter;
 use dc_model::cluster::NodeRequest;
 use dc_model::syntax::bind;
@@ -17,6 +18,7 @@ pub struct SrunStepPlan {
     /// The number of cores per task.
     pub cores_per_task: u32,
     pub nodes: NodeRequest,
+    pub runs: TaskRuns,
     /// How many consecutive tasks go to each node in turn (`-m plane=SIZE`): 0 for a block distribution, 1 for a cyclic
     /// one.
     pub plane: u32,
@@ -31,33 +33,42 @@ impl SrunStepPlan {
     /// message.
     pub fn new(cli: &SrunCli, job: &EnclosingJob) -> Result<Self, String> {
         let options = &cli.options;
-        let (tasks, asked_nodes, warning) = task_and_node_counts(cli, job)?;
         let (plane, distribution) = parse_distribution(options.distribution.as_deref().unwrap_or("block"))?;
-        let runs = slurm::task_runs(tasks, asked_nodes, plane);
-        let each = slurm::tasks_per_node(&runs);
-        let (nodes, most) = (each.len() as u32, each.iter().copied().max().unwrap_or(1));
-        let only = candidate_nodes(cli, job, nodes as usize)?;
-        let held = only.iter().map(|(_, cores)| *cores);
-        let (smallest, largest) = (held.clone().min().unwrap_or(1), held.max().unwrap_or(1));
-        let fits = |cores: u32| {
-            u64::from(tasks) * u64::from(cores) <= job.cores
-                && u64::from(most) * u64::from(cores) <= largest.into()
+        let (mut only, mut runs, warning) = if options.is_distribution_arbitrary() {
+            let (nodes, runs) = listed_tasks(cli, job)?;
+            (nodes, runs, None)
+        } else {
+            let (tasks, nodes, warning) = task_and_node_counts(cli, job)?;
+            let runs = slurm::task_runs(tasks, nodes, plane);
+            (candidate_nodes(cli, job, slurm::tasks_per_node(&runs).len())?, runs, warning)
         };
         let asked = parse_count_option("-c", options.cpus_per_task.as_deref())?;
-        let least = asked.or(job.cpus_per_task.filter(|cores| fits(*cores))).unwrap_or(1);
-        let shares_cores = !fits(least);
-        if shares_cores && (!cli.overcommit || least > largest) {
+        let tried = [asked.or(job.cpus_per_task), asked.or(Some(1))];
+        let placed = tried
+            .into_iter()
+            .flatten()
+            .find_map(|cpus| Some((cpus, place_tasks(cli, job, &only, (&runs, plane), cpus)?)));
+        let (least, shares_cores) = (placed.as_ref().map_or(asked.unwrap_or(1), |it| it.0), placed.is_none());
+        if let Some((_, found)) = placed {
+            (only, runs) = found;
+        }
+        let each = slurm::tasks_per_node(&runs);
+        if shares_cores && (!cli.overcommit || only.iter().all(|node| node.cpus < least)) {
             return Err(TOO_MANY_CPUS_MESSAGE.to_owned());
         }
         if shares_cores && runs.len() > each.len() {
             return Err("--overcommit needs a block distribution".to_owned());
         }
         let is_exact = !cli.whole && (cli.exact || options.exclusive || asked.is_some());
-        let only = only.into_iter().map(|(name, _)| name.clone()).collect();
+        let most = each.iter().copied().max().unwrap_or(1);
+        let tasks_at = |at: usize| if only.len() == each.len() { each[at] } else { most };
+        let spare = only.iter().enumerate().map(|(at, node)| node.cpus / tasks_at(at)).min().unwrap_or(1);
+        let only = only.into_iter().map(|node| node.name.clone()).collect();
         Ok(Self {
-            tasks,
-            cores_per_task: if is_exact { least } else { least.max(smallest / most) },
-            nodes: NodeRequest { nodes_min: nodes, only, ..NodeRequest::default() },
+            tasks: each.iter().sum(),
+            cores_per_task: if is_exact { least } else { least.max(spare) },
+            nodes: NodeRequest { nodes_min: each.len() as u32, only, ..NodeRequest::default() },
+            runs,
             plane,
             distribution,
             shares_cores,
@@ -67,7 +78,12 @@ impl SrunStepPlan {
 
     /// Returns the number of tasks on each node.
     pub fn tasks_per_node(&self) -> Vec<u32> {
-        slurm::tasks_per_node(&slurm::task_runs(self.tasks, self.nodes.nodes_min, self.plane))
+        slurm::tasks_per_node(&self.runs)
+    }
+
+    /// Whether the tasks are spread as a scheduler assumes without a layout.
+    pub fn is_even(&self) -> bool {
+        self.runs == slurm::task_runs(self.tasks, self.nodes.nodes_min, self.plane)
     }
 
     pub fn max_tasks_per_node(&self) -> u32 {
@@ -83,7 +99,7 @@ impl SrunStepPlan {
             bind::parse(&known).map_err(|why| format!("--cpu-bind {}: {why}", given.escape_debug()))?;
         binding.bind = match binding.bind {
             CpuBind::Thread => CpuBind::Core,
-            CpuBind::Fixed(_) if self.plane > 0 && self.nodes.nodes_min > 1 => {
+            CpuBind::Fixed(_) if self.runs.len() > self.nodes.nodes_min as usize => {
                 return Err("a list of --cpu-bind needs a block distribution".to_owned());
             }
             CpuBind::Fixed(list) => {
@@ -96,6 +112,67 @@ impl SrunStepPlan {
     }
 }
 
+/// Places a step's tasks of `cpus` CPUs each, which `runs` spreads evenly or as the user has listed them. Returns the
+/// nodes that the scheduler may choose from, and the tasks on those that it chooses. `None` if they do not fit.
+fn place_tasks<'a>(
+    cli: &SrunCli,
+    job: &EnclosingJob,
+    nodes: &[&'a JobNode],
+    (runs, plane): (&TaskRuns, u32),
+    cpus: u32,
+) -> Option<(Vec<&'a JobNode>, TaskRuns)> {
+    let (options, even) = (&cli.options, slurm::tasks_per_node(runs));
+    let (tasks, is_listed) = (even.iter().sum::<u32>(), options.is_distribution_arbitrary());
+    let number = |given: &String| given.rsplit(':').next()?.parse::<u32>().ok();
+    let gpus_per_task = options.gpus_per_task.as_ref().or(job.gpus_per_task.as_ref()).and_then(number);
+    let room = |node: &JobNode| {
+        let by_gpus = node.gpus.zip(gpus_per_task).and_then(|(gpus, each)| gpus.checked_div(each));
+        let limits = [by_gpus, options.ntasks_per_node.as_ref().and_then(number)];
+        limits.into_iter().flatten().fold(node.cpus / cpus, u32::min)
+    };
+    let has_jobs_tasks = nodes.len() == even.len()
+        && nodes.iter().map(|node| u64::from(node.tasks)).sum::<u64>() == u64::from(tasks)
+        && nodes.iter().all(|node| (1..=room(node)).contains(&node.tasks));
+    let own: Vec<u32> = nodes.iter().map(|node| node.tasks).collect();
+    if has_jobs_tasks && own != even && !is_listed && plane <= 1 {
+        return Some((nodes.to_vec(), layout::order_tasks(&own, plane)));
+    }
+    let mut rest = nodes.iter();
+    if even.iter().all(|tasks| rest.any(|node| room(node) >= *tasks)) {
+        return Some((nodes.to_vec(), runs.clone()));
+    }
+    let mut largest: Vec<usize> = (0..nodes.len()).collect();
+    largest.sort_by_key(|at| std::cmp::Reverse(room(nodes[*at])));
+    largest.truncate(even.len());
+    largest.sort_unstable();
+    let chosen: Vec<_> = largest.into_iter().map(|at| nodes[at]).collect();
+    let counts = layout::deal(tasks, &chosen.iter().map(|node| room(node)).collect::<Vec<_>>());
+    Some((chosen, layout::order_tasks(&counts.filter(|_| !is_listed)?, plane)))
+}
+
+/// The nodes and tasks of `-m arbitrary`, for which `-w` lists the node of each task.
+fn listed_tasks<'a>(cli: &SrunCli, job: &'a EnclosingJob) -> Result<(Vec<&'a JobNode>, TaskRuns), String> {
+    let mut names = parse_hosts("-w", cli.options.nodelist.as_deref(), &[])?;
+    if names.is_empty() {
+        // In a job of `sbatch -m arbitrary -w`, the job's own tasks.
+        names.extend(job.nodes.iter().flat_map(|node| vec![node.name.clone(); node.tasks as usize]));
+    }
+    let tasks =
+        parse_count_option("-n", cli.options.ntasks.as_deref())?.map_or(names.len(), |it| it as usize);
+    let names = names.get(..tasks).filter(|it| !it.is_empty());
+    let (mut nodes, mut runs) = (Vec::<&JobNode>::new(), TaskRuns::new());
+    for name in
+        names.ok_or("-m arbitrary needs a node for each task: list them with -w or in SLURM_HOSTFILE")?
+    {
+        let at = nodes.iter().position(|node| node.name == *name).unwrap_or(nodes.len());
+        if at == nodes.len() {
+            nodes.push(job.nodes.iter().find(|node| node.name == *name).ok_or(NODES_UNAVAILABLE_MESSAGE)?);
+        }
+        layout::append_run(&mut runs, at as u32, 1);
+    }
+    Ok((nodes, runs))
+}
+
 fn expand_host_option(list: &Option<String>) -> Result<Vec<String>, String> {
     filter::expand_hosts(list).map_err(|why| why.to_string())
 }
@@ -106,7 +183,7 @@ fn task_and_node_counts(cli: &SrunCli, job: &EnclosingJob) -> Result<(u32, u32, 
     let tasks = parse_count_option("-n", options.ntasks.as_deref())?;
     let per_node = parse_count_option("--ntasks-per-node", options.ntasks_per_node.as_deref())?;
     let excluded = expand_host_option(&options.exclude)?;
-    let left = job.nodes.iter().skip(cli.relative.unwrap_or(0)).filter(|(name, _)| !excluded.contains(name));
+    let left = job.nodes.iter().skip(cli.relative.unwrap_or(0)).filter(|node| !excluded.contains(&node.name));
     let left = left.count() as u32;
     let asked = options.nodes.as_deref().map(parse_node_count_range).transpose()?;
     if let Some((min, _)) = asked.filter(|(min, _)| *min as usize > job.nodes.len()) {
@@ -135,18 +212,19 @@ fn candidate_nodes<'a>(
     cli: &SrunCli,
     job: &'a EnclosingJob,
     count: usize,
-) -> Result<Vec<&'a (String, u32)>, String> {
+) -> Result<Vec<&'a JobNode>, String> {
     let (wanted, excluded) =
         (expand_host_option(&cli.options.nodelist)?, expand_host_option(&cli.options.exclude)?);
     let mut nodes: Vec<_> = job.nodes.iter().skip(cli.relative.unwrap_or(0)).collect();
-    nodes.retain(|(name, _)| !excluded.contains(name));
-    if nodes.len() < count || wanted.iter().any(|name| nodes.iter().all(|node| node.0 != *name)) {
+    nodes.retain(|node| !excluded.contains(&node.name));
+    if nodes.len() < count || wanted.iter().any(|name| nodes.iter().all(|node| node.name != *name)) {
         return Err(NODES_UNAVAILABLE_MESSAGE.to_owned());
     }
     if !wanted.is_empty() || cli.relative.is_some() {
-        let mut others = count.saturating_sub(nodes.iter().filter(|(name, _)| wanted.contains(name)).count());
-        nodes.retain(|(name, _)| {
-            wanted.contains(name) || others.checked_sub(1).map(|left| others = left).is_some()
+        let mut others =
+            count.saturating_sub(nodes.iter().filter(|node| wanted.contains(&node.name)).count());
+        nodes.retain(|node| {
+            wanted.contains(&node.name) || others.checked_sub(1).map(|left| others = left).is_some()
         });
     }
     Ok(nodes)
@@ -154,12 +232,16 @@ fn candidate_nodes<'a>(
 
 /// Parses `-m` into the plane size and the distribution within a node.
 fn parse_distribution(given: &str) -> Result<(u32, RankDistribution), String> {
-    let wrong =
-        || format!("-m {}: wanted block, cyclic or plane=SIZE, then :block or :cyclic", given.escape_debug());
+    let wrong = || {
+        format!(
+            "-m {}: wanted block, cyclic, arbitrary or plane=SIZE, then :block or :cyclic",
+            given.escape_debug()
+        )
+    };
     let lower = given.to_ascii_lowercase();
     let mut levels = lower.strip_suffix(",nopack").unwrap_or(&lower).split(':');
     let plane = match levels.next().unwrap_or_default() {
-        "block" | "*" => 0,
+        "block" | "*" | "arbitrary" => 0,
         "cyclic" => 1,
         other => other.strip_prefix("plane=").and_then(|size| size.parse().ok()).ok_or_else(wrong)?,
     };
@@ -187,10 +269,11 @@ pub(super) mod tests {
 
     /// Returns a job of three nodes, each with two tasks of two cores.
     pub fn job() -> EnclosingJob {
-        let nodes = ["a", "b", "c"].map(|name| (name.to_owned(), 4)).into();
+        let nodes = ["a", "b", "c"]
+            .map(|name| JobNode { name: name.to_owned(), cpus: 4, ..JobNode::default() })
+            .into();
         EnclosingJob {
             nodes,
-            cores: 12,
             tasks: Some(6),
             tasks_per_node: Some(2),
             cpus_per_task: Some(2),
@@ -227,6 +310,7 @@ pub(super) mod tests {
             ("-n2 -x a", "1(x2) x4 of bc"),
             ("-N1 -n1 -r1", "1 x4 of b"),
             ("-n5 -m plane=4", "4,1 x1 of abc"),
+            ("-m arbitrary -w c,a,c", "2,1 x2 of ca"),
             ("-O -n13", "5,4(x2) x1 of abc"),
         ] {
             assert_eq!(plan(line).as_deref(), Ok(wanted), "{line}");

@@ -17,7 +17,7 @@ use crate::run::ui::reporter::{SrunStepOptions, TaskFailurePolicy};
 use dc_cli::CliError;
 use dc_client::environment::strip_outer_rank_variables;
 use dc_model::CpuBind;
-use dc_model::cluster::{NodeRow, StepRequest};
+use dc_model::cluster::{NodeRow, StepLayout, StepRequest};
 use dc_model::job::{FailurePolicy, JobOptions, NodeMpiHint, OutputTarget, StdinOption, StreamOptions};
 use dc_model::slurm::{format_per_node_counts, split_job_id};
 use dc_model::syntax::pattern::FilePattern;
@@ -63,6 +63,10 @@ pub fn build_step_job(
     };
     let resources =
         devices::fill_step_request(&cli, &job, &plan, &mut step_request).map_err(CliError::message)?;
+    let mut by_node = devices::resources_by_node(&cli, &job, &plan).map_err(CliError::message)?;
+    by_node.retain(|_| step_request.resources.is_some());
+    let layout = (!plan.is_even() || !by_node.is_empty())
+        .then(|| StepLayout { task_runs: plan.runs.clone(), resources: by_node }.into());
     let binding = plan.parse_cpu_binding(cli.cpu_bind.as_deref()).map_err(slurm_error)?;
     let is_fixed = matches!(binding.bind, CpuBind::Fixed(_));
     let mut options = JobOptions {
@@ -106,6 +110,7 @@ pub fn build_step_job(
     run_options.verbosity = Verbosity::Quiet;
     run_options.step = Some(SrunStepOptions {
         request: step_request.into(),
+        layout,
         job_id: id,
         on_failure: if cli.kill_on_bad_exit.unwrap_or(0) > 0 {
             TaskFailurePolicy::Terminate

@@ -4,12 +4,15 @@
 use crate::daemon::Daemon;
 use dc_model::GresDevice;
 use dc_model::args::encode_variable_entry;
+use dc_model::cluster::{MemoryRequest, ShapeRequest};
 use dc_model::job::{Array, JobRecord};
 use dc_model::node::gres::GPU_KIND;
-use dc_model::slurm::{DC_JOB_ID_VARIABLE, DEFAULT_PARTITION, format_per_node_counts, job_id};
+use dc_model::slurm::{
+    DC_JOB_ID_VARIABLE, DEFAULT_PARTITION, GPUS_BY_NODE_VARIABLE, format_per_node_counts, job_id,
+};
 use dc_model::syntax::hostlist;
 use dc_model::wire::{AttemptLaunch, GangLaunch};
-use dcsched_core::cluster::{JobId, NodeId};
+use dcsched_core::cluster::{JobId, NodeId, ScriptNode};
 use dcsched_core::job::launch_order;
 
 type SlurmVariables = Vec<(&'static str, String)>;
@@ -28,6 +31,33 @@ fn slurm_node_variables(name: String, devices: &[GresDevice], list: &'static str
     if !gpus.is_empty() {
         variables.extend([("SLURM_GPUS_ON_NODE", gpus.len().to_string()), (list, gpus.join(","))]);
     }
+    variables
+}
+
+fn gpu_count(node: &ScriptNode) -> u32 {
+    node.devices.iter().filter(|it| it.kind == GPU_KIND).count() as u32
+}
+
+/// The variables that follow from the shape that a script has got, and from its queue's default of memory.
+fn shape_variables(shape: &ShapeRequest, nodes: &[ScriptNode], default: MemoryRequest) -> SlurmVariables {
+    let mut variables =
+        Vec::from(["SLURM_JOB_NUM_NODES", "SLURM_NNODES"].map(|it| (it, nodes.len().to_string())));
+    if shape.has_task_count() {
+        let tasks: u32 = nodes.iter().map(|it| it.tasks).sum();
+        variables.extend(["SLURM_NTASKS", "SLURM_NPROCS"].map(|it| (it, tasks.to_string())));
+    }
+    let has_gpus = nodes.iter().any(|it| gpu_count(it) > 0);
+    if has_gpus {
+        variables.push((GPUS_BY_NODE_VARIABLE, format_per_node_counts(nodes.iter().map(gpu_count))));
+    }
+    let memory = match default {
+        _ if shape.memory != MemoryRequest::Default => None,
+        MemoryRequest::PerNode(bytes) => Some(("SLURM_MEM_PER_NODE", bytes)),
+        MemoryRequest::PerCpu(bytes) => Some(("SLURM_MEM_PER_CPU", bytes)),
+        MemoryRequest::PerGpu(bytes) if has_gpus => Some(("SLURM_MEM_PER_GPU", bytes)),
+        _ => None,
+    };
+    variables.extend(memory.map(|(name, bytes)| (name, (bytes >> 20).to_string())));
     variables
 }
 
@@ -57,14 +87,19 @@ impl Daemon {
         variables.extend(
             ["SLURM_JOB_NODELIST", "SLURM_NODELIST", "DC_JOB_NODELIST"].map(|name| (name, list.clone())),
         );
-        // The record has these unless the nodes are whole.
+        let shape = self.core.job(id).and_then(|view| view.resource_request().shape.as_deref());
+        // As in Slurm, a script without a number of tasks is told how many its CPUs have room for.
+        let tasks = nodes.iter().map(|it| match shape.is_some_and(ShapeRequest::has_task_count) {
+            true => it.tasks,
+            false => (it.cpus / each.max(1)).max(1),
+        });
+        if let Some(shape) = shape {
+            variables.extend(shape_variables(shape, &nodes, self.core.queue_memory_default(id)));
+        }
         variables.extend([
             ("SLURM_CPUS_ON_NODE", cores().next().unwrap_or(1).to_string()),
             ("SLURM_JOB_CPUS_PER_NODE", format_per_node_counts(cores())),
-            (
-                "SLURM_TASKS_PER_NODE",
-                format_per_node_counts(cores().map(|cores| (cores / each.max(1)).max(1))),
-            ),
+            ("SLURM_TASKS_PER_NODE", format_per_node_counts(tasks)),
         ]);
         if let Some(wants) = self.core.job(id).map(|view| view.resource_request()) {
             variables.extend([
@@ -108,6 +143,12 @@ impl Daemon {
                 &launch.resources.devices,
                 "SLURM_JOB_GPUS",
             ));
+            let request = self.core.job(id).map(|view| view.resource_request());
+            if request.is_some_and(|it| {
+                it.has_task_allocations() || it.shape.is_some() && it.own_allocation.is_some()
+            }) {
+                variables.push(("DC_ALLOCATION", id.to_string()));
+            }
             prepend_variables(launch, &variables);
         }
     }
@@ -164,8 +205,8 @@ impl Daemon {
         let stored = described.record.env.iter().filter(|var| var.starts_with(b"SLURM_"));
         let stored = stored.map(|var| String::from_utf8_lossy(var) + "\0");
         let mut placed = self.slurm_script_variables((id, task), node, &described.record);
-        let held = self.core.job(id).and_then(|view| view.resource_request().own_allocation.as_ref());
-        let gpus = held.map_or(&described.record.options.resources, |holds| &holds.resources).get(GPU_KIND);
+        let gpus =
+            self.core.nodes_of_script(id, task, node).first().map(gpu_count).filter(|count| *count > 0);
         placed.extend(gpus.map(|count| ("SLURM_GPUS_ON_NODE", count.to_string())));
         Ok(stored.chain(placed.iter().map(|(name, value)| format!("{name}={value}\0").into())).collect())
     }

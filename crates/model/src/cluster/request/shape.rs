@@ -121,6 +121,12 @@ impl ShapeRequest {
         [&self.gres_per_node, &self.gres_per_task, &self.gpus].iter().any(|it| !it.is_empty())
     }
 
+    /// Whether the request names its tasks, or implies them by its GPUs. Only then has a script `SLURM_NTASKS`.
+    #[must_use]
+    pub fn has_task_count(&self) -> bool {
+        self.tasks > 0 || self.tasks_per_node > 0 || self.tasks_per_gpu > 0 || !self.gres_per_task.is_empty()
+    }
+
     /// The GPUs in all that `--gpus` asks for.
     #[must_use]
     pub fn gpu_total(&self) -> u32 {

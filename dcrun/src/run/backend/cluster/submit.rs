@@ -247,6 +247,7 @@ fn send_submission(
         inputs: job.prepared.inputs.encode(),
         allocation: scheduler.target.allocation,
         step: run_options.step.as_ref().map(|step| step.request.clone()),
+        step_layout: run_options.step.as_ref().and_then(|step| step.layout.clone()),
         no_kill: run_options.step.as_ref().is_some_and(|step| step.no_kill),
         array_task: scheduler.target.own_job.and_then(|(_, task)| task).filter(|_| names_task),
         resume_state: job.state.clone(),

@@ -2,7 +2,7 @@
 
 use crate::cluster::{Cluster, JobId, NodeId};
 use dc_model::GresDevice;
-use dc_model::cluster::{HoldingShare, NodeHolding, ShapeRequest};
+use dc_model::cluster::{HoldingShare, MemoryRequest, NodeHolding, ShapeRequest};
 use dc_model::syntax::hostlist;
 
 /// One node of a running script or task.
@@ -53,6 +53,15 @@ impl Cluster {
             None => self.durable.allocations.get(&script).and_then(|held| held.shares.get(&node)),
         };
         self.memory_limit_of(script, share)
+    }
+
+    /// The memory that a job without a request gets in its queue.
+    #[must_use]
+    pub fn queue_memory_default(&self, id: JobId) -> MemoryRequest {
+        let policy = &self.queue_index.policy;
+        let queue =
+            self.job(id).and_then(|view| policy.find_queue(&view.resource_request().scheduling.queue));
+        policy.queues[queue.unwrap_or(0)].shape_rules.memory_default
     }
 
     fn memory_limit_of(&self, script: JobId, share: Option<&HoldingShare>) -> u64 {

@@ -1,0 +1,55 @@
+//! Divides a step's tasks between nodes that have room for unequally many, as Slurm does.
+
+/// Tasks in order, as runs of (index of the node, number of tasks).
+pub type TaskRuns = Vec<(u32, u32)>;
+
+/// Gives each node one in turn, as far as it has room. `None` if the nodes have too little room, or one has none.
+pub fn deal(mut left: u32, room: &[u32]) -> Option<Vec<u32>> {
+    let mut counts = vec![0; room.len()];
+    let mut open: Vec<usize> = (0..room.len()).collect();
+    while left > 0 {
+        open.retain(|at| counts[*at] < room[*at]);
+        if open.is_empty() {
+            return None;
+        }
+        for at in open.iter().take(left as usize) {
+            counts[*at] += 1;
+            left -= 1;
+        }
+    }
+    counts.iter().all(|count| *count > 0).then_some(counts)
+}
+
+/// Orders the tasks of nodes: `plane` of them for each node in turn, or with 0 all.
+pub fn order_tasks(counts: &[u32], plane: u32) -> TaskRuns {
+    let mut left: TaskRuns = (0..).zip(counts.iter().copied()).collect();
+    let mut runs = TaskRuns::new();
+    while !left.is_empty() {
+        left.retain_mut(|(node, tasks)| {
+            let taken = if plane == 0 { *tasks } else { plane.min(*tasks) };
+            append_run(&mut runs, *node, taken);
+            *tasks -= taken;
+            *tasks > 0
+        });
+    }
+    runs
+}
+
+pub fn append_run(runs: &mut TaskRuns, node: u32, tasks: u32) {
+    match runs.last_mut().filter(|last| last.0 == node) {
+        Some(last) => last.1 += tasks,
+        None => runs.push((node, tasks)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tasks_are_dealt_as_far_as_nodes_have_room() {
+        let dealt = [5, 13, 15, 2].map(|tasks| deal(tasks, &[4, 8, 2]));
+        assert_eq!(dealt, [Some(vec![2, 2, 1]), Some(vec![4, 7, 2]), None, None]);
+        assert_eq!(order_tasks(&[2, 4, 1], 1), [(0, 1), (1, 1), (2, 1), (0, 1), (1, 3)]);
+    }
+}
