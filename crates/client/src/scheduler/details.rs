@@ -21,11 +21,12 @@ impl SchedulerConnection {
     pub fn job_details(&mut self, mut selection: JobDetailFilter) -> Result<Vec<JobDetail>, ClusterError> {
         let mut all = Vec::new();
         loop {
-            let ToClient::Details { jobs, next, .. } =
+            let ToClient::Details { mut jobs, next, held, .. } =
                 self.query_since_version_6(SchedulerQuery::Details(selection.clone()))?
             else {
                 return self.unexpected_answer();
             };
+            jobs.iter_mut().flat_map(|job| &mut job.runs).zip(held).for_each(|(run, held)| run.held = held);
             all.extend(jobs);
             if next <= selection.first_id {
                 return Ok(all);

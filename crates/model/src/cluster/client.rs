@@ -358,7 +358,13 @@ pub enum ToClient {
     /// Reply to [`SchedulerQuery::Labels`], in the order asked; an unknown job has empty names.
     Labels { request: u64, jobs: Vec<[String; 2]> },
     /// Reply to [`SchedulerQuery::Details`]. `next` is the first job of the next page, or 0 on the last page.
-    Details { request: u64, jobs: Vec<super::query::detail::JobDetail>, next: u64 },
+    /// `held` has that field of each run of each job, or nothing.
+    Details {
+        request: u64,
+        jobs: Vec<super::query::detail::JobDetail>,
+        next: u64,
+        held: Vec<Option<super::query::detail::ResourceTotals>>,
+    },
     /// Reply to [`SchedulerQuery::ClusterInfo`].
     ClusterInfo { request: u64, setup: super::query::detail::ClusterInfo },
     /// Reply to `FailoverRequest::List`.

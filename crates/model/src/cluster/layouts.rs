@@ -240,7 +240,7 @@ layouts! { WireFormat;
         0x78 => AccountingEntries { request, entries: AccountingRowsLayout },
         0x79 => AccountingTotals { request, sums: AccountingRowsLayout },
         0x7a => NextRuns { request, runs: AccountingRowsLayout },
-        0x7d => Details { request, jobs, next },
+        0x7d => Details { request, jobs, next; held },
         0x7e => ClusterInfo { request, setup },
     }
     struct FailoverMemberRow {

@@ -388,7 +388,7 @@ fn cluster_messages_round_trip() {
     let added = vec![
         ToClient::Site { request: 1, site: Box::default() },
         ToClient::Alarms { request: 1, alarms: vec![Default::default()] },
-        ToClient::Details { request: 1, jobs: vec![Default::default()], next: 2 },
+        ToClient::Details { request: 1, jobs: vec![Default::default()], next: 2, held: Vec::new() },
         ToClient::Members { request: 1, members: vec![Default::default()] },
         ToClient::Cores { request: 1, cores: Default::default() },
         ToClient::ClusterInfo { request: 1, setup: Default::default() },

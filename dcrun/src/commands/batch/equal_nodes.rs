@@ -103,11 +103,7 @@ impl EqualNodes {
     /// What a request needs on each of `count` nodes, whatever their sizes.
     fn on_nodes(asked: &ScriptResources, count: u32) -> Self {
         let shape = &asked.shape;
-        let tasks = match (shape.tasks, shape.tasks_per_gpu) {
-            (0, 0) => count.saturating_mul(shape.tasks_per_node.max(1)),
-            (0, each) => shape.gpu_total().saturating_mul(each),
-            (tasks, _) => tasks,
-        };
+        let tasks = shape.task_count_on(count);
         let each = tasks.div_ceil(count);
         let resources = (shape.gres_per_task.map_counts(|it| it.saturating_mul(each)))
             .plus(&shape.gpus.map_counts(|it| it.div_ceil(count)))
@@ -134,6 +130,7 @@ impl EqualNodes {
         let required = shape.required_nodes.len() as u32;
         let unknown = [
             ("--gres-flags=enforce-binding", shape.binds_cores_to_gpus),
+            ("--overcommit", shape.overcommits),
             ("-m arbitrary", shape.required_nodes.iter().any(|it| it.tasks > 0)),
             ("-N with more nodes than -w names", (1..shape.nodes_min).contains(&required)),
         ];

@@ -161,6 +161,7 @@ pub struct BatchOptions {
 pub struct SlurmResourceOptions {
     pub mincpus: Option<String>,
     pub uses_min_nodes: bool,
+    pub overcommits: bool,
     /// `--spread-job`.
     pub spreads: bool,
     /// `--gres-flags=enforce-binding`.

@@ -127,10 +127,11 @@ fn job_annotations(script: &BatchScript, options: &BatchOptions) -> Option<Box<J
 }
 
 /// Returns the `SLURM_*` environment variables through which srun inherits the batch script's options.
-fn srun_default_variables(options: &BatchOptions) -> [(&'static str, Option<String>); 10] {
+fn srun_default_variables(options: &BatchOptions) -> [(&'static str, Option<String>); 11] {
     let megabytes = |given: &String| Some((dc_model::syntax::size::parse(given).ok()? >> 20).to_string());
     [
         (dc_model::slurm::NO_KILL_VARIABLE, options.no_kill.filter(|is_on| *is_on).map(|_| "1".to_owned())),
+        ("SLURM_OVERCOMMIT", options.slurm_only.overcommits.then(|| "1".to_owned())),
         ("SLURM_HINT", options.hint.clone()),
         ("SLURM_THREADS_PER_CORE", options.threads_per_core.clone()),
         ("SLURM_NTASKS_PER_CORE", options.ntasks_per_core.clone()),

@@ -217,6 +217,7 @@ impl ScriptResources {
             tasks,
             tasks_per_node: count("--ntasks-per-node", &options.ntasks_per_node)?,
             cpus_per_task: count("-c", &options.cpus_per_task)?,
+            overcommits: extra.overcommits,
             cpus_per_gpu: options.cpus_per_gpu.unwrap_or(0),
             cpus_per_node_min: count("--mincpus", &extra.mincpus)?,
             memory: parse_memory(options)?,

@@ -192,7 +192,11 @@ pub fn node_request(job: &JobDetail) -> &NodeRequest {
 
 /// Returns the number of nodes that a job, or each task of an array, requests.
 pub fn requested_node_count(job: &JobDetail) -> u32 {
-    let lanes = if job.is_array { job.resource_request.policy().array_lanes_or(job.ranks) } else { 1 };
+    let lanes = if job.is_array && job.resource_request.shape.is_none() {
+        job.resource_request.policy().array_lanes_or(job.ranks)
+    } else {
+        1
+    };
     (node_request(job).nodes_min / lanes).max(1)
 }
 
@@ -294,16 +298,13 @@ impl SlurmJobRow {
     }
 
     pub fn node_count(&self) -> u32 {
-        let has = if self.detail.is_array { 0 } else { self.run.nodes.len() as u32 };
+        // The nodes of a row of several tasks are those of all of them.
+        let has = if self.detail.is_array && self.single_task_index().is_none() {
+            0
+        } else {
+            self.run.nodes.len() as u32
+        };
         if has > 0 { has } else { requested_node_count(&self.detail) }
-    }
-
-    /// The job's number of tasks, and the cores per task.
-    pub fn task_counts(&self) -> Option<(u32, u32)> {
-        let (tasks, cores) = self.detail.files.as_ref()?.tasks?;
-        let default_tasks =
-            if super::job_fields::is_batch_script(self) { self.node_count() } else { self.detail.ranks };
-        Some((if tasks == 0 { default_tasks } else { tasks }, cores.max(1)))
     }
 
     pub fn first_node(&self) -> &str {
@@ -358,16 +359,6 @@ impl SlurmJobRow {
             }),
             values::NULL_TEXT,
         )
-    }
-
-    pub fn format_memory(&self) -> String {
-        values::format_size(self.detail.resource_request.scheduling.mem_bytes, 'M', self.unit)
-    }
-
-    pub fn format_tres(&self) -> String {
-        let nodes = u64::from(self.node_count());
-        let mem_bytes = self.detail.resource_request.scheduling.mem_bytes.saturating_mul(nodes);
-        values::format_tres(self.run.cores.into(), mem_bytes, nodes, &self.detail.resources, self.unit)
     }
 
     pub fn stream_path(&self, pattern: fn(&JobRecordDetail) -> &String) -> String {

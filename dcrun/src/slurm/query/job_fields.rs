@@ -4,8 +4,10 @@ use super::format::{SlurmFormatField, field};
 use super::job::{self, SlurmJobRow};
 use super::state::{CANCELLED, COMPLETED, PENDING};
 use super::values::{NULL_TEXT, format_date, format_host_list, format_time_limit, look_up_user, text_or};
+use dc_model::GresCounts;
 use dc_model::cluster::JobAnnotations;
 use dc_model::format::format_clock;
+use std::collections::BTreeSet;
 
 /// The squeue fields for which the scheduler must also send a job's files (`JobDetailFilter::include_files`).
 pub const FIELDS_NEEDING_FILES: &[&str] =
@@ -28,9 +30,20 @@ fn always_not_available(_: &SlurmJobRow) -> String {
     NOT_AVAILABLE.to_owned()
 }
 
-fn format_job_gres(job: &SlurmJobRow) -> String {
-    let all = job.detail.resources.iter().map(|(name, count)| format!("gres:{name}:{count}"));
+pub fn format_job_gres(gres: Option<&GresCounts>) -> String {
+    let all = gres.into_iter().flat_map(GresCounts::iter).map(|(name, count)| format!("gres:{name}:{count}"));
     text_or(&all.collect::<Vec<_>>().join(","), NOT_AVAILABLE)
+}
+
+fn format_gres_per_node(job: &SlurmJobRow) -> String {
+    format_job_gres(Some(job.shape().map_or(&job.detail.resources, |shape| &shape.gres_per_node)))
+}
+
+fn format_required_nodes(job: &SlurmJobRow) -> String {
+    let required = job.shape().into_iter().flat_map(|shape| &shape.required_nodes).map(|it| &it.name);
+    let names: BTreeSet<_> =
+        required.chain(&job::node_request(&job.detail).only).map(String::as_str).collect();
+    format_host_list(names)
 }
 
 fn format_command(job: &SlurmJobRow) -> String {
@@ -47,6 +60,7 @@ fn format_work_dir(job: &SlurmJobRow) -> String {
 fn format_over_subscribe(job: &SlurmJobRow) -> String {
     let resource_request = &job.detail.resource_request;
     let is_exclusive = resource_request.nodes.exclusive
+        || job.shape().is_some_and(|shape| shape.is_exclusive)
         || resource_request.own_allocation.as_ref().is_some_and(|holds| holds.cores == 0);
     if is_exclusive { "NO" } else { "OK" }.to_owned()
 }
@@ -73,8 +87,8 @@ fn format_pending_seconds(job: &SlurmJobRow) -> String {
 
 pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field('a', "Account", "ACCOUNT", |it| text_or(&it.detail.resource_request.scheduling.account, NULL_TEXT)),
-    field('b', "tres-per-node", "TRES_PER_NODE", format_job_gres),
-    field('c', "MinCpus", "MIN_CPUS", |it| it.run.cores.div_ceil(it.node_count()).to_string()),
+    field('b', "tres-per-node", "TRES_PER_NODE", format_gres_per_node),
+    field('c', "MinCpus", "MIN_CPUS", |it| it.totals().cpus.div_ceil(it.node_count()).to_string()),
     field('d', "MinTmpDisk", "MIN_TMP_DISK", always_zero),
     field('e', "EndTime", "END_TIME", format_end_time),
     field('f', "Feature", "FEATURES", |it| {
@@ -86,10 +100,8 @@ pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field('j', "Name", "NAME", |it| it.detail.name.clone()),
     field('k', "Comment", "COMMENT", |it| annotation_or_null(it, |notes| &notes.comment)),
     field('l', "TimeLimit", "TIME_LIMIT", |it| format_time_limit(it.detail.limit_ms, format_clock)),
-    field('m', "MinMemory", "MIN_MEMORY", SlurmJobRow::format_memory),
-    field('n', "ReqNodes", "REQ_NODES", |it| {
-        format_host_list(job::node_request(&it.detail).only.iter().map(String::as_str))
-    }),
+    field('m', "MinMemory", "MIN_MEMORY", |it| it.memory_field().1),
+    field('n', "ReqNodes", "REQ_NODES", format_required_nodes),
     field('o', "Command", "COMMAND", format_command),
     field('p', "Priority", "PRIORITY", |it| format!("{:.14}", it.priority() as f64 / f64::from(u32::MAX))),
     field('q', "QOS", "QOS", |it| it.detail.resource_request.policy().qos_name().to_owned()),
@@ -108,7 +120,7 @@ pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field('z', "SCT", "S:C:T", |_| "*:*:*".to_owned()),
     field('A', "JobID", "JOBID", |it| it.raw_id().to_string()),
     field('B', "BatchHost", "EXEC_HOST", |it| text_or(it.first_node(), "n/a")),
-    field('C', "NumCPUs", "CPUS", |it| it.run.cores.to_string()),
+    field('C', "NumCPUs", "CPUS", |it| it.totals().cpus.to_string()),
     field('D', "NumNodes", "NODES", |it| it.node_count().to_string()),
     field('E', "Dependency", "DEPENDENCY", SlurmJobRow::format_dependency),
     field('F', "ArrayJobID", "ARRAY_JOB_ID", |it| it.detail.id.to_string()),
@@ -147,10 +159,10 @@ pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field(' ', "Deadline", "DEADLINE", always_not_available),
     field(' ', "EligibleTime", "ELIGIBLE_TIME", |it| format_date(it.eligible_ms(), NOT_AVAILABLE)),
     field(' ', "exit_code", "EXIT_CODE", |it| it.state.format_exit_code(it.run.status, it.run.signal)),
-    field(' ', "Gres", "TRES_PER_NODE", format_job_gres),
+    field(' ', "Gres", "TRES_PER_NODE", format_gres_per_node),
     field(' ', "HetJobID", "HET_JOB_ID", always_not_available),
     field(' ', "HetJobOffset", "HET_JOB_OFFSET", always_not_available),
-    field(' ', "MaxCPUs", "MAX_CPUS", |it| it.run.cores.to_string()),
+    field(' ', "MaxCPUs", "MAX_CPUS", |it| it.totals().cpus.to_string()),
     field(' ', "MaxNodes", "MAX_NODES", |it| it.node_count().to_string()),
     field(' ', "NumTasks", "TASKS", |it| {
         it.task_counts().map_or(NOT_AVAILABLE.to_owned(), |it| it.0.to_string())
@@ -166,8 +178,10 @@ pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field(' ', "StdOut", "STDOUT", |it| it.stream_path(|files| &files.stdout)),
     field(' ', "tres", "TRES_ALLOC", SlurmJobRow::format_tres),
     field(' ', "tres-alloc", "TRES_ALLOC", SlurmJobRow::format_tres),
-    field(' ', "tres-per-job", "TRES_PER_JOB", always_not_available),
-    field(' ', "tres-per-task", "TRES_PER_TASK", always_not_available),
+    field(' ', "tres-per-job", "TRES_PER_JOB", |it| format_job_gres(it.shape().map(|shape| &shape.gpus))),
+    field(' ', "tres-per-task", "TRES_PER_TASK", |it| {
+        format_job_gres(it.shape().map(|shape| &shape.gres_per_task))
+    }),
 ];
 
 /// Returns a job's numeric sort key for the squeue field with this letter, if that field's text does not sort

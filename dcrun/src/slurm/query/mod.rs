@@ -4,6 +4,7 @@ mod format;
 mod ids;
 mod job;
 mod job_fields;
+mod job_resources;
 mod node_fields;
 mod sacct;
 mod sacct_fields;

@@ -14,6 +14,7 @@ use std::rc::Rc;
 
 /// The sinfo fields by which nodes are grouped: nodes that differ in one of them get separate lines.
 pub const GROUPING_FIELDS: &[&str] = &[
+    "AllocMem",
     "Available",
     "DefaultTime",
     "Features",
@@ -32,7 +33,8 @@ pub const GROUPING_FIELDS: &[&str] = &[
     "Time",
 ];
 /// The sinfo fields by which nodes are grouped only with `--exact`. Otherwise a line shows their range.
-pub const EXACT_GROUPING_FIELDS: &[&str] = &["Cores", "CPUs", "CPUsLoad", "Memory", "SocketCoreThread"];
+pub const EXACT_GROUPING_FIELDS: &[&str] =
+    &["Cores", "CPUs", "CPUsLoad", "Memory", "SocketCoreThread", "Threads", "Weight"];
 
 pub struct SinfoNode {
     pub row: NodeRow,
@@ -188,12 +190,17 @@ impl SinfoNodeGroup {
         self.format_minimum(|row| row.cores.into())
     }
 
-    /// Counts the group's cores (with `of_cores`) or nodes as sinfo does: allocated, idle, other and total.
-    fn counts_by_state(&self, of_cores: bool) -> [String; 4] {
+    fn format_threads(&self) -> String {
+        self.format_minimum(|row| row.cpus_per_core().into())
+    }
+
+    /// Counts the group's CPUs (with `of_cpus`) or nodes as sinfo does: allocated, idle, other and total.
+    fn counts_by_state(&self, of_cpus: bool) -> [String; 4] {
         let mut counts = [0u64; 4];
         for node in &self.nodes {
-            let NodeRow { cores, cores_used, .. } = node.row;
-            let (all, used) = if of_cores { (cores, cores_used) } else { (1, cores_used.min(1)) };
+            let row = &node.row;
+            let (all, used) =
+                if of_cpus { (row.cpus(), row.cpus_used()) } else { (1, row.cores_used.min(1)) };
             counts[0] += u64::from(used);
             counts[if node.is_out_of_service() { 2 } else { 1 }] += u64::from(all.saturating_sub(used));
             counts[3] += u64::from(all);
@@ -214,7 +221,7 @@ fn format_features(group: &SinfoNodeGroup) -> String {
 pub const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     field('a', "Available", "AVAIL", |it| if it.queue.opens_ms == 0 { "up" } else { "down" }.to_owned()),
     field('b', "features_act", "ACTIVE_FEATURES", format_features),
-    field('c', "CPUs", "CPUS", SinfoNodeGroup::format_cores),
+    field('c', "CPUs", "CPUS", |it| it.format_minimum(|row| row.cpus().into())),
     field('d', "Disk", "TMP_DISK", |_| "0".to_owned()),
     field('e', "FreeMem", "FREE_MEM", |_| "N/A".to_owned()),
     field('f', "Features", "AVAIL_FEATURES", format_features),
@@ -231,8 +238,8 @@ pub const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
         it.common_value(|node| [SLURM_NODE_STATES[node.state_index()].0, node.state_flag().0].concat())
     }),
     field('u', "User", "USER", |_| "Unknown".to_owned()),
-    field('w', "Weight", "WEIGHT", |_| "1".to_owned()),
-    field('z', "SocketCoreThread", "S:C:T", |it| format!("1:{}:1", it.format_cores())),
+    field('w', "Weight", "WEIGHT", |it| it.format_minimum(|row| row.added.weight.max(1).into())),
+    field('z', "SocketCoreThread", "S:C:T", |it| format!("1:{}:{}", it.format_cores(), it.format_threads())),
     field('A', "NodeAI", "NODES(A/I)", |it| it.counts_by_state(false)[..2].join("/")),
     field('B', "MaxCPUsPerNode", "MAX_CPUS_PER_NODE", |_| "UNLIMITED".to_owned()),
     field('C', "CPUsState", "CPUS(A/I/O/T)", |it| it.counts_by_state(true).join("/")),
@@ -259,7 +266,8 @@ pub const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     field('V', "Cluster", "CLUSTER", |it| it.setup.name.clone()),
     field('X', "Sockets", "SOCKETS", |_| "1".to_owned()),
     field('Y', "Cores", "CORES", SinfoNodeGroup::format_cores),
-    field('Z', "Threads", "THREADS", |_| "1".to_owned()),
+    field('Z', "Threads", "THREADS", SinfoNodeGroup::format_threads),
+    field(' ', "AllocMem", "ALLOCMEM", |it| it.format_minimum(|row| row.added.memory_used_bytes >> 20)),
     field(' ', "GresUsed", "GRES_USED", |it| it.common_value(SinfoNode::gres_used)),
     field(' ', "StateComplete", "STATECOMPLETE", |it| it.common_value(SinfoNode::complete_state)),
 ];

@@ -2,12 +2,13 @@
 
 use super::format::escape_for_terminal;
 use super::job::SlurmJobRow;
-use super::job_fields::is_batch_script;
+use super::job_fields::{format_job_gres, is_batch_script};
 use super::node_fields::{SinfoNode, SinfoNodeGroup, format_gres, format_load};
-use super::values::{self, NULL_TEXT, SlurmSizeUnit, format_date, format_time_limit, look_up_user, text_or};
+use super::values::{
+    self, NULL_TEXT, SlurmSizeUnit, format_date, format_device_tres, format_time_limit, look_up_user, text_or,
+};
 use crate::commands::CommandPrinter;
 use dc_cli::CliError;
-use dc_model::GresCounts;
 use dc_model::cluster::query::detail::ClusterInfo;
 use dc_model::cluster::{LicenseRow, ReservationRow};
 use dc_model::format::format_padded_clock;
@@ -39,6 +40,7 @@ pub fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
         (![NULL_TEXT, "n/a", "N/A"].contains(&&*value)).then(|| format!("{key}={value}"))
     };
     let tasks = job.task_counts().map(|(tasks, cores)| format!(" NumTasks={tasks} CPUs/Task={cores}"));
+    let (memory_key, memory) = job.memory_field();
     let mut lines = vec![
         format!("JobId={} {}JobName={}", job.raw_id(), array.unwrap_or_default(), detail.name),
         format!("UserId={}({}) GroupId={}({})", user.name, detail.uid, user.group, user.gid),
@@ -73,9 +75,9 @@ pub fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
     ];
     lines.extend(optional("BatchHost", text('B')));
     lines.extend([
-        format!("NumNodes={} NumCPUs={}{}", job.node_count(), run.cores, tasks.unwrap_or_default()),
+        format!("NumNodes={} NumCPUs={}{}", job.node_count(), text('C'), tasks.unwrap_or_default()),
         format!("TRES={}", job.format_tres()),
-        format!("MinCPUsNode={} MinMemoryNode={} MinTmpDiskNode=0", text('c'), job.format_memory()),
+        format!("MinCPUsNode={} {memory_key}={memory} MinTmpDiskNode=0", text('c')),
         format!("Features={} DelayBoot=00:00:00", text('f')),
     ]);
     lines.extend(optional("Reservation", text('v')));
@@ -90,46 +92,47 @@ pub fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
         format!("StdIn={}", job.stream_path(|files| &files.stdin)),
         format!("StdOut={}", job.stream_path(|files| &files.stdout)),
     ]);
+    lines.extend(optional("TresPerJob", format_job_gres(job.shape().map(|it| &it.gpus))));
     lines.extend(optional("TresPerNode", text('b')));
+    lines.extend(optional("TresPerTask", format_job_gres(job.shape().map(|it| &it.gres_per_task))));
     lines
-}
-
-/// Formats the devices of some nodes as a TRES suffix, such as `,gres/gpu=4,gres/gpu:a100=4`.
-fn format_device_tres<'a>(all: impl Iterator<Item = &'a GresCounts>) -> String {
-    let mut sums = std::collections::BTreeMap::<&str, u64>::new();
-    for (name, count) in all.flat_map(GresCounts::iter) {
-        let kind = dc_model::node::gres::split_gres_name(name).0;
-        for key in std::iter::once(kind).chain((kind != name).then_some(name)) {
-            *sums.entry(key).or_default() += u64::from(count);
-        }
-    }
-    sums.iter().map(|(name, count)| format!(",gres/{name}={count}")).collect()
 }
 
 pub fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> ScontrolRecord {
     let (row, features) = (&node.row, text_or(&node.features, NULL_TEXT));
-    let (name, cores) = (&row.name, row.cores);
+    let (name, cpus, added) = (&row.name, row.cpus(), row.added);
     let own = partitions.iter().filter(|it| it.nodes.iter().any(|other| other.row.name == *name));
     let memory = values::format_size(row.memory_bytes >> 20 << 20, 'M', SlurmSizeUnit::LargestExact);
-    let used = format!("cpu={}{}", row.cores_used, format_device_tres([&row.resources_used].into_iter()));
+    let memory_used = match added.memory_used_bytes >> 20 << 20 {
+        0 => String::new(),
+        bytes => format!(",mem={}", values::format_size(bytes, 'M', SlurmSizeUnit::LargestExact)),
+    };
+    let used =
+        format!("cpu={}{memory_used}{}", row.cpus_used(), format_device_tres(row.resources_used.iter()));
     let mut lines = vec![
-        format!("NodeName={name} CoresPerSocket={cores}"),
+        format!("NodeName={name} CoresPerSocket={}", row.cores),
         format!(
-            "CPUAlloc={} CPUEfctv={cores} CPUTot={cores} CPULoad={}",
-            row.cores_used,
+            "CPUAlloc={} CPUEfctv={cpus} CPUTot={cpus} CPULoad={}",
+            row.cpus_used(),
             format_load(row.load_centi.into())
         ),
         format!("AvailableFeatures={features}"),
         format!("ActiveFeatures={features}"),
         format!("Gres={}", format_gres(&row.resources)),
         format!("NodeAddr={} NodeHostName={name}", node.address()),
-        format!("RealMemory={} Sockets=1 Boards=1", row.memory_bytes >> 20),
-        format!("State={} ThreadsPerCore=1 TmpDisk=0 Weight=1", node.complete_state().to_uppercase()),
-        format!("Partitions={}", own.map(SinfoNodeGroup::partition_name).collect::<Vec<_>>().join(",")),
         format!(
-            "CfgTRES=cpu={cores},mem={memory},billing={cores}{}",
-            format_device_tres([&row.resources].into_iter())
+            "RealMemory={} AllocMem={} Sockets=1 Boards=1",
+            row.memory_bytes >> 20,
+            added.memory_used_bytes >> 20
         ),
+        format!(
+            "State={} ThreadsPerCore={} TmpDisk=0 Weight={}",
+            node.complete_state().to_uppercase(),
+            row.cpus_per_core(),
+            added.weight.max(1)
+        ),
+        format!("Partitions={}", own.map(SinfoNodeGroup::partition_name).collect::<Vec<_>>().join(",")),
+        format!("CfgTRES=cpu={cpus},mem={memory},billing={cpus}{}", format_device_tres(row.resources.iter())),
         format!("AllocTRES={}", if row.cores_used == 0 { "" } else { &used }),
     ];
     lines.extend(node.is_out_of_service().then(|| format!("Reason={}", node.reason())));
@@ -138,7 +141,7 @@ pub fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> ScontrolR
 
 pub fn partition_record(it: &SinfoNodeGroup) -> ScontrolRecord {
     let (queue, rows) = (&it.queue, || it.nodes.iter().map(|node| &node.row));
-    let (cores, count): (u64, _) = (rows().map(|row| u64::from(row.cores)).sum(), it.nodes.len());
+    let (cores, count): (u64, _) = (rows().map(|row| u64::from(row.cpus())).sum(), it.nodes.len());
     let memory = values::format_size(
         rows().map(|row| row.memory_bytes >> 20 << 20).sum(),
         'M',
@@ -163,7 +166,7 @@ pub fn partition_record(it: &SinfoNodeGroup) -> ScontrolRecord {
         "DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED".to_owned(),
         format!(
             "TRES=cpu={cores},mem={memory},node={count},billing={cores}{}",
-            format_device_tres(rows().map(|row| &row.resources))
+            format_device_tres(rows().flat_map(|row| row.resources.iter()))
         ),
     ]
 }

@@ -94,6 +94,18 @@ pub fn format_tres(
     format!("cpu={cores}{mem},node={nodes},billing={cores}{}", gres.collect::<String>())
 }
 
+/// Formats the sums of devices as a TRES suffix, such as `,gres/gpu=4,gres/gpu:a100=4`.
+pub fn format_device_tres<'a>(counts: impl Iterator<Item = (&'a str, u32)>) -> String {
+    let mut sums = std::collections::BTreeMap::<&str, u64>::new();
+    for (name, count) in counts {
+        let kind = dc_model::node::gres::split_gres_name(name).0;
+        for key in std::iter::once(kind).chain((kind != name).then_some(name)) {
+            *sums.entry(key).or_default() += u64::from(count);
+        }
+    }
+    sums.iter().map(|(name, count)| format!(",gres/{name}={count}")).collect()
+}
+
 /// Formats host names as a sorted, compressed list such as `n[1-4]`.
 pub fn format_host_list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names: Vec<&str> = names.into_iter().collect();

@@ -12,6 +12,7 @@ pub fn apply_resource_options(matches: &ArgMatches, options: &mut BatchOptions) 
     options.slurm_only = SlurmResourceOptions {
         mincpus: value("mincpus"),
         uses_min_nodes: matches.contains_id("use-min-nodes"),
+        overcommits: matches.contains_id("overcommit"),
         spreads: matches.contains_id("spread-job"),
         enforces_binding: flags.split(',').any(|flag| flag.eq_ignore_ascii_case("enforce-binding")),
         tres_per_task: value("tres-per-task"),

@@ -108,6 +108,6 @@ mod tests {
         };
         let lines = ["-w a,b -n 1", "-N 3 -n 2", "-w a,b -N 1"];
         assert_eq!(lines.map(|line| nodes(line).unwrap()), ["1", "2", "1"]);
-        assert_eq!([nodes("-w a -N 2"), nodes("-n 2")], [None, None]);
+        assert_eq!([nodes("-w a"), nodes("-n 2")], [None, None]);
     }
 }

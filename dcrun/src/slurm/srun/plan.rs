@@ -15,8 +15,9 @@ const NODES_UNAVAILABLE_MESSAGE: &str = "Requested node configuration is not ava
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SrunStepPlan {
     pub tasks: u32,
-    /// The number of cores per task.
+    /// The fewest cores of a task.
     pub cores_per_task: u32,
+    pub takes_all_cores: bool,
     pub nodes: NodeRequest,
     pub runs: TaskRuns,
     /// How many consecutive tasks go to each node in turn (`-m plane=SIZE`): 0 for a block distribution, 1 for a cyclic
@@ -67,6 +68,7 @@ impl SrunStepPlan {
         Ok(Self {
             tasks: each.iter().sum(),
             cores_per_task: if is_exact { least } else { least.max(spare) },
+            takes_all_cores: !is_exact,
             nodes: NodeRequest { nodes_min: each.len() as u32, only, ..NodeRequest::default() },
             runs,
             plane,
@@ -79,11 +81,6 @@ impl SrunStepPlan {
     /// Returns the number of tasks on each node.
     pub fn tasks_per_node(&self) -> Vec<u32> {
         slurm::tasks_per_node(&self.runs)
-    }
-
-    /// Whether the tasks are spread as a scheduler assumes without a layout.
-    pub fn is_even(&self) -> bool {
-        self.runs == slurm::task_runs(self.tasks, self.nodes.nodes_min, self.plane)
     }
 
     pub fn max_tasks_per_node(&self) -> u32 {

@@ -65,8 +65,11 @@ pub fn build_step_job(
         devices::fill_step_request(&cli, &job, &plan, &mut step_request).map_err(CliError::message)?;
     let mut by_node = devices::resources_by_node(&cli, &job, &plan).map_err(CliError::message)?;
     by_node.retain(|_| step_request.resources.is_some());
-    let layout = (!plan.is_even() || !by_node.is_empty())
-        .then(|| StepLayout { task_runs: plan.runs.clone(), resources: by_node }.into());
+    let layout = StepLayout {
+        task_runs: plan.runs.clone(),
+        resources: by_node,
+        takes_all_cores: plan.takes_all_cores,
+    };
     let binding = plan.parse_cpu_binding(cli.cpu_bind.as_deref()).map_err(slurm_error)?;
     let is_fixed = matches!(binding.bind, CpuBind::Fixed(_));
     let mut options = JobOptions {
@@ -110,7 +113,7 @@ pub fn build_step_job(
     run_options.verbosity = Verbosity::Quiet;
     run_options.step = Some(SrunStepOptions {
         request: step_request.into(),
-        layout,
+        layout: layout.into(),
         job_id: id,
         on_failure: if cli.kill_on_bad_exit.unwrap_or(0) > 0 {
             TaskFailurePolicy::Terminate

@@ -11,6 +11,7 @@ pub(super) struct RankLayoutSettings {
     pub distribution: RankDistribution,
     pub bind: CpuBind,
     pub ranks_per_core: u32,
+    pub is_step: bool,
     pub resources: dc_model::GresCounts,
     /// The job's number of ranks; `None` on a cluster, where the number per node share is unknown.
     rank_count: Option<u32>,
@@ -29,6 +30,7 @@ impl RankLayoutSettings {
             } else {
                 spec.bind().clone()
             },
+            is_step: spec.options.is_step,
             resources: spec.options.resources.clone(),
             ranks_per_core: spec.ranks_per_core.max(1),
             rank_count: (!spec.releases_cores).then_some(spec.options.ranks),

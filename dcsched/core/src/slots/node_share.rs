@@ -46,6 +46,8 @@ pub(super) struct NodeShareSlots {
     pub speed_permille: u32,
     pub ranks_max: Option<u32>,
     pub ranks: u32,
+    /// The fewest cores that a rank gets: the tasks of a step divide all cores of their share.
+    pub rank_cores_min: u32,
     /// Cores (or threads) of each CPU map entry; `None` if the share lacks some of the entry's CPUs.
     pub cpu_map_units: Vec<Option<Vec<u32>>>,
     layout: Option<RankDomainLayout>,
@@ -64,6 +66,7 @@ impl NodeShareSlots {
         let entry =
             |cpus: &CpuSet| Some(units_of_cpus(topology, cpus)).filter(|units| units.len() == cpus.len());
         let cpu_map_units: Vec<_> = map.iter().map(entry).collect();
+        let tasks = spec.ranks_max.filter(|_| settings.is_step && map.is_empty());
         let layout = if cpu_map_units.is_empty() { RankDomainLayout::new(settings, topology) } else { None };
         Self {
             node: spec.node,
@@ -71,6 +74,7 @@ impl NodeShareSlots {
             speed_permille: spec.speed_permille.max(1),
             ranks_max: spec.ranks_max,
             ranks: 0,
+            rank_cores_min: tasks.map_or(0, |tasks| topology.cores.len() as u32 / tasks.max(1)),
             cpu_map_units,
             layout,
         }

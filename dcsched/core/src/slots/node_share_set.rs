@@ -294,6 +294,7 @@ impl NodeShareSet {
         if self.nodes.get(&node_share.node).is_some_and(NodeRankCount::is_full) {
             return Err(PlacementShortage::Cores);
         }
+        let need = SubtaskNeed { cores: need.cores.max(node_share.rank_cores_min), ..need };
         let excluded_domain =
             excluded.filter(|excluded| excluded.node_share == number).and_then(|excluded| excluded.domain);
         let domains = node_share.preferred_domains(if is_by_rank_number { rank } else { node_share.ranks });

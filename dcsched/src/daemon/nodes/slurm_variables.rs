@@ -78,7 +78,6 @@ impl Daemon {
     ) -> SlurmVariables {
         let (nodes, number) = (self.core.nodes_of_script(id, task, node), job_id(id, task).to_string());
         let list = hostlist::compress(nodes.iter().map(|it| self.node_name(it.node)));
-        let cores = || nodes.iter().map(|it| it.cpus);
         let each: u32 =
             job_env_value(record, "SLURM_CPUS_PER_TASK").and_then(|it| it.parse().ok()).unwrap_or(1);
         let mut variables = vec![("SLURM_CLUSTER_NAME", self.settings.name.clone())];
@@ -97,8 +96,8 @@ impl Daemon {
             variables.extend(shape_variables(shape, &nodes, self.core.queue_memory_default(id)));
         }
         variables.extend([
-            ("SLURM_CPUS_ON_NODE", cores().next().unwrap_or(1).to_string()),
-            ("SLURM_JOB_CPUS_PER_NODE", format_per_node_counts(cores())),
+            ("SLURM_CPUS_ON_NODE", nodes.first().map_or(1, |it| it.allocated_cpus).to_string()),
+            ("SLURM_JOB_CPUS_PER_NODE", format_per_node_counts(nodes.iter().map(|it| it.cpus))),
             ("SLURM_TASKS_PER_NODE", format_per_node_counts(tasks)),
         ]);
         if let Some(wants) = self.core.job(id).map(|view| view.resource_request()) {
@@ -175,7 +174,7 @@ impl Daemon {
             ("SLURM_STEP_NODELIST", hostlist::compress(nodes.iter().map(|node| self.node_name(*node)))),
             ("SLURM_NODEID", nodes.iter().position(|it| *it == node).unwrap_or(0).to_string()),
             ("SLURM_GTIDS", tasks().map(|task| task.rank.to_string()).collect::<Vec<_>>().join(",")),
-            ("SLURM_CPUS_ON_NODE", self.core.cores_on(id, node).to_string()),
+            ("SLURM_CPUS_ON_NODE", self.core.step_cpus_on(id, node).to_string()),
         ]);
         for (local, task) in gang.ranks.iter_mut().flatten().enumerate() {
             if let Some(mask) = step.gpu_masks.get(local % step.gpu_masks.len().max(1)) {

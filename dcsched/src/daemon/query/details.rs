@@ -6,11 +6,12 @@ use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::{Daemon, clock};
 use dc_model::cluster::query::detail::{
     ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED_REASON,
+    ResourceTotals,
 };
 use dc_model::cluster::{ResourceRequest, ToClient};
 use dc_model::job::{Array, JobRecord, OutputTarget, SUBTASKS_MAX, StdinOption};
-use dc_model::{SubtaskId, Tick};
-use dcsched_core::cluster::{JobId, JobView, UNMET_DEPENDENCY_PREFIX, is_large_job};
+use dc_model::{GresCounts, SubtaskId, Tick};
+use dcsched_core::cluster::{JobId, JobView, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job};
 use dcsched_core::job::{JobPhase, SubtaskPhase};
 use std::collections::BTreeSet;
 
@@ -35,7 +36,10 @@ fn estimated_bytes(job: &JobDetail) -> usize {
     let names =
         nodes.only.len() + nodes.except.len() + job.runs.iter().map(|run| run.nodes.len()).sum::<usize>();
     let waits = job.resource_request.waits.after.len();
-    250 + job.name.len() + 64 * job.runs.len() + 16 * (names + waits) + job.files.as_ref().map_or(0, |_| 1000)
+    250 + job.name.len()
+        + 128 * job.runs.len()
+        + 16 * (names + waits)
+        + job.files.as_ref().map_or(0, |_| 1000)
 }
 
 fn job_record_detail(record: &JobRecord) -> Box<JobRecordDetail> {
@@ -56,6 +60,16 @@ fn job_record_detail(record: &JobRecord) -> Box<JobRecordDetail> {
         stdin: if let StdinOption::File(pattern) = &streams.stdin { text(pattern) } else { String::new() },
         stdout: output(&streams.stdout),
         stderr: output(&streams.stderr),
+    })
+}
+
+fn sum_resources(nodes: &[ScriptNode]) -> Option<ResourceTotals> {
+    let gres = GresCounts::from_devices(nodes.iter().flat_map(|it| &it.devices));
+    (!nodes.is_empty()).then(|| ResourceTotals {
+        cpus: nodes.iter().map(|it| it.allocated_cpus).sum(),
+        tasks: nodes.iter().map(|it| it.tasks).sum(),
+        mem_bytes: nodes.iter().fold(0, |sum, it| sum.saturating_add(it.mem_bytes)),
+        gres: gres.iter().map(|(name, count)| (name.to_owned(), count)).collect(),
     })
 }
 
@@ -88,10 +102,10 @@ impl Daemon {
             true => Box::new(self.core.jobs().skip_while(|id| *id < selection.first_id)),
             false => Box::new(ids.range(selection.first_id..).copied()),
         };
-        let (mut jobs, mut bytes) = (Vec::new(), 0);
+        let (mut jobs, mut held, mut bytes) = (Vec::new(), Vec::new(), 0);
         for view in candidates.filter_map(|id| self.core.job(id)).filter(is_selected) {
             if bytes > JOB_DETAILS_PAGE_BYTES {
-                return ToClient::Details { request, jobs, next: view.id };
+                return ToClient::Details { request, jobs, next: view.id, held };
             }
             let has_files = selection.include_files
                 && authorization::is_authorized(
@@ -103,11 +117,13 @@ impl Daemon {
             let mut job = self.job_detail(&view, has_files, now);
             if version < dc_model::VERSION_7 {
                 job.resource_request.downgrade_to_version_6();
+            } else {
+                held.extend(job.runs.iter_mut().map(|run| run.held.take()));
             }
             bytes += estimated_bytes(&job);
             jobs.push(job);
         }
-        ToClient::Details { request, jobs, next: 0 }
+        ToClient::Details { request, jobs, next: 0, held }
     }
 
     fn job_detail(&self, view: &JobView<'_>, has_files: bool, now: ClockReading) -> JobDetail {
@@ -178,7 +194,9 @@ impl Daemon {
         let waits = state == "waiting";
         let nodes = if waits { Vec::new() } else { self.core.nodes_in_use(view.id) };
         let started = view.first_launch().or((!nodes.is_empty()).then_some(now.tick)).filter(|_| !waits);
+        let first = nodes.first().filter(|_| view.resource_request().shape.is_some());
         JobRunDetail {
+            held: first.and_then(|(node, _)| sum_resources(&self.core.nodes_of_script(view.id, None, *node))),
             tasks: None,
             state: state.to_owned(),
             cause: if waits { self.core.slurm_reason_code(view.id) } else { cause_of_end(view) }.to_owned(),
@@ -224,19 +242,13 @@ impl Daemon {
                 .ledger
                 .running_attempt(view.id, subtask)
                 .map_or(now.tick, |attempt| attempt.since);
+            let own = self.core.nodes_of_script(view.id, Some(index), entry.node);
             runs.push(JobRunDetail {
+                held: sum_resources(&own).filter(|_| wants.shape.is_some()),
                 tasks: Array::from_indices(vec![index]).ok(),
                 state: state.to_owned(),
                 nodes: self.node_names_of_task((view.id, index), entry.node),
-                cores: match wants.has_task_allocations() {
-                    true => self
-                        .core
-                        .nodes_of_script(view.id, Some(index), entry.node)
-                        .iter()
-                        .map(|it| it.cores)
-                        .sum(),
-                    false => cores,
-                },
+                cores: if wants.shape.is_some() { own.iter().map(|it| it.cores).sum() } else { cores },
                 started_ms: now.to_unix_ms(since),
                 elapsed_ms: now.tick.saturating_sub(since) / 1_000_000,
                 restarts: view.interruption(subtask).map_or(0, |lost| lost.reruns),

@@ -1,7 +1,7 @@
 //! Jobs in detail, and facts of the site: what Slurm's commands show (dc-squeue(1)). Since version 6.
 
 use crate::cluster::ResourceRequest;
-use crate::codec::{BoundedList, LengthPrefixed, TruncatedText};
+use crate::codec::{BoundedList, LengthPrefixed, NotEncoded, TruncatedText};
 use crate::job::Array;
 use crate::layouts;
 use crate::wire::WireFormat;
@@ -80,6 +80,19 @@ pub struct JobRunDetail {
     pub ended_ms: u64,
     pub elapsed_ms: u64,
     pub restarts: u32,
+    /// Set for a running script or task. It is sent after the page of jobs, since version 7.
+    pub held: Option<ResourceTotals>,
+}
+
+/// A script's resources, summed over its nodes.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ResourceTotals {
+    /// Cores, or hardware threads at a site that counts those.
+    pub cpus: u32,
+    pub tasks: u32,
+    /// 0: no limit.
+    pub mem_bytes: u64,
+    pub gres: Vec<(String, u32)>,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -108,6 +121,7 @@ layouts! { WireFormat;
         runs,
     }
     struct JobRecordDetail { program: DetailText, cwd: DetailText, tasks, stdin: DetailText, stdout: DetailText, stderr: DetailText }
-    struct JobRunDetail { tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts }
+    struct JobRunDetail { tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts, held: NotEncoded }
+    struct ResourceTotals { cpus, tasks, mem_bytes, gres }
     struct ClusterInfo { name, min_job_age_ms, lease_ms, jobs_max, tasks_max, accounts, queue; now_ms }
 }

@@ -81,6 +81,24 @@ pub struct NodeRow {
     pub added: NodeRowAdditions,
 }
 
+impl NodeRow {
+    /// The CPUs that a core counts as in Slurm's commands.
+    #[must_use]
+    pub fn cpus_per_core(&self) -> u32 {
+        self.added.threads_per_core.max(1)
+    }
+
+    #[must_use]
+    pub fn cpus(&self) -> u32 {
+        self.cores.saturating_mul(self.cpus_per_core())
+    }
+
+    #[must_use]
+    pub fn cpus_used(&self) -> u32 {
+        self.cores_used.saturating_mul(self.cpus_per_core())
+    }
+}
+
 /// The fields of a [`NodeRow`] since version 7.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct NodeRowAdditions {

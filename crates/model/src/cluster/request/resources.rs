@@ -65,7 +65,7 @@ pub struct ResourceRequest {
     pub array_task: Option<u32>,
     /// What a script, or each task of an array, asks for. Since version 7.
     pub shape: Option<Arc<ShapeRequest>>,
-    /// Set for a step whose tasks are not spread evenly. Since version 7.
+    /// A step's tasks on its nodes; without it they are spread evenly. Since version 7.
     pub step_layout: Option<Arc<StepLayout>>,
 }
 

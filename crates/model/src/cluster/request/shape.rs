@@ -20,6 +20,8 @@ pub struct ShapeRequest {
     /// With `tasks`, the most on a node.
     pub tasks_per_node: u32,
     pub cpus_per_task: u32,
+    /// Whether all tasks of a node share the CPUs of one.
+    pub overcommits: bool,
     pub cpus_per_gpu: u32,
     pub cpus_per_node_min: u32,
     pub memory: MemoryRequest,
@@ -91,13 +93,15 @@ pub struct NodeSize {
     pub devices: Vec<GresDevice>,
 }
 
-/// Where the tasks of a step run, if they are not spread evenly. A node is an index among the step's nodes.
+/// Where the tasks of a step run. A node is an index among the step's nodes.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct StepLayout {
     /// The tasks in order, as runs of (node, number of tasks). Nodes first appear in the order of their indices.
     pub task_runs: Vec<(u32, u32)>,
     /// For each node, the devices that its tasks share. Empty: those of the [`super::step::StepRequest`].
     pub resources: Vec<GresCounts>,
+    /// Whether the tasks of a node divide all cores that the script has there.
+    pub takes_all_cores: bool,
 }
 
 impl ShapeRequest {
@@ -127,6 +131,16 @@ impl ShapeRequest {
         self.tasks > 0 || self.tasks_per_node > 0 || self.tasks_per_gpu > 0 || !self.gres_per_task.is_empty()
     }
 
+    /// The tasks in all, if the job gets this many nodes.
+    #[must_use]
+    pub fn task_count_on(&self, nodes: u32) -> u32 {
+        match (self.tasks, self.tasks_per_gpu) {
+            (0, 0) => nodes.saturating_mul(self.tasks_per_node.max(1)),
+            (0, each) => self.gpu_total().saturating_mul(each),
+            (tasks, _) => tasks,
+        }
+    }
+
     /// The GPUs in all that `--gpus` asks for.
     #[must_use]
     pub fn gpu_total(&self) -> u32 {
@@ -153,8 +167,8 @@ impl StepLayout {
 // Messages and files have the same layouts of these.
 layouts! { [F: ByteFormat] F;
     struct ShapeRequest {
-        nodes_min, nodes_max, prefers_most_nodes, spreads_tasks, tasks, tasks_per_node, cpus_per_task, cpus_per_gpu, cpus_per_node_min,
-        memory, gres_per_node, gres_per_task, gpus, tasks_per_gpu, is_exclusive, binds_cores_to_gpus,
+        nodes_min, nodes_max, prefers_most_nodes, spreads_tasks, tasks, tasks_per_node, cpus_per_task, overcommits, cpus_per_gpu,
+        cpus_per_node_min, memory, gres_per_node, gres_per_task, gpus, tasks_per_gpu, is_exclusive, binds_cores_to_gpus,
         required_nodes: BoundedList<F, 65_536>, counts_threads, has_task_allocations,
     }
     enum MemoryRequest: u8, "request for memory" { 0 => Default, 1 => PerNode(bytes), 2 => PerCpu(bytes), 3 => PerGpu(bytes), 4 => All }
@@ -162,5 +176,5 @@ layouts! { [F: ByteFormat] F;
     struct NodeHolding { node, cpus, devices, share }
     struct HoldingShare { node_count, tasks, mem_bytes, is_memory_limit }
     struct NodeSize { cores, threads_per_core, mem_bytes, devices }
-    struct StepLayout { task_runs, resources }
+    struct StepLayout { task_runs, resources, takes_all_cores }
 }

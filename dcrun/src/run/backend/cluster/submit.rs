@@ -232,9 +232,19 @@ fn send_submission(
             }
         }
     }
-    let names_task = scheduler.target.allocation.is_some()
-        && run_options.step.is_none()
-        && scheduler.connection.version() >= dc_model::VERSION_7;
+    let is_version_7 = scheduler.connection.version() >= dc_model::VERSION_7;
+    let names_task = scheduler.target.allocation.is_some() && run_options.step.is_none() && is_version_7;
+    if let Some(step) = run_options.step.as_ref().filter(|_| !is_version_7)
+        && step.layout.task_runs
+            != dc_model::slurm::task_runs(
+                record.options.ranks,
+                job.node_request.nodes_min,
+                step.request.plane,
+            )
+    {
+        let text = "the scheduler must be upgraded for this distribution of tasks".to_owned();
+        return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
+    }
     let request = ResourceRequest {
         nodes: job.node_request.clone(),
         time_limit_ns: run_options
@@ -247,7 +257,7 @@ fn send_submission(
         inputs: job.prepared.inputs.encode(),
         allocation: scheduler.target.allocation,
         step: run_options.step.as_ref().map(|step| step.request.clone()),
-        step_layout: run_options.step.as_ref().and_then(|step| step.layout.clone()),
+        step_layout: run_options.step.as_ref().filter(|_| is_version_7).map(|step| step.layout.clone()),
         no_kill: run_options.step.as_ref().is_some_and(|step| step.no_kill),
         array_task: scheduler.target.own_job.and_then(|(_, task)| task).filter(|_| names_task),
         resume_state: job.state.clone(),

@@ -20,7 +20,7 @@ const SLURM_ERROR_STATUS: u8 = 1;
 #[derive(Clone, PartialEq, Debug)]
 pub struct SrunStepOptions {
     pub request: Arc<StepRequest>,
-    pub layout: Option<Arc<dc_model::cluster::StepLayout>>,
+    pub layout: std::sync::Arc<dc_model::cluster::StepLayout>,
     /// The value of `SLURM_JOB_ID`.
     pub job_id: u64,
     pub on_failure: TaskFailurePolicy,

@@ -12,6 +12,8 @@ pub struct ScriptNode {
     pub cores: u32,
     /// Cores, or their hardware threads if the job counts those.
     pub cpus: u32,
+    /// Cores, or their hardware threads if the site counts those.
+    pub allocated_cpus: u32,
     pub tasks: u32,
     /// The limit on memory; 0: none.
     pub mem_bytes: u64,
@@ -71,6 +73,13 @@ impl Cluster {
         }
     }
 
+    /// The CPUs that a core of this node counts as at the site.
+    pub(crate) fn cpus_per_core(&self, node: NodeId) -> u32 {
+        self.node_size(node)
+            .filter(|_| self.queue_index.policy.counts_threads)
+            .map_or(1, |size| size.threads_per_core)
+    }
+
     /// The nodes of a script, or of the array's task with this index, which runs on `node`. That node is the first.
     #[must_use]
     pub fn nodes_of_script(&self, script: JobId, task: Option<u32>, node: NodeId) -> Vec<ScriptNode> {
@@ -80,11 +89,18 @@ impl Cluster {
         let describe = |node: NodeId, cores: u32, share: Option<&HoldingShare>, devices| {
             let threads = self.node_size(node).filter(|_| shape.is_some_and(|it| it.counts_threads));
             let cpus = cores * threads.map_or(1, |size| size.threads_per_core);
-            let asked = shape.map(|it| {
-                if it.tasks > 0 { it.tasks } else { it.tasks_per_node.max(it.tasks_per_gpu * it.gpu_total()) }
-            });
+            let asked = shape.map(|it| it.task_count_on(1));
             let tasks = share.map(|share| share.tasks).or(asked).unwrap_or(1).max(1);
-            ScriptNode { node, cores, cpus, tasks, mem_bytes: self.memory_limit_of(script, share), devices }
+            let allocated_cpus = cpus.max(cores * self.cpus_per_core(node));
+            ScriptNode {
+                node,
+                cores,
+                cpus,
+                allocated_cpus,
+                tasks,
+                mem_bytes: self.memory_limit_of(script, share),
+                devices,
+            }
         };
         let Some(holdings) = self.holdings_of(script, task) else {
             let whole = self.node_size(node).filter(|_| view.resource_request().nodes.exclusive);

@@ -66,6 +66,7 @@ fn task_runs(tasks: u32, request: &ResourceRequest, step: &StepRequest) -> Vec<(
 struct StepNodeDemand {
     tasks: u32,
     cores: u32,
+    takes_all_cores: bool,
     /// The devices that the step needs on the node, and how many times: once for each task, or once for all.
     devices: (GresCounts, u32),
 }
@@ -76,6 +77,7 @@ impl StepNodeDemand {
         let own_devices = |at: usize| request.step_layout.as_ref()?.resources.get(at);
         let share = |(at, tasks): (usize, u32)| Self {
             tasks,
+            takes_all_cores: request.step_layout.as_ref().is_some_and(|it| it.takes_all_cores),
             // CPUs by number may be any of the script's.
             cores: if matches!(spec.bind(), CpuBind::Fixed(_)) {
                 u32::MAX
@@ -98,6 +100,7 @@ impl StepNodeDemand {
     /// devices are free.
     fn cores_taken_from(&self, pool: &NodeCorePool, may_overcommit: bool) -> Option<u32> {
         let cores = if may_overcommit { self.cores.min(pool.carved_core_count()) } else { self.cores };
+        let cores = if self.takes_all_cores { cores.max(pool.carved_core_count()) } else { cores };
         let (devices, times) = &self.devices;
         (pool.free_count() >= cores
             && (devices.is_empty() || devices.times_fitting_in(&pool.device_pool.free) >= *times))
@@ -185,9 +188,22 @@ impl Cluster {
             || self.is_moving_placeholder(script)
     }
 
-    #[must_use]
-    pub fn cores_on(&self, id: JobId, node: NodeId) -> u32 {
+    pub(crate) fn cores_on(&self, id: JobId, node: NodeId) -> u32 {
         self.jobs.get(&id).map_or(0, |live| live.node_shares.cores_on(node))
+    }
+
+    /// The CPUs of a step on one of its nodes, in whole cores as Slurm counts them.
+    #[must_use]
+    pub fn step_cpus_on(&self, id: JobId, node: NodeId) -> u32 {
+        let Some(((script, _), request, _)) = self.step_request_of(id) else { return 0 };
+        let units = match request.step_layout.as_ref().is_some_and(|it| it.takes_all_cores) {
+            true => self.core_pool_for_job(id, node).map_or(0, NodeCorePool::carved_core_count),
+            false => self.cores_on(id, node),
+        };
+        match self.shape_of(script).is_some_and(|shape| shape.counts_threads) {
+            true => units.next_multiple_of(self.cpus_per_core(node)),
+            false => units * self.cpus_per_core(node),
+        }
     }
 
     /// Admits a submitted step and gives it its number. Refuses a step that would not fit into its script's cores even

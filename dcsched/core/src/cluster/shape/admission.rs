@@ -50,11 +50,7 @@ impl ShapeDemand {
     pub(crate) fn describe(&self) -> String {
         let request = &self.request;
         let cpu = if request.counts_threads { "CPU" } else { "core" };
-        let tasks = match (request.tasks, request.tasks_per_gpu) {
-            (0, 0) => request.nodes_min.saturating_mul(request.tasks_per_node.max(1)),
-            (0, each) => request.gpu_total().saturating_mul(each),
-            (tasks, _) => tasks,
-        };
+        let tasks = request.task_count_on(request.nodes_min);
         let mut parts =
             vec![format!("{} of {}", count(tasks, "task"), count(request.cpus_per_task.max(1), cpu))];
         let of = |gres: &GresCounts, scope: &str| (!gres.is_empty()).then(|| format!("{gres}{scope}"));

@@ -126,9 +126,10 @@ impl ShapeDemand {
             (0, 0) => u64::from(self.rules.cores_per_gpu) * per_core,
             (cpus, _) => cpus.into(),
         };
-        let cpus = (u64::from(tasks) * u64::from(request.cpus_per_task.max(1)))
-            .max(gpus.saturating_mul(cpus_per_gpu))
-            .max(request.cpus_per_node_min.into());
+        let cpus = (if request.overcommits { 1 } else { u64::from(tasks) }
+            * u64::from(request.cpus_per_task.max(1)))
+        .max(gpus.saturating_mul(cpus_per_gpu))
+        .max(request.cpus_per_node_min.into());
         let cores = cpus.div_ceil(per_core);
         let mem_bytes = match request.memory {
             MemoryRequest::Default => 0,
@@ -201,7 +202,7 @@ impl ShapeDemand {
         let least_gpus = request.gpu_total().min(1);
         // More GPUs may bring more bound cores, or a higher maximum of memory, so fewer need not fit.
         let gpus = (least_gpus..=gpus).rev().find(|gpus| self.fits(offer, least, *gpus))?;
-        let most = most.min(by_devices).min(offer.cores.saturating_mul(offer.cpus_per_core));
+        let most = most.min(by_devices);
         Some(NodeCapacity { tasks: largest(least, most, |tasks| self.fits(offer, tasks, gpus))?, gpus })
     }
 }

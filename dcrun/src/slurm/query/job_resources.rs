@@ -1,0 +1,85 @@
+//! The CPUs, tasks, memory and GPUs in a job's row: what a running script holds, and else what the job asks for.
+
+use super::job::SlurmJobRow;
+use super::values;
+use dc_model::cluster::query::detail::ResourceTotals;
+use dc_model::cluster::{MemoryRequest, ShapeRequest};
+use dc_model::node::gres::GPU_KIND;
+
+/// What a request comes to on this many nodes, where it takes this many cores.
+fn requested_totals(shape: &ShapeRequest, nodes: u32, cores: u32) -> ResourceTotals {
+    let tasks = shape.task_count_on(nodes);
+    let gres = (shape.gres_per_node.map_counts(|it| it.saturating_mul(nodes)))
+        .plus(&shape.gres_per_task.map_counts(|it| it.saturating_mul(tasks)))
+        .plus(&shape.gpus);
+    let gpus = gres.get(GPU_KIND).unwrap_or(0);
+    let of_tasks = if shape.overcommits { nodes } else { tasks }.saturating_mul(shape.cpus_per_task.max(1));
+    let cpus = cores.max(of_tasks).max(gpus.saturating_mul(shape.cpus_per_gpu));
+    let mem_bytes = match shape.memory {
+        MemoryRequest::PerNode(bytes) => bytes.saturating_mul(nodes.into()),
+        MemoryRequest::PerCpu(bytes) => bytes.saturating_mul(cpus.into()),
+        MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus.into()),
+        MemoryRequest::Default | MemoryRequest::All => 0,
+    };
+    ResourceTotals {
+        cpus,
+        tasks,
+        mem_bytes,
+        gres: gres.iter().map(|(name, count)| (name.to_owned(), count)).collect(),
+    }
+}
+
+impl SlurmJobRow {
+    pub fn shape(&self) -> Option<&ShapeRequest> {
+        self.detail.resource_request.shape.as_deref()
+    }
+
+    pub fn totals(&self) -> ResourceTotals {
+        if let Some(held) = &self.run.held {
+            return held.clone();
+        }
+        let nodes = self.node_count();
+        let mut totals = self.shape().map_or_else(
+            || {
+                let gres = self
+                    .detail
+                    .resources
+                    .iter()
+                    .map(|(name, count)| (name.to_owned(), count.saturating_mul(nodes)));
+                ResourceTotals { cpus: self.run.cores, gres: gres.collect(), ..ResourceTotals::default() }
+            },
+            |shape| requested_totals(shape, nodes, self.run.cores),
+        );
+        if totals.mem_bytes == 0 {
+            totals.mem_bytes = self.detail.resource_request.scheduling.mem_bytes.saturating_mul(nodes.into());
+        }
+        totals
+    }
+
+    /// The job's number of tasks, and the CPUs per task.
+    pub fn task_counts(&self) -> Option<(u32, u32)> {
+        if let Some(shape) = self.shape() {
+            return Some((self.totals().tasks, shape.cpus_per_task.max(1)));
+        }
+        let (tasks, cores) = self.detail.files.as_ref()?.tasks?;
+        let default_tasks =
+            if super::job_fields::is_batch_script(self) { self.node_count() } else { self.detail.ranks };
+        Some((if tasks == 0 { default_tasks } else { tasks }, cores.max(1)))
+    }
+
+    /// The requested memory, and the key under which scontrol shows it.
+    pub fn memory_field(&self) -> (&'static str, String) {
+        let (key, bytes) = match self.shape().map(|shape| shape.memory) {
+            Some(MemoryRequest::PerCpu(bytes)) => ("MinMemoryCPU", bytes),
+            Some(MemoryRequest::All) => ("MinMemoryNode", 0),
+            _ => ("MinMemoryNode", self.detail.resource_request.scheduling.mem_bytes),
+        };
+        (key, values::format_size(bytes, 'M', self.unit))
+    }
+
+    pub fn format_tres(&self) -> String {
+        let ResourceTotals { cpus, mem_bytes, gres, .. } = self.totals();
+        values::format_tres(cpus.into(), mem_bytes, self.node_count().into(), &Default::default(), self.unit)
+            + &values::format_device_tres(gres.iter().map(|(name, count)| (&**name, *count)))
+    }
+}
