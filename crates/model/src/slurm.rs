@@ -7,6 +7,8 @@ pub const DC_JOB_ID_VARIABLE: &str = "DC_SLURM_JOB_ID";
 pub const NO_KILL_VARIABLE: &str = "DC_JOB_NO_KILL";
 /// Variable with the number of a script's GPUs on each of its nodes, written like `SLURM_JOB_CPUS_PER_NODE`.
 pub const GPUS_BY_NODE_VARIABLE: &str = "DC_JOB_GPUS_PER_NODE";
+/// Variable with a script's `--gres`.
+pub const JOB_GRES_VARIABLE: &str = "SLURM_JOB_GRES";
 /// The name of the partition of a site without queues.
 pub const DEFAULT_PARTITION: &str = "main";
 /// The Slurm commands that dcrun emulates.

@@ -108,7 +108,7 @@ impl Daemon {
                     &nodes,
                     before,
                 );
-                self.add_step_variables(job, node, &nodes, &mut gang);
+                self.add_step_variables(job, node, &nodes, &described.record, &mut gang);
                 if described.record.options.is_step {
                     // A restarted scheduler treats a step as unstarted if its launch is not in the journal.
                     self.job_cache

@@ -185,6 +185,13 @@ impl BatchOptions {
         first.is_some_and(|word| word.eq_ignore_ascii_case("arbitrary"))
     }
 
+    /// The values of `SLURM_DISTRIBUTION` and `SLURM_DIST_PLANESIZE`.
+    pub fn distribution_variables(&self) -> [Option<String>; 2] {
+        let size =
+            self.distribution.as_deref().and_then(|given| given.strip_prefix("plane=")?.parse::<u32>().ok());
+        [size.map(|_| "plane".to_owned()).or(self.distribution.clone()), size.map(|it| it.to_string())]
+    }
+
     /// Whether processes get one hardware thread of each core.
     pub fn uses_one_thread_per_core(&self) -> bool {
         let by_hint = self.hint.as_ref().is_some_and(|hint| hint != "multithread");

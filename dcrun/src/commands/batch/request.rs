@@ -127,15 +127,18 @@ fn job_annotations(script: &BatchScript, options: &BatchOptions) -> Option<Box<J
 }
 
 /// Returns the `SLURM_*` environment variables through which srun inherits the batch script's options.
-fn srun_default_variables(options: &BatchOptions) -> [(&'static str, Option<String>); 11] {
+fn srun_default_variables(options: &BatchOptions) -> [(&'static str, Option<String>); 12] {
     let megabytes = |given: &String| Some((dc_model::syntax::size::parse(given).ok()? >> 20).to_string());
+    let [distribution, plane_size] = options.distribution_variables();
+    let one_thread = options.uses_one_thread_per_core().then(|| "1".to_owned());
     [
         (dc_model::slurm::NO_KILL_VARIABLE, options.no_kill.filter(|is_on| *is_on).map(|_| "1".to_owned())),
         ("SLURM_OVERCOMMIT", options.slurm_only.overcommits.then(|| "1".to_owned())),
         ("SLURM_HINT", options.hint.clone()),
-        ("SLURM_THREADS_PER_CORE", options.threads_per_core.clone()),
+        ("SLURM_THREADS_PER_CORE", options.threads_per_core.clone().or(one_thread)),
         ("SLURM_NTASKS_PER_CORE", options.ntasks_per_core.clone()),
-        ("SLURM_DISTRIBUTION", options.distribution.clone()),
+        ("SLURM_DISTRIBUTION", distribution),
+        ("SLURM_DIST_PLANESIZE", plane_size),
         ("SLURM_GPU_BIND", options.gpu_bind.clone()),
         ("SLURM_NTASKS_PER_GPU", options.ntasks_per_gpu.map(|count| count.to_string())),
         ("SLURM_CPUS_PER_GPU", options.cpus_per_gpu.map(|count| count.to_string())),

@@ -61,8 +61,8 @@ pub fn parse_hosts(option: &str, given: Option<&str>, known: &[NodeRow]) -> Resu
 /// The counts of `--gres` and of the options for GPUs. A count of 0 was not given.
 pub struct GresOptions {
     listed: GresCounts,
-    /// One GPU of the type that the options name.
-    one_gpu: GresCounts,
+    /// The types of GPU that the options name, in their proportions.
+    type_mix: GresCounts,
     pub per_node: u32,
     pub per_task: u32,
     pub total: u32,
@@ -71,28 +71,39 @@ pub struct GresOptions {
 impl GresOptions {
     pub fn parse(options: &BatchOptions) -> Result<Self, String> {
         let listed = GresCounts::from_options(None, options.gres.as_deref())?;
-        let first = listed.iter().map(|(name, _)| split_gres_name(name)).find(|it| it.0 == GPU_KIND);
-        let mut model = first.map(|it| it.1).filter(|it| !it.is_empty());
-        let count = |option: &str, given: &'_ Option<String>| {
-            let Some(given) = given else { return Ok((0, None)) };
-            let (named, number) = given.rsplit_once(':').unwrap_or(("", given));
-            let named = dc_model::node::gres::normalize_device_type(named);
-            let number = parse_count_option(option, Some(number).filter(|number| *number != "0"))?;
-            Ok::<_, String>((number.unwrap_or(0), Some(named).filter(|it| !it.is_empty())))
-        };
-        let counts = [
-            count("--gpus-per-node", &options.gpus_per_node)?,
-            count("--gpus-per-task", &options.gpus_per_task)?,
-            count("--gpus", &options.gpus)?,
-        ];
-        for named in counts.iter().filter_map(|it| it.1.as_deref()) {
-            if *model.get_or_insert(named) != named {
-                return Err(format!("GPUs of type {named}: another option names another type of GPU"));
+        let parse = |option: &str, given: &Option<String>| {
+            let wrong = |why: String| why.replacen("--gpus", option, 1);
+            match given.as_deref().map(|it| it.rsplit_once(':').unwrap_or(("", it))) {
+                // One count may be above that of any node.
+                Some((model, count)) if !model.contains(',') && count != "0" => {
+                    let one = if model.is_empty() { "1".to_owned() } else { format!("{model}:1") };
+                    let count = parse_count_option(option, Some(count))?.unwrap_or(0);
+                    Ok((count, GresCounts::from_options(Some(&one), None).map_err(wrong)?))
+                }
+                _ => GresCounts::from_options(given.as_deref(), None)
+                    .map(|it| (it.get(GPU_KIND).unwrap_or(0), it))
+                    .map_err(wrong),
             }
+        };
+        let first = listed.of_kind(GPU_KIND).next().map(|(model, _)| format!("{model}:1"));
+        let counts = [
+            parse("--gpus-per-node", &options.gpus_per_node)?,
+            parse("--gpus-per-task", &options.gpus_per_task)?,
+            parse("--gpus", &options.gpus)?,
+            parse("--gres", &first)?,
+        ];
+        let mut typed =
+            counts.iter().map(|it| &it.1).filter(|it| it.iter().any(|(name, _)| name != GPU_KIND));
+        let type_mix = typed.next().cloned().map_or_else(|| GresCounts::from_options(Some("1"), None), Ok)?;
+        if let Some(other) = typed.find(|it| it.map_counts(|_| 1) != type_mix.map_counts(|_| 1)) {
+            let models: Vec<_> = other.of_kind(GPU_KIND).map(|it| it.0).collect();
+            return Err(format!(
+                "GPUs of type {}: another option names another type of GPU",
+                models.join(",")
+            ));
         }
-        let one = model.map_or("1".to_owned(), |model| format!("{model}:1"));
         Ok(Self {
-            one_gpu: GresCounts::from_options(Some(&one), None)?,
+            type_mix,
             // As in Slurm, --gres overrides --gpus-per-node.
             per_node: listed.get(GPU_KIND).unwrap_or(counts[0].0),
             per_task: counts[1].0,
@@ -101,8 +112,14 @@ impl GresOptions {
         })
     }
 
+    /// At least this many GPUs of the named types.
     fn gpus(&self, count: u32) -> GresCounts {
-        if count == 0 { GresCounts::NONE } else { self.one_gpu.map_counts(|_| count) }
+        let all = self.type_mix.get(GPU_KIND).unwrap_or(1);
+        if count == 0 {
+            GresCounts::NONE
+        } else {
+            self.type_mix.map_counts(|part| part.saturating_mul(count).div_ceil(all))
+        }
     }
 
     /// The resources of `--gres`, with at least this many GPUs.
@@ -131,6 +148,10 @@ impl GresOptions {
             let least = shape.nodes_min.saturating_mul(shape.tasks_per_node.max(1));
             shape.tasks = self.total.div_ceil(self.per_task).max(least);
         }
+        if self.type_mix.iter().count() > 1 && self.per_node == 0 && self.per_task == 0 {
+            // Each node needs GPUs of every type.
+            self.per_node = self.total.div_ceil(shape.nodes_min);
+        }
         if self.total > 0 && self.per_node > 0 {
             let most = if shape.tasks == 0 { nodes_max(shape) } else { shape.tasks.min(nodes_max(shape)) };
             let nodes = self.total.div_ceil(self.per_node).min(most).max(shape.nodes_min);
@@ -140,11 +161,9 @@ impl GresOptions {
         if self.per_node > 0 {
             let tasks = shape.tasks_per_node.max(shape.tasks.div_ceil(nodes_max(shape))).max(1);
             self.per_node = self.per_node.max(tasks.saturating_mul(self.per_task));
+            let by_gpus = tasks_per_gpu.map(|each| self.per_node.saturating_mul(each).max(tasks));
             if shape.tasks_per_node == 0 {
-                shape.tasks_per_node = match shape.tasks {
-                    0 => self.per_node.saturating_mul(tasks_per_gpu.unwrap_or(0)),
-                    _ => self.per_node.checked_div(self.per_task).unwrap_or(0),
-                };
+                shape.tasks_per_node = self.per_node.checked_div(self.per_task).or(by_gpus).unwrap_or(0);
             }
         } else if self.per_task > 0 {
             let each = self.per_task.max(self.total.div_ceil(shape.tasks.max(1)));
@@ -209,11 +228,13 @@ impl ScriptResources {
         let range = options.nodes.as_deref().map(parse_node_count_range).transpose()?;
         let ((nodes_min, nodes_max), extra) = (range.unwrap_or((1, 0)), &options.slurm_only);
         let tasks = count("-n", &options.ntasks)?;
+        let has_core_per_task =
+            options.ntasks_per_core.as_deref() == Some("1") && count("-c", &options.cpus_per_task)? <= 1;
         let mut shape = ShapeRequest {
             nodes_min,
             nodes_max,
             prefers_most_nodes: nodes_max > nodes_min && !extra.uses_min_nodes || extra.spreads && tasks > 0,
-            spreads_tasks: range.is_some() || extra.spreads,
+            spreads_tasks: range.is_some() || extra.spreads || options.exclusive,
             tasks,
             tasks_per_node: count("--ntasks-per-node", &options.ntasks_per_node)?,
             cpus_per_task: count("-c", &options.cpus_per_task)?,
@@ -224,7 +245,7 @@ impl ScriptResources {
             gres_per_task: extra.gres_per_task.clone(),
             is_exclusive: options.exclusive,
             binds_cores_to_gpus: extra.enforces_binding,
-            counts_threads: !options.uses_one_thread_per_core(),
+            counts_threads: !options.uses_one_thread_per_core() && !has_core_per_task,
             ..ShapeRequest::default()
         };
         let time = options.time.as_deref().map(|given| {
@@ -288,6 +309,11 @@ pub(super) mod tests {
             ("-n 3 --gres gpu:2 --gpus-per-task 1", "1-0 3/2 gpu:2 none none"),
             ("--gres gpu:2,fpga --ntasks-per-gpu 2", "1-0 0/4 fpga:1,gpu:2 none none"),
             ("-n 5 --ntasks-per-gpu 2", "1-0 5/0 none none gpu:3"),
+            ("--gres gpu:2 --gpus-per-task 1", "1-0 0/2 gpu:2 none none"),
+            ("-n 8 --gres gpu:4 --ntasks-per-gpu 1", "1-0 8/4 gpu:4 none none"),
+            ("--gpus-per-node a100:2,t4:1", "1-0 0/0 gpu:a100:2,gpu:t4:1 none none"),
+            ("-N 2 -G a100:4,t4:2", "2-2 0/0 gpu:a100:2,gpu:t4:1 none none"),
+            ("-G 2000", "1-0 0/0 none none gpu:2000"),
             ("-N 2 -G 1", "2-2 0/0 none none gpu:2"),
         ] {
             let it = resources(line, true).unwrap().shape;

@@ -29,9 +29,12 @@ pub fn slurm_request_variables(options: &BatchOptions, name: &str) -> Vec<(&'sta
         ("SLURM_JOB_UID", getuid().to_string()),
         ("SLURM_JOB_GID", getgid().to_string()),
         ("SLURM_SUBMIT_HOST", host),
+        ("SLURM_NODE_ALIASES", "(null)".to_owned()),
+        ("SLURM_TOPOLOGY_ADDR_PATTERN", "node".to_owned()),
     ];
     variables.extend(
-        ["SLURM_PROCID", "SLURM_LOCALID", "SLURM_NODEID", "SLURM_GTIDS"].map(|it| (it, "0".to_owned())),
+        ["SLURM_PROCID", "SLURM_LOCALID", "SLURM_NODEID", "SLURM_GTIDS", "SLURM_PRIO_PROCESS"]
+            .map(|it| (it, "0".to_owned())),
     );
     let megabytes = |given: &Option<String>| {
         Some((dc_model::syntax::size::parse(given.as_ref()?).ok()? >> 20).to_string())
@@ -44,6 +47,9 @@ pub fn slurm_request_variables(options: &BatchOptions, name: &str) -> Vec<(&'sta
         ("SLURM_GPUS", options.gpus.clone()),
         ("SLURM_GPUS_PER_NODE", options.gpus_per_node.clone()),
         ("SLURM_GPUS_PER_TASK", options.gpus_per_task.clone()),
+        ("SLURM_JOB_DEPENDENCY", options.dependency.clone()),
+        ("SLURM_JOB_LICENSES", options.policy.licenses.clone()),
+        (dc_model::slurm::JOB_GRES_VARIABLE, options.gres.clone()),
         ("SLURM_TRES_PER_TASK", options.slurm_only.tres_per_task.clone()),
     ];
     variables.extend(given.into_iter().filter_map(|(name, value)| Some((name, value?))));

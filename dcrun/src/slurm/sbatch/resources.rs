@@ -1,6 +1,7 @@
 //! The options for resources that Slurm's commands have and dcbatch lacks.
 
 use crate::commands::batch::options::{BatchOptions, SlurmResourceOptions};
+use crate::commands::batch::shape::parse_count_option;
 use clap::ArgMatches;
 use dc_model::GresCounts;
 use dc_model::node::gres::{GPU_KIND, split_gres_name};
@@ -18,6 +19,13 @@ pub fn apply_resource_options(matches: &ArgMatches, options: &mut BatchOptions) 
         tres_per_task: value("tres-per-task"),
         gres_per_task: GresCounts::NONE,
     };
+    if let Some(given) = value("gpus-per-socket") {
+        let sockets = parse_count_option("--sockets-per-node", value("sockets-per-node").as_deref())?;
+        let sockets = sockets.ok_or("--gpus-per-socket needs --sockets-per-node")?;
+        let each = GresCounts::from_options(Some(&given), None)?;
+        options.gpus_per_node =
+            Some(each.map_counts(|it| it.saturating_mul(sockets)).to_string().replace("gpu:", ""));
+    }
     if let Some(given) = value("tres-bind") {
         let method = given.split('+').find_map(|item| item.trim_start_matches("gres/").strip_prefix("gpu:"));
         let wrong = || format!("--tres-bind {}: wanted gres/gpu:METHOD", given.escape_debug());

@@ -3,6 +3,7 @@
 use super::job::EnclosingJob;
 use super::options::SrunCli;
 use super::plan::SrunStepPlan;
+use crate::commands::batch::options::BatchOptions;
 use crate::commands::batch::shape::{GresOptions, parse_size_option};
 use dc_model::GresCounts;
 use dc_model::cluster::StepRequest;
@@ -10,6 +11,28 @@ use dc_model::node::gres::GPU_KIND;
 
 /// The maximum number of `--gpu-bind` masks per node. With more tasks, the masks repeat.
 const GPU_MASKS_MAX: u32 = 4096;
+
+/// Gives a step that names no GPUs those that its job has asked for, if the job holds more, as it may on whole nodes.
+pub fn inherit_gpu_request(cli: &mut SrunCli, job: &EnclosingJob) -> Result<(), String> {
+    let own = &cli.options;
+    let named = [&own.gres, &own.gpus, &own.gpus_per_node, &own.gpus_per_task, &job.gpus_per_task];
+    if cli.external_launcher || named.into_iter().any(Option::is_some) {
+        return Ok(());
+    }
+    let (gres, gpus, gpus_per_node) = (job.gres.clone(), job.gpus.clone(), job.gpus_per_node.clone());
+    let mut options = BatchOptions { gres, gpus, gpus_per_node, ..own.clone() };
+    let Ok(asked) = GresOptions::parse(&options) else { return Ok(()) };
+    let (held, nodes) = (job.nodes.iter().filter_map(|node| node.gpus), job.nodes.len() as u32);
+    let wanted = asked.total.max(asked.per_node.saturating_mul(nodes));
+    if (nodes..held.fold(0, u32::saturating_add)).contains(&wanted) {
+        // A total is for all of the job's nodes.
+        if SrunStepPlan::new(cli, job)?.nodes.nodes_min < nodes {
+            options.gpus = None;
+        }
+        cli.options = options;
+    }
+    Ok(())
+}
 
 /// Derives `-n` from `--ntasks-per-gpu` and `-c` from `--cpus-per-gpu`, unless they are already set.
 pub fn apply_per_gpu_counts(cli: &mut SrunCli, job: &EnclosingJob) -> Result<(), String> {
@@ -36,6 +59,7 @@ pub fn apply_per_gpu_counts(cli: &mut SrunCli, job: &EnclosingJob) -> Result<(),
     if let (Some(each), None) = (cli.options.cpus_per_gpu, &cli.options.cpus_per_task) {
         let (on_node, plan) = gpus(cli)?;
         let on_node = on_node.or(job.gpus_on_node).ok_or("--cpus-per-gpu needs GPUs")?;
+        cli.is_one_task_per_node = true;
         cli.options.cpus_per_task =
             Some(on_node.saturating_mul(each).div_ceil(plan.max_tasks_per_node()).to_string());
     }
@@ -65,12 +89,15 @@ pub fn fill_step_request(
         if names_gpus || options.gpus_per_task.is_some() { by_node.or(all.get(GPU_KIND)) } else { of_job };
     step_request.mem_bytes =
         step_memory_limit(cli, job, u64::from(tasks) * u64::from(plan.cores_per_task), gpus.unwrap_or(0))?;
-    let by_count = options.ntasks_per_gpu.map(|tasks| format!("single:{tasks}"));
-    let per_task = options.gpus_per_task.as_ref().and_then(|given| given.rsplit(':').next());
+    let by_count = options
+        .ntasks_per_gpu
+        .filter(|_| options.gpus_per_task.is_none())
+        .map(|tasks| format!("single:{tasks}"));
+    let per_task = options.gpus_per_task.as_ref().and(Some(GresOptions::parse(&options)?.per_task));
     let binding = match options.gpu_bind.clone().or(by_count) {
         _ if cli.external_launcher => None,
         // The scheduler picks each task's cores near its own GPUs.
-        None if !names_gpus && per_task.is_some() => {
+        None if !names_gpus && (per_task.is_some() || !options.slurm_only.gres_per_task.is_empty()) => {
             let gpus = GresCounts::from_options(options.gpus_per_task.as_deref(), None)?;
             return Ok(gpus.plus(&options.slurm_only.gres_per_task));
         }
@@ -103,7 +130,7 @@ pub fn resources_by_node(
     };
     let times = |each: u32| tasks.iter().map(|tasks| tasks.saturating_mul(each)).collect();
     let counts: Vec<u32> = match asked.per_task {
-        0 => super::layout::deal(asked.total, &held).unwrap_or_default(),
+        0 => super::layout::deal(asked.total, &held, 1).unwrap_or_default(),
         each => times(each),
     };
     let is_equal = counts.windows(2).all(|pair| pair[0] == pair[1]);

@@ -22,11 +22,17 @@ pub struct JobNode {
 #[derive(Clone, Default, Debug)]
 pub struct EnclosingJob {
     pub nodes: Vec<JobNode>,
+    /// The CPUs of the job that make a core; 0 is 1.
+    pub cpus_per_core: u32,
     pub node_count: Option<u32>,
     pub tasks: Option<u32>,
     pub tasks_per_node: Option<u32>,
     pub cpus_per_task: Option<u32>,
+    pub cpus_per_gpu: Option<u32>,
     pub gpus_per_task: Option<String>,
+    pub gres: Option<String>,
+    pub gpus: Option<String>,
+    pub gpus_per_node: Option<String>,
     pub gpus_on_node: Option<u32>,
     pub mem_bytes: Option<u64>,
 }
@@ -56,13 +62,22 @@ impl EnclosingJob {
             // As in Slurm, a job with `--no-kill` shrinks by the nodes that it loses.
             nodes.retain(|it| held.contains(&it.name));
         }
+        let counts_cores = number("SLURM_THREADS_PER_CORE") == Some(1)
+            || number("SLURM_NTASKS_PER_CORE") == Some(1) && number("SLURM_CPUS_PER_TASK") <= Some(1);
+        let names: std::collections::BTreeSet<_> = nodes.iter().map(|it| &it.name).collect();
+        let own = rows.iter().filter(|row| !counts_cores && names.contains(&row.name));
         Ok(Self {
+            cpus_per_core: own.map(NodeRow::cpus_per_core).min().unwrap_or(1),
             nodes,
             node_count: number("SLURM_JOB_NUM_NODES"),
             tasks: number("SLURM_NTASKS").or(number("SLURM_NPROCS")),
             tasks_per_node: number("SLURM_NTASKS_PER_NODE"),
             cpus_per_task: number("SLURM_CPUS_PER_TASK"),
+            cpus_per_gpu: number("SLURM_CPUS_PER_GPU"),
             gpus_per_task: text("SLURM_GPUS_PER_TASK").map(str::to_owned),
+            gres: text(slurm::JOB_GRES_VARIABLE).map(str::to_owned),
+            gpus: text("SLURM_GPUS").map(str::to_owned),
+            gpus_per_node: text("SLURM_GPUS_PER_NODE").map(str::to_owned),
             gpus_on_node: number("SLURM_GPUS_ON_NODE"),
             mem_bytes: number("SLURM_MEM_PER_NODE").map(|megabytes| u64::from(megabytes) << 20),
         })

@@ -3,19 +3,22 @@
 /// Tasks in order, as runs of (index of the node, number of tasks).
 pub type TaskRuns = Vec<(u32, u32)>;
 
-/// Gives each node one in turn, as far as it has room. `None` if the nodes have too little room, or one has none.
-pub fn deal(mut left: u32, room: &[u32]) -> Option<Vec<u32>> {
-    let mut counts = vec![0; room.len()];
+/// Gives each node one, and then each in turn up to the next multiple of `plane`, as far as it has room. `None` if the
+/// nodes have too little room, or one gets none.
+pub fn deal(mut left: u32, room: &[u32], plane: u32) -> Option<Vec<u32>> {
+    let (mut counts, mut level) = (vec![0; room.len()], 1u32);
     let mut open: Vec<usize> = (0..room.len()).collect();
     while left > 0 {
         open.retain(|at| counts[*at] < room[*at]);
         if open.is_empty() {
             return None;
         }
-        for at in open.iter().take(left as usize) {
-            counts[*at] += 1;
-            left -= 1;
+        for at in &open {
+            let more = (level.min(room[*at]) - counts[*at]).min(left);
+            counts[*at] += more;
+            left -= more;
         }
+        level = level.saturating_add(1).checked_next_multiple_of(plane.max(1)).unwrap_or(u32::MAX);
     }
     counts.iter().all(|count| *count > 0).then_some(counts)
 }
@@ -48,8 +51,9 @@ mod tests {
 
     #[test]
     fn tasks_are_dealt_as_far_as_nodes_have_room() {
-        let dealt = [5, 13, 15, 2].map(|tasks| deal(tasks, &[4, 8, 2]));
+        let dealt = [5, 13, 15, 2].map(|tasks| deal(tasks, &[4, 8, 2], 0));
         assert_eq!(dealt, [Some(vec![2, 2, 1]), Some(vec![4, 7, 2]), None, None]);
+        assert_eq!([5, 9].map(|tasks| deal(tasks, &[8, 8, 8], 4).unwrap()), [[3, 1, 1], [4, 4, 1]]);
         assert_eq!(order_tasks(&[2, 4, 1], 1), [(0, 1), (1, 1), (2, 1), (0, 1), (1, 3)]);
     }
 }

@@ -7,6 +7,7 @@ mod multi_prog;
 mod options;
 mod plan;
 mod step;
+mod variables;
 
 use super::allocation::HeldAllocation;
 use super::command_line::{self, unsupported_error};
@@ -147,6 +148,7 @@ fn split_off_job_options(cli: &mut SrunCli) -> crate::commands::batch::options::
     if cli.overcommit {
         (job.ntasks, job.ntasks_per_node) = (None, None);
     }
+    cli.is_one_task_per_node = true;
     (cli.options.exclusive, cli.options.time, cli.options.nodes) = (false, None, None);
     (cli.options.exclude, cli.options.policy) = Default::default();
     cli.options.nodelist.take_if(|_| !job.is_distribution_arbitrary());

@@ -66,6 +66,9 @@ pub struct SrunCli {
     pub one: bool,
     #[arg(skip)]
     pub overcommit: bool,
+    /// Whether a step with `-c` and no number of tasks has one on each node, instead of as many as fit.
+    #[arg(skip)]
+    pub is_one_task_per_node: bool,
     #[arg(skip)]
     pub quiet: bool,
     /// The program, and its arguments
@@ -157,6 +160,15 @@ pub fn parse_srun_options(
     let mut cli =
         SrunCli { overcommit, quiet: matches.contains_id("quiet"), ..SrunCli::from_arg_matches(&matches)? };
     let warnings = command_line::check_options(&matches, &mut cli.options)?;
+    if let Some((given, size)) =
+        cli.options.distribution.as_mut().filter(|it| *it == "plane").zip(var("SLURM_DIST_PLANESIZE"))
+    {
+        *given = format!("plane={size}");
+    }
+    if matches.get_one::<String>("hint").is_some_and(|hint| hint == "multithread") {
+        // The job's hint has set SLURM_THREADS_PER_CORE.
+        cli.options.threads_per_core.take_if(|_| var("SLURM_HINT").is_some());
+    }
     if cli.zero {
         cli.kill_on_bad_exit = Some(0);
     }

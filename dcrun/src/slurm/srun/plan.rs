@@ -6,8 +6,9 @@ use super::options::SrunCli;
 use crate::commands::batch::shape::{parse_count_option, parse_hosts, parse_node_count_range};
 use crate::commands::filter;
 use dc_model::cluster::NodeRequest;
+use dc_model::node::gres::GPU_KIND;
 use dc_model::syntax::bind;
-use dc_model::{CpuBind, RankDistribution, slurm};
+use dc_model::{CpuBind, GresCounts, RankDistribution, slurm};
 
 const TOO_MANY_CPUS_MESSAGE: &str = "More processors requested than permitted";
 const NODES_UNAVAILABLE_MESSAGE: &str = "Requested node configuration is not available";
@@ -34,27 +35,41 @@ impl SrunStepPlan {
     /// message.
     pub fn new(cli: &SrunCli, job: &EnclosingJob) -> Result<Self, String> {
         let options = &cli.options;
+        if job.cpus_per_core > 1 && options.uses_one_thread_per_core() {
+            // The job counts threads, and the step counts cores.
+            let mut by_core = EnclosingJob { cpus_per_core: 1, ..job.clone() };
+            by_core.nodes.iter_mut().for_each(|node| node.cpus /= job.cpus_per_core);
+            let plan = Self::new(cli, &by_core)?;
+            return Ok(Self {
+                cores_per_task: plan.cores_per_task * job.cpus_per_core,
+                takes_all_cores: false,
+                ..plan
+            });
+        }
         let (plane, distribution) = parse_distribution(options.distribution.as_deref().unwrap_or("block"))?;
         let (mut only, mut runs, warning) = if options.is_distribution_arbitrary() {
             let (nodes, runs) = listed_tasks(cli, job)?;
             (nodes, runs, None)
         } else {
             let (tasks, nodes, warning) = task_and_node_counts(cli, job)?;
-            let runs = slurm::task_runs(tasks, nodes, plane);
-            (candidate_nodes(cli, job, slurm::tasks_per_node(&runs).len())?, runs, warning)
+            let even = layout::deal(tasks, &vec![tasks; nodes as usize], plane).unwrap_or_default();
+            (candidate_nodes(cli, job, even.len())?, layout::order_tasks(&even, plane), warning)
         };
         let asked = parse_count_option("-c", options.cpus_per_task.as_deref())?;
-        let tried = [asked.or(job.cpus_per_task), asked.or(Some(1))];
+        let of_gpus =
+            job.cpus_per_gpu.zip(gpus_per_task(cli, job)).map(|(cpus, gpus)| cpus.saturating_mul(gpus));
+        let tried = [asked.or(job.cpus_per_task).or(of_gpus), asked.or(Some(1))];
         let placed = tried
             .into_iter()
             .flatten()
             .find_map(|cpus| Some((cpus, place_tasks(cli, job, &only, (&runs, plane), cpus)?)));
-        let (least, shares_cores) = (placed.as_ref().map_or(asked.unwrap_or(1), |it| it.0), placed.is_none());
+        let shared = only.iter().map(|node| node.cpus.max(1)).fold(asked.unwrap_or(1), u32::min);
+        let (least, shares_cores) = (placed.as_ref().map_or(shared, |it| it.0), placed.is_none());
         if let Some((_, found)) = placed {
             (only, runs) = found;
         }
         let each = slurm::tasks_per_node(&runs);
-        if shares_cores && (!cli.overcommit || only.iter().all(|node| node.cpus < least)) {
+        if shares_cores && !cli.overcommit {
             return Err(TOO_MANY_CPUS_MESSAGE.to_owned());
         }
         if shares_cores && runs.len() > each.len() {
@@ -109,6 +124,11 @@ impl SrunStepPlan {
     }
 }
 
+fn gpus_per_task(cli: &SrunCli, job: &EnclosingJob) -> Option<u32> {
+    let given = cli.options.gpus_per_task.as_deref().or(job.gpus_per_task.as_deref());
+    GresCounts::from_options(given, None).ok()?.get(GPU_KIND)
+}
+
 /// Places a step's tasks of `cpus` CPUs each, which `runs` spreads evenly or as the user has listed them. Returns the
 /// nodes that the scheduler may choose from, and the tasks on those that it chooses. `None` if they do not fit.
 fn place_tasks<'a>(
@@ -120,11 +140,15 @@ fn place_tasks<'a>(
 ) -> Option<(Vec<&'a JobNode>, TaskRuns)> {
     let (options, even) = (&cli.options, slurm::tasks_per_node(runs));
     let (tasks, is_listed) = (even.iter().sum::<u32>(), options.is_distribution_arbitrary());
-    let number = |given: &String| given.rsplit(':').next()?.parse::<u32>().ok();
-    let gpus_per_task = options.gpus_per_task.as_ref().or(job.gpus_per_task.as_ref()).and_then(number);
+    let gpus_per_task = gpus_per_task(cli, job);
+    let per_node = options
+        .ntasks_per_node
+        .as_ref()
+        .and_then(|given| given.parse::<u32>().ok())
+        .filter(|most| u64::from(*most) * even.len() as u64 >= tasks.into());
     let room = |node: &JobNode| {
         let by_gpus = node.gpus.zip(gpus_per_task).and_then(|(gpus, each)| gpus.checked_div(each));
-        let limits = [by_gpus, options.ntasks_per_node.as_ref().and_then(number)];
+        let limits = [by_gpus, per_node];
         limits.into_iter().flatten().fold(node.cpus / cpus, u32::min)
     };
     let has_jobs_tasks = nodes.len() == even.len()
@@ -143,7 +167,7 @@ fn place_tasks<'a>(
     largest.truncate(even.len());
     largest.sort_unstable();
     let chosen: Vec<_> = largest.into_iter().map(|at| nodes[at]).collect();
-    let counts = layout::deal(tasks, &chosen.iter().map(|node| room(node)).collect::<Vec<_>>());
+    let counts = layout::deal(tasks, &chosen.iter().map(|node| room(node)).collect::<Vec<_>>(), plane);
     Some((chosen, layout::order_tasks(&counts.filter(|_| !is_listed)?, plane)))
 }
 
@@ -183,24 +207,35 @@ fn task_and_node_counts(cli: &SrunCli, job: &EnclosingJob) -> Result<(u32, u32, 
     let left = job.nodes.iter().skip(cli.relative.unwrap_or(0)).filter(|node| !excluded.contains(&node.name));
     let left = left.count() as u32;
     let asked = options.nodes.as_deref().map(parse_node_count_range).transpose()?;
-    if let Some((min, _)) = asked.filter(|(min, _)| *min as usize > job.nodes.len()) {
+    let known_tasks = tasks.or(job.tasks.filter(|_| per_node.is_none())).unwrap_or(u32::MAX);
+    if let Some((min, _)) = asked.filter(|(min, _)| known_tasks.min(*min) as usize > job.nodes.len()) {
         return Err(format!("Only allocated {} nodes asked for {min}", job.nodes.len()));
     }
-    let (min, nodes) = match (asked, tasks.zip(per_node)) {
-        (Some((min, max)), _) => (min, max.min(left).max(min)),
-        (None, Some((tasks, each))) => (tasks.div_ceil(each), tasks.div_ceil(each)),
-        (None, None) => (job.node_count.unwrap_or(left).min(left), job.node_count.unwrap_or(left).min(left)),
-    };
+    let of_job = job.node_count.unwrap_or(left).min(left);
+    let (min, nodes) = asked.map_or((of_job, of_job), |(min, max)| (min, max.min(left).max(min)));
     if nodes == 0 {
         return Err(NODES_UNAVAILABLE_MESSAGE.to_owned());
     }
     let on_all = |each: Option<u32>| each.map(|each| each.saturating_mul(nodes));
-    let tasks = tasks.or(on_all(per_node)).or(job.tasks).or(on_all(job.tasks_per_node)).unwrap_or(nodes);
-    if on_all(per_node).is_some_and(|most| tasks > most) || tasks > crate::run::request::COUNT_MAX {
+    let tasks = tasks.or(on_all(per_node)).or(job.tasks).or(on_all(job.tasks_per_node));
+    let tasks = match (tasks, parse_count_option("-c", options.cpus_per_task.as_deref())?) {
+        (None, Some(cpus)) if !cli.is_one_task_per_node => {
+            let first = candidate_nodes(cli, job, nodes as usize)?.into_iter().take(nodes as usize);
+            first.fold(0u32, |sum, node| sum.saturating_add((node.cpus / cpus).max(1)))
+        }
+        (tasks, _) => tasks.unwrap_or(nodes),
+    };
+    if tasks > crate::run::request::COUNT_MAX {
         return Err(TOO_MANY_CPUS_MESSAGE.to_owned());
     }
-    let warning = || format!("can't run {tasks} processes on {min} nodes, setting nnodes to {tasks}");
-    Ok((tasks, nodes.min(tasks), (tasks < min).then(warning)))
+    let warning = match per_node.filter(|most| tasks.div_ceil(*most) > nodes) {
+        Some(most) => Some(format!(
+            "can't run {tasks} tasks on {nodes} nodes with --ntasks-per-node={most}, ignoring it"
+        )),
+        None => (tasks < min)
+            .then(|| format!("can't run {tasks} processes on {min} nodes, setting nnodes to {tasks}")),
+    };
+    Ok((tasks, nodes.min(tasks), warning))
 }
 
 /// Returns the job's nodes from which the scheduler picks `count` for the step, in the job's order. The nodes of `-w`
@@ -300,13 +335,15 @@ pub(super) mod tests {
             ("-N2", "3(x2) x1 of abc"),
             ("-N1-2 -n2", "1(x2) x4 of abc"),
             ("--ntasks-per-node 1", "1(x3) x4 of abc"),
-            ("-n2 --tasks-per-node 2", "2 x2 of abc"),
+            ("-n2 --tasks-per-node 2", "1(x2) x4 of abc"),
+            ("-N1 -n3 --ntasks-per-node 2", "3 x1 of abc"),
+            ("-N4 -n1", "1 x4 of abc"),
             ("-n1 -w c", "1 x4 of c"),
             ("-n2 -w c", "1(x2) x4 of ac"),
             ("-N1 -n1 -w b,c", "1 x4 of bc"),
             ("-n2 -x a", "1(x2) x4 of bc"),
             ("-N1 -n1 -r1", "1 x4 of b"),
-            ("-n5 -m plane=4", "4,1 x1 of abc"),
+            ("-n5 -m plane=4", "2(x2),1 x2 of abc"),
             ("-m arbitrary -w c,a,c", "2,1 x2 of ca"),
             ("-O -n13", "5,4(x2) x1 of abc"),
         ] {
@@ -320,7 +357,6 @@ pub(super) mod tests {
             ("-n13", TOO_MANY_CPUS_MESSAGE),
             ("-N1", TOO_MANY_CPUS_MESSAGE),
             ("-c3", TOO_MANY_CPUS_MESSAGE),
-            ("-N1 -n3 --ntasks-per-node 2", TOO_MANY_CPUS_MESSAGE),
             ("-N4", "Only allocated 3 nodes asked for 4"),
             ("-w d", NODES_UNAVAILABLE_MESSAGE),
             ("-r3", NODES_UNAVAILABLE_MESSAGE),

@@ -5,8 +5,8 @@ use super::super::sbatch::slurm_error;
 use super::job::EnclosingJob;
 use super::options::SrunCli;
 use super::plan::SrunStepPlan;
+use super::variables::task_environment;
 use super::{devices, multi_prog};
-use crate::commands::batch::ALWAYS_EXPORTED_VARIABLES;
 use crate::messages;
 use crate::run::prepare::cluster::PreparedClusterJob;
 use crate::run::prepare::step::SrunStepRequest;
@@ -15,18 +15,15 @@ use crate::run::pty;
 use crate::run::request::{RunOptions, Verbosity};
 use crate::run::ui::reporter::{SrunStepOptions, TaskFailurePolicy};
 use dc_cli::CliError;
-use dc_client::environment::strip_outer_rank_variables;
 use dc_model::CpuBind;
 use dc_model::cluster::{NodeRow, StepLayout, StepRequest};
 use dc_model::job::{FailurePolicy, JobOptions, NodeMpiHint, OutputTarget, StdinOption, StreamOptions};
-use dc_model::slurm::{format_per_node_counts, split_job_id};
+use dc_model::slurm::split_job_id;
 use dc_model::syntax::pattern::FilePattern;
 use dc_sys::files::escaped;
 use nix::unistd::{getpgrp, tcgetpgrp};
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 const SECOND_NS: u64 = 1_000_000_000;
@@ -49,6 +46,7 @@ pub fn build_step_job(
     }
     let job = EnclosingJob::from_env(process_env, rows).map_err(CliError::message)?;
     devices::apply_per_gpu_counts(&mut cli, &job).map_err(CliError::message)?;
+    devices::inherit_gpu_request(&mut cli, &job).map_err(CliError::message)?;
     let plan = SrunStepPlan::new(&cli, &job)
         .map_err(|why| if why.starts_with("Only") { slurm_error(why) } else { CliError::message(why) })?;
     plan.warning
@@ -165,58 +163,4 @@ fn stream_options(cli: &SrunCli, id: u64, process_env: &ProcessEnv) -> Result<St
         given => given.parse().map(StdinOption::Own).or_else(|_| file("-i", given).map(StdinOption::File))?,
     };
     Ok(StreamOptions { stdout, stderr, stdin, ..StreamOptions::default() })
-}
-
-/// Builds the tasks' environment. The scheduler adds the variables that depend on their nodes.
-fn task_environment(
-    cli: &SrunCli,
-    plan: &SrunStepPlan,
-    cwd: &Path,
-    rows: &[NodeRow],
-    process_env: &ProcessEnv,
-) -> Vec<(OsString, OsString)> {
-    let mut vars: BTreeMap<OsString, OsString> =
-        strip_outer_rank_variables(process_env.vars.iter().cloned()).vars.into_iter().collect();
-    let items =
-        super::super::sbatch::export::split_export_list(cli.options.export.as_deref().unwrap_or("ALL"));
-    if !items.iter().any(|item| item.eq_ignore_ascii_case("all")) {
-        let is_jobs = |name: &OsString| {
-            [&b"SLURM"[..], b"DC_", b"TMPDIR"].iter().any(|it| name.as_bytes().starts_with(it))
-        };
-        vars.retain(|name, _| {
-            is_jobs(name) || ALWAYS_EXPORTED_VARIABLES.iter().chain(&items).any(|preserved| name == preserved)
-        });
-    }
-    vars.extend(
-        items.iter().filter_map(|item| item.split_once('=')).map(|(name, value)| (name.into(), value.into())),
-    );
-    vars.remove(std::ffi::OsStr::new("SLURM_GPUS_ON_NODE"));
-    let (options, each) = (&cli.options, format_per_node_counts(plan.tasks_per_node()));
-    let (tasks, nodes) = (plan.tasks.to_string(), plan.nodes.nodes_min.to_string());
-    let preserved_or = |name: &'static str, own: &String| {
-        let preserved =
-            process_env.var(name).filter(|_| cli.preserve_env).map(|it| it.to_string_lossy().into_owned());
-        (name, Some(preserved.unwrap_or_else(|| own.clone())))
-    };
-    let here = process_env.var("SLURMD_NODENAME").and_then(|name| rows.iter().find(|row| *row.name == *name));
-    let address =
-        here.and_then(|row| row.address.parse::<std::net::SocketAddr>().ok()).map(|it| it.ip().to_string());
-    let set = [
-        preserved_or("SLURM_NTASKS", &tasks),
-        preserved_or("SLURM_NPROCS", &tasks),
-        preserved_or("SLURM_NNODES", &nodes),
-        preserved_or("SLURM_TASKS_PER_NODE", &each),
-        ("SLURM_STEP_NUM_TASKS", Some(tasks)),
-        ("SLURM_STEP_NUM_NODES", Some(nodes)),
-        ("SLURM_STEP_TASKS_PER_NODE", Some(each)),
-        ("SLURM_LAUNCH_NODE_IPADDR", address.clone()),
-        ("SLURM_SRUN_COMM_HOST", address),
-        ("SLURM_NTASKS_PER_NODE", options.ntasks_per_node.clone()),
-        ("SLURM_CPUS_PER_TASK", options.cpus_per_task.clone()),
-        ("SLURM_GPUS_PER_TASK", options.gpus_per_task.clone()),
-        ("SLURM_JOB_NAME", options.job_name.clone()),
-        ("PWD", options.chdir.as_ref().map(|_| cwd.to_string_lossy().into_owned())),
-    ];
-    vars.extend(set.into_iter().filter_map(|(name, value)| Some((name.into(), value?.into()))));
-    vars.into_iter().collect()
 }

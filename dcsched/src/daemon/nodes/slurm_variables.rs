@@ -15,6 +15,9 @@ use dc_model::wire::{AttemptLaunch, GangLaunch};
 use dcsched_core::cluster::{JobId, NodeId, ScriptNode};
 use dcsched_core::job::launch_order;
 
+/// The variable with the GPUs of a step that a task is bound to.
+const STEP_GPUS: &str = "SLURM_STEP_GPUS";
+
 type SlurmVariables = Vec<(&'static str, String)>;
 
 fn job_env_value<'a>(record: &'a JobRecord, name: &str) -> Option<&'a str> {
@@ -96,7 +99,7 @@ impl Daemon {
             variables.extend(shape_variables(shape, &nodes, self.core.queue_memory_default(id)));
         }
         variables.extend([
-            ("SLURM_CPUS_ON_NODE", nodes.first().map_or(1, |it| it.allocated_cpus).to_string()),
+            ("SLURM_CPUS_ON_NODE", nodes.first().map_or(1, |it| it.cpus).to_string()),
             ("SLURM_JOB_CPUS_PER_NODE", format_per_node_counts(nodes.iter().map(|it| it.cpus))),
             ("SLURM_TASKS_PER_NODE", format_per_node_counts(tasks)),
         ]);
@@ -110,7 +113,7 @@ impl Daemon {
                         .to_owned(),
                 ),
                 ("SLURM_JOB_ACCOUNT", wants.scheduling.account.clone()),
-                ("SLURM_JOB_QOS", wants.policy().qos.clone()),
+                ("SLURM_JOB_QOS", wants.policy().qos_name().to_owned()),
                 ("SLURM_JOB_RESERVATION", wants.policy().reservation.clone()),
             ]);
         }
@@ -158,16 +161,23 @@ impl Daemon {
         id: JobId,
         node: NodeId,
         nodes: &[NodeId],
+        record: &JobRecord,
         gang: &mut GangLaunch,
     ) {
         let Some(step) = self.core.job(id).and_then(|view| view.resource_request().step.as_ref()) else {
             return;
         };
-        let (nodes, tasks) = (launch_order::distinct_nodes(nodes), || gang.ranks.iter().flatten());
+        let (mut nodes, tasks) = (launch_order::distinct_nodes(nodes), || gang.ranks.iter().flatten());
+        if job_env_value(record, "SLURM_DISTRIBUTION") == Some("arbitrary") {
+            nodes.sort_by_cached_key(|node| {
+                self.core.node(*node).map(|it| hostlist::natural_sort_key(it.name()))
+            });
+        }
         let mut devices: Vec<GresDevice> = tasks().flat_map(|task| task.resources.devices.clone()).collect();
         devices.sort();
         devices.dedup();
-        let mut shared = slurm_node_variables(self.node_name(node), &devices, "SLURM_STEP_GPUS");
+        let mut shared = slurm_node_variables(self.node_name(node), &devices, STEP_GPUS);
+        shared.retain(|(name, _)| *name != STEP_GPUS);
         shared.extend([
             ("SLURM_STEP_ID", step.number.to_string()),
             ("SLURM_STEPID", step.number.to_string()),
@@ -182,10 +192,10 @@ impl Daemon {
                 task.resources.devices.retain(|device| device.kind != GPU_KIND || bits.next() == Some(true));
             }
             prepend_variables(task, &shared);
-            prepend_variables(
-                task,
-                &vec![("SLURM_PROCID", task.rank.to_string()), ("SLURM_LOCALID", local.to_string())],
-            );
+            let mut own = slurm_node_variables(String::new(), &task.resources.devices, STEP_GPUS);
+            own.retain(|(name, _)| *name == STEP_GPUS);
+            own.extend([("SLURM_PROCID", task.rank.to_string()), ("SLURM_LOCALID", local.to_string())]);
+            prepend_variables(task, &own);
         }
     }
 

@@ -20,10 +20,13 @@ struct EligibleNodes {
 impl Cluster {
     /// Refuses a job that can never run: nodes are known, and none of them is large enough.
     pub(crate) fn check_job_fits(&self, job: &JobSubmission) -> Result<(), String> {
+        if job.resource_request.step.is_some() {
+            // `admit_step` has checked it against its script's CPUs.
+            return Ok(());
+        }
         let is_unknown = |name: &&String| !self.durable.node_by_name.contains_key(*name);
         let held = job.resource_request.own_allocation.iter().flat_map(|holds| &holds.nodes.only);
-        // A step may name a node that its script has lost, and that was forgotten since.
-        let only = job.resource_request.nodes.only.iter().filter(|_| job.resource_request.step.is_none());
+        let only = job.resource_request.nodes.only.iter();
         let required =
             job.resource_request.shape.iter().flat_map(|shape| &shape.required_nodes).map(|it| &it.name);
         if let Some(name) =

@@ -238,22 +238,23 @@ impl Cluster {
         })
     }
 
-    /// Completes a submitted request by the site's rules. For an array whose tasks fit on one node of its queue,
+    /// Completes a submitted request by the site's rules. For an array whose tasks need the same of any one node,
     /// returns what each needs: they run as plain subtasks. Any other array gets an allocation for each task.
     pub fn complete_shape(&self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
         let is_array = request.own_allocation.is_none();
         let shape = Arc::make_mut(request.shape.as_mut()?);
         shape.counts_threads &= self.queue_index.policy.counts_threads;
         shape.has_task_allocations = is_array;
-        let is_simple = shape.nodes_min <= 1
-            && shape.required_nodes.len() <= 1
-            && !(shape.prefers_most_nodes && shape.nodes_max != 1)
-            && !shape.binds_cores_to_gpus
-            && shape.memory != MemoryRequest::All;
-        let queue = self.first_admitting_queue(uid, request).filter(|_| is_array && is_simple)?;
-        let mut demand = self.submitted_demand(request, queue)?;
-        let is_exclusive = std::mem::take(&mut demand.request.is_exclusive);
-        demand.request.nodes_max = 1;
+        let is_divisible =
+            shape.tasks > 1 || shape.tasks == 0 && (shape.gpu_total() > 1 || shape.prefers_most_nodes);
+        let may_span_nodes =
+            shape.nodes_min > 1 || shape.required_nodes.len() > 1 || is_divisible && shape.nodes_max != 1;
+        let depends_on_node =
+            shape.is_exclusive || shape.binds_cores_to_gpus || shape.memory == MemoryRequest::All;
+        let queue = self
+            .first_admitting_queue(uid, request)
+            .filter(|_| is_array && !may_span_nodes && !depends_on_node)?;
+        let demand = self.submitted_demand(request, queue)?;
         self.shape_on_idle_nodes(request, &demand, queue).ok()?;
         let one = self.expected_shape(request, &demand, queue).pop()?;
         // The task may run on any node, so it gets enough cores for those with the fewest threads.
@@ -264,7 +265,6 @@ impl Cluster {
         if let [required] = &demand.request.required_nodes[..] {
             request.nodes.only = vec![required.name.clone()];
         }
-        (request.nodes.exclusive, request.nodes.ranks_per_node) = (is_exclusive, is_exclusive.into());
         Arc::make_mut(request.shape.as_mut()?).has_task_allocations = false;
         Some(ArrayTaskNeed { cores: u32::try_from(cores).ok()?, mem_bytes, resources: one.gres })
     }

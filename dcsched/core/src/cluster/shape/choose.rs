@@ -52,8 +52,8 @@ impl Candidate<'_> {
 }
 
 /// Chooses a shape on the offered nodes, which are in the order of preference, and so of their tiers. The job stays in
-/// the lowest tiers that are enough, and takes as few nodes as it can there, unless it prefers many. `None` if the
-/// offers are not enough.
+/// the lowest tiers that are enough, and takes as few nodes as it can there, unless it prefers many. Earlier
+/// offers get more tasks. `None` if the offers are not enough.
 pub(crate) fn choose_shape(
     demand: &ShapeDemand,
     offers: &[NodeOffer],
@@ -148,7 +148,7 @@ fn select_nodes(
             others.insert(others.partition_point(|other| other.rank < gone.rank), gone);
         }
     }
-    chosen.sort_by_key(|it| it.offer.node);
+    chosen.sort_by_key(|it| it.rank);
     Some(chosen)
 }
 

@@ -148,15 +148,15 @@ impl ShapeDemand {
         }
     }
 
-    /// The memory of a whole node's job. What it asks for each CPU counts for all of them, as far as the node has it.
+    /// The memory of a whole node's job. What it asks for each CPU or GPU counts for all of them, as far as the node has it.
     pub fn exclusive_memory(&self, offer: &NodeOffer, needed_bytes: u64) -> u64 {
-        match self.request.memory {
-            MemoryRequest::PerCpu(bytes) => bytes
-                .saturating_mul(u64::from(offer.all_cores) * u64::from(offer.cpus_per_core))
-                .min(offer.mem_bytes)
-                .min(self.memory_max(offer, offer.all_cores.into(), offer.all_gpus.into())),
-            _ => needed_bytes,
-        }
+        let (cores, gpus) = (u64::from(offer.all_cores), u64::from(offer.all_gpus));
+        let for_all = match self.request.memory {
+            MemoryRequest::PerCpu(bytes) => bytes.saturating_mul(cores * u64::from(offer.cpus_per_core)),
+            MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus),
+            _ => return needed_bytes,
+        };
+        for_all.min(offer.mem_bytes).min(self.memory_max(offer, cores, gpus))
     }
 
     /// The most memory that the queue allows on a node.

@@ -150,7 +150,15 @@ impl Cluster {
             offers.sort_by_cached_key(|it| (it.tier, self.nodes[&it.node].cores.device_pool.free.len()));
         }
         self.mark_required_offers(demand, &mut offers);
-        choose_shape(demand, &offers, limits)
+        let shape = choose_shape(demand, &offers, limits)?;
+        if shape.len() == 1 || !asked.spreads_tasks && asked.tasks_per_node == 0 {
+            return Some(shape);
+        }
+        // As in Slurm, the first nodes of the job's list get the odd tasks.
+        let chosen: std::collections::BTreeSet<_> = shape.iter().map(|it| it.node).collect();
+        offers.retain(|it| chosen.contains(&it.node));
+        offers.sort_by_cached_key(|it| dc_model::syntax::hostlist::natural_sort_key(self.node_name(it.node)));
+        choose_shape(demand, &offers, limits).or(Some(shape))
     }
 
     /// Picks the cores and devices of a shape.
