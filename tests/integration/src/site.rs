@@ -66,14 +66,18 @@ impl BatchSite {
             tables: DC_TABLES.to_owned(),
             ..ClusterSpec::new(4, 4).lease_ms(30_000)
         };
-        let cluster = TestCluster::start(what, plan)?;
-        let links = cluster.command(0, workspace_root().join("tools/slurm-links")).arg(built_path("dcrun"));
-        let _ = links.arg(cluster.net.shared_dir().join("slurm")).run().assert_status(0);
-        let site = Self::Dc(Box::new(cluster));
+        let site = Self::with_slurm_commands(TestCluster::start(what, plan)?);
         let mail = r#"printf %s "$0" >slurm/mail && chmod +x slurm/mail &&
             sed -i "/^\[scheduler\]/a mail_command = '$PWD/slurm/mail'" dc.toml && dcctl reload"#;
         let _ = site.sh(mail).arg(MAIL_SCRIPT).run().assert_status(0);
         Some(site)
+    }
+
+    #[must_use]
+    pub fn with_slurm_commands(cluster: TestCluster) -> Self {
+        let links = cluster.command(0, workspace_root().join("tools/slurm-links")).arg(built_path("dcrun"));
+        let _ = links.arg(cluster.net.shared_dir().join("slurm")).run().assert_status(0);
+        Self::Dc(Box::new(cluster))
     }
 
     #[must_use]

@@ -3,5 +3,7 @@
 mod from_slurm;
 mod inside_slurm;
 mod queries;
+mod random_requests;
 mod sbatch;
 mod steps;
+mod unequal_nodes;

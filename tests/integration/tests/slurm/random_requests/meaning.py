@@ -63,6 +63,10 @@ def job_promises(header: Options, job: JobResult, threads: int) -> Promises:
     if not tasks:
         return
     yield from task_promises(header, tasks, "overcommit" in header)
+    if not {"ntasks", "ntasks-per-node", "ntasks-per-gpu", "gpus-per-task"} & set(header):
+        yield "one task on each node, and no SLURM_NTASKS", len(tasks) == len(names) and "SLURM_NTASKS" not in job["script"]
+    if "ntasks-per-node" in header and not {"ntasks", "ntasks-per-gpu"} & set(header) and not {"gpus", "gpus-per-task"} <= set(header):
+        yield "as many tasks on each node", len(tasks) == len(names) * count(header, "ntasks-per-node")
     yield "SLURM_NTASKS", job["script"].get("SLURM_NTASKS") in (None, str(len(tasks)))
     yield "squeue's totals", job["listed"] == f"{sum(cpus for cpus, _ in job['nodes'].values())} {len(names)}"
     if "nodelist" in header:
@@ -75,6 +79,8 @@ def job_promises(header: Options, job: JobResult, threads: int) -> Promises:
         (cpus, memory), gpus = job["nodes"].get(name, [0, 0]), len(gpus_of(own))
         of_tasks = (1 if "overcommit" in header else len(own)) * (count(header, "cpus-per-task") or 1)
         yield "CPUs on a node", cpus >= max(of_tasks, count(header, "mincpus"), gpus * count(header, "cpus-per-gpu"))
+        if "DC_CPUS" in own[0] and not {"overcommit", "hint"} & set(header):
+            yield "tasks divide all CPUs", all(len(bound_cpus(task)) >= cpus // len(own) for task in own)
         yield "whole nodes", "exclusive" not in header or cpus == CORES[name] * threads
         least = max(count(header, "mem"), of_tasks * count(header, "mem-per-cpu"), gpus * count(header, "mem-per-gpu"))
         yield "memory on a node", (MEMORY_MIB[name] if header.get("mem") == "0" else least) <= memory <= MEMORY_MIB[name]

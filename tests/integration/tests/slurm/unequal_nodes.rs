@@ -1,0 +1,57 @@
+//! Several jobs at once on nodes of 4, 6, 8 and 4 cores, of which the last two have GPUs.
+
+use crate::random_requests::start_dc;
+
+const PRELUDE: &str = r#"set -e
+hold() { sbatch --parsable -o /dev/null "$@" --wrap 'exec sleep 600'; }
+running() { until [ "$(squeue -hr -t R | wc -l)" = "$1" ]; do sleep 0.05; done; }
+run() { sbatch -QW -o out "$@"; sort out; }
+"#;
+
+/// Runs shell commands on a new site, and compares their output.
+#[track_caller]
+fn assert_prints(threads: u32, commands: &str, wanted: &[&str]) {
+    let Some(site) = start_dc(threads) else { return };
+    let out = site.sh(&format!("{PRELUDE}{commands}")).run().assert_status(0).stdout;
+    assert_eq!(out.lines().map(str::trim_end).collect::<Vec<_>>(), wanted);
+}
+
+#[test]
+fn memory_and_cores_are_given_out_independently() {
+    let commands =
+        "for it in '-c1 --mem=11G' '-c4 --mem=512M' '-c1 --mem=1G'; do hold -w n3 $it >/dev/null; done
+        running 2; squeue -h -S i -o '%t %C %m %n'; scontrol -o show node n3 | grep -o 'AllocTRES=.*'";
+    assert_prints(1, commands, &["R 1 11G n3", "R 4 512M n3", "PD 1 1G n3", "AllocTRES=cpu=5,mem=11776M"]);
+}
+
+#[test]
+fn tasks_of_an_array_share_nodes_and_keep_off_gpus() {
+    let commands = "hold -N2 -c2 -a 1-2 >/dev/null; running 2; hold -G6 -n12 >/dev/null; running 3
+        squeue -h -S i -o '%C %D %N'; squeue -h -w n4 -O tres:90 | grep -o 'gres.*'";
+    assert_prints(
+        1,
+        commands,
+        &["4 2 n[2-3]", "4 2 n[2-3]", "12 2 n[4-5]", "gres/gpu=6,gres/gpu:a100=4,gres/gpu:t4=2"],
+    );
+}
+
+#[test]
+fn a_launcher_and_dcrun_get_all_cores_of_unequal_nodes() {
+    let commands = "run -n10 --wrap 'srun -n2 --external-launcher printenv DC_CPUS; dcrun -q -n10 hostname | sort | uniq -c | xargs'";
+    assert_prints(1, commands, &["0-3", "0-5", "4 n2 6 n3"]);
+}
+
+#[test]
+fn a_step_without_multithreading_counts_cores() {
+    let commands = "run --exclusive -w n3 --wrap 'for it in nomultithread multithread; do srun -n1 -c2 --hint=$it printenv SLURM_CPUS_ON_NODE; done'";
+    assert_prints(2, commands, &["2", "4"]);
+}
+
+#[test]
+fn newer_options_follow_slurms_manual() {
+    let commands = r#"run -n2 --tres-per-task=cpu=2,gres/gpu:t4=1 --segment=1 --oom-kill-step=0 \
+            --wrap 'srun sh -c "echo \$SLURMD_NODENAME \$SLURM_CPUS_PER_TASK \$DC_CPUS \$CUDA_VISIBLE_DEVICES"'
+        run -n2 --ntasks-per-core=1 --sockets-per-node=2 --gpus-per-socket=2 --wrap 'echo $SLURM_CPUS_ON_NODE $SLURM_GPUS_ON_NODE'
+        sinfo -h -n n3 -o '%c %z'"#;
+    assert_prints(2, commands, &["n5 2 0-1 0", "n5 2 2-3 1", "4 4", "12 1:6:2"]);
+}
