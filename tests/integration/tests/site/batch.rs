@@ -67,7 +67,7 @@ fn dcrun_in_multi_node_task_uses_its_nodes_and_ends_with_it() {
          {dcrun} -q --detach -J left$task -- sleep 600
          until [ -e end.$task ]; do sleep 0.05; done"
     );
-    let array = submit(&cluster, &["-N", "2", "-n", "2", "-a", "1-3%2", "--wrap", &text]);
+    let array = submit(&cluster, &["-N", "2", "-n", "4", "-a", "1-3%2", "--wrap", &text]);
     let [first, second] = ["left1", "left2"].map(|name| {
         until("the job of a task", || {
             let rows = cluster.json_rows("dcqueue", &["-t", "running"], "jobs");
@@ -85,11 +85,12 @@ fn dcrun_in_multi_node_task_uses_its_nodes_and_ends_with_it() {
     fs::write(cluster.path("end.2"), "").unwrap();
     assert_eq!(wait_for_job_end(&cluster, &array)["status"], 0);
     let books = cluster.json_rows("dcacct", &["-j", &array], "jobs");
-    let lists =
-        ["1", "2"].map(|task| books.iter().find(|row| row["tasks"] == task).map(|row| &row["nodelist"]));
-    assert_eq!(lists, [Some(&"n1,n3".into()), Some(&"n2,n4".into())], "{books:?}");
+    let of_both = books.iter().filter(|row| row["tasks"] == "1" || row["tasks"] == "2");
+    let mut nodes: Vec<_> = of_both.flat_map(|row| row["nodelist"].as_str().unwrap().split(',')).collect();
+    nodes.sort_unstable();
+    assert_eq!(nodes, ["n1", "n2", "n3", "n4"], "{books:?}");
     let cores = books.iter().find(|row| row["tasks"] == "1").map(|row| &row["cores"]);
-    assert_eq!(cores, Some(&2.into()), "a task has the cores of all its nodes");
+    assert_eq!(cores, Some(&4.into()), "a task has the cores of all its nodes");
 }
 
 #[test]

@@ -21,7 +21,7 @@ fn memory_and_cores_are_given_out_independently() {
     let commands =
         "for it in '-c1 --mem=11G' '-c4 --mem=512M' '-c1 --mem=1G'; do hold -w n3 $it >/dev/null; done
         running 2; squeue -h -S i -o '%t %C %m %n'; scontrol -o show node n3 | grep -o 'AllocTRES=.*'";
-    assert_prints(1, commands, &["R 1 11G n3", "R 4 512M n3", "PD 1 1G n3", "AllocTRES=cpu=5,mem=11776M"]);
+    assert_prints(1, commands, &["R 1 11G n3", "R 4 512M n3", "PD 1 1G n3", "AllocTRES=cpu=5,mem=11.50G"]);
 }
 
 #[test]
@@ -51,7 +51,7 @@ fn a_step_without_multithreading_counts_cores() {
 fn newer_options_follow_slurms_manual() {
     let commands = r#"run -n2 --tres-per-task=cpu=2,gres/gpu:t4=1 --segment=1 --oom-kill-step=0 \
             --wrap 'srun sh -c "echo \$SLURMD_NODENAME \$SLURM_CPUS_PER_TASK \$DC_CPUS \$CUDA_VISIBLE_DEVICES"'
-        run -n2 --ntasks-per-core=1 --sockets-per-node=2 --gpus-per-socket=2 --wrap 'echo $SLURM_CPUS_ON_NODE $SLURM_GPUS_ON_NODE'
+        run -n2 --ntasks-per-core=1 --sockets-per-node=2 --gpus-per-socket=2 --wrap 'echo $(squeue -h -j $SLURM_JOB_ID -o %C) $SLURM_GPUS_ON_NODE'
         sinfo -h -n n3 -o '%c %z'"#;
-    assert_prints(2, commands, &["n5 2 0-1 0", "n5 2 2-3 1", "4 4", "12 1:6:2"]);
+    assert_prints(2, commands, &["n5 2 0,1 0", "n5 2 2,3 1", "4 4", "12 1:6:2"]);
 }
