@@ -1,7 +1,9 @@
 //! Finds the GPUs of this host in /proc and /sys, without a vendor's library, and adds the resources that are
 //! only declared.
 
-use dc_model::node::gres::{GPU_KIND, normalize_device_type, split_gres_name};
+use dc_model::node::gres::{
+    GPU_KIND, SHARD_KIND, divide_into_shards, normalize_device_type, split_gres_name,
+};
 use dc_model::wire::{HostGpu, StarterHost};
 use dc_model::{GresCounts, GresDevice};
 use nix::sys::stat::{major, minor};
@@ -78,9 +80,13 @@ pub fn discover_devices(declared: &GresCounts) -> DeviceInventory {
         let model = named.map_or(&*card.model, |(_, model)| model).to_owned();
         devices.push(GresDevice { kind: GPU_KIND.to_owned(), index, numa: card.numa, model });
     }
-    for (name, count) in declared.iter().filter(|(name, _)| split_gres_name(name).0 != GPU_KIND) {
+    let shards = divide_into_shards(declared, &devices);
+    let is_only_counted = |kind| kind != GPU_KIND && (kind != SHARD_KIND || shards.is_empty());
+    devices.extend_from_slice(&shards);
+    for (name, count) in declared.iter().filter(|(name, _)| is_only_counted(split_gres_name(name).0)) {
         let (kind, model) = split_gres_name(name);
-        devices.extend((0..count).map(|index| GresDevice {
+        let first = devices.iter().filter(|device| device.kind == kind).count() as u32;
+        devices.extend((first..first + count).map(|index| GresDevice {
             kind: kind.to_owned(),
             index,
             numa: None,

@@ -3,9 +3,9 @@
 
 use super::dc_exec_client::{DcExecClient, UserJob};
 use dc_exec::DeviceAccess;
-use dc_model::node::gres::GPU_KIND;
+use dc_model::node::gres::gpu_indices;
 use dc_model::wire::{FromStarter, StarterAttemptPhase, StarterHost, StarterState, ToStarter};
-use dc_model::{Attempt, GresDevice, SubtaskId};
+use dc_model::{Attempt, SubtaskId};
 use std::collections::BTreeMap;
 
 #[derive(Debug)]
@@ -85,8 +85,4 @@ impl GpuAccessController {
         }
         self.applied_access = requested;
     }
-}
-
-fn gpu_indices(devices: &[GresDevice]) -> Vec<u32> {
-    devices.iter().filter(|device| device.kind == GPU_KIND).map(|device| device.index).collect()
 }

@@ -4,7 +4,7 @@
 use super::position::NodePosition;
 use super::{compat_env, python_path};
 use dc_host::devices::{GPU_SELECTOR_VARIABLES, INTEL_SELECTOR_VARIABLE, gpu_selector_variable};
-use dc_model::node::gres::GPU_KIND;
+use dc_model::node::gres::gpu_indices;
 use dc_model::wire::{AttemptLaunch, LaunchResources, OpenMpSetup, StarterHello, StarterHost};
 use dc_model::{CpuSet, Restart};
 use std::ffi::{CString, NulError, OsStr};
@@ -203,8 +203,7 @@ impl RankEnvironment {
             let indices: Vec<String> = same.iter().map(|device| device.index.to_string()).collect();
             set(format!("DC_GRES_{}={}", same[0].kind.to_uppercase(), indices.join(",")))?;
         }
-        let gpus: Vec<usize> =
-            given.devices.iter().filter(|it| it.kind == GPU_KIND).map(|it| it.index as usize).collect();
+        let gpus: Vec<usize> = gpu_indices(&given.devices).into_iter().map(|index| index as usize).collect();
         let among =
             |all: &[&str]| gpus.iter().filter_map(|gpu| all.get(*gpu).copied()).collect::<Vec<_>>().join(",");
         let ids: Vec<&str> = self.host.gpus.iter().map(|gpu| &*gpu.id).collect();

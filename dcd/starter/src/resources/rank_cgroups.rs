@@ -5,7 +5,7 @@ use crate::attempt::table::AttemptKey;
 use dc_host::cgroup::parents;
 use dc_host::cgroup::parents::DEVICES_CONTROLLER;
 use dc_host::cgroup::ranks::{RankCgroup, RankCgroupLimits, RankCgroupPool};
-use dc_model::node::gres::GPU_KIND;
+use dc_model::node::gres::gpu_indices;
 use dc_model::wire::{AttemptLaunch, EnforcedLimits, StarterHello, StarterHost};
 
 /// Minimum memory limit of an exec session's cgroup: what a debugger needs, however little the ranks have.
@@ -39,8 +39,7 @@ impl RankConfinement {
 
     fn limits(&self, launch: &AttemptLaunch) -> RankCgroupLimits {
         let (given, host) = (&launch.resources, &self.host);
-        let own: Vec<u32> =
-            given.devices.iter().filter(|it| it.kind == GPU_KIND).map(|it| it.index).collect();
+        let own = gpu_indices(&given.devices);
         let hides =
             (host.hides_gpus || !own.is_empty()) && host.gpus.iter().all(|gpu| gpu.device_number.is_some());
         let others = (0..).zip(&host.gpus).filter(|(index, _)| hides && !own.contains(index));

@@ -60,6 +60,7 @@ pub fn task_environment(
         items.iter().filter_map(|item| item.split_once('=')).map(|(name, value)| (name.into(), value.into())),
     );
     vars.remove(std::ffi::OsStr::new("SLURM_GPUS_ON_NODE"));
+    vars.remove(std::ffi::OsStr::new("SLURM_SHARDS_ON_NODE"));
     let (options, each) = (&cli.options, listed_tasks_per_node(cli, plan));
     let (tasks, nodes) = (plan.tasks.to_string(), plan.nodes.nodes_min.to_string());
     let preserved_or = |name: &'static str, own: &String| {

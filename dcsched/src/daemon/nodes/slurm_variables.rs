@@ -6,7 +6,7 @@ use dc_model::GresDevice;
 use dc_model::args::encode_variable_entry;
 use dc_model::cluster::{MemoryRequest, ShapeRequest};
 use dc_model::job::{Array, JobRecord};
-use dc_model::node::gres::GPU_KIND;
+use dc_model::node::gres::{GPU_KIND, SHARD_KIND, gpu_indices};
 use dc_model::slurm::{
     DC_JOB_ID_VARIABLE, DEFAULT_PARTITION, GPUS_BY_NODE_VARIABLE, format_per_node_counts, job_id,
 };
@@ -29,10 +29,14 @@ fn job_env_value<'a>(record: &'a JobRecord, name: &str) -> Option<&'a str> {
 /// the GPUs.
 fn slurm_node_variables(name: String, devices: &[GresDevice], list: &'static str) -> SlurmVariables {
     let mut variables = vec![("SLURM_TOPOLOGY_ADDR", name.clone()), ("SLURMD_NODENAME", name)];
-    let gpus: Vec<String> =
-        devices.iter().filter(|it| it.kind == GPU_KIND).map(|it| it.index.to_string()).collect();
+    let gpus: Vec<String> = gpu_indices(devices).iter().map(u32::to_string).collect();
     if !gpus.is_empty() {
-        variables.extend([("SLURM_GPUS_ON_NODE", gpus.len().to_string()), (list, gpus.join(","))]);
+        let count = |kind| devices.iter().filter(|it| it.kind == kind).count();
+        let (name, count) = match count(GPU_KIND) {
+            0 => ("SLURM_SHARDS_ON_NODE", count(SHARD_KIND)),
+            whole => ("SLURM_GPUS_ON_NODE", whole),
+        };
+        variables.extend([(name, count.to_string()), (list, gpus.join(","))]);
     }
     variables
 }

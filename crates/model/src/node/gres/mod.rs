@@ -4,7 +4,7 @@ mod matching;
 mod shards;
 
 pub use matching::gres_request_matches;
-pub use shards::{SHARD_KIND, gpu_indices, remove_unavailable};
+pub use shards::{SHARD_KIND, divide_into_shards, gpu_indices, remove_unavailable};
 
 use crate::codec::{ByteFormat, ByteReader, DecodeError};
 use crate::layout;

@@ -1,6 +1,6 @@
 //! Shards: shares of one GPU. A GPU is given whole or in shards, and the shards of a request are of one GPU.
 
-use super::{DEVICE_COUNT_MAX, GPU_KIND, GresDevice};
+use super::{DEVICE_COUNT_MAX, GPU_KIND, GresCounts, GresDevice, join_gres_name};
 use std::collections::BTreeMap;
 
 pub const SHARD_KIND: &str = "shard";
@@ -25,6 +25,19 @@ impl GresDevice {
             _ => None,
         }
     }
+}
+
+/// Spreads a node's declared shards evenly over its GPUs. Shards without a type are of the GPUs that no type names.
+#[must_use]
+pub fn divide_into_shards(declared: &GresCounts, gpus: &[GresDevice]) -> Vec<GresDevice> {
+    let (mut shards, mut undivided) = (Vec::new(), gpus.to_vec());
+    for (model, count) in declared.of_kind(SHARD_KIND).collect::<Vec<_>>().into_iter().rev() {
+        let name = join_gres_name(GPU_KIND, model);
+        let own: Vec<_> = undivided.extract_if(.., |gpu| gpu.matches(&name)).collect();
+        shards.extend((0..count).zip(own.iter().cycle()).map(|(at, gpu)| gpu.shard(at / own.len() as u32)));
+    }
+    shards.sort();
+    shards
 }
 
 /// The GPUs that the holder of these devices may use, in ascending order.

@@ -1,7 +1,8 @@
 //! Cores, memory and counted resources of one node, as backfill and preemption count them.
 
 use super::core_pool::NodeCorePool;
-use dc_model::node::gres::{GPU_KIND, gres_request_matches, split_gres_name};
+use super::sharded_gpus::ShardedGpus;
+use dc_model::node::gres::{GPU_KIND, SHARD_KIND, gres_request_matches, split_gres_name};
 use dc_model::{GresCounts, GresDevice};
 
 #[derive(Clone, Default, Debug)]
@@ -10,6 +11,7 @@ pub(crate) struct ResourceAmount {
     pub mem_bytes: u64,
     /// Device names and counts.
     devices: Vec<(String, u32)>,
+    sharded: ShardedGpus,
 }
 
 impl ResourceAmount {
@@ -18,11 +20,13 @@ impl ResourceAmount {
             cores,
             mem_bytes,
             devices: devices.iter().map(|(kind, count)| (kind.to_owned(), count)).collect(),
+            sharded: ShardedGpus::default(),
         }
     }
 
     pub fn from_devices(cores: u32, mem_bytes: u64, devices: &[GresDevice]) -> Self {
-        Self::new(cores, mem_bytes, &GresCounts::from_devices(devices))
+        let sharded = ShardedGpus::from_devices(devices);
+        Self { sharded, ..Self::new(cores, mem_bytes, &GresCounts::from_devices(devices)) }
     }
 
     /// All resources of an allocation's pool.
@@ -46,7 +50,8 @@ impl ResourceAmount {
     pub fn subtract(&mut self, other: &Self) {
         self.cores = self.cores.saturating_sub(other.cores);
         self.mem_bytes = self.mem_bytes.saturating_sub(other.mem_bytes);
-        for (name, count) in &other.devices {
+        let lost = self.sharded.subtract(&other.sharded, &other.devices);
+        for (name, count) in other.devices.iter().chain(&lost) {
             let mut left = *count;
             for is_exact in [true, false] {
                 let fitting = self.devices.iter_mut().filter(|it| {
@@ -68,7 +73,12 @@ impl ResourceAmount {
     /// An amount with `cores` cores, and this amount's memory and devices once for each rank.
     pub fn for_ranks(&self, ranks: u32, cores: u32) -> Self {
         let devices = self.devices.iter().map(|(kind, count)| (kind.clone(), count.saturating_mul(ranks)));
-        Self { cores, mem_bytes: self.mem_bytes.saturating_mul(ranks.into()), devices: devices.collect() }
+        Self {
+            cores,
+            mem_bytes: self.mem_bytes.saturating_mul(ranks.into()),
+            devices: devices.collect(),
+            ..Self::default()
+        }
     }
 
     /// How many times this amount's memory and devices fit into `available`. Cores are not considered.
@@ -79,12 +89,18 @@ impl ResourceAmount {
     /// Like [`Self::fit_count`], but the count is guaranteed whichever device type is picked on a node with several
     /// types.
     pub fn guaranteed_fit_count(&self, available: &Self) -> u32 {
-        self.fit_count_by(available, |name| available.matching_device_counts(name).min().unwrap_or(0))
+        let fewest = |name: &str| available.matching_device_counts(name).min().unwrap_or(0);
+        // Shards may be picked on a GPU that was to become whole, so another must be there to replace it.
+        let may_spoil =
+            available.sharded.has_promised_gpus && self.matching_device_counts(SHARD_KIND).next().is_some();
+        self.fit_count_by(available, fewest).min(if may_spoil { fewest(GPU_KIND) } else { u32::MAX })
     }
 
     fn fit_count_by(&self, available: &Self, there: impl Fn(&str) -> u32) -> u32 {
         let by_memory = available.mem_bytes.checked_div(self.mem_bytes).and_then(|it| u32::try_from(it).ok());
-        let by_devices = self.devices.iter().filter_map(|(kind, count)| there(kind).checked_div(*count));
+        let by_devices = self.devices.iter().filter_map(|(kind, count)| {
+            Some(there(kind).checked_div(*count)?.min(available.sharded.fit_count(kind, *count)))
+        });
         by_devices.chain(by_memory).min().unwrap_or(u32::MAX)
     }
 }
@@ -92,6 +108,25 @@ impl ResourceAmount {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn gpus_and_their_shards_are_counted_once() {
+        let gpu = |index| GresDevice { kind: "gpu".into(), index, numa: None, model: "t4".into() };
+        let asked = |text| ResourceAmount::new(0, 0, &GresCounts::parse(text).unwrap());
+        let held = |devices: &[GresDevice]| ResourceAmount::from_devices(0, 0, devices);
+        let all: Vec<_> = (0..2).map(gpu).chain((0..8).map(|at| gpu(at / 4).shard(at % 4))).collect();
+        let room = |taken: &[ResourceAmount]| {
+            let spare = taken.iter().fold(held(&all), |spare, it| spare.without(it));
+            ["gpu:1", "shard:1", "shard:4"].map(|it| asked(it).guaranteed_fit_count(&spare))
+        };
+        let shard = |index, number| held(&[gpu(index).shard(number)]);
+        assert_eq!(room(&[held(&[gpu(0)])]), [1, 4, 1]);
+        assert_eq!(room(&[shard(0, 0), shard(0, 1)]), [1, 6, 1]);
+        assert_eq!(room(&[shard(0, 0), shard(1, 0)]), [0, 6, 0]);
+        assert_eq!(room(&[asked("shard:3")]), [1, 5, 1]);
+        assert_eq!(room(&[asked("gpu:1")]), [1, 1, 1]);
+        assert_eq!(room(&[shard(0, 0), asked("gpu:1")]), [0, 0, 0]);
+    }
 
     #[test]
     fn a_reserved_type_is_safe_from_requests_for_any_type() {
