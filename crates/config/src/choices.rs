@@ -49,6 +49,17 @@ impl KeywordValue for KillSetting {
     ];
 }
 
+/// How the variables of jobs of sbatch and srun name GPUs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum GpuIdSetting {
+    Number,
+    Uuid,
+}
+
+impl KeywordValue for GpuIdSetting {
+    const ALL: &'static [(&'static str, Self)] = &[("number", Self::Number), ("uuid", Self::Uuid)];
+}
+
 impl KeywordValue for dc_model::wire::EnforcedLimits {
     const ALL: &'static [(&'static str, Self)] = &Self::KEYWORDS;
 }

@@ -247,6 +247,8 @@ pub static NODE_MEMORY: ConfigKey<AllOrSizeKind> = reloadable_key(
 );
 pub static NODE_RESOURCES: ConfigKey<ResourcesKind> =
     restart_key("node", "resources", ResourcesKind, GresCounts::NONE);
+pub static NODE_GPU_IDS: ConfigKey<KeywordKind<crate::GpuIdSetting>> =
+    restart_key("node", "gpu_ids", keyword_kind(), crate::GpuIdSetting::Number);
 /// Which resource limits a node enforces. By default dcrun's `--mem` is a limit only on request: jobs written for
 /// release 0.1.0 may use more.
 pub static NODE_ENFORCE: ConfigKey<KeywordKind<EnforcedLimits>> =
@@ -422,6 +424,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &NODE_CPUS,
     &NODE_MEMORY,
     &NODE_RESOURCES,
+    &NODE_GPU_IDS,
     &order::NODE_FEATURES,
     &order::NODE_WEIGHT,
     &NODE_ENFORCE,

@@ -31,7 +31,7 @@ mod suggest;
 mod user_dirs;
 
 pub use choices::{
-    CheckpointStorage, KillSetting, PartnerSetting, RelaySetting, SocketUsers, TopologySetting,
+    CheckpointStorage, GpuIdSetting, KillSetting, PartnerSetting, RelaySetting, SocketUsers, TopologySetting,
 };
 pub use config::{
     CheckpointSettings, ClientSettings, ClusterSettings, EffectiveSetting, SchedulerSettings, SiteConfig,

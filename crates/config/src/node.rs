@@ -1,6 +1,6 @@
 //! The settings of one node: from its own table of `[[nodes]]`, else from `[node]`, else the defaults.
 
-use crate::choices::{KillSetting, PartnerSetting, TopologySetting};
+use crate::choices::{GpuIdSetting, KillSetting, PartnerSetting, TopologySetting};
 use crate::config::EffectiveSetting;
 use crate::endpoint::{HostPort, ServiceEndpoint};
 use crate::key::AnyConfigKey;
@@ -35,6 +35,7 @@ pub(crate) struct NodeTable {
     cpus: Option<Option<CpuSet>>,
     memory: Option<Option<u64>>,
     resources: Option<GresCounts>,
+    gpu_ids: Option<GpuIdSetting>,
     features: Option<Vec<String>>,
     weight: Option<u64>,
     enforce: Option<EnforcedLimits>,
@@ -65,6 +66,7 @@ impl NodeTable {
             cpus: section.take(&keys::NODE_CPUS),
             memory: section.take(&keys::NODE_MEMORY),
             resources: section.take(&keys::NODE_RESOURCES),
+            gpu_ids: section.take(&keys::NODE_GPU_IDS),
             features: section.take(&NODE_FEATURES),
             weight: section.take(&NODE_WEIGHT),
             enforce: section.take(&keys::NODE_ENFORCE),
@@ -105,6 +107,7 @@ impl NodeTable {
         push_if_set(&mut out, &keys::NODE_CPUS, self.cpus.as_ref());
         push_if_set(&mut out, &keys::NODE_MEMORY, self.memory.as_ref());
         push_if_set(&mut out, &keys::NODE_RESOURCES, self.resources.as_ref());
+        push_if_set(&mut out, &keys::NODE_GPU_IDS, self.gpu_ids.as_ref());
         push_if_set(&mut out, &NODE_FEATURES, self.features.as_ref());
         push_if_set(&mut out, &NODE_WEIGHT, self.weight.as_ref());
         push_if_set(&mut out, &keys::NODE_ENFORCE, self.enforce.as_ref());
@@ -156,6 +159,7 @@ pub struct NodeConfigSettings {
     /// The memory that jobs may use, in bytes; `None`: all memory.
     pub memory_bytes: Option<u64>,
     pub resources: GresCounts,
+    pub gpu_ids: GpuIdSetting,
     pub features: Vec<String>,
     pub weight: u64,
     pub enforce: EnforcedLimits,
@@ -219,6 +223,7 @@ impl SiteConfig {
             cpus: said!(cpus).flatten(),
             memory_bytes: said!(memory).flatten(),
             resources: said!(resources).unwrap_or_default(),
+            gpu_ids: said!(gpu_ids).unwrap_or(keys::NODE_GPU_IDS.default_value),
             features: said!(features).unwrap_or_default(),
             weight: said!(weight).unwrap_or_default(),
             enforce: said!(enforce).unwrap_or(keys::NODE_ENFORCE.default_value),
@@ -282,6 +287,7 @@ fn effective_node_settings(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
         cpus: Some(node.cpus.clone()),
         memory: Some(node.memory_bytes),
         resources: Some(node.resources.clone()),
+        gpu_ids: Some(node.gpu_ids),
         features: Some(node.features.clone()),
         weight: Some(node.weight),
         enforce: Some(node.enforce),

@@ -26,7 +26,7 @@ pub(crate) use layouts::WireFormat;
 pub use layouts::sender_version;
 pub use output::{LINE_BYTES_MAX, OutputFrame};
 pub use placement::StarterPlacement;
-pub use resources::{EnforcedLimits, HostGpu, LaunchResources, StarterHost};
+pub use resources::{EnforcedLimits, HostGpu, HostGpuDetails, LaunchResources, ScriptMemory, StarterHost};
 pub use serve::{OutputPosition, StarterAttempt, StarterAttemptPhase, StarterConnectionKind, StarterState};
 pub use streams::{InputContinuation, OutputSink, StreamPlan};
 pub use to_starter::{AttemptLaunch, GangLaunch, OpenMpSetup, StarterHello, ToStarter};

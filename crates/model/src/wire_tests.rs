@@ -175,6 +175,8 @@ fn sample_from_starter_messages() -> Vec<FromStarter> {
         ],
         acked_seq: 4,
         next_seq: 9,
+        is_script: false,
+        is_step: false,
     };
     let least = StarterState {
         attempts: vec![StarterAttempt { cpus: CpuSet::new(), ..known(StarterAttemptPhase::Ended, None) }],

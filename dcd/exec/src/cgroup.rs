@@ -1,11 +1,12 @@
 //! A job's control group: root creates it below the configured one, delegates it to the user, and enters it
 //! before any right is dropped. The starter makes groups of its own in it; none of the job's processes can
-//! leave it.
+//! leave it. A step's group is in that of its script, if that limits memory.
 
 use crate::account::JobUserAccount;
 use crate::config::DcExecConfig;
 use crate::directory::open_beneath;
-use crate::request::DcExecRequest;
+use crate::request::{DcExecRequest, DcExecVerb};
+use crate::script_cgroup::{open_script_cgroup, parse_script_limit, script_cgroup_paths};
 use crate::stage::{DcExecRefusal, Stage};
 use crate::trusted::{self, TrustedFileKind, TrustedOwners};
 use nix::dir::Dir;
@@ -13,20 +14,26 @@ use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
 use nix::sys::statfs::{CGROUP_SUPER_MAGIC, CGROUP2_SUPER_MAGIC, fstatfs};
-use nix::unistd::{Pid, UnlinkatFlags, fchown, read, unlinkat, write};
+use nix::unistd::{Gid, Pid, Uid, UnlinkatFlags, fchown, read, unlinkat, write};
 use std::fs::File;
 use std::io::Read;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
+/// The name of the cgroup v2 subgroup that holds dc's own processes, beside the ranks' subgroups. It is needed because
+/// a v2 group with processes cannot limit its subgroups.
+pub const MAIN_LEAF_CGROUP_NAME: &str = "dc-main";
+pub const SUBTREE_CONTROL_FILE: &str = "cgroup.subtree_control";
+/// How often a step's cgroup is created at most, while others remove the script's for being empty.
+const ENTER_TRIES_MAX: usize = 8;
 /// The files of a delegated cgroup that the user must be able to write to create cgroups below it.
-const DELEGATED_CGROUP_FILES: [&str; 3] = ["cgroup.procs", "cgroup.threads", "cgroup.subtree_control"];
+const DELEGATED_CGROUP_FILES: [&str; 3] = ["cgroup.procs", "cgroup.threads", SUBTREE_CONTROL_FILE];
 /// Maximum depth of nested cgroups below a job's that are listed or removed.
 const CGROUP_DEPTH_MAX: usize = 32;
 
 /// The opened parent of all jobs' cgroups in one hierarchy.
 #[derive(Debug)]
 pub struct JobCgroupParent {
-    fd: OwnedFd,
+    pub fd: OwnedFd,
     pub is_v2: bool,
 }
 
@@ -56,74 +63,133 @@ impl JobCgroupParent {
     /// # Errors
     /// When the cgroup cannot be created, delegated or entered, or is another user's.
     pub fn enter(&self, request: &DcExecRequest, user: &JobUserAccount) -> Result<(), DcExecRefusal> {
+        let attempt = || self.try_enter(request, user);
+        let tries = if request.name.is_empty() { 1 } else { ENTER_TRIES_MAX };
+        (1..tries).fold(attempt(), |result, _| result.or_else(|_| attempt()))
+    }
+
+    fn try_enter(&self, request: &DcExecRequest, user: &JobUserAccount) -> Result<(), DcExecRefusal> {
         let name = cgroup_name(request);
         let refusal = |what: &str| DcExecRefusal::from_errno(Stage::Cgroup, format!("cannot {what} {name}"));
-        // A dead starter may have created child cgroups, and a v2 cgroup with children takes no process.
-        let is_empty = |group: OwnedFd| {
-            read_cgroup_file(&group, "cgroup.events").is_ok_and(|text| text.starts_with(b"populated 0"))
-        };
-        if self.find(request)?.is_some_and(is_empty) {
-            self.remove(request)?;
+        if request.verb == DcExecVerb::Sweep
+            && let Some(group) = self.find(request)?
+        {
+            return write_cgroup_file(&group, "cgroup.procs", "0").map_err(refusal("enter"));
         }
-        match mkdirat(&self.fd, name.as_str(), Mode::from_bits_truncate(0o755)) {
-            Ok(()) | Err(Errno::EEXIST) => {}
-            Err(errno) => return Err(refusal("make")(errno)),
-        }
-        let group = open_beneath(self.fd.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY)
-            .map_err(refusal("open"))?;
-        let owner = fstat(&group).map_err(refusal("look at"))?.st_uid;
-        if owner != 0 && owner != user.uid.as_raw() {
-            return Err(DcExecRefusal::by_policy(Stage::Cgroup, format!("{name} belongs to user {owner}")));
-        }
-        fchmod(&group, Mode::from_bits_truncate(0o755)).map_err(refusal("chmod"))?;
-        fchown(&group, Some(user.uid), Some(user.gid)).map_err(refusal("delegate"))?;
-        for file in DELEGATED_CGROUP_FILES {
-            match open_beneath(group.as_fd(), file, OFlag::O_WRONLY) {
-                Ok(file) => fchown(&file, Some(user.uid), Some(user.gid)).map_err(refusal("delegate"))?,
-                // Some kernels lack some of these files.
-                Err(Errno::ENOENT) => {}
-                Err(errno) => return Err(refusal("delegate")(errno)),
+        let script = parse_script_limit(&request.name).map(|it| open_script_cgroup(self, it, request.uid));
+        let script = script.transpose().map_err(refusal("make the script's group for"))?.flatten();
+        let within = script.as_ref().unwrap_or(&self.fd);
+        if let Ok(old) = open_cgroup(within, &name) {
+            let owner = fstat(&old).map_err(refusal("look at"))?.st_uid;
+            if owner != 0 && owner != request.uid {
+                return Err(DcExecRefusal::by_policy(
+                    Stage::Cgroup,
+                    format!("{name} belongs to user {owner}"),
+                ));
+            }
+            // A dead starter may have created child cgroups, and a v2 cgroup with children takes no process.
+            if read_cgroup_file(&old, "cgroup.events").is_ok_and(|text| text.starts_with(b"populated 0")) {
+                remove_child_cgroups(old, 0)
+                    .and_then(|()| remove_cgroup_dir(within.as_fd(), name.as_str()))
+                    .map_err(refusal("renew"))?;
             }
         }
+        let group = self.create(within, &name, request.uid).map_err(refusal("make"))?;
+        delegate_cgroup(&group, &[], user.uid, Some(user.gid)).map_err(refusal("delegate"))?;
+        match write_cgroup_file(&group, "cgroup.procs", "0") {
+            // A step of an earlier starter is still there.
+            Err(Errno::EBUSY) => {
+                write_cgroup_file(&group, &format!("{MAIN_LEAF_CGROUP_NAME}/cgroup.procs"), "0")
+            }
+            entered => entered,
+        }
+        .map_err(refusal("enter"))
+    }
+
+    /// Creates and opens a cgroup. One that exists must belong to root or to `uid`.
+    pub fn create(&self, within: &OwnedFd, name: &str, uid: u32) -> nix::Result<OwnedFd> {
+        match mkdirat(within, name, Mode::from_bits_truncate(0o755)) {
+            Ok(()) | Err(Errno::EEXIST) => {}
+            Err(errno) => return Err(errno),
+        }
+        let group = open_cgroup(within, name)?;
+        if ![0, uid].contains(&fstat(&group)?.st_uid) {
+            return Err(Errno::EPERM);
+        }
+        fchmod(&group, Mode::from_bits_truncate(0o755))?;
         // A new cpuset of version 1 has no CPUs and no memory.
         for file in ["cpuset.cpus", "cpuset.mems"].into_iter().filter(|_| !self.is_v2) {
-            let copied = read_cgroup_file(&self.fd, file)
-                .and_then(|all| write(open_beneath(group.as_fd(), file, OFlag::O_WRONLY)?, &all));
-            match copied {
-                Ok(_) | Err(Errno::ENOENT) => {}
-                Err(errno) => return Err(refusal("set up")(errno)),
+            match read_cgroup_file(within, file).and_then(|all| write_cgroup_file(&group, file, all)) {
+                Ok(()) | Err(Errno::ENOENT) => {}
+                Err(errno) => return Err(errno),
             }
         }
-        let processes =
-            open_beneath(group.as_fd(), "cgroup.procs", OFlag::O_WRONLY).map_err(refusal("enter"))?;
-        write(&processes, b"0").map(drop).map_err(refusal("enter"))
+        Ok(group)
     }
 
     /// Opens the job's cgroup, if there is one and it belongs to the job's user.
     pub fn find(&self, request: &DcExecRequest) -> Result<Option<OwnedFd>, DcExecRefusal> {
-        let name = cgroup_name(request);
-        let refusal = |what: &str| DcExecRefusal::from_errno(Stage::Cgroup, format!("cannot {what} {name}"));
-        match open_beneath(self.fd.as_fd(), name.as_str(), OFlag::O_RDONLY | OFlag::O_DIRECTORY) {
-            Ok(group) => {
-                let owner = fstat(&group).map_err(refusal("look at"))?.st_uid;
-                Ok((owner == request.uid).then_some(group))
-            }
-            Err(Errno::ENOENT) => Ok(None),
-            Err(errno) => Err(refusal("open")(errno)),
-        }
+        Ok(self.locate(request)?.map(|(_, group)| group))
     }
 
-    /// Removes the job's cgroup, in which nothing may run any more.
-    pub fn remove(&self, request: &DcExecRequest) -> Result<(), DcExecRefusal> {
-        let Some(group) = self.find(request)? else { return Ok(()) };
+    /// Like [`Self::find`], with the cgroup's path below this parent.
+    fn locate(&self, request: &DcExecRequest) -> Result<Option<(String, OwnedFd)>, DcExecRefusal> {
         let name = cgroup_name(request);
-        let all =
-            remove_child_cgroups(group, 0).and_then(|()| remove_cgroup_dir(self.fd.as_fd(), name.as_str()));
-        all.map_err(DcExecRefusal::from_errno(
-            Stage::Cgroup,
-            format!("cannot remove {name}: what runs in it must end first"),
-        ))
+        let open = |path: &str| open_owned_cgroup(&self.fd, path, request.uid);
+        if let Some(group) =
+            open(&name).map_err(DcExecRefusal::from_errno(Stage::Cgroup, format!("cannot open {name}")))?
+        {
+            return Ok(Some((name, group)));
+        }
+        let mut paths =
+            script_cgroup_paths(&self.fd, request.uid).into_iter().map(|it| format!("{it}/{name}"));
+        Ok(paths.find_map(|path| open(&path).ok()?.map(|group| (path, group))))
     }
+
+    /// Removes the job's cgroup, in which nothing may run any more, and a script's cgroup that is empty then.
+    pub fn remove(&self, request: &DcExecRequest) -> Result<(), DcExecRefusal> {
+        while let Some((path, group)) = self.locate(request)? {
+            let all = remove_child_cgroups(group, 0)
+                .and_then(|()| remove_cgroup_dir(self.fd.as_fd(), path.as_str()));
+            all.map_err(DcExecRefusal::from_errno(
+                Stage::Cgroup,
+                format!("cannot remove {path}: what runs in it must end first"),
+            ))?;
+            let Some((script, _)) = path.rsplit_once('/') else { break };
+            let _ = remove_cgroup_dir(self.fd.as_fd(), script);
+        }
+        Ok(())
+    }
+}
+
+/// Lets a user make cgroups below this one, and write `more_files`.
+pub fn delegate_cgroup(group: &OwnedFd, more_files: &[&str], uid: Uid, gid: Option<Gid>) -> nix::Result<()> {
+    fchown(group, Some(uid), gid)?;
+    for file in DELEGATED_CGROUP_FILES.iter().chain(more_files) {
+        match open_beneath(group.as_fd(), *file, OFlag::O_WRONLY) {
+            // Some kernels lack some of these files.
+            Err(Errno::ENOENT) => {}
+            file => fchown(&file?, Some(uid), gid)?,
+        }
+    }
+    Ok(())
+}
+
+pub fn open_cgroup(within: &OwnedFd, path: &str) -> nix::Result<OwnedFd> {
+    open_beneath(within.as_fd(), path, OFlag::O_RDONLY | OFlag::O_DIRECTORY)
+}
+
+/// Opens a cgroup, if it exists and belongs to this user.
+pub fn open_owned_cgroup(within: &OwnedFd, path: &str, uid: u32) -> nix::Result<Option<OwnedFd>> {
+    match open_cgroup(within, path) {
+        Ok(group) => Ok((fstat(&group)?.st_uid == uid).then_some(group)),
+        Err(Errno::ENOENT) => Ok(None),
+        Err(errno) => Err(errno),
+    }
+}
+
+pub fn write_cgroup_file(group: &OwnedFd, file: &str, value: impl AsRef<[u8]>) -> nix::Result<()> {
+    write(open_beneath(group.as_fd(), file, OFlag::O_WRONLY)?, value.as_ref()).map(drop)
 }
 
 /// Lists the processes of a cgroup, and of all cgroups below it.
@@ -151,7 +217,7 @@ pub fn cgroup_processes(group: &OwnedFd, depth: usize) -> nix::Result<Vec<Pid>> 
 }
 
 /// Reads a short control file of a cgroup.
-fn read_cgroup_file(group: &OwnedFd, file: &str) -> nix::Result<Vec<u8>> {
+pub fn read_cgroup_file(group: &OwnedFd, file: &str) -> nix::Result<Vec<u8>> {
     let mut bytes = vec![0; 1 << 16];
     let count = read(open_beneath(group.as_fd(), file, OFlag::O_RDONLY)?, &mut bytes)?;
     bytes.truncate(count);

@@ -1,15 +1,12 @@
 //! Keeps the processes of a control group from opening character devices: GPUs that belong to other jobs.
 
-use crate::cgroup::JobCgroupParent;
+use crate::cgroup::{JobCgroupParent, delegate_cgroup, read_cgroup_file, write_cgroup_file};
 use crate::config::DcExecConfig;
-use crate::directory::open_beneath;
 use crate::request::DcExecRequest;
+use crate::script_cgroup::split_script_cgroup;
 use crate::stage::{DcExecRefusal, Stage};
 use crate::syscalls::{BpfCommand, bpf, bpf_fd};
-use nix::errno::Errno;
-use nix::fcntl::OFlag;
-use nix::unistd::write;
-use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 
 const PROG_TYPE_CGROUP_DEVICE: u32 = 15;
 const ATTACH_CGROUP_DEVICE: u32 = 6;
@@ -18,6 +15,9 @@ const ALLOW_MULTI: u32 = 2;
 const DEVICE_CHAR: i32 = 2;
 /// The maximum number of BPF programs of one type on a cgroup.
 const BPF_PROGRAMS_MAX: usize = 64;
+/// The files with which a starter limits the memory of a task.
+const MEMORY_LIMIT_FILES: [&str; 4] =
+    ["memory.max", "memory.swap.max", "memory.limit_in_bytes", "memory.memsw.limit_in_bytes"];
 
 /// A character device, and whether a job may open it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -48,36 +48,46 @@ impl DeviceAccess {
     }
 }
 
-/// Sets a job's access to the request's devices. Does nothing without a configured cgroup that supports it.
+/// Parses `[GROUP/]LIST` in a request, where GROUP is that of one task of an array.
+pub fn parse_device_request(text: &str) -> Option<(Option<&str>, Vec<DeviceAccess>)> {
+    let (task, list) = split_script_cgroup(text).unzip();
+    Some((task, DeviceAccess::parse_list(list.unwrap_or(text))?))
+}
+
+/// Sets the access of a job to the request's devices, or creates the cgroup of one of its tasks with that access.
 pub fn restrict_devices(
     config: &DcExecConfig,
     request: &DcExecRequest,
     caller: u32,
 ) -> Result<(), DcExecRefusal> {
-    let list = DeviceAccess::parse_list(&request.name).unwrap_or_default();
-    for groups in JobCgroupParent::open(config, caller)? {
-        let Some(group) = groups.find(request)? else { continue };
-        let done = if groups.is_v2 {
-            let denied: Vec<_> =
-                list.iter().filter(|it| !it.is_allowed).map(|it| (it.major, it.minor)).collect();
-            deny_devices(group.as_fd(), &denied)
-        } else {
-            list.iter().try_for_each(|access| write_v1_device_rule(group.as_fd(), *access))
-        };
-        done.map_err(DcExecRefusal::from_errno(Stage::Cgroup, "cannot restrict devices"))?;
+    let (task, list) = parse_device_request(&request.name).unwrap_or_default();
+    let failed = || DcExecRefusal::from_errno(Stage::Cgroup, "cannot restrict devices");
+    let mut result = Err(DcExecRefusal::by_policy(
+        Stage::Cgroup,
+        "the job has none for devices: check cgroup or cgroups_v1 in exec.conf",
+    ));
+    let parents = JobCgroupParent::open(config, caller)?;
+    for parent in parents.iter().filter(|it| it.is_v2 || read_cgroup_file(&it.fd, "devices.list").is_ok()) {
+        let Some(mut group) = parent.find(request)? else { continue };
+        if let Some(task) = task {
+            group = parent.create(&group, task, request.uid).map_err(failed())?;
+            delegate_cgroup(&group, &MEMORY_LIMIT_FILES, request.uid.into(), None).map_err(failed())?;
+        }
+        // One hierarchy is enough to deny a device.
+        result = result.or(set_device_access(&group, parent.is_v2, &list).map_err(failed()));
     }
-    Ok(())
+    result
 }
 
-/// Writes a device rule for cgroup v1, where only one hierarchy has these files.
-fn write_v1_device_rule(
-    group: BorrowedFd<'_>,
-    DeviceAccess { is_allowed, major, minor }: DeviceAccess,
-) -> nix::Result<()> {
-    match open_beneath(group, if is_allowed { "devices.allow" } else { "devices.deny" }, OFlag::O_WRONLY) {
-        Err(Errno::ENOENT) => Ok(()),
-        file => write(file?, format!("c {major}:{minor} rwm").as_bytes()).map(drop),
+fn set_device_access(group: &OwnedFd, is_v2: bool, list: &[DeviceAccess]) -> nix::Result<()> {
+    if is_v2 {
+        let denied: Vec<_> = list.iter().filter(|it| !it.is_allowed).map(|it| (it.major, it.minor)).collect();
+        return deny_devices(group.as_fd(), &denied);
     }
+    list.iter().try_for_each(|DeviceAccess { is_allowed, major, minor }| {
+        let file = if *is_allowed { "devices.allow" } else { "devices.deny" };
+        write_cgroup_file(group, file, format!("c {major}:{minor} rwm"))
+    })
 }
 
 /// Denies exactly these devices, by major and minor number, to a cgroup of version 2 and all below it. Needs root.

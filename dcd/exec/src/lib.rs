@@ -18,6 +18,7 @@ mod pass_fd;
 mod remove;
 mod reply;
 mod request;
+mod script_cgroup;
 mod stage;
 mod start;
 mod syscalls;
@@ -26,6 +27,7 @@ mod user;
 
 pub mod program;
 
+pub use cgroup::MAIN_LEAF_CGROUP_NAME;
 pub use client::DcExecReplyError;
 pub use config::{
     CONFIG_BYTES_MAX, CONFIG_PATH, DcExecConfig, DcExecConfigError, NameOrId, StarterResourceLimit,
@@ -35,4 +37,5 @@ pub use directory::open_beneath;
 pub use invoke::{DcExecCall, DcExecOutcome};
 pub use reply::{DcExecReply, DcExecReplyStatus, REPLY_BYTES};
 pub use request::{DcExecRequest, DcExecRequestError, DcExecVerb, NAME_BYTES_MAX, REQUEST_BYTES};
+pub use script_cgroup::{SCRIPT_CGROUP_SUFFIX, set_memory_limit};
 pub use stage::{DcExecRefusal, Stage};

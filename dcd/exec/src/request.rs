@@ -1,4 +1,4 @@
-//! The request: one record of a fixed layout, followed by a name for two verbs. It is canonical: each meaning
+//! The request: one record of a fixed layout, followed by a name for three verbs. It is canonical: each meaning
 //! has one encoding, and no bytes may follow.
 //!
 //! ```text
@@ -10,7 +10,7 @@
 //!    12  u32      signal (kill), else 0
 //!    16  16 bytes uuid of the job
 //!    32  32 bytes digest of the job record (start), else 0
-//!    64  u32      length of the name (open, devices), else 0
+//!    64  u32      length of the name (start, open, devices), else 0
 //!    68  u32      first lease in milliseconds (start; 0: the starter's own), else 0
 //!    72  ...      the name
 //! ```
@@ -19,7 +19,8 @@ use std::fmt;
 
 /// The size of the fixed part of a request to dc-exec, which the name follows.
 pub const REQUEST_BYTES: usize = 72;
-pub const NAME_BYTES_MAX: usize = 160;
+pub const NAME_BYTES_MAX: usize = 4000;
+const FILE_NAME_BYTES_MAX: usize = 160;
 const PATH_COMPONENTS_MAX: usize = 4;
 pub(crate) const REQUEST_MAGIC: &[u8; 4] = b"DCXR";
 pub(crate) const REQUEST_VERSION: u16 = 1;
@@ -77,7 +78,7 @@ pub struct DcExecRequest {
     /// For start: how long the starter waits for its first lease; 0 means the starter's default.
     pub first_lease_ms: u32,
     /// For `open`, the file's path below the job's directory; for `devices`, the list of allowed and denied devices;
-    /// else empty.
+    /// for the `start` of a step, its script's control group and memory; else empty.
     pub name: String,
 }
 
@@ -157,7 +158,8 @@ impl DcExecRequest {
         let name = std::str::from_utf8(name).map_err(|_| DcExecRequestError::Name)?;
         let name_belongs = match verb {
             DcExecVerb::Open => is_valid_file_name(name),
-            DcExecVerb::Devices => crate::DeviceAccess::parse_list(name).is_some(),
+            DcExecVerb::Devices => crate::devices::parse_device_request(name).is_some(),
+            DcExecVerb::Start => name.is_empty() || crate::script_cgroup::parse_script_limit(name).is_some(),
             _ => name.is_empty(),
         };
         if !name_belongs {
@@ -197,13 +199,15 @@ fn is_allowed_signal(signal: i32) -> bool {
 
 /// Whether a name has one to four components of letters, digits, dots, underscores and hyphens, none starting with a
 /// dot or a hyphen.
-fn is_valid_file_name(name: &str) -> bool {
+pub(crate) fn is_valid_file_name(name: &str) -> bool {
     let is_part = |part: &str| {
         !part.is_empty()
             && !part.starts_with(['.', '-'])
             && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
     };
-    name.split('/').count() <= PATH_COMPONENTS_MAX && name.split('/').all(is_part)
+    name.len() <= FILE_NAME_BYTES_MAX
+        && name.split('/').count() <= PATH_COMPONENTS_MAX
+        && name.split('/').all(is_part)
 }
 
 #[cfg(test)]

@@ -67,6 +67,20 @@ fn fields_of_other_verbs_are_rejected() {
 }
 
 #[test]
+fn only_the_group_of_a_script_can_be_named() {
+    for (verb, rest) in [(DcExecVerb::Start, "4096"), (DcExecVerb::Devices, "+1:7")] {
+        let is_valid = |name: String| {
+            DcExecRequest::decode(&DcExecRequest { name, ..DcExecRequest::new(verb, 1, [1; 16]) }.encode())
+                .is_ok()
+        };
+        assert!(is_valid(format!("dc-a.0.script/{rest}")));
+        for group in ["/", "../", "dc-a/", "a.script/", "dc-a.script/../", "dc-a.script/0", "dc- .script/"] {
+            assert!(!is_valid(format!("{group}{rest}")), "{group}");
+        }
+    }
+}
+
+#[test]
 fn file_names_cannot_escape_job_directory() {
     let good = ["a", "result/00000001-a000001.result", "ckpt/00000001/a000001-s00000000000000000002.ckpt"];
     for name in good {

@@ -1,7 +1,7 @@
 //! The event loop: what it waits for, and how it handles each event.
 
 use super::uplink::UplinkEvent;
-use super::{NodeDaemon, NodeSystem, WorkerMessage, clock, job_setup, system};
+use super::{NodeDaemon, NodeSystem, WorkerMessage, clock, job_setup};
 use dc_model::JobUuid;
 use dc_model::cluster::node::FromNode;
 use nix::errno::Errno;
@@ -79,6 +79,7 @@ impl NodeDaemon {
             self.system.uplink.deadline_ns(),
             self.agent.deadline_ns(&self.system),
             self.system.health_check_due_ns(),
+            self.system.hardware.scan_due_ns(),
         ];
         let deadline = deadlines.into_iter().flatten().min();
         let mut who = vec![NodePollSource::Signals, NodePollSource::WorkerPool];
@@ -135,8 +136,12 @@ impl NodeDaemon {
                 UplinkEvent::Up(who) => {
                     debug!(%who, "connected to dcsched");
                     agent.on_link_up(now);
-                    let mut register =
-                        system.facts.registration_message(&system.settings, &system.address, &system.state);
+                    let mut register = system.facts.registration_message(
+                        &system.settings,
+                        &system.hardware,
+                        &system.address,
+                        &system.state,
+                    );
                     register.keys_digest =
                         system.identities.as_ref().map(|own| own.trust.digest()).unwrap_or_default();
                     agent.send(system, &FromNode::Register(Box::new(register)), now);
@@ -159,6 +164,9 @@ impl NodeDaemon {
         }
         self.on_uplink_events(events, now);
         self.system.maybe_check_health(now);
+        if let Some(scan) = self.system.hardware.take_due_scan(now) {
+            self.system.workers.start_on_own_thread(move || WorkerMessage::GpusScanned(scan.run()));
+        }
         self.agent.on_time(&mut self.system, now);
     }
 
@@ -193,14 +201,19 @@ impl NodeDaemon {
                     self.agent.notify_job_user(&mut self.system, job, text, now)
                 }
                 WorkerMessage::StarterConnected { job, reached } => {
-                    let host = &self.system.facts.inventory.host;
-                    let gate =
-                        self.agent.jobs.get(&job).and_then(|job| job.job_dir().gpu_access_controller(host));
-                    let reached =
-                        reached.map(|socket| system::starter_control_client(socket).with_gpu_access(gate));
+                    let job_dir = self.agent.jobs.get(&job).map(|job| job.job_dir());
+                    let reached = reached.map(|socket| self.system.starter_control_client(socket, job_dir));
                     self.agent.on_starter_connected(&mut self.system, job, reached, now);
                 }
                 WorkerMessage::EphemeralEvent => {}
+                WorkerMessage::GpusScanned(scan) => {
+                    if self.system.hardware.on_scanned(scan, &self.system.settings, now)
+                        && self.system.uplink.is_up()
+                    {
+                        let why = "reconnecting to report this node's changed GPUs".to_owned();
+                        self.agent.disconnect(&mut self.system, why, now);
+                    }
+                }
                 WorkerMessage::FromPeerPort(ask) => self.on_peer_port_event(ask),
                 WorkerMessage::HookEnded(purpose, ended) => self.on_hook_ended(purpose, ended, now),
                 WorkerMessage::SchedulerSearched(searched) => {

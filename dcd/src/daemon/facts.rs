@@ -2,14 +2,15 @@
 //! heartbeat.
 
 use super::clock::boottime_ns;
+use super::hardware::NodeHardware;
 use super::settings::NodeSettings;
 use super::state_dir::NodeStateDir;
 use dc_host::abilities::HostCapabilities;
 use dc_host::cgroup::parents;
-use dc_host::devices::{self, DeviceInventory};
 use dc_host::topology::DiscoveredTopology;
 use dc_model::CpuSet;
 use dc_model::cluster::node::{CgroupLimitSupport, NodeIncarnation, NodeRegisterMessage};
+use dc_model::wire::EnforcedLimits;
 use std::collections::BTreeSet;
 use std::fs;
 
@@ -19,7 +20,7 @@ pub struct NodeHostFacts {
     discovered: DiscoveredTopology,
     incarnation: NodeIncarnation,
     abilities: HostCapabilities,
-    pub inventory: DeviceInventory,
+    pub enforced: EnforcedLimits,
 }
 
 /// The kernel's boot ID cannot be read.
@@ -36,10 +37,8 @@ impl NodeHostFacts {
         state: &NodeStateDir,
         settings: &NodeSettings,
     ) -> Result<Self, BootIdError> {
-        let mut inventory = devices::discover_devices(&settings.resources);
-        inventory.host.enforced = parents::enforceable_on_node(settings.enforce, settings.exec.is_some());
         Ok(Self {
-            inventory,
+            enforced: parents::enforceable_on_node(settings.enforce, settings.exec.is_some()),
             discovered,
             incarnation: NodeIncarnation {
                 boot_id: boot_id()?,
@@ -67,6 +66,7 @@ impl NodeHostFacts {
     pub fn registration_message(
         &self,
         settings: &NodeSettings,
+        hardware: &NodeHardware,
         address: &str,
         state: &NodeStateDir,
     ) -> NodeRegisterMessage {
@@ -76,7 +76,7 @@ impl NodeHostFacts {
         let threads_per_core = topology.cores.iter().map(|core| core.cpus.len()).max().unwrap_or(1).max(1);
         let packages: BTreeSet<u32> = topology.cores.iter().map(|core| core.package).collect();
         let number = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
-        let enforced = self.inventory.host.enforced;
+        let enforced = self.enforced;
         NodeRegisterMessage {
             name: settings.name.clone(),
             incarnation: self.incarnation,
@@ -100,7 +100,8 @@ impl NodeHostFacts {
                 cpuset: enforced.cores,
                 scripts: enforced.scripts,
             },
-            devices: self.inventory.devices.clone(),
+            devices: hardware.inventory.devices.clone(),
+            missing_hardware: hardware.missing(settings, &self.discovered.topology).unwrap_or_default(),
             load_centi: load_average_hundredths(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             keys_digest: [0; 32],

@@ -56,6 +56,7 @@ pub struct JobOpenParams {
     pub own_spool: Option<PathBuf>,
     /// Whether ranks are bound to their CPUs.
     pub binds: bool,
+    pub script_memory: Option<dc_model::wire::ScriptMemory>,
 }
 
 /// Creates the job's directory with its record, and starts a starter there. Returns the number of the job's
@@ -191,7 +192,7 @@ fn ensure_other_users_starter(
     let first_lease = FIRST_LEASE_TIMEOUT + Duration::from_secs(bytes / FILE_BYTES_PER_SECOND);
     let begun = match params
         .job_dir
-        .start_as_user(first_lease)
+        .start_as_user(first_lease, params.script_memory)
         .map(|started| accept_rival_starter(params, started))
     {
         Some(Ok(())) => {

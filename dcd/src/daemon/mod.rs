@@ -11,6 +11,7 @@ pub mod ephemeral;
 mod error;
 mod event_loop;
 mod facts;
+mod hardware;
 mod hook_process;
 mod hooks;
 mod job_files;
@@ -70,6 +71,7 @@ enum WorkerMessage {
         reached: Result<OwnedFd, StarterConnectError>,
     },
     FromPeerPort(PeerPortEvent),
+    GpusScanned(Box<hardware::GpuScan>),
     /// A hook has ended; an error is the reason to drain the node.
     HookEnded(hooks::HookKind, Result<(), String>),
     /// The search for checkpoints on other nodes has finished.
@@ -108,6 +110,7 @@ struct NodeSystem {
     settings: NodeSettings,
     state: NodeStateDir,
     facts: NodeHostFacts,
+    hardware: hardware::NodeHardware,
     starter: PathBuf,
     /// dc-exec, which acts for other users' jobs where this process has no permission.
     exec: Option<DcExecClient>,
@@ -186,6 +189,7 @@ impl NodeDaemon {
             settings,
             state,
             facts,
+            hardware: hardware::NodeHardware::default(),
             starter,
             exec,
             identities,
@@ -214,6 +218,8 @@ impl NodeDaemon {
                 |source| NodeDaemonError::Jobs { path: job_setup::escaped(system.state.jobs_dir()), source },
             )?;
         job_setup::remove_stale_starter_numbers(&system.state.starter_numbers_dir(), system.state.jobs_dir());
+        let has_jobs = found.iter().any(|it| it.liveness == StarterLiveness::Alive);
+        system.hardware = hardware::NodeHardware::discover(&system.settings, has_jobs, clock::boottime_ns());
         let now = clock::boottime_ns();
         for client::DiscoveredJobDir { job, job_dir, liveness } in found {
             system.copies.on_job_inherited(&job_dir, liveness == StarterLiveness::Alive);

@@ -46,6 +46,7 @@ impl NodeDaemon {
 
     pub(super) fn reload(&mut self, now: u64) {
         self.reload_peers(now);
+        self.system.hardware.scan_at_once();
         let Some(configured) = &mut self.reloadable_config else { return };
         let node = match (configured.read)() {
             Ok(node) => node,

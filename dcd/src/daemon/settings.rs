@@ -1,11 +1,11 @@
 //! dcd's settings, from the node part of dc.toml.
 
 use dc_config::{
-    CheckpointSettings, CheckpointStorage, KillSetting, NodeConfigSettings, NodeHookSettings, PartnerSetting,
-    ServiceEndpoint,
+    CheckpointSettings, CheckpointStorage, GpuIdSetting, KillSetting, NodeConfigSettings, NodeHookSettings,
+    PartnerSetting, ServiceEndpoint,
 };
-use dc_model::GresCounts;
 use dc_model::wire::EnforcedLimits;
+use dc_model::{CpuSet, GresCounts};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -42,6 +42,11 @@ pub struct NodeSettings {
     /// Memory limit for all ranks together, in bytes; 0: all of the node's.
     pub memory_max_bytes: u64,
     pub resources: GresCounts,
+    pub gpu_ids: GpuIdSetting,
+    /// The CPUs that dc.toml names.
+    pub cpus: CpuSet,
+    /// Whether the node is borrowed, with the hardware that its owner gives it.
+    pub is_ephemeral: bool,
     pub enforce: EnforcedLimits,
     /// How ranks are to be killed.
     pub kill: KillSetting,
@@ -79,6 +84,9 @@ impl NodeSettings {
             speed_permille: 0,
             memory_max_bytes: 0,
             resources: GresCounts::NONE,
+            gpu_ids: GpuIdSetting::Number,
+            cpus: CpuSet::new(),
+            is_ephemeral: false,
             enforce: EnforcedLimits::default(),
             kill: KillSetting::Auto,
             checkpoint_storage: CheckpointStorage::PartnerSetting,
@@ -111,6 +119,8 @@ impl NodeSettings {
             speed_permille: node.speed_permille,
             memory_max_bytes: node.memory_bytes.unwrap_or(0),
             resources: node.resources.clone(),
+            gpu_ids: node.gpu_ids,
+            cpus: node.cpus.clone().unwrap_or_default(),
             enforce: EnforcedLimits { cores: node.enforce.cores && !is_synthetic, ..node.enforce },
             kill: node.kill,
             partner: node.partner.clone(),

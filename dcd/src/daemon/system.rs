@@ -5,7 +5,7 @@ use super::{NodeSystem, WorkerMessage, facts, job_files, job_setup};
 use dc_model::JobUuid;
 use dc_model::cluster::files::JobFile;
 use dc_model::cluster::node::{FromNode, ToNode};
-use dc_model::wire::{FromStarter, MpiFence, StarterHello, ToStarter};
+use dc_model::wire::{FromStarter, MpiFence, ScriptMemory, StarterHello, StarterHost, ToStarter};
 use dc_net::PeersChange;
 use dc_starter::client;
 use dc_starter::client::{
@@ -27,6 +27,7 @@ pub struct PreparedNodeJob {
     own_spool: Option<PathBuf>,
     /// Files that the job needs on this node.
     files: Vec<JobFile>,
+    script_memory: Option<ScriptMemory>,
 }
 
 impl StarterChannel for StarterControlClient {
@@ -43,10 +44,21 @@ impl StarterChannel for StarterControlClient {
     }
 }
 
-/// Wraps a socket as a control connection to a starter, on which the starter repeats every report that dcsched has not
-/// acknowledged.
-pub fn starter_control_client(socket: std::os::fd::OwnedFd) -> StarterControlClient {
-    StarterControlClient::from_socket(socket, None)
+impl NodeSystem {
+    fn starter_host(&self) -> StarterHost {
+        StarterHost { enforced: self.facts.enforced, ..self.hardware.inventory.host.clone() }
+    }
+
+    /// Wraps a socket as a control connection to a starter, on which the starter repeats every report that dcsched has
+    /// not acknowledged.
+    pub(super) fn starter_control_client(
+        &self,
+        socket: std::os::fd::OwnedFd,
+        job_dir: Option<&NodeJobDir>,
+    ) -> StarterControlClient {
+        let gpus = job_dir.and_then(|job_dir| job_dir.gpu_access_controller(self.starter_host()));
+        StarterControlClient::from_socket(socket, None).with_gpu_access(gpus)
+    }
 }
 
 impl AgentHost for NodeSystem {
@@ -97,13 +109,14 @@ impl AgentHost for NodeSystem {
         if hello.options.resumed_job.is_some() {
             self.deferred_launches.resumed.insert(uuid);
         }
-        let asked = std::mem::replace(&mut hello.host, self.facts.inventory.host.clone());
+        let asked = std::mem::replace(&mut hello.host, self.starter_host());
         hello.host.enforced.memory |= asked.enforced.memory;
         hello.host.is_script = asked.is_script;
         hello.host.linger_ms = asked.linger_ms;
         if hello.host.enforced.scripts {
             hello.host.enforced.memory |= asked.enforced.scripts;
             hello.host.step_bytes = asked.step_bytes;
+            hello.host.script_memory = asked.script_memory;
         }
         let own_spool = (!hello.spool.is_empty()).then(|| PathBuf::from(OsStr::from_bytes(&hello.spool)));
         if own_spool.is_none() {
@@ -112,7 +125,7 @@ impl AgentHost for NodeSystem {
             hello.spool = spool.as_os_str().as_bytes().to_vec();
         }
         let files = job_files::localize_broadcast_paths(hello, &self.state.job_dir(uuid));
-        Ok(PreparedNodeJob { id, uid, record, own_spool, files })
+        Ok(PreparedNodeJob { id, uid, record, own_spool, files, script_memory: hello.host.script_memory })
     }
 
     fn open(&mut self, uuid: JobUuid, open: PreparedNodeJob, number: u64) -> NodeJobDir {
@@ -131,6 +144,7 @@ impl AgentHost for NodeSystem {
             binds: !self.settings.synthetic,
             shared: self.shared_dir().filter(|_| open.own_spool.is_none()),
             own_spool: open.own_spool,
+            script_memory: open.script_memory,
         };
         // A job's own directory is shared by all nodes, and needs no copies.
         let copies = opening.own_spool.is_none().then(|| self.copies.clone());
@@ -156,7 +170,7 @@ impl AgentHost for NodeSystem {
         job_dir: NodeJobDir,
     ) -> Option<Result<StarterControlClient, StarterConnectError>> {
         if !job_dir.belongs_to_other_user() {
-            return Some(job_dir.connect().map(starter_control_client));
+            return Some(job_dir.connect().map(|socket| self.starter_control_client(socket, Some(&job_dir))));
         }
         self.workers.start(move || WorkerMessage::StarterConnected {
             job: job_dir.job(),

@@ -315,11 +315,13 @@ impl Daemon {
             view.resource_request().allocation.and_then(|id| self.core.job(id)).filter(|it| it.is_script());
         let memory = match script.filter(|script| script.job().is_some()) {
             Some(script) => {
-                let limits = [
-                    self.core.script_memory_limit(script.id, view.resource_request().parent_task(), node),
-                    view.resource_request().step.as_ref().map_or(0, |step| step.mem_bytes),
-                ];
-                ScriptMemoryLimit::OfParent(limits.into_iter().filter(|bytes| *bytes > 0).min().unwrap_or(0))
+                let task = view.resource_request().parent_task();
+                let bytes = self.core.script_memory_limit(script.id, task, node);
+                let own = view.resource_request().step.as_ref().map_or(0, |step| step.mem_bytes);
+                ScriptMemoryLimit::OfParent(
+                    dc_model::wire::ScriptMemory { script: script.uuid(), task, bytes },
+                    own,
+                )
             }
             None if view.is_script() => ScriptMemoryLimit::Own,
             None => ScriptMemoryLimit::None,

@@ -146,6 +146,8 @@ impl SimStarter {
             attempts.clear();
         }
         self.send(StarterControlEvent::State(Box::new(StarterState {
+            is_script: false,
+            is_step: false,
             starter_incarnation: cx.directory.starter_number,
             pid: 1,
             job: self.has_hello.then(|| job_uuid(self.job)),

@@ -4,3 +4,4 @@ pub mod group;
 pub mod own;
 pub mod parents;
 pub mod ranks;
+pub mod script;

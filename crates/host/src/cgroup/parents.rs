@@ -2,6 +2,7 @@
 
 use super::own::{CgroupVersion, own_cgroup_dir};
 use crate::abilities::{CPUSET_CONTROLLER, MEMORY_CONTROLLER};
+use dc_exec::MAIN_LEAF_CGROUP_NAME;
 use dc_model::wire::EnforcedLimits;
 use nix::unistd::{AccessFlags, Pid, access, getpid};
 use std::fs;
@@ -9,9 +10,6 @@ use std::path::{Path, PathBuf};
 
 /// The name of the devices controller. It exists in cgroup v1 only; v2 restricts devices by eBPF programs.
 pub const DEVICES_CONTROLLER: &str = "devices";
-/// The name of the cgroup v2 subgroup that holds dc's own processes, beside the ranks' subgroups. It is needed because
-/// a v2 group with processes cannot limit its subgroups.
-const MAIN_LEAF_CGROUP_NAME: &str = "dc-main";
 /// The cgroup v2 file that lists the controllers enabled for subgroups.
 pub(super) const SUBTREE_CONTROL_FILE: &str = "cgroup.subtree_control";
 
@@ -78,6 +76,17 @@ pub fn prepare_parent_cgroups(controllers: &[&'static str], companion: Option<Pi
         }
     }
     parents
+}
+
+/// The groups in which dc-exec restricts this job's devices, in hierarchies that `known` lacks.
+#[must_use]
+pub fn dc_exec_device_parents(job: dc_model::JobUuid, known: &[CgroupParent]) -> Vec<CgroupParent> {
+    let parent = |version| {
+        let (dir, _) = own_cgroup_dir(version)?;
+        let is_wanted = dir.ends_with(format!("dc-{job}")) && known.iter().all(|it| it.dir != dir);
+        is_wanted.then(|| CgroupParent { dir, is_v2: version == CgroupVersion::V2, controllers: Vec::new() })
+    };
+    [CgroupVersion::V1(DEVICES_CONTROLLER), CgroupVersion::V2].into_iter().filter_map(parent).collect()
 }
 
 /// Returns those of the `wanted` limits that a node's starters can enforce. With dc-exec they can use only the control

@@ -3,7 +3,9 @@
 
 use super::group::JobCgroup;
 use super::parents::{CgroupParent, DEVICES_CONTROLLER, SUBTREE_CONTROL_FILE, locate_parent_cgroup};
+use super::script::{ScriptCgroup, subgroups};
 use crate::abilities::{CPUSET_CONTROLLER, MEMORY_CONTROLLER};
+use dc_exec::{SCRIPT_CGROUP_SUFFIX, set_memory_limit};
 use dc_model::{CpuSet, JobUuid};
 use std::collections::VecDeque;
 use std::ffi::CString;
@@ -17,8 +19,8 @@ use std::{fs, io};
 pub(super) const RANK_GROUP_EXTENSION: &str = "rank";
 /// The maximum number of idle rank control groups kept for reuse.
 const IDLE_GROUPS_MAX: usize = 256;
-/// The lowest memory limit set on a rank's control group; with less, the exec itself may fail.
-const MEMORY_LIMIT_BYTES_MIN: u64 = 8 << 20;
+/// How often a script's group is created at most, while other starters remove it for being empty.
+const SCRIPT_GROUP_TRIES_MAX: usize = 8;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RankCgroupLimits {
@@ -28,6 +30,8 @@ pub struct RankCgroupLimits {
     pub mem_bytes: u64,
     /// Character devices that cannot be opened, by major and minor number.
     pub denied_devices: Vec<(u32, u32)>,
+    /// For a script, the group around its own.
+    pub script: Option<ScriptCgroup>,
 }
 
 /// The control group that confines one rank, with a directory in each hierarchy; removed when dropped.
@@ -35,6 +39,10 @@ pub struct RankCgroupLimits {
 pub struct RankCgroup {
     limits: RankCgroupLimits,
     dirs: Vec<PathBuf>,
+    /// Those of `dirs` that are in a script's group.
+    dirs_in_script: Vec<PathBuf>,
+    /// Whether the denied devices cannot be opened.
+    pub denies_devices: bool,
     /// The files to which a process writes `0` to join the group.
     pub join_files: Vec<CString>,
     /// The files with the count of OOM kills, and with the memory in use.
@@ -49,6 +57,8 @@ pub struct RankCgroupPool {
     parents: Vec<CgroupParent>,
     /// The memory controller's group that contains all rank groups, if they have a joint limit.
     common: Option<CgroupParent>,
+    /// The name prefix of the scripts' groups that may contain groups of this pool.
+    script_prefix: String,
     prefix: String,
     created_count: u64,
     idle: VecDeque<RankCgroup>,
@@ -62,6 +72,8 @@ impl RankCgroupPool {
         Self {
             parents,
             common: None,
+
+            script_prefix: format!("dc-{job}."),
             prefix: rank_cgroup_name_prefix(job, node_job_dir),
             created_count: 0,
             idle: VecDeque::new(),
@@ -73,36 +85,34 @@ impl RankCgroupPool {
         self.parents.iter().any(|parent| parent.is_v2)
     }
 
-    /// Sets one memory limit for the sum of all rank control groups created later.
-    pub fn set_joint_memory_limit(&mut self, mem_bytes: u64) -> io::Result<()> {
+    /// Sets one memory limit for the sum of all rank control groups created later, within that of their script.
+    pub fn set_joint_memory_limit(
+        &mut self,
+        mem_bytes: u64,
+        script: Option<&ScriptCgroup>,
+    ) -> io::Result<()> {
         let Some(parent) = self.parents.iter().find(|parent| parent.controllers.contains(&MEMORY_CONTROLLER))
         else {
             return Ok(());
         };
         let name = format!("{}{}", self.prefix, std::process::id());
-        let (mut group, dir) = (RankCgroup::default(), parent.dir.join(&name));
-        group.create_in_hierarchy(
-            parent,
-            &name,
-            &RankCgroupLimits { mem_bytes, ..RankCgroupLimits::default() },
-        )?;
-        if parent.is_v2 {
-            parent
-                .controllers
-                .iter()
-                .try_for_each(|name| fs::write(dir.join(SUBTREE_CONTROL_FILE), format!("+{name}")))?;
-        } else {
-            // Always on from Linux 5.11, and fixed where a parent has it.
-            let _ = fs::write(dir.join("memory.use_hierarchy"), "1");
-        }
-        // The joint group is removed by its prefix, after the groups in it.
-        group.dirs.clear();
-        self.common = Some(CgroupParent { dir, ..parent.clone() });
+        let create = |parent: &CgroupParent| create_inner_group(parent, &name, mem_bytes);
+        // dc-exec starts a step's starter in the script's group already.
+        let is_inside =
+            |script: &ScriptCgroup| parent.dir.parent().is_some_and(|dir| dir.ends_with(&script.name));
+        self.common = Some(match script.filter(|it| !is_inside(it)) {
+            Some(script) => {
+                self.script_prefix.clone_from(&script.name);
+                create_in_script_group(parent, script, create)?
+            }
+            None => create(parent)?,
+        });
         Ok(())
     }
 
     /// Returns an idle group with these limits, or creates one.
-    pub fn acquire(&mut self, limits: RankCgroupLimits) -> io::Result<RankCgroup> {
+    pub fn acquire(&mut self, mut limits: RankCgroupLimits) -> io::Result<RankCgroup> {
+        limits.script.take_if(|script| !self.parents.iter().any(|parent| script.is_needed_in(parent)));
         let idle = self.idle.iter().rposition(|group| group.limits == limits);
         if let Some(group) = idle.and_then(|at| self.idle.remove(at)) {
             return Ok(group);
@@ -113,7 +123,15 @@ impl RankCgroupPool {
         let mut group = RankCgroup::default();
         for parent in &self.parents {
             let common = self.common.as_ref().filter(|common| common.controllers == parent.controllers);
-            group.create_in_hierarchy(common.unwrap_or(parent), &name, &limits)?;
+            match limits.script.as_ref().filter(|it| it.is_needed_in(parent)) {
+                Some(script) => {
+                    group.dirs_in_script.push(parent.dir.join(&script.name).join(&name));
+                    create_in_script_group(parent, script, |it| {
+                        group.create_in_hierarchy(it, &name, &limits)
+                    })?;
+                }
+                None => group.create_in_hierarchy(common.unwrap_or(parent), &name, &limits)?,
+            }
         }
         group.limits = limits;
         Ok(group)
@@ -122,8 +140,9 @@ impl RankCgroupPool {
     /// Keeps a rank's control group for reuse, unless the rank left an OOM kill or memory in use there, which would
     /// count against the next rank.
     pub fn release(&mut self, group: RankCgroup) {
-        if group.limits.mem_bytes > 0
-            && (group.was_oom_killed() || group.used_bytes() > group.limits.mem_bytes / 16)
+        if !group.dirs_in_script.is_empty()
+            || group.limits.mem_bytes > 0
+                && (group.was_oom_killed() || group.used_bytes() > group.limits.mem_bytes / 16)
         {
             return;
         }
@@ -136,8 +155,49 @@ impl RankCgroupPool {
     /// Removes all groups, and kills what still runs in them.
     pub fn remove(mut self) {
         self.idle.clear();
-        let _ = kill_groups_with_prefix(&self.parents, &self.prefix);
+        let _ = kill_groups_with_prefix(&self.parents, &self.prefix, &self.script_prefix);
     }
+}
+
+/// Creates a group for further groups, unless it exists, and limits its memory unless `mem_bytes` is 0.
+fn create_inner_group(parent: &CgroupParent, name: &str, mem_bytes: u64) -> io::Result<CgroupParent> {
+    let dir = parent.dir.join(name);
+    match fs::create_dir(&dir) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
+        created => created.and_then(|()| inherit_cpuset(parent, &dir))?,
+    }
+    if mem_bytes > 0 && parent.controllers.contains(&MEMORY_CONTROLLER) {
+        set_memory_limit(parent.is_v2, mem_bytes, |file, value| fs::write(dir.join(file), value))?;
+    }
+    if parent.is_v2 {
+        parent
+            .controllers
+            .iter()
+            .try_for_each(|name| fs::write(dir.join(SUBTREE_CONTROL_FILE), format!("+{name}")))?;
+    } else {
+        // Always on from Linux 5.11, and fixed where a parent has it.
+        let _ = fs::write(dir.join("memory.use_hierarchy"), "1");
+    }
+    Ok(CgroupParent { dir, ..parent.clone() })
+}
+
+fn create_in_script_group<T>(
+    parent: &CgroupParent,
+    script: &ScriptCgroup,
+    mut create: impl FnMut(&CgroupParent) -> io::Result<T>,
+) -> io::Result<T> {
+    let mut attempt = || create(&create_inner_group(parent, &script.name, script.mem_bytes)?);
+    let first = attempt();
+    first.or_else(|error| (1..SCRIPT_GROUP_TRIES_MAX).find_map(|_| attempt().ok()).ok_or(error))
+}
+
+/// A new cpuset of version 1 is empty, also where it is only mounted together with another controller.
+fn inherit_cpuset(parent: &CgroupParent, dir: &Path) -> io::Result<()> {
+    for file in ["cpuset.mems", "cpuset.cpus"].into_iter().filter(|_| !parent.is_v2) {
+        let Ok(all) = fs::read(parent.dir.join(file)) else { break };
+        fs::write(dir.join(file), all)?;
+    }
+    Ok(())
 }
 
 impl RankCgroup {
@@ -151,35 +211,20 @@ impl RankCgroup {
         let cpus = has(CPUSET_CONTROLLER) && !limits.cpus.is_empty();
         let memory = has(MEMORY_CONTROLLER) && limits.mem_bytes > 0;
         let devices = has(DEVICES_CONTROLLER) && !limits.denied_devices.is_empty();
+        let dir = parent.dir.join(name);
         // In version 2 the group also finds what is left of a rank.
-        if !(cpus || memory || devices || parent.is_v2) {
+        if !(cpus || memory || devices || parent.is_v2 || self.dirs_in_script.contains(&dir)) {
             return Ok(());
         }
-        let dir = parent.dir.join(name);
         fs::create_dir(&dir)?;
         self.dirs.push(dir.clone());
         let set = |file: &str, value: &str| fs::write(dir.join(file), value);
-        // A new cpuset of version 1 is empty, also where it is only mounted together with another controller.
-        if !parent.is_v2
-            && let Ok(nodes) = fs::read_to_string(parent.dir.join("cpuset.mems"))
-        {
-            set("cpuset.mems", &nodes)?;
-            if !cpus {
-                set("cpuset.cpus", &fs::read_to_string(parent.dir.join("cpuset.cpus"))?)?;
-            }
-        }
+        inherit_cpuset(parent, &dir)?;
         if cpus {
             set("cpuset.cpus", &limits.cpus.to_string())?;
         }
         if memory {
-            let bytes = limits.mem_bytes.max(MEMORY_LIMIT_BYTES_MIN).to_string();
-            set(if parent.is_v2 { "memory.max" } else { "memory.limit_in_bytes" }, &bytes)?;
-            // Not every kernel accounts swap.
-            let _ = if parent.is_v2 {
-                set("memory.swap.max", "0")
-            } else {
-                set("memory.memsw.limit_in_bytes", &bytes)
-            };
+            set_memory_limit(parent.is_v2, limits.mem_bytes, set)?;
         }
         if has(MEMORY_CONTROLLER) {
             let files = if parent.is_v2 {
@@ -191,10 +236,12 @@ impl RankCgroup {
         }
         for (major, minor) in limits.denied_devices.iter().filter(|_| devices) {
             set("devices.deny", &format!("c {major}:{minor} rwm"))?;
+            self.denies_devices = true;
         }
         if parent.is_v2 && !limits.denied_devices.is_empty() && nix::unistd::geteuid().is_root() {
             self.devices_error =
                 dc_exec::deny_devices(fs::File::open(&dir)?.as_fd(), &limits.denied_devices).err();
+            self.denies_devices |= self.devices_error.is_none();
         }
         // A thread that moves itself by `tasks` does not stop the forks of the whole system.
         let entrance = dir.join(if parent.is_v2 { "cgroup.procs" } else { "tasks" });
@@ -226,6 +273,7 @@ impl Drop for RankCgroup {
     fn drop(&mut self) {
         // A group whose processes are still dying is removed at the starter's end.
         self.dirs.iter().for_each(|dir| drop(fs::remove_dir(dir)));
+        self.dirs_in_script.iter().flat_map(|dir| dir.parent()).for_each(|dir| drop(fs::remove_dir(dir)));
     }
 }
 
@@ -248,13 +296,17 @@ pub fn kill_leftover_cgroups(job: JobUuid, node_job_dir: Option<&Path>) -> io::R
         .into_iter()
         .filter_map(locate_parent_cgroup)
         .collect();
-    kill_groups_with_prefix(&parents, &rank_cgroup_name_prefix(job, node_job_dir))
+    kill_groups_with_prefix(&parents, &rank_cgroup_name_prefix(job, node_job_dir), "dc-")
 }
 
-fn kill_groups_with_prefix(parents: &[CgroupParent], prefix: &str) -> io::Result<usize> {
-    let entries = parents.iter().flat_map(|parent| fs::read_dir(&parent.dir)).flatten().flatten();
-    let own = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(prefix));
-    own.map(|entry| kill_cgroup_tree(entry.path())).sum()
+/// Also looks into the scripts' groups with `script_prefix`, and removes those that are empty then.
+fn kill_groups_with_prefix(parents: &[CgroupParent], prefix: &str, script_prefix: &str) -> io::Result<usize> {
+    let scripts: Vec<_> =
+        parents.iter().flat_map(|it| subgroups(&it.dir, script_prefix, SCRIPT_CGROUP_SUFFIX)).collect();
+    let dirs = parents.iter().map(|parent| &parent.dir).chain(&scripts);
+    let seen = dirs.flat_map(|dir| subgroups(dir, prefix, "")).map(kill_cgroup_tree).sum();
+    scripts.iter().for_each(|dir| drop(fs::remove_dir(dir)));
+    seen
 }
 
 /// Kills a group and its subgroups, which a dcrun inside a rank may have left.
@@ -281,7 +333,7 @@ mod tests {
         let limits = RankCgroupLimits {
             cpus: CpuSet::from_iter(2..5),
             mem_bytes: 1 << 30,
-            denied_devices: Vec::new(),
+            ..RankCgroupLimits::default()
         };
         for (file, text, is_kept) in [
             ("memory.current", "4096\n", true),

@@ -101,7 +101,7 @@ layouts! { WireFormat;
     struct NodeRegisterMessage {
         name: NodeName, incarnation, up_ns, epoch_seen, address: AddressText, topology, total_threads, total_cores, packages,
         synthetic, speed_permille, memory_max_bytes, devices, kill, limits, load_centi, version: BoundedText<64>, keys_digest;
-        position: ZeroIsNone<WireFormat>,
+        position: ZeroIsNone<WireFormat>, missing_hardware: ReasonText,
     }
     struct NodeIncarnation { boot_id, start_count, state_dir_id }
     struct Topology if is_valid_topology else "topology" { host: BoundedText<255>, numa, cores: BoundedList<WireFormat, NODE_CORES_MAX> }

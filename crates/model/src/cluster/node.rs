@@ -107,6 +107,8 @@ pub struct NodeRegisterMessage {
     pub keys_digest: [u8; 32],
     /// The latest [`ToNode::Position`].
     pub position: Option<SchedulerPosition>,
+    /// What the node lacks of its configured or former hardware; empty if nothing.
+    pub missing_hardware: String,
 }
 
 /// An attempt that a node holds, as the node reports it when it registers.

@@ -81,6 +81,7 @@ fn sample_from_node_messages() -> Vec<FromNode> {
         load_centi: 12,
         version: "0.1.0".into(),
         keys_digest: [6; 32],
+        missing_hardware: String::new(),
         devices: Vec::new(),
     };
     let held = HeldAttempt {
@@ -341,8 +342,8 @@ pub(super) fn assert_round_trips<M: PartialEq + std::fmt::Debug>(
         for cut in 0..body.len() {
             assert!(decode(kind, &body[..cut]).is_err(), "{message:?} cut at {cut}");
         }
-        // A later version writes the fields of version 6 first.
-        let newer = [&body[..], &[0; 24], b"a field of a later version"].concat();
+        // A later version writes the fields of this one first.
+        let newer = [&body[..], &[0; 32], b"a field of a later version"].concat();
         assert_eq!(decode(kind, &newer).as_ref(), Ok(message));
         let (_, name, bytes_max) = table.iter().find(|row| row.0 == kind).expect("in the table");
         assert!(body.len() <= *bytes_max, "{name} is capped below what it takes");

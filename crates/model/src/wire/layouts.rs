@@ -2,9 +2,9 @@
 
 use super::{
     AttemptLaunch, AttemptUsage, EnforcedLimits, FileFootprint, FromStarter, GangLaunch, HostGpu,
-    InputContinuation, LaunchResources, MpiFence, MpiFenceId, OpenMpSetup, OutputFrame, OutputPosition,
-    OutputSink, StarterAttempt, StarterAttemptPhase, StarterConnectionKind, StarterHello, StarterHost,
-    StarterPlacement, StarterState, StreamPlan, ToStarter,
+    HostGpuDetails, InputContinuation, LaunchResources, MpiFence, MpiFenceId, OpenMpSetup, OutputFrame,
+    OutputPosition, OutputSink, ScriptMemory, StarterAttempt, StarterAttemptPhase, StarterConnectionKind,
+    StarterHello, StarterHost, StarterPlacement, StarterState, StreamPlan, ToStarter,
 };
 use crate::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, EnumLayout, LossyText};
 use crate::job::{NodeOptions, StdinSource, take_broadcast_dir};
@@ -44,6 +44,7 @@ layouts! { WireFormat;
         0x2b => Save { subtask, attempt, within_ms },
         0x2e => FenceWanted(id),
         0x2f => FenceTooLarge(id),
+        0x30 => Gpus(host),
     }
     enum OpenMpSetup: u8, "OpenMP setting" { 0 => Unchanged, 1 => Places, 2 => OnePlace }
     struct StreamPlan {
@@ -52,7 +53,12 @@ layouts! { WireFormat;
     enum OutputSink: u8, "sink" { 0 => Dcrun, 1 => Null, 2 => File(pattern), 3 => Result }
     enum StdinSource: u8, "source" { 0 => Null, 1 => File(pattern), 2 => FileAt { path, offset, only }, 3 => Relay { only } }
     struct StarterPlacement { job, host, node, ranks_max }
-    struct StarterHost { enforced, step_bytes, gpus, are_gpus_amd, hides_gpus; is_script: LenientFlagLayout, linger_ms }
+    struct StarterHost {
+        enforced, step_bytes, gpus, are_gpus_amd, hides_gpus;
+        is_script: LenientFlagLayout, linger_ms, script_memory, gpu_details, prefers_gpu_uuids,
+    }
+    struct ScriptMemory { script, task, bytes }
+    struct HostGpuDetails { number, capabilities }
     struct EnforcedLimits { cores, memory, scripts }
     struct HostGpu { id, device_number }
     struct AttemptLaunch { subtask, attempt, rank, cpus, cores, numa, resources, cells, block, args, resume_before, predecessor }
@@ -96,7 +102,8 @@ layouts! { WireFormat;
     struct ResultMeta { len, crc }
     struct AttemptUsage { ; cpu_us | peak_bytes | checkpointed_ns, age_ns | paused_ns, worked_ns, footprint }
     struct StarterState if has_valid_sequence_numbers else "number of a report" {
-        starter_incarnation, pid, job, is_lease_expired, acked_seq, next_seq, attempts,
+        starter_incarnation, pid, job, is_lease_expired, acked_seq, next_seq, attempts;
+        is_script: LenientFlagLayout, is_step: LenientFlagLayout,
     }
     struct StarterAttempt { subtask, attempt, rank, cpus, devices, phase, from }
     enum StarterAttemptPhase: u8, "phase of an attempt" { 0 => Waiting, 1 => Running, 2 => Ended }

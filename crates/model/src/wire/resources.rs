@@ -1,6 +1,7 @@
 //! The resources of a rank besides its CPUs, and the limits that its host enforces.
 
-use crate::{CpuSet, GresDevice};
+use crate::{CpuSet, GresDevice, JobUuid};
+use std::collections::BTreeMap;
 
 /// The resources of one launch.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -25,10 +26,35 @@ pub struct EnforcedLimits {
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct HostGpu {
-    /// The GPU's id in the variable that selects GPUs: a UUID, else a number.
+    /// The GPU's id in the variable that selects GPUs: a UUID, else a number. Empty for a GPU that has vanished.
     pub id: String,
     /// Major and minor number of the GPU's device file.
     pub device_number: Option<(u32, u32)>,
+}
+
+/// The properties of a GPU that protocol 6 lacks.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct HostGpuDetails {
+    /// The card's position on the bus; `None` if an outer job has numbered it.
+    pub number: Option<u32>,
+    /// Major and minor numbers of the files that a MIG instance needs besides its card's.
+    pub capabilities: Vec<(u32, u32)>,
+}
+
+/// The memory that a script, or a task of an array, shares with its steps on one node.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ScriptMemory {
+    pub script: JobUuid,
+    pub task: Option<u32>,
+    /// 0: no limit.
+    pub bytes: u64,
+}
+
+impl HostGpu {
+    #[must_use]
+    pub fn is_known_by_number(&self) -> bool {
+        self.id.parse::<u32>().is_ok()
+    }
 }
 
 /// Properties of a starter's host, as detected by dcd or dcrun.
@@ -46,6 +72,35 @@ pub struct StarterHost {
     pub is_script: bool,
     /// How long processes that a rank leaves behind may keep running, if that is longer than the grace period.
     pub linger_ms: u64,
+    /// Set for a step of a script that has a limit.
+    pub script_memory: Option<ScriptMemory>,
+    /// Indexed like `gpus`, or empty.
+    pub gpu_details: Vec<HostGpuDetails>,
+    /// Whether jobs of sbatch and srun get UUIDs instead of numbers.
+    pub prefers_gpu_uuids: bool,
+}
+
+impl StarterHost {
+    /// For each device file of the GPUs, whether the holder of the GPUs `own` may open it. Empty if one is unknown.
+    #[must_use]
+    pub fn gpu_file_access(&self, own: &[u32]) -> BTreeMap<(u32, u32), bool> {
+        let mut access = BTreeMap::new();
+        for (index, gpu) in (0..).zip(&self.gpus).filter(|(_, gpu)| !gpu.id.is_empty()) {
+            let Some(card) = &gpu.device_number else { return BTreeMap::new() };
+            let details = self.gpu_details.get(index as usize);
+            for file in details.into_iter().flat_map(|it| &it.capabilities).chain([card]) {
+                *access.entry(*file).or_default() |=
+                    own.contains(&index) || own.is_empty() && !self.hides_gpus;
+            }
+        }
+        access
+    }
+
+    /// Replaces what is known about GPUs.
+    pub fn copy_gpus_from(&mut self, other: &Self) {
+        (self.gpus, self.gpu_details) = (other.gpus.clone(), other.gpu_details.clone());
+        (self.are_gpus_amd, self.hides_gpus) = (other.are_gpus_amd, other.hides_gpus);
+    }
 }
 
 impl EnforcedLimits {

@@ -74,6 +74,10 @@ pub struct StarterState {
     pub acked_seq: u64,
     /// Sequence number of the starter's next new report.
     pub next_seq: u64,
+    /// The job is a batch script or an array.
+    pub is_script: bool,
+    /// The job is a step of srun or mpirun.
+    pub is_step: bool,
 }
 
 impl StarterState {

@@ -190,12 +190,17 @@ pub enum ToStarter {
     TimeLimit {
         seconds: u32,
     },
+    /// The GPUs of the host, which may have changed since `Hello`.
+    Gpus(Box<StarterHost>),
 }
 
 impl ToStarter {
     /// Whether a starter or dcd of this version can read the message.
     #[must_use]
     pub fn is_supported_by(&self, version: u16) -> bool {
+        if matches!(self, Self::Gpus(_)) {
+            return version >= crate::VERSION_7;
+        }
         version >= crate::VERSION_6
             || !matches!(
                 self,

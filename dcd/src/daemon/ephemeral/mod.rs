@@ -205,6 +205,7 @@ fn prepare_node_settings(
         private::write_secret(path, text).map_err(|error| format!("{}: {error}", escaped(path)))?;
     }
     Ok(NodeSettings {
+        is_ephemeral: true,
         jobs_dir: state_dir.join("jobs"),
         state_dir,
         key,

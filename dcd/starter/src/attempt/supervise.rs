@@ -6,6 +6,7 @@ use super::table::{AttemptEndReport, AttemptKey, RankProcess};
 use crate::Starter;
 use crate::checkpoint::lookups::HelperEvent;
 use crate::job::nul_byte_error;
+use crate::launch::gpu_env::ALLOWED_GPUS_VARIABLE;
 use crate::persistent_worker::OutputFileIds;
 use crate::resources::oom::{OomDetector, OomEvidence};
 use crate::stdio::pipes::DRAIN_TIMEOUT;
@@ -186,9 +187,11 @@ impl Starter {
         Ok(process)
     }
 
+    /// `holder` is the attempt that has the control group of the process.
     pub(crate) fn launch_args_and_env(
         &self,
         key: AttemptKey,
+        holder: AttemptKey,
     ) -> Result<LaunchArgsAndEnv, ProcessLaunchError> {
         let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else {
             return Err(UNKNOWN_ATTEMPT_ERROR);
@@ -198,11 +201,13 @@ impl Starter {
             .env
             .launch_vars(launch, entry.local_rank, entry.restart_checkpoint.as_ref())
             .map_err(nul_byte_error)?;
+        own.extend(job.env.gpus.vars(launch, self.table.get(holder).and_then(|it| it.cgroup.as_ref())));
         let mut args = Vec::with_capacity(launch.args.len());
         let mut program = None;
         for entry in &launch.args {
             match SubtaskArgEntry::from(&entry[..]) {
                 SubtaskArgEntry::Argument(text) => args.push(CString::new(text).map_err(nul_byte_error)?),
+                SubtaskArgEntry::Variable(text) if text.starts_with(ALLOWED_GPUS_VARIABLE.as_bytes()) => {}
                 SubtaskArgEntry::Variable(text) => own.push(CString::new(text).map_err(nul_byte_error)?),
                 SubtaskArgEntry::Program { path, .. } => {
                     program = Some(job.resolve_program(path).map_err(nul_byte_error)?)
@@ -220,7 +225,9 @@ impl Starter {
         how: impl FnOnce(&mut ProcessLauncher, &ProcessLaunchPlan<'_>) -> Result<T, ProcessLaunchError>,
     ) -> Result<PreparedLaunch<T>, ProcessLaunchError> {
         let tmpdir = self.make_tmpdir(key)?;
-        let LaunchArgsAndEnv { variables: mut own, mut args, program } = self.launch_args_and_env(key)?;
+        self.assign_cgroup(key);
+        let LaunchArgsAndEnv { variables: mut own, mut args, program } =
+            self.launch_args_and_env(key, key)?;
         own.extend(tmpdir);
         let stdio = self.set_up_stdio(key)?;
         self.table
@@ -228,7 +235,6 @@ impl Starter {
             .into_iter()
             .for_each(|entry| entry.outputs = OutputFileIds::from_stdio(&stdio));
         self.keep_stderr(key, stdio.stderr());
-        self.assign_cgroup(key);
         self.watch_writes(key);
         let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else {
             return Err(UNKNOWN_ATTEMPT_ERROR);

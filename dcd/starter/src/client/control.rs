@@ -103,7 +103,8 @@ impl StarterControlClient {
     /// Queues a message, and sends as much as the socket accepts. Messages that an older starter does not know are not
     /// sent.
     pub fn send(&mut self, message: &ToStarter) {
-        self.gpus.iter_mut().for_each(|gpus| gpus.on_command(message));
+        let confined = self.gpus.as_mut().and_then(|gpus| gpus.on_command(message));
+        let message = confined.as_ref().unwrap_or(message);
         if message.is_supported_by(self.version) {
             self.connection.send(message);
         }
@@ -139,7 +140,9 @@ impl StarterControlClient {
                     let seq = same.map_or(state.acked_seq, |cursor| cursor.seq.max(state.acked_seq));
                     self.cursor = Some(ReportCursor { starter_inc: state.starter_incarnation, seq });
                     self.seen_seq = Some(0);
-                    self.gpus.iter_mut().for_each(|gpus| gpus.on_state(&state));
+                    if let Some(update) = self.gpus.as_mut().and_then(|gpus| gpus.on_state(&state)) {
+                        self.send(&update);
+                    }
                     return Ok(Some(StarterControlEvent::State(state)));
                 }
                 FromStarter::Refused { text } => {

@@ -3,6 +3,7 @@
 //! GPUs is on the launch path.
 
 use dc_exec::{DcExecCall, DcExecOutcome, DcExecRequest, DcExecVerb, DeviceAccess, Stage};
+use dc_host::cgroup::script::ScriptCgroup;
 use dc_host::process::syscalls::{WaitTarget, reap_blocking};
 use dc_model::JobUuid;
 use nix::errno::Errno;
@@ -75,11 +76,13 @@ impl DcExecClient {
         user_job: UserJob,
         digest: [u8; 32],
         first_lease: Duration,
+        script: Option<ScriptCgroup>,
         stderr: BorrowedFd<'_>,
     ) -> Result<Pid, DcExecClientError> {
         let first_lease_ms = u32::try_from(first_lease.as_millis()).unwrap_or(u32::MAX);
+        let name = script.map(|it| format!("{}/{}", it.name, it.mem_bytes)).unwrap_or_default();
         let request =
-            DcExecRequest { digest, first_lease_ms, ..new_job_request(DcExecVerb::Start, user_job) };
+            DcExecRequest { name, digest, first_lease_ms, ..new_job_request(DcExecVerb::Start, user_job) };
         let (pid, reply) = self.send_request(&request, stderr, None)?;
         match reply {
             DcExecOutcome::Started => Ok(pid),
@@ -144,15 +147,17 @@ impl DcExecClient {
         self.call(&DcExecRequest { signal, ..new_job_request(DcExecVerb::Kill, user_job) }, pidfd)
     }
 
-    /// Sets which of these devices the job's processes may open.
+    /// Sets which of these devices the job's processes may open, or those in the group of one task.
     pub fn restrict_devices(
         &self,
         user_job: UserJob,
+        task: Option<&ScriptCgroup>,
         list: &[DeviceAccess],
     ) -> Result<(), DcExecClientError> {
         self.call(
             &DcExecRequest {
-                name: DeviceAccess::format_list(list),
+                name: task.map(|it| format!("{}/", it.name)).unwrap_or_default()
+                    + &DeviceAccess::format_list(list),
                 ..new_job_request(DcExecVerb::Devices, user_job)
             },
             None,
@@ -251,7 +256,7 @@ mod tests {
         let other = DcExecClient::new(Path::new("/bin/true"));
         assert!(matches!(other.connect(USER_JOB), Err(DcExecClientError::NoReply { .. })));
         let null = File::options().write(true).open("/dev/null").unwrap();
-        let started = other.start(USER_JOB, [0; 32], Duration::from_secs(1), null.as_fd());
+        let started = other.start(USER_JOB, [0; 32], Duration::from_secs(1), None, null.as_fd());
         assert!(matches!(started, Err(DcExecClientError::NoReply { .. })), "{started:?}");
     }
 }

@@ -8,9 +8,10 @@ use super::gpus::GpuAccessController;
 use super::start::{PendingStarter, StarterStartError};
 use super::{StarterLiveness, clean_up_dead_starter, starter_liveness, sweep_helper};
 use dc_exec::Stage;
+use dc_host::cgroup::script::ScriptCgroup;
 use dc_host::sweep::kill_job_processes_in;
 use dc_model::JobUuid;
-use dc_model::wire::StarterHost;
+use dc_model::wire::{ScriptMemory, StarterHost};
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
 use std::fs::File;
@@ -89,18 +90,24 @@ impl NodeJobDir {
         self.privileged.is_some()
     }
 
-    /// Creates the controller that restricts another user's job to its GPUs on this host.
+    /// Creates the controller of the job's GPUs, if the host has any.
     #[must_use]
-    pub fn gpu_access_controller(&self, host: &StarterHost) -> Option<GpuAccessController> {
-        self.privileged.as_ref().and_then(|(exec, of)| GpuAccessController::new(exec, *of, host))
+    pub fn gpu_access_controller(&self, host: StarterHost) -> Option<GpuAccessController> {
+        (!host.gpus.is_empty())
+            .then(|| GpuAccessController::new(self.privileged.clone(), self.dir.clone(), host))
     }
 
     /// Creates another user's directory and starts the starter in it. `None` if the job is this user's own.
-    pub fn start_as_user(&self, first_lease: Duration) -> Option<Result<(), StarterStartError>> {
+    pub fn start_as_user(
+        &self,
+        first_lease: Duration,
+        script: Option<ScriptMemory>,
+    ) -> Option<Result<(), StarterStartError>> {
         let (exec, of) = self.privileged.as_ref()?;
+        let script = script.map(|it| ScriptCgroup::new(it, &self.dir));
         let started = PendingStarter::spawn_with(|output| {
             // The starter has no proof of identity yet, so that there is no digest to compare.
-            exec.start(*of, [0; 32], first_lease, output).map_err(StarterStartError::from)
+            exec.start(*of, [0; 32], first_lease, script, output).map_err(StarterStartError::from)
         });
         Some(started.and_then(|starting| self.with_timeout(exec, *of, starting).wait()))
     }

@@ -116,6 +116,8 @@ impl Starter {
             attempts,
             acked_seq: 0,
             next_seq: 1,
+            is_script: self.is_script(),
+            is_step: self.hello.as_ref().is_some_and(|hello| hello.options.mpi.is_step()),
         };
         self.control.attach_client(socket, frames, self.pause_report(), state);
         if self.job.is_some() {

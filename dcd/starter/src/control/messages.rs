@@ -77,6 +77,10 @@ impl Starter {
                     self.on_checkpoint_requested(subtask, attempt, within_ms)
                 }
                 ToStarter::TimeLimit { seconds } => self.on_time_limit_changed(seconds),
+                ToStarter::Gpus(host) => {
+                    self.job.iter_mut().for_each(|job| job.env.gpus.host.copy_gpus_from(&host));
+                    self.confinement.iter_mut().for_each(|it| it.host.copy_gpus_from(&host));
+                }
                 ToStarter::Close => return Ok(MessageBatchOutcome::Exit(StarterExitReason::Closed)),
                 _ => return Err(self.reject_client("a control connection does not take that message")),
             }

@@ -33,8 +33,7 @@ pub(super) const EXEC_SESSION_ROLE_ARG: &str = "visit";
 /// The reason given when an exec session's connection ends early.
 pub const JOB_ENDED_MESSAGE: &str = "the job has ended there";
 /// Prefixes of the rank variables that also apply to all ranks of a node together.
-const NODE_WIDE_VAR_PREFIXES: [&str; 6] =
-    ["DC_NODELIST=", "DC_NNODES=", "DC_CPUS=", "DC_GRES_", "CUDA_VISIBLE", "ROCR_VISIBLE"];
+const NODE_WIDE_VAR_PREFIXES: [&str; 4] = ["DC_NODELIST=", "DC_NNODES=", "DC_CPUS=", "DC_GRES_"];
 
 #[derive(Debug, Default)]
 pub(super) struct ExecSessions {
@@ -168,6 +167,7 @@ impl Starter {
         // Like a rank, the helper runs without a cgroup if none can be created.
         let group =
             confined.and_then(|(it, all)| it.cgroup_for_exec_session(all, running.len().max(1) as u64).ok());
+        own.extend(all.iter().flat_map(|all| job.env.gpus.vars(all, group.as_ref())));
         let (null, unbound) = (File::options().write(true).open("/dev/null")?, CpuSet::new());
         let launched = self.launcher.launch(&ProcessLaunchPlan {
             program: c"/proc/self/exe",

@@ -199,8 +199,9 @@ impl Starter {
             |list: &[Vec<u8>]| list.iter().map(|bytes| string(bytes)).collect::<Result<Vec<_>, _>>();
         // One thread, which OpenMP does not bind: all processes of a host would get its first core.
         let launch = AttemptLaunch { cores: 1, cpus: CpuSet::new(), ..(*entry.launch).clone() };
-        let of_host =
+        let mut of_host =
             job.env.launch_vars(&launch, entry.local_rank, None).map_err(crate::job::nul_byte_error)?;
+        of_host.extend(job.env.gpus.vars(&launch, entry.cgroup.as_ref()));
         own.extend(
             (!place.cpus.is_empty())
                 .then(|| string(format!("DC_CPUS={}", place.cpus).as_bytes()))

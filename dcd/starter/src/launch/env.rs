@@ -1,11 +1,10 @@
 //! The environment of a rank: a part shared by all ranks, and the subtask's own. See dc-kernel(7) for the
 //! list.
 
+use super::gpu_env::GpuEnvironment;
 use super::position::NodePosition;
 use super::{compat_env, python_path};
-use dc_host::devices::{GPU_SELECTOR_VARIABLES, INTEL_SELECTOR_VARIABLE, gpu_selector_variable};
-use dc_model::node::gres::gpu_indices;
-use dc_model::wire::{AttemptLaunch, LaunchResources, OpenMpSetup, StarterHello, StarterHost};
+use dc_model::wire::{AttemptLaunch, LaunchResources, OpenMpSetup, StarterHello};
 use dc_model::{CpuSet, Restart};
 use std::ffi::{CString, NulError, OsStr};
 use std::os::unix::ffi::OsStrExt;
@@ -61,9 +60,7 @@ pub struct RankEnvironment {
     openmp: OpenMpSetup,
     /// Whether other launchers' variables are set too.
     compat: bool,
-    host: StarterHost,
-    /// The user's own GPU selection variables, of any runtime. Passed to ranks that are assigned no GPU.
-    user_gpu_selection: Vec<CString>,
+    pub gpus: GpuEnvironment,
 }
 
 impl RankEnvironment {
@@ -109,14 +106,8 @@ impl RankEnvironment {
                 shared.push(CString::new(format!("{name}={value}"))?);
             }
         }
-        let selects = |var: &CString| {
-            !hello.host.gpus.is_empty()
-                && GPU_SELECTOR_VARIABLES.iter().any(|name| env_var_value(var, name).is_some())
-        };
-        let (user_gpu_selection, shared) = shared.into_iter().partition(selects);
         Ok(Self {
-            host: hello.host.clone(),
-            user_gpu_selection,
+            gpus: GpuEnvironment::new(hello, &mut shared),
             shared,
             position,
             allowed_cpus,
@@ -191,7 +182,7 @@ impl RankEnvironment {
     }
 
     /// Adds the variables about memory, time and devices.
-    fn add_resource_vars(&self, given: &LaunchResources, own: &mut Vec<CString>) -> Result<(), NulError> {
+    fn add_resource_vars(given: &LaunchResources, own: &mut Vec<CString>) -> Result<(), NulError> {
         let mut set = |text: String| CString::new(text).map(|var| own.push(var));
         if given.mem_bytes > 0 {
             set(format!("DC_MEM={}", given.mem_bytes >> 20))?;
@@ -203,28 +194,10 @@ impl RankEnvironment {
             let indices: Vec<String> = same.iter().map(|device| device.index.to_string()).collect();
             set(format!("DC_GRES_{}={}", same[0].kind.to_uppercase(), indices.join(",")))?;
         }
-        let gpus: Vec<usize> = gpu_indices(&given.devices).into_iter().map(|index| index as usize).collect();
-        let among =
-            |all: &[&str]| gpus.iter().filter_map(|gpu| all.get(*gpu).copied()).collect::<Vec<_>>().join(",");
-        let ids: Vec<&str> = self.host.gpus.iter().map(|gpu| &*gpu.id).collect();
-        // The other selection variables are omitted: a runtime would apply them on top of the first.
-        if self.host.hides_gpus || !among(&ids).is_empty() {
-            // Intel's cards are known by number only.
-            let outer =
-                self.user_gpu_selection.iter().find_map(|var| env_var_value(var, INTEL_SELECTOR_VARIABLE));
-            let numbers = ids.iter().all(|id| id.parse::<u32>().is_ok()).then(|| ids.clone());
-            let of_intel =
-                outer.map(|list| list.split(',').collect()).filter(|list: &Vec<_>| list.len() == ids.len());
-            if let Some(all) = of_intel.or(numbers).filter(|_| !gpus.is_empty() && !self.host.are_gpus_amd) {
-                set(format!("{INTEL_SELECTOR_VARIABLE}={}", among(&all)))?;
-            }
-            return set(format!("{}={}", gpu_selector_variable(self.host.are_gpus_amd), among(&ids)));
-        }
-        own.extend_from_slice(&self.user_gpu_selection);
         Ok(())
     }
 
-    /// Builds the variables of one launch; `local` is its node-local rank number.
+    /// Builds the variables of one launch, except those of `gpus`; `local` is its node-local rank number.
     ///
     /// # Errors
     /// When a path holds a zero byte.
@@ -239,7 +212,7 @@ impl RankEnvironment {
         let local = self.position.local_rank(launch.rank, local);
         let mut own = Vec::with_capacity(18);
         own.extend(self.position.nodelist_var().cloned());
-        self.add_resource_vars(&launch.resources, &mut own)?;
+        Self::add_resource_vars(&launch.resources, &mut own)?;
         let mut set = |text: String| CString::new(text).map(|var| own.push(var));
         set(format!("DC_RANK={}", launch.rank))?;
         set(format!("DC_LOCALID={local}"))?;
@@ -287,7 +260,7 @@ pub(crate) fn path_var(name: &str, path: &Path) -> Option<CString> {
 }
 
 /// The value of a variable, if it has this name.
-fn env_var_value<'a>(var: &'a CString, name: &str) -> Option<&'a str> {
+pub(super) fn env_var_value<'a>(var: &'a CString, name: &str) -> Option<&'a str> {
     var.to_str().ok()?.strip_prefix(name)?.strip_prefix('=')
 }
 

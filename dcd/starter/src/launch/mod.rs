@@ -3,6 +3,7 @@
 pub(super) mod compat_env;
 pub(super) mod env;
 pub(super) mod fd_budget;
+pub(super) mod gpu_env;
 pub(super) mod local_ranks;
 pub(super) mod mpi_time;
 pub(super) mod position;

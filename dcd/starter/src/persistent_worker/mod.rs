@@ -138,7 +138,7 @@ impl Starter {
         self.on_attempt_event(key, AttemptEvent::Freed);
         self.poll_pending_execs();
         let (Ok(strings), Some((epoll, _))) =
-            (self.launch_args_and_env(key), &self.persistent_workers.sockets)
+            (self.launch_args_and_env(key, key), &self.persistent_workers.sockets)
         else {
             return;
         };
@@ -250,7 +250,7 @@ impl Starter {
         ahead: AttemptKey,
         key: AttemptKey,
     ) -> Result<AttemptEvent, ProcessLaunchError> {
-        let variables = self.launch_args_and_env(key)?.variables;
+        let variables = self.launch_args_and_env(key, ahead)?.variables;
         let Some(PersistentWorker { variables: old, done: Some((requested_at, done)), .. }) =
             self.persistent_workers.by_pid.get(&pid)
         else {

@@ -5,8 +5,12 @@ use crate::attempt::table::AttemptKey;
 use dc_host::cgroup::parents;
 use dc_host::cgroup::parents::DEVICES_CONTROLLER;
 use dc_host::cgroup::ranks::{RankCgroup, RankCgroupLimits, RankCgroupPool};
+use dc_host::cgroup::script::ScriptCgroup;
+use dc_model::JobUuid;
+use dc_model::job::Array;
 use dc_model::node::gres::gpu_indices;
-use dc_model::wire::{AttemptLaunch, EnforcedLimits, StarterHello, StarterHost};
+use dc_model::wire::{AttemptLaunch, EnforcedLimits, ScriptMemory, StarterHello, StarterHost};
+use std::path::PathBuf;
 
 /// Minimum memory limit of an exec session's cgroup: what a debugger needs, however little the ranks have.
 const DEBUGGER_MEM_BYTES_MIN: u64 = 512 << 20;
@@ -14,7 +18,9 @@ const DEBUGGER_MEM_BYTES_MIN: u64 = 512 << 20;
 #[derive(Debug)]
 pub struct RankConfinement {
     pub groups: RankCgroupPool,
-    host: StarterHost,
+    pub host: StarterHost,
+    /// The job and its directory, if it is a script or an array.
+    script: Option<(JobUuid, PathBuf)>,
     has_failed: bool,
 }
 
@@ -34,19 +40,21 @@ impl RankConfinement {
         let limits = self.limits(all);
         let shared = limits.mem_bytes.saturating_mul(count);
         let mem_bytes = if shared == 0 { 0 } else { shared.max(DEBUGGER_MEM_BYTES_MIN) };
-        self.groups.acquire(RankCgroupLimits { mem_bytes, ..limits })
+        self.groups.acquire(RankCgroupLimits { mem_bytes, script: None, ..limits })
     }
 
     fn limits(&self, launch: &AttemptLaunch) -> RankCgroupLimits {
-        let (given, host) = (&launch.resources, &self.host);
-        let own = gpu_indices(&given.devices);
-        let hides =
-            (host.hides_gpus || !own.is_empty()) && host.gpus.iter().all(|gpu| gpu.device_number.is_some());
-        let others = (0..).zip(&host.gpus).filter(|(index, _)| hides && !own.contains(index));
+        let (own, bytes) = (gpu_indices(&launch.resources.devices), self.mem_bytes(launch));
+        let denied = self.host.gpu_file_access(&own).into_iter().filter(|(_, is_allowed)| !is_allowed);
+        let script = self.script.as_ref().filter(|_| bytes > 0 || !own.is_empty()).map(|(script, dir)| {
+            let task = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
+            ScriptCgroup::new(ScriptMemory { script: *script, task, bytes }, dir)
+        });
         RankCgroupLimits {
-            cpus: launch.cpus.union(&given.allowed_cpus),
-            mem_bytes: self.mem_bytes(launch),
-            denied_devices: others.filter_map(|(_, gpu)| gpu.device_number).collect(),
+            cpus: launch.cpus.union(&launch.resources.allowed_cpus),
+            mem_bytes: bytes,
+            denied_devices: denied.map(|(file, _)| file).collect(),
+            script,
         }
     }
 }
@@ -55,7 +63,9 @@ impl Starter {
     /// Determines where the ranks' cgroups can be created. Called once the job is known.
     pub(crate) fn init_confinement(&mut self, hello: &StarterHello) {
         let requested = EnforcedLimits { scripts: hello.host.step_bytes > 0, ..hello.host.enforced };
-        if requested == EnforcedLimits::default() {
+        if requested == EnforcedLimits::default()
+            && (hello.host.gpus.is_empty() || !hello.host.enforced.scripts)
+        {
             return;
         }
         let mut controllers = parents::controllers_for_limits(requested);
@@ -63,7 +73,7 @@ impl Starter {
         controllers.extend(
             hello.host.gpus.first().filter(|_| nix::unistd::geteuid().is_root()).map(|_| DEVICES_CONTROLLER),
         );
-        let homes =
+        let mut homes =
             parents::prepare_parent_cgroups(&controllers, self.serve.is_none().then(nix::unistd::getppid));
         let had = parents::enforceable_limits(&homes, requested);
         let lacks_memory = (had.memory, had.scripts) != (requested.memory, requested.scripts);
@@ -75,15 +85,24 @@ impl Starter {
                  made for that; see ENFORCEMENT in dc-placement(7)"
             ));
         }
-        let mut groups =
-            RankCgroupPool::new(homes, hello.job, self.serve.as_ref().map(|serve| serve.dir.as_path()));
+        if hello.host.is_script && !hello.host.gpus.is_empty() {
+            homes.extend(parents::dc_exec_device_parents(hello.job, &homes));
+        }
+        let dir = self.serve.as_ref().map(|serve| serve.dir.as_path());
+        let mut groups = RankCgroupPool::new(homes, hello.job, dir);
+        let shared = hello.host.script_memory.zip(dir).map(|(memory, dir)| ScriptCgroup::new(memory, dir));
         if had.scripts
-            && let Err(error) = groups.set_joint_memory_limit(hello.host.step_bytes)
+            && let Err(error) = groups.set_joint_memory_limit(hello.host.step_bytes, shared.as_ref())
         {
             self.control
                 .send_notice(format!("the script's --mem limits each rank, and not all together: {error}"));
         }
-        self.confinement = Some(RankConfinement { groups, host: hello.host.clone(), has_failed: false });
+        self.confinement = Some(RankConfinement {
+            groups,
+            host: hello.host.clone(),
+            script: dir.filter(|_| hello.host.is_script).map(|dir| (hello.job, dir.to_owned())),
+            has_failed: false,
+        });
     }
 
     /// Acquires the cgroup for the attempt's process. On failure the process runs without one.

@@ -97,7 +97,10 @@ fn run(output: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     cli.sched.outage_wait =
         Some(if cli.test_only { outage::LONG_OUTAGE_TIMEOUT } else { outage::OUTAGE_TIMEOUT });
     let cluster = requested_cluster_name(&matches, &cli)?;
-    let vars = export::exported_environment(cli.options.export.take().as_deref(), batch::login_environment());
+    let mut vars =
+        export::exported_environment(cli.options.export.take().as_deref(), batch::login_environment());
+    let (name, value) = dc_model::node::gres::GPU_NUMBERS_REQUEST;
+    vars.extend(vars.iter().all(|it| it.0 != name).then(|| (name.into(), value.into())));
     let submitted = batch::submit_script(&cli, &script, vars);
     if let Some(outage) =
         submitted.as_ref().err().and_then(SchedulerOutage::from_error).filter(|_| cli.test_only)

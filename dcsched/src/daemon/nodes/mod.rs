@@ -3,6 +3,7 @@
 pub(super) mod fences;
 pub(super) mod journal_position;
 pub(super) mod large_fences;
+mod missing_hardware;
 pub(super) mod node_lists;
 pub(super) mod notices;
 pub(super) mod preemption;
@@ -19,6 +20,7 @@ use dc_model::{JobUuid, StopReason};
 use dc_net::PeerName;
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{ClusterEvent, DuplicateNode, JobId, NodeId, NodeRegistration};
+use missing_hardware::MissingHardware;
 use std::collections::BTreeSet;
 use tracing::{info, warn};
 
@@ -48,6 +50,7 @@ pub struct NodeRuntimeInfo {
     pub sent_journal_record: u64,
     /// The due time of the last address broadcast that this node was sent early, ahead of the other nodes.
     pub early_peers: Option<u64>,
+    missing_hardware: MissingHardware,
 }
 
 impl Daemon {
@@ -88,6 +91,11 @@ impl Daemon {
             FromNode::Heartbeat { number, load_centi, ranks, spool_percent, up_ns, unix_ms, .. } => {
                 let facts = self.node_facts.entry(node).or_default();
                 (facts.load_centi, facts.ranks, facts.spool_percent) = (load_centi, ranks, spool_percent);
+                // A node's first heartbeat precedes the end of its listing, and so all new work.
+                let reason = self.core.node(node).and_then(|view| view.drain_reason());
+                if let Some(event) = facts.missing_hardware.drain_event(node, reason) {
+                    self.step_core(event)?;
+                }
                 self.step_core(ClusterEvent::Heartbeat { node, number })?;
                 self.on_node_clock(node, up_ns, unix_ms)?;
                 self.send_journal_position(node);
@@ -98,9 +106,13 @@ impl Daemon {
             FromNode::Progress { job, ranks: said, polls_for_checkpoints } => {
                 self.on_progress(node, job, said, polls_for_checkpoints)?
             }
-            // A drained node keeps its first reason, which may be an operator's.
+            // A drained node keeps its first reason, which may be an operator's, unless that one ends by itself.
             FromNode::Unhealthy { reason } => {
-                if self.core.node(node).is_some_and(|view| view.drain_reason().is_none()) {
+                if self
+                    .core
+                    .node(node)
+                    .is_some_and(|view| view.drain_reason().is_none_or(MissingHardware::is_cause_of))
+                {
                     let reason = super::requests::dispatch::sanitize_line(&reason);
 
                     self.step_core(ClusterEvent::Drain { node, drain: true, reason })?;
@@ -309,6 +321,7 @@ impl Daemon {
             version: self.protocol_version(connection),
             sent_journal_record: 0,
             early_peers: None,
+            missing_hardware: MissingHardware::from_report(&register.missing_hardware),
         };
         if let Some(it) = self.connections.get_mut(connection) {
             it.peer_kind = PeerKind::Registering(side);

@@ -255,8 +255,8 @@ pub enum ScriptMemoryLimit {
     None,
     /// The job is a script or an array.
     Own,
-    /// The job is a step of a script that has this many bytes on each node.
-    OfParent(u64),
+    /// The job is a step of a script with this memory, and has a limit of its own unless that is 0.
+    OfParent(dc_model::wire::ScriptMemory, u64),
 }
 
 /// Encodes the `Hello` frame that a job's starter receives first. Its spool path is empty where each node has a
@@ -284,13 +284,16 @@ pub fn encode_starter_hello(
         // A script may have no time limit, and often leaves a monitor loop.
         hello.host.linger_ms = hello.host.linger_ms.min(dc_model::job::JobOptions::default().grace_ms);
     }
-    if !matches!(memory, ScriptMemoryLimit::OfParent(_)) {
+    if !matches!(memory, ScriptMemoryLimit::OfParent(..)) {
         tmpdir::strip_script_tmpdir(&mut hello.env);
     }
     match memory {
         ScriptMemoryLimit::None => {}
         ScriptMemoryLimit::Own => (hello.host.enforced.scripts, hello.host.is_script) = (true, true),
-        ScriptMemoryLimit::OfParent(bytes) => hello.host.step_bytes = bytes,
+        ScriptMemoryLimit::OfParent(shared, own) => {
+            hello.host.step_bytes = [shared.bytes, own].into_iter().filter(|it| *it > 0).min().unwrap_or(0);
+            hello.host.script_memory = Some(shared).filter(|it| it.bytes > 0);
+        }
     }
     if hello.host.is_script && tmpdir::env_value(&hello.env, "TMPDIR").is_none() {
         hello.env.extend(tmp_dir.map(|dir| [b"TMPDIR=", dir.as_os_str().as_bytes()].concat()));

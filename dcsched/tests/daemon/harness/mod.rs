@@ -415,6 +415,7 @@ pub fn registration(name: &str, start_count: u64, cores: u32) -> NodeRegisterMes
         load_centi: 0,
         version: "test".to_owned(),
         keys_digest: [0; 32],
+        missing_hardware: String::new(),
         devices: Vec::new(),
     }
 }

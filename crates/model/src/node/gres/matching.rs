@@ -1,14 +1,16 @@
 //! Which devices serve which names of a request.
 
-use super::{GresCounts, GresDevice, split_gres_name};
+use super::{GresCounts, GresDevice, MIG_TYPE_MARK, split_gres_name};
 
 /// Whether a request matches a device. A requested type matches every type that contains its words in their order, with
 /// or without breaks between them: a100_80gb matches nvidia_a100_sxm4_80gb and rtx3090 matches geforce_rtx_3090, but
-/// a100 does not match a1000.
+/// a100 does not match a1000. A card's name alone does not match its MIG instances.
 #[must_use]
 pub fn gres_request_matches(request: &str, (kind, model): (&str, &str)) -> bool {
     let (wanted, words) = split_gres_name(request);
-    wanted == kind && contains_words(model.as_bytes(), words.as_bytes())
+    let is_in = |text: &str| contains_words(text.as_bytes(), words.as_bytes());
+    let names_only_card = || model.split_once(MIG_TYPE_MARK).is_some_and(|(card, _)| is_in(card));
+    wanted == kind && (words.is_empty() || is_in(model) && !names_only_card())
 }
 
 fn contains_words<'a>(mut model: &'a [u8], mut words: &'a [u8]) -> bool {

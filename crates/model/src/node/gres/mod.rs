@@ -12,6 +12,10 @@ use matching::Assignment;
 use std::fmt;
 
 pub const GPU_KIND: &str = "gpu";
+/// Separates the card from the profile in the type of a MIG instance.
+pub const MIG_TYPE_MARK: &str = "_mig";
+/// The variable and value with which a script asks for its GPUs by number. sbatch sets it.
+pub const GPU_NUMBERS_REQUEST: (&str, &str) = ("DC_GPU_IDS", "number");
 /// The most devices of one kind on a node.
 const DEVICE_COUNT_MAX: u32 = 1024;
 const GRES_KINDS_MAX: usize = 16;
@@ -369,6 +373,8 @@ mod tests {
             ("a10", "NVIDIA A100", false),
             ("100", "NVIDIA A100", false),
             ("a100", "", false),
+            ("a100_1g.5gb", "NVIDIA A100-SXM4-40GB MIG 1g.5gb", true),
+            ("a100_40gb", "NVIDIA A100-SXM4-40GB MIG 1g.5gb", false),
         ] {
             let request = GresCounts::parse(&format!("gpu:{asked}:1")).unwrap();
             assert_eq!(request.accepts_device(&gpus(&[product])[0]), matches, "{asked} {product}");

@@ -1,6 +1,6 @@
 //! Control groups hold ranks to their cores and memory.
 
-use super::{add_node, can_enforce, dcrun, wait_for_node_state};
+use super::{add_node, can_enforce, dcrun, read, wait_for_node_state};
 use dc_host::cgroup::parents;
 use dc_integration::{OneHostCluster, TestDir, until};
 use std::fs;
@@ -76,4 +76,47 @@ fn local_run_enforces_limits_on_request() {
     run("--mem 20M --restarts 0", TAKE_40M).assert_status(253);
     assert!(run("-n 20", WIDEN).assert_status(0).stdout_text().lines().all(is_confined));
     assert_eq!(groups_of(run("--mem 20M", KILL_STARTER).assert_status(0).stdout_text().trim()), 0);
+}
+
+#[test]
+fn script_and_its_steps_share_one_memory_limit() {
+    if !can_enforce() {
+        return;
+    }
+    let mut cluster = OneHostCluster::start();
+    // Holds memory while a command runs.
+    let hold = "set -o pipefail; dd if=/dev/zero bs=$1 count=1 status=none | { head -c 1; \"${@:2}\" </dev/null && cat; } >/dev/null";
+    fs::write(cluster.path("hold"), hold).unwrap();
+    let submit = |cluster: &OneHostCluster, options: &str, script: &str| {
+        let script = format!("echo $DC_JOB_UUID >>jobs; {script}");
+        let mut command = cluster.command("dcbatch", &["-W", "-o", "out", "--mem", "80M", "--wrap", &script]);
+        command.args(options.split_whitespace()).spawn().unwrap()
+    };
+    let both_tasks = "sh -c 'touch at$SLURM_ARRAY_TASK_ID; until [ -e at1 -a -e at2 ]; do sleep 0.05; done'";
+    let on_second = "srun --overlap -N 1 -n 1 -w n2 bash hold 50M";
+    for (options, script, status) in [
+        ("", format!("bash hold 10M srun {TAKE_40M}"), 0),
+        ("", format!("bash hold 50M srun {TAKE_40M}"), 253),
+        ("", "bash hold 25M srun bash hold 65M true; true".to_owned(), 253),
+        ("", format!("srun --mem 20M {TAKE_40M}"), 253),
+        ("-a 7", format!("bash hold 50M dcrun --restarts 0 {TAKE_40M}"), 253),
+        ("-a 7 -n 2", format!("bash hold 50M srun -n 1 {TAKE_40M}"), 253),
+        ("-a 1-2 -w n1", format!("srun bash hold 50M {both_tasks}"), 0),
+        ("-N 2", format!("bash hold 50M {on_second} true"), 0),
+        ("-N 2", format!("{on_second} {on_second} true"), 253),
+    ] {
+        let found = submit(&cluster, options, &script).wait().unwrap().code();
+        assert_eq!(found, Some(status), "{options} {script}: {}", read(&cluster, "out"));
+    }
+    let late = format!("touch began; {}; bash hold 50M srun {TAKE_40M}", super::gpus::WAIT);
+    let mut job = submit(&cluster, "-w n1", &late);
+    until("the script", || cluster.path("began").exists().then_some(()));
+    cluster.kill("dcd");
+    cluster.spawn("dcd", &["--name", "n1"]);
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(job.wait().unwrap().code(), Some(253));
+    submit(&cluster, "--no-requeue", "srun sh -c \"kill -9 $PPID \\$PPID\"").wait().unwrap();
+    until("the groups' removal", || {
+        read(&cluster, "jobs").lines().all(|it| groups_of(it) == 0).then_some(())
+    });
 }

@@ -1,13 +1,13 @@
 //! GPUs and other counted resources. The files of drivers are imitated.
 
-use super::{add_node, can_enforce, dcrun, read, sorted, wait_for_node_state};
+use super::{add_node, can_enforce, dcrun, read, sbatch, sbatch_output, sorted, wait_for_node_state};
 use dc_integration::{OneHostCluster, TestDir, until};
 use serde_json::json;
 use std::fs;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
-const WAIT: &str = "until [ -e go ]; do sleep 0.05; done";
+pub const WAIT: &str = "until [ -e go ]; do sleep 0.05; done";
 
 fn write(path: PathBuf, text: &str) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -15,7 +15,7 @@ fn write(path: PathBuf, text: &str) {
 }
 
 /// Fakes two NVIDIA cards, GPU-a on NUMA node 1 and GPU-b on node 0, with harmless device files.
-fn fake_nvidia_cards(root: &Path) {
+pub fn fake_nvidia_cards(root: &Path) {
     write(root.join("dev/nvidiactl"), "");
     for (minor, (name, numa, file)) in
         [("a", "1", "/dev/zero"), ("b", "0", "/dev/full")].into_iter().enumerate()
@@ -27,6 +27,24 @@ fn fake_nvidia_cards(root: &Path) {
         write(root.join(format!("sys/bus/pci/devices/{address}/numa_node")), numa);
         symlink(file, root.join(format!("dev/nvidia{minor}"))).unwrap();
     }
+}
+
+/// Reports a skip if not.
+fn can_deny_devices() -> bool {
+    let can =
+        can_enforce() && !dc_host::cgroup::parents::prepare_parent_cgroups(&["devices"], None).is_empty();
+    if !can {
+        dc_test_support::skip!("no control group can restrict devices here");
+    }
+    can
+}
+
+/// A cluster whose nodes will find both cards.
+pub fn cluster_with_cards() -> OneHostCluster {
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.env.push(("DC_GPU_ROOT", cluster.path("host")));
+    fake_nvidia_cards(&cluster.path("host"));
+    cluster
 }
 
 #[test]
@@ -60,12 +78,10 @@ fn ranks_of_one_machine_take_turns_at_its_gpus() {
     let two = format!("{alone}; env -u DC_JOB_UUID -u CUDA_VISIBLE_DEVICES dcrun --gpus 1 sh -c '{alone}'");
     let neighbours = ask("--gpus 1", &two).env("DC_CLAIMS", test_dir.path("."));
     assert_eq!(sorted(&neighbours.run().assert_status(0).stdout_text()), ["GPU-a", "GPU-b"]);
-    if can_enforce() && !dc_host::cgroup::parents::prepare_parent_cgroups(&["devices"], None).is_empty() {
+    if can_deny_devices() {
         let opens = "for n in 0 1; do head -c 0 host/dev/nvidia$n && echo $n of $DC_GRES_GPU; done; true";
         let done = ask("-n 2 --oversubscribe --gpus 1", opens).env("DC_ENFORCE", "cores").run();
         assert_eq!(sorted(&done.stdout_text()), ["0 of 0", "1 of 1"]);
-    } else {
-        dc_test_support::skip!("no control group can restrict devices here");
     }
 }
 
@@ -85,9 +101,10 @@ fn amd_gpus_are_detected() {
 /// A node `plain`, and a node `g` with both cards and two domains of two cores.
 fn cluster() -> OneHostCluster {
     let mut cluster = OneHostCluster::without_nodes();
-    cluster.env.push(("DC_GPU_ROOT", cluster.path("host")));
+    cluster.env.push(("DC_GPU_ROOT", cluster.path("empty")));
     add_node(&mut cluster, "plain", "");
     wait_for_node_state(&cluster, "plain", "up");
+    cluster.env.push(("DC_GPU_ROOT", cluster.path("host")));
     fake_nvidia_cards(&cluster.path("host"));
     add_node(&mut cluster, "g", "resources = \"gpu:2,fpga:1\"\ntopology = \"synthetic:numa:2 core:2 pu:1\"");
     assert_eq!(
@@ -160,4 +177,95 @@ fn a_script_holds_gpus_for_its_steps() {
     assert_eq!(status, 0, "{err}");
     let out = read(&one_host, "out");
     assert_eq!(out, "GPU-a,GPU-b\nGPU-a,GPU-b\nGPU-a\nGPU-b\n", "{}", read(&one_host, "dcd--nameg.log"));
+}
+
+#[test]
+fn jobs_of_sbatch_and_srun_get_numbers() {
+    let mut cluster = cluster_with_cards();
+    for (name, lines) in [("loose", "enforce = 'none'"), ("held", ""), ("uuid", "gpu_ids = 'uuid'")] {
+        add_node(&mut cluster, name, lines);
+        wait_for_node_state(&cluster, name, "up");
+    }
+    cluster.env.push(("CUDA_DEVICE_ORDER", "own".into()));
+    let show =
+        "echo ${CUDA_VISIBLE_DEVICES-all}/$ROCR_VISIBLE_DEVICES/$GPU_DEVICE_ORDINAL $CUDA_DEVICE_ORDER";
+    let check = |options, wanted: &str| {
+        let found = sbatch_output(&cluster, options, &format!("{show}; srun sh -c '{show}'"));
+        assert_eq!(sorted(&found), [wanted; 2], "{options}");
+    };
+    check("-w loose", "// own");
+    check("-w loose -G b10:1", "1/1/1 PCI_BUS_ID");
+    check("-w uuid -G b10:1", "GPU-b// own");
+    let tasks = "srun --gpus-per-task 1 printenv CUDA_VISIBLE_DEVICES | sort";
+    assert_eq!(sbatch_output(&cluster, "-w loose -n 2 -G 2", tasks), "0\n1\n");
+    if can_deny_devices() {
+        check("-w held -G b10:1", "0/0/0 PCI_BUS_ID");
+        assert_eq!(sbatch_output(&cluster, "-w held -n 2 -G 2", tasks), "0\n0\n");
+        assert_eq!(dcrun(&cluster, "-w held --restarts 0", "head -c 0 host/dev/nvidia1").0, 1);
+    }
+}
+
+#[test]
+fn mig_instances_are_typed_and_confined() {
+    let mut cluster = cluster_with_cards();
+    let mig = cluster.path("host/proc/driver/nvidia/capabilities/gpu1/mig");
+    for (dir, minor) in [("gi2", 21), ("gi2/ci0", 22), ("gi13", 120), ("gi13/ci0", 121)] {
+        write(mig.join(dir).join("access"), &format!("DeviceFileMinor: {minor}\n"));
+    }
+    write(cluster.path("host/proc/devices"), "Character devices:\n508 nvidia-caps\n");
+    fs::create_dir(cluster.path("host/dev/nvidia-caps")).unwrap();
+    symlink("/dev/random", cluster.path("host/dev/nvidia-caps/nvidia-cap121")).unwrap();
+    let smi = "#!/bin/sh
+        [ $1 != -L ] || exec printf '%s\\n' 'GPU 0: A (UUID: GPU-a)' 'GPU 1: B (UUID: GPU-b)' \
+            '  MIG 1g.5gb   Device  0: (UUID: MIG-small)' '  MIG 3g.20gb  Device  1: (UUID: MIG-large)'
+        printf '<mig_device><gpu_instance_id>%s</gpu_instance_id><compute_instance_id>0</compute_instance_id>' 13 2
+        echo '<uuid>GPU-b</uuid></gpu>'";
+    write(cluster.path("host/usr/bin/nvidia-smi"), smi);
+    fs::set_permissions(cluster.path("host/usr/bin/nvidia-smi"), fs::Permissions::from_mode(0o755)).unwrap();
+    add_node(&mut cluster, "g", "");
+    assert_eq!(
+        wait_for_node_state(&cluster, "g", "up")["resources"],
+        json!({"gpu:card_a10_x": 1, "gpu:card_b10_x_mig_1g_5gb": 1, "gpu:card_b10_x_mig_3g_20gb": 1})
+    );
+    let opens = "cd host/dev; echo $CUDA_VISIBLE_DEVICES $(for f in nvidia? */*; do head -c 0 $f 2>&- && echo $f; done)";
+    if can_deny_devices() {
+        assert_eq!(
+            sbatch_output(&cluster, "-G 1g.5gb:1", opens),
+            "MIG-small nvidia1 nvidia-caps/nvidia-cap121\n"
+        );
+        assert_eq!(sbatch_output(&cluster, "-G b10_3g.20gb:1", opens), "MIG-large nvidia1\n");
+        assert_eq!(sbatch_output(&cluster, "-G a10:1", opens), "0 nvidia0\n");
+    }
+}
+
+#[test]
+fn sixteen_jobs_share_four_gpus() {
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.env.push(("DC_GPU_ROOT", cluster.path("empty")));
+    add_node(&mut cluster, "g", "resources = 'gpu:4,shard:16'\ntopology = 'synthetic:core:32 pu:1'");
+    wait_for_node_state(&cluster, "g", "up");
+    let show = "echo $CUDA_VISIBLE_DEVICES $SLURM_SHARDS_ON_NODE";
+    let steps = format!("{show}; srun sh -c '{show}'; srun --gres shard:1 sh -c '{show}'");
+    assert_eq!(sbatch_output(&cluster, "--gres shard:3", &steps), "0 3\n0 3\n0 1\n");
+    assert_eq!(sbatch(&cluster, "--gres shard:5", "true"), Some(1));
+    let gate = fs::File::create(cluster.path("gate")).unwrap();
+    gate.lock().unwrap();
+    let hold = format!("{show} >>held; flock -s gate true");
+    let started = |cluster: &OneHostCluster, count| {
+        until("the jobs", || (read(cluster, "held").lines().count() == count).then_some(()))
+    };
+    for options in ["--gres shard:1", "--gres shard:1 -a 1-4"] {
+        assert_eq!(sbatch(&cluster, options, &hold), Some(0));
+    }
+    started(&cluster, 5);
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    assert_eq!(sbatch_output(&cluster, "-G 2", show), "2,3\n");
+    assert_eq!(sbatch(&cluster, "--gres shard:1 -a 1-15", &hold), Some(0));
+    started(&cluster, 16);
+    assert_eq!(wait_for_node_state(&cluster, "g", "up")["resources_used"], json!({"shard": 16}));
+    assert_eq!(sorted(&read(&cluster, "held")), ["0 1", "1 1", "2 1", "3 1"].map(|it| [it; 4]).concat());
+    drop(gate);
+    started(&cluster, 20);
+    assert_eq!(sbatch_output(&cluster, "-G 4", show), "0,1,2,3\n");
 }

@@ -2,6 +2,7 @@
 
 mod enforce;
 mod gpus;
+mod hardware;
 mod hooks;
 mod retry;
 
@@ -10,6 +11,7 @@ use dc_model::wire::EnforcedLimits;
 use serde_json::Value;
 use std::fs;
 use std::io::Write;
+use std::os::unix::process::CommandExt;
 
 /// Starts a node with these lines in its table of dc.toml.
 fn add_node(cluster: &mut OneHostCluster, name: &str, lines: &str) {
@@ -43,6 +45,25 @@ fn sorted(text: &str) -> Vec<&str> {
 
 fn read(cluster: &OneHostCluster, name: &str) -> String {
     fs::read_to_string(cluster.path(name)).unwrap_or_default()
+}
+
+/// Runs sbatch with a script.
+fn sbatch(cluster: &OneHostCluster, options: &str, script: &str) -> Option<i32> {
+    let mut command = cluster.command("dcrun", &[]);
+    command
+        .arg0("sbatch")
+        .args(options.split_whitespace())
+        .args(["-Q", "--wrap", script])
+        .status()
+        .unwrap()
+        .code()
+}
+
+/// The output of a script of sbatch that must succeed.
+#[track_caller]
+fn sbatch_output(cluster: &OneHostCluster, options: &str, script: &str) -> String {
+    assert_eq!(sbatch(cluster, &format!("-W -o out {options}"), script), Some(0), "{}", read(cluster, "out"));
+    read(cluster, "out")
 }
 
 /// Runs a script as the kernel of a job; returns status, output and messages.

@@ -17,10 +17,10 @@ X
 chmod 755 /usr/local/bin/systemctl
 "#;
 
-/// Two cards whose device files are harmless ones, and a group of version 2 that can deny them.
-const GPUS: &str = r#"set -eu
+/// Two cards whose device files are harmless ones.
+pub const GPUS: &str = r#"set -eu
 umask 022
-mkdir -p /run/gpus/dev /sys/fs/cgroup/unified/dc
+mkdir -p /run/gpus/dev
 cd /run/gpus
 for card in 0:zero 1:full; do
     n=${card%:*}
@@ -28,11 +28,9 @@ for card in 0:zero 1:full; do
     printf 'GPU UUID: GPU-%s\nDevice Minor: %s\n' $n $n >proc/driver/nvidia/gpus/$n/information
     ln -s /dev/${card#*:} dev/nvidia$n
 done
-echo 'cgroup = /sys/fs/cgroup/unified/dc' >>/etc/dc/exec.conf
-echo 'resources = "gpu:2"' >>/etc/dc/dc.toml
 "#;
 
-const OPENS: &str =
+pub const OPENS: &str =
     "echo $DC_GRES_GPU: $(for n in 0 1; do head -c 0 /run/gpus/dev/nvidia$n 2>&- && echo $n; done)";
 
 #[test]
@@ -62,6 +60,10 @@ fn dc_setup_creates_a_site_that_enforces_limits() {
     let has_gpus = site.net.host(1).outside_path("/sys/fs/cgroup/unified/cgroup.procs").exists();
     if has_gpus {
         let _ = on_node("root", GPUS).assert_status(0);
+        let group = "/sys/fs/cgroup/unified/dc";
+        let _ =
+            on_node("root", &format!("mkdir -m 755 {group} && echo cgroup = {group} >>/etc/dc/exec.conf"))
+                .assert_status(0);
     }
     let dcd = || site.as_user_on(1, "dc", "env").args("DC_GPU_ROOT=/run/gpus dcd").start();
     let first = dcd();

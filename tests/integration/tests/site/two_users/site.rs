@@ -24,6 +24,8 @@ for name in dcrun dcbatch dcacct dccron dcinfo dcqueue dccancel dcctl dcspool dc
     touch "$own/local/bin/$name"
     mount --bind "$built/$name" "$own/local/bin/$name"
 done
+mkdir "$own/local/libexec/dc/slurm"
+ln -s ../../../bin/dcrun "$own/local/libexec/dc/slurm/srun"
 touch "$own/local/bin/this-test"
 mount --bind "$test" "$own/local/bin/this-test"
 install -m 755 "$built/dc-starter" "$built/dc-exec" "$own/local/libexec/dc"
