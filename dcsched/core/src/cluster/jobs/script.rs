@@ -16,12 +16,25 @@ impl Cluster {
     }
 
     /// Returns the outcome to record for an attempt that has ended without being stopped by dc.
-    pub(crate) fn effective_outcome(&self, id: JobId, outcome: Outcome) -> Outcome {
-        let lacked_memory =
-            self.durable.jobs.get(&id).is_some_and(|it| it.incidents().has_step_out_of_memory);
+    pub(crate) fn effective_outcome(
+        &self,
+        id: JobId,
+        subtask: dc_model::SubtaskId,
+        began: Tick,
+        outcome: Outcome,
+    ) -> Outcome {
+        let incidents = self.durable.jobs.get(&id).map(|it| it.incidents());
+        let lacked_memory = incidents.is_some_and(|it| match it.tasks_out_of_memory.is_empty() {
+            true => it.has_step_out_of_memory && !self.is_array(id),
+            false => {
+                let task =
+                    self.job(id).and_then(|view| view.job()?.spec().options.array.as_ref()?.index(subtask));
+                task.and_then(|task| it.tasks_out_of_memory.get(&task)).is_some_and(|at| *at > began)
+            }
+        });
         match outcome {
             Outcome::CANCELLED if self.is_array(id) => Outcome::Exited(exit::CANCELLED),
-            Outcome::Exited(_) if lacked_memory && !self.is_array(id) => Outcome::OutOfMemory,
+            Outcome::Exited(_) if lacked_memory => Outcome::OutOfMemory,
             outcome => outcome,
         }
     }

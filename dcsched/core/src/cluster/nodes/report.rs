@@ -160,7 +160,12 @@ impl Cluster {
                 let outcome = match stopped {
                     true if ran_ns == 0 && self.is_script(id) => super::start_failure::UNSTARTED_OUTCOME,
                     true => outcome,
-                    false => self.effective_outcome(id, outcome),
+                    false => {
+                        let began = [usage.age_ns, usage.paused_ns, ran_ns]
+                            .into_iter()
+                            .fold(now, Tick::saturating_sub);
+                        self.effective_outcome(id, subtask, began, outcome)
+                    }
                 };
                 if outcome.is_success() && !stopped {
                     self.measure_node_speed(node, id, subtask, ran_ns);

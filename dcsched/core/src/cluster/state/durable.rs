@@ -56,6 +56,7 @@ impl JobEntry {
             paused_until: 0,
             attempt_min: 0,
             has_step_out_of_memory: false,
+            tasks_out_of_memory: BTreeMap::new(),
             interruptions: BTreeMap::new(),
             preemptions: PreemptionHistory::NONE,
             lost_steps: BTreeMap::new(),
@@ -266,11 +267,13 @@ impl DurableClusterState {
             ClusterRecord::JobOver { job, at, reason, state } => {
                 let entry = self.job_mut(*job)?;
                 entry.end = Some(JobEndInfo { at: *at, reason: reason.clone(), state: *state });
+                let task = entry.resource_request.parent_task();
                 if let Some(script) =
                     entry.resource_request.allocation.filter(|_| *state == Some(JobEndState::OutOfMemory))
                     && let Ok(incidents) = self.incidents_mut(script)
                 {
                     incidents.has_step_out_of_memory = true;
+                    incidents.tasks_out_of_memory.extend(task.map(|task| (task, *at)));
                 }
             }
             ClusterRecord::Paused { job, until, ns } => {

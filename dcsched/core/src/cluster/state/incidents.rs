@@ -16,6 +16,8 @@ pub(crate) struct JobIncidents {
     pub attempt_min: u32,
     /// A step of this run of the script has ended out of memory.
     pub has_step_out_of_memory: bool,
+    /// When a step of an array's task last ended out of memory, by the task's index.
+    pub tasks_out_of_memory: BTreeMap<u32, Tick>,
     pub interruptions: BTreeMap<SubtaskId, ScriptInterruption>,
     pub preemptions: PreemptionHistory,
     /// The attempts of a script whose srun steps have lost a node, with that node; each until its rerun.
@@ -118,6 +120,7 @@ layouts! { StoredFormat;
 const HAS_PREEMPTIONS: u8 = 1 << 1;
 const HAS_LOST_STEPS: u8 = 1 << 2;
 const HAS_STOPS: u8 = 1 << 3;
+const HAS_TASKS_OUT_OF_MEMORY: u8 = 1 << 4;
 
 layout!(StoredFormat: JobIncidents, 17,
 |it, w| {
@@ -127,6 +130,7 @@ layout!(StoredFormat: JobIncidents, 17,
     flags |= if it.preemptions.count > 0 { HAS_PREEMPTIONS } else { 0 };
     flags |= if it.lost_steps.is_empty() { 0 } else { HAS_LOST_STEPS };
     flags |= if has_stops { HAS_STOPS } else { 0 };
+    flags |= if it.tasks_out_of_memory.is_empty() { 0 } else { HAS_TASKS_OUT_OF_MEMORY };
     StoredFormat::put(&(it.paused_until, it.attempt_min, flags), w);
     StoredFormat::put(&it.interruptions, w);
     if it.preemptions.count > 0 {
@@ -140,10 +144,13 @@ layout!(StoredFormat: JobIncidents, 17,
         StoredFormat::put(&it.stops, w);
         StoredFormat::put(&it.preemptor, w);
     }
+    if !it.tasks_out_of_memory.is_empty() {
+        StoredFormat::put(&it.tasks_out_of_memory, w);
+    }
 },
 |r| {
     let ((paused_until, attempt_min, flags), interruptions): ((_, _, u8), _) = StoredFormat::get(r)?;
-    if flags & !(1 | HAS_PREEMPTIONS | HAS_LOST_STEPS | HAS_STOPS) != 0 {
+    if flags & !(1 | HAS_PREEMPTIONS | HAS_LOST_STEPS | HAS_STOPS | HAS_TASKS_OUT_OF_MEMORY) != 0 {
         return Err(DecodeError::Invalid("incidents of a job"));
     }
     let has_step_out_of_memory = flags & 1 != 0;
@@ -156,6 +163,9 @@ layout!(StoredFormat: JobIncidents, 17,
     }
     if flags & HAS_STOPS != 0 {
         (it.preemptions.latest, it.stops, it.preemptor) = StoredFormat::get(r)?;
+    }
+    if flags & HAS_TASKS_OUT_OF_MEMORY != 0 {
+        it.tasks_out_of_memory = StoredFormat::get(r)?;
     }
     Ok(it)
 });

@@ -101,6 +101,7 @@ fn script_and_its_steps_share_one_memory_limit() {
         ("", format!("srun --mem 20M {TAKE_40M}"), 253),
         ("-a 7", format!("bash hold 50M dcrun --restarts 0 {TAKE_40M}"), 253),
         ("-a 7 -n 2", format!("bash hold 50M srun -n 1 {TAKE_40M}"), 253),
+        ("-a 7", "bash hold 25M srun bash hold 65M true; true".to_owned(), 253),
         ("-a 1-2 -w n1", format!("srun bash hold 50M {both_tasks}"), 0),
         ("-N 2", format!("bash hold 50M {on_second} true"), 0),
         ("-N 2", format!("{on_second} {on_second} true"), 253),
