@@ -4,9 +4,11 @@
 
 use crate::account::JobUserAccount;
 use crate::config::DcExecConfig;
-use crate::directory::open_beneath;
+use crate::directory::{JobsRootDir, open_beneath};
 use crate::request::{DcExecRequest, DcExecVerb};
-use crate::script_cgroup::{open_script_cgroup, parse_script_limit, script_cgroup_paths};
+use crate::script_cgroup::{
+    has_job_directory, holds_step, open_script_cgroup, parse_script_limit, script_cgroup_paths,
+};
 use crate::stage::{DcExecRefusal, Stage};
 use crate::trusted::{self, TrustedFileKind, TrustedOwners};
 use nix::dir::Dir;
@@ -146,9 +148,19 @@ impl JobCgroupParent {
         Ok(paths.find_map(|path| open(&path).ok()?.map(|group| (path, group))))
     }
 
-    /// Removes the job's cgroup, in which nothing may run any more, and a script's cgroup that is empty then.
-    pub fn remove(&self, request: &DcExecRequest) -> Result<(), DcExecRefusal> {
+    /// Removes the job's cgroup, in which nothing may run any more, and a script's cgroup that is empty then. A step may
+    /// outlast its script, to deliver output; the script's job keeps its cgroup so long. Returns the name to pass to
+    /// [`Self::remove_if_unused`] once the job's directory is gone.
+    pub fn remove(
+        &self,
+        request: &DcExecRequest,
+        jobs: &JobsRootDir,
+    ) -> Result<Option<String>, DcExecRefusal> {
+        let mut outer = None;
         while let Some((path, group)) = self.locate(request)? {
+            if holds_step(&group, jobs) {
+                return Ok(Some(path));
+            }
             let all = remove_child_cgroups(group, 0)
                 .and_then(|()| remove_cgroup_dir(self.fd.as_fd(), path.as_str()));
             all.map_err(DcExecRefusal::from_errno(
@@ -157,8 +169,19 @@ impl JobCgroupParent {
             ))?;
             let Some((script, _)) = path.rsplit_once('/') else { break };
             let _ = remove_cgroup_dir(self.fd.as_fd(), script);
+            outer = script.split_once('/').map(|(job, _)| job.to_owned()).or(outer);
         }
-        Ok(())
+        Ok(outer)
+    }
+
+    /// Removes the cgroup of a script's job, if the job and all its steps are removed.
+    pub fn remove_if_unused(&self, name: &str, jobs: &JobsRootDir) {
+        if let Ok(group) = open_cgroup(&self.fd, name)
+            && !has_job_directory(name, jobs)
+            && !holds_step(&group, jobs)
+        {
+            let _ = remove_child_cgroups(group, 0).and_then(|()| remove_cgroup_dir(self.fd.as_fd(), name));
+        }
     }
 }
 

@@ -32,8 +32,9 @@ pub fn remove(
 ) -> Result<bool, DcExecRefusal> {
     let jobs = JobsRootDir::open(config, caller)?;
     let found = jobs.find(request, user)?;
+    let mut of_scripts = Vec::new();
     for groups in JobCgroupParent::open(config, caller)? {
-        groups.remove(request)?;
+        of_scripts.extend(groups.remove(request, &jobs)?.map(|name| (groups, name)));
     }
     alarm::cancel();
     if let Some(directory) = found {
@@ -61,6 +62,7 @@ pub fn remove(
         Ok(()) | Err(Errno::ENOENT) => {}
         Err(errno) => return Err(DcExecRefusal::from_errno(Stage::Remove, request.job_uuid_text())(errno)),
     }
+    of_scripts.iter().for_each(|(groups, name)| groups.remove_if_unused(name, &jobs));
     fsync(&jobs.0).map_err(DcExecRefusal::from_errno(Stage::Remove, "cannot sync the directory of jobs"))?;
     Ok(false)
 }

@@ -5,10 +5,11 @@ use crate::cgroup::{
     JobCgroupParent, SUBTREE_CONTROL_FILE, open_cgroup, open_owned_cgroup, read_cgroup_file,
     write_cgroup_file,
 };
+use crate::directory::JobsRootDir;
 use crate::request::is_valid_file_name;
 use nix::dir::Dir;
-use nix::fcntl::OFlag;
-use nix::sys::stat::Mode;
+use nix::fcntl::{AtFlags, OFlag};
+use nix::sys::stat::{Mode, fstatat};
 use std::os::fd::OwnedFd;
 
 pub const SCRIPT_CGROUP_SUFFIX: &str = ".script";
@@ -79,6 +80,18 @@ pub fn script_cgroup_paths(top: &OwnedFd, uid: u32) -> Vec<String> {
         }
     }
     paths
+}
+
+/// Whether a job's group contains that of a step which is not removed yet.
+pub fn holds_step(job: &OwnedFd, jobs: &JobsRootDir) -> bool {
+    let scripts = subgroup_names(job).into_iter().filter(|name| name.ends_with(SCRIPT_CGROUP_SUFFIX));
+    let mut inner = scripts.flat_map(|name| open_cgroup(job, &name)).flat_map(|it| subgroup_names(&it));
+    inner.any(|name| has_job_directory(&name, jobs))
+}
+
+pub fn has_job_directory(cgroup_name: &str, jobs: &JobsRootDir) -> bool {
+    let uuid = cgroup_name.strip_prefix("dc-").filter(|it| is_valid_file_name(it));
+    uuid.is_some_and(|uuid| fstatat(&jobs.0, uuid, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok())
 }
 
 fn subgroup_names(group: &OwnedFd) -> Vec<String> {

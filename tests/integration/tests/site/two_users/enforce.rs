@@ -26,7 +26,7 @@ fn make_groups(site: &MultiUserSite, is_v2: bool) -> (&'static str, &'static str
             .arg("groups")
             .run()
             .assert_status(0);
-        return ("cgroups_v1", "/sys/fs/cgroup/cpuset/dc /sys/fs/cgroup/memory/dc /sys/fs/cgroup/devices/dc");
+        return ("cgroups_v1", "/sys/fs/cgroup/cpuset/dc /sys/fs/cgroup/memory/dc");
     }
     let _ = site.host().sh("cd /sys/fs/cgroup && mkdir rest dc && chown -R dc dc").run().assert_status(0);
     let top = site.host().outside_path("/sys/fs/cgroup");
@@ -114,9 +114,9 @@ fn ranks_of_another_user_are_confined_to_cores_and_memory() {
     let _ = run("dcbatch", "-W --mem 30M --wrap", &format!("srun {TAKE_40M}; true")).assert_status(253);
     let _ = run("dcbatch", "-W --mem 80M --wrap", "dcrun sh -c '[ $DC_ATTEMPT = 2 ] || kill -9 $PPID'")
         .assert_status(0);
-    let late = beside("srun sh -c 'touch began; until [ -e go ]; do sleep 0.05; done; \"$@\"' sh");
+    let late = beside("touch began; until [ -e go ]; do sleep 0.05; done; srun");
     let job = site.as_user("ann", "dcbatch").args("-W --mem 80M --wrap").arg(late).start();
-    until("the step", || site.host().outside_path("/home/ann/began").exists().then_some(()));
+    until("the script", || site.host().outside_path("/home/ann/began").exists().then_some(()));
     site.kill_dcd("node");
     site.start_dcd("node");
     fs::write(site.host().outside_path("/home/ann/go"), "").unwrap();
@@ -131,11 +131,11 @@ fn gpu_numbers_of_another_user_match_the_confinement() {
     let Some(is_v2) = has_version_2() else { return };
     let Some(mut site) = MultiUserSite::start("GPUs under dc-exec") else { return };
     let (key, dirs) = make_groups(&site, is_v2);
+    let dirs = if is_v2 { dirs } else { &format!("{dirs} /sys/fs/cgroup/devices/dc") };
     let _ =
         site.host().sh(&format!("{GPUS}echo '{key} = {dirs}' >>/etc/dc/exec.conf")).run().assert_status(0);
     site.kill_dcd("node");
-    let dcd = site.as_user("dc", "env").args("DC_GPU_ROOT=/run/gpus dcd").start();
-    let _ = dcd.wait_for_stderr("registered");
+    let _dcd = site.as_user("dc", "env").args("DC_GPU_ROOT=/run/gpus dcd").start();
     until("the GPUs", || {
         site.as_user("ann", "dcinfo").args("-o resources").run().stdout.contains("gpu").then_some(())
     });
@@ -156,4 +156,5 @@ fn gpu_numbers_of_another_user_match_the_confinement() {
     assert_eq!(read("step"), "0 is 0: 0 1\n1 is 1: 0 1\n");
     let greedy = site.as_user("ann", "dcbatch").args("-W -a 1 -G 1 --mem 20M --wrap").arg(TAKE_40M);
     let _ = greedy.run().assert_status(253);
+    until("the jobs' removal", || site.job_dirs("node").is_empty().then_some(()));
 }
