@@ -4,12 +4,14 @@
 use dc_config::policy::WeeklyHours;
 use dc_config::{NODES_MAX, SiteConfig, SocketUsers};
 use dc_model::Tick;
+use dc_model::cluster::BudgetPeriod;
 use dc_model::syntax::hostlist;
 use dcsched_core::cluster::{
-    AccountPolicy, AllowList, ClusterEvent, JobLimits, MaintenanceWindow, NodeFeatures, NodeWeights,
-    OperatorReservation, QosPolicy, QueuePolicy, SchedulingPolicy, ShapeRules, SiteCalendar, SiteLicense,
+    AccountPolicy, AllowList, BudgetPeriodStart, ClusterEvent, JobLimits, MaintenanceWindow, NodeFeatures,
+    NodeWeights, OperatorReservation, QosPolicy, QueuePolicy, SchedulingPolicy, ShapeRules, SiteCalendar,
+    SiteLicense,
 };
-use jiff::civil::DateTime;
+use jiff::civil::{Date, DateTime};
 use jiff::{ToSpan, Zoned};
 use nix::unistd::User;
 use std::collections::BTreeSet;
@@ -18,7 +20,7 @@ use std::ops::Range;
 const NS_PER_MS: u64 = 1_000_000;
 /// Limit on the bytes of one user's jobs if dc.toml says "auto".
 const DEFAULT_USER_BYTES_MAX: u64 = 1 << 30;
-/// Number of days for which the queues' opening hours are computed.
+/// Number of days for which the queues' opening hours and the budgets' periods are computed.
 const CALENDAR_DAYS_AHEAD: i64 = 31;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -49,6 +51,17 @@ fn user_allow_list(names: Option<&[String]>, unknown: &mut BTreeSet<String>) -> 
     to_allow_list(names.map(|names| names.iter().filter_map(uid)))
 }
 
+/// The first day of the period that has this day.
+fn first_day_of(period: BudgetPeriod, day: Date) -> Date {
+    match period {
+        BudgetPeriod::Day => day,
+        BudgetPeriod::Week => day.saturating_sub(day.weekday().to_monday_zero_offset().days()),
+        BudgetPeriod::Month => day.first_of_month(),
+        BudgetPeriod::Quarter => day.first_of_month().saturating_sub(((day.month() - 1) % 3).months()),
+        BudgetPeriod::Year => day.first_of_year(),
+    }
+}
+
 impl SitePolicy {
     #[must_use]
     pub fn from_config(config: &SiteConfig) -> Self {
@@ -67,6 +80,7 @@ impl SitePolicy {
                 memory_max: it.memory_max.unwrap_or_default(),
                 cores_per_gpu: it.cores_per_gpu.unwrap_or(0) as u32,
             },
+            charge_weights: it.charge_weights,
             per_user: limits(it.jobs_per_user, it.cores_per_user, it.gpus_per_user),
             per_account: limits(it.jobs_per_account, it.cores_per_account, it.gpus_per_account),
             preempts: it
@@ -84,6 +98,8 @@ impl SitePolicy {
             users: user_allow_list(it.users.as_deref(), &mut unknown),
             shares: it.shares,
             budget: it.budget,
+            gpu_budget: it.gpu_budget,
+            budget_period: it.budget_period,
             limits: limits(it.jobs, it.cores, it.gpus),
         });
         let accounts = [AccountPolicy::default()].into_iter().chain(accounts).collect();
@@ -220,7 +236,20 @@ impl SitePolicy {
             .maintenance
             .iter()
             .map(|(time, it)| MaintenanceWindow { during: tick(time.start)..tick(time.end), ..it.clone() });
+        let starts_of = |period| {
+            let days = (0..=CALENDAR_DAYS_AHEAD).map(|days| local.date().saturating_add(days.days()));
+            let firsts: BTreeSet<_> = days.map(|day| first_day_of(period, day)).collect();
+            let start = |day: Date| BudgetPeriodStart {
+                at: tick(day.into()),
+                first_day: u32::from(day.year().unsigned_abs()) * 10_000
+                    + day.month() as u32 * 100
+                    + day.day() as u32,
+            };
+            (period, firsts.into_iter().map(start).collect())
+        };
+        let periods: BTreeSet<_> = self.policy.accounts.iter().filter_map(|it| it.budget_period).collect();
         let calendar = SiteCalendar {
+            budget_periods: periods.into_iter().map(starts_of).collect(),
             open_windows: self.hours.iter().map(|hours| hours.as_ref().map(windows)).collect(),
             maintenance: maintenance.filter(|it| it.during.end > now).collect(),
         };
@@ -241,6 +270,25 @@ mod tests {
     #[test]
     fn empty_config_yields_default_policy() {
         assert_eq!(rules("").policy, SchedulingPolicy::default());
+    }
+
+    #[test]
+    fn periods_begin_with_the_calendar() {
+        let firsts =
+            BudgetPeriod::KEYWORDS.map(|it| first_day_of(it.1, jiff::civil::date(2027, 12, 31)).to_string());
+        assert_eq!(firsts, ["2027-12-31", "2027-12-27", "2027-12-01", "2027-10-01", "2027-01-01"]);
+    }
+
+    #[test]
+    fn charge_weights_are_exact_or_refused() {
+        let text = |weight| format!("[[queues]]\nname = 'a'\ncharge_per_gib = {weight}");
+        let read = ["0.007", "1_000"].map(|it| rules(&text(it)).policy.queues[0].charge_weights.per_gib);
+        assert_eq!(read, [7, 1_000_000]);
+        for bad in ["-1", "0.0004", "nan", "inf", "10001", "'2'"] {
+            assert!(
+                SiteConfig::parse("/dc.toml".as_ref(), text(bad).as_bytes(), &Default::default()).is_err()
+            );
+        }
     }
 
     #[test]

@@ -80,7 +80,7 @@ const shareColumns = () => [
   {
     title: "Budget",
     cell: (row) =>
-      row.budget == null ? NONE : meter(row.total / row.budget, `${short(row.budget)} core-hours`, "busy"),
+      row.budget == null ? NONE : meter(row.used / row.budget, `${short(row.budget)} core-hours`, "busy"),
   },
 ];
 

@@ -4,24 +4,26 @@ use super::{CliError, CommandPrinter, SchedulerArgs, filter, to_json_line};
 use dc_cli::columns::TableColumn;
 use dc_cli::table;
 use dc_cli::times::format_optional_clock;
-use dc_model::cluster::{QueueRow, ShareRow};
+use dc_config::policy::format_memory_rule;
+use dc_model::cluster::{BudgetRow, BudgetUsage, ChargeWeights, QueueRow, QueueRulesRow, ShareRow};
 use serde_json::{Value, json};
 
-/// A queue or fair-share row, with its GPU usage.
-struct RowWithGpus<R> {
-    row: R,
+struct ListedQueue {
+    row: QueueRow,
     gpus: u64,
+    rules: QueueRulesRow,
 }
 
-impl<R> RowWithGpus<R> {
-    /// Pairs rows with their GPU usage, which is 0 if an older scheduler does not report it.
-    fn zip_rows(rows: Vec<R>, gpus: Vec<u64>) -> Vec<Self> {
-        let gpus = gpus.into_iter().chain(std::iter::repeat(0));
-        rows.into_iter().zip(gpus).map(|(row, gpus)| Self { row, gpus }).collect()
-    }
+struct ListedShare {
+    row: ShareRow,
+    gpu_ms: u64,
+    budget: BudgetRow,
 }
 
-const QUEUE_COLUMNS: &[TableColumn<RowWithGpus<QueueRow>>] = &[
+/// Both tables have this many columns at every site.
+const FIXED_COLUMNS: usize = 8;
+
+const QUEUE_COLUMNS: &[TableColumn<ListedQueue>] = &[
     TableColumn::left_aligned("queue", |it| it.row.name.clone()),
     TableColumn::left_aligned("state", |it| match it.row.opens_ms {
         0 => "open".to_owned(),
@@ -34,9 +36,17 @@ const QUEUE_COLUMNS: &[TableColumn<RowWithGpus<QueueRow>>] = &[
     TableColumn::numeric("cores", |it| it.row.cores.to_string()),
     TableColumn::left_aligned("nodes", |it| abbreviate_node_list(&it.row.nodes)),
     TableColumn::numeric("gpus", |it| it.gpus.to_string()),
+    TableColumn::numeric("memory_default", |it| {
+        format_memory_rule(it.rules.memory_default).unwrap_or_default()
+    }),
+    TableColumn::numeric("memory_max", |it| format_memory_rule(it.rules.memory_max).unwrap_or_default()),
+    TableColumn::numeric("cores_per_gpu", |it| {
+        cores_per_gpu(&it.rules).map(|cores| cores.to_string()).unwrap_or_default()
+    }),
+    TableColumn::left_aligned("charge", |it| format_charge_weights(it.rules.charge_weights)),
 ];
 
-const SHARE_COLUMNS: &[TableColumn<RowWithGpus<ShareRow>>] = &[
+const SHARE_COLUMNS: &[TableColumn<ListedShare>] = &[
     TableColumn::left_aligned("account", |it| it.row.account.clone()),
     TableColumn::left_aligned("parent", |it| it.row.parent.clone()),
     TableColumn::left_aligned("user", |it| share_user_name(&it.row).unwrap_or_default()),
@@ -47,7 +57,15 @@ const SHARE_COLUMNS: &[TableColumn<RowWithGpus<ShareRow>>] = &[
     TableColumn::numeric("factor", |it| {
         fair_share_factor(&it.row).map(|factor| format!("{factor:.3}")).unwrap_or_default()
     }),
-    TableColumn::numeric("gpu_hours", |it| format!("{:.1}", ms_to_hours(it.gpus))),
+    TableColumn::numeric("gpu_hours", |it| format!("{:.1}", ms_to_hours(it.gpu_ms))),
+    TableColumn::numeric("gpu_budget", |it| {
+        it.budget.gpu_budget.map(|hours| hours.to_string()).unwrap_or_default()
+    }),
+    TableColumn::left_aligned("period", |it| {
+        it.budget.period.map_or("", |period| period.as_str()).to_owned()
+    }),
+    TableColumn::numeric("used", |it| format_hours_of_period(&it.budget, it.budget.used.charge_ms)),
+    TableColumn::numeric("gpu_used", |it| format_hours_of_period(&it.budget, it.budget.used.gpu_ms)),
 ];
 
 pub(super) fn abbreviate_node_list(nodes: &[String]) -> String {
@@ -57,13 +75,42 @@ pub(super) fn abbreviate_node_list(nodes: &[String]) -> String {
     }
 }
 
-/// Returns the columns to show in the queue or fair-share table. The last one, for GPUs, is omitted while no GPU is
-/// used.
+/// Returns the columns to show: the fixed ones, the next if GPUs are used, and the others unless they are empty.
 fn visible_columns<'a, R>(
-    columns: &'a [TableColumn<RowWithGpus<R>>],
-    rows: &[RowWithGpus<R>],
-) -> &'a [TableColumn<RowWithGpus<R>>] {
-    &columns[..columns.len() - usize::from(rows.iter().all(|it| it.gpus == 0))]
+    columns: &'a [TableColumn<R>],
+    rows: &[R],
+    uses_gpus: bool,
+) -> Vec<&'a TableColumn<R>> {
+    let others = columns[FIXED_COLUMNS + 1..]
+        .iter()
+        .filter(|it| rows.iter().any(|row| !(it.format_cell)(row).is_empty()));
+    columns[..FIXED_COLUMNS + usize::from(uses_gpus)].iter().chain(others).collect()
+}
+
+fn cores_per_gpu(rules: &QueueRulesRow) -> Option<u32> {
+    Some(rules.cores_per_gpu).filter(|cores| *cores > 0)
+}
+
+fn milli_to_cores(milli: u64) -> f64 {
+    milli as f64 / 1e3
+}
+
+/// Formats weights such as `1/core,0.25/GiB`; empty for the default ones.
+fn format_charge_weights(weights: ChargeWeights) -> String {
+    if weights == ChargeWeights::default() {
+        return String::new();
+    }
+    let all = [
+        (Some(weights.per_core), "core"),
+        (Some(weights.per_gib).filter(|it| *it > 0), "GiB"),
+        (weights.per_gpu, "gpu"),
+    ];
+    let set = all.into_iter().filter_map(|(milli, unit)| Some(format!("{}/{unit}", milli_to_cores(milli?))));
+    set.collect::<Vec<_>>().join(",")
+}
+
+fn format_hours_of_period(budget: &BudgetRow, ms: u64) -> String {
+    budget.period.map(|_| format!("{:.1}", ms_to_hours(ms))).unwrap_or_default()
 }
 
 fn ms_to_hours(ms: u64) -> f64 {
@@ -86,16 +133,26 @@ pub(super) fn list_queues(
     let mut connection = sched.connect()?;
     let mut rows = connection.queues_and_shares()?.0;
     rows.iter_mut().for_each(|row| row.nodes.sort_by_cached_key(|name| filter::natural_sort_key(name)));
-    let rows = RowWithGpus::zip_rows(rows, connection.site_policy()?.queue_gpus);
-    let object = |RowWithGpus { row: it, gpus }: &RowWithGpus<QueueRow>| {
+    let site = connection.site_policy()?;
+    let listed = |(at, row): (usize, QueueRow)| ListedQueue {
+        row,
+        gpus: site.queue_gpus.get(at).copied().unwrap_or(0),
+        rules: site.queue_rules.get(at).copied().unwrap_or_default(),
+    };
+    let rows: Vec<_> = rows.into_iter().enumerate().map(listed).collect();
+    let object = |ListedQueue { row: it, gpus, rules }: &ListedQueue| {
+        let weights = rules.charge_weights;
         json!({
             "name": it.name, "opens_ms": it.opens_ms, "priority": it.priority, "time_ms": it.time_default_ms,
             "time_max_ms": it.time_max_ms, "jobs": it.jobs, "cores": it.cores, "nodes": it.nodes, "gpus": gpus,
+            "memory_default": format_memory_rule(rules.memory_default), "memory_max": format_memory_rule(rules.memory_max),
+            "cores_per_gpu": cores_per_gpu(rules), "charge_per_core": milli_to_cores(weights.per_core),
+            "charge_per_gib": milli_to_cores(weights.per_gib), "charge_per_gpu": weights.per_gpu.map(milli_to_cores),
         })
     };
     print_table_or_json(
         printer,
-        visible_columns(QUEUE_COLUMNS, &rows),
+        visible_columns(QUEUE_COLUMNS, &rows, rows.iter().any(|it| it.gpus > 0)),
         &rows,
         json.then_some(("queues", object)),
     )
@@ -107,26 +164,34 @@ pub(super) fn list_shares(
     json: bool,
 ) -> Result<u8, CliError> {
     let mut connection = sched.connect()?;
-    let rows =
-        RowWithGpus::zip_rows(connection.queues_and_shares()?.1, connection.site_policy()?.share_gpu_ms);
-    let object = |RowWithGpus { row: it, gpus }: &RowWithGpus<ShareRow>| {
+    let (rows, site) = (connection.queues_and_shares()?.1, connection.site_policy()?);
+    let listed = |(at, row): (usize, ShareRow)| {
+        let gpu_ms = site.share_gpu_ms.get(at).copied().unwrap_or(0);
+        // An older scheduler has no periods.
+        let total =
+            BudgetRow { used: BudgetUsage { charge_ms: row.total_ms, gpu_ms }, ..BudgetRow::default() };
+        ListedShare { row, gpu_ms, budget: site.share_budgets.get(at).copied().unwrap_or(total) }
+    };
+    let rows: Vec<_> = rows.into_iter().enumerate().map(listed).collect();
+    let object = |ListedShare { row: it, gpu_ms, budget }: &ListedShare| {
         json!({
             "account": it.account, "parent": it.parent, "user": share_user_name(it), "shares": it.shares,
             "recent": ms_to_hours(it.recent_ms), "total": ms_to_hours(it.total_ms), "budget": it.budget, "factor": fair_share_factor(it),
-            "gpu_hours": ms_to_hours(*gpus),
+            "gpu_hours": ms_to_hours(*gpu_ms), "gpu_budget": budget.gpu_budget, "period": budget.period.map(|it| it.as_str()),
+            "used": ms_to_hours(budget.used.charge_ms), "gpu_used": ms_to_hours(budget.used.gpu_ms),
         })
     };
     print_table_or_json(
         printer,
-        visible_columns(SHARE_COLUMNS, &rows),
+        visible_columns(SHARE_COLUMNS, &rows, rows.iter().any(|it| it.gpu_ms > 0)),
         &rows,
         json.then_some(("shares", object)),
     )
 }
 
-pub(super) fn print_table_or_json<R>(
+pub(super) fn print_table_or_json<'a, R: 'a>(
     printer: &mut CommandPrinter<'_>,
-    columns: &[TableColumn<R>],
+    columns: impl IntoIterator<Item = &'a TableColumn<R>>,
     rows: &[R],
     json: Option<(&str, impl Fn(&R) -> Value)>,
 ) -> Result<u8, CliError> {
@@ -134,7 +199,7 @@ pub(super) fn print_table_or_json<R>(
         Some((name, object)) => {
             to_json_line(&json!({ "v": 1, name: rows.iter().map(object).collect::<Vec<_>>() }))?
         }
-        None => table::render_table(&columns.iter().collect::<Vec<_>>(), rows, true),
+        None => table::render_table(&columns.into_iter().collect::<Vec<_>>(), rows, true),
     })?;
     Ok(0)
 }

@@ -12,8 +12,8 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use thiserror::Error;
 
-/// SQLite's `user_version` of this schema. Version 1 lacks the columns beyond [`Row::FIRST`].
-const SCHEMA_VERSION: i64 = 2;
+/// SQLite's `user_version` of this schema. Earlier versions lack columns, and get them with the next write.
+const SCHEMA_VERSION: i64 = 3;
 /// Maximum number of rows in a usage report.
 const REPORT_ROWS_MAX: usize = 50_000;
 
@@ -177,7 +177,17 @@ impl AccountingReader {
         });
         let totals = totals.collect::<Vec<_>>().join(", ");
         let used = "status, cells, restarts, cpu_ms, peak_bytes, core_ms, charged_ms, lost_ms, saved_ms";
-        let (selected, values) = build_select([&format!("{used}, {keys}"); 2], query, "ended_ms");
+        // A script's row has the GPU time and the charge of its steps.
+        let columns = |missing: &[SqlColumn]| {
+            let [gpu_ms, weighted, billing_ms] = ["gpu_ms", "weighted", "billing_ms"]
+                .map(|name| if missing.iter().any(|it| it.0 == name) { "0" } else { name });
+            format!(
+                "{used}, {keys}, (parent = 0) * {gpu_ms} AS gpu_ms, \
+                 CASE WHEN parent THEN 0 WHEN {weighted} THEN {billing_ms} ELSE core_ms END AS billing_ms"
+            )
+        };
+        let (selected, values) =
+            build_select([&columns(&missing_columns(&self.0)?), &columns(&[])], query, "ended_ms");
         let sql =
             format!("SELECT {totals}, {keys} FROM ({selected}) GROUP BY {keys} LIMIT {REPORT_ROWS_MAX} + 1");
         Some(self.query_rows(&sql, values)?)
@@ -343,6 +353,31 @@ mod tests {
         );
         write_entries(&path, [both[1].clone()]).unwrap();
         assert_eq!(AccountingReader::open(&path, []).unwrap().query_jobs(&query_all()).unwrap(), both);
+    }
+
+    #[test]
+    fn jobs_of_a_version_2_database_are_charged_their_core_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("books");
+        let job = |id, parent| AccountingEntry { parent, core_ms: 100, gpu_ms: 7, ..entry(id) };
+        let all = [job(1, 0), job(2, 1), job(3, 0).with_billing(5000, 500)];
+        write_entries(&path, all[..2].to_vec()).unwrap();
+        let old = Connection::open(&path).unwrap();
+        for name in ["mem_bytes", "weighted", "billing_milli", "billing_ms"] {
+            old.execute_batch(&format!("ALTER TABLE jobs DROP {name}")).unwrap();
+        }
+        old.pragma_update(None, "user_version", 2).unwrap();
+        let check = |recent: &[AccountingEntry]| {
+            let reader = AccountingReader::open(&path, recent.to_vec()).unwrap();
+            assert_eq!(reader.query_jobs(&query_all()).unwrap(), all);
+            let sums = reader
+                .query_sums(&AccountingQuery { group_by: vec!["month".into()], ..query_all() })
+                .unwrap();
+            assert_eq!((sums[0].billing_ms, sums[0].gpu_ms), (600, 14));
+        };
+        check(&all[2..]);
+        write_entries(&path, all[2..].to_vec()).unwrap();
+        check(&[]);
     }
 
     #[test]

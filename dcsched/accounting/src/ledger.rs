@@ -1,6 +1,7 @@
 //! Adds up the usage of jobs from the journal's records. The ledger does no I/O, and a replay ends in the same state
 //! wherever the journal was cut. See the table in docs/design/accounting.md.
 
+use crate::billing::JobBill;
 use crate::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::cluster::{ClusterRecord, correct_for_axis_gap};
@@ -68,6 +69,8 @@ pub struct UsageLedger {
     counters_by_job: BTreeMap<u64, JobUsageCounters>,
     /// Entries of ended jobs that may be missing from the database, oldest first.
     unwritten_entries: VecDeque<Arc<AccountingEntry>>,
+    /// A job without a bill is charged its core time. Snapshots store these apart from the other fields.
+    pub bills: BTreeMap<u64, JobBill>,
     // These two fields live only until the next decision, so snapshots omit them.
     final_entries: Vec<AccountingEntry>,
     last_launch: Option<(u64, Rank)>,
@@ -85,6 +88,10 @@ impl UsageLedger {
                 let counters = self.advance_counters(job);
                 counters.held_cores = u64::from(cores);
                 counters.cores_max = counters.cores_max.max(counters.held_cores);
+            }
+            AccountingRecord::Billed { job, resources } => {
+                let core_ms = self.accounting_entry(job, 0, self.clock.tick).core_ms;
+                self.bills.entry(job).or_insert(JobBill::new(core_ms, resources)).change(core_ms, resources);
             }
             AccountingRecord::Closing(entries) => self.final_entries = entries,
             AccountingRecord::Cancelled { subtask, entry } => {
@@ -130,12 +137,15 @@ impl UsageLedger {
                     running.since = running.since.saturating_add(*ns).min(*until);
                 }
             }
-            ClusterRecord::NodeDown { job, ns, nodes, subtasks } => {
+            ClusterRecord::NodeDown { job, ns, nodes, subtasks, cores } => {
                 if self.counters_by_job.get(job).is_none_or(|counters| counters.counted_until == 0) {
                     return;
                 }
                 let counters = self.advance_counters(*job);
-                let down_us = (ns / 1000).saturating_mul(counters.held_cores) / u64::from(*nodes).max(1);
+                let down_us = match u64::from(*cores) {
+                    0 => (ns / 1000).saturating_mul(counters.held_cores) / u64::from(*nodes).max(1),
+                    cores => (ns / 1000).saturating_mul(cores),
+                };
                 counters.held_us = counters.held_us.saturating_sub(down_us);
                 for subtask in subtasks {
                     counters.running.entry(*subtask).and_modify(|it| it.since = it.since.saturating_add(*ns));
@@ -217,6 +227,7 @@ impl UsageLedger {
     fn finish_job(&mut self, job: u64, entries: Vec<AccountingEntry>) {
         self.submitted_ms.remove(&job);
         self.counters_by_job.remove(&job);
+        self.bills.remove(&job);
         for entry in entries {
             if let Some(parent) = self.counters_by_job.get_mut(&entry.parent) {
                 parent.steps_ms = parent.steps_ms.saturating_add(entry.charged_ms);
@@ -311,7 +322,7 @@ impl UsageLedger {
 }
 
 layouts! { StoredFormat;
-    struct UsageLedger { clock, submitted_ms, counters_by_job, unwritten_entries, final_entries: NotEncoded, last_launch: NotEncoded }
+    struct UsageLedger { clock, submitted_ms, counters_by_job, unwritten_entries, bills: NotEncoded, final_entries: NotEncoded, last_launch: NotEncoded }
     struct JobUsageCounters {
         started_ms, counted_until, elapsed_us, held_cores, held_us, steps_ms, cores_max, restarts, used, nodes, stopped_tasks,
         running,

@@ -18,7 +18,8 @@ impl LedgerHarness {
 
     fn apply_decision(&mut self, decision: &ClusterRecord) {
         self.0.on_decision(decision);
-        self.0 = StoredFormat::from_bytes(&StoredFormat::to_bytes(&self.0)).unwrap();
+        let bills = StoredFormat::from_bytes(&StoredFormat::to_bytes(&self.0.bills)).unwrap();
+        self.0 = UsageLedger { bills, ..StoredFormat::from_bytes(&StoredFormat::to_bytes(&self.0)).unwrap() };
     }
 
     fn set_time(&mut self, s: u64) {
@@ -93,6 +94,7 @@ fn clock_error_and_node_downtime_are_not_charged() {
         job: 1,
         ns: 20 * SECOND,
         nodes: 2,
+        cores: 0,
         subtasks: Vec::new(),
     });
     let script = harness.end_job(1, 0);
@@ -131,4 +133,24 @@ fn accounting_record_encoding_is_stable() {
     assert_eq!(AccountingRecord::Holds { job: 1, cores: 2 }.encode(), (58, words(&[1, 2])[..12].to_vec()));
     assert_eq!(AccountingRecord::Closing(vec![entry]).encode(), (59, closing));
     assert_eq!(AccountingRecord::Booked { count: 3 }.encode(), (60, vec![3, 0, 0, 0]));
+}
+
+#[test]
+fn charge_follows_what_is_held_without_downtime() {
+    let mut harness = LedgerHarness::default();
+    let weights = dc_model::cluster::ChargeWeights { per_gpu: Some(10_000), ..Default::default() };
+    for (s, cores, gpus_milli) in [(100, 4, 2000), (110, 16, 0)] {
+        harness.set_time(s);
+        harness.apply_record(&AccountingRecord::Holds { job: 1, cores });
+        harness.apply_record(&AccountingRecord::Billed {
+            job: 1,
+            resources: weights.bill(cores.into(), 0, gpus_milli),
+        });
+    }
+    harness.set_time(120);
+    let (ns, subtasks) = (5_000_000_000, Vec::new());
+    harness.apply_decision(&ClusterRecord::NodeDown { job: 1, ns, nodes: 2, subtasks, cores: 12 });
+    let (bill, core_ms) = (harness.0.bills[&1], harness.end_job(1, 0).core_ms);
+    assert_eq!((core_ms, bill.charge_and_gpu_ms(core_ms)), (140_000, [300_000, 20_000]));
+    assert_eq!((bill.peak.billing_milli, harness.0.bills.len()), (20_000, 0));
 }

@@ -2,6 +2,7 @@
 //! written to the [`database`]. See docs/design/accounting.md.
 
 pub mod backup;
+pub mod billing;
 pub mod database;
 pub mod ledger;
 pub mod record;

@@ -1,14 +1,14 @@
 //! The accounting records in the scheduler's journal. They are interleaved with the scheduler's decisions and affect
 //! none of them.
 
+use dc_model::cluster::BilledResources;
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::codec::{DecodeError, EnumLayout, ItemsToEnd};
 use dc_model::stored::StoredFormat;
 use dc_model::{SubtaskId, Tick, layouts};
-use std::ops::RangeInclusive;
 
 /// Journal record types used for accounting.
-pub const ACCOUNTING_RECORD_KINDS: RangeInclusive<u16> = 55..=60;
+pub const ACCOUNTING_RECORD_KINDS: [u16; 7] = [55, 56, 57, 58, 59, 60, 87];
 
 /// A reading of both clocks. Durations are taken from `tick`, which never jumps; dates from `unix_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -47,6 +47,8 @@ pub enum AccountingRecord {
     Used { job: u64, subtask: SubtaskId, used: ResourcesUsed },
     /// From here on the job is charged for these cores, whether ranks run on them or not.
     Holds { job: u64, cores: u32 },
+    /// From here on the job's core time comes with memory, GPUs and billing in these proportions.
+    Billed { job: u64, resources: BilledResources },
     /// Final accounting entries. Take effect with the decision that ends the job, or the attempt of an array task.
     Closing(Vec<AccountingEntry>),
     /// The accounting entry of an array task that was cancelled by an earlier decision, and has ended since. Only
@@ -64,6 +66,7 @@ layouts! { StoredFormat;
         58 => Holds { job, cores },
         59 => Closing(entries: ItemsToEnd<StoredFormat>),
         60 => Booked { count },
+        87 => Billed { job, resources },
     }
     struct TickAndUnixTime { tick, unix_ms }
     struct ResourcesUsed { core_us, cpu_us, peak_bytes, lost_us, cells }

@@ -239,6 +239,7 @@ impl Daemon {
             | ClusterRecord::NodeBooted { .. }
             | ClusterRecord::NodeDown { .. }
             | ClusterRecord::Charged { .. }
+            | ClusterRecord::PeriodBegan { .. }
             | ClusterRecord::Timed { .. }
             | ClusterRecord::LeaseTold { .. }
             | ClusterRecord::NodeHome { .. }

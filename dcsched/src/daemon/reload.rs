@@ -81,7 +81,12 @@ impl Daemon {
         self.queues.calendar_due = 0;
         self.alarms.schedule_immediate_check();
         // A journal that has failed also ends the daemon when its progress is read.
-        lines.extend(self.refresh_policy_if_due().err().map(|error| error.to_string()));
+        lines.extend(
+            self.refresh_policy_if_due()
+                .and_then(|()| self.reprice_running_jobs())
+                .err()
+                .map(|error| error.to_string()),
+        );
         lines.extend(self.held_job_warnings());
         lines.extend(self.unknown_user_warnings());
         lines.extend(self.unknown_node_warning());

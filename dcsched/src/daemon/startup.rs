@@ -251,6 +251,7 @@ impl DaemonStartup {
         daemon.step_core(ClusterEvent::Resumed { last: daemon.aux_state.ledger.clock().tick, is_guessed })?;
         daemon.step_core(ClusterEvent::Start)?;
         daemon.step_core(ClusterEvent::TimeAxis { boot, offset_ns })?;
+        daemon.reprice_running_jobs()?;
         // Finds out whether the disk is full already.
         daemon.on_journal_progress()?;
         daemon.update_cluster_date()?;

@@ -364,3 +364,29 @@ fn nodes_are_reserved_for_a_job_that_waits_for_memory() {
     };
     assert_eq!(jobs.map(|job| start(job).unwrap().0 / SECOND_NS), [0, 10, 20, 0, 0]);
 }
+
+#[test]
+fn limits_count_the_cores_of_the_chosen_shape() {
+    let whole = |nodes_min, nodes_max| ShapeRequest {
+        nodes_min,
+        nodes_max,
+        prefers_most_nodes: nodes_max > nodes_min,
+        is_exclusive: true,
+        ..ShapeRequest::default()
+    };
+    let of_cores = |cpus_per_task, shape| ShapeRequest { cpus_per_task, is_exclusive: false, ..shape };
+    for (shape, tasks, cores) in [
+        (whole(2, 2), None, 12),
+        (of_cores(5, whole(1, 4)), None, 10),
+        (of_cores(2, whole(3, 3)), Some(9), 12),
+    ] {
+        let nodes = [[4, 16, 0], [8, 32, 0], [16, 64, 0], [16, 64, 0]];
+        let mut site = site_of(&nodes, rules(|policy| policy.user_limits.cores = Some(13)));
+        site.submit_shape(script_request(1, 1, None), shape, tasks, 100 * SECOND_NS).unwrap();
+        site.run_until(60 * SECOND_NS);
+        assert_eq!(
+            (site.core.queue_rows()[0].cores, site.core.fair_share_rows()[0].total_ms),
+            (cores, cores * 60_000)
+        );
+    }
+}

@@ -60,6 +60,7 @@ struct Share {
     recent: f64,
     total: f64,
     budget: Option<u64>,
+    used: f64,
 }
 page!(Shares { shares: Share });
 
@@ -68,7 +69,8 @@ page!(Shares { shares: Share });
 pub async fn shares(app: SharedWebApp, Query(query): Query<Paging>) -> Response {
     respond_json(app, move |app| {
         let (page, cluster) = (query.page()?, app.scheduler_client()?);
-        let row = |it: ShareRow| {
+        let (rows, site) = cluster.query(|it| Ok((it.queues_and_shares()?.1, it.site_policy()?)))?;
+        let row = |(at, it): (usize, ShareRow)| {
             Some(Share {
                 account: it.account,
                 parent: it.parent,
@@ -78,9 +80,10 @@ pub async fn shares(app: SharedWebApp, Query(query): Query<Paging>) -> Response 
                 recent: it.recent_ms as f64 / 3.6e6,
                 total: it.total_ms as f64 / 3.6e6,
                 budget: it.budget,
+                used: site.share_budgets.get(at).map_or(it.total_ms, |it| it.used.charge_ms) as f64 / 3.6e6,
             })
         };
-        Ok(Shares::of(page, cluster.query(|it| it.queues_and_shares())?.1, row))
+        Ok(Shares::of(page, rows.into_iter().enumerate().collect::<Vec<_>>(), row))
     })
     .await
 }

@@ -219,7 +219,13 @@ impl SchedulerConnection {
     pub fn accounting_sums(&mut self, query: AccountingQuery) -> Result<Vec<AccountingTotals>, ClusterError> {
         let rows =
             |answer| if let ToClient::AccountingTotals { sums, .. } = answer { Some(sums) } else { None };
-        self.collect_pages(|request| FromClient::Accounting { request, query: Box::new(query) }, rows)
+        let mut sums =
+            self.collect_pages(|request| FromClient::Accounting { request, query: Box::new(query) }, rows)?;
+        if self.version() <= dc_model::VERSION_6 {
+            // Such a scheduler charges core time.
+            sums.iter_mut().for_each(|sum| sum.billing_ms = sum.core_ms);
+        }
+        Ok(sums)
     }
 
     pub fn next_cron_runs(

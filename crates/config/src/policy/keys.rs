@@ -1,18 +1,22 @@
 //! The keys of priorities, limits, queues, accounts, QOS, licenses, reservations and maintenance. A reload applies all of them.
 
 use super::kinds::{
-    CheckedWordKind, HostListKind, KeywordOrKind, ListKind, LocalTimeKind, MemoryRuleKind, UserNameKind,
-    WeeklyHoursKind,
+    ChargeWeightKind, CheckedWordKind, HostListKind, KeywordOrKind, ListKind, LocalTimeKind, MemoryRuleKind,
+    UserNameKind, WeeklyHoursKind,
 };
 use crate::key::{AnyConfigKey, ConfigKey};
 use crate::keys::{DAY_MS, SECOND_MS, reloadable_key};
-use crate::kinds::{ByteSizeKind, CountKind, DurationKind, NameKind, ValueKind};
+use crate::kinds::{ByteSizeKind, CountKind, DurationKind, KeywordKind, NameKind, ValueKind};
+use dc_model::cluster::BudgetPeriod;
 use jiff::civil::DateTime;
+use std::marker::PhantomData;
 
 const WEIGHT_RANGE: CountKind = CountKind { min: 0, max: 1_000_000 };
 const AMOUNT_RANGE: CountKind = CountKind { min: 1, max: 1_000_000_000 };
 /// The accepted values of a limit on GPUs. Unlike other limits it may be 0.
 const GPU_LIMIT_RANGE: KeywordOrKind<CountKind> = KeywordOrKind("none", CountKind { min: 0, ..AMOUNT_RANGE });
+const BUDGET_RANGE: KeywordOrKind<CountKind> =
+    KeywordOrKind("none", CountKind { min: 0, max: 1_000_000_000_000 });
 const DURATION_RANGE: DurationKind = DurationKind { min_ms: SECOND_MS, max_ms: 3650 * DAY_MS };
 
 const fn required_key<K: ValueKind>(
@@ -83,6 +87,12 @@ pub static QUEUE_MEMORY_MAX: ConfigKey<KeywordOrKind<MemoryRuleKind>> =
     reloadable_key("queues", "memory_max", KeywordOrKind("none", MemoryRuleKind), None);
 pub static QUEUE_CORES_PER_GPU: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("queues", "cores_per_gpu", KeywordOrKind("none", CountKind { min: 1, max: 10_000 }), None);
+pub static QUEUE_CHARGE_PER_CORE: ConfigKey<ChargeWeightKind> =
+    reloadable_key("queues", "charge_per_core", ChargeWeightKind, 1000);
+pub static QUEUE_CHARGE_PER_GIB: ConfigKey<ChargeWeightKind> =
+    reloadable_key("queues", "charge_per_gib", ChargeWeightKind, 0);
+pub static QUEUE_CHARGE_PER_GPU: ConfigKey<KeywordOrKind<ChargeWeightKind>> =
+    reloadable_key("queues", "charge_per_gpu", KeywordOrKind("none", ChargeWeightKind), None);
 pub static QUEUE_PREEMPTS: ConfigKey<ListKind<NameKind>> =
     reloadable_key("queues", "preempts", ListKind(NameKind::ANY), Vec::new());
 pub static QUEUE_PREEMPT_GRACE: ConfigKey<DurationKind> =
@@ -108,12 +118,12 @@ pub static ACCOUNT_PARENT: ConfigKey<KeywordOrKind<NameKind>> =
 pub static ACCOUNT_USERS: ConfigKey<KeywordOrKind<ListKind<UserNameKind>>> =
     reloadable_key("accounts", "users", KeywordOrKind("all", ListKind(UserNameKind)), Some(Vec::new()));
 pub static ACCOUNT_SHARES: ConfigKey<CountKind> = reloadable_key("accounts", "shares", AMOUNT_RANGE, 1);
-pub static ACCOUNT_BUDGET: ConfigKey<KeywordOrKind<CountKind>> = reloadable_key(
-    "accounts",
-    "budget",
-    KeywordOrKind("none", CountKind { min: 0, max: 1_000_000_000_000 }),
-    None,
-);
+pub static ACCOUNT_BUDGET: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("accounts", "budget", BUDGET_RANGE, None);
+pub static ACCOUNT_GPU_BUDGET: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("accounts", "gpu_budget", BUDGET_RANGE, None);
+pub static ACCOUNT_BUDGET_PERIOD: ConfigKey<KeywordOrKind<KeywordKind<BudgetPeriod>>> =
+    reloadable_key("accounts", "budget_period", KeywordOrKind("none", KeywordKind(PhantomData)), None);
 pub static ACCOUNT_JOBS: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("accounts", "jobs", KeywordOrKind("none", AMOUNT_RANGE), None);
 pub static ACCOUNT_CORES: ConfigKey<KeywordOrKind<CountKind>> =
@@ -195,6 +205,9 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &QUEUE_MEMORY_DEFAULT,
     &QUEUE_MEMORY_MAX,
     &QUEUE_CORES_PER_GPU,
+    &QUEUE_CHARGE_PER_CORE,
+    &QUEUE_CHARGE_PER_GIB,
+    &QUEUE_CHARGE_PER_GPU,
     &QUEUE_PREEMPTS,
     &QUEUE_PREEMPT_GRACE,
     &QUEUE_PREEMPT_AFTER,
@@ -209,6 +222,8 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &ACCOUNT_USERS,
     &ACCOUNT_SHARES,
     &ACCOUNT_BUDGET,
+    &ACCOUNT_GPU_BUDGET,
+    &ACCOUNT_BUDGET_PERIOD,
     &ACCOUNT_JOBS,
     &ACCOUNT_CORES,
     &ACCOUNT_GPUS,

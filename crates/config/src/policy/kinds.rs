@@ -1,8 +1,9 @@
 //! Kinds of values for queues, accounts and maintenance.
 
+use crate::choices::KeywordValue;
 use crate::error::quote_for_message;
 use crate::kinds::{ValueKind, expect_string, invalid_value_error, toml_string, wrong_type_error};
-use dc_model::cluster::{Constraint, Licenses, MemoryRequest};
+use dc_model::cluster::{BudgetPeriod, Constraint, Licenses, MemoryRequest};
 use dc_model::syntax::{hostlist, size};
 use jiff::civil::DateTime;
 use std::path::Path;
@@ -156,14 +157,51 @@ impl ValueKind for MemoryRuleKind {
     }
 
     fn format(&self, rule: &MemoryRequest) -> String {
-        let (bytes, unit) = match *rule {
-            MemoryRequest::PerCpu(bytes) => (bytes, "cpu"),
-            MemoryRequest::PerGpu(bytes) => (bytes, "gpu"),
-            MemoryRequest::PerNode(bytes) => (bytes, "node"),
-            MemoryRequest::Default | MemoryRequest::All => return toml_string("none"),
-        };
-        toml_string(&format!("{}/{unit}", size::format_size(bytes)))
+        toml_string(format_memory_rule(*rule).as_deref().unwrap_or("none"))
     }
+}
+
+/// Formats a queue's `memory_default` or `memory_max` as in dc.toml; `None` if it has none.
+#[must_use]
+pub fn format_memory_rule(rule: MemoryRequest) -> Option<String> {
+    let (bytes, unit) = match rule {
+        MemoryRequest::PerCpu(bytes) => (bytes, "cpu"),
+        MemoryRequest::PerGpu(bytes) => (bytes, "gpu"),
+        MemoryRequest::PerNode(bytes) => (bytes, "node"),
+        MemoryRequest::Default | MemoryRequest::All => return None,
+    };
+    Some(format!("{}/{unit}", size::format_size(bytes)))
+}
+
+/// Value kind of dc.toml: a price in cores, kept in thousandths.
+#[derive(Clone, Copy, Debug)]
+pub struct ChargeWeightKind;
+
+impl ValueKind for ChargeWeightKind {
+    type Value = u64;
+
+    fn describe_accepted_values(&self) -> String {
+        "a number from 0 to 10000 with up to three decimals".to_owned()
+    }
+
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<u64, String> {
+        let found = match value {
+            DeValue::Integer(number) => number.to_string(),
+            DeValue::Float(number) => number.to_string(),
+            _ => return Err(wrong_type_error(self, value)),
+        };
+        let is_valid = |milli: &f64| (0.0..=1e7).contains(milli) && (milli - milli.round()).abs() < 1e-6;
+        let milli = found.parse().ok().map(|cores: f64| cores * 1e3).filter(is_valid);
+        milli.map(|milli| milli.round() as u64).ok_or_else(|| invalid_value_error(self, &found))
+    }
+
+    fn format(&self, milli: &u64) -> String {
+        (*milli as f64 / 1e3).to_string()
+    }
+}
+
+impl KeywordValue for BudgetPeriod {
+    const ALL: &'static [(&'static str, Self)] = &Self::KEYWORDS;
 }
 
 const WEEKDAY_NAMES: [&str; 7] = ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"];

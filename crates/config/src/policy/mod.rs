@@ -5,13 +5,13 @@ pub(crate) mod keys;
 mod kinds;
 mod site;
 
-pub use kinds::WeeklyHours;
+pub use kinds::{WeeklyHours, format_memory_rule};
 pub use site::{LicenseSettings, QosSettings, ReservationSettings};
 
 use crate::kinds::{NameKind, ValueKind};
 use crate::reader::{ConfigReader, ConfigSection};
 use crate::{AnyConfigKey, ConfigKey, EffectiveSetting};
-use dc_model::cluster::MemoryRequest;
+use dc_model::cluster::{BudgetPeriod, ChargeWeights, MemoryRequest};
 use jiff::civil::DateTime;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -74,6 +74,7 @@ pub struct QueueSettings {
     pub memory_default: Option<MemoryRequest>,
     pub memory_max: Option<MemoryRequest>,
     pub cores_per_gpu: Option<u64>,
+    pub charge_weights: ChargeWeights,
     /// Names of other queues; none of them leads back to this one.
     pub preempts: Vec<String>,
     pub preempt_grace: u64,
@@ -94,6 +95,8 @@ pub struct AccountSettings {
     pub users: Option<Vec<String>>,
     pub shares: u64,
     pub budget: Option<u64>,
+    pub gpu_budget: Option<u64>,
+    pub budget_period: Option<BudgetPeriod>,
     pub jobs: Option<u64>,
     pub cores: Option<u64>,
     pub gpus: Option<u64>,
@@ -257,6 +260,8 @@ fn read_account_table(
         users: section.value(&keys::ACCOUNT_USERS),
         shares: section.value(&keys::ACCOUNT_SHARES),
         budget: section.value(&keys::ACCOUNT_BUDGET),
+        gpu_budget: section.value(&keys::ACCOUNT_GPU_BUDGET),
+        budget_period: section.value(&keys::ACCOUNT_BUDGET_PERIOD),
         jobs: section.value(&keys::ACCOUNT_JOBS),
         cores: section.value(&keys::ACCOUNT_CORES),
         gpus: section.value(&keys::ACCOUNT_GPUS),
@@ -305,6 +310,11 @@ fn read_queue_table(
         memory_default,
         memory_max,
         cores_per_gpu: section.value(&keys::QUEUE_CORES_PER_GPU),
+        charge_weights: ChargeWeights {
+            per_core: section.value(&keys::QUEUE_CHARGE_PER_CORE),
+            per_gib: section.value(&keys::QUEUE_CHARGE_PER_GIB),
+            per_gpu: section.value(&keys::QUEUE_CHARGE_PER_GPU),
+        },
         preempts: section.value(&keys::QUEUE_PREEMPTS),
         preempt_grace: section.value(&keys::QUEUE_PREEMPT_GRACE),
         preempt_after: section.value(&keys::QUEUE_PREEMPT_AFTER),

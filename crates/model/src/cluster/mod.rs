@@ -7,6 +7,7 @@
 //! greeting. `layouts.rs` defines the encoding of all bodies.
 
 mod cancel_outcome;
+mod charge;
 pub mod client;
 pub mod cron;
 pub mod data;
@@ -23,6 +24,7 @@ pub mod relay;
 mod request;
 
 pub use cancel_outcome::CancelOutcome;
+pub use charge::{BilledResources, BudgetPeriod, BudgetUsage, ChargeWeights};
 pub use client::{FromClient, ToClient};
 pub use data::{DataReply, DataRequest};
 pub use enrol::EnrolRequest;
@@ -32,7 +34,7 @@ pub use position::SchedulerPosition;
 pub use progress::{PROGRESS_RANKS_MAX, RankProgress};
 pub use query::queues::{AccountUsage, QueueRow, SchedulerQuery, ShareRow};
 pub use query::rows::{JobRow, NodeRow, NodeRowAdditions, NodeState, SubtaskRow};
-pub use query::site::{LicenseRow, QosRow, ReservationRow, SiteStatus};
+pub use query::site::{BudgetRow, LicenseRow, QosRow, QueueRulesRow, ReservationRow, SiteStatus};
 pub use record::{ClusterRecord, StopNote, correct_for_axis_gap};
 pub use relay::{RelayConnectReply, RelayConnectRequest};
 pub use request::annotations::{ANNOTATION_BYTES_MAX, JobAnnotations, MailEvents, is_mail_address};

@@ -44,7 +44,8 @@ pub enum ClusterRecord {
     /// time.
     Paused { job: u64, until: u64, ns: u64 },
     /// One of a job's `nodes` nodes was down for `ns`, with attempts of these subtasks. That time is not charged.
-    NodeDown { job: u64, ns: u64, nodes: u32, subtasks: Vec<SubtaskId> },
+    /// `cores` are those of the job's allocation there; 0: an equal part.
+    NodeDown { job: u64, ns: u64, nodes: u32, subtasks: Vec<SubtaskId>, cores: u32 },
     /// The time `at` at which this boot of a node started. From the node's uptime, a scheduler whose own host has
     /// rebooted learns how much time has passed.
     NodeBooted { node: u32, boot: [u8; 16], at: u64 },
@@ -103,6 +104,8 @@ pub enum ClusterRecord {
     },
     /// A user's usage in an account; it replaces the earlier value.
     Charged { account: String, uid: u32, consumed: super::AccountUsage, gpu_ms: u64 },
+    /// Budgets with this period count usage from here on. `first_day` is a date such as 20270301.
+    PeriodBegan { period: super::BudgetPeriod, first_day: u32 },
     /// A kernel ([`super::SchedulingInfo::kernel`]) took `ns` for this many cells per core.
     Timed { kernel: u64, cells: u64, ns: u64 },
     /// An ended job is removed from the state.

@@ -52,6 +52,9 @@ pub const JOB_COLUMNS: &[TableColumn<AccountingEntry>] = &[
     TableColumn::numeric("preemptedby", |it| format_unless_zero(it.preempted_by, |id| id.to_string())),
     TableColumn::numeric("lost", |it| format_padded_clock(it.lost_ms)),
     TableColumn::numeric("saved", |it| format_padded_clock(it.saved_ms)),
+    TableColumn::numeric("allocmem", |it| format_unless_zero(it.mem_bytes, format_short_memory)),
+    TableColumn::numeric("billing", |it| (it.peak_billing_milli() as f64 / 1e3).to_string()),
+    TableColumn::numeric("charge", |it| format_hours(it.charge_ms())),
 ];
 pub const DEFAULT_JOB_COLUMNS: &str =
     "jobid,parent,jobname,user,account,ncpus,elapsed,totalcpu,maxrss,state,exitcode";
@@ -72,6 +75,8 @@ pub const SUM_COLUMNS: &[TableColumn<AccountingTotals>] = &[
     TableColumn::numeric("maxrss", |it| format_unless_zero(it.peak_bytes, format_short_memory)),
     TableColumn::numeric("cells", |it| it.cells.to_string()),
     TableColumn::numeric("restarts", |it| it.restarts.to_string()),
+    TableColumn::numeric("gpuhours", |it| format_hours(it.gpu_ms)),
+    TableColumn::numeric("charge", |it| format_hours(it.billing_ms)),
 ];
 pub const DEFAULT_SUM_COLUMNS: &str = "jobs,failed,corehours,cpuhours,losthours,savedhours";
 

@@ -210,7 +210,11 @@ fn job_to_json(job: &AccountingEntry) -> Value {
     if job.tasks.is_empty() {
         object["tasks"] = Value::Null;
     }
-    object.as_object_mut().and_then(|fields| fields.remove("position"));
+    for name in ["position", "weighted"] {
+        object.as_object_mut().and_then(|fields| fields.remove(name));
+    }
+    object["billing_milli"] = job.peak_billing_milli().into();
+    object["billing_ms"] = job.charge_ms().into();
     object["cells_per_s"] = columns::cells_per_s(job).into();
     object
 }

@@ -12,7 +12,8 @@ use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::cluster::query::detail::JobRecordDetail;
 use dc_model::format::format_padded_clock;
 use dc_model::job::Array;
-use dc_model::{GresCounts, slurm};
+use dc_model::node::gres::{GPU_KIND, split_gres_name};
+use dc_model::slurm;
 use std::rc::Rc;
 
 /// The sacct fields that the accounting database lacks. They are empty or less exact once the scheduler has forgotten a
@@ -100,23 +101,35 @@ impl SacctRow {
     }
 
     fn mem_bytes(&self) -> u64 {
-        self.entry.asked_bytes.saturating_mul(self.node_count())
+        match (self.entry.asked_bytes, self.entry.mem_bytes) {
+            (1.., held @ 1..) if self.step.is_none() => held,
+            (asked, _) => asked.saturating_mul(self.node_count()),
+        }
     }
 
     fn format_tres(&self) -> String {
-        let resources = self.job.as_ref().map(|job| job.detail.resources.clone());
-        let accounted = || {
-            GresCounts::parse(&format!("gpu:{}", self.entry.gpus / self.node_count()))
-                .filter(|_| self.entry.gpus > 0)
+        let (entry, nodes, cores) = (&self.entry, self.node_count(), self.requested_cores());
+        let asked = self.job.as_ref().filter(|_| self.step.is_none()).map(|job| &job.detail.resources);
+        let mut devices: Vec<_> = asked
+            .iter()
+            .flat_map(|it| it.iter())
+            .map(|(name, count)| (name, u64::from(count) * nodes))
+            .collect();
+        // Nodes may have unequal numbers of GPUs, and whole nodes have more than were asked for.
+        if entry.gpus > 0
+            && entry.gpus != u64::from(asked.and_then(|it| it.get(GPU_KIND)).unwrap_or(0)) * nodes
+        {
+            devices.retain(|(name, _)| split_gres_name(name).0 != GPU_KIND);
+            devices.push((GPU_KIND, entry.gpus));
+        }
+        let devices: String = devices.iter().map(|(name, count)| format!(",gres/{name}={count}")).collect();
+        let mem = match self.mem_bytes() {
+            0 => String::new(),
+            bytes => format!(",mem={}", format_size(bytes, 'M', self.unit)),
         };
-        let resources = resources.filter(|_| self.step.is_none()).or_else(accounted).unwrap_or_default();
-        values::format_tres(
-            self.requested_cores(),
-            self.mem_bytes(),
-            self.node_count(),
-            &resources,
-            self.unit,
-        )
+        let billing =
+            if entry.weighted > 0 && self.step.is_none() { entry.billing_milli / 1000 } else { cores };
+        format!("cpu={cores}{mem},node={nodes},billing={billing}{devices}")
     }
 
     fn max_rss(&self) -> String {

@@ -31,6 +31,8 @@ pub use event::{
 pub use jobs::ended::ShortenRecordFn;
 pub use jobs::holdings::ScriptNode;
 pub use nodes::duplicate::DuplicateNode;
+pub use priority::budgets::BudgetPeriodStart;
+pub use priority::charge::JobMeter;
 pub use priority::policy::{
     AccountPolicy, AllowList, JobLimits, MaintenanceWindow, NodeWeights, QueuePolicy, SchedulingPolicy,
     SiteCalendar,

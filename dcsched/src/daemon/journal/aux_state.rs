@@ -14,8 +14,9 @@ use dcsched_accounting::ledger::UsageLedger;
 use dcsched_accounting::record;
 use dcsched_accounting::record::AccountingRecord;
 
-/// Trailer of a snapshot that includes auxiliary state. The last byte is the version.
-const AUX_SNAPSHOT_MAGIC: &[u8] = b"dcnotes\x01";
+/// Trailer of a snapshot that includes auxiliary state. A byte with the version follows: 2 if the ledger has
+/// bills, else 1.
+const AUX_SNAPSHOT_MAGIC: &[u8] = b"dcnotes";
 
 /// The name of an auxiliary record type; `None` for other types.
 pub fn aux_record_name(kind: u16) -> Option<&'static str> {
@@ -65,23 +66,34 @@ impl AuxiliaryJournalState {
         let core_bytes = state.len() as u64;
         let w = state.writer();
         StoredFormat::put(&self.ledger, w);
+        let has_bills = !self.ledger.bills.is_empty();
+        if has_bills {
+            StoredFormat::put(&self.ledger.bills, w);
+        }
         self.cron.encode(w);
         self.notifications.encode(w);
         self.alarms.encode(w);
         w.u64(core_bytes);
         w.raw(AUX_SNAPSHOT_MAGIC);
+        w.u8(1 + u8::from(has_bills));
         state
     }
 
     /// Splits a snapshot into the scheduler core's bytes and the decoded auxiliary state. The first release wrote only
     /// the former.
     pub fn split_snapshot(state: &[u8]) -> Result<(&[u8], Self), DecodeError> {
-        let Some(rest) = state.strip_suffix(AUX_SNAPSHOT_MAGIC) else { return Ok((state, Self::default())) };
+        let trailer =
+            state.split_last().map(|(version, rest)| (*version, rest.strip_suffix(AUX_SNAPSHOT_MAGIC)));
+        let Some((version @ 1..=2, Some(rest))) = trailer else { return Ok((state, Self::default())) };
         let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Truncated)?;
         let r = &mut ByteReader::new(both);
         let core = r.raw(u64::from_le_bytes(*core_bytes) as usize)?;
+        let mut ledger: UsageLedger = StoredFormat::get(r)?;
+        if version > 1 {
+            ledger.bills = StoredFormat::get(r)?;
+        }
         let aux_state = Self {
-            ledger: StoredFormat::get(r)?,
+            ledger,
             cron: CronTables::decode(r)?,
             notifications: PendingNotifications::decode(r)?,
             alarms: DurableAlarmState::decode(r)?,
@@ -133,6 +145,7 @@ mod tests {
                 &alarms::BackupTimes { taken_s: 8, watched_s: 9 },
             ),
             (alarms::ALARM_RECORD_TYPE, [&[1, 2][..], &[0; 24]].concat()),
+            AccountingRecord::Billed { job: 8, resources: Default::default() }.encode(),
             AccountingRecord::Closing(vec![AccountingEntry { id: 7, ..AccountingEntry::default() }]).encode(),
         ] {
             aux_state.on_record(kind, &payload).unwrap();

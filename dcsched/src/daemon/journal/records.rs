@@ -62,11 +62,12 @@ layouts! { DecisionFormat;
         68 => StepLost { job, subtask, attempt, node },
         76 => NodeBooted { node, boot, at },
         77 => AxisGap { from, until, error_ns },
-        78 => NodeDown { job, ns, nodes, subtasks },
+        78 => NodeDown { job, ns, nodes, subtasks; cores },
         79 => StopNoted { job, note },
         80 => PreemptionBar { job, subtask, is_barred },
         81 => NodeSized { node, size },
         83 => TaskHolds { job, subtask, holdings },
+        88 => PeriodBegan { period, first_day },
     }
     enum StopNote: u8, "note on a stop" {
         1 => Known { subtask, attempt }, 2 => Cancelled { subtask, attempt }, 3 => EndedFirst { subtask },
@@ -270,6 +271,9 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
             "charged",
             vec![("account", json!(account)), ("uid", json!(uid)), ("core_ms", json!(consumed.total_ms))],
         ),
+        Ok(ClusterRecord::PeriodBegan { period, first_day }) => {
+            named("period", vec![("period", json!(period.as_str())), ("first_day", json!(first_day))])
+        }
         Ok(ClusterRecord::Timed { kernel, cells, ns }) => named(
             "timed",
             vec![("kernel", json!(format!("{kernel:016x}"))), ("cells", json!(cells)), ("ns", json!(ns))],

@@ -56,6 +56,7 @@ fn sample_records() -> Vec<ClusterRecord> {
             consumed: AccountUsage { at: 1, recent_ms: 2, total_ms: 3 },
             gpu_ms: 0,
         },
+        ClusterRecord::PeriodBegan { period: dc_model::cluster::BudgetPeriod::Month, first_day: 20_270_301 },
         ClusterRecord::Timed { kernel: 4, cells: 5, ns: 6 },
         ClusterRecord::NodeSeen { node: 2, name: "n1".into() },
         ClusterRecord::NodeUp { node: 2 },
@@ -151,7 +152,7 @@ fn documented_bytes() -> Vec<String> {
 fn time_record_encoding_is_stable() {
     let (long, short) = (|it: i64| it.to_le_bytes().to_vec(), |it: u32| it.to_le_bytes().to_vec());
     let gap = |error_ns| ClusterRecord::AxisGap { from: 1, until: 2, error_ns };
-    let down = ClusterRecord::NodeDown { job: 7, ns: 9, nodes: 2, subtasks: vec![SubtaskId(5)] };
+    let down = ClusterRecord::NodeDown { job: 7, ns: 9, nodes: 2, subtasks: vec![SubtaskId(5)], cores: 0 };
     for (record, kind, bytes) in [
         (
             ClusterRecord::NodeBooted { node: 3, boot: [4; 16], at: 9 },

@@ -4,10 +4,9 @@ use super::usage::format_node_list;
 use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::job::Array;
-use dc_model::node::gres::GPU_KIND;
 use dc_model::{JobEndState, Outcome, Record, SubtaskId, exit};
 use dcsched_accounting::record::AccountingRecord;
-use dcsched_core::cluster::{JobId, NodeId};
+use dcsched_core::cluster::{JobId, JobMeter, NodeId};
 use dcsched_core::job::{JobPhase, SubtaskPhase};
 
 /// Maximum number of ranges of array indices in one accounting entry. Each takes up to 33 bytes of its text.
@@ -106,19 +105,13 @@ impl Daemon {
         let uncounted_ms =
             self.accounting.reported_usage.age_ns.saturating_add(self.accounting.reported_usage.paused_ns)
                 / 1_000_000;
-        let nodes =
-            if node == 0 { Vec::new() } else { self.core.nodes_of_script(array.id, Some(index), node) };
-        let request = view.resource_request();
-        let (cores, gpus) = if request.own_allocation.is_some() || request.has_task_allocations() {
-            let gpus = nodes.iter().flat_map(|it| &it.devices).filter(|it| it.kind == GPU_KIND).count();
-            (nodes.iter().map(|it| u64::from(it.cores)).sum::<u64>().max(cores), gpus as u64)
-        } else {
-            (cores, options.resources.get(GPU_KIND).unwrap_or(0).into())
-        };
+        let held = JobMeter::new(&self.core, array.id).of_subtask(subtask)?;
+        let cores = held.cores;
         let names = if node == 0 { Vec::new() } else { self.node_names_of_task((array.id, index), node) };
-        Some(AccountingEntry {
-            gpus,
-            gpu_ms: elapsed_ms.saturating_mul(gpus),
+        let entry = AccountingEntry {
+            mem_bytes: held.mem_bytes,
+            gpus: held.gpus_milli / 1000,
+            gpu_ms: elapsed_ms.saturating_mul(held.gpus_milli) / 1000,
             state: "running".to_owned(),
             started_ms: clock::unix_ms()
                 .saturating_sub(age_ms.max(elapsed_ms + uncounted_ms))
@@ -135,7 +128,8 @@ impl Daemon {
             peak_bytes: used.peak_bytes,
             core_ms: elapsed_ms.saturating_mul(cores),
             ..empty_task_entry(array, index, index.to_string())
-        })
+        };
+        Some(entry.with_billing(held.billing_milli, elapsed_ms.saturating_mul(held.billing_milli) / 1000))
     }
 
     /// Builds accounting entries for the array tasks that have no final entry: those that run, wait, or were cancelled

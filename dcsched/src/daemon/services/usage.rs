@@ -2,13 +2,14 @@
 
 use crate::daemon::query::rows;
 use crate::daemon::{Daemon, DaemonError, clock};
-use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::query::accounting::{AccountingEntry, ROW_TEXT_BYTES_MAX};
+use dc_model::cluster::{BilledResources, ClusterRecord};
 use dc_model::node::gres::GPU_KIND;
 use dc_model::wire::AttemptUsage;
 use dc_model::{GresCounts, Outcome, Record, SubtaskId, exit};
+use dcsched_accounting::billing::JobBill;
 use dcsched_accounting::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
-use dcsched_core::cluster::{JobId, JobView};
+use dcsched_core::cluster::{JobId, JobMeter, JobView};
 use dcsched_core::job::DurableJobState;
 
 const SIGKILL: u8 = 9;
@@ -41,26 +42,19 @@ impl Daemon {
                 self.record_clock()?;
             }
             ClusterRecord::AllocationBegan { allocation, .. } if self.core.job(allocation).is_some() => {
-                self.record_held_cores(
-                    allocation,
-                    self.core.allocation_cores(allocation).map(|(_, cores)| cores).sum(),
-                )?;
+                self.record_allocation(allocation)?;
             }
             ClusterRecord::TaskHolds { job, .. }
                 if self.core.job(job).is_some_and(|view| view.status().is_none()) =>
             {
-                self.record_held_cores(job, self.core.allocation_cores(job).map(|(_, cores)| cores).sum())?;
+                self.record_allocation(job)?;
             }
             // A running script loses a node, or gets a replacement.
             ClusterRecord::AllocationDrops { allocation, .. }
             | ClusterRecord::AllocationHolds { allocation, .. }
-                if self.aux_state.ledger.is_running(allocation)
-                    && self.core.unreported_nodes().is_empty() =>
+                if self.aux_state.ledger.is_running(allocation) =>
             {
-                self.record_held_cores(
-                    allocation,
-                    self.core.allocation_cores(allocation).map(|(_, cores)| cores).sum(),
-                )?;
+                self.record_allocation(allocation)?;
             }
             ClusterRecord::Job { job, ref record } => {
                 self.account_for_job_record(job, record)?;
@@ -78,7 +72,8 @@ impl Daemon {
             Record::Node { cores, .. }
                 if self.core.job(job).is_some_and(|it| it.resource_request().nodes.exclusive) =>
             {
-                self.record_held_cores(job, cores)
+                self.record_held_cores(job, cores)?;
+                self.record_billing(job, JobMeter::new(&self.core, job).held())
             }
             Record::Measured { subtask, ran_ns, kept_ns: checkpointed_ns, .. } => {
                 let reported = self.take_reported_usage();
@@ -142,6 +137,42 @@ impl Daemon {
         self.append_aux_record(AccountingRecord::Holds { job, cores }.encode())
     }
 
+    fn record_allocation(&mut self, job: JobId) -> Result<(), DaemonError> {
+        let held = JobMeter::new(&self.core, job).held();
+        self.record_held_cores(job, held.cores as u32)?;
+        self.record_billing(job, held)
+    }
+
+    fn record_billing(&mut self, job: JobId, resources: BilledResources) -> Result<(), DaemonError> {
+        if resources.cores == 0
+            || self.aux_state.ledger.bills.get(&job).is_some_and(|it| it.current == resources)
+        {
+            return Ok(());
+        }
+        self.record_clock()?;
+        self.append_aux_record(AccountingRecord::Billed { job, resources }.encode())
+    }
+
+    /// Applies the queues' weights, which may have changed, to what jobs hold from here on.
+    pub(crate) fn reprice_running_jobs(&mut self) -> Result<(), DaemonError> {
+        for job in self.aux_state.ledger.started_jobs().collect::<Vec<_>>() {
+            let Some(view) = self.core.job(job).filter(pays_for_idle_cores) else { continue };
+            let (meter, ledger) = (JobMeter::new(&self.core, job), &self.aux_state.ledger);
+            let held = match ledger.bills.get(&job) {
+                Some(bill) => bill.current,
+                None if view.resource_request().own_allocation.is_none() => continue,
+                // An earlier release has started the script, on equal nodes.
+                None => {
+                    let AccountingEntry { cores, nodes, .. } = ledger.accounting_entry(job, 0, 0);
+                    let mem_bytes = view.resource_request().scheduling.mem_bytes.saturating_mul(nodes);
+                    BilledResources { cores, mem_bytes, ..meter.held() }
+                }
+            };
+            self.record_billing(job, meter.weights.bill(held.cores, held.mem_bytes, held.gpus_milli))?;
+        }
+        Ok(())
+    }
+
     /// Whether a subtask shares its MPI rank with an earlier one, which is charged for the rank's process.
     fn shares_rank(&self, job: JobId, subtask: SubtaskId) -> bool {
         self.core.job(job).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang())
@@ -168,6 +199,13 @@ impl Daemon {
             peak_bytes: process.peak_bytes,
             cells: need.cells,
         };
+        let meter = JobMeter::new(&self.core, job);
+        let needs_bill = meter.weights != Default::default()
+            || !spec.options.resources.is_empty()
+            || self.aux_state.ledger.bills.contains_key(&job);
+        if needs_bill && self.core.job(job).is_some_and(|view| !pays_for_idle_cores(&view)) {
+            self.record_billing(job, meter.of_subtask(subtask).unwrap_or_default())?;
+        }
         self.append_aux_record(AccountingRecord::Used { job, subtask, used }.encode())
     }
 
@@ -189,8 +227,14 @@ impl Daemon {
         // Behind an interpreter or a wrapper the kernel is the program that it runs.
         let program = record.programs.first().unwrap_or(&record.kernel).path.file_name().unwrap_or_default();
         let (gpus, gpu_ms) = self.gpu_usage(&view, &used);
-        Some(AccountingEntry {
-            gpus,
+        let bill = self.aux_state.ledger.bills.get(&job);
+        let peak = bill.filter(|_| pays_for_idle_cores(&view)).map_or_else(
+            || peak_of_ranks(&view, JobMeter::new(&self.core, job), used.cores, gpus),
+            |bill| bill.peak,
+        );
+        let entry = AccountingEntry {
+            mem_bytes: peak.mem_bytes,
+            gpus: peak.gpus_milli / 1000,
             gpu_ms,
             qos: policy.qos.clone(),
             reservation: policy.reservation.clone(),
@@ -225,17 +269,17 @@ impl Daemon {
                 None => step.number.to_string(),
             }),
             ..used
-        })
+        };
+        Some(apply_bill(entry, bill, peak.billing_milli))
     }
 
-    /// Returns a job's peak number of GPUs and its GPU time. Outside allocations, GPUs come and go with cores.
+    /// Returns the peak number of GPUs and the GPU time of a job without a bill. Outside allocations, GPUs come and go
+    /// with cores.
     fn gpu_usage(&self, view: &JobView<'_>, used: &AccountingEntry) -> (u64, u64) {
         let gpus_in = |request: &GresCounts| u64::from(request.get(GPU_KIND).unwrap_or(0));
         if let Some(holds) = view.resource_request().own_allocation.as_ref().filter(|_| used.started_ms > 0) {
             let asked = gpus_in(&holds.resources) * u64::from(holds.nodes.nodes_min);
-            let held = self.core.gpus_held(view.id);
-            let gpus =
-                if held > 0 && view.resource_request().shape.is_some() { held } else { held.max(asked) };
+            let gpus = self.core.gpus_held(view.id).max(asked);
             return (gpus, gpus.saturating_mul(used.elapsed_ms));
         }
         let Some(job) = view.job() else { return (0, 0) };
@@ -265,6 +309,8 @@ impl Daemon {
         {
             set_run_time(&mut entry, ran_ns / 1_000_000);
         }
+        let billing_milli = entry.peak_billing_milli();
+        let entry = apply_bill(entry, self.aux_state.ledger.bills.get(&job), billing_milli);
         let cells =
             described.record.subtasks.iter().map(|it| u128::from(it.cells)).filter(|cells| *cells > 0);
         let (most, sum, count) =
@@ -279,6 +325,30 @@ impl Daemon {
             ..entry
         })
     }
+}
+
+/// Whether a job is charged for what it holds, instead of for its attempts.
+fn pays_for_idle_cores(view: &JobView<'_>) -> bool {
+    let request = view.resource_request();
+    request.own_allocation.is_some() || request.has_task_allocations() || request.nodes.exclusive
+}
+
+/// What a job holds while as many of its largest ranks run as fit on these cores.
+fn peak_of_ranks(view: &JobView<'_>, meter: JobMeter<'_>, cores: u64, gpus: u64) -> BilledResources {
+    let Some(job) = view.job().filter(|_| !pays_for_idle_cores(view)) else {
+        return meter.weights.bill(cores, 0, gpus * 1000);
+    };
+    let need = job.max_need();
+    let ranks = cores.div_ceil(need.cores.max(1).into()).min(job.spec().options.ranks.into());
+    let gpus_milli = meter.of_subtask(SubtaskId(0)).map_or(0, |it| it.gpus_milli);
+    meter.weights.bill(cores, need.mem_bytes.saturating_mul(ranks), gpus_milli * ranks)
+}
+
+/// Sets the charge and the GPU time that go with an entry's core time.
+fn apply_bill(entry: AccountingEntry, bill: Option<&JobBill>, billing_milli: u64) -> AccountingEntry {
+    let [charge_ms, gpu_ms] =
+        bill.map_or([entry.core_ms, entry.gpu_ms], |it| it.charge_and_gpu_ms(entry.core_ms));
+    AccountingEntry { gpu_ms, ..entry }.with_billing(billing_milli, charge_ms)
 }
 
 /// Returns the signal that caused a failed job's exit status, or 0 if a process exited with that status by itself.

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 const WAIT_FOR_GO: &str = "while [ ! -e go ]; do sleep 0.05; done";
@@ -94,6 +95,87 @@ fn a_script_is_charged_once_across_a_kill_of_the_scheduler() {
         output_of(&cluster, "dcacct", &["--by", "kernel", "-nPo", "kernel,jobs"]),
         "(script)|1\nsleep|1\n"
     );
+}
+
+const PRICED_SITE: &str = r#"lease = "60s"
+[[nodes]]
+name = "n1"
+topology = "synthetic:[numa(memory=64GiB)] core:12 pu:1"
+resources = "gpu:3,shard:12"
+[[nodes]]
+name = "n2"
+topology = "synthetic:[numa(memory=64GiB)] core:6 pu:1"
+resources = "gpu:1"
+[[queues]]
+name = "paid"
+memory_default = "1G/cpu"
+charge_per_gib = 0.5
+charge_per_gpu = 20
+[[accounts]]
+name = "sea"
+users = "all"
+gpu_budget = 9
+budget_period = "year""#;
+
+#[test]
+fn memory_and_gpus_are_charged_across_a_kill_of_the_scheduler() {
+    let mut cluster = OneHostCluster::without_nodes();
+    cluster.configure(PRICED_SITE);
+    restart_dcsched(&mut cluster);
+    ["n1", "n2"].into_iter().for_each(|name| cluster.spawn("dcd", &["--name", name]));
+    until("two nodes", || (cluster.json_rows("dcinfo", &["-t", "up"], "nodes").len() == 2).then_some(()));
+    let slurm = |cluster: &OneHostCluster, name: &str, options: &str, last: &str| {
+        let output =
+            cluster.command("dcrun", &[]).arg0(name).args(options.split(' ')).arg(last).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let script = format!("echo >>started; {WAIT_FOR_GO}");
+    for options in ["-N2 -n3 --gpus=3", "-a 0-1 -N2 --mem=6G", "-a 0-1 --mem=5G", "--gres=shard:1"] {
+        slurm(&cluster, "sbatch", &format!("{options} --wrap"), &script);
+    }
+    until("all to run", || fs::read(cluster.path("started")).ok().filter(|lines| lines.len() == 6));
+    restart_dcsched(&mut cluster);
+    fs::write(cluster.path("go"), "").unwrap();
+    let rows = until("the ends", || {
+        Some(accounting_rows(&cluster, &["-s", "completed"])).filter(|it| it.len() == 8)
+    });
+    assert_eq!(
+        output_of(&cluster, "dcacct", &["-j1,2,3,4", "-nPo", "jobid,ncpus,allocmem,gpus,billing"])
+            .replace('\n', " "),
+        "1|3|3.0G|3|60 2|4|24.0G|0|12 2_0|2|12.0G|0|6 2_1|2|12.0G|0|6 3|2|10.0G|0|5 3_0|1|5.0G|0|2.5 3_1|1|5.0G|0|2.5 4|1|1.0G|0|5 "
+    );
+    for row in &rows {
+        let expected_ms = number(row, "core_ms") * number(row, "billing_milli") / 1000 / number(row, "cores");
+        assert!(expected_ms > 0 && number(row, "billing_ms") == expected_ms, "{row}");
+    }
+    assert_eq!(number(&rows[7], "gpu_ms"), number(&rows[7], "core_ms") / 4);
+    assert_eq!(
+        slurm(&cluster, "sacct", "-XnP -j1 -o", "AllocTRES"),
+        "cpu=3,mem=3G,node=2,billing=60,gres/gpu=3\n"
+    );
+    let sum = &cluster.json_rows("dcacct", &["--by", "account"], "sums")[0];
+    for name in ["billing_ms", "gpu_ms"] {
+        let of_jobs = rows.iter().filter(|row| row["tasks"].is_null()).map(|row| number(row, name));
+        assert_eq!(number(sum, name), of_jobs.sum::<u64>());
+    }
+    let queues = output_of(&cluster, "dcctl", &["queues"]);
+    assert!(queues.contains("1G/cpu") && queues.contains("1/core,0.5/GiB,20/gpu"), "{queues}");
+    let account = &cluster.json_rows("dcctl", &["shares"], "shares")[0];
+    assert_eq!(fields(account, "gpu_budget period"), json!([9, "year"]));
+}
+
+#[test]
+fn a_reload_changes_the_price_of_a_running_script() {
+    let cluster = OneHostCluster::start();
+    output_of(&cluster, "dcbatch", &["-p", "a", "--wrap", WAIT_FOR_GO]);
+    let after =
+        |ms| until("time", || accounting_rows(&cluster, &[]).pop().filter(|it| number(it, "core_ms") > ms));
+    after(20);
+    cluster.configure("lease = '60s'\n[[queues]]\nname = 'a'\ncharge_per_core = 0");
+    output_of(&cluster, "dcctl", &["reload"]);
+    let charge_ms = number(&after(0), "billing_ms");
+    assert!(charge_ms > 0 && number(&after(charge_ms + 100), "billing_ms") == charge_ms);
 }
 
 #[test]

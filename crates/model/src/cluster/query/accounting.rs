@@ -121,10 +121,37 @@ row! {
     AccountingEntry {
         numbers: id, parent, position, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
             subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms,
-            lost_ms, saved_ms, preemptions, preempted_by, gpus, gpu_ms, signal;
+            lost_ms, saved_ms, preemptions, preempted_by, gpus, gpu_ms, signal, mem_bytes, weighted, billing_milli, billing_ms;
         texts: name, user, account, queue, kernel, state, nodelist, tasks, qos, reservation, licenses, features, comment,
             wckey, step, cause;
         first: (23, 8);
+    }
+}
+
+impl AccountingEntry {
+    /// Sets the highest billing and the charge. They are stored only if they differ from the cores and the core time.
+    #[must_use]
+    pub fn with_billing(self, billing_milli: u64, billing_ms: u64) -> Self {
+        if (billing_milli, billing_ms) == (self.cores.saturating_mul(1000), self.core_ms) {
+            return Self { weighted: 0, billing_milli: 0, billing_ms: 0, ..self };
+        }
+        Self { weighted: 1, billing_milli, billing_ms, ..self }
+    }
+
+    /// The job's highest billing, in thousandths of a core.
+    #[must_use]
+    pub fn peak_billing_milli(&self) -> u64 {
+        if self.weighted == 0 { self.cores.saturating_mul(1000) } else { self.billing_milli }
+    }
+
+    /// The job's charge in core-ms. A step has none: its script pays.
+    #[must_use]
+    pub fn charge_ms(&self) -> u64 {
+        match (self.parent, self.weighted) {
+            (0, 0) => self.core_ms,
+            (0, _) => self.billing_ms,
+            _ => 0,
+        }
     }
 }
 
@@ -132,8 +159,9 @@ row! {
     /// Accounting totals over the jobs that agree in the text fields. Fields that the query does not group by are
     /// empty.
     AccountingTotals {
-        numbers: jobs, failed, cells, restarts, cpu_ms, peak_bytes, core_ms, lost_ms, saved_ms;
+        numbers: jobs, failed, cells, restarts, cpu_ms, peak_bytes, core_ms, lost_ms, saved_ms, gpu_ms, billing_ms;
         texts: user, account, queue, kernel, month;
+        first: (9, 5);
     }
 }
 

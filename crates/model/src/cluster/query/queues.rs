@@ -30,7 +30,7 @@ pub enum SchedulerQuery {
     Alarms,
 }
 
-/// The usage of a user in an account, in core-milliseconds, up to a time on the scheduler's axis.
+/// The charge of a user in an account, in core-milliseconds, up to a time on the scheduler's axis.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct AccountUsage {
     pub at: u64,

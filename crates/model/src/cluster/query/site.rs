@@ -1,5 +1,7 @@
 //! A site's features, QOS, licenses, reservations and use of GPUs, as the scheduler lists them.
 
+use crate::cluster::{BudgetPeriod, BudgetUsage, ChargeWeights, MemoryRequest};
+
 /// Reply to [`crate::cluster::SchedulerQuery::Site`].
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SiteStatus {
@@ -12,6 +14,28 @@ pub struct SiteStatus {
     pub queue_gpus: Vec<u64>,
     /// Total GPU-milliseconds, for each row of the list of shares.
     pub share_gpu_ms: Vec<u64>,
+    /// For each row of the list of queues. Since version 7.
+    pub queue_rules: Vec<QueueRulesRow>,
+    /// For each row of the list of shares. Since version 7.
+    pub share_budgets: Vec<BudgetRow>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct QueueRulesRow {
+    pub memory_default: MemoryRequest,
+    pub memory_max: MemoryRequest,
+    /// 0: none.
+    pub cores_per_gpu: u32,
+    pub charge_weights: ChargeWeights,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct BudgetRow {
+    /// In GPU-hours.
+    pub gpu_budget: Option<u64>,
+    pub period: Option<BudgetPeriod>,
+    /// Usage in the account's current period, or in total if it has none.
+    pub used: BudgetUsage,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

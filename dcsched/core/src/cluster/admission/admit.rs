@@ -1,6 +1,7 @@
 //! Admission of a job to a queue, an account and a QOS: defaults are filled in, permissions and limits checked.
 
 use super::multi_queue::edit_policy_request;
+use crate::cluster::priority::charge::asks_for_shards;
 use crate::cluster::priority::limits::JobLoad;
 use crate::cluster::priority::policy::{QueuePolicy, SECOND_NS, SchedulingPolicy};
 use crate::cluster::priority::predict::{cells_on_busiest_core, time_limit_ns};
@@ -312,7 +313,9 @@ impl Cluster {
         if outer.is_some() {
             return self.queue_index.check_limits(&[subqueue.step_limit_counter], JobLoad::default(), load);
         }
-        if let Some(budget) = self.queue_index.exhausted_budget_text(subqueue) {
+        let of_rank = Some(&job.decoded.spec().options.resources);
+        let needs_gpus = || load.gpus > 0 || asks_for_shards(&job.resource_request, of_rank);
+        if let Some(budget) = self.queue_index.exhausted_budget(subqueue, needs_gpus).map(|it| it.text) {
             return Err(format!("{budget}: ask an operator for more, or choose another account with -A"));
         }
         self.queue_index.check_limits(&subqueue.limit_counters, JobLoad::default(), load)

@@ -133,6 +133,6 @@ impl Cluster {
             self.queue_index.check_limits(&[*at], *before, self.load_at_start(job, subqueue.queue))?;
             before.replace(JobLoad::default(), load);
         }
-        self.queue_index.exhausted_budget_text(subqueue).map_or(Ok(()), Err)
+        self.queue_index.exhausted_budget(subqueue, || self.needs_gpus(id)).map_or(Ok(()), |it| Err(it.text))
     }
 }

@@ -189,7 +189,7 @@ impl Cluster {
         let cores = u64::from(held.unwrap_or(live.node_shares.cores_on(node)));
         let load = self.charged_load(id);
         let share =
-            JobLoad { cores: cores.min(load.cores), gpus: load.gpus * cores / load.cores.max(1), ..load };
+            JobLoad { cores: cores.min(load.cores), rates: load.rates.part(cores, load.cores), ..load };
         let stalled_from =
             self.stalled_since(id, node, since).or_else(|| self.steps_stalled_since(id, node, since));
         // Pauses have shifted the job's start time, and are subtracted below.
@@ -206,7 +206,10 @@ impl Cluster {
         self.downtime.jobs.entry(id).or_default();
         let ns = now.saturating_sub(since).saturating_sub(self.downtime.credited_ns(id, since));
         if ns > 0 {
-            self.commit_record(ClusterRecord::NodeDown { job: id, ns, nodes, subtasks }, out);
+            self.commit_record(
+                ClusterRecord::NodeDown { job: id, ns, nodes, subtasks, cores: held.unwrap_or(0) },
+                out,
+            );
             self.refund_usage(id, share, now.saturating_sub(ns)..now, out);
         }
     }

@@ -439,7 +439,10 @@ impl Cluster {
 
     /// Stops waiting for a node after a restart: it has listed what it runs, or is lost.
     pub(crate) fn mark_node_reported(&mut self, now: Tick, node: NodeId, out: &mut Vec<ClusterAction>) {
-        self.unreported_nodes.remove(&node);
+        if self.unreported_nodes.remove(&node) && self.unreported_nodes.is_empty() {
+            // Their cores on nodes that are lost have counted against limits.
+            self.queue_index.jobs_with_cores.iter().for_each(|id| self.pending_jobs.mark_changed(*id));
+        }
         for id in self.unreconciled_jobs.clone() {
             self.abandon_unreported_attempts(now, id, Some(node), out);
         }

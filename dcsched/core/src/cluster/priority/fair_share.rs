@@ -1,14 +1,14 @@
-//! Usage of cores and GPUs by users and accounts, and the fair share and budgets that follow from it.
+//! The usage of users and accounts, and the fair share that follows from it.
 
 use super::limits::JobLoad;
-use super::policy::SECOND_NS;
-use super::queue_index::{QueueIndex, Subqueue};
+use super::queue_index::QueueIndex;
 use crate::cluster::{Cluster, ClusterAction};
 use dc_model::Tick;
-use dc_model::cluster::{AccountUsage, ClusterRecord};
+use dc_model::cluster::{AccountUsage, BudgetUsage, ClusterRecord};
 use std::ops::Range;
 
-const NS_PER_MS: u128 = 1_000_000;
+/// A ms of usage, as the product of a rate in thousandths and a time in ns.
+const USAGE_PER_MS: u128 = 1_000_000_000;
 pub(crate) const HOUR_MS: u64 = 3_600_000;
 
 /// A user in an account, with the usage that is charged to the pair.
@@ -19,52 +19,46 @@ pub(crate) struct UsageAssociation {
     pub load: JobLoad,
     /// Usage as last journalled.
     saved_usage: AccountUsage,
-    /// Core-ns used beyond `saved_usage`, up to `since`.
-    unsaved_ns: u128,
-    /// GPU usage: total ms as last journalled, and ns beyond that.
     saved_gpu_ms: u64,
-    unsaved_gpu_ns: u128,
+    /// Usage beyond the saved one, up to `since`: each of the load's rates times ns.
+    unsaved: [u128; 3],
     since: Tick,
-    /// Copy of `SchedulingPolicy::cores_per_gpu`.
-    cores_per_gpu: u64,
     /// The fair-share factor, in thousandths.
     pub fair_share_permille: u64,
 }
 
 impl UsageAssociation {
-    fn unsaved_ns(&self, now: Tick) -> u128 {
-        self.unsaved_ns + u128::from(self.load.cores) * u128::from(now.saturating_sub(self.since))
+    fn unsaved(&self, now: Tick) -> [u128; 3] {
+        let ns = u128::from(now.saturating_sub(self.since));
+        [0, 1, 2].map(|at| self.unsaved[at] + u128::from(self.load.rates.0[at]) * ns)
     }
 
-    fn unsaved_gpu_ns(&self, now: Tick) -> u128 {
-        self.unsaved_gpu_ns + u128::from(self.load.gpus) * u128::from(now.saturating_sub(self.since))
+    fn unsaved_ms(&self, now: Tick) -> [u64; 3] {
+        self.unsaved(now).map(|usage| (usage / USAGE_PER_MS) as u64)
     }
 
-    /// Total GPU usage of the association, in ms.
-    pub fn gpu_ms(&self, now: Tick) -> u64 {
-        self.saved_gpu_ms.saturating_add((self.unsaved_gpu_ns(now) / NS_PER_MS) as u64)
+    pub fn total_usage(&self, now: Tick) -> BudgetUsage {
+        let [charge_ms, gpu_ms, _] = self.unsaved_ms(now);
+        BudgetUsage {
+            charge_ms: self.saved_usage.total_ms.saturating_add(charge_ms),
+            gpu_ms: self.saved_gpu_ms.saturating_add(gpu_ms),
+        }
     }
 
     pub fn update_load(&mut self, now: Tick, old: JobLoad, new: JobLoad) {
-        self.unsaved_gpu_ns = self.unsaved_gpu_ns(now);
-        (self.unsaved_ns, self.since) = (self.unsaved_ns(now), now);
+        (self.unsaved, self.since) = (self.unsaved(now), now);
         self.load.replace(old, new);
     }
 
     pub fn usage_at(&self, now: Tick, half_life_ns: u64) -> AccountUsage {
-        let more_ms = (self.unsaved_ns(now) / NS_PER_MS) as u64;
+        let [more_ms, _, fair_share_ms] = self.unsaved_ms(now);
         let recent_ms = apply_half_life_decay(
             self.saved_usage.recent_ms,
             now.saturating_sub(self.saved_usage.at),
             half_life_ns,
         );
         let total_ms = self.saved_usage.total_ms.saturating_add(more_ms);
-        let of_gpus_ms = (self.gpu_ms(now) - self.saved_gpu_ms).saturating_mul(self.cores_per_gpu);
-        AccountUsage {
-            at: now,
-            recent_ms: recent_ms.saturating_add(more_ms).saturating_add(of_gpus_ms),
-            total_ms,
-        }
+        AccountUsage { at: now, recent_ms: recent_ms.saturating_add(fair_share_ms), total_ms }
     }
 }
 
@@ -84,12 +78,7 @@ impl QueueIndex {
     pub(crate) fn ensure_association(&mut self, account: usize, uid: u32) -> usize {
         *self.association_by_key.entry((account, uid)).or_insert_with(|| {
             self.refreshed_at = None;
-            self.associations.push(UsageAssociation {
-                uid,
-                account,
-                cores_per_gpu: self.policy.cores_per_gpu,
-                ..UsageAssociation::default()
-            });
+            self.associations.push(UsageAssociation { uid, account, ..UsageAssociation::default() });
             self.associations.len() - 1
         })
     }
@@ -130,18 +119,6 @@ impl QueueIndex {
                 1000 - (1000 * active.partition_point(|other| other < path) / others.max(1)) as u64;
         }
     }
-
-    /// Describes the exhausted account budget that blocks a subqueue's jobs, if there is one.
-    pub(crate) fn exhausted_budget_text(&self, subqueue: &Subqueue) -> Option<String> {
-        self.policy.account_ancestry(self.associations[subqueue.association].account).find_map(|at| {
-            let (account, used_ms) = (&self.policy.accounts[at], self.account_usage_ms.get(at)?.1);
-            let hours = account.budget.filter(|hours| used_ms / HOUR_MS >= *hours)?;
-            Some(format!(
-                "account {} has used its {hours} core-hours (accounts.budget in dc.toml)",
-                account.name
-            ))
-        })
-    }
 }
 
 impl Cluster {
@@ -155,17 +132,15 @@ impl Cluster {
         }
     }
 
-    /// Journals an association's usage, once it has grown by a core-second.
+    /// Journals an association's usage, once it has grown by a second.
     pub(crate) fn save_usage(&mut self, association: usize, out: &mut Vec<ClusterAction>) {
-        if self.queue_index.associations[association].unsaved_ns(self.queue_index.now)
-            >= u128::from(SECOND_NS)
-            && self.has_disk_space
-        {
-            self.record_charge(association, [0, 0], out);
+        let unsaved = self.queue_index.associations[association].unsaved(self.queue_index.now);
+        if unsaved.iter().any(|usage| *usage >= 1000 * USAGE_PER_MS) && self.has_disk_space {
+            self.record_charge(association, [0; 3], out);
         }
     }
 
-    /// The cores and GPUs of a job that its association is being charged for.
+    /// The load of a job that its association is being charged for.
     pub(crate) fn charged_load(&self, id: crate::cluster::JobId) -> JobLoad {
         self.queue_index.jobs.get(&id).map_or_else(JobLoad::default, |member| member.load)
     }
@@ -182,7 +157,8 @@ impl Cluster {
         let given = self.jobs.get(&id).and_then(|live| live.first_cores_at);
         let ns = given.map_or(0, |given| time.end.saturating_sub(time.start.max(given)));
         if let Some(member) = self.queue_index.jobs.get(&id).filter(|_| ns > 0 && load.cores > 0) {
-            let refund_ms = [load.cores, load.gpus].map(|it| it.saturating_mul(ns / NS_PER_MS as u64));
+            let refund_ms =
+                load.rates.0.map(|rate| (u128::from(rate) * u128::from(ns) / USAGE_PER_MS) as u64);
             self.record_charge(self.queue_index.subqueues[member.subqueue].association, refund_ms, out);
         }
     }
@@ -190,18 +166,17 @@ impl Cluster {
     fn record_charge(
         &mut self,
         association: usize,
-        [refund_ms, refund_gpu_ms]: [u64; 2],
+        [refund_ms, refund_gpu_ms, refund_fair_share_ms]: [u64; 3],
         out: &mut Vec<ClusterAction>,
     ) {
         let QueueIndex { now, policy, associations, .. } = &mut self.queue_index;
         let association = &mut associations[association];
         let mut consumed = association.usage_at(*now, policy.half_life_ns);
-        let gpu_ms = association.gpu_ms(*now).saturating_sub(refund_gpu_ms);
-        let of_gpus_ms = refund_gpu_ms.saturating_mul(association.cores_per_gpu);
-        consumed.recent_ms = consumed.recent_ms.saturating_sub(refund_ms).saturating_sub(of_gpus_ms);
-        (association.saved_gpu_ms, association.unsaved_gpu_ns) = (gpu_ms, 0);
+        let gpu_ms = association.total_usage(*now).gpu_ms.saturating_sub(refund_gpu_ms);
+        consumed.recent_ms = consumed.recent_ms.saturating_sub(refund_fair_share_ms);
+        association.saved_gpu_ms = gpu_ms;
         consumed.total_ms = consumed.total_ms.saturating_sub(refund_ms);
-        (association.saved_usage, association.unsaved_ns, association.since) = (consumed, 0, *now);
+        (association.saved_usage, association.unsaved, association.since) = (consumed, [0; 3], *now);
         let (account, uid) = (policy.accounts[association.account].name.clone(), association.uid);
         self.commit_record(ClusterRecord::Charged { account, uid, consumed, gpu_ms }, out);
     }

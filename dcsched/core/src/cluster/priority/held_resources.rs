@@ -1,5 +1,6 @@
 //! What jobs hold, and what they need to start, in the units of limits: cores, GPUs and runs.
 
+use super::charge::asks_for_shards;
 use super::limits::LimitedResource;
 use crate::cluster::{Cluster, JobId, JobSubmission, NodeId};
 use crate::job::Job;
@@ -61,6 +62,13 @@ impl Cluster {
             LimitedResource::Runs if self.runs_held(id) > 0 => 0,
             LimitedResource::Runs => self.array_lane_count(id).into(),
         }
+    }
+
+    /// Whether a job can start nothing without GPUs or shards.
+    pub(crate) fn needs_gpus(&self, id: JobId) -> bool {
+        let entry = self.durable.jobs.get(&id);
+        self.min_gpus_to_start(id) > 0
+            || entry.is_some_and(|entry| asks_for_shards(&entry.resource_request, self.gres_request(id)))
     }
 
     fn min_gpus_to_start(&self, id: JobId) -> u64 {

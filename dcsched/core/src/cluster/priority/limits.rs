@@ -1,5 +1,6 @@
 //! Counts of jobs, subtasks, bytes, cores, GPUs and runs against the limits of users, queues, accounts and QOS.
 
+use super::charge::UsageRates;
 use super::policy::JobLimits;
 use super::queue_index::QueueIndex;
 use crate::cluster::query::status::PendingReason;
@@ -17,6 +18,7 @@ pub(crate) struct JobLoad {
     pub gpus: u64,
     /// The count against limits on running jobs: 1 for a job that has cores; for an array its running tasks.
     pub runs: u64,
+    pub rates: UsageRates,
 }
 
 /// A resource that a job holds only while it runs. At such a limit the job waits instead of being refused.
@@ -51,6 +53,7 @@ impl JobLoad {
         self.cores = self.cores - old.cores + new.cores;
         self.gpus = self.gpus - old.gpus + new.gpus;
         self.runs = self.runs - old.runs + new.runs;
+        self.rates.0 = [0, 1, 2].map(|at| self.rates.0[at] - old.rates.0[at] + new.rates.0[at]);
     }
 }
 

@@ -1,5 +1,7 @@
 //! The order of pending jobs: site policy, priorities, fair share and limits.
 
+pub(crate) mod budgets;
+pub(crate) mod charge;
 pub(super) mod fair_share;
 pub(super) mod held_resources;
 pub(super) mod limits;

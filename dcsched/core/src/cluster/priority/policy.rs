@@ -1,9 +1,10 @@
 //! A site's scheduling policy, as dc-queues(7) describes it. The daemon resolves user names and times of day; the core
 //! sees only numbers and points on its own time axis.
 
-use crate::cluster::{NodeFeatures, OperatorReservation, QosPolicy, SiteLicense};
+use crate::cluster::{BudgetPeriodStart, NodeFeatures, OperatorReservation, QosPolicy, SiteLicense};
 use dc_model::Tick;
-use std::collections::BTreeSet;
+use dc_model::cluster::{BudgetPeriod, ChargeWeights};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 pub(crate) const SECOND_NS: u64 = 1_000_000_000;
@@ -23,7 +24,7 @@ pub struct SchedulingPolicy {
     pub node_weights: NodeWeights,
     /// Whether a CPU of a script's request is a hardware thread, instead of a core.
     pub counts_threads: bool,
-    /// How many cores one GPU counts as in fair share.
+    /// How many cores one GPU counts as in fair share, in a queue without a price for GPUs.
     pub cores_per_gpu: u64,
     pub user_limits: JobLimits,
     pub age_weight: u64,
@@ -102,7 +103,7 @@ impl SchedulingPolicy {
 /// The operator's order of nodes: jobs get those with the lowest weight first.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeWeights {
-    pub by_node: std::collections::BTreeMap<String, u32>,
+    pub by_node: BTreeMap<String, u32>,
     pub of_others: u32,
 }
 
@@ -159,6 +160,7 @@ pub struct QueuePolicy {
     pub time_default_ns: Option<u64>,
     pub time_max_ns: Option<u64>,
     pub shape_rules: crate::cluster::ShapeRules,
+    pub charge_weights: ChargeWeights,
     /// Indices of the queues that this queue preempts. They form no cycle.
     pub preempts: Vec<usize>,
     /// How long the queue's jobs may take to checkpoint when they are preempted.
@@ -176,8 +178,11 @@ pub struct AccountPolicy {
     pub parent: usize,
     pub users: AllowList<u32>,
     pub shares: u64,
-    /// Budget in core-hours. Like the limits, it covers the account and its descendants together.
+    /// Budget in charged core-hours. Like the limits, it covers the account and its descendants together.
     pub budget: Option<u64>,
+    /// In GPU-hours.
+    pub gpu_budget: Option<u64>,
+    pub budget_period: Option<BudgetPeriod>,
     pub limits: JobLimits,
 }
 
@@ -188,6 +193,8 @@ pub struct SiteCalendar {
     /// For each queue index, the times at which jobs may start, in rising order. `None` or absent means at any time.
     pub open_windows: Vec<Option<Vec<Range<Tick>>>>,
     pub maintenance: Vec<MaintenanceWindow>,
+    /// The starts of the current and the next periods, of each kind that an account has.
+    pub budget_periods: BTreeMap<BudgetPeriod, Vec<BudgetPeriodStart>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -229,12 +236,13 @@ impl SiteCalendar {
         windows.iter().find(|window| window.end > at).map_or(Tick::MAX, |window| window.start.max(at))
     }
 
-    /// The next time at which a queue opens, a reservation starts, or a reservation or maintenance ends.
+    /// The next time at which a queue opens, a reservation or period starts, or a reservation or maintenance ends.
     pub(crate) fn next_opening(&self, now: Tick) -> Option<Tick> {
         let queues = self.open_windows.iter().flatten().flatten().map(|window| window.start);
         let begins = self.maintenance.iter().filter_map(|it| it.reservation.map(|_| it.during.start));
         queues
             .chain(begins)
+            .chain(self.budget_periods.values().flatten().map(|it| it.at))
             .chain(self.maintenance.iter().map(|it| it.during.end))
             .filter(|at| *at > now)
             .min()

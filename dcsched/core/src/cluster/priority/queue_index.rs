@@ -4,6 +4,7 @@
 //!
 //! The index is derived state: other code marks a job as changed, and [`Cluster::update_queue_index`] reads it again.
 
+use super::charge::{JobMeter, UsageRates};
 use super::fair_share::UsageAssociation;
 use super::limits::{JobLoad, LimitCounter, LimitScope};
 use super::multifactor::{AGING_JOBS_MAX, PriorityKey};
@@ -15,7 +16,7 @@ use crate::cluster::scheduling::features::ExhaustedNodeSet;
 use crate::cluster::scheduling::licenses::LicenseUsage;
 use crate::cluster::{Cluster, ClusterAction, JobId};
 use dc_model::Tick;
-use dc_model::cluster::ResourceRequest;
+use dc_model::cluster::{BilledResources, BudgetUsage, ResourceRequest};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -141,6 +142,8 @@ pub(crate) struct QueueIndex {
     pub jobs_with_cores: BTreeSet<JobId>,
     /// Core-ms of each account with its descendants: with decay, and in total.
     pub account_usage_ms: Vec<(u64, u64)>,
+    /// What each account with its descendants has used of its budgets.
+    pub budget_usage: Vec<BudgetUsage>,
     /// When fair shares and priorities were last computed; `None` if they are out of date.
     pub refreshed_at: Option<Tick>,
     /// Eligibility of the job that is being scheduled.
@@ -329,6 +332,13 @@ impl Cluster {
     /// that is due.
     pub(crate) fn advance_queue_clock(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.queue_index.now = now;
+        while self.has_disk_space
+            && let Some(record) = self.queue_index.calendar.unrecorded_period(&self.durable.history, now)
+        {
+            self.save_all_usage(out);
+            self.commit_record(record, out);
+            (self.queue_index.refreshed_at, self.needs_pass) = (None, true);
+        }
         if now >= self.queue_index.next_tick {
             self.queue_index.next_tick = now.saturating_add(self.queue_index.policy.tick_ns);
             self.save_all_usage(out);
@@ -349,6 +359,7 @@ impl Cluster {
         }
         self.queue_index.refreshed_at = Some(now);
         self.queue_index.compute_fair_shares();
+        self.queue_index.compute_budget_usage(&self.durable.history);
         for head in std::mem::take(&mut self.queue_index.heads) {
             self.update_subqueue_head(head.subqueue);
         }
@@ -382,7 +393,7 @@ impl Cluster {
                 self.new_indexed_job(id).map(|new| IndexedJob { waiting_since: old.waiting_since, ..new });
         }
         let Some(old) = known.or_else(|| self.new_indexed_job(id)) else { return };
-        let load = self.load_of_job(id);
+        let load = self.load_of_job(id, self.queue_index.subqueues[old.subqueue].queue);
         let position = match self.pending_jobs.all.contains(&id) && load.jobs > 0 {
             false if load.jobs > 0 && self.jobs.get(&id).is_some_and(|live| live.is_held_back) => {
                 QueuePosition::HeldBack
@@ -486,21 +497,28 @@ impl Cluster {
     }
 
     /// What a job counts against limits and fair share. Cores within an allocation count for the allocation alone.
-    fn load_of_job(&self, id: JobId) -> JobLoad {
-        let entry = self.durable.jobs.get(&id);
-        let cores = match self.jobs.get(&id).filter(|live| live.ended_at.is_none()) {
-            _ if self.allocations.contains_key(&id) || self.task_allocations.has_any_of(id) => {
-                self.allocation_cores(id).map(|(_, cores)| cores).sum()
-            }
-            None => return JobLoad::default(),
-            Some(_) if entry.is_some_and(|entry| entry.resource_request.allocation.is_some()) => 0,
-            Some(live) => live.node_shares.cores(),
-        };
+    fn load_of_job(&self, id: JobId, queue: usize) -> JobLoad {
+        let (entry, meter) = (self.durable.jobs.get(&id), JobMeter::in_queue(self, id, queue));
+        let has_allocation = self.allocations.contains_key(&id) || self.task_allocations.has_any_of(id);
+        let held @ BilledResources { cores, .. } =
+            match self.jobs.get(&id).filter(|live| live.ended_at.is_none()) {
+                _ if has_allocation => meter.held(),
+                None => return JobLoad::default(),
+                Some(_) if entry.is_some_and(|entry| entry.resource_request.allocation.is_some()) => {
+                    BilledResources::default()
+                }
+                Some(_) => meter.held(),
+            };
+        let mut rates = UsageRates::new(held, meter.weights, &self.queue_index.policy);
+        if has_allocation && !self.unreported_nodes.is_empty() {
+            // Nodes that may be down count against limits, but are not charged.
+            rates = rates.part(self.allocation_cores(id).map(|(_, cores)| u64::from(cores)).sum(), cores);
+        }
         let stored = entry.map_or_else(JobLoad::default, |entry| {
             JobLoad::from_request(&entry.resource_request, entry.record.len())
         });
         let holds = cores > 0 || self.allocations.contains_key(&id);
         let (gpus, runs) = if holds { (self.gpus_held(id), self.runs_held(id)) } else { (0, 0) };
-        JobLoad { jobs: 1, cores: cores.into(), gpus, runs, ..stored }
+        JobLoad { jobs: 1, cores, gpus, runs, rates, ..stored }
     }
 }

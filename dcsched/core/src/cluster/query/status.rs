@@ -6,7 +6,7 @@ use crate::cluster::priority::multifactor::PriorityFactors;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::priority::queue_index::Subqueue;
 use crate::cluster::{Cluster, JobId, NodeId};
-use dc_model::cluster::{QosRow, QueueRow, ShareRow, SiteStatus};
+use dc_model::cluster::{BudgetRow, QosRow, QueueRow, QueueRulesRow, ShareRow, SiteStatus};
 use dc_model::{Tick, TimeSpec};
 
 /// The most nodes of a backfill reservation that a pending reason lists by name.
@@ -84,8 +84,8 @@ impl Cluster {
                     self.time_until(opens)
                 ),
             ),
-            _ => match order.exhausted_budget_text(subqueue) {
-                Some(text) => ("AssocGrpCPUMinutesLimit", text),
+            _ => match order.exhausted_budget(subqueue, || self.needs_gpus(id)) {
+                Some(reason) => return Some(reason),
                 None => {
                     return order.blocking_limit_reason(&subqueue.limit_counters, |kind| {
                         self.min_amount_to_start(id, kind)
@@ -258,17 +258,34 @@ impl Cluster {
             .node_by_name
             .keys()
             .map(|name| (name.clone(), policy.features.for_node(name).to_vec()));
-        let mut share_gpu_ms = Vec::new();
-        for at in 0..policy.accounts.len() {
+        let (mut share_gpu_ms, mut share_budgets) = (Vec::new(), Vec::new());
+        for (at, account) in policy.accounts.iter().enumerate() {
             let below = order
                 .associations
                 .iter()
                 .filter(|it| policy.account_ancestry(it.account).any(|above| above == at));
-            share_gpu_ms
-                .extend((at > 0).then(|| below.map(|it| it.gpu_ms(order.now)).fold(0, u64::saturating_add)));
-            let own = order.association_by_key.range((at, 0)..=(at, u32::MAX));
-            share_gpu_ms.extend(own.map(|(_, it)| order.associations[*it].gpu_ms(order.now)));
+            share_gpu_ms.extend(
+                (at > 0)
+                    .then(|| below.map(|it| it.total_usage(order.now).gpu_ms).fold(0, u64::saturating_add)),
+            );
+            let (period, used) =
+                (account.budget_period, order.budget_usage.get(at).copied().unwrap_or_default());
+            share_budgets.extend((at > 0).then_some(BudgetRow {
+                gpu_budget: account.gpu_budget,
+                period,
+                used,
+            }));
+            for (_, own) in order.association_by_key.range((at, 0)..=(at, u32::MAX)) {
+                let association = &order.associations[*own];
+                share_gpu_ms.push(association.total_usage(order.now).gpu_ms);
+                let used = order.usage_in_period(&self.durable.history, association, period);
+                share_budgets.push(BudgetRow { gpu_budget: None, period, used });
+            }
         }
+        let rules = policy.queues.iter().map(|queue| {
+            let crate::cluster::ShapeRules { memory_default, memory_max, cores_per_gpu } = queue.shape_rules;
+            QueueRulesRow { memory_default, memory_max, cores_per_gpu, charge_weights: queue.charge_weights }
+        });
         SiteStatus {
             features: features.filter(|(_, features)| !features.is_empty()).collect(),
             qos: (0..policy.qos.len()).map(|at| self.qos_row(at)).collect(),
@@ -276,6 +293,8 @@ impl Cluster {
             reservations: Vec::new(),
             queue_gpus: (0..policy.queues.len()).map(|at| order.load_of_queue(at).gpus).collect(),
             share_gpu_ms,
+            queue_rules: rules.collect(),
+            share_budgets,
         }
     }
 

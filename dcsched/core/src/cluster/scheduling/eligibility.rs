@@ -74,13 +74,20 @@ impl Cluster {
         let reservation = subqueue.class.reservation;
         // An overdue job of a closed queue gets no cores, but a reservation for the next window.
         if !(can_start_now || priority_key.is_overdue())
-            || order.exhausted_budget_text(subqueue).is_some()
+            || order.exhausted_budget(subqueue, || false).is_some()
             || reservation.is_some_and(|at| !order.calendar.reservation_window(at).contains(&order.now))
         {
             return Err(BlockedScope::Subqueue);
         }
         let duration = self.duration_in_subqueue(priority_key.id, subqueue).ok_or(BlockedScope::Job)?;
         let mut left = [u64::MAX; 3];
+        if order.exhausted_budget(subqueue, || true).is_some() {
+            if self.needs_gpus(priority_key.id) {
+                return Err(BlockedScope::Job);
+            }
+            // Whole nodes would come with their GPUs.
+            left[LimitedResource::Gpus as usize] = 0;
+        }
         for (at, kind) in
             subqueue.limit_counters.iter().flat_map(|at| LimitedResource::ALL.map(|kind| (*at, kind)))
         {
@@ -347,7 +354,7 @@ impl Cluster {
             return false;
         };
         order.calendar.queue_opens_at(subqueue.queue, order.now) > order.now
-            || order.exhausted_budget_text(subqueue).is_some()
+            || order.exhausted_budget(subqueue, || self.needs_gpus(id)).is_some()
             || subqueue.limit_counters.iter().any(|at| order.limit_counters[*at].is_exceeded())
             || subqueue.class.licenses.iter().any(|license| self.is_license_overdrawn(*license))
             || !self.subqueue_has_node(subqueue, node)

@@ -3,6 +3,7 @@
 
 use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
+use crate::cluster::priority::charge::gpus_milli;
 use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::state::node_shares::NodeShare;
 use crate::cluster::state::resource_amount::ResourceAmount;
@@ -344,11 +345,13 @@ impl Cluster {
             node_id,
             &ResourceAmount::from_devices(cores.len() as u32, memory_bytes, &devices),
         );
+        let mut node_share = NodeShare::new(node_id, cores, memory_bytes, count_gpus(&devices));
+        node_share.gpus_milli = gpus_milli(&devices, self.node_size(node_id));
         let (node, live) = (self.nodes.get_mut(&node_id)?, self.jobs.get_mut(&id)?);
         let ranks_per_node =
             self.durable.jobs.get(&id).map_or(0, |entry| entry.resource_request.nodes.ranks_per_node);
         node.jobs.insert(id);
-        let number = live.node_shares.add(NodeShare::new(node_id, cores, memory_bytes, count_gpus(&devices)));
+        let number = live.node_shares.add(node_share);
         let spec = NodeShareSpec {
             node_share: number,
             node: node_id,

@@ -27,6 +27,25 @@ impl ShapeDemand {
     }
 }
 
+/// Whole nodes of unequal sizes that are within the limits together, though one of them exceeds its equal part.
+fn smallest_whole_nodes(
+    demand: &ShapeDemand,
+    mut offers: Vec<NodeOffer>,
+    limits: ShapeLimits,
+) -> Option<Vec<NodeShape>> {
+    if !demand.request.is_exclusive || (limits.cores, limits.gpus) == (u64::MAX, u64::MAX) {
+        return None;
+    }
+    let mut fewest = demand.clone();
+    fewest.request.prefers_most_nodes = false;
+    offers.iter_mut().for_each(|offer| offer.tier = Default::default());
+    offers.sort_by_key(|offer| (offer.all_gpus, offer.all_cores));
+    choose_shape(&fewest, &offers, ShapeLimits::NONE).filter(|shape| {
+        shape.iter().map(|it| u64::from(it.cores)).sum::<u64>() <= limits.cores
+            && shape.iter().map(|it| it.gpus).sum::<u64>() <= limits.gpus
+    })
+}
+
 impl Cluster {
     /// What a waiting script or the next task of an array asks for, in the queue in which it is being scheduled. For a
     /// script that has lost nodes, what it lacks.
@@ -150,7 +169,9 @@ impl Cluster {
             offers.sort_by_cached_key(|it| (it.tier, self.nodes[&it.node].cores.device_pool.free.len()));
         }
         self.mark_required_offers(demand, &mut offers);
-        let shape = choose_shape(demand, &offers, limits)?;
+        let Some(shape) = choose_shape(demand, &offers, limits) else {
+            return smallest_whole_nodes(demand, offers, limits);
+        };
         if shape.len() == 1 || !asked.spreads_tasks && asked.tasks_per_node == 0 {
             return Some(shape);
         }

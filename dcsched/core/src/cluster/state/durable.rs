@@ -371,6 +371,9 @@ impl DurableClusterState {
                 };
                 self.history.consumed.insert((account.clone(), *uid), *consumed);
             }
+            ClusterRecord::PeriodBegan { period, first_day } => {
+                self.history.begin_period(*period, *first_day)
+            }
             ClusterRecord::Timed { kernel, cells, ns } => self.history.record_timing(*kernel, (*cells, *ns)),
             ClusterRecord::Forgotten { job } => {
                 let entry = self.jobs.remove(job).ok_or(UNKNOWN_JOB_ERROR)?;

@@ -1,8 +1,8 @@
 //! The durable inputs of priorities: usage of each user in each account, and the last run times of each kernel.
 
-use dc_model::cluster::AccountUsage;
-use dc_model::layout;
+use dc_model::cluster::{AccountUsage, BudgetPeriod, BudgetUsage};
 use dc_model::stored::StoredFormat;
+use dc_model::{layout, layouts};
 use std::collections::BTreeMap;
 
 /// The most kernels whose run times are remembered; the least recently timed one is dropped first.
@@ -11,18 +11,37 @@ const TIMED_KERNELS_MAX: usize = 100_000;
 /// One measured run of a kernel: its cells per core, and their run time in ns.
 type KernelTiming = (u64, u64);
 
+/// The total usage of each account and user when a period of budgets began.
+#[derive(Clone, Debug)]
+pub(crate) struct UsageAtPeriodStart {
+    pub first_day: u32,
+    pub totals: BTreeMap<(String, u32), BudgetUsage>,
+}
+
+layouts! { StoredFormat; struct UsageAtPeriodStart { first_day, totals } }
+
 #[derive(Clone, Default, Debug)]
 pub(crate) struct UsageHistory {
     /// Usage by account and user.
     pub consumed: BTreeMap<(String, u32), AccountUsage>,
     /// GPU-milliseconds by account and user, where not zero. Stored at the end of a snapshot.
     pub gpu_ms: BTreeMap<(String, u32), u64>,
+    /// Stored at the end of a snapshot.
+    pub periods: BTreeMap<BudgetPeriod, UsageAtPeriodStart>,
     /// For each kernel, its key in `by_age` and its last two runs.
     runs: BTreeMap<u64, (u64, [KernelTiming; 2])>,
     by_age: BTreeMap<u64, u64>,
 }
 
 impl UsageHistory {
+    pub fn begin_period(&mut self, period: BudgetPeriod, first_day: u32) {
+        let totals = self.consumed.iter().map(|(key, usage)| {
+            let gpu_ms = self.gpu_ms.get(key).copied().unwrap_or(0);
+            (key.clone(), BudgetUsage { charge_ms: usage.total_ms, gpu_ms })
+        });
+        self.periods.insert(period, UsageAtPeriodStart { first_day, totals: totals.collect() });
+    }
+
     pub fn record_timing(&mut self, kernel: u64, run: KernelTiming) {
         let age = self.by_age.last_key_value().map_or(0, |(age, _)| age + 1);
         let old = self.runs.get(&kernel).copied();
@@ -47,7 +66,8 @@ impl UsageHistory {
     pub fn projection(&self) -> String {
         let runs: Vec<_> = self.by_age.values().map(|kernel| (kernel, self.runs[kernel].1)).collect();
         let gpus = if self.gpu_ms.is_empty() { String::new() } else { format!("gpus {:?}\n", self.gpu_ms) };
-        format!("consumed {:?}\n{gpus}runs {runs:?}\n", self.consumed)
+        let periods: String = self.periods.iter().map(|it| format!("period {it:?}\n")).collect();
+        format!("consumed {:?}\n{gpus}{periods}runs {runs:?}\n", self.consumed)
     }
 }
 

@@ -16,12 +16,14 @@ pub(crate) struct NodeShare {
     pub last_launch: Option<Tick>,
     pub memory_bytes: u64,
     gpus: u64,
+    /// Thousandths of GPUs, with shards.
+    pub gpus_milli: u64,
 }
 
 impl NodeShare {
     pub fn new(node: NodeId, cores: &[u32], memory_bytes: u64, gpus: u64) -> Self {
         let (core_count, cores) = (cores.len() as u32, cores.iter().copied().map(Some).collect());
-        Self { node, cores, core_count, last_launch: None, memory_bytes, gpus }
+        Self { node, cores, core_count, last_launch: None, memory_bytes, gpus, gpus_milli: 0 }
     }
 
     /// Converts a core index of the share to the node's core index.
@@ -55,6 +57,8 @@ pub(crate) struct JobNodeShares {
     cores_by_node: BTreeMap<NodeId, u32>,
     cores: u32,
     gpus: u64,
+    gpus_milli: u64,
+    memory_bytes: u64,
 }
 
 impl JobNodeShares {
@@ -86,6 +90,14 @@ impl JobNodeShares {
         self.gpus
     }
 
+    pub fn gpus_milli(&self) -> u64 {
+        self.gpus_milli
+    }
+
+    pub fn memory_bytes(&self) -> u64 {
+        self.memory_bytes
+    }
+
     pub fn cores_on(&self, node: NodeId) -> u32 {
         self.cores_by_node.get(&node).copied().unwrap_or(0)
     }
@@ -101,6 +113,8 @@ impl JobNodeShares {
         self.next_number += 1;
         self.cores += node_share.core_count;
         self.gpus += node_share.gpus;
+        self.gpus_milli += node_share.gpus_milli;
+        self.memory_bytes += node_share.memory_bytes;
         *self.cores_by_node.entry(node_share.node).or_insert(0) += node_share.core_count;
         self.by_number.insert(number, node_share);
         number
@@ -115,8 +129,7 @@ impl JobNodeShares {
         let (node, memory_bytes) =
             (node_share.node, if node_share.core_count == 0 { node_share.memory_bytes } else { 0 });
         if node_share.core_count == 0 {
-            self.gpus -= node_share.gpus;
-            self.by_number.remove(&number);
+            self.remove(number);
         }
         self.subtract_cores(node, cores.len() as u32);
         Some(ReleasedCores {
@@ -138,16 +151,24 @@ impl JobNodeShares {
             .filter(|(_, node_share)| node_share.node == node)
             .map(|(number, _)| *number);
         let there: Vec<u32> = there.collect();
-        let lost = there.into_iter().filter_map(|number| Some((number, self.by_number.remove(&number)?)));
+        let lost = there.into_iter().filter_map(|number| Some((number, self.remove(number)?)));
         let lost: Vec<(u32, NodeShare)> = lost.collect();
         lost.iter().for_each(|(_, node_share)| self.subtract_cores(node, node_share.core_count));
-        self.gpus -= lost.iter().map(|(_, node_share)| node_share.gpus).sum::<u64>();
         lost
     }
 
     pub fn take_all(&mut self) -> Vec<NodeShare> {
         (self.cores, self.gpus, self.cores_by_node) = (0, 0, BTreeMap::new());
+        (self.gpus_milli, self.memory_bytes) = (0, 0);
         std::mem::take(&mut self.by_number).into_values().collect()
+    }
+
+    fn remove(&mut self, number: u32) -> Option<NodeShare> {
+        let node_share = self.by_number.remove(&number)?;
+        self.gpus -= node_share.gpus;
+        self.gpus_milli -= node_share.gpus_milli;
+        self.memory_bytes -= node_share.memory_bytes;
+        Some(node_share)
     }
 
     fn subtract_cores(&mut self, node: NodeId, cores: u32) {

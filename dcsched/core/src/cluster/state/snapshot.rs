@@ -57,7 +57,8 @@ impl Cluster {
             }
         }
         StoredFormat::put(&self.durable.allocations, state.writer());
-        let has_task_holdings = !self.durable.task_holdings.is_empty();
+        let has_periods = !self.durable.history.periods.is_empty();
+        let has_task_holdings = !self.durable.task_holdings.is_empty() || has_periods;
         let has_axis_check = self.durable.axis_check != Default::default() || has_task_holdings;
         if !self.durable.history.gpu_ms.is_empty() || has_axis_check {
             StoredFormat::put(&self.durable.history.gpu_ms, state.writer());
@@ -67,6 +68,9 @@ impl Cluster {
         }
         if has_task_holdings {
             StoredFormat::put(&self.durable.task_holdings, state.writer());
+        }
+        if has_periods {
+            StoredFormat::put(&self.durable.history.periods, state.writer());
         }
         state
     }
@@ -154,6 +158,7 @@ impl Cluster {
         durable.history.gpu_ms = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
         durable.axis_check = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
         durable.task_holdings = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        durable.history.periods = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
         r.expect_end()?;
         (durable.last_job, durable.last_node) = last;
         Ok(Self::from_durable(config, durable))

@@ -279,7 +279,7 @@ fn multi_node_array_releases_nodes_while_queue_is_closed() {
     let open_windows = vec![Some(vec![0..10 * SECOND, 50 * SECOND..90 * SECOND])];
     world.step(ClusterEvent::Policy(Box::new((
         SchedulingPolicy::default(),
-        SiteCalendar { open_windows, maintenance: Vec::new() },
+        SiteCalendar { open_windows, ..SiteCalendar::default() },
     ))));
     let job = world.submit_batch(1, 2, script_request(2));
     world.advance_seconds(20, &[1, 2]);

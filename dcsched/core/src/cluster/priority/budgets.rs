@@ -1,0 +1,95 @@
+//! Budgets of accounts, for their charge and their GPU time. Usage is never reset: a period counts from the totals
+//! that each association had at its start.
+
+use super::fair_share::{HOUR_MS, UsageAssociation};
+use super::policy::SiteCalendar;
+use super::queue_index::{QueueIndex, Subqueue};
+use crate::cluster::PendingReason;
+use crate::cluster::state::history::UsageHistory;
+use dc_model::Tick;
+use dc_model::cluster::{BudgetPeriod, BudgetUsage, ClusterRecord};
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct BudgetPeriodStart {
+    pub at: Tick,
+    /// A date such as 20270301. Unlike the tick it is the same for every scheduler.
+    pub first_day: u32,
+}
+
+impl SiteCalendar {
+    fn first_day_of(&self, period: BudgetPeriod, now: Tick) -> Option<u32> {
+        Some(self.budget_periods.get(&period)?.iter().take_while(|it| it.at <= now).last()?.first_day)
+    }
+
+    /// The record for a period that has begun, and that the journal lacks.
+    pub(crate) fn unrecorded_period(&self, history: &UsageHistory, now: Tick) -> Option<ClusterRecord> {
+        self.budget_periods.keys().find_map(|&period| {
+            let first_day = self.first_day_of(period, now)?;
+            let is_new = history.periods.get(&period).is_none_or(|it| it.first_day != first_day);
+            is_new.then_some(ClusterRecord::PeriodBegan { period, first_day })
+        })
+    }
+}
+
+impl QueueIndex {
+    /// An association's usage in the current period, or in total.
+    pub(crate) fn usage_in_period(
+        &self,
+        history: &UsageHistory,
+        association: &UsageAssociation,
+        period: Option<BudgetPeriod>,
+    ) -> BudgetUsage {
+        let total = association.total_usage(self.now);
+        let Some(period) = period else { return total };
+        let first_day = self.calendar.first_day_of(period, self.now);
+        let Some(start) = history.periods.get(&period).filter(|it| Some(it.first_day) == first_day) else {
+            return BudgetUsage::default();
+        };
+        let key = (self.policy.accounts[association.account].name.clone(), association.uid);
+        let before = start.totals.get(&key).copied().unwrap_or_default();
+        BudgetUsage {
+            charge_ms: total.charge_ms.saturating_sub(before.charge_ms),
+            gpu_ms: total.gpu_ms.saturating_sub(before.gpu_ms),
+        }
+    }
+
+    pub(crate) fn compute_budget_usage(&mut self, history: &UsageHistory) {
+        let mut sums = vec![BudgetUsage::default(); self.policy.accounts.len()];
+        for association in &self.associations {
+            for at in self.policy.account_ancestry(association.account) {
+                let own = self.usage_in_period(history, association, self.policy.accounts[at].budget_period);
+                sums[at].charge_ms = sums[at].charge_ms.saturating_add(own.charge_ms);
+                sums[at].gpu_ms = sums[at].gpu_ms.saturating_add(own.gpu_ms);
+            }
+        }
+        self.budget_usage = sums;
+    }
+
+    /// The exhausted budget that blocks a job of a subqueue, if there is one.
+    pub(crate) fn exhausted_budget(
+        &self,
+        subqueue: &Subqueue,
+        needs_gpus: impl Fn() -> bool,
+    ) -> Option<PendingReason> {
+        self.policy.account_ancestry(self.associations[subqueue.association].account).find_map(|at| {
+            let (account, used) = (&self.policy.accounts[at], self.budget_usage.get(at)?);
+            let is_free = self.policy.queues[subqueue.queue].charge_weights.is_free();
+            let (hours, unit, key, code) = match (account.budget, account.gpu_budget) {
+                (Some(hours), _) if used.charge_ms / HOUR_MS >= hours && !is_free => {
+                    (hours, "core", "budget", "AssocGrpCPUMinutesLimit")
+                }
+                (_, Some(hours)) if used.gpu_ms / HOUR_MS >= hours && needs_gpus() => {
+                    (hours, "GPU", "gpu_budget", "AssocGrpGRESMinutes")
+                }
+                _ => return None,
+            };
+            let period =
+                account.budget_period.map(|it| format!(" of this {}", it.as_str())).unwrap_or_default();
+            let text = format!(
+                "account {} has used its {hours} {unit}-hours{period} (accounts.{key} in dc.toml)",
+                account.name
+            );
+            Some(PendingReason { code, text })
+        })
+    }
+}

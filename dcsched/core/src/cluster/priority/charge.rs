@@ -1,0 +1,171 @@
+//! What a job holds, and what that costs in its queue. Fair share, budgets and accounting all use these figures.
+
+use super::held_resources::count_gpus;
+use super::policy::SchedulingPolicy;
+use crate::cluster::jobs::task_allocations::TaskAllocation;
+use crate::cluster::state::core_pool::NodeCorePool;
+use crate::cluster::state::history::mul_div;
+use crate::cluster::{Cluster, JobId, NodeId};
+use dc_model::cluster::{BilledResources, ChargeWeights, NodeSize, ResourceRequest};
+use dc_model::node::gres::{GPU_KIND, SHARD_KIND};
+use dc_model::{CpuSet, GresCounts, GresDevice, SubtaskId};
+use std::collections::BTreeMap;
+
+/// How fast an association's usage grows, in thousandths: of cores, of GPUs, and of cores in fair share.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct UsageRates(pub [u64; 3]);
+
+impl UsageRates {
+    pub fn new(held: BilledResources, weights: ChargeWeights, policy: &SchedulingPolicy) -> Self {
+        let of_gpus = if weights.per_gpu.is_none() { held.gpus_milli * policy.cores_per_gpu } else { 0 };
+        Self([held.billing_milli, held.gpus_milli, held.billing_milli + of_gpus])
+    }
+
+    /// The part for some of a job's cores.
+    pub fn part(self, cores: u64, all_cores: u64) -> Self {
+        if cores >= all_cores { self } else { Self(self.0.map(|rate| mul_div(rate, cores, all_cores))) }
+    }
+}
+
+fn count_shards(devices: &[GresDevice]) -> u64 {
+    devices.iter().filter(|device| device.kind == SHARD_KIND).count() as u64
+}
+
+/// The thousandths of GPUs that so many of a node's shards are.
+fn shards_as_gpus_milli(shards: u64, size: Option<&NodeSize>) -> u64 {
+    size.filter(|_| shards > 0)
+        .map_or(0, |size| mul_div(1000 * count_gpus(&size.devices), shards, count_shards(&size.devices)))
+}
+
+/// The thousandths of GPUs that these devices of a node are.
+pub(crate) fn gpus_milli(devices: &[GresDevice], size: Option<&NodeSize>) -> u64 {
+    1000 * count_gpus(devices) + shards_as_gpus_milli(count_shards(devices), size)
+}
+
+/// Whether a job asks for shards. `of_rank`: the devices for each of its ranks.
+pub(crate) fn asks_for_shards(request: &ResourceRequest, of_rank: Option<&GresCounts>) -> bool {
+    let of_shape = request.shape.iter().flat_map(|it| [&it.gres_per_node, &it.gres_per_task]);
+    let of_allocation = request.own_allocation.iter().map(|it| &it.resources);
+    of_shape.chain(of_allocation).chain(of_rank).any(|it| it.get(SHARD_KIND).is_some())
+}
+
+/// Reads what one job holds, and prices it by the job's queue.
+#[derive(Clone, Copy, Debug)]
+pub struct JobMeter<'a> {
+    cluster: &'a Cluster,
+    id: JobId,
+    pub weights: ChargeWeights,
+}
+
+/// Cores, bytes, and thousandths of GPUs.
+type HeldAmounts = [u64; 3];
+
+impl<'a> JobMeter<'a> {
+    #[must_use]
+    pub fn new(cluster: &'a Cluster, id: JobId) -> Self {
+        let (entry, policy) = (cluster.durable.jobs.get(&id), &cluster.queue_index.policy);
+        let queue = entry.and_then(|entry| policy.find_queue(&entry.resource_request.scheduling.queue));
+        Self::in_queue(cluster, id, queue.unwrap_or(0))
+    }
+
+    pub(crate) fn in_queue(cluster: &'a Cluster, id: JobId, queue: usize) -> Self {
+        Self { cluster, id, weights: cluster.queue_index.policy.queues[queue].charge_weights }
+    }
+
+    /// All that the job holds: its allocation, those of its tasks, or its node shares.
+    #[must_use]
+    pub fn held(self) -> BilledResources {
+        let Self { cluster, id, weights } = self;
+        if cluster.allocations.contains_key(&id) {
+            return self.bill_sum(self.of_allocation().map(|(_, amounts)| amounts));
+        }
+        if cluster.task_allocations.has_any_of(id) {
+            return self.bill_sum(cluster.task_allocations.of_array(id).flat_map(|task| self.of_task(task)));
+        }
+        let Some(shares) = cluster.jobs.get(&id).map(|live| &live.node_shares) else {
+            return BilledResources::default();
+        };
+        weights.bill(shares.cores().into(), shares.memory_bytes(), shares.gpus_milli())
+    }
+
+    /// What a subtask needs, or what it holds if it is an array's task with nodes of its own.
+    #[must_use]
+    pub fn of_subtask(self, subtask: SubtaskId) -> Option<BilledResources> {
+        let Self { cluster, id, weights } = self;
+        let job = cluster.jobs.get(&id)?.job.as_ref()?;
+        let (spec, first) = (job.spec(), job.durable().subtasks.get(subtask.index())?.node);
+        if let Some(task) = cluster.task_allocations.of_array(id).find(|it| it.subtask == Some(subtask)) {
+            // A task is accounted for at its end, which may be the loss of a node.
+            let all = task.holdings.iter().map(|it| match task.pools.get(&it.node) {
+                Some(pool) => self.of_pool(it.node, pool),
+                None => self.as_journalled(it.node, (&it.cpus, it.share.mem_bytes, &it.devices)),
+            });
+            return Some(self.bill_sum(all));
+        }
+        let lane = self.of_allocation().filter(|(node, _)| cluster.are_in_same_lane(id, first, *node));
+        if let held @ BilledResources { cores: 1.., .. } = self.bill_sum(lane.map(|(_, amounts)| amounts)) {
+            return Some(held);
+        }
+        let need = spec.needs.get(subtask.index())?;
+        let [gpus, shards] =
+            [GPU_KIND, SHARD_KIND].map(|kind| u64::from(spec.options.resources.get(kind).unwrap_or(0)));
+        let gpus_milli = 1000 * gpus + shards_as_gpus_milli(shards, cluster.node_size(first));
+        Some(weights.bill(need.cores.max(1).into(), need.mem_bytes, gpus_milli))
+    }
+
+    fn bill_sum(self, nodes: impl Iterator<Item = HeldAmounts>) -> BilledResources {
+        let [cores, bytes, gpus] =
+            nodes.fold([0; 3], |sum, it| [0, 1, 2].map(|at| it[at].saturating_add(sum[at])));
+        self.weights.bill(cores, bytes, gpus)
+    }
+
+    fn of_allocation(self) -> impl Iterator<Item = (NodeId, HeldAmounts)> {
+        let both = self
+            .cluster
+            .allocations
+            .get(&self.id)
+            .and_then(|live| Some((live, self.cluster.durable.allocations.get(&self.id)?)));
+        both.into_iter().flat_map(move |(live, held)| {
+            held.cpus_by_node.iter().map(move |(node, cpus)| {
+                let mem_bytes = held.shares.get(node).map_or(0, |share| share.mem_bytes);
+                let devices = held.devices.get(node).map_or(&[][..], Vec::as_slice);
+                (*node, self.on_node(*node, &live.pools, (cpus, mem_bytes, devices)))
+            })
+        })
+    }
+
+    fn of_task(self, task: &TaskAllocation) -> impl Iterator<Item = HeldAmounts> {
+        task.holdings
+            .iter()
+            .map(move |it| self.on_node(it.node, &task.pools, (&it.cpus, it.share.mem_bytes, &it.devices)))
+    }
+
+    /// A node that has not reported since the scheduler's start has no pool, but is still held.
+    fn on_node(
+        self,
+        node: NodeId,
+        pools: &BTreeMap<NodeId, NodeCorePool>,
+        journalled: (&CpuSet, u64, &[GresDevice]),
+    ) -> HeldAmounts {
+        match pools.get(&node) {
+            Some(pool) => self.of_pool(node, pool),
+            None if self.cluster.unreported_nodes.contains(&node) => self.as_journalled(node, journalled),
+            None => [0; 3],
+        }
+    }
+
+    fn of_pool(self, node: NodeId, pool: &NodeCorePool) -> HeldAmounts {
+        let gpus = gpus_milli(&pool.device_pool.all, self.cluster.node_size(node));
+        [pool.carved_core_count().into(), pool.memory_bytes(), gpus]
+    }
+
+    fn as_journalled(
+        self,
+        node: NodeId,
+        (cpus, mem_bytes, devices): (&CpuSet, u64, &[GresDevice]),
+    ) -> HeldAmounts {
+        let size = self.cluster.node_size(node);
+        let threads = size.map_or(1, |size| size.threads_per_core.max(1));
+        [(cpus.len() as u64).div_ceil(threads.into()), mem_bytes, gpus_milli(devices, size)]
+    }
+}
