@@ -390,3 +390,15 @@ fn limits_count_the_cores_of_the_chosen_shape() {
         );
     }
 }
+
+#[test]
+fn reused_reservations_ask_for_one_further_pass() {
+    let mut site = site_of(&[[1, 4, 0], [1, 4, 1]].repeat(150), rules(|_| ()));
+    for (tasks, count) in [(299, 0), (300, 0), (150, 1)] {
+        let shape = ShapeRequest { tasks, gres_per_node: gpus(count), ..ShapeRequest::default() };
+        site.submit_shape(script_request(1, 1, Some(900 * SECOND_NS)), shape, None, 600 * SECOND_NS).unwrap();
+        site.run_until(site.now + 7_000_000);
+    }
+    site.run_until(SECOND_NS);
+    assert!(site.core.next_deadline() > Some(2 * SECOND_NS));
+}

@@ -245,7 +245,9 @@ impl Cluster {
             self.remove_job_from_node(id, released.node);
         }
         self.update_free_node(released.node);
-        self.needs_pass = true;
+        // The cores of a script's own pool are of use to no other job.
+        self.needs_pass |=
+            !self.allocations.contains_key(&id) || self.is_array(id) || self.pending_jobs.contains(&id);
     }
 
     /// Removes a job's cores on a node, and abandons all attempts that it ran there.

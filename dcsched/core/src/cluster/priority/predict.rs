@@ -1,10 +1,11 @@
 //! Predicts how long jobs will hold their cores: from their cells and their kernel's history, at most their time limit.
 
 use super::policy::SECOND_NS;
+use crate::cluster::scheduling::releases::ExpectedRelease;
 use crate::cluster::state::history::mul_div;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{Cluster, ClusterAction, JobId};
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, ResourceRequest, SchedulingInfo};
 
@@ -64,7 +65,9 @@ impl Cluster {
     /// Predicts a job's time in ns for `cells` cells per core: from its own finished subtasks, else from earlier jobs
     /// of its kernel.
     fn predict_ns(&self, id: JobId, scheduling: &SchedulingInfo, cells: u64) -> Option<u64> {
-        let job = self.jobs.get(&id).and_then(|live| live.job.as_ref()).filter(|_| scheduling.longest > 0);
+        let job = (scheduling.subtasks != 1 && scheduling.longest > 0)
+            .then(|| self.jobs.get(&id)?.job.as_ref())
+            .flatten();
         let own = job.and_then(|job| job.cost_model().predict_ns(scheduling.longest));
         own.map(|ns| mul_div(ns, cells, scheduling.longest))
             .or_else(|| self.durable.history.predict_ns(scheduling.kernel, cells))
@@ -105,10 +108,16 @@ impl Cluster {
             .unwrap_or(self.queue_index.now)
     }
 
-    /// When resources in use are expected to become free, sorted by node.
-    pub(crate) fn expected_releases(&self) -> Vec<(NodeId, Tick, ResourceAmount)> {
-        let (now, mut all) = (self.queue_index.now, Vec::new());
-        for &id in &self.queue_index.jobs_with_cores {
+    /// Adds when the resources of these jobs are expected to become free.
+    pub(crate) fn add_expected_releases<'a>(
+        &self,
+        jobs: impl Iterator<Item = &'a JobId>,
+        all: &mut Vec<ExpectedRelease>,
+    ) {
+        let now = self.queue_index.now;
+        for &id in jobs {
+            let is_exclusive = self.is_exclusive(id);
+            let release = |node, end, amount| ExpectedRelease { job: id, node, end, amount, is_exclusive };
             let entry = self.durable.jobs.get(&id);
             let is_over = entry.is_some_and(|entry| entry.end.is_some());
             let whole = |cores, started_at| {
@@ -123,7 +132,7 @@ impl Cluster {
                 all.extend(
                     held.pools
                         .iter()
-                        .map(|(node, pool)| (*node, end, ResourceAmount::from_carved_pool(pool))),
+                        .map(|(node, pool)| release(*node, end, ResourceAmount::from_carved_pool(pool))),
                 );
             } else if self.task_allocations.has_any_of(id) {
                 let (length, shares) =
@@ -135,7 +144,7 @@ impl Cluster {
                     all.extend(
                         task.pools
                             .iter()
-                            .map(|(node, pool)| (*node, end, ResourceAmount::from_carved_pool(pool))),
+                            .map(|(node, pool)| release(*node, end, ResourceAmount::from_carved_pool(pool))),
                     );
                 }
             } else if let Some((live, entry)) = self.jobs.get(&id).zip(entry) {
@@ -151,7 +160,7 @@ impl Cluster {
                     let devices = pool
                         .map(|pool| pool.device_pool.devices_of_cores(&node_share.held_cores()))
                         .unwrap_or_default();
-                    all.push((
+                    all.push(release(
                         node_share.node,
                         end,
                         ResourceAmount::from_devices(
@@ -163,8 +172,6 @@ impl Cluster {
                 }
             }
         }
-        all.sort_unstable_by_key(|it| it.0);
-        all
     }
 
     /// Journals the run time of a job that has succeeded, for its kernel's next jobs. Short jobs are left

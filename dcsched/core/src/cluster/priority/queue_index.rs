@@ -14,6 +14,7 @@ use crate::cluster::scheduling::backfill::BackfillReservation;
 use crate::cluster::scheduling::eligibility::JobEligibility;
 use crate::cluster::scheduling::features::ExhaustedNodeSet;
 use crate::cluster::scheduling::licenses::LicenseUsage;
+use crate::cluster::scheduling::releases::ExpectedReleases;
 use crate::cluster::{Cluster, ClusterAction, JobId};
 use dc_model::Tick;
 use dc_model::cluster::{BilledResources, BudgetUsage, ResourceRequest};
@@ -158,6 +159,8 @@ pub(crate) struct QueueIndex {
     pub backfill_reservations: Vec<BackfillReservation>,
     /// During a pass: the backfill reservations of the previous pass.
     pub previous_backfill: Vec<BackfillReservation>,
+    /// `None` while backfill has no use for them.
+    pub expected_releases: Option<ExpectedReleases>,
     next_tick: Tick,
     /// When a scheduling pass is due although no event has come.
     pub next_pass: Tick,
@@ -379,6 +382,7 @@ impl Cluster {
     /// Brings the queue index up to date with all jobs that are marked as changed.
     pub(crate) fn update_queue_index(&mut self, out: &mut Vec<ClusterAction>) {
         while let Some(id) = self.pending_jobs.changed.pop() {
+            self.queue_index.expected_releases.take_if(|it| !it.mark_changed(id));
             self.reindex_job(id, out);
         }
     }

@@ -3,12 +3,13 @@
 //! if they end before that time. Each pass makes reservations anew, in priority order, and each one respects those
 //! before it, so no two jobs block each other.
 
+use super::backfill_candidate::{BackfillCandidate, capacity_of};
 use super::eligibility::JobEligibility;
-use super::free_nodes::NodeTier;
+use super::releases::ExpectedReleases;
 use crate::cluster::priority::predict::DurationEstimate;
 use crate::cluster::shape::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
 use crate::cluster::state::resource_amount::ResourceAmount;
-use crate::cluster::{Cluster, JobId, NodeId};
+use crate::cluster::{Cluster, JobId, LiveNode, NodeId};
 use crate::job::GangShape;
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
@@ -31,7 +32,8 @@ pub(crate) struct BackfillReservation {
     end: Tick,
     is_overdue: bool,
     pub nodes: BTreeMap<NodeId, ReservedNodeShare>,
-    reused_until: Tick,
+    /// `None` if it is cheap to compute.
+    reused_until: Option<Tick>,
 }
 
 #[derive(Clone, Debug)]
@@ -71,28 +73,6 @@ pub(crate) struct WholeJobRequest {
     pub is_exclusive: bool,
 }
 
-/// A node that could be reserved for the job.
-struct BackfillCandidate {
-    node: NodeId,
-    tier: NodeTier,
-    /// For a job with a shape, the offer of the idle node.
-    idle_offer: Option<NodeOffer>,
-    capacity: ResourceAmount,
-    free_cores: u32,
-    was_reserved: bool,
-    /// The node's resources that running jobs and earlier backfill reservations hold, each with the time until which
-    /// they are held.
-    busy: Vec<(Tick, ResourceAmount)>,
-}
-
-impl BackfillCandidate {
-    fn free_resources_at(&self, at: Tick) -> ResourceAmount {
-        let mut free = self.capacity.clone();
-        self.busy.iter().filter(|(end, _)| *end > at).for_each(|(_, used)| free.subtract(used));
-        free
-    }
-}
-
 /// What a pending job needs, as input for computing its backfill reservation.
 struct BackfillRequest<'a> {
     request: &'a NodeRequest,
@@ -103,23 +83,29 @@ struct BackfillRequest<'a> {
     shape: Option<ShapeDemand>,
 }
 
+/// Like [`slice::partition_point`], but tries early times first: few nodes have room then, so they are cheap to test.
+fn early_partition_point(times: &[Tick], is_too_early: impl Fn(&Tick) -> bool) -> usize {
+    let (mut from, mut until) = (0, 7);
+    while times.get(until).is_some_and(&is_too_early) {
+        (from, until) = (until + 1, 8 * until);
+    }
+    from + times[from..until.min(times.len())].partition_point(is_too_early)
+}
+
 /// Fits a shape onto the candidate nodes at time `at`, like [`BackfillRequest::fit_on_nodes_at`].
 fn fit_shape_at<'a>(
     demand: &ShapeDemand,
-    candidates: &'a [BackfillCandidate],
+    candidates: &'a [BackfillCandidate<'a>],
     at: Tick,
-) -> Option<Vec<(&'a BackfillCandidate, ResourceAmount)>> {
-    let offer = |(index, it): (NodeId, &BackfillCandidate)| {
-        let free = it.free_resources_at(at);
-        let fit_count = |asked: &_| ResourceAmount::new(0, 0, asked).fit_count(&free);
-        let offer = demand.reduced_offer(it.idle_offer.clone()?, (free.cores, free.mem_bytes), fit_count);
-        Some(NodeOffer { node: index, ..offer })
+) -> Option<Vec<(&'a BackfillCandidate<'a>, ResourceAmount)>> {
+    let offer = |(index, it): (NodeId, &BackfillCandidate<'_>)| {
+        Some(NodeOffer { node: index, ..it.useful_offer_at(demand, at)? })
     };
     let offers: Vec<_> = (0..).zip(candidates).filter_map(offer).collect();
     let reserved = |it: NodeShape| {
         let candidate = &candidates[it.node as usize];
         match demand.request.is_exclusive {
-            true => (candidate, candidate.capacity.clone()),
+            true => (candidate, candidate.capacity()),
             // A job without a request needs some memory too.
             false => (candidate, ResourceAmount::new(it.cores, it.mem_bytes.max(1), &it.gres)),
         }
@@ -132,9 +118,9 @@ impl BackfillRequest<'_> {
     /// or `None` if they are not enough.
     fn fit_on_nodes_at<'a>(
         &self,
-        candidates: &'a [BackfillCandidate],
+        candidates: &'a [BackfillCandidate<'a>],
         at: Tick,
-    ) -> Option<Vec<(&'a BackfillCandidate, ResourceAmount)>> {
+    ) -> Option<Vec<(&'a BackfillCandidate<'a>, ResourceAmount)>> {
         let Self { request, whole, per_rank, shape } = self;
         if let Some(demand) = shape {
             return fit_shape_at(demand, candidates, at);
@@ -144,14 +130,18 @@ impl BackfillRequest<'_> {
         let ranks_max = per_node.min(left.rank_count().div_ceil(whole.nodes_min.max(1) as u32));
         let ranks_min = left.rank_count().checked_div(request.nodes_max).unwrap_or(1).max(1);
         for candidate in candidates {
-            let (all, free) = (candidate.capacity.cores, candidate.free_resources_at(at));
+            let all = candidate.cores;
             let least = if whole.is_exclusive {
                 all
             } else {
                 whole.cores_per_node.saturating_mul(ranks_min).clamp(1, all)
             };
+            if candidate.free_cores_and_bytes_at(at).0 < least {
+                continue;
+            }
+            let free = candidate.free_resources_at(at);
             let fitting = per_rank.fit_count(&free);
-            if free.cores < least || fitting < ranks_min.min(per_rank.fit_count(&candidate.capacity)) {
+            if fitting < ranks_min.min(per_rank.fit_count(&candidate.capacity())) {
                 continue;
             }
             let (ranks, cores) = left.place_ranks(free.cores, ranks_max.min(fitting));
@@ -209,8 +199,10 @@ impl Cluster {
             return;
         }
         let before = order.previous_backfill.iter().find(|it| it.job == id);
-        if let Some(reused) = before.filter(|it| order.now < it.reused_until).cloned() {
-            self.queue_index.next_pass = self.queue_index.next_pass.min(reused.reused_until);
+        // All expire together. Else each pass that renews one would reuse another, and so ask for a further pass.
+        let until = order.previous_backfill.iter().filter_map(|it| it.reused_until).min().unwrap_or(0);
+        if let Some(reused) = before.filter(|it| it.reused_until.is_some() && order.now < until).cloned() {
+            self.queue_index.next_pass = self.queue_index.next_pass.min(until);
             return self.queue_index.backfill_reservations.push(reused);
         }
         let per_rank = match self.jobs.get(&id).and_then(|live| live.job.as_ref()) {
@@ -224,36 +216,33 @@ impl Cluster {
             _ => self.needed_resources(id, self.requested_memory_bytes(id), 1),
         };
         let backfill_request = BackfillRequest { request, whole, per_rank, shape };
-        let reservation = self.compute_backfill_reservation(
-            &eligibility,
-            &backfill_request,
-            self.backfill_candidates(id, &backfill_request, before),
-        );
+        let mut releases =
+            self.queue_index.expected_releases.take().unwrap_or_else(|| ExpectedReleases::new(self));
+        // An array may just have started some tasks.
+        releases.mark_changed(id);
+        releases.update(self);
+        let candidates = self.backfill_candidates(id, &backfill_request, &releases);
+        let reservation = self.compute_backfill_reservation(&eligibility, &backfill_request, candidates);
+        self.queue_index.expected_releases = Some(releases);
         self.queue_index
             .backfill_reservations
             .extend(reservation.map(|it| BackfillReservation { class, ..it }));
     }
 
-    fn backfill_candidates(
-        &self,
+    fn backfill_candidates<'a>(
+        &'a self,
         id: JobId,
         backfill_request: &BackfillRequest<'_>,
-        before: Option<&BackfillReservation>,
-    ) -> Vec<BackfillCandidate> {
-        let BackfillRequest { request, whole, per_rank, shape } = backfill_request;
-        let idle_offer = |node| Some(shape.as_ref()?.idle_offer(node, self.node_size(node)?));
-        let all_of = |live: &crate::cluster::LiveNode| {
-            ResourceAmount::from_devices(
-                live.cores.core_count(),
-                live.cores.memory_bytes(),
-                &live.cores.device_pool.all,
-            )
-        };
-        let could = |(node, live): &(&NodeId, &crate::cluster::LiveNode)| {
-            live.cores.core_count() >= whole.cores_per_node.max(1)
+        releases: &'a ExpectedReleases,
+    ) -> Vec<BackfillCandidate<'a>> {
+        let (BackfillRequest { request, whole, per_rank, shape }, order) =
+            (backfill_request, &self.queue_index);
+        let could = |(node, LiveNode { cores: pool, .. }): &(&NodeId, &LiveNode)| {
+            pool.core_count() >= whole.cores_per_node.max(1)
                 && match shape {
-                    Some(demand) => idle_offer(**node).is_some_and(|offer| demand.capacity(&offer).is_some()),
-                    None => per_rank.fit_count(&all_of(live)) > 0,
+                    Some(demand) if demand.request.has_gres() && pool.device_pool.all.is_empty() => false,
+                    Some(demand) => demand.may_fit(pool.core_count(), pool.memory_bytes(), pool),
+                    None => per_rank.fit_count(&capacity_of(pool)) > 0,
                 }
                 && self.is_node_usable(**node)
                 && self.is_node_eligible(id, request, **node)
@@ -262,29 +251,18 @@ impl Cluster {
         if nodes.len() < whole.nodes_min {
             return Vec::new();
         }
-        let releases = self.expected_releases();
-        let candidate = |(&node, live): (&NodeId, &crate::cluster::LiveNode)| {
-            let (capacity, free_cores) = (all_of(live), live.cores.free_count());
-            let is_exclusive = live.jobs.len() == 1 && live.jobs.iter().all(|job| self.is_exclusive(*job));
-            let there =
-                releases[releases.partition_point(|it| it.0 < node)..].iter().take_while(|it| it.0 == node);
-            let running =
-                there.map(|(_, end, used)| (*end, if is_exclusive { &capacity } else { used }.clone()));
-            let reserved = self
-                .queue_index
+        let before = order.previous_backfill.iter().find(|it| it.job == id);
+        let candidate = |(&node, live): (&NodeId, &'a LiveNode)| {
+            let running = releases.on_node(node).iter().map(|it| {
+                let has_whole_node = it.is_exclusive && live.jobs.len() == 1;
+                (it.end.max(order.now + 1), (!has_whole_node).then_some(&it.amount))
+            });
+            let reserved = order
                 .backfill_reservations
                 .iter()
-                .filter_map(|it| Some((it.end, it.nodes.get(&node)?.reserved_amount.clone())));
+                .filter_map(|it| Some((it.end, Some(&it.nodes.get(&node)?.reserved_amount))));
             let was_reserved = before.is_some_and(|it| it.nodes.contains_key(&node));
-            let busy = running.chain(reserved).collect();
-            let required = shape
-                .iter()
-                .flat_map(|it| &it.request.required_nodes)
-                .find(|it| it.name == self.node_name(node));
-            let required_tasks = required.map(|it| it.tasks);
-            let idle_offer =
-                idle_offer(node).map(|offer| NodeOffer { tier: live.tier, required_tasks, ..offer });
-            BackfillCandidate { node, tier: live.tier, idle_offer, capacity, free_cores, was_reserved, busy }
+            BackfillCandidate::new(self, (node, live), was_reserved, running.chain(reserved).collect())
         };
         nodes.into_iter().map(candidate).collect()
     }
@@ -293,18 +271,13 @@ impl Cluster {
         &self,
         eligibility: &JobEligibility,
         backfill_request: &BackfillRequest<'_>,
-        mut candidates: Vec<BackfillCandidate>,
+        mut candidates: Vec<BackfillCandidate<'_>>,
     ) -> Option<BackfillReservation> {
         let (now, is_overdue) = (self.queue_index.now, eligibility.priority_key.is_overdue());
         // Busy nodes first: free ones stay open for long jobs. A whole node is safest with few cores to wait for.
-        candidates.sort_by_key(|it| {
+        candidates.sort_by_cached_key(|it| {
             if backfill_request.whole.is_exclusive {
-                (
-                    it.tier,
-                    u32::from(it.free_cores == it.capacity.cores),
-                    !it.was_reserved,
-                    it.capacity.cores - it.free_cores,
-                )
+                (it.tier, u32::from(it.free_cores == it.cores), !it.was_reserved, it.cores - it.free_cores)
             } else {
                 (it.tier, it.free_cores, !it.was_reserved, 0)
             }
@@ -318,24 +291,33 @@ impl Cluster {
         if start == Tick::MAX {
             let is_blocked = |node| self.maintenance_blocks_until(eligibility, node, now).is_some();
             candidates.sort_by_cached_key(|it| {
-                (is_blocked(it.node), it.tier, !it.was_reserved, Reverse(it.free_cores), it.node)
+                let idles_cores = is_overdue
+                    || backfill_request
+                        .shape
+                        .as_ref()
+                        .is_none_or(|demand| !it.has_room_after_any_end(demand));
+                (is_blocked(it.node), it.tier, !it.was_reserved, idles_cores, Reverse(it.free_cores), it.node)
             });
         }
         // Where the ends of running jobs cannot be relied on, only resources that are free already are spare.
         let counted_at = if start == Tick::MAX || is_overdue { now } else { start };
-        let slot = |(candidate, reserved_amount): (&BackfillCandidate, ResourceAmount)| {
+        let slot = |(candidate, reserved_amount): (&BackfillCandidate<'_>, ResourceAmount)| {
             let mut spare = if is_fragmented {
                 ResourceAmount::default()
             } else {
                 candidate.free_resources_at(counted_at)
             };
+            if !is_overdue && !backfill_request.whole.is_exclusive && spare.gpus() < reserved_amount.gpus() {
+                // The job starts only after another has freed a GPU, and with it some cores.
+                spare.cores += candidate.cores_freed_with_gpu(counted_at);
+            }
             spare.subtract(&reserved_amount);
             (candidate.node, ReservedNodeShare { reserved_amount, spare })
         };
         let nodes = backfill_request.fit_on_nodes_at(&candidates, start)?.into_iter().map(slot).collect();
         let items = candidates
             .iter()
-            .map(|it| 1 + it.busy.len())
+            .map(|it| 1 + it.ends().count())
             .sum::<usize>()
             .max(self.queue_index.jobs_with_cores.len());
         Some(BackfillReservation {
@@ -345,7 +327,8 @@ impl Cluster {
             end: eligibility.duration.expected_ns().map_or(Tick::MAX, |ns| start.saturating_add(ns)),
             is_overdue,
             nodes,
-            reused_until: now.saturating_add((items / RESERVATION_REUSE_ITEMS) as u64 * RESERVATION_REUSE_NS),
+            reused_until: (items >= RESERVATION_REUSE_ITEMS)
+                .then(|| now.saturating_add((items / RESERVATION_REUSE_ITEMS) as u64 * RESERVATION_REUSE_NS)),
         })
     }
 
@@ -354,22 +337,22 @@ impl Cluster {
         &self,
         eligibility: &JobEligibility,
         backfill_request: &BackfillRequest<'_>,
-        candidates: &mut [BackfillCandidate],
+        candidates: &mut [BackfillCandidate<'_>],
     ) -> Option<Tick> {
         loop {
-            let ends = candidates.iter().flat_map(|it| &it.busy).map(|(end, _)| *end);
+            let ends = candidates.iter().flat_map(BackfillCandidate::ends);
             let mut times: Vec<Tick> = ends.chain([self.queue_index.now]).collect();
             times.sort_unstable();
             times.dedup();
-            let first = times.get(
-                times.partition_point(|at| backfill_request.fit_on_nodes_at(candidates, *at).is_none()),
-            )?;
+            let first = times.get(early_partition_point(&times, |at| {
+                backfill_request.fit_on_nodes_at(candidates, *at).is_none()
+            }))?;
             let start = self.queue_index.calendar.queue_opens_at(eligibility.queue, *first);
             let mut is_clear = true;
             for candidate in candidates.iter_mut() {
                 let until = self.maintenance_blocks_until(eligibility, candidate.node, start);
-                if let Some(until) = until.filter(|_| candidate.free_resources_at(start).cores > 0) {
-                    candidate.busy.push((until, candidate.capacity.clone()));
+                if let Some(until) = until.filter(|_| candidate.free_cores_and_bytes_at(start).0 > 0) {
+                    candidate.close_until(until);
                     is_clear = false;
                 }
             }

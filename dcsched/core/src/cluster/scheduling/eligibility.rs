@@ -292,7 +292,7 @@ impl Cluster {
     }
 
     /// The spare resources of a node under each backfill reservation that the job being scheduled could delay.
-    fn backfill_spare_resources(&self, node: NodeId) -> impl Iterator<Item = &ResourceAmount> {
+    pub(crate) fn backfill_spare_resources(&self, node: NodeId) -> impl Iterator<Item = &ResourceAmount> {
         let order = &self.queue_index;
         let delayed = order.backfill_reservations.iter().filter(|it| {
             order.eligibility.as_ref().is_some_and(|eligibility| it.applies_to(order.now, eligibility))

@@ -1,6 +1,7 @@
 //! The scheduling pass: eligibility, placement on nodes, and backfill.
 
 pub(super) mod backfill;
+mod backfill_candidate;
 pub(super) mod eligibility;
 pub(super) mod features;
 pub(super) mod free_nodes;
@@ -11,3 +12,4 @@ pub(super) mod licenses;
 pub(super) mod operator_reservations;
 pub(super) mod pass;
 pub(super) mod placement;
+pub(crate) mod releases;

@@ -163,6 +163,10 @@ impl Cluster {
             if !self.jobs.contains_key(&id) {
                 return PlacementResult::Placed;
             }
+            // The demand that decoding brings is served below, without a further pass.
+            let needs_pass = self.needs_pass;
+            self.ensure_job_decoded(now, id, out);
+            self.needs_pass = needs_pass;
         }
         self.ensure_job_decoded(now, id, out);
         let Some(entry) = self.durable.jobs.get(&id) else { return PlacementResult::NoFit };

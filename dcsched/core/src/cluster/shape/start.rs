@@ -17,6 +17,22 @@ impl ShapeDemand {
         self.gres(1, 1)
     }
 
+    fn cores_per_node_min(&self) -> u32 {
+        let request = &self.request;
+        if request.counts_threads { 1 } else { request.cpus_per_task.max(request.cpus_per_node_min).max(1) }
+    }
+
+    /// False only if the job has no use for so many cores and bytes of a node.
+    pub(crate) fn may_fit(&self, cores: u32, mem_bytes: u64, pool: &NodeCorePool) -> bool {
+        let request = &self.request;
+        let mem_bytes_min = match request.memory {
+            MemoryRequest::PerNode(bytes) | MemoryRequest::PerCpu(bytes) => bytes,
+            _ => 0,
+        };
+        cores >= if request.is_exclusive { pool.core_count() } else { self.cores_per_node_min() }
+            && mem_bytes >= mem_bytes_min
+    }
+
     /// Limits an offer to the cores near the job's GPUs, if it is bound to them.
     pub(super) fn bind_offer(&self, offer: &mut NodeOffer, pool: &NodeCorePool) {
         if self.request.binds_cores_to_gpus && !self.request.is_exclusive && self.gpu_count(1, 1) > 0 {
@@ -94,11 +110,20 @@ impl Cluster {
         node: NodeId,
     ) -> Option<NodeOffer> {
         let live = self.nodes.get(&node)?;
-        let (pool, size) = (&live.cores, self.durable.nodes.get(&node)?.size.as_ref()?);
+        let pool = &live.cores;
+        // The cheap tests first: on a busy cluster most nodes fail them.
+        if !demand.may_fit(pool.free_count(), pool.memory_free_bytes(), pool)
+            || demand.request.has_gres() && pool.device_pool.free.is_empty()
+            || self
+                .backfill_spare_resources(node)
+                .any(|spare| !demand.may_fit(spare.cores, spare.mem_bytes, pool))
+        {
+            return None;
+        }
+        let size = self.node_size(node)?;
         let whole = NodeOffer { tier: live.tier, ..demand.offer_without_devices(node, size) };
         let fit_count = |asked: &GresCounts| asked.times_fitting_in(&pool.device_pool.free);
         let mut offer = demand.reduced_offer(whole, (pool.free_count(), pool.memory_free_bytes()), fit_count);
-        // The cheap test first: on a busy cluster most nodes fail it.
         demand.capacity(&offer)?;
         for left in self.resources_left_by_others(id, node) {
             let fit_count = |asked: &GresCounts| ResourceAmount::new(0, 0, asked).guaranteed_fit_count(&left);
@@ -144,12 +169,10 @@ impl Cluster {
             false if asked.has_gres() => GPU_NODES_COMPARED_MAX.max(asked.nodes_min as usize),
             false => asked.nodes_min as usize,
         };
-        let cores_min =
-            if asked.counts_threads { 1 } else { asked.cpus_per_task.max(asked.cpus_per_node_min) };
         let mut offers = Vec::new();
         for tier in self.free_nodes.tiers() {
             let mut ample = 0;
-            for node in self.free_nodes.tightest_first(tier, cores_min) {
+            for node in self.free_nodes.tightest_first(tier, demand.cores_per_node_min()) {
                 let is_named = || request.allows_node(self.node_name(node));
                 let Some(offer) = (request.only.is_empty() || is_named()).then(|| offer(node)).flatten()
                 else {

@@ -1,0 +1,65 @@
+//! When running jobs are expected to free their resources. The list is kept from pass to pass.
+
+use crate::cluster::state::resource_amount::ResourceAmount;
+use crate::cluster::{Cluster, JobId, NodeId};
+use dc_model::Tick;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Predictions and time limits change without notice, so each update also reads this many jobs again, in turn.
+const RENEWED_JOBS_MAX: usize = 256;
+
+#[derive(Debug)]
+pub(crate) struct ExpectedRelease {
+    pub job: JobId,
+    pub node: NodeId,
+    pub end: Tick,
+    pub amount: ResourceAmount,
+    pub is_exclusive: bool,
+}
+
+#[derive(Default, Debug)]
+pub(crate) struct ExpectedReleases {
+    by_node: BTreeMap<NodeId, Vec<ExpectedRelease>>,
+    nodes_by_job: BTreeMap<JobId, Vec<NodeId>>,
+    /// Jobs whose releases are out of date.
+    changed: BTreeSet<JobId>,
+    /// The job whose turn it is to be read again, and the time of the last turn.
+    next_renewed: JobId,
+    renewed_at: Tick,
+}
+
+impl ExpectedReleases {
+    pub fn new(cluster: &Cluster) -> Self {
+        Self { changed: cluster.queue_index.jobs_with_cores.clone(), ..Self::default() }
+    }
+
+    /// Returns whether the list is still worth keeping.
+    pub fn mark_changed(&mut self, id: JobId) -> bool {
+        self.changed.insert(id);
+        self.changed.len() <= self.nodes_by_job.len()
+    }
+
+    pub fn update(&mut self, cluster: &Cluster) {
+        let (running, now) = (&cluster.queue_index.jobs_with_cores, cluster.queue_index.now);
+        let (mut changed, mut releases) = (std::mem::take(&mut self.changed), Vec::new());
+        if std::mem::replace(&mut self.renewed_at, now) != now || running.len() <= RENEWED_JOBS_MAX {
+            let mut in_turn = running.range(self.next_renewed..).chain(running.range(..self.next_renewed));
+            changed.extend(in_turn.by_ref().take(RENEWED_JOBS_MAX));
+            self.next_renewed = in_turn.next().copied().unwrap_or(0);
+        }
+        for id in &changed {
+            for node in self.nodes_by_job.remove(id).unwrap_or_default() {
+                self.by_node.entry(node).and_modify(|there| there.retain(|it| it.job != *id));
+            }
+        }
+        cluster.add_expected_releases(changed.iter().filter(|id| running.contains(id)), &mut releases);
+        for release in releases {
+            self.nodes_by_job.entry(release.job).or_default().push(release.node);
+            self.by_node.entry(release.node).or_default().push(release);
+        }
+    }
+
+    pub fn on_node(&self, node: NodeId) -> &[ExpectedRelease] {
+        self.by_node.get(&node).map_or(&[], Vec::as_slice)
+    }
+}
