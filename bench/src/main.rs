@@ -8,6 +8,7 @@ mod disk;
 mod error;
 mod figures;
 mod floor;
+mod job_mix;
 mod kernels;
 mod machine;
 mod notes;
@@ -163,6 +164,10 @@ pub enum BenchFigure {
     Slurm,
     /// sbatch, srun and squeue on dc beside a real Slurm
     Commands,
+    /// Unequal nodes beside a real Slurm: the jobs that run at once, and the time of mixes of 200 jobs
+    Fill,
+    /// A scheduling pass with memory, GPUs, wide jobs and backfill on a thousand unequal nodes
+    Shapes,
     /// A million queued subtasks on a thousand nodes: time and memory of the scheduler's decisions
     Decide,
 }
@@ -252,6 +257,8 @@ fn run(cli: BenchArgs) -> Result<(), BenchError> {
             BenchFigure::Failover => ("failover", figures::failover::measure(&settings, &cli.part)?),
             BenchFigure::Slurm => ("slurm", figures::slurm::measure(&settings)?),
             BenchFigure::Commands => ("commands", figures::commands::measure(&settings)?),
+            BenchFigure::Fill => ("fill", figures::fill::measure(&settings)?),
+            BenchFigure::Shapes => ("shapes", figures::shapes::measure(&settings)?),
             BenchFigure::Decide => ("decide", figures::decide::measure(&settings)?),
         };
         all.insert(name.to_owned(), value);
