@@ -1,9 +1,11 @@
 //! The programs of the last release, in the directory `DC_RELEASED`, are replaced under running jobs.
 
-use crate::submit;
 use crate::work::{CORES, JobsOfEachKind};
-use dc_integration::cluster::rows;
+use crate::{read, script, submit};
+use dc_integration::cluster::{field, rows};
+use dc_integration::wait::within;
 use dc_integration::{ClusterSpec, DEADLINE, TestCluster, built_path, until};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -50,8 +52,12 @@ fn old_commands_see_other_ends(cluster: &TestCluster, old: &Path) {
     }
 }
 
+fn released_dir() -> PathBuf {
+    std::env::var_os("DC_RELEASED").expect("DC_RELEASED, which tools/trust sets").into()
+}
+
 fn upgrade(what: &str, first: fn(&mut TestCluster), second: fn(&mut TestCluster)) {
-    let old = PathBuf::from(std::env::var_os("DC_RELEASED").expect("DC_RELEASED, which tools/trust sets"));
+    let old = released_dir();
     let plan =
         ClusterSpec { release_dir: Some(old.clone()), ..ClusterSpec::new(3, 2 * CORES).lease_ms(15_000) };
     let Some(mut cluster) = TestCluster::start(what, plan) else { return };
@@ -84,4 +90,172 @@ fn jobs_survive_upgrade_with_scheduler_first() {
 #[ignore = "needs a build of the last release; a part of tools/trust"]
 fn jobs_survive_upgrade_with_nodes_first() {
     upgrade("an upgrade, the nodes first", upgrade_nodes, upgrade_scheduler);
+}
+
+/// n1 and n2 have 8 cores and 16 GiB, and n2 two GPUs; n3 has 8 cores and 64 GiB.
+const UNEQUAL_NODES: &str = r#"
+[[nodes]]
+name = "n2"
+resources = "gpu:2"
+[[nodes]]
+name = "n3"
+topology = "synthetic:[numa(memory=64GiB)] core:8 pu:1"
+[[queues]]
+name = "small"
+nodes = "n[1-2]"
+[[queues]]
+name = "large"
+nodes = "n3"
+"#;
+
+/// Scripts that run until the file `NAME.end` or `all.end` exists. Then each runs a step on all its nodes.
+struct HoldingScripts<'a>(&'a TestCluster);
+
+impl HoldingScripts<'_> {
+    fn submit(&self, dcbatch: &Path, name: &str, options: &str) -> String {
+        let text = format!(
+            "begin {name}; until [ -e {name}.end ] || [ -e all.end ]; do work 1; done
+             echo \"${{CUDA_VISIBLE_DEVICES-}}\" >{name}.gpus
+             '{}' -q -N $SLURM_NNODES -n $SLURM_NNODES hostname >{name}.$task.hosts; end",
+            dcbatch.with_file_name("dcrun").display()
+        );
+        let command = self
+            .0
+            .command(0, dcbatch)
+            .args(&format!("--parsable -J {name} -o log --open-mode=append {options}"));
+        command.arg(script(self.0, name, &text)).run().assert_status(0).stdout.trim().to_owned()
+    }
+
+    fn end(&self, name: &str) {
+        fs::write(self.0.net.shared_dir().join(format!("{name}.end")), "").unwrap();
+    }
+
+    /// Waits until exactly these run, by the scheduler's word and by their own.
+    #[track_caller]
+    fn expect_running(&self, names: &str) {
+        let wanted: BTreeSet<_> = names.split_whitespace().map(str::to_owned).collect();
+        let found = within(DEADLINE, || {
+            let listed = self.0.jobs()?.into_iter().filter(|row| row["state"] == "running");
+            let alive = self.0.ledger.entries().into_iter().filter(|entry| !entry.has_ended);
+            (wanted == listed.map(|row| field(&row, "name")).collect()
+                && wanted == alive.map(|it| it.job).collect())
+            .then_some(())
+        });
+        assert!(found.is_some(), "waited for {names}\n{}", self.diagnostics());
+    }
+
+    fn diagnostics(&self) -> String {
+        self.0.command(0, "dcqueue").arg("--all").run().stdout + &read(self.0, "log") + &self.0.daemon_logs()
+    }
+
+    /// Lets all end, and checks that so many scripts and tasks have each run once.
+    fn finish(&self, count: usize) {
+        self.end("all");
+        let ended = || self.0.ledger.entries().iter().filter(|entry| entry.has_ended).count();
+        assert!(within(DEADLINE, || (ended() == count).then_some(())).is_some(), "{}", self.diagnostics());
+        self.expect_running("");
+        assert_eq!(self.0.ledger.entries().len(), count);
+    }
+}
+
+fn unequal_cluster(what: &str) -> Option<TestCluster> {
+    let plan = ClusterSpec {
+        release_dir: Some(released_dir()),
+        topology: "[numa(memory=16GiB)] core:8 pu:1".to_owned(),
+        tables: UNEQUAL_NODES.to_owned(),
+        ..ClusterSpec::new(3, 8).lease_ms(30_000)
+    };
+    TestCluster::start(what, plan)
+}
+
+#[test]
+#[ignore = "needs a build of the last release; a part of tools/trust"]
+fn allocations_survive_upgrade_with_either_client() {
+    let Some(mut cluster) = unequal_cluster("allocations across an upgrade") else { return };
+    let (old, new) = (released_dir().join("dcbatch"), built_path("dcbatch"));
+    let scripts = HoldingScripts(&cluster);
+    scripts.submit(&old, "booked", "-c 2");
+    scripts.end("booked");
+    scripts.submit(&old, "whole", "-p large --exclusive");
+    scripts.submit(&old, "gpu-old", "--gres=gpu:1");
+    scripts.submit(&new, "gpu-new", "--gres=gpu:1");
+    scripts.submit(&new, "wide", "-N 2 --mem=4G");
+    scripts.submit(&old, "array", "-a 0-2 -N 2");
+    let running = "whole gpu-old gpu-new wide array";
+    scripts.expect_running(running);
+    let waiting = [
+        ("whole", "-p large --exclusive"),
+        ("gpus", "--gres=gpu:2"),
+        ("wide", "-N 2 --mem=13G"),
+        ("array", "-a 0-1 -N 2 --mem=13G"),
+    ];
+    let rounds = ["before-old", "before-new", "after-old", "after-new"];
+    let submit_waiting = |cluster: &TestCluster, rounds: &[&str]| {
+        for (round, dcbatch) in rounds.iter().zip([&old, &new]) {
+            for (name, options) in waiting {
+                HoldingScripts(cluster).submit(dcbatch, &format!("{round}-{name}"), options);
+            }
+            for (program, options) in [("dcctl", "queues"), ("dcctl", "shares"), ("dcacct", "--by user -l")] {
+                cluster.command(0, dcbatch.with_file_name(program)).args(options).run().assert_status(0);
+            }
+        }
+        HoldingScripts(cluster).expect_running(running);
+    };
+    submit_waiting(&cluster, &rounds[..2]);
+    upgrade_scheduler(&mut cluster);
+    submit_waiting(&cluster, &rounds[2..]);
+    upgrade_nodes(&mut cluster);
+    cluster.restart_dcsched();
+    cluster.wait_until_up(&HOSTS);
+    HoldingScripts(&cluster).expect_running(running);
+    HoldingScripts(&cluster).finish(8 + 5 * rounds.len());
+
+    for entry in
+        cluster.ledger.entries().iter().filter(|it| it.job.ends_with("wide") || it.job.ends_with("array"))
+    {
+        let hosts = read(&cluster, &format!("{}.{}.hosts", entry.job, entry.subtask));
+        assert!(hosts.contains("n1") && hosts.contains("n2"), "{}: {hosts}", entry.job);
+    }
+    assert_ne!(read(&cluster, "gpu-old.gpus"), read(&cluster, "gpu-new.gpus"));
+    rounds.iter().for_each(|round| assert_eq!(read(&cluster, &format!("{round}-gpus.gpus")), "0,1\n"));
+    let listed =
+        cluster.command(0, built_path("dcacct")).args("-X -S now-1days --json").run().assert_status(0);
+    let listed = rows(&listed.stdout, "jobs");
+    assert!(listed[0]["name"] == "booked" && listed[2]["gpu_ms"] == listed[2]["elapsed_ms"], "{listed:?}");
+    for row in listed {
+        assert!(row["restarts"] == 0 && row["billing_ms"] == row["core_ms"], "{row}");
+    }
+    cluster.assert_clean_shutdown();
+}
+
+#[test]
+#[ignore = "needs a build of the last release; a part of tools/trust"]
+fn memory_is_not_promised_twice_after_upgrade() {
+    let Some(mut cluster) = unequal_cluster("memory across an upgrade") else { return };
+    let (old, new) = (released_dir().join("dcbatch"), built_path("dcbatch"));
+    let move_to_n1 = |cluster: &TestCluster, job: &str| {
+        for words in [format!("update {job} queue=small"), format!("release {job}")] {
+            cluster.command(0, "dcctl").args(&words).run().assert_status(0);
+        }
+    };
+    // The last release pays for 10 GiB with two cores of n3, whose share of n1 is 4 GiB.
+    let options = "-H -p large -x n2 --mem=10G";
+    let [first, second] =
+        ["first", "second"].map(|name| HoldingScripts(&cluster).submit(&old, name, options));
+    move_to_n1(&cluster, &first);
+    HoldingScripts(&cluster).expect_running("first");
+    upgrade_scheduler(&mut cluster);
+    move_to_n1(&cluster, &second);
+    move_to_n1(&cluster, &HoldingScripts(&cluster).submit(&old, "third", options));
+    move_to_n1(&cluster, &HoldingScripts(&cluster).submit(&new, "fourth", options));
+    HoldingScripts(&cluster).submit(&old, "array", "-a 0-1 -x n2 --mem=10G");
+    for name in ["first", "second", "third", "fourth"] {
+        HoldingScripts(&cluster).expect_running(name);
+        cluster.restart_dcsched();
+        cluster.wait_until_up(&HOSTS);
+        HoldingScripts(&cluster).expect_running(name);
+        HoldingScripts(&cluster).end(name);
+    }
+    HoldingScripts(&cluster).finish(6);
+    cluster.assert_clean_shutdown();
 }
