@@ -25,6 +25,7 @@ fn requested_totals(shape: &ShapeRequest, nodes: u32, cores: u32) -> ResourceTot
         cpus,
         tasks,
         mem_bytes,
+        billing: None,
         gres: gres.iter().map(|(name, count)| (name.to_owned(), count)).collect(),
     }
 }
@@ -78,8 +79,13 @@ impl SlurmJobRow {
     }
 
     pub fn format_tres(&self) -> String {
-        let ResourceTotals { cpus, mem_bytes, gres, .. } = self.totals();
-        values::format_tres(cpus.into(), mem_bytes, self.node_count().into(), &Default::default(), self.unit)
-            + &values::format_device_tres(gres.iter().map(|(name, count)| (&**name, *count)))
+        let ResourceTotals { cpus, mem_bytes, gres, billing, .. } = self.totals();
+        values::format_tres(
+            cpus.into(),
+            mem_bytes,
+            self.node_count().into(),
+            billing.unwrap_or(self.run.cores.into()),
+            self.unit,
+        ) + &values::format_device_tres(gres.iter().map(|(name, count)| (&**name, *count)))
     }
 }

@@ -6,7 +6,7 @@ use dc_cli::CliError;
 use dc_client::SchedulerConnection;
 use dc_model::GresCounts;
 use dc_model::cluster::query::detail::ClusterInfo;
-use dc_model::cluster::{NodeRow, NodeState, QueueRow};
+use dc_model::cluster::{NodeRow, NodeState, QueueRow, QueueRulesRow};
 use dc_model::format::format_clock;
 use dc_model::syntax::hostlist::natural_sort_key;
 use std::collections::BTreeMap;
@@ -44,6 +44,7 @@ pub struct SinfoNode {
 #[derive(Clone)]
 pub struct SinfoNodeGroup {
     pub queue: Rc<QueueRow>,
+    pub rules: QueueRulesRow,
     /// The queue's position in dc.toml.
     pub position: usize,
     pub setup: Rc<ClusterInfo>,
@@ -72,7 +73,8 @@ pub fn fetch_partitions(
         }
         own.sort_unstable();
         let nodes = own.into_iter().map(|at| nodes[at].clone()).collect();
-        SinfoNodeGroup { queue: Rc::new(queue), position, setup: setup.clone(), nodes }
+        let rules = site.queue_rules.get(position).copied().unwrap_or_default();
+        SinfoNodeGroup { queue: Rc::new(queue), rules, position, setup: setup.clone(), nodes }
     };
     Ok((queues.into_iter().enumerate().map(group).collect(), nodes))
 }

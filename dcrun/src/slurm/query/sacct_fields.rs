@@ -123,13 +123,9 @@ impl SacctRow {
             devices.push((GPU_KIND, entry.gpus));
         }
         let devices: String = devices.iter().map(|(name, count)| format!(",gres/{name}={count}")).collect();
-        let mem = match self.mem_bytes() {
-            0 => String::new(),
-            bytes => format!(",mem={}", format_size(bytes, 'M', self.unit)),
-        };
         let billing =
             if entry.weighted > 0 && self.step.is_none() { entry.billing_milli / 1000 } else { cores };
-        format!("cpu={cores}{mem},node={nodes},billing={billing}{devices}")
+        super::values::format_tres(cores, self.mem_bytes(), nodes, billing, self.unit) + &devices
     }
 
     fn max_rss(&self) -> String {

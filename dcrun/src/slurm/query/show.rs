@@ -10,7 +10,7 @@ use super::values::{
 use crate::commands::CommandPrinter;
 use dc_cli::CliError;
 use dc_model::cluster::query::detail::ClusterInfo;
-use dc_model::cluster::{LicenseRow, ReservationRow};
+use dc_model::cluster::{LicenseRow, MemoryRequest, ReservationRow};
 use dc_model::format::format_padded_clock;
 
 pub const NO_RESERVATIONS_MESSAGE: &str = "No reservations in the system";
@@ -139,6 +139,15 @@ pub fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> ScontrolR
     lines
 }
 
+fn memory_setting(rule: MemoryRequest) -> String {
+    match rule {
+        MemoryRequest::PerNode(bytes) => format!("MemPerNode={}", bytes >> 20),
+        MemoryRequest::PerCpu(bytes) => format!("MemPerCPU={}", bytes >> 20),
+        MemoryRequest::PerGpu(bytes) => format!("MemPerGPU={}", bytes >> 20),
+        MemoryRequest::Default | MemoryRequest::All => "MemPerNode=UNLIMITED".to_owned(),
+    }
+}
+
 pub fn partition_record(it: &SinfoNodeGroup) -> ScontrolRecord {
     let (queue, rows) = (&it.queue, || it.nodes.iter().map(|node| &node.row));
     let (cores, count): (u64, _) = (rows().map(|row| u64::from(row.cpus())).sum(), it.nodes.len());
@@ -163,7 +172,7 @@ pub fn partition_record(it: &SinfoNodeGroup) -> ScontrolRecord {
             "State={} TotalCPUs={cores} TotalNodes={count}",
             if queue.opens_ms == 0 { "UP" } else { "DOWN" }
         ),
-        "DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED".to_owned(),
+        format!("Def{} Max{}", memory_setting(it.rules.memory_default), memory_setting(it.rules.memory_max)),
         format!(
             "TRES=cpu={cores},mem={memory},node={count},billing={cores}{}",
             format_device_tres(rows().flat_map(|row| row.resources.iter()))

@@ -1,7 +1,6 @@
 //! Formats dates, durations, sizes and names as Slurm does.
 
 use crate::commands::filter;
-use dc_model::GresCounts;
 use dc_model::syntax::hostlist;
 use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
@@ -80,18 +79,11 @@ pub fn format_size(bytes: u64, native_unit: char, unit: SlurmSizeUnit) -> String
     format!("{value:.*}{}", if value.fract() == 0.0 { 0 } else { 2 }, SIZE_UNIT_LETTERS[at])
 }
 
-/// Formats trackable resources, such as `cpu=4,mem=2G,node=1,billing=4,gres/gpu=2`.
-pub fn format_tres(
-    cores: u64,
-    mem_bytes: u64,
-    nodes: u64,
-    each_node: &GresCounts,
-    unit: SlurmSizeUnit,
-) -> String {
+/// Formats trackable resources without devices, such as `cpu=4,mem=2G,node=1,billing=4`.
+pub fn format_tres(cpus: u64, mem_bytes: u64, nodes: u64, billing: u64, unit: SlurmSizeUnit) -> String {
     let mem =
         if mem_bytes == 0 { String::new() } else { format!(",mem={}", format_size(mem_bytes, 'M', unit)) };
-    let gres = each_node.iter().map(|(name, count)| format!(",gres/{name}={}", u64::from(count) * nodes));
-    format!("cpu={cores}{mem},node={nodes},billing={cores}{}", gres.collect::<String>())
+    format!("cpu={cpus}{mem},node={nodes},billing={billing}")
 }
 
 /// Formats the sums of devices as a TRES suffix, such as `,gres/gpu=4,gres/gpu:a100=4`.

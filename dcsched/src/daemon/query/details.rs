@@ -8,10 +8,10 @@ use dc_model::cluster::query::detail::{
     ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED_REASON,
     ResourceTotals,
 };
-use dc_model::cluster::{ResourceRequest, ToClient};
+use dc_model::cluster::{BilledResources, ResourceRequest, ToClient};
 use dc_model::job::{Array, JobRecord, OutputTarget, SUBTASKS_MAX, StdinOption};
 use dc_model::{GresCounts, SubtaskId, Tick};
-use dcsched_core::cluster::{JobId, JobView, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job};
+use dcsched_core::cluster::{JobId, JobMeter, JobView, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job};
 use dcsched_core::job::{JobPhase, SubtaskPhase};
 use std::collections::BTreeSet;
 
@@ -63,9 +63,10 @@ fn job_record_detail(record: &JobRecord) -> Box<JobRecordDetail> {
     })
 }
 
-fn sum_resources(nodes: &[ScriptNode]) -> Option<ResourceTotals> {
+fn sum_resources(nodes: &[ScriptNode], billed: Option<BilledResources>) -> Option<ResourceTotals> {
     let gres = GresCounts::from_devices(nodes.iter().flat_map(|it| &it.devices));
     (!nodes.is_empty()).then(|| ResourceTotals {
+        billing: billed.map(|it| it.billing_milli / 1000),
         cpus: nodes.iter().map(|it| it.allocated_cpus).sum(),
         tasks: nodes.iter().map(|it| it.tasks).sum(),
         mem_bytes: nodes.iter().fold(0, |sum, it| sum.saturating_add(it.mem_bytes)),
@@ -196,7 +197,12 @@ impl Daemon {
         let started = view.first_launch().or((!nodes.is_empty()).then_some(now.tick)).filter(|_| !waits);
         let first = nodes.first().filter(|_| view.resource_request().shape.is_some());
         JobRunDetail {
-            held: first.and_then(|(node, _)| sum_resources(&self.core.nodes_of_script(view.id, None, *node))),
+            held: first.and_then(|(node, _)| {
+                sum_resources(
+                    &self.core.nodes_of_script(view.id, None, *node),
+                    Some(JobMeter::new(&self.core, view.id).held()),
+                )
+            }),
             tasks: None,
             state: state.to_owned(),
             cause: if waits { self.core.slurm_reason_code(view.id) } else { cause_of_end(view) }.to_owned(),
@@ -244,7 +250,8 @@ impl Daemon {
                 .map_or(now.tick, |attempt| attempt.since);
             let own = self.core.nodes_of_script(view.id, Some(index), entry.node);
             runs.push(JobRunDetail {
-                held: sum_resources(&own).filter(|_| wants.shape.is_some()),
+                held: sum_resources(&own, JobMeter::new(&self.core, view.id).of_subtask(subtask))
+                    .filter(|_| wants.shape.is_some()),
                 tasks: Array::from_indices(vec![index]).ok(),
                 state: state.to_owned(),
                 nodes: self.node_names_of_task((view.id, index), entry.node),

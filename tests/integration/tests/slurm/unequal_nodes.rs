@@ -20,8 +20,19 @@ fn assert_prints(threads: u32, commands: &str, wanted: &[&str]) {
 fn memory_and_cores_are_given_out_independently() {
     let commands =
         "for it in '-c1 --mem=11G' '-c4 --mem=512M' '-c1 --mem=1G'; do hold -w n3 $it >/dev/null; done
-        running 2; squeue -h -S i -o '%t %C %m %n'; scontrol -o show node n3 | grep -o 'AllocTRES=.*'";
-    assert_prints(1, commands, &["R 1 11G n3", "R 4 512M n3", "PD 1 1G n3", "AllocTRES=cpu=5,mem=11.50G"]);
+        running 2; squeue -h -S i -o '%t %C %m %n'; scontrol -o show node n3 | grep -o 'AllocTRES=.*'
+        scontrol show partition | grep -o 'DefMem.*'";
+    assert_prints(
+        1,
+        commands,
+        &[
+            "R 1 11G n3",
+            "R 4 512M n3",
+            "PD 1 1G n3",
+            "AllocTRES=cpu=5,mem=11.50G",
+            "DefMemPerCPU=500 MaxMemPerNode=UNLIMITED",
+        ],
+    );
 }
 
 #[test]

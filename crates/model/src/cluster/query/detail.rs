@@ -93,6 +93,8 @@ pub struct ResourceTotals {
     /// 0: no limit.
     pub mem_bytes: u64,
     pub gres: Vec<(String, u32)>,
+    /// The cores that the script pays for, once it runs.
+    pub billing: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -122,6 +124,6 @@ layouts! { WireFormat;
     }
     struct JobRecordDetail { program: DetailText, cwd: DetailText, tasks, stdin: DetailText, stdout: DetailText, stderr: DetailText }
     struct JobRunDetail { tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts, held: NotEncoded }
-    struct ResourceTotals { cpus, tasks, mem_bytes, gres }
+    struct ResourceTotals { cpus, tasks, mem_bytes, gres, billing }
     struct ClusterInfo { name, min_job_age_ms, lease_ms, jobs_max, tasks_max, accounts, queue; now_ms }
 }

@@ -84,6 +84,10 @@ impl TaskAllocations {
         self.entries_of(array).map(|(_, task)| task)
     }
 
+    pub fn of_subtask(&self, array: JobId, subtask: SubtaskId) -> Option<&TaskAllocation> {
+        self.all.get(self.by_subtask.get(&(array, subtask))?)
+    }
+
     pub fn has_any_of(&self, array: JobId) -> bool {
         !self.all.is_empty() && self.of_array(array).next().is_some()
     }

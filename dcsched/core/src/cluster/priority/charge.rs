@@ -94,7 +94,7 @@ impl<'a> JobMeter<'a> {
         let Self { cluster, id, weights } = self;
         let job = cluster.jobs.get(&id)?.job.as_ref()?;
         let (spec, first) = (job.spec(), job.durable().subtasks.get(subtask.index())?.node);
-        if let Some(task) = cluster.task_allocations.of_array(id).find(|it| it.subtask == Some(subtask)) {
+        if let Some(task) = cluster.task_allocations.of_subtask(id, subtask) {
             // A task is accounted for at its end, which may be the loss of a node.
             let all = task.holdings.iter().map(|it| match task.pools.get(&it.node) {
                 Some(pool) => self.of_pool(it.node, pool),
