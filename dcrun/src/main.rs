@@ -10,11 +10,26 @@ mod signals;
 mod slurm;
 mod trace;
 
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+
+/// The files that a link to the program leads through. A user's link to a queue command may have any name.
+fn link_targets(program: &Path) -> impl Iterator<Item = PathBuf> {
+    const LINKS_MAX: usize = 40;
+    let in_path = || {
+        std::env::split_paths(&std::env::var_os("PATH")?).map(|dir| dir.join(program)).find(|it| it.is_file())
+    };
+    let first = match program.parent() {
+        _ if program.ends_with("dcrun") => None,
+        Some(dir) if dir.as_os_str().is_empty() => in_path(),
+        _ => Some(program.to_owned()),
+    };
+    std::iter::successors(first, |link| Some(link.parent()?.join(link.read_link().ok()?))).take(LINKS_MAX)
+}
 
 fn main() -> ExitCode {
     let mut args = std::env::args_os();
-    let path = std::path::PathBuf::from(args.next().unwrap_or_default());
+    let path = PathBuf::from(args.next().unwrap_or_default());
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     if let Some(status) =
         commands::run_command_by_name(name).or_else(|| slurm::run_slurm_command_by_name(name))
@@ -23,6 +38,11 @@ fn main() -> ExitCode {
     }
     if args.next().is_some_and(|word| word == dc_starter::STARTER_ROLE_ARG) {
         return dc_starter::main();
+    }
+    if let Some(status) =
+        link_targets(&path).find_map(|it| commands::run_command_by_name(it.file_name()?.to_str()?))
+    {
+        return status;
     }
     run::main(commands::exec_session::overlap)
 }

@@ -463,3 +463,15 @@ fn slurm_script_gets_slurm_variables_or_a_warning() {
     wait_for_file_text(&cluster, "out2", "x=b 90 job 2 0\n");
     assert_eq!(cluster.run_captured("dcbatch", &["--export=A=1,2", "job"]).0, 125);
 }
+
+#[test]
+fn a_link_of_another_name_to_dcbatch_is_dcbatch() {
+    let dir = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink(built_path("dcrun"), dir.path().join("dcbatch")).unwrap();
+    std::os::unix::fs::symlink("dcbatch", dir.path().join("submit")).unwrap();
+    for program in [dir.path().join("submit"), "submit".into()] {
+        let ended =
+            std::process::Command::new(program).arg("--version").env("PATH", dir.path()).output().unwrap();
+        assert!(ended.stdout.starts_with(b"dcbatch "), "{ended:?}");
+    }
+}
