@@ -20,6 +20,7 @@ pub mod slurm;
 pub mod stored;
 pub mod subtask;
 pub mod syntax;
+pub mod task_layout;
 pub mod versions;
 pub mod wire;
 

@@ -16,6 +16,14 @@ pub fn parse_command_line(
 ) -> Result<Option<ArgMatches>, CliError> {
     let mut command =
         with_slurm_only_options(command).no_binary_name(true).infer_long_args(true).args_override_self(true);
+    let mut words: Vec<_> = words.into_iter().collect();
+    // clap takes an optional value only after `=`. The word may also be an argument of the user's program.
+    let seconds = |word: &OsString| word.to_str()?.strip_prefix("-I")?.parse::<u32>().ok();
+    if let Some((at, seconds)) = words.iter().enumerate().find_map(|(at, word)| Some((at, seconds(word)?)))
+        && command.try_get_matches_from_mut(&words[..at]).is_ok_and(|before| !before.contains_id("command"))
+    {
+        words[at] = format!("-I={seconds}").into();
+    }
     let text = match command.try_get_matches_from_mut(words) {
         Err(help) if !help.use_stderr() => help.render().to_string(),
         Err(wrong) => return Err(bad_option_error(clap_error_line(&wrong))),

@@ -251,7 +251,7 @@ mod tests {
             ("--gres gpu:1", "and gpu:1 do not fit"),
             ("-N 2 -G 3", "and gpu:2 do not fit"),
             ("-n 2 --gpus-per-task 2", "and gpu:4 do not fit"),
-            ("--gpus-per-node a100:1 -G 2", "and gpu:a100:2 do not fit"),
+            ("-N 1 --gpus-per-node a100:1 -G 2", "and gpu:a100:2 do not fit"),
             ("--mem 9G", "cores and 9"),
             ("-n 4 --mem-per-cpu 5G", "cores and 20"),
         ] {

@@ -147,7 +147,7 @@ pub struct BatchOptions {
     pub requeue: bool,
     /// Run on when an srun step loses a node, instead of being requeued
     #[arg(short = 'k', long, value_name = "off", num_args = 0..=1, require_equals = true)]
-    #[arg(default_missing_value = "on", value_parser = |word: &str| Ok::<_, String>(!["off", "no"].contains(&word)))]
+    #[arg(default_missing_value = "on", value_parser = |word: &str| Ok::<_, String>(!["off", "no", "false", "0"].contains(&&*word.to_lowercase())))]
     pub no_kill: Option<bool>,
     /// They were given to a command of Slurm's name.
     #[arg(skip)]

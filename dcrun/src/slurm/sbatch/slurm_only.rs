@@ -92,7 +92,7 @@ pub fn slurm_only_clap_args() -> impl Iterator<Item = Arg> {
         let arg = if let Implemented(help) = support { arg.help(help) } else { arg.hide(true) };
         match arity {
             NoValue => arg.num_args(0).default_missing_value(""),
-            Value => arg.allow_hyphen_values(true),
+            Value => arg.value_name("VALUE").allow_hyphen_values(true),
             Optional => arg.num_args(0..=1).require_equals(true).default_missing_value(""),
         }
     })

@@ -82,8 +82,7 @@ pub fn fill_step_request(
     let all = GresOptions::parse(&options)?
         .for_equal_nodes(plan.nodes.nodes_min, tasks)
         .plus(&options.slurm_only.gres_per_task.map_counts(|count| count.saturating_mul(tasks)));
-    let of_job = job.nodes.iter().filter_map(|node| node.gpus).max();
-    let of_job = of_job.filter(|_| options.gpu_bind.is_none()).or(job.gpus_on_node);
+    let of_job = job.nodes.iter().filter_map(|node| node.gpus).max().or(job.gpus_on_node);
     let by_node = resources_by_node(cli, job, plan)?.iter().filter_map(|it| it.get(GPU_KIND)).max();
     let gpus =
         if names_gpus || options.gpus_per_task.is_some() { by_node.or(all.get(GPU_KIND)) } else { of_job };
@@ -130,7 +129,7 @@ pub fn resources_by_node(
     };
     let times = |each: u32| tasks.iter().map(|tasks| tasks.saturating_mul(each)).collect();
     let counts: Vec<u32> = match asked.per_task {
-        0 => super::layout::deal(asked.total, &held, 1).unwrap_or_default(),
+        0 => dc_model::task_layout::deal(asked.total, &held, 1).unwrap_or_default(),
         each => times(each),
     };
     let is_equal = counts.windows(2).all(|pair| pair[0] == pair[1]);

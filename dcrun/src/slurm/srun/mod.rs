@@ -2,7 +2,6 @@
 
 mod devices;
 mod job;
-mod layout;
 mod multi_prog;
 mod options;
 mod plan;

@@ -1,13 +1,13 @@
 //! Computes a step's tasks, nodes and cores from its options and its job, without I/O.
 
 use super::job::{EnclosingJob, JobNode};
-use super::layout::{self, TaskRuns};
 use super::options::SrunCli;
 use crate::commands::batch::shape::{parse_count_option, parse_hosts, parse_node_count_range};
 use crate::commands::filter;
 use dc_model::cluster::NodeRequest;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::syntax::bind;
+use dc_model::task_layout::{self as layout, TaskRuns};
 use dc_model::{CpuBind, GresCounts, RankDistribution, slurm};
 
 const TOO_MANY_CPUS_MESSAGE: &str = "More processors requested than permitted";
@@ -162,13 +162,9 @@ fn place_tasks<'a>(
     if even.iter().all(|tasks| rest.any(|node| room(node) >= *tasks)) {
         return Some((nodes.to_vec(), runs.clone()));
     }
-    let mut largest: Vec<usize> = (0..nodes.len()).collect();
-    largest.sort_by_key(|at| std::cmp::Reverse(room(nodes[*at])));
-    largest.truncate(even.len());
-    largest.sort_unstable();
-    let chosen: Vec<_> = largest.into_iter().map(|at| nodes[at]).collect();
-    let counts = layout::deal(tasks, &chosen.iter().map(|node| room(node)).collect::<Vec<_>>(), plane);
-    Some((chosen, layout::order_tasks(&counts.filter(|_| !is_listed)?, plane)))
+    let room: Vec<u32> = nodes.iter().map(|node| room(node)).collect();
+    let (chosen, runs) = layout::deal_to_largest(tasks, &room, even.len(), plane).filter(|_| !is_listed)?;
+    Some((chosen.into_iter().map(|at| nodes[at]).collect(), runs))
 }
 
 /// The nodes and tasks of `-m arbitrary`, for which `-w` lists the node of each task.
@@ -373,6 +369,7 @@ pub(super) mod tests {
         let kills =
             ["x", "-K x", "-K0 x", "-K1 x", "--kill-on-bad=0 x"].map(|line| cli(line).kill_on_bad_exit);
         assert_eq!(kills, [None, Some(1), Some(0), Some(1), Some(0)]);
+        assert_eq!(["-I10 x", "-I x", "x -I10"].map(|line| cli(line).immediate), [Some(10), Some(1), None]);
         assert_eq!(cli("-ul --cpu_bind=q prog -l -n 2").command, ["prog", "-l", "-n", "2"]);
         let masks = SrunStepPlan::new(&cli("-n5"), &job())
             .unwrap()

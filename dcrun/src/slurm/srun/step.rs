@@ -63,13 +63,22 @@ pub fn build_step_job(
         devices::fill_step_request(&cli, &job, &plan, &mut step_request).map_err(CliError::message)?;
     let mut by_node = devices::resources_by_node(&cli, &job, &plan).map_err(CliError::message)?;
     by_node.retain(|_| step_request.resources.is_some());
+    let binding = plan.parse_cpu_binding(cli.cpu_bind.as_deref()).map_err(slurm_error)?;
+    let is_fixed = matches!(binding.bind, CpuBind::Fixed(_));
+    let depends_on_counts = is_fixed
+        || plan.shares_cores
+        || step_request.resources.is_some()
+        || !step_request.gpu_masks.is_empty()
+        || cli.options.is_distribution_arbitrary()
+        || cli.options.ntasks_per_node.is_some()
+        || cli.options.mem_per_cpu.is_some()
+        || cli.options.mem_per_gpu.is_some();
     let layout = StepLayout {
         task_runs: plan.runs.clone(),
         resources: by_node,
         takes_all_cores: plan.takes_all_cores,
+        may_shift_tasks: !plan.takes_all_cores && !depends_on_counts,
     };
-    let binding = plan.parse_cpu_binding(cli.cpu_bind.as_deref()).map_err(slurm_error)?;
-    let is_fixed = matches!(binding.bind, CpuBind::Fixed(_));
     let mut options = JobOptions {
         is_step: true,
         ranks: plan.tasks,

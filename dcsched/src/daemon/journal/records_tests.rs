@@ -255,6 +255,7 @@ fn dump_describes_every_record_type() {
         "job",
         "forgotten",
         "charged",
+        "period",
         "timed",
         "node-seen",
         "node-up",

@@ -171,6 +171,9 @@ impl Daemon {
         let Some(step) = self.core.job(id).and_then(|view| view.resource_request().step.as_ref()) else {
             return;
         };
+        let layout = self.core.job(id).and_then(|view| view.resource_request().step_layout.as_deref());
+        let runs =
+            layout.filter(|it| it.may_shift_tasks).map(|_| dc_model::task_layout::runs_on_nodes(nodes));
         let (mut nodes, tasks) = (launch_order::distinct_nodes(nodes), || gang.ranks.iter().flatten());
         if job_env_value(record, "SLURM_DISTRIBUTION") == Some("arbitrary") {
             nodes.sort_by_cached_key(|node| {
@@ -190,9 +193,20 @@ impl Daemon {
             ("SLURM_GTIDS", tasks().map(|task| task.rank.to_string()).collect::<Vec<_>>().join(",")),
             ("SLURM_CPUS_ON_NODE", self.core.step_cpus_on(id, node).to_string()),
         ]);
+        if let Some(counts) = runs.map(|runs| format_per_node_counts(dc_model::slurm::tasks_per_node(&runs)))
+        {
+            // srun has set these for the layout that it asked for, but with --preserve-env only the first.
+            let names = ["SLURM_STEP_TASKS_PER_NODE", "SLURM_TASKS_PER_NODE"];
+            let own =
+                names.iter().filter(|name| job_env_value(record, name) == job_env_value(record, names[0]));
+            shared.extend(own.map(|name| (*name, counts.clone())));
+        }
         for (local, task) in gang.ranks.iter_mut().flatten().enumerate() {
             if let Some(mask) = step.gpu_masks.get(local % step.gpu_masks.len().max(1)) {
-                let mut bits = (0..u64::BITS).map(|bit| mask >> bit & 1 == 1);
+                // The masks are for the node with the most GPUs, and wrap around on others.
+                let gpus = task.resources.devices.iter().filter(|it| it.kind == GPU_KIND).count();
+                let mut bits = (0..gpus)
+                    .map(|gpu| (gpu..u64::BITS as usize).step_by(gpus).any(|bit| mask >> bit & 1 == 1));
                 task.resources.devices.retain(|device| device.kind != GPU_KIND || bits.next() == Some(true));
             }
             prepend_variables(task, &shared);

@@ -57,7 +57,15 @@ impl Daemon {
         if self.core.job(allocation).is_some_and(|view| view.resource_request().has_task_allocations()) {
             let first = self.core.placement_of(allocation, task).map_or(0, |at| at.node);
             let own = self.core.nodes_of_script(allocation, task, first).into_iter().filter(|_| first != 0);
-            nodes = own.map(|it| (it.node, it.cores)).filter_map(row).collect();
+            nodes = match task {
+                Some(_) => own.map(|it| (it.node, it.cores)).filter_map(row).collect(),
+                // srun names no task.
+                None => self
+                    .node_rows()
+                    .into_iter()
+                    .filter(|row| row.state != dc_model::cluster::NodeState::Lost)
+                    .collect(),
+            };
         } else if self
             .core
             .job(allocation)

@@ -81,7 +81,7 @@ impl QueueNeeds {
         }
         record.subtasks = std::mem::take(&mut record.subtasks).map(change);
         if let Some(need) = &self.of_array_task {
-            (record.options.cores, record.options.resources) = (need.cores, need.resources.clone());
+            record.options.cores = need.cores;
         }
         true
     }

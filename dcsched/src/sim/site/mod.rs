@@ -244,8 +244,7 @@ impl SimSite {
         let mut work = SiteJobWorkload::single_subtask(run_time_ns);
         (work.is_array, work.subtasks) = (array_tasks.is_some(), array_tasks.unwrap_or(1));
         if let Some(need) = self.core.complete_shape(UID, &mut request) {
-            (work.cores, work.mem_bytes, work.gpus) =
-                (need.cores, need.mem_bytes, need.resources.get("gpu").unwrap_or(0));
+            (work.cores, work.mem_bytes) = (need.cores, need.mem_bytes);
         }
         self.submit(UID, request, work)
     }

@@ -83,7 +83,7 @@ impl TestCluster {
         rows(&ended.stdout, "").into_iter().filter(|row| row["name"].is_string()).collect()
     }
 
-    /// The names of the journal's records about a node, in order.
+    /// The names of the journal's records about a node's presence, in order.
     #[must_use]
     pub fn node_record_names(&self, index: usize) -> Vec<String> {
         let journal = self.journal();
@@ -91,7 +91,8 @@ impl TestCluster {
         let seen = journal.iter().find(|row| row["name"] == "node-seen" && row["fields"]["name"] == name);
         let Some(number) = seen.map(|row| &row["fields"]["node"]) else { return Vec::new() };
         let ours = journal.iter().filter(|row| row["fields"]["node"] == *number);
-        let of_nodes = ours.filter(|row| field(row, "name").starts_with("node-"));
+        let of_nodes =
+            ours.filter(|row| field(row, "name").starts_with("node-") && row["name"] != "node-sized");
         of_nodes.map(|row| field(row, "name")).collect()
     }
 

@@ -246,7 +246,8 @@ fn systemd_readme_sets_up_four_hosts_and_two_users() {
 fn multi_user_config_from_man_page_starts() {
     let manual = fs::read_to_string(workspace_root().join("man/dc.toml.5")).unwrap();
     let at = manual.find("[cluster]\nname").unwrap();
-    let config = manual[at..].split("\n.Ed").next().unwrap();
+    // A node with less memory than configured is drained.
+    let config = &manual[at..].split("\n.Ed").next().unwrap().replace("180G", "1G");
     let Some(site) = ReadmeCluster::set_up("the example of dc.toml(5)", Some(config)) else { return };
     site.assert_user_can_run(site.login(), "ann");
     site.shut_down();

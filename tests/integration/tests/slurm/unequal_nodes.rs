@@ -66,3 +66,32 @@ fn newer_options_follow_slurms_manual() {
         sinfo -h -n n3 -o '%c %z'"#;
     assert_prints(2, commands, &["n5 2 0,1 0", "n5 2 2,3 1", "4 4", "12 1:6:2"]);
 }
+
+#[test]
+fn tasks_are_placed_beside_their_gpus() {
+    let commands = r#"run -n6 -G6 --wrap 'srun -l --gpus-per-task=1 printenv CUDA_VISIBLE_DEVICES' | xargs
+        run -N2 --ntasks-per-node=3 -G6 --wrap 'srun -l --gpu-bind=single:1 printenv CUDA_VISIBLE_DEVICES
+            dcrun -n6 --gpus 1 --mpi=native true 2>&1 | grep -o "have that for 5"' | xargs"#;
+    assert_prints(
+        1,
+        commands,
+        &["0: 0 1: 1 2: 2 3: 3 4: 0 5: 1", "0: 0 1: 1 2: 2 3: 0 4: 1 5: 0 have that for 5"],
+    );
+}
+
+#[test]
+fn steps_take_the_cores_and_gpus_that_others_leave() {
+    let commands = r#"first='sh -c "touch $SLURM_JOB_ID; exec sleep 600" 2>/dev/null & until [ -e $SLURM_JOB_ID ]; do sleep 0.05; done'
+        run -n10 --wrap "srun -N1 -n3 -wn2 --exact $first; srun -n7 --exact printenv SLURM_TASKS_PER_NODE; kill \$!" | uniq -c | xargs
+        run -a1 -N1 -n2 -G2 --wrap "srun -n1 -G1 --exact $first; dcrun -q -n1 --gpus 1 printenv DC_GRES_GPU; kill \$!""#;
+    assert_prints(1, commands, &["7 1,6", "1"]);
+}
+
+#[test]
+fn an_array_without_memory_escapes_no_limit() {
+    let commands = "sed -i /memory_default/d dc.toml; dcctl reload >/dev/null; hold -w n3 --mem=0 >/dev/null; running 1
+        hold -x n4,n5 -a1-6 >/dev/null; running 5; squeue -h -t R -o %N | sort | uniq -c | xargs
+        printf '[[queues]]\\nname = %s\\nmemory_default = %s\\n' \"'b'\" \"'1G/cpu'\" >>dc.toml; dcctl reload >/dev/null
+        scontrol update job=$(hold -H -a1-2) partition=b 2>&1 | grep -o 'submit it there'";
+    assert_prints(1, commands, &["4 n2 1 n3", "submit it there"]);
+}

@@ -102,6 +102,8 @@ pub struct StepLayout {
     pub resources: Vec<GresCounts>,
     /// Whether the tasks of a node divide all cores that the script has there.
     pub takes_all_cores: bool,
+    /// Whether the tasks may be divided otherwise, if other steps are in the way.
+    pub may_shift_tasks: bool,
 }
 
 impl ShapeRequest {
@@ -176,5 +178,5 @@ layouts! { [F: ByteFormat] F;
     struct NodeHolding { node, cpus, devices, share }
     struct HoldingShare { node_count, tasks, mem_bytes, is_memory_limit }
     struct NodeSize { cores, threads_per_core, mem_bytes, devices }
-    struct StepLayout { task_runs, resources, takes_all_cores }
+    struct StepLayout { task_runs, resources, takes_all_cores, may_shift_tasks }
 }

@@ -42,6 +42,16 @@ impl Cluster {
             self.shape_on_idle_nodes(&job.resource_request, &demand, queue)?;
             return self.check_providers_can_serve(job, job.decoded.spec(), queue);
         }
+        let default = self.queue_index.policy.queues[queue].shape_rules.memory_default;
+        if job.resource_request.shape.is_some()
+            && job.resource_request.scheduling.mem_bytes == 0
+            && matches!(default, MemoryRequest::PerCpu(1..) | MemoryRequest::PerNode(1..))
+        {
+            return Err(
+                "its tasks have no memory limit, and that queue has a memory_default: submit it there"
+                    .to_owned(),
+            );
+        }
         if job.resource_request.allocation.is_none() {
             self.check_subtask_memory(job.decoded.spec(), queue)?;
         }

@@ -11,5 +11,6 @@ pub(super) mod interactive;
 pub(super) mod resume;
 pub(super) mod script;
 pub(super) mod step;
+mod step_demand;
 pub(super) mod step_failure;
 pub(super) mod task_allocations;

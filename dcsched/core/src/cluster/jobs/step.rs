@@ -2,13 +2,14 @@
 //! from the script's allocation. One that overlaps has a copy of that pool, and the steps of an array's task without an
 //! allocation share a copy of the task's cores. docs/design/cluster-states.md has the rules.
 
+use super::step_demand::StepDemand;
 use crate::cluster::scheduling::placement::PlacementResult;
 use crate::cluster::state::core_pool::NodeCorePool;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobSubmission, NodeId};
 use crate::core_pool::RankPlacement;
-use crate::job::{Job, JobEvent, JobSpec, MaxSubtaskNeed};
+use crate::job::{Job, JobEvent};
 use dc_model::cluster::{ResourceRequest, StepRequest};
-use dc_model::{CpuBind, GresCounts, GresDevice, Record, StopReason, SubtaskId, Tick, slurm};
+use dc_model::{CpuBind, GresDevice, Record, StopReason, SubtaskId, Tick, task_layout};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -54,75 +55,6 @@ pub(crate) fn script_subtask(script: &Job, task: Option<u32>) -> Option<SubtaskI
         (None, None) => Some(SubtaskId(0)),
         _ => None,
     }
-}
-
-/// A step's tasks in order, as runs of (index among its nodes, number of tasks).
-fn task_runs(tasks: u32, request: &ResourceRequest, step: &StepRequest) -> Vec<(u32, u32)> {
-    let even = || slurm::task_runs(tasks, request.nodes.nodes_min, step.plane);
-    request.step_layout.as_ref().map_or_else(even, |layout| layout.task_runs.clone())
-}
-
-/// The cores and devices that a step needs on one node.
-struct StepNodeDemand {
-    tasks: u32,
-    cores: u32,
-    takes_all_cores: bool,
-    /// The devices that the step needs on the node, and how many times: once for each task, or once for all.
-    devices: (GresCounts, u32),
-}
-
-impl StepNodeDemand {
-    fn for_all_nodes(spec: &JobSpec, request: &ResourceRequest, step: &StepRequest) -> Vec<Self> {
-        let (each, options) = (MaxSubtaskNeed::from_needs(&spec.needs).cores, &spec.options);
-        let own_devices = |at: usize| request.step_layout.as_ref()?.resources.get(at);
-        let share = |(at, tasks): (usize, u32)| Self {
-            tasks,
-            takes_all_cores: request.step_layout.as_ref().is_some_and(|it| it.takes_all_cores),
-            // CPUs by number may be any of the script's.
-            cores: if matches!(spec.bind(), CpuBind::Fixed(_)) {
-                u32::MAX
-            } else {
-                tasks.saturating_mul(each)
-            },
-            devices: own_devices(at)
-                .or(step.resources.as_ref())
-                .cloned()
-                .map_or_else(|| (options.resources.clone(), tasks), |all| (all, 1)),
-        };
-        slurm::tasks_per_node(&task_runs(options.ranks, request, step))
-            .into_iter()
-            .enumerate()
-            .map(share)
-            .collect()
-    }
-
-    /// The number of cores that a step would take from this node's pool; `None` unless those cores and the step's
-    /// devices are free.
-    fn cores_taken_from(&self, pool: &NodeCorePool, may_overcommit: bool) -> Option<u32> {
-        let cores = if may_overcommit { self.cores.min(pool.carved_core_count()) } else { self.cores };
-        let cores = if self.takes_all_cores { cores.max(pool.carved_core_count()) } else { cores };
-        let (devices, times) = &self.devices;
-        (pool.free_count() >= cores
-            && (devices.is_empty() || devices.times_fitting_in(&pool.device_pool.free) >= *times))
-            .then_some(cores)
-    }
-}
-
-/// Chooses a node for each of a step's per-node demands, in order: the next of `pools` that fits it. Returns the nodes,
-/// with the number of cores to take from each.
-fn choose_step_nodes<'a>(
-    shares: &[StepNodeDemand],
-    may_overcommit: bool,
-    mut pools: impl Iterator<Item = (NodeId, &'a NodeCorePool)>,
-) -> Option<Vec<(NodeId, u32)>> {
-    let first = |share: &StepNodeDemand| {
-        pools.find_map(|(node, pool)| Some((node, share.cores_taken_from(pool, may_overcommit)?)))
-    };
-    shares.iter().map(first).collect()
-}
-
-fn does_step_fit(shares: &[StepNodeDemand], may_overcommit: bool, pools: &[(NodeId, NodeCorePool)]) -> bool {
-    choose_step_nodes(shares, may_overcommit, pools.iter().map(|(node, pool)| (*node, pool))).is_some()
 }
 
 impl Cluster {
@@ -254,8 +186,7 @@ impl Cluster {
                 return Err("CPU binding outside of job step allocation".to_owned());
             }
         }
-        let shares = StepNodeDemand::for_all_nodes(spec, request, &step);
-        if !names_lost_node && !does_step_fit(&shares, spec.options.oversubscribe, &idle) {
+        if !names_lost_node && !StepDemand::as_requested(spec, request, &step).fits(&idle) {
             return Err(NODE_CONFIG_UNAVAILABLE.to_owned());
         }
         request.step = Some(Arc::new(step));
@@ -348,7 +279,7 @@ impl Cluster {
         let (Some(((script, task), request, step)), Some(spec)) = (self.step_request_of(id), spec) else {
             return PlacementResult::NoFit;
         };
-        let shares = StepNodeDemand::for_all_nodes(spec, request, step);
+        let demand = StepDemand::as_requested(spec, request, step);
         let is_left = |node: &NodeId| {
             self.durable.nodes.get(node).is_some_and(|visited| visited.is_up)
                 && self.script_holds_node(script, *node)
@@ -356,10 +287,17 @@ impl Cluster {
                 && !self.has_node_refused(*node, id)
         };
         let left: BTreeSet<NodeId> = self.step_nodes(request).filter(is_left).collect();
-        let ready =
-            self.step_nodes(request).filter(|node| left.contains(node) && self.is_node_usable_for(id, *node));
-        let pools = ready.filter_map(|node| Some((node, self.core_pool_for_job(id, node)?)));
-        let Some(chosen) = choose_step_nodes(&shares, spec.options.oversubscribe, pools) else {
+        let ready = || {
+            self.step_nodes(request).filter(|node| left.contains(node) && self.is_node_usable_for(id, *node))
+        };
+        let pools = || ready().filter_map(|node| Some((node, self.core_pool_for_job(id, node)?)));
+        let mut shifted = None;
+        let chosen = demand.choose_nodes(pools()).or_else(|| {
+            shifted
+                .insert(StepDemand::shifted(spec, request, step, pools().map(|it| it.1))?)
+                .choose_nodes(pools())
+        });
+        let Some(chosen) = chosen else {
             let is_whole = |name: &String| self.node_by_name(name).is_some_and(|node| left.contains(&node));
             let is_whole = request.nodes.only.iter().all(is_whole);
             // Admission has checked the fit, unless the script had lost a node.
@@ -370,9 +308,9 @@ impl Cluster {
                     self.idle_script_pools(script, request, step).filter(|(node, _)| left.contains(node));
                 let idle: Vec<_> = idle.collect();
                 // After a restart a node's size is unknown until it has registered.
-                idle.len() < left.len() || does_step_fit(&shares, spec.options.oversubscribe, &idle)
+                idle.len() < left.len() || demand.fits(&idle)
             };
-            if left.len() >= shares.len() && (is_checked || may_fit()) {
+            if left.len() >= demand.nodes.len() && (is_checked || may_fit()) {
                 return PlacementResult::NeedsReservation;
             }
             // A forgotten node has no number, so 0 stands for it.
@@ -380,7 +318,7 @@ impl Cluster {
             self.fail_waiting_step(now, id, (!is_whole).then_some(lost), out);
             return PlacementResult::Placed;
         };
-        let events = self.take_step_cores(now, id, &shares, |at| chosen.get(at).copied());
+        let events = self.take_step_cores(now, id, &shifted.unwrap_or(demand), |at| chosen.get(at).copied());
         self.step_job_with_events(now, id, events, out);
         PlacementResult::Placed
     }
@@ -418,32 +356,29 @@ impl Cluster {
         let (Some((_, request, step)), Some(spec)) = (self.step_request_of(id), spec) else {
             return Vec::new();
         };
-        let shares = StepNodeDemand::for_all_nodes(spec, request, step);
+        let demand = StepDemand::with_runs(spec, request, step, task_layout::runs_on_nodes(nodes));
         let own = crate::job::launch_order::distinct_nodes(nodes).iter().position(|it| *it == node);
-        let cores = own.and_then(|at| {
-            shares.get(at)?.cores_taken_from(self.core_pool_for_job(id, node)?, spec.options.oversubscribe)
-        });
-        self.take_step_cores(now, id, &shares, |at| {
+        let cores = own.and_then(|at| demand.cores_taken_from(at, self.core_pool_for_job(id, node)?));
+        self.take_step_cores(now, id, &demand, |at| {
             cores.filter(|_| own == Some(at)).map(|cores| (node, cores))
         })
     }
 
     /// Takes a step's cores on each of its nodes, and returns the events that tell the job. `chosen` returns the node
-    /// and the number of cores for the demand at an index of `shares`.
+    /// and the number of cores for an index among the nodes of `demand`.
     fn take_step_cores(
         &mut self,
         now: Tick,
         id: JobId,
-        shares: &[StepNodeDemand],
+        demand: &StepDemand,
         chosen: impl Fn(usize) -> Option<(NodeId, u32)>,
     ) -> Vec<JobEvent> {
-        let Some((_, request, step)) = self.step_request_of(id) else { return Vec::new() };
-        let runs = task_runs(shares.iter().map(|share| share.tasks).sum(), request, step);
+        let Some((.., step)) = self.step_request_of(id) else { return Vec::new() };
         let (turn, is_shared) = (if step.overlaps { step.number } else { 0 }, step.resources.is_some());
         let (mut events, mut served) = (Vec::new(), BTreeSet::new());
         // Ranks get their slots in the order of the node shares, so each run of tasks is one node share.
-        for (at, tasks) in runs {
-            let Some(((node, all), share)) = chosen(at as usize).zip(shares.get(at as usize)) else {
+        for &(at, tasks) in &demand.runs {
+            let Some(((node, all), share)) = chosen(at as usize).zip(demand.nodes.get(at as usize)) else {
                 continue;
             };
             let count = (u64::from(all) * u64::from(tasks) / u64::from(share.tasks)).max(1) as u32;

@@ -200,15 +200,25 @@ impl Cluster {
             return Ok(());
         }
         let allocation = request.allocation.and_then(|id| self.holdings_of(id, request.parent_task()));
+        let needs_all_cores = spec.is_gang() && !spec.options.oversubscribe;
+        let rank_cores =
+            needs_all_cores.then(|| spec.needs.iter().map(|need| need.cores).min()).flatten().unwrap_or(0);
+        // Devices are of use only beside cores.
+        let room = |devices: &[dc_model::GresDevice], cores: u32| {
+            each.times_fitting_in(devices).min(cores.checked_div(rank_cores).unwrap_or(u32::MAX).max(1))
+        };
+        let threads = |node| self.node_size(node).map_or(1, |size| size.threads_per_core.max(1));
         let mut slots = Vec::new();
         match &allocation {
             Some(held) => slots.extend(
-                held.iter().filter(|it| may_use(it.node)).map(|it| each.times_fitting_in(&it.devices)),
+                held.iter()
+                    .filter(|it| may_use(it.node))
+                    .map(|it| room(&it.devices, it.cpus.len() as u32 / threads(it.node))),
             ),
             None => {
                 for id in self.durable.nodes.keys().filter(|id| may_use(**id)) {
                     let Some(size) = self.node_size(*id) else { return Ok(()) };
-                    slots.push(each.times_fitting_in(&size.devices));
+                    slots.push(room(&size.devices, size.cores));
                 }
             }
         }

@@ -263,6 +263,14 @@ impl Cluster {
         let (Some(live), Some(cores)) = (self.jobs.get(&id), self.core_pool_for_job(id, node)) else {
             return 0;
         };
+        if cores.memory_free_bytes() == 0
+            && cores.memory_bytes() > 0
+            && self.is_array(id)
+            && self.shape_of(id).is_some()
+        {
+            // A task without a request would use memory that is promised to others.
+            return 0;
+        }
         let piece = demand.piece.max(1);
         let mut slots = self.free_cores_for(id, node) / piece;
         if request.ranks_per_node > 0 {

@@ -15,7 +15,6 @@ const UNKNOWN_NODES_MAX: usize = 1 << 16;
 pub struct ArrayTaskNeed {
     pub cores: u32,
     pub mem_bytes: u64,
-    pub resources: GresCounts,
 }
 
 /// The idle nodes that a submitted job may use.
@@ -59,6 +58,10 @@ impl ShapeDemand {
         parts.extend(of(&request.gpus, ""));
         parts.extend(
             (request.cpus_per_gpu > 0).then(|| format!("{} for a GPU", count(request.cpus_per_gpu, cpu))),
+        );
+        parts.extend(
+            (request.cpus_per_node_min > 0)
+                .then(|| format!("{} on a node", count(request.cpus_per_node_min, cpu))),
         );
         parts.extend(match request.memory {
             MemoryRequest::PerNode(bytes) => Some(format!("{} on a node", format_size(bytes))),
@@ -241,7 +244,8 @@ impl Cluster {
     /// Completes a submitted request by the site's rules. For an array whose tasks need the same of any one node,
     /// returns what each needs: they run as plain subtasks. Any other array gets an allocation for each task.
     pub fn complete_shape(&self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
-        let is_array = request.own_allocation.is_none();
+        let (is_array, has_one_queue) =
+            (request.own_allocation.is_none(), request.policy().queues.is_empty());
         let shape = Arc::make_mut(request.shape.as_mut()?);
         shape.counts_threads &= self.queue_index.policy.counts_threads;
         shape.has_task_allocations = is_array;
@@ -249,11 +253,11 @@ impl Cluster {
             shape.tasks > 1 || shape.tasks == 0 && (shape.gpu_total() > 1 || shape.prefers_most_nodes);
         let may_span_nodes =
             shape.nodes_min > 1 || shape.required_nodes.len() > 1 || is_divisible && shape.nodes_max != 1;
-        let depends_on_node =
-            shape.is_exclusive || shape.binds_cores_to_gpus || shape.memory == MemoryRequest::All;
+        // Only an allocation keeps the sruns and dcruns of a task off each other's devices.
+        let needs_allocation = shape.is_exclusive || shape.has_gres() || shape.memory == MemoryRequest::All;
         let queue = self
             .first_admitting_queue(uid, request)
-            .filter(|_| is_array && !may_span_nodes && !depends_on_node)?;
+            .filter(|_| is_array && has_one_queue && !may_span_nodes && !needs_allocation)?;
         let demand = self.submitted_demand(request, queue)?;
         self.shape_on_idle_nodes(request, &demand, queue).ok()?;
         let one = self.expected_shape(request, &demand, queue).pop()?;
@@ -261,12 +265,12 @@ impl Cluster {
         let sizes = self.queue_size(queue).distinct_sizes.keys();
         let threads_per_core = sizes.map(|size| size.threads_per_core).min().unwrap_or(1);
         let offer = demand.idle_offer(0, &NodeSize { threads_per_core, ..NodeSize::default() });
-        let (cores, mem_bytes) = demand.need(&offer, one.tasks, demand.request.gpu_total());
+        let (cores, mem_bytes) = demand.need(&offer, one.tasks, 0);
         if let [required] = &demand.request.required_nodes[..] {
             request.nodes.only = vec![required.name.clone()];
         }
         Arc::make_mut(request.shape.as_mut()?).has_task_allocations = false;
-        Some(ArrayTaskNeed { cores: u32::try_from(cores).ok()?, mem_bytes, resources: one.gres })
+        Some(ArrayTaskNeed { cores: u32::try_from(cores).ok()?, mem_bytes })
     }
 
     /// The memory that a subtask without a request gets in the queue of a user's job.

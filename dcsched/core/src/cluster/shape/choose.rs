@@ -178,7 +178,12 @@ fn best_trade_for_tasks(
 fn divide(demand: &ShapeDemand, nodes: &[Candidate<'_>]) -> Option<Vec<NodeShape>> {
     let request = &demand.request;
     let gpu_bounds: Vec<_> = nodes.iter().map(|it| (it.capacity.gpus.min(1), it.capacity.gpus)).collect();
-    let gpus = spread_evenly(&gpu_bounds, request.gpu_total());
+    // GPUs in total go where tasks have room, and tasks follow them, so that each task has its part of them.
+    let gpus_per_task = request.gpu_total().div_ceil(request.tasks.max(1));
+    let for_tasks = |((least, most), it): (&(u32, u32), &Candidate<'_>)| {
+        (*least, it.capacity.tasks.saturating_mul(gpus_per_task).min(*most))
+    };
+    let gpus = spread_within(gpu_bounds.iter().zip(nodes).map(for_tasks), &gpu_bounds, request.gpu_total());
     let bounds = |it: &Candidate<'_>| (it.offer.required_tasks.unwrap_or(0).max(1), it.capacity.tasks);
     let bounds: Vec<_> = nodes.iter().map(bounds).collect();
     let tasks = match request.tasks {
@@ -186,7 +191,13 @@ fn divide(demand: &ShapeDemand, nodes: &[Candidate<'_>]) -> Option<Vec<NodeShape
             gpus.iter().map(|gpus| gpus * request.tasks_per_gpu).collect()
         }
         0 => bounds.iter().map(|it| it.1).collect(),
-        tasks if request.spreads_tasks || request.gpu_total() > 0 => spread_evenly(&bounds, tasks),
+        tasks if request.gpu_total() > 0 => {
+            let part =
+                |gpus: &u32| (u64::from(tasks) * u64::from(*gpus) / u64::from(request.gpu_total())) as u32;
+            let by_gpus = bounds.iter().zip(&gpus).map(|(it, gpus)| (part(gpus).min(it.1).max(it.0), it.1));
+            spread_within(by_gpus, &bounds, tasks)
+        }
+        tasks if request.spreads_tasks => spread_evenly(&bounds, tasks),
         tasks => fill_in_turn(&bounds, tasks),
     };
     let shape = |((node, tasks), gpus): ((&Candidate<'_>, u32), u32)| {
@@ -206,6 +217,20 @@ fn divide(demand: &ShapeDemand, nodes: &[Candidate<'_>]) -> Option<Vec<NodeShape
         })
     };
     nodes.iter().zip(tasks).zip(gpus).map(shape).collect()
+}
+
+/// Spreads `total` within the preferred bounds if they allow it, and else within the required ones.
+fn spread_within(
+    preferred: impl Iterator<Item = (u32, u32)>,
+    required: &[(u32, u32)],
+    total: u32,
+) -> Vec<u32> {
+    let counts = spread_evenly(&preferred.collect::<Vec<_>>(), total);
+    if counts.iter().copied().map(u64::from).sum::<u64>() == total.into() {
+        counts
+    } else {
+        spread_evenly(required, total)
+    }
 }
 
 /// Divides `total` as equally as each node's least and most allow. The first nodes get the remainder.
