@@ -86,8 +86,13 @@ pub fn fill_step_request(
     let by_node = resources_by_node(cli, job, plan)?.iter().filter_map(|it| it.get(GPU_KIND)).max();
     let gpus =
         if names_gpus || options.gpus_per_task.is_some() { by_node.or(all.get(GPU_KIND)) } else { of_job };
-    step_request.mem_bytes =
-        step_memory_limit(cli, job, u64::from(tasks) * u64::from(plan.cores_per_task), gpus.unwrap_or(0))?;
+    let memory_for =
+        |cores: u32| step_memory_limit(cli, job, u64::from(tasks) * u64::from(cores), gpus.unwrap_or(0));
+    step_request.mem_bytes = match memory_for(plan.cores_per_task) {
+        // Cores that the step has not asked for bring memory only as far as the job has it.
+        Err(_) if plan.takes_all_cores => memory_for(1).map(|_| 0)?,
+        limit => limit?,
+    };
     let by_count = options
         .ntasks_per_gpu
         .filter(|_| options.gpus_per_task.is_none())
@@ -233,6 +238,8 @@ mod tests {
             ("--gpu-bind mask_gpu:0x5*2", None, "None None [5, 5]"),
             ("--gpu-bind map_gpu:4", None, "error"),
             ("--mem 2G", None, "error"),
+            ("--mem-per-cpu 400", None, "None None []"),
+            ("--mem-per-cpu 400 -c2", None, "error"),
         ] {
             assert_eq!(asked(line, of_job).unwrap_or("error".to_owned()), wanted, "{line}");
         }

@@ -155,7 +155,7 @@ fn place_tasks<'a>(
         && nodes.iter().map(|node| u64::from(node.tasks)).sum::<u64>() == u64::from(tasks)
         && nodes.iter().all(|node| (1..=room(node)).contains(&node.tasks));
     let own: Vec<u32> = nodes.iter().map(|node| node.tasks).collect();
-    if has_jobs_tasks && own != even && !is_listed && plane <= 1 {
+    if has_jobs_tasks && own != even && !is_listed && (plane <= 1 || job.tasks_per_node.is_some()) {
         return Some((nodes.to_vec(), layout::order_tasks(&own, plane)));
     }
     let mut rest = nodes.iter();

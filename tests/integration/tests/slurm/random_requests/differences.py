@@ -1,4 +1,4 @@
-"""The differences between a job under Slurm 22.05 and under dc, less those that dc-from-slurm(7) lists."""
+"""The differences between a job under Slurm 22.05 and under dc, less the intended ones; see dc-from-slurm(7)."""
 
 from collections import Counter
 from collections.abc import Iterator
@@ -26,6 +26,8 @@ def variable_differences(slurm: Variables, dc: Variables, excused: set[str]) -> 
 
 def may_differ_in_size(header: Options, threads: int) -> bool:
     """Whether the two may hold different totals on the same nodes."""
+    if {"overcommit", "cpus-per-gpu"} <= set(header):
+        return True
     # Slurm holds the CPUs of a maximum of tasks that the job does not have, and of whole planes.
     has_maximum = "ntasks-per-node" in header or "ntasks-per-gpu" in header or len(GPU_OPTIONS & set(header)) > 1
     is_rounded = threads > 1 or bool({"mincpus", "cpus-per-gpu"} & set(header))
@@ -42,10 +44,17 @@ def is_step_comparable(header: Options, step: Options, script: Variables) -> boo
     # Slurm applies the job's ratios of tasks and GPUs to any step.
     if {"gres", "gpus-per-node"} <= set(header) or step and ("ntasks-per-gpu" in header or len(GPU_OPTIONS & set(header)) > 1):
         return False
-    return not ("overcommit" in header and {**header, **step}.get("distribution", "block") != "block")
+    # For -c Slurm counts the tasks that fit on all of the job's nodes, also if the step has fewer.
+    if {"nodes", "cpus-per-task"} <= set(step) and "ntasks" not in step and "SLURM_NTASKS" not in script:
+        return False
+    return not ("overcommit" in header and ("exclusive" in header or {**header, **step}.get("distribution", "block") != "block"))
 
 
 def step_differences(header: Options, step: Options, slurm: list[Variables], dc: list[Variables], excused: set[str]) -> Iterator[str]:
+    is_short = any(len(own) * count(step, "cpus-per-task") > int(own[0]["SLURM_CPUS_ON_NODE"]) for own in tasks_by_node(slurm).values())
+    if is_short and "overcommit" not in header:
+        # Slurm checks only the sum of CPUs, and lets tasks share them.
+        return
     if len(slurm) != len(dc):
         yield f"{len(dc)} tasks, and under Slurm {len(slurm)}"
         return
@@ -74,6 +83,9 @@ def job_differences(request: Request, slurm: JobResult, dc: JobResult) -> Iterat
     header, script, excused = request.header, slurm["script"], set()
     if "ntasks" in header and script.get("SLURM_TASKS_PER_NODE") != slurm["steps"][0]["tasks"][0]["SLURM_STEP_TASKS_PER_NODE"]:
         # Slurm's variable is not what its srun does.
+        excused.add("SLURM_TASKS_PER_NODE")
+    if {"overcommit", "exclusive"} <= set(header):
+        # dc spreads such tasks evenly, whatever the sizes of the nodes.
         excused.add("SLURM_TASKS_PER_NODE")
     if "gpus" in header and len(dc["nodes"]) > 1:
         excused |= GPU_VARIABLES
