@@ -85,6 +85,10 @@ impl JobDowntimes {
         self.changed.insert(id);
     }
 
+    fn is_credited_until(&self, id: JobId, until: Tick) -> bool {
+        self.jobs.get(&id).and_then(|faulted| faulted.credits.last()).is_some_and(|last| last.end == until)
+    }
+
     fn credited_ns(&self, id: JobId, since: Tick) -> u64 {
         let credits = self.jobs.get(&id).into_iter().flat_map(|faulted| &faulted.credits);
         credits.map(|time| time.end.saturating_sub(time.start.max(since))).sum()
@@ -264,9 +268,10 @@ impl Cluster {
             return;
         };
         let time = stall.since..stall.until.unwrap_or(end);
-        let Some(view) = self.job(id).filter(|_| time.end.saturating_sub(time.start) >= STALL_NS_MIN) else {
-            return;
-        };
+        // The last piece of a long wait may be short.
+        let is_long = time.end.saturating_sub(time.start) >= STALL_NS_MIN
+            || self.downtime.is_credited_until(id, time.start);
+        let Some(view) = self.job(id).filter(|_| is_long) else { return };
         // Only a gather's time limit ends its wait for a lost node.
         let is_gather = view.resource_request().allocation.is_some_and(|of| self.gathers.contains_key(&of));
         let has_survivor =

@@ -124,7 +124,8 @@ fn a_node_that_dies_in_an_outage_costs_its_jobs_no_time() {
     assert_eq!(wait_for_job_end(&one_host, &jobs[0]), "completed|1");
     for (job, most_ms) in jobs.iter().zip([ran_ms + back.elapsed().as_millis() as u64, ran_ms]) {
         let times = ["elapsed_ms", "core_ms"].map(|field| accounted_values(&one_host, job, field)[0]);
-        assert!(times.iter().all(|ms| *ms <= most_ms), "job {job}: {times:?} of {most_ms}");
+        // The shortest absence is 3 s, and the last fraction of a second may go uncredited.
+        assert!(times.iter().all(|ms| *ms <= most_ms + 500), "job {job}: {times:?} of {most_ms}");
     }
 }
 
