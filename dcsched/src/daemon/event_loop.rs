@@ -417,6 +417,10 @@ impl Daemon {
         if !hands_over {
             info!("dcsched exits: ranks keep running, nodes wait for the next dcsched");
         }
+        // A leader's record would count only once etcd has it.
+        if self.leadership.is_none() {
+            self.step_core(ClusterEvent::ShuttingDown)?;
+        }
         for connection in self.connections.ids() {
             if let Some(mut it) = self.connections.remove(connection) {
                 it.conn.session().close("the scheduler is shutting down; it may come back");

@@ -91,6 +91,8 @@ pub struct AllocationSubmission {
 pub enum ClusterEvent {
     /// The scheduler starts after replay. Comes once, before other events.
     Start,
+    /// The scheduler is about to exit.
+    ShuttingDown,
     /// Precedes [`ClusterEvent::Start`]: the previous scheduler is known to have run until `last`.
     Resumed {
         last: dc_model::Tick,

@@ -277,6 +277,7 @@ impl Cluster {
         );
         match event {
             ClusterEvent::Start => self.on_start(now, out),
+            ClusterEvent::ShuttingDown => return self.save_all_usage(out),
             ClusterEvent::Deadline => {}
             ClusterEvent::Resumed { last, is_guessed } => {
                 self.on_scheduler_resumed(now, last, is_guessed, out)
