@@ -31,11 +31,16 @@ impl DurableClusterState {
             self.axis_check.gap = Some((from, until));
             return;
         };
-        self.axis_check = TimeAxisCheck::default();
+        self.axis_check.gap = None;
         if error_ns == 0 {
             return;
         }
         let correct = |at: &mut Tick| *at = correct_for_axis_gap(*at, until, error_ns);
+        // The next outage may come before any node has reported its boot time again.
+        self.axis_check
+            .boots
+            .values_mut()
+            .for_each(|(_, booted)| *booted = booted.saturating_add_signed(error_ns));
         for (id, held) in &mut self.allocations {
             if self.jobs.get(id).is_none_or(|entry| entry.incidents().paused_until < until) {
                 held.started_at.iter_mut().for_each(correct);

@@ -88,6 +88,20 @@ fn node_uptime_measures_scheduler_outage() {
 }
 
 #[test]
+fn outage_right_after_a_measured_one_is_measured_too() {
+    for first_guess_ns in [SECOND, TWO_HOURS] {
+        let mut world = TestCluster::with_booted_nodes(1);
+        let job = world.submit_batch(1, 1, time_limited_request(100));
+        for (guess_ns, uptime_s) in [(first_guess_ns, 2), (TWO_HOURS, 11)] {
+            world = world.rebooted(guess_ns);
+            world.register_with_uptime(1, uptime_s * SECOND);
+            world.list_attempt(job, false);
+        }
+        assert!(world.seconds_to_stop(&[1]).is_some_and(|seconds| (90..=91).contains(&seconds)));
+    }
+}
+
+#[test]
 fn estimated_outage_starts_and_expires_no_job_over_two_reboots() {
     let mut world = TestCluster::with_booted_nodes(1);
     let ended = world.submit_batch(1, 1, time_limited_request(100));
@@ -144,6 +158,29 @@ fn time_lost_to_node_failure_is_neither_limited_nor_charged() {
     assert_eq!((world.node_state(1), world.charged_s(), world.has_stopped()), ("lost", Some(10), false));
     world.add_node("n2", 1);
     assert_eq!(world.seconds_to_stop(&[2]), Some(90));
+}
+
+#[test]
+fn wait_for_a_node_is_credited_whole_whatever_its_length() {
+    for seconds in 100..170 {
+        let mut world = TestCluster::with_booted_nodes(1);
+        let job = world.submit_batch(1, 1, time_limited_request(100));
+        world.advance_seconds(11, &[1]);
+        world.advance_seconds(seconds, &[]);
+        world.wait(SECOND / 2);
+        world.add_node("n2", 1);
+        let started_at = world.cluster.durable.jobs[&job].started_at.unwrap();
+        assert_eq!(world.now - started_at, 10 * SECOND, "after {seconds} s");
+    }
+}
+
+#[test]
+fn usage_is_saved_at_a_shutdown() {
+    let mut world = TestCluster::with_booted_nodes(1);
+    world.submit_batch(1, 1, time_limited_request(100));
+    world.advance_seconds(11, &[1]);
+    world.step(ClusterEvent::ShuttingDown);
+    assert_eq!(world.charged_s(), Some(11));
 }
 
 #[test]
