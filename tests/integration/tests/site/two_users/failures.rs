@@ -24,14 +24,8 @@ fn wait_for_job_end(site: &MultiUserSite, job: &str) -> String {
 
 #[test]
 fn a_script_and_its_first_step_outlive_an_outage() {
-    let Some(mut site) = MultiUserSite::start_four_hosts("an outage under another user's script") else {
-        return;
-    };
-    let _ = site.host().sh("sed -i '/\\[scheduler/a lease = \"4s\"' /etc/dc/dc.toml").run().assert_status(0);
-    site.kill_dcsched();
-    site.start_dcsched();
-    site.wait_for_nodes(3);
-
+    let what = "an outage under another user's script";
+    let Some(mut site) = MultiUserSite::start_four_hosts(what, "lease = \"4s\"") else { return };
     let job = submit(
         &site,
         "ann",
@@ -79,7 +73,7 @@ fn dcd_reads_the_saved_end_of_another_users_script() {
 
 #[test]
 fn a_node_without_homes_is_drained_and_a_deleted_users_job_fails() {
-    let Some(site) = MultiUserSite::start_four_hosts("a bad node and a deleted user") else { return };
+    let Some(site) = MultiUserSite::start_four_hosts("a bad node and a deleted user", "") else { return };
     let _ = site.net.host(1).sh("mv /home/ann /home/bob /home/root").run().assert_status(0);
     let drained = || {
         site.as_user("root", "dcinfo")

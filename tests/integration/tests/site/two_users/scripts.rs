@@ -16,7 +16,7 @@ while [ ! -e go ]; do sleep 0.05; done
 
 #[test]
 fn nodes_vouch_for_the_users_of_scripts() {
-    let Some(site) = MultiUserSite::start_four_hosts("batch scripts of two users on four hosts") else {
+    let Some(site) = MultiUserSite::start_four_hosts("batch scripts of two users on four hosts", "") else {
         return;
     };
     let file = |index: usize, user: &str, name: &str| {

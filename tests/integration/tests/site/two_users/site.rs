@@ -118,12 +118,14 @@ impl MultiUserSite {
     }
 
     /// Starts a scheduler host and three nodes, with the dc.toml and the steps of the README. Homes are not shared.
-    pub fn start_four_hosts(what: &str) -> Option<Self> {
+    /// `scheduler_keys` are further lines of `[scheduler]`.
+    pub fn start_four_hosts(what: &str, scheduler_keys: &str) -> Option<Self> {
         let mut site =
             Self { net: VirtualNetwork::with_host_count(what, 4)?, dcsched: None, dcds: BTreeMap::new() };
         let page = fs::read_to_string(workspace_root().join("contrib/systemd/README.md")).unwrap();
         let config = page.split("\n\n").find(|block| block.starts_with("    [scheduler]")).unwrap();
         let config = config.replace("head", site.host().name());
+        let config = config.replace("[scheduler]", &format!("[scheduler]\n{scheduler_keys}"));
         (0..4).for_each(|index| site.install(index, &config));
         site.start_dcsched();
         for (index, label) in [(1, "first"), (2, "second"), (3, "third")] {
