@@ -69,7 +69,7 @@ impl Daemon {
             number: view.id,
             name: view.name().to_owned(),
             state: view.state,
-            reason: truncate_text(view.drain_reason().or(remark.as_deref()).unwrap_or_default()),
+            reason: truncate_text(view.closed_reason().or(remark.as_deref()).unwrap_or_default()),
             fingerprint: self.node_fingerprint(view.name(), &facts),
             address: facts.address,
             cores,

@@ -98,6 +98,7 @@ impl Cluster {
         let lease_ns = node.lease_ns.max(self.config.lease_ns);
         self.leases.grant_lease(now, id, lease_ns, &self.config);
         out.push(ClusterAction::RenewLease { node: id, number });
+        self.maybe_change_topology(now, id, out);
     }
 
     /// Handles a lost connection: nothing new starts on the node. Running work continues until the lease ends.

@@ -86,8 +86,9 @@ impl Cluster {
         let away_since = self.last_node_contact(now, id);
         self.on_node_reconnected(now, id, away_since);
         let live = self.nodes.entry(id).or_insert_with(LiveNode::unregistered);
-        let is_changed = !live.cores.has_same_cores(&registration.topology);
-        if is_changed || live.is_rebooted(&registration) {
+        let is_rebooted = live.is_rebooted(&registration);
+        let is_changed = is_rebooted && !live.cores.has_same_cores(&registration.topology);
+        if is_rebooted {
             // Changed cores cannot be matched with the old ones. After a reboot all that ran there is dead, but the
             // node may have saved the ends of scripts.
             for job in live.jobs.iter().copied().collect::<Vec<_>>() {
@@ -104,13 +105,7 @@ impl Cluster {
             live.register(now, &registration, self.config.lease_ns);
             live.away_since.get_or_insert(away_since);
         }
-        let size = self.nodes.get(&id).map(|live| live.cores.size());
-        if let Some(size) = size.filter(|size| self.node_size(id) != Some(size)) {
-            self.commit_record(ClusterRecord::NodeSized { node: id, size }, out);
-        }
-        self.update_node_tier(id);
-        self.restore_allocation_cores(id);
-        self.notify_node_usability(now, id, out);
+        self.on_node_cores_set(now, id, out);
         // The lease must be durable before anything is launched on the node.
         self.record_longest_lease(out);
         let home = registration.incarnation.state_dir_id;
@@ -132,6 +127,26 @@ impl Cluster {
         }
         self.leases.grant_lease(now, id, self.config.lease_ns, &self.config);
         out.push(ClusterAction::WelcomeNode { name: registration.name, node: id });
+    }
+
+    /// Gives a node the cores that it has reported, once no job has any of the old ones.
+    pub(crate) fn maybe_change_topology(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
+        let Some(live) = self.nodes.get_mut(&id).filter(|live| live.jobs.is_empty()) else { return };
+        if let Some(next) = live.next_topology.take() {
+            live.cores.set_topology(&next.0, next.1);
+            self.queue_index.queue_sizes.take();
+            self.on_node_cores_set(now, id, out);
+        }
+    }
+
+    fn on_node_cores_set(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
+        let size = self.nodes.get(&id).map(|live| live.cores.size());
+        if let Some(size) = size.filter(|size| self.node_size(id) != Some(size)) {
+            self.commit_record(ClusterRecord::NodeSized { node: id, size }, out);
+        }
+        self.update_node_tier(id);
+        self.restore_allocation_cores(id);
+        self.notify_node_usability(now, id, out);
     }
 
     /// Journals the longest lease that a node may hold, if it has changed.

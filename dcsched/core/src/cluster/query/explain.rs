@@ -194,7 +194,7 @@ impl Cluster {
         match node.state {
             NodeState::Up | NodeState::Requested | NodeState::OnDemand => {}
             NodeState::Draining | NodeState::Drained => {
-                text += &format!("nothing new starts there: {}\n", node.drain_reason().unwrap_or_default());
+                text += &format!("nothing new starts there: {}\n", node.closed_reason().unwrap_or_default());
             }
             NodeState::Suspect => {
                 text += "it is not connected; what runs there goes on until its lease ends\n"

@@ -189,6 +189,14 @@ impl<'a> NodeView<'a> {
         self.node_record.drain_reason.as_deref()
     }
 
+    /// Why nothing new starts on the node: its drain reason, or a change of its CPUs.
+    #[must_use]
+    pub fn closed_reason(&self) -> Option<&'a str> {
+        let has_changed = self.live.is_some_and(|node| node.next_topology.is_some());
+        self.drain_reason()
+            .or(has_changed.then_some("its CPUs have changed: it resumes when its jobs have ended"))
+    }
+
     #[must_use]
     pub fn is_connected(&self) -> bool {
         self.live.is_some_and(|node| node.connection.is_some())

@@ -5,7 +5,7 @@ use crate::cluster::scheduling::free_nodes::{FreeNode, NodeTier};
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, NodeRegistration};
 use dc_model::cluster::NodeState;
 use dc_model::cluster::node::NodeIncarnation;
-use dc_model::{Attempt, SubtaskId, Tick};
+use dc_model::{Attempt, SubtaskId, Tick, Topology};
 use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone, Debug)]
@@ -38,6 +38,9 @@ pub(crate) struct LiveNode {
     pub blamed_by: BTreeMap<u32, Tick>,
     /// The node's cores; empty before its first registration.
     pub cores: NodeCorePool,
+    /// Other cores and the memory limit that a restarted dcd has reported. Running jobs have the old cores, so the node
+    /// drains first.
+    pub next_topology: Option<Box<(Topology, u64)>>,
     /// The node's entry in `Cluster::free_nodes`.
     pub free_node_key: Option<FreeNode>,
     pub tier: NodeTier,
@@ -67,6 +70,7 @@ impl LiveNode {
             notified_usability: (false, false),
             blamed_by: BTreeMap::new(),
             cores: NodeCorePool::default(),
+            next_topology: None,
             free_node_key: None,
             tier: NodeTier::default(),
             speed_permille: 1000,
@@ -77,6 +81,10 @@ impl LiveNode {
             subtasks_done: 0,
             speed_samples_ns: (0, 0),
         }
+    }
+
+    fn is_ready(&self, durable_seq: u64) -> bool {
+        self.has_listed_attempts() && self.up_seq <= durable_seq
     }
 
     pub fn has_listed_attempts(&self) -> bool {
@@ -109,10 +117,15 @@ impl LiveNode {
     }
 
     pub fn register(&mut self, now: Tick, registration: &NodeRegistration, lease_ns: u64) {
-        let booted_at =
-            if self.is_rebooted(registration) { now } else { now.saturating_sub(registration.uptime_ns) };
+        let is_rebooted = self.is_rebooted(registration);
+        let booted_at = if is_rebooted { now } else { now.saturating_sub(registration.uptime_ns) };
         self.incarnation = registration.incarnation;
-        self.cores.set_topology(&registration.topology, registration.memory_max_bytes);
+        let NodeRegistration { topology, memory_max_bytes, .. } = registration;
+        let must_drain = !is_rebooted && !self.jobs.is_empty() && !self.cores.has_same_cores(topology);
+        self.next_topology = must_drain.then(|| Box::new((topology.clone(), *memory_max_bytes)));
+        if !must_drain {
+            self.cores.set_topology(topology, *memory_max_bytes);
+        }
         self.cores.device_pool.set_devices(&registration.devices);
         if registration.speed_permille > 0 {
             self.speed_permille = registration.speed_permille;
@@ -131,17 +144,18 @@ impl LiveNode {
 impl Cluster {
     /// Whether new work may start on a node.
     pub(crate) fn is_node_usable(&self, id: NodeId) -> bool {
-        self.is_node_ready(id) && self.is_node_in_service(id)
+        let is_open = |node: &LiveNode| node.is_ready(self.durable_seq) && node.next_topology.is_none();
+        self.nodes.get(&id).is_some_and(is_open) && self.is_node_in_service(id)
     }
 
     /// Whether a job may start work on a node. Steps may also start on a draining node: their script would never end
     /// without them.
     pub(crate) fn is_node_usable_for(&self, job: JobId, id: NodeId) -> bool {
-        self.is_node_ready(id) && (self.is_node_in_service(id) || self.is_step(job))
+        self.is_node_usable(id) || self.is_node_ready(id) && self.is_step(job)
     }
 
     pub(crate) fn is_node_ready(&self, id: NodeId) -> bool {
-        self.nodes.get(&id).is_some_and(|node| node.has_listed_attempts() && node.up_seq <= self.durable_seq)
+        self.nodes.get(&id).is_some_and(|node| node.is_ready(self.durable_seq))
     }
 
     /// Whether a node is neither lost nor drained.
@@ -185,7 +199,8 @@ impl Cluster {
             NodeState::Lost
         } else if live.is_none_or(|node| node.connection.is_none()) {
             NodeState::Suspect
-        } else if node_record.drain_reason.is_none() {
+        } else if node_record.drain_reason.is_none() && live.is_some_and(|node| node.next_topology.is_none())
+        {
             NodeState::Up
         } else if live.is_some_and(|node| node.jobs.is_empty()) {
             NodeState::Drained

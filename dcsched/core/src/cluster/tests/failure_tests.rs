@@ -293,3 +293,27 @@ fn multi_node_array_releases_nodes_while_queue_is_closed() {
         (Some(JobEndState::Completed), 0)
     );
 }
+
+#[test]
+fn node_whose_cpus_change_keeps_its_jobs_and_drains_first() {
+    let mut world = TestCluster::new();
+    let node = world.add_node("a", 2);
+    let running = world.submit(1, &[1]);
+    world.step(ClusterEvent::NodeDisconnected { node });
+    world.register("a", 3, 2);
+    world.list_attempt(running, false);
+    let wide = world.submit(2, &[2]);
+    let small = world.submit(3, &[1]);
+    assert_eq!(
+        (world.node_state(node), world.nodes_of(small), world.has_stopped()),
+        ("draining", vec![], false)
+    );
+    world.end_attempt(running, 0, Outcome::Exited(0));
+    assert_eq!(world.cluster.job(running).unwrap().status(), Some(0));
+    world.step(ClusterEvent::Heartbeat { node, number: 1 });
+    world.sync();
+    assert_eq!(
+        (world.node_state(node), world.nodes_of(wide), world.nodes_of(small)),
+        ("up", vec![node], vec![node])
+    );
+}
