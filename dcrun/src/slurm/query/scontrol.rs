@@ -423,6 +423,9 @@ fn apply_job_change(
             {
                 continue;
             }
+            Ok(change) if change.requeue && job.detail.resource_request.is_interactive() => {
+                Err("Only batch jobs are accepted or processed".to_owned())
+            }
             Ok(change) if change.requeue && rows.iter().all(|row| row.state == PENDING) => {
                 Err("Job is pending execution".to_owned())
             }

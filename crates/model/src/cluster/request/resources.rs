@@ -102,6 +102,13 @@ impl ResourceRequest {
         self.shape.as_ref().is_some_and(|shape| shape.has_task_allocations)
     }
 
+    /// Whether the job is that of an salloc, or of an srun outside of a job. Batch scripts differ in that they are
+    /// always detached.
+    #[must_use]
+    pub fn is_interactive(&self) -> bool {
+        !self.detached && self.no_requeue && self.own_allocation.is_some()
+    }
+
     /// Clears the fields that a peer of version 6 cannot read.
     pub fn downgrade_to_version_6(&mut self) {
         (self.no_kill, self.array_task, self.shape, self.step_layout) = (false, None, None, None);

@@ -52,6 +52,11 @@ impl Cluster {
         if is_job_running && needs_waiting && !change.requeue {
             return Err(format!("job {id} runs already: dcctl requeue {id} stops and requeues it"));
         }
+        if change.requeue && self.job(id).is_some_and(|view| view.resource_request().is_interactive()) {
+            return Err(format!(
+                "job {id} belongs to an srun or salloc, which cannot run again: cancel it instead"
+            ));
+        }
         if !is_job_running && change.requeue {
             return Err(format!("job {id} waits already"));
         }

@@ -144,7 +144,7 @@ impl Cluster {
         if self.jobs.get(&id).is_none_or(|live| live.ended_at.is_some()) {
             return;
         }
-        self.needs_pass |= crate::cluster::jobs::interactive::is_interactive(&entry.resource_request);
+        self.needs_pass |= entry.resource_request.is_interactive();
         self.update_job_deadline(id, |live| {
             let had_subscriber = live.subscriber_count > 0;
             live.subscriber_count = count;

@@ -3,18 +3,12 @@
 
 use crate::cluster::{Cluster, JobId};
 use dc_model::SubtaskId;
-use dc_model::cluster::ResourceRequest;
-
-/// Whether a resource request is that of an interactive job. Batch scripts differ in that they are always detached.
-pub(crate) fn is_interactive(request: &ResourceRequest) -> bool {
-    !request.detached && request.no_requeue && request.own_allocation.is_some()
-}
 
 impl Cluster {
     /// Whether no client is connected to an interactive job. The job then gets no nodes and preempts nobody.
     pub(crate) fn is_client_absent(&self, id: JobId) -> bool {
         self.job(id)
-            .is_some_and(|view| is_interactive(view.resource_request()) && view.subscriber_count() == 0)
+            .is_some_and(|view| view.resource_request().is_interactive() && view.subscriber_count() == 0)
     }
 
     /// Whether an interactive job's client was connected and is gone. After a restart of the scheduler it may just be
@@ -52,6 +46,6 @@ impl Cluster {
         self.durable
             .jobs
             .get(&id)
-            .is_some_and(|entry| entry.resource_request.no_kill && is_interactive(&entry.resource_request))
+            .is_some_and(|entry| entry.resource_request.no_kill && entry.resource_request.is_interactive())
     }
 }
