@@ -58,6 +58,7 @@ impl HookCommand {
             program: &argv[0],
             argv: [&argv, &[]],
             env: [&env.collect::<Result<Vec<_>, _>>()?, &[]],
+            pid_variable: None,
             cwd: Some(c"/"),
             cgroup_join_files: &[],
             cpus: &CpuSet::new(),

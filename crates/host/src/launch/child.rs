@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicI32, AtomicU8, AtomicU32, AtomicU64, AtomicUsize};
 pub const CPU_MASK_WORDS: usize = dc_model::node::cpuset::CPUS_MAX as usize / 64;
 /// The number of words in a NUMA node mask: enough for 1024 nodes, as many as Linux can be built for.
 pub const NUMA_MASK_WORDS: usize = 16;
+pub const PID_DIGITS_MAX: usize = 10;
 const MPOL_PREFERRED: usize = 1;
 const FALLBACK_SHELL_PATH: &std::ffi::CStr = c"/bin/sh";
 /// Bytes of the kernel's signal set.
@@ -47,6 +48,8 @@ pub struct ChildParams {
     /// runs the program as a script.
     pub argv: *mut *const c_char,
     pub envp: *const *const c_char,
+    /// Room for [`PID_DIGITS_MAX`] bytes within one of the variables, or null.
+    pub pid_digits: *mut u8,
     /// The working directory; null keeps the parent's.
     pub cwd: *const c_char,
     pub groups: Vec<std::ffi::CString>,
@@ -144,7 +147,8 @@ impl ChildLaunchReport {
 
 /// The child's main function: never returns to the parent's code.
 pub extern "C" fn run(argument: *mut c_void) -> c_int {
-    // SAFETY: the parent's `ChildParams` stay in place until exec or exit; only the report is written.
+    // SAFETY: the parent's `ChildParams` stay in place until exec or exit; only the report and the digits of
+    // the process ID are written.
     unsafe {
         let params = &*argument.cast::<ChildParams>();
         if let Err((stage, errno)) = set_up_and_exec(params) {
@@ -246,6 +250,9 @@ unsafe fn set_up_and_exec(params: &ChildParams) -> Result<(), LaunchStageFailure
         let mask = (&raw const params.mask) as usize;
         let unmask = [libc::SIG_SETMASK as usize, mask, 0, KERNEL_SIGSET_BYTES];
         raw_syscall(libc::SYS_rt_sigprocmask, unmask).map_err(at(LaunchStage::Signals))?;
+        if !params.pid_digits.is_null() {
+            write_decimal(raw_syscall(libc::SYS_getpid, []).unwrap_or(0) as u32, params.pid_digits);
+        }
         let (program, envp) = (params.program as usize, params.envp as usize);
         let argv = params.argv.add(1);
         let mut result = raw_syscall(libc::SYS_execve, [program, argv as usize, envp]);
@@ -259,6 +266,16 @@ unsafe fn set_up_and_exec(params: &ChildParams) -> Result<(), LaunchStageFailure
             );
         }
         Err((LaunchStage::Exec, result.err().unwrap_or(Errno::UnknownErrno)))
+    }
+}
+
+/// # Safety
+/// `digits` must have room for [`PID_DIGITS_MAX`] bytes.
+unsafe fn write_decimal(mut number: u32, digits: *mut u8) {
+    for at in (0..=number.checked_ilog10().unwrap_or(0) as usize).rev() {
+        // SAFETY: a u32 has at most ten digits.
+        unsafe { digits.add(at).write(b'0' + (number % 10) as u8) };
+        number /= 10;
     }
 }
 

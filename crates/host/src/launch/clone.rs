@@ -6,7 +6,7 @@
 //! it.
 #![allow(unsafe_code)]
 
-use super::child::{self, ChildLaunchReport, ChildParams, NUMA_MASK_WORDS};
+use super::child::{self, ChildLaunchReport, ChildParams, NUMA_MASK_WORDS, PID_DIGITS_MAX};
 use super::raw::can_hold_child;
 use super::stack::ChildStack;
 use super::{LaunchedProcess, ProcessLaunchError, ProcessLaunchPlan};
@@ -103,6 +103,8 @@ struct LaunchContext {
     stack: ChildStack,
     argv: Vec<*const c_char>,
     envp: Vec<*const c_char>,
+    /// `NAME=` and zero bytes, over which the child writes its process ID.
+    pid_variable: Vec<u8>,
     /// Boxed, because the child has a pointer to it.
     params: Box<ChildParams>,
     /// The strings that the vectors point to, if their owner does not keep them.
@@ -120,6 +122,7 @@ impl LaunchContext {
             parent: 0,
             argv: std::ptr::null_mut(),
             envp: null(),
+            pid_digits: std::ptr::null_mut(),
             cwd: null(),
             groups: Vec::new(),
             cpus: Vec::new(),
@@ -135,8 +138,8 @@ impl LaunchContext {
             predecessor: None,
             report: ChildLaunchReport::default(),
         };
-        let (argv, envp, strings) = (Vec::new(), Vec::new(), Vec::new());
-        Ok(Self { stack: ChildStack::new()?, argv, envp, params: Box::new(params), strings })
+        let (argv, envp, pid_variable, strings) = Default::default();
+        Ok(Self { stack: ChildStack::new()?, argv, envp, pid_variable, params: Box::new(params), strings })
     }
 
     /// Fills in the child's parameters, which hold pointers into the plan's strings.
@@ -152,8 +155,15 @@ impl LaunchContext {
         self.argv.push(null());
         self.envp.clear();
         self.envp.extend(plan.env.iter().flat_map(|part| part.iter()).map(|var| var.as_ptr()));
-        self.envp.push(null());
         let params = &mut *self.params;
+        params.pid_digits = std::ptr::null_mut();
+        if let Some(name) = plan.pid_variable {
+            self.pid_variable = [name.as_bytes(), b"=", &[0; PID_DIGITS_MAX + 1]].concat();
+            let variable = self.pid_variable.as_mut_ptr();
+            params.pid_digits = variable.wrapping_add(name.len() + 1);
+            self.envp.push(variable.cast_const().cast());
+        }
+        self.envp.push(null());
         params.nodes = None;
         if let Some(node) = plan.numa {
             let nodes = params.nodes.insert([0; NUMA_MASK_WORDS]);

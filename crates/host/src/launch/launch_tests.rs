@@ -24,6 +24,7 @@ impl LaunchFixture {
             program,
             argv: [&self.argv, &[]],
             env: [&[], &[]],
+            pid_variable: None,
             cwd: None,
             cpus: &self.cpus,
             numa: None,

@@ -24,6 +24,8 @@ pub struct ProcessLaunchPlan<'a> {
     /// The arguments, argv\[0\] first.
     pub argv: [&'a [CString]; 2],
     pub env: [&'a [CString]; 2],
+    /// The name of a further variable, which gets the process's own ID.
+    pub pid_variable: Option<&'a str>,
     /// The working directory; `None`: the launcher's own.
     pub cwd: Option<&'a CStr>,
     /// The files by which the process enters its control groups.

@@ -245,6 +245,7 @@ impl Starter {
             program: program.as_ref().unwrap_or(&job.program),
             argv: [if program.is_some() { &[] } else { &job.argv }, &args],
             env: [job.env.shared_vars(), &own],
+            pid_variable: None,
             cwd: job.cwd.as_deref(),
             cgroup_join_files: entry.cgroup.as_ref().map_or(&[], |group| &group.join_files),
             cpus: if self.binds_cpus { &launch.cpus } else { &unbound },

@@ -173,6 +173,7 @@ impl Starter {
             program: c"/proc/self/exe",
             argv: [&argv, &[]],
             env: [job.env.shared_vars(), &own],
+            pid_variable: None,
             cwd: None,
             cgroup_join_files: group.as_ref().map_or(&[], |group| &group.join_files),
             cpus: all.as_ref().filter(|_| self.binds_cpus).map_or(&unbound, |all| &all.cpus),

@@ -74,6 +74,7 @@ impl Starter {
             argv: [argv, &[]],
             env: [&launcher_command::without_overridden(job.env.shared_vars(), env), env],
             // The server needs no directory; if the job's is missing, the ranks report that.
+            pid_variable: None,
             cwd: job.cwd.as_deref().filter(|_| pmi.is_none()),
             cgroup_join_files: &[],
             cpus: &CpuSet::new(),

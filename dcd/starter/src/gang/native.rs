@@ -81,6 +81,8 @@ pub struct NativeGang {
     /// `MPI_UNIVERSE_SIZE`: the job's cores.
     pub(super) universe_size: u32,
     pub(super) mpi_mode: NodeMpiHint,
+    /// Empty unless the ranks are the tasks of an srun step.
+    cpu_binding_vars: Vec<CString>,
     /// Set if the ranks must avoid some network interfaces of this host.
     pub(super) interfaces: Option<MpiInterfaces>,
     pub(super) worlds: BTreeMap<u32, MpiWorld>,
@@ -121,8 +123,11 @@ impl NativeGang {
         let mut server = PmiServer::new(name.clone(), here, programs.to_vec(), &gang.nodes);
         server.set_universe_size(universe_size);
         let node_count = gang.nodes.iter().max().map_or(1, |last| last + 1);
+        let cpus = ranks.iter().filter_map(|launches| Some(&launches.first()?.cpus));
+        let cpu_binding_vars = hello.options.mpi.is_step().then(|| compat_env::cpu_binding_vars(cpus));
         Self {
             name,
+            cpu_binding_vars: to_cstrings(cpu_binding_vars.unwrap_or_default()),
             attempt,
             node: node.unwrap_or(0),
             node_count,
@@ -291,14 +296,16 @@ impl Starter {
             .sets_compat_vars()
             .then(|| compat_env::gang_vars(native.node, slot as u32, &gang.spec.nodes));
         let compat = to_cstrings(compat.unwrap_or_default());
-        let own = [launcher_command::without_overridden(&own, &compat), compat, to_cstrings([list])].concat();
+        let further = [native.cpu_binding_vars.clone(), to_cstrings([list])].concat();
+        let own = [launcher_command::without_overridden(&own, &compat), compat, further].concat();
         let made = self.prepare_and_launch(lead_key, |launcher, plan| {
             let own = [launcher_command::without_overridden(plan.env[1], &own), own].concat();
             let others = launcher_command::without_overridden(plan.env[0], &own);
             let others =
                 if hint.is_step() { others } else { launcher_command::without_misleading_vars(&others) };
             let pmi = (hint != NodeMpiHint::StepWithoutPmi).then(|| socket.as_fd());
-            launcher.launch(&ProcessLaunchPlan { env: [&others, &own], pmi, ..*plan })
+            let pid_variable = hint.is_step().then_some("SLURM_TASK_PID");
+            launcher.launch(&ProcessLaunchPlan { env: [&others, &own], pid_variable, pmi, ..*plan })
         })?;
         if let Some(gang) = &mut self.gang {
             let copy =

@@ -219,6 +219,7 @@ impl Starter {
             program: &string(find_spawn_program(program, path.unwrap_or_default()).as_os_str().as_bytes())?,
             argv: [&[string(&program.name)?], &strings(&program.args)?],
             env: [&env, &[]],
+            pid_variable: None,
             cwd: directory.as_deref().or(job.cwd.as_deref()),
             cgroup_join_files: entry.cgroup.as_ref().map_or(&[], |group| &group.join_files),
             cpus: &place.cpus,

@@ -2,6 +2,7 @@
 //! with which an MPI library connects to a launcher are left out, so that it does not look for one.
 
 use super::env::NumericVar;
+use dc_model::CpuSet;
 use dc_model::wire::StarterPlacement;
 
 const WORLD_SIZE_VARS: [&str; 6] = [
@@ -28,6 +29,8 @@ const LOCAL_RANK_VARS: [&str; 5] = [
     "SLURM_LOCALID",
 ];
 const CPUS_PER_TASK_VAR: &str = "SLURM_CPUS_PER_TASK";
+/// The longest list of CPU masks. Linux refuses a variable of twice this length.
+const CPU_MASK_LIST_BYTES_MAX: usize = 64 << 10;
 
 /// The variables of other launchers (Slurm, Open MPI, PMI, Flux) that are the same for all ranks of a job on one node.
 pub(crate) fn shared_vars(ranks: u32, place: &StarterPlacement) -> Vec<NumericVar> {
@@ -64,6 +67,16 @@ pub(crate) fn gang_vars(node: u32, local: u32, nodes: &[u32]) -> Vec<String> {
         .map(|(name, value)| format!("{name}={value}"))
         .chain(tasks_per_node_vars(counts.iter().copied()))
         .collect()
+}
+
+/// Slurm's variables about the binding of a step's tasks on one node. The CPUs of an unbound task are empty.
+pub(crate) fn cpu_binding_vars<'a>(cpus_by_task: impl Iterator<Item = &'a CpuSet>) -> Vec<String> {
+    let masks: Vec<_> = cpus_by_task.filter(|cpus| !cpus.is_empty()).map(CpuSet::to_mask).collect();
+    let list = masks.join(",").to_uppercase().replace('X', "x");
+    let kind = if masks.is_empty() { "none" } else { "mask_cpu:" };
+    let list = (list.len() <= CPU_MASK_LIST_BYTES_MAX).then_some(("LIST", &list[..]));
+    let vars = [("VERBOSE", "quiet"), ("TYPE", kind)].into_iter().chain(list);
+    vars.map(|(name, value)| format!("SLURM_CPU_BIND_{name}={value}")).collect()
 }
 
 /// Whether the variable holds the total or the node-local rank count.

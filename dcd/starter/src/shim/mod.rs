@@ -201,6 +201,7 @@ fn launch_kernel(
         program: &program,
         argv: [&argv, &[]],
         env: [&inherited, &own],
+        pid_variable: None,
         cwd: cwd.as_deref(),
         cgroup_join_files: &strings(&spec.groups)?,
         cpus: &spec.cpus,

@@ -152,6 +152,7 @@ pub fn run_merge_command(
             program: &program,
             argv: [&argv, &[]],
             env: [&env, &[]],
+            pid_variable: None,
             cwd: cwd.first().map(CString::as_c_str),
             cpus: &CpuSet::new(),
             numa: None,
