@@ -166,6 +166,7 @@ pub struct SlurmResourceOptions {
     pub spreads: bool,
     /// `--gres-flags=enforce-binding`.
     pub enforces_binding: bool,
+    pub oom_kill_step: Option<bool>,
     pub tres_per_task: Option<String>,
     /// What `--tres-per-task` names besides CPUs and GPUs.
     pub gres_per_task: dc_model::GresCounts,

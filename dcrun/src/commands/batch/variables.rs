@@ -50,6 +50,7 @@ pub fn slurm_request_variables(options: &BatchOptions, name: &str) -> Vec<(&'sta
         ("SLURM_JOB_DEPENDENCY", options.dependency.clone()),
         ("SLURM_JOB_LICENSES", options.policy.licenses.clone()),
         (dc_model::slurm::JOB_GRES_VARIABLE, options.gres.clone()),
+        ("SLURM_OOM_KILL_STEP", options.slurm_only.oom_kill_step.map(|kills| u8::from(kills).to_string())),
         ("SLURM_TRES_PER_TASK", options.slurm_only.tres_per_task.clone()),
     ];
     variables.extend(given.into_iter().filter_map(|(name, value)| Some((name, value?))));

@@ -10,12 +10,18 @@ use dc_model::node::gres::{GPU_KIND, split_gres_name};
 pub fn apply_resource_options(matches: &ArgMatches, options: &mut BatchOptions) -> Result<(), String> {
     let value = |name: &str| matches.get_one::<String>(name).filter(|it| !it.is_empty()).cloned();
     let flags = value("gres-flags").unwrap_or_default();
+    let oom_kill_step = matches.get_one::<String>("oom-kill-step").map(|given| match &given[..] {
+        "" | "1" => Ok(true),
+        "0" => Ok(false),
+        _ => Err(format!("--oom-kill-step={}: wanted 0 or 1", given.escape_debug())),
+    });
     options.slurm_only = SlurmResourceOptions {
         mincpus: value("mincpus"),
         uses_min_nodes: matches.contains_id("use-min-nodes"),
         overcommits: matches.contains_id("overcommit"),
         spreads: matches.contains_id("spread-job"),
         enforces_binding: flags.split(',').any(|flag| flag.eq_ignore_ascii_case("enforce-binding")),
+        oom_kill_step: oom_kill_step.transpose()?,
         tres_per_task: value("tres-per-task"),
         gres_per_task: GresCounts::NONE,
     };

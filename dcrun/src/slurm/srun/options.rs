@@ -99,7 +99,7 @@ const UNSUPPORTED_OPTIONS: [&str; 9] = [
 
 /// The environment variables that set the value of an srun option, each with that option. Those for the job's tasks and
 /// nodes are read in `job.rs`.
-const OPTION_VARIABLES: [(&str, &str); 13] = [
+const OPTION_VARIABLES: [(&str, &str); 14] = [
     ("SLURM_CPU_BIND", "cpu-bind"),
     ("SLURM_DISTRIBUTION", "distribution"),
     ("SLURM_EXPORT_ENV", "export"),
@@ -108,6 +108,7 @@ const OPTION_VARIABLES: [(&str, &str); 13] = [
     ("SLURM_KILL_BAD_EXIT", "kill-on-bad-exit"),
     ("SLURM_MPI_TYPE", "mpi"),
     ("SLURM_NTASKS_PER_GPU", "ntasks-per-gpu"),
+    ("SLURM_OOM_KILL_STEP", "oom-kill-step"),
     ("SLURM_OPEN_MODE", "open-mode"),
     ("SLURM_THREADS_PER_CORE", "threads-per-core"),
     ("SLURM_WAIT", "wait"),

@@ -127,6 +127,7 @@ pub fn build_step_job(
         } else {
             TaskFailurePolicy::Continue
         },
+        oom_kill_step: cli.options.slurm_only.oom_kill_step == Some(true),
         wait_ns: cli.wait.filter(|seconds| *seconds > 0).map(|seconds| u64::from(seconds) * SECOND_NS),
         immediate_ns: cli.immediate.map(|seconds| u64::from(seconds.max(1)) * SECOND_NS),
         is_quiet: cli.quiet,

@@ -24,6 +24,8 @@ pub struct SrunStepOptions {
     /// The value of `SLURM_JOB_ID`.
     pub job_id: u64,
     pub on_failure: TaskFailurePolicy,
+    /// `--oom-kill-step`: the other tasks are killed when one has lacked memory.
+    pub oom_kill_step: bool,
     /// `--wait`: the other tasks are killed this long after the first has ended.
     pub wait_ns: Option<u64>,
     /// `--immediate`: how long the step may wait for cores.
@@ -83,16 +85,20 @@ fn task_failure_text(outcome: Outcome) -> String {
 impl Reporter {
     /// Applies a starter's report to the step. Returns true if the report needs no further handling.
     pub(super) fn apply_step_report(&mut self, node: u32, report: &FromStarter) -> bool {
-        let Some(&SrunStepOptions { on_failure, job_id, .. }) = self.run_options.step.as_ref() else {
+        let Some(&SrunStepOptions { on_failure, oom_kill_step, job_id, .. }) = self.run_options.step.as_ref()
+        else {
             return false;
         };
         match *report {
-            FromStarter::Ended { subtask, outcome, stopped, .. } => {
+            FromStarter::Ended { subtask, outcome, stopped, oom_seen, .. } => {
                 let is_mpi = self.step.has_mpi_failed || !self.record.options.failure.keep_going;
                 let is_victim = stopped
                     && is_mpi
                     && self.step.task_outcomes.values().flatten().any(|it| !it.is_success());
                 self.on_task_ended(subtask.0, node, outcome, is_victim);
+                if oom_kill_step && (outcome == Outcome::OutOfMemory || oom_seen) {
+                    self.step.stop_signal = Some(SIGKILL);
+                }
                 if !outcome.is_success() && on_failure == TaskFailurePolicy::Terminate {
                     self.step.stop_signal.get_or_insert(SIGTERM);
                 }

@@ -113,9 +113,15 @@ impl crate::job::DurableJobState {
         stop_reason: Option<StopReason>,
         status: u8,
     ) -> JobEndState {
+        let has_lacked_memory =
+            || self.subtasks.iter().any(|it| it.last_outcome == Some(dc_model::Outcome::OutOfMemory));
         match stop_reason {
             _ if status == exit::OK => JobEndState::Completed,
             Some(StopReason::TimeLimit) => JobEndState::Timeout,
+            // srun has stopped the other tasks for that one.
+            Some(StopReason::Signal(_)) if spec.options.is_step && has_lacked_memory() => {
+                JobEndState::OutOfMemory
+            }
             Some(StopReason::Signal(_)) if status == exit::CANCELLED => JobEndState::Cancelled,
             Some(StopReason::SubtaskFailed) | None => {
                 let outcomes = self.subtasks.iter().filter_map(|entry| entry.last_outcome);

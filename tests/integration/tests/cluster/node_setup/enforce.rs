@@ -99,6 +99,12 @@ fn script_and_its_steps_share_one_memory_limit() {
         ("", format!("bash hold 50M srun {TAKE_40M}"), 253),
         ("", "bash hold 25M srun bash hold 65M true; true".to_owned(), 253),
         ("", format!("srun --mem 20M {TAKE_40M}"), 253),
+        (
+            "",
+            "srun -n2 -O --oom-kill-step sh -c '[ $SLURM_PROCID = 0 ] && exec sleep 900; bash hold 90M true'"
+                .to_owned(),
+            253,
+        ),
         ("-a 7", format!("bash hold 50M dcrun --restarts 0 {TAKE_40M}"), 253),
         ("-a 7 -n 2", format!("bash hold 50M srun -n 1 {TAKE_40M}"), 253),
         ("-a 7", "bash hold 25M srun bash hold 65M true; true".to_owned(), 253),
