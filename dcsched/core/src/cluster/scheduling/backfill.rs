@@ -237,6 +237,7 @@ impl Cluster {
     ) -> Vec<BackfillCandidate<'a>> {
         let (BackfillRequest { request, whole, per_rank, shape }, order) =
             (backfill_request, &self.queue_index);
+        let is_eligible = self.node_eligibility(id, request);
         let could = |(node, LiveNode { cores: pool, .. }): &(&NodeId, &LiveNode)| {
             pool.core_count() >= whole.cores_per_node.max(1)
                 && match shape {
@@ -245,7 +246,7 @@ impl Cluster {
                     None => per_rank.fit_count(&capacity_of(pool)) > 0,
                 }
                 && self.is_node_usable(**node)
-                && self.is_node_eligible(id, request, **node)
+                && is_eligible(**node)
         };
         let nodes: Vec<_> = self.nodes.iter().filter(could).collect();
         if nodes.len() < whole.nodes_min {
@@ -262,7 +263,9 @@ impl Cluster {
                 .iter()
                 .filter_map(|it| Some((it.end, Some(&it.nodes.get(&node)?.reserved_amount))));
             let was_reserved = before.is_some_and(|it| it.nodes.contains_key(&node));
-            BackfillCandidate::new(self, (node, live), was_reserved, running.chain(reserved).collect())
+            let mut busy = Vec::with_capacity(running.len() + order.backfill_reservations.len());
+            busy.extend(running.chain(reserved));
+            BackfillCandidate::new(self, (node, live), was_reserved, busy)
         };
         nodes.into_iter().map(candidate).collect()
     }

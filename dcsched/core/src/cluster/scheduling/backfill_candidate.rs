@@ -101,8 +101,9 @@ impl<'a> BackfillCandidate<'a> {
     pub fn useful_offer_at(&self, demand: &ShapeDemand, at: Tick) -> Option<NodeOffer> {
         let mut last = self.last_offer.borrow_mut();
         if !last.0.contains(&at) {
-            let from = self.ends().filter(|end| *end <= at).max().unwrap_or(0);
-            let until = self.ends().filter(|end| *end > at).min().unwrap_or(Tick::MAX);
+            let (from, until) = self.ends().fold((0, Tick::MAX), |(from, until), end| {
+                if end <= at { (end.max(from), until) } else { (from, end.min(until)) }
+            });
             *last = (from..until, self.compute_offer(demand, at).map(Box::new));
         }
         last.1.as_deref().cloned()

@@ -87,6 +87,14 @@ impl FreeNodes {
         self.groups.range((tier, Reverse(u32::MAX))..=(tier, Reverse(cores))).map(|(_, group)| group)
     }
 
+    /// The number of nodes with at least so many free cores, and the sum of their free cores.
+    pub fn count_with(&self, cores: u32) -> (usize, u64) {
+        let large = self.groups.iter().filter(|((_, free), _)| free.0 >= cores);
+        large.fold((0, 0), |(nodes, sum), ((_, free), group)| {
+            (nodes + group.len(), sum + u64::from(free.0) * group.len() as u64)
+        })
+    }
+
     /// The nodes of a tier with at least so many free cores, those with the fewest first.
     pub fn tightest_first(&self, tier: NodeTier, cores: u32) -> impl Iterator<Item = NodeId> {
         self.groups_with(tier, cores).rev().flatten().map(|it| it.node)

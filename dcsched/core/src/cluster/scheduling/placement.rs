@@ -25,33 +25,41 @@ pub(crate) enum PlacementResult {
 }
 
 impl Cluster {
-    /// Whether the job's or allocation's constraints allow this node, and the node can run it. An allocation
-    /// holds each node only once.
     pub(crate) fn is_node_eligible(&self, id: JobId, request: &NodeRequest, node: NodeId) -> bool {
-        let Some(node_record) = self.durable.nodes.get(&node) else { return false };
-        let holds = |id: &JobId| {
-            self.durable
-                .allocations
-                .get(id)
-                .is_some_and(|allocation| allocation.cpus_by_node.contains_key(&node))
-        };
-        let is_open =
-            if self.is_inside_allocation(id) { self.is_allowed_by_lanes(id, node) } else { !holds(&id) };
-        if !is_open {
-            return false;
+        self.node_eligibility(id, request)(node)
+    }
+
+    /// Returns a test of whether the job's or allocation's constraints allow a node, and the node can run it. An
+    /// allocation holds each node only once. The job is looked up once for all nodes.
+    pub(crate) fn node_eligibility(&self, id: JobId, request: &NodeRequest) -> impl Fn(NodeId) -> bool {
+        let is_inside = self.is_inside_allocation(id);
+        let held = self.durable.allocations.get(&id).map(|allocation| &allocation.cpus_by_node);
+        let was_refused = self.jobs.get(&id).is_some_and(|live| !live.faults().refused_by.is_empty());
+        let has_gres = self.gres_request(id).is_some();
+        move |node| {
+            let is_open = match is_inside {
+                true => self.is_allowed_by_lanes(id, node),
+                false => held.is_none_or(|held| !held.contains_key(&node)),
+            };
+            is_open
+                && self
+                    .durable
+                    .nodes
+                    .get(&node)
+                    .is_some_and(|node_record| request.allows_node(&node_record.name))
+                && self.is_node_in_job_queue(id, node)
+                && !(was_refused && self.has_node_refused(node, id))
+                && self.does_node_outlast_job(node, id)
+                && (!has_gres || self.has_requested_gres(id, node))
+                && self.meets_constraint(id, node)
         }
-        request.allows_node(&node_record.name)
-            && self.is_node_in_job_queue(id, node)
-            && !self.has_node_refused(node, id)
-            && self.does_node_outlast_job(node, id)
-            && self.has_requested_gres(id, node)
-            && self.meets_constraint(id, node)
     }
 
     pub(crate) fn can_use_node(&self, id: JobId, request: &NodeRequest, node: NodeId) -> bool {
-        if !self.is_node_eligible(id, request, node) || self.is_inside_allocation(id) {
+        let is_eligible = self.is_node_eligible(id, request, node);
+        if !is_eligible || self.is_inside_allocation(id) {
             // Inside its allocation neither exclusivity nor reservations matter.
-            return self.is_node_eligible(id, request, node);
+            return is_eligible;
         }
         let is_shared = !request.exclusive
             || self.nodes.get(&node).is_some_and(|node| node.jobs.iter().all(|other| *other == id));

@@ -6,7 +6,9 @@ use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Predictions and time limits change without notice, so each update also reads this many jobs again, in turn.
-const RENEWED_JOBS_MAX: usize = 256;
+const RENEWED_JOBS_MAX: usize = 64;
+/// With at most this many running jobs, each update reads all of them.
+const ALWAYS_RENEWED_JOBS_MAX: usize = 256;
 
 #[derive(Debug)]
 pub(crate) struct ExpectedRelease {
@@ -42,7 +44,9 @@ impl ExpectedReleases {
     pub fn update(&mut self, cluster: &Cluster) {
         let (running, now) = (&cluster.queue_index.jobs_with_cores, cluster.queue_index.now);
         let (mut changed, mut releases) = (std::mem::take(&mut self.changed), Vec::new());
-        if std::mem::replace(&mut self.renewed_at, now) != now || running.len() <= RENEWED_JOBS_MAX {
+        if running.len() <= ALWAYS_RENEWED_JOBS_MAX {
+            changed.extend(running);
+        } else if std::mem::replace(&mut self.renewed_at, now) != now {
             let mut in_turn = running.range(self.next_renewed..).chain(running.range(..self.next_renewed));
             changed.extend(in_turn.by_ref().take(RENEWED_JOBS_MAX));
             self.next_renewed = in_turn.next().copied().unwrap_or(0);

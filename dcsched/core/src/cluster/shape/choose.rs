@@ -74,9 +74,9 @@ pub(crate) fn choose_shape(
         return None;
     }
     // Each node needs a task, and one of the GPUs in total.
-    let nodes_max = [request.nodes_max, request.tasks, request.gpu_total()].map(or_unlimited);
+    let nodes_max = [request.nodes_max, request.tasks, demand.gpu_total].map(or_unlimited);
     let nodes_max = (nodes_max.into_iter().min().unwrap_or(0) as usize).min(candidates.len());
-    let wanted = [request.tasks.into(), request.gpu_total().into()];
+    let wanted = [request.tasks.into(), demand.gpu_total.into()];
     let mut tiers: Vec<_> = candidates.iter().map(|it| it.offer.tier).collect();
     tiers.sort_unstable();
     tiers.dedup();
@@ -179,21 +179,21 @@ fn divide(demand: &ShapeDemand, nodes: &[Candidate<'_>]) -> Option<Vec<NodeShape
     let request = &demand.request;
     let gpu_bounds: Vec<_> = nodes.iter().map(|it| (it.capacity.gpus.min(1), it.capacity.gpus)).collect();
     // GPUs in total go where tasks have room, and tasks follow them, so that each task has its part of them.
-    let gpus_per_task = request.gpu_total().div_ceil(request.tasks.max(1));
+    let gpus_per_task = demand.gpu_total.div_ceil(request.tasks.max(1));
     let for_tasks = |((least, most), it): (&(u32, u32), &Candidate<'_>)| {
         (*least, it.capacity.tasks.saturating_mul(gpus_per_task).min(*most))
     };
-    let gpus = spread_within(gpu_bounds.iter().zip(nodes).map(for_tasks), &gpu_bounds, request.gpu_total());
+    let gpus = spread_within(gpu_bounds.iter().zip(nodes).map(for_tasks), &gpu_bounds, demand.gpu_total);
     let bounds = |it: &Candidate<'_>| (it.offer.required_tasks.unwrap_or(0).max(1), it.capacity.tasks);
     let bounds: Vec<_> = nodes.iter().map(bounds).collect();
     let tasks = match request.tasks {
-        _ if request.tasks_per_gpu > 0 && request.gpu_total() > 0 => {
+        _ if request.tasks_per_gpu > 0 && demand.gpu_total > 0 => {
             gpus.iter().map(|gpus| gpus * request.tasks_per_gpu).collect()
         }
         0 => bounds.iter().map(|it| it.1).collect(),
-        tasks if request.gpu_total() > 0 => {
+        tasks if demand.gpu_total > 0 => {
             let part =
-                |gpus: &u32| (u64::from(tasks) * u64::from(*gpus) / u64::from(request.gpu_total())) as u32;
+                |gpus: &u32| (u64::from(tasks) * u64::from(*gpus) / u64::from(demand.gpu_total)) as u32;
             let by_gpus = bounds.iter().zip(&gpus).map(|(it, gpus)| (part(gpus).min(it.1).max(it.0), it.1));
             spread_within(by_gpus, &bounds, tasks)
         }

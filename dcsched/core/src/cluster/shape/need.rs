@@ -23,6 +23,10 @@ pub(crate) struct ShapeDemand {
     rules: ShapeRules,
     /// One of the GPUs in total.
     pub one_gpu: GresCounts,
+    /// The request's GPUs as numbers, since each offered node needs them: for a node, for a task, and in total.
+    gpus_per_node: u32,
+    gpus_per_task: u32,
+    pub gpu_total: u32,
 }
 
 /// What a job could have of one node.
@@ -53,15 +57,25 @@ pub(crate) struct NodeCapacity {
 
 impl ShapeDemand {
     pub fn new(mut request: ShapeRequest, rules: ShapeRules) -> Self {
-        let has_gpus = [&request.gres_per_node, &request.gres_per_task, &request.gpus]
-            .iter()
-            .any(|it| it.get(GPU_KIND).is_some());
-        let is_usable = has_gpus || !matches!(rules.memory_default, MemoryRequest::PerGpu(_));
+        let gpus = [&request.gres_per_node, &request.gres_per_task, &request.gpus].map(|it| it.get(GPU_KIND));
+        let is_usable = gpus != [None; 3] || !matches!(rules.memory_default, MemoryRequest::PerGpu(_));
         if request.memory == MemoryRequest::Default && is_usable {
             request.memory = rules.memory_default;
         }
         request.nodes_min = request.nodes_min.max(1);
-        Self { one_gpu: request.gpus.map_counts(|_| 1), request, rules }
+        let [gpus_per_node, gpus_per_task, gpu_total] = gpus.map(Option::unwrap_or_default);
+        Self {
+            one_gpu: request.gpus.map_counts(|_| 1),
+            request,
+            rules,
+            gpus_per_node,
+            gpus_per_task,
+            gpu_total,
+        }
+    }
+
+    pub fn without_memory_max(&self) -> Self {
+        Self { rules: ShapeRules { memory_max: MemoryRequest::Default, ..self.rules }, ..self.clone() }
     }
 
     /// An offer of a whole idle node.
@@ -111,10 +125,7 @@ impl ShapeDemand {
 
     /// All GPUs of a node that has these tasks, and these GPUs of the total.
     pub fn gpu_count(&self, tasks: u32, gpus: u32) -> u64 {
-        let count = |asked: &GresCounts| u64::from(asked.get(GPU_KIND).unwrap_or(0));
-        count(&self.request.gres_per_node)
-            + count(&self.request.gres_per_task) * u64::from(tasks)
-            + u64::from(gpus)
+        u64::from(self.gpus_per_node) + u64::from(self.gpus_per_task) * u64::from(tasks) + u64::from(gpus)
     }
 
     /// The cores, and the memory in bytes, that these tasks and GPUs of the total need on a node. The memory is 0 if
@@ -187,8 +198,8 @@ impl ShapeDemand {
         if nodes == 0 || lacks_memory || request.is_exclusive && offer.cores < offer.all_cores {
             return None;
         }
-        let gpus = gpus.min(request.gpu_total());
-        if request.tasks_per_gpu > 0 && request.gpu_total() > 0 {
+        let gpus = gpus.min(self.gpu_total);
+        if request.tasks_per_gpu > 0 && self.gpu_total > 0 {
             let tasks = |gpus: u32| gpus.saturating_mul(request.tasks_per_gpu);
             let most = gpus.min(or_unlimited(request.tasks_per_node) / request.tasks_per_gpu);
             let gpus = largest(1, most, |gpus| self.fits(offer, tasks(gpus), gpus))?;
@@ -199,7 +210,7 @@ impl ShapeDemand {
             None if request.tasks == 0 => (request.tasks_per_node.max(1), request.tasks_per_node.max(1)),
             None => (1, request.tasks.min(or_unlimited(request.tasks_per_node))),
         };
-        let least_gpus = request.gpu_total().min(1);
+        let least_gpus = self.gpu_total.min(1);
         // More GPUs may bring more bound cores, or a higher maximum of memory, so fewer need not fit.
         let gpus = (least_gpus..=gpus).rev().find(|gpus| self.fits(offer, least, *gpus))?;
         let most = most.min(by_devices);

@@ -22,6 +22,13 @@ impl ShapeDemand {
         if request.counts_threads { 1 } else { request.cpus_per_task.max(request.cpus_per_node_min).max(1) }
     }
 
+    /// A lower bound of the cores on all nodes.
+    fn cores_min(&self) -> u64 {
+        let tasks =
+            if self.request.overcommits || self.request.counts_threads { 0 } else { self.request.tasks };
+        u64::from(tasks) * u64::from(self.request.cpus_per_task.max(1))
+    }
+
     /// False only if the job has no use for so many cores and bytes of a node.
     pub(crate) fn may_fit(&self, cores: u32, mem_bytes: u64, pool: &NodeCorePool) -> bool {
         let request = &self.request;
@@ -146,6 +153,15 @@ impl Cluster {
         if eligibility.is_some_and(|it| !it.can_start_now) {
             return None;
         }
+        // On a busy cluster most jobs fail already by the numbers of free cores.
+        let whole_node = eligibility
+            .filter(|_| asked.is_exclusive)
+            .map(|it| self.queue_size(it.queue).smallest_node_cores);
+        let cores_per_node = demand.cores_per_node_min().max(whole_node.unwrap_or(0));
+        let (free_nodes, free_cores) = self.free_nodes.count_with(cores_per_node);
+        if free_nodes < asked.nodes_min as usize || free_cores < demand.cores_min() {
+            return None;
+        }
         let limits = eligibility
             .map_or(ShapeLimits::NONE, |it| ShapeLimits { cores: it.cores_left, gpus: it.gpus_left });
         let mut offer = |node: NodeId| {
@@ -155,7 +171,7 @@ impl Cluster {
         let named = !request.only.is_empty() || !asked.required_nodes.is_empty();
         // Most jobs need only the first few nodes that suit them.
         let tasks_per_node = asked.tasks.div_ceil(asked.nodes_min);
-        let gpus_per_node = asked.gpu_total().div_ceil(asked.nodes_min);
+        let gpus_per_node = demand.gpu_total.div_ceil(asked.nodes_min);
         let is_ample = |offer: &NodeOffer| {
             demand
                 .capacity(offer)
@@ -172,7 +188,7 @@ impl Cluster {
         let mut offers = Vec::new();
         for tier in self.free_nodes.tiers() {
             let mut ample = 0;
-            for node in self.free_nodes.tightest_first(tier, demand.cores_per_node_min()) {
+            for node in self.free_nodes.tightest_first(tier, cores_per_node) {
                 let is_named = || request.allows_node(self.node_name(node));
                 let Some(offer) = (request.only.is_empty() || is_named()).then(|| offer(node)).flatten()
                 else {
