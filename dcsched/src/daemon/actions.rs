@@ -84,6 +84,7 @@ impl Daemon {
                             .launch_marks
                             .insert(described.record.uuid, self.journal.last_appended_record());
                     }
+                    self.limit_to_memory_max(job, node, &mut launch);
                     self.add_script_variables(job, node, &described.record, &mut launch);
                     self.send_rerun_notice(node, job, subtask, attempt);
                     self.prepare_restart_after_preemption(node, job, (subtask, attempt), true);
@@ -108,6 +109,10 @@ impl Daemon {
                     &nodes,
                     before,
                 );
+                gang.ranks
+                    .iter_mut()
+                    .flatten()
+                    .for_each(|launch| self.limit_to_memory_max(job, node, launch));
                 self.add_step_variables(job, node, &nodes, &described.record, &mut gang);
                 if described.record.options.is_step {
                     // A restarted scheduler treats a step as unstarted if its launch is not in the journal.
@@ -292,6 +297,19 @@ impl Daemon {
                 self.warnings.on_ended(job, Some(*subtask));
             }
             _ => {}
+        }
+    }
+
+    /// Gives a rank that has no request for memory the limit of its queue. Inside a script, that of the script holds.
+    fn limit_to_memory_max(&self, job: JobId, node: NodeId, launch: &mut dc_model::wire::AttemptLaunch) {
+        let is_inside =
+            || self.core.job(job).is_some_and(|view| view.resource_request().allocation.is_some());
+        let gpus = dc_model::node::gres::gpu_indices(&launch.resources.devices).len() as u64;
+        if launch.resources.mem_bytes == 0
+            && let Some(bytes) = self.core.queue_memory_max(job, node, launch.cores.max(1), gpus)
+            && !is_inside()
+        {
+            launch.resources.mem_bytes = bytes;
         }
     }
 

@@ -402,3 +402,33 @@ fn reused_reservations_ask_for_one_further_pass() {
     site.run_until(SECOND_NS);
     assert!(site.core.next_deadline() > Some(2 * SECOND_NS));
 }
+
+#[test]
+fn each_task_of_an_array_holds_and_frees_its_memory() {
+    for memory in [MemoryRequest::Default, MemoryRequest::PerNode(4 * GIB)] {
+        let mut site = site_of(&[[4, 16, 0]], rules(|_| ()));
+        // The fifth task runs alone, from 10 s to 20 s.
+        let task = ShapeRequest { memory, ..tasks(1) };
+        site.submit_shape(ResourceRequest::default(), task, Some(5), 10 * SECOND_NS).unwrap();
+        let scripts = [12, 16].map(|gib| {
+            let shape = ShapeRequest { memory: MemoryRequest::PerNode(gib * GIB), ..tasks(1) };
+            site.submit_shape(script_request(1, 1, Some(2 * SECOND_NS)), shape, None, SECOND_NS).unwrap()
+        });
+        site.run_until(100 * SECOND_NS);
+        let start = |job| {
+            site.observations.iter().find(|it| matches!(it.1, SiteObservation::Launched(id, _) if id == job))
+        };
+        assert_eq!(scripts.map(|job| start(job).unwrap().0 / SECOND_NS), [10, 20], "{memory:?}");
+    }
+}
+
+#[test]
+fn tasks_of_an_array_get_the_cores_that_their_node_needs_for_their_threads() {
+    let mut site = site_of(&[[2, 16, 0]], rules(|policy| policy.counts_threads = true));
+    let mut threaded = node_topology(4, 16 * GIB);
+    (4..).zip(&mut threaded.cores).for_each(|(sibling, core)| core.cpus.insert(sibling));
+    site.add_node("n2", threaded, &[]);
+    let shape = ShapeRequest { cpus_per_task: 6, counts_threads: true, ..tasks(1) };
+    site.submit_shape(ResourceRequest::default(), shape, Some(1), 10 * SECOND_NS).unwrap();
+    assert_eq!(site.core.queue_rows()[0].cores, 3);
+}

@@ -122,6 +122,13 @@ impl Daemon {
             ]);
         }
         variables.retain(|(name, text)| !text.is_empty() && job_env_value(record, name).is_none());
+        // A queue's maximum for each CPU may have given the job more CPUs for the same memory.
+        if let Some((MemoryRequest::PerCpu(asked), first)) = shape.map(|it| it.memory).zip(nodes.first())
+            && let Some(each) =
+                first.mem_bytes.checked_div(first.cpus.into()).filter(|each| (1..asked).contains(each))
+        {
+            variables.push(("SLURM_MEM_PER_CPU", (each >> 20).to_string()));
+        }
         variables
     }
 

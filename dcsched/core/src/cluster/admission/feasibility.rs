@@ -48,7 +48,7 @@ impl Cluster {
             && matches!(default, MemoryRequest::PerCpu(1..) | MemoryRequest::PerNode(1..))
         {
             return Err(
-                "its tasks have no memory limit, and that queue has a memory_default: submit it there"
+                "its tasks have no request for memory, and that queue has a memory_default: submit it there"
                     .to_owned(),
             );
         }
@@ -75,19 +75,11 @@ impl Cluster {
     /// Refuses a job with a subtask that asks for more memory than its queue allows.
     fn check_subtask_memory(&self, spec: &JobSpec, queue: usize) -> Result<(), String> {
         let gpus = spec.options.resources.get(dc_model::node::gres::GPU_KIND).unwrap_or(1);
-        let allowed = |cores: u32| match self.queue_index.policy.queues[queue].shape_rules.memory_max {
-            MemoryRequest::PerNode(bytes) => bytes,
-            MemoryRequest::PerCpu(bytes) => {
-                let sizes = self
-                    .queue_size(queue)
-                    .distinct_sizes
-                    .keys()
-                    .filter(|_| self.queue_index.policy.counts_threads);
-                let threads = sizes.map(|size| size.threads_per_core).max().unwrap_or(1);
-                bytes.saturating_mul(u64::from(cores) * u64::from(threads))
-            }
-            MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus.into()),
-            MemoryRequest::Default | MemoryRequest::All => u64::MAX,
+        let (policy, sizes) = (&self.queue_index.policy, &self.queue_size(queue).distinct_sizes);
+        let threads = sizes.keys().filter(|_| policy.counts_threads).map(|size| size.threads_per_core).max();
+        let allowed = |cores: u32| {
+            let cpus = u64::from(cores) * u64::from(threads.unwrap_or(1));
+            policy.queues[queue].shape_rules.memory_max_bytes(cpus, gpus.into()).unwrap_or(u64::MAX)
         };
         match spec.needs.iter().find(|need| need.mem_bytes > 0 && need.mem_bytes > allowed(need.cores)) {
             Some(need) => Err(format!(

@@ -1,5 +1,6 @@
 //! What a running script or task of an array holds on each of its nodes.
 
+use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::{Cluster, JobId, NodeId};
 use dc_model::GresDevice;
 use dc_model::cluster::{HoldingShare, MemoryRequest, NodeHolding, ShapeRequest};
@@ -23,6 +24,14 @@ pub struct ScriptNode {
 impl Cluster {
     pub(crate) fn shape_of(&self, id: JobId) -> Option<&ShapeRequest> {
         self.durable.jobs.get(&id)?.resource_request.shape.as_deref()
+    }
+
+    /// Whether a job is an array of scripts whose tasks need no allocations of their own.
+    pub(crate) fn is_array_of_subtasks(&self, id: JobId) -> bool {
+        self.durable.jobs.get(&id).map(|entry| &entry.resource_request).is_some_and(|request| {
+            request.own_allocation.is_none()
+                && request.shape.as_ref().is_some_and(|it| !it.has_task_allocations)
+        })
     }
 
     /// The journalled holdings of an allocation, or of an array's task; `None` if it has no allocation.
@@ -54,16 +63,27 @@ impl Cluster {
             Some(task) => task.holdings.iter().find(|it| it.node == node).map(|it| &it.share),
             None => self.durable.allocations.get(&script).and_then(|held| held.shares.get(&node)),
         };
-        self.memory_limit_of(script, share)
+        match self.memory_limit_of(script, share) {
+            0 if self.shape_rules_of(script).memory_max != MemoryRequest::Default => {
+                let own = self.nodes_of_script(script, task, node).into_iter().find(|it| it.node == node);
+                own.and_then(|it| self.queue_memory_max(script, node, it.cores, count_gpus(&it.devices)))
+                    .unwrap_or(0)
+            }
+            bytes => bytes,
+        }
+    }
+
+    /// The most memory that a job's queue allows with these cores and GPUs of a node. It is the limit of a job that has
+    /// no request.
+    #[must_use]
+    pub fn queue_memory_max(&self, id: JobId, node: NodeId, cores: u32, gpus: u64) -> Option<u64> {
+        self.shape_rules_of(id).memory_max_bytes(u64::from(cores) * u64::from(self.cpus_per_core(node)), gpus)
     }
 
     /// The memory that a job without a request gets in its queue.
     #[must_use]
     pub fn queue_memory_default(&self, id: JobId) -> MemoryRequest {
-        let policy = &self.queue_index.policy;
-        let queue =
-            self.job(id).and_then(|view| policy.find_queue(&view.resource_request().scheduling.queue));
-        policy.queues[queue.unwrap_or(0)].shape_rules.memory_default
+        self.shape_rules_of(id).memory_default
     }
 
     fn memory_limit_of(&self, script: JobId, share: Option<&HoldingShare>) -> u64 {
@@ -74,7 +94,8 @@ impl Cluster {
     }
 
     /// The CPUs that a core of this node counts as at the site.
-    pub(crate) fn cpus_per_core(&self, node: NodeId) -> u32 {
+    #[must_use]
+    pub fn cpus_per_core(&self, node: NodeId) -> u32 {
         self.node_size(node)
             .filter(|_| self.queue_index.policy.counts_threads)
             .map_or(1, |size| size.threads_per_core)

@@ -265,10 +265,12 @@ impl Cluster {
     /// one per node share where they share cores.
     fn preemptible_units_of_job(&self, id: JobId) -> Vec<PreemptibleUnit> {
         let unit = |keys, pieces| PreemptibleUnit { keys, pieces, cost_ms: 0 };
+        let has_memory_per_core = self.is_array_of_subtasks(id);
         let piece = |node, number, cores: Vec<u32>, mem_bytes| ReleasableCores {
             job: id,
             node,
             node_share: (number, cores.len(), mem_bytes),
+            has_memory_per_core,
             cores,
         };
         if let Some(held) = self.allocations.get(&id) {

@@ -2,6 +2,7 @@
 //! is asked, so the answer obeys every rule that a scheduling pass does.
 
 use crate::cluster::scheduling::free_nodes::NodeOfferMode;
+use crate::cluster::state::history::mul_div;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, JobId, NodeId};
 use crate::job::{CoreDemand, Job};
@@ -15,8 +16,9 @@ pub(crate) struct ReleasableCores {
     pub node: NodeId,
     pub cores: Vec<u32>,
     /// Number, core count and memory of the node share that the cores belong to. The memory is free when all its cores
-    /// are.
+    /// are, unless each core has its part of it.
     pub node_share: (u32, usize, u64),
+    pub has_memory_per_core: bool,
 }
 
 /// A simulated placement of a pending job: for each node, what the job would take, and how many cores that it may use
@@ -35,8 +37,8 @@ impl Cluster {
         pieces: impl Iterator<Item = &'a ReleasableCores>,
     ) -> TrialPlacement {
         let (mut saved, mut of_parts, mut of_jobs) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        for ReleasableCores { job, node, cores, node_share: (node_share, part_cores, memory_bytes) } in pieces
-        {
+        for ReleasableCores { job, node, cores, node_share, has_memory_per_core } in pieces {
+            let (node_share, part_cores, memory_bytes) = node_share;
             let all = match self.allocation_cores_on(*job, *node) {
                 0 => self.cores_on(*job, *node),
                 cores => cores,
@@ -48,7 +50,11 @@ impl Cluster {
                 of_jobs.entry((job, node)).or_insert(0),
             ];
             (*of_part, *of_job) = (*of_part + cores.len(), *of_job + cores.len());
-            live.cores.release(cores, if of_part == part_cores { *memory_bytes } else { 0 });
+            let freed_bytes = match has_memory_per_core {
+                true => mul_div(*memory_bytes, cores.len() as u64, *part_cores as u64),
+                false => *memory_bytes * u64::from(of_part == part_cores),
+            };
+            live.cores.release(cores, freed_bytes);
             if *of_job == all {
                 live.jobs.remove(job);
             }

@@ -110,7 +110,14 @@ impl<'a> JobMeter<'a> {
         let [gpus, shards] =
             [GPU_KIND, SHARD_KIND].map(|kind| u64::from(spec.options.resources.get(kind).unwrap_or(0)));
         let gpus_milli = 1000 * gpus + shards_as_gpus_milli(shards, cluster.node_size(first));
-        Some(weights.bill(need.cores.max(1).into(), need.mem_bytes, gpus_milli))
+        let mem_bytes = match cluster.node_size(first) {
+            Some(size) if need.mem_bytes == 0 && cluster.is_array_of_subtasks(id) => {
+                let share = mul_div(size.mem_bytes, need.cores.into(), size.cores.into());
+                share.min(cluster.queue_memory_max(id, first, need.cores, 0).unwrap_or(share))
+            }
+            _ => need.mem_bytes,
+        };
+        Some(weights.bill(need.cores.max(1).into(), mem_bytes, gpus_milli))
     }
 
     fn bill_sum(self, nodes: impl Iterator<Item = HeldAmounts>) -> BilledResources {

@@ -1,9 +1,10 @@
 //! Why a job waits, as one of Slurm's reason codes. Unlike [`Cluster::pending_reason_text`] this is cheap enough for
 //! every job of a long queue.
 
+use crate::cluster::shape::ShapeDemand;
 use crate::cluster::{Cluster, JobId};
 use dc_model::cluster::query::detail::NEVER_SATISFIED_REASON;
-use dc_model::cluster::{Hold, SchedulingInfo};
+use dc_model::cluster::{Hold, MemoryRequest, SchedulingInfo};
 
 impl Cluster {
     /// Slurm's reason code for why a job, or the next task of an array, does not start.
@@ -32,6 +33,12 @@ impl Cluster {
         }
         if let Some(pending_reason) = self.blocking_rule(id) {
             return pending_reason.code;
+        }
+        let exceeds_memory_max = |demand: ShapeDemand| self.is_only_above_memory_max(id, &demand);
+        if self.shape_rules_of(id).memory_max != MemoryRequest::Default
+            && self.shape_demand(id).is_some_and(exceeds_memory_max)
+        {
+            return "MaxMemPerLimit";
         }
         if self.job_ahead_of(id).is_some() {
             return "Priority";

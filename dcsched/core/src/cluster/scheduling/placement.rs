@@ -271,10 +271,10 @@ impl Cluster {
         let (Some(live), Some(cores)) = (self.jobs.get(&id), self.core_pool_for_job(id, node)) else {
             return 0;
         };
-        if cores.memory_free_bytes() == 0
+        if demand.piece_mem_bytes == 0
             && cores.memory_bytes() > 0
-            && self.is_array(id)
-            && self.shape_of(id).is_some()
+            && self.is_array_of_subtasks(id)
+            && self.memory_share_of_cores(id, node, 1, 0) == 0
         {
             // A task without a request would use memory that is promised to others.
             return 0;
@@ -357,6 +357,12 @@ impl Cluster {
         cores: &[u32],
         memory_bytes: u64,
     ) -> Option<(u32, Vec<JobEvent>)> {
+        let (memory_max_bytes, is_array) =
+            ((memory_bytes > 0).then_some(memory_bytes), self.is_array_of_subtasks(id));
+        let memory_bytes = match memory_bytes {
+            0 if is_array => self.memory_share_of_cores(id, node_id, cores.len() as u32, 0),
+            bytes => bytes,
+        };
         let pool = self.core_pool_for_job_mut(id, node_id)?;
         let topology = pool.sub_topology(cores)?;
         pool.take(cores, memory_bytes);
@@ -366,6 +372,7 @@ impl Cluster {
             &ResourceAmount::from_devices(cores.len() as u32, memory_bytes, &devices),
         );
         let mut node_share = NodeShare::new(node_id, cores, memory_bytes, count_gpus(&devices));
+        node_share.has_memory_per_core = is_array;
         node_share.gpus_milli = gpus_milli(&devices, self.node_size(node_id));
         let (node, live) = (self.nodes.get_mut(&node_id)?, self.jobs.get_mut(&id)?);
         let ranks_per_node =
@@ -376,7 +383,7 @@ impl Cluster {
             node_share: number,
             node: node_id,
             topology,
-            memory_max_bytes: (memory_bytes > 0).then_some(memory_bytes),
+            memory_max_bytes,
             devices,
             speed_permille: node.effective_speed_permille(),
             ranks_max: (ranks_per_node > 0).then_some(ranks_per_node),

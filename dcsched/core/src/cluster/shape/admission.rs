@@ -1,7 +1,8 @@
 //! A submitted script's shape on the idle nodes of its queue, by their last known sizes. Without one it is refused.
 
-use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape};
-use crate::cluster::{Cluster, NodeId};
+use super::need::or_unlimited;
+use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
+use crate::cluster::{Cluster, JobId, NodeId};
 use dc_model::GresCounts;
 use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest, ShapeRequest};
 use dc_model::syntax::size::format_size;
@@ -79,20 +80,19 @@ impl ShapeDemand {
         parts.join(" and ") + &nodes
     }
 
+    pub(crate) fn memory_max_text(&self) -> String {
+        format!("{}: that is more memory than its queue allows (memory_max in dc.toml)", self.describe())
+    }
+
     /// Why no shape was found on these idle nodes.
-    fn refusal(&self, offers: &[NodeOffer], rules: ShapeRules, scope: &str) -> String {
+    fn refusal(&self, offers: &[NodeOffer], scope: &str) -> String {
         const HINT: &str = "see dcinfo -o name,cores,memory,resources";
         let request = &self.request;
         if offers.is_empty() {
             return format!("there is no node for it{scope}: see dcinfo -o name,features and dcctl queues");
         }
-        let without_max =
-            Self::new(request.clone(), ShapeRules { memory_max: MemoryRequest::Default, ..rules });
-        if choose_shape(&without_max, offers, ShapeLimits::NONE).is_some() {
-            return format!(
-                "{}: that is more memory than its queue allows (memory_max in dc.toml)",
-                self.describe()
-            );
+        if choose_shape(&self.without_memory_max(), offers, ShapeLimits::NONE).is_some() {
+            return self.memory_max_text();
         }
         if request.nodes_min as usize > offers.len() {
             return format!(
@@ -101,6 +101,11 @@ impl ShapeDemand {
                 offers.len()
             );
         }
+        let required: Vec<_> = offers.iter().filter(|it| it.required_tasks.is_some()).cloned().collect();
+        let nodes_max =
+            or_unlimited(request.nodes_max).min(request.tasks.max(request.nodes_min).max(self.gpu_total));
+        let (offers, scope) =
+            if required.len() >= nodes_max as usize { (&required[..], " (-w)") } else { (offers, scope) };
         let most = |of: fn(&NodeOffer) -> u64| offers.iter().map(of).max().unwrap_or(0);
         format!(
             "{} do not fit: it may use {}{scope}, with up to {} and {}; {HINT}",
@@ -208,14 +213,21 @@ impl Cluster {
             (true, true) if policy.nodes == crate::cluster::AllowList::All => "",
             (true, true) => " of its queue",
         };
-        let refusal = || {
-            demand.refusal(
-                &self.idle_offers((request, demand), (queue, 0), false).offers,
-                policy.shape_rules,
-                scope,
-            )
-        };
+        let refusal =
+            || demand.refusal(&self.idle_offers((request, demand), (queue, 0), false).offers, scope);
         if is_open { Ok(None) } else { Err(refusal()) }
+    }
+
+    /// Whether a waiting script lacks nothing but a higher `memory_max`, which was lowered after its submission.
+    pub(crate) fn is_only_above_memory_max(&self, id: JobId, demand: &ShapeDemand) -> bool {
+        let both = self.durable.jobs.get(&id).zip(self.queue_index.subqueue_of(id));
+        both.is_some_and(|(entry, subqueue)| {
+            let fits = |demand: &ShapeDemand| {
+                let idle = self.idle_offers((&entry.resource_request, demand), (subqueue.queue, 0), true);
+                choose_shape(demand, &idle.offers, ShapeLimits::NONE).is_some()
+            };
+            !fits(demand) && fits(&demand.without_memory_max())
+        })
     }
 
     /// The shape that a job is taken to have for its size, before it starts.
@@ -261,11 +273,13 @@ impl Cluster {
         let demand = self.submitted_demand(request, queue)?;
         self.shape_on_idle_nodes(request, &demand, queue).ok()?;
         let one = self.expected_shape(request, &demand, queue).pop()?;
-        // The task may run on any node, so it gets enough cores for those with the fewest threads.
-        let sizes = self.queue_size(queue).distinct_sizes.keys();
-        let threads_per_core = sizes.map(|size| size.threads_per_core).min().unwrap_or(1);
-        let offer = demand.idle_offer(0, &NodeSize { threads_per_core, ..NodeSize::default() });
-        let (cores, mem_bytes) = demand.need(&offer, one.tasks, 0);
+        // Nodes with unequal numbers of threads may need unequal cores and memory for it.
+        let need = |size: &NodeSize| demand.need(&demand.idle_offer(0, size), one.tasks, 0);
+        let mut needs = self.queue_size(queue).distinct_sizes.keys().map(need);
+        let (cores, mem_bytes) = needs.next().unwrap_or_else(|| need(&NodeSize::default()));
+        if needs.any(|other| other != (cores, mem_bytes)) {
+            return None;
+        }
         if let [required] = &demand.request.required_nodes[..] {
             request.nodes.only = vec![required.name.clone()];
         }

@@ -16,6 +16,18 @@ pub struct ShapeRules {
     pub cores_per_gpu: u32,
 }
 
+impl ShapeRules {
+    /// The most memory that a job with these CPUs and GPUs may have on a node.
+    pub(crate) fn memory_max_bytes(&self, cpus: u64, gpus: u64) -> Option<u64> {
+        match self.memory_max {
+            MemoryRequest::PerNode(bytes) => Some(bytes),
+            MemoryRequest::PerCpu(bytes) => Some(bytes.saturating_mul(cpus)),
+            MemoryRequest::PerGpu(bytes) => Some(bytes.saturating_mul(gpus.max(1))),
+            MemoryRequest::Default | MemoryRequest::All => None,
+        }
+    }
+}
+
 /// A request, with the rules of the queue in which it is tried.
 #[derive(Clone, Debug)]
 pub(crate) struct ShapeDemand {
@@ -171,15 +183,10 @@ impl ShapeDemand {
     }
 
     /// The most memory that the queue allows on a node.
-    pub fn memory_max(&self, offer: &NodeOffer, cores: u64, gpus: u64) -> u64 {
-        match self.rules.memory_max {
-            MemoryRequest::PerNode(bytes) => bytes,
-            MemoryRequest::PerCpu(bytes) => {
-                bytes.saturating_mul(cores.saturating_mul(offer.cpus_per_core.into()))
-            }
-            MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus.max(1)),
-            MemoryRequest::Default | MemoryRequest::All => u64::MAX,
-        }
+    fn memory_max(&self, offer: &NodeOffer, cores: u64, gpus: u64) -> u64 {
+        self.rules
+            .memory_max_bytes(cores.saturating_mul(offer.cpus_per_core.into()), gpus)
+            .unwrap_or(u64::MAX)
     }
 
     pub fn fits(&self, offer: &NodeOffer, tasks: u32, gpus: u32) -> bool {

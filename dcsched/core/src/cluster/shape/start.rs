@@ -1,6 +1,6 @@
 //! Finds the shape of a waiting script on the free nodes, and picks its cores and devices there.
 
-use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
+use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape};
 use crate::cluster::state::core_pool::NodeCorePool;
 use crate::cluster::state::history::mul_div;
 use crate::cluster::state::resource_amount::ResourceAmount;
@@ -87,9 +87,14 @@ impl Cluster {
             request.gpus = request.gpus.map_counts(|all| rest(all, self.gpus_held(id) as u32));
             request.required_nodes.clear();
         }
+        Some(ShapeDemand::new(request, self.shape_rules_of(id)))
+    }
+
+    /// The rules of a job's queue, or of the one in which it is being scheduled.
+    pub(crate) fn shape_rules_of(&self, id: JobId) -> ShapeRules {
         let of_pass = self.queue_index.eligibility.filter(|it| it.priority_key.id == id).map(|it| it.queue);
         let queue = of_pass.or_else(|| Some(self.queue_index.subqueue_of(id)?.queue)).unwrap_or(0);
-        Some(ShapeDemand::new(request, self.queue_index.policy.queues[queue].shape_rules))
+        self.queue_index.policy.queues[queue].shape_rules
     }
 
     /// The names of nodes that a job, or an allocation without a job, is restricted to.
@@ -240,8 +245,11 @@ impl Cluster {
                 _ => pool.pick_with_devices(it.cores, &it.gres, 1),
             };
             let is_memory_limit = request.memory != MemoryRequest::Default;
-            let mem_bytes =
-                if is_memory_limit { it.mem_bytes } else { self.memory_share_of_shape(id, demand, it) };
+            let mem_bytes = if is_memory_limit {
+                it.mem_bytes
+            } else {
+                self.memory_share_of_cores(id, it.node, it.cores, it.gpus)
+            };
             let share =
                 HoldingShare { node_count: shape.len() as u32, tasks: it.tasks, mem_bytes, is_memory_limit };
             Some(NodeHolding { node: it.node, cpus: pool.cpus_of(&cores), devices, share })
@@ -251,15 +259,12 @@ impl Cluster {
 
     /// The memory that a job without a request gets on a node: its cores' share of all, or less, so that the other free
     /// cores keep as much each.
-    pub(crate) fn memory_share_of_shape(&self, id: JobId, demand: &ShapeDemand, shape: &NodeShape) -> u64 {
-        let (Some(live), Some(size)) = (self.nodes.get(&shape.node), self.node_size(shape.node)) else {
-            return 0;
-        };
-        let pool = &live.cores;
-        let of_free = mul_div(pool.memory_free_bytes(), shape.cores.into(), pool.free_count().into());
-        let allowed = demand.memory_max(&demand.idle_offer(shape.node, size), shape.cores.into(), shape.gpus);
-        let left = self.resources_left_by_others(id, shape.node).into_iter().map(|left| left.mem_bytes);
-        left.fold(pool.memory_share(shape.cores).min(of_free).min(allowed), u64::min)
+    pub(crate) fn memory_share_of_cores(&self, id: JobId, node: NodeId, cores: u32, gpus: u64) -> u64 {
+        let Some(pool) = self.nodes.get(&node).map(|live| &live.cores) else { return 0 };
+        let of_free = mul_div(pool.memory_free_bytes(), cores.into(), pool.free_count().into());
+        let allowed = self.queue_memory_max(id, node, cores, gpus).unwrap_or(u64::MAX);
+        let left = self.resources_left_by_others(id, node).into_iter().map(|left| left.mem_bytes);
+        left.fold(pool.memory_share(cores).min(of_free).min(allowed), u64::min)
     }
 
     /// Whether a waiting script would fit on these nodes if they were idle.

@@ -1,5 +1,6 @@
 //! A job's cores, as node shares, with totals so that nothing iterates over all shares.
 
+use super::history::mul_div;
 use crate::cluster::NodeId;
 use dc_model::Tick;
 use std::collections::BTreeMap;
@@ -15,6 +16,8 @@ pub(crate) struct NodeShare {
     /// Time of the last launch in this share.
     pub last_launch: Option<Tick>,
     pub memory_bytes: u64,
+    /// Whether each released core takes its part of the memory with it. Otherwise the last one takes all.
+    pub has_memory_per_core: bool,
     gpus: u64,
     /// Thousandths of GPUs, with shards.
     pub gpus_milli: u64,
@@ -23,7 +26,16 @@ pub(crate) struct NodeShare {
 impl NodeShare {
     pub fn new(node: NodeId, cores: &[u32], memory_bytes: u64, gpus: u64) -> Self {
         let (core_count, cores) = (cores.len() as u32, cores.iter().copied().map(Some).collect());
-        Self { node, cores, core_count, last_launch: None, memory_bytes, gpus, gpus_milli: 0 }
+        Self {
+            node,
+            cores,
+            core_count,
+            last_launch: None,
+            memory_bytes,
+            has_memory_per_core: false,
+            gpus,
+            gpus_milli: 0,
+        }
     }
 
     /// Converts a core index of the share to the node's core index.
@@ -41,7 +53,6 @@ impl NodeShare {
 pub(crate) struct ReleasedCores {
     pub node: NodeId,
     pub cores: Vec<u32>,
-    /// The share's memory once none of its cores is left, else 0.
     pub memory_bytes: u64,
     /// The job has no core of that node any more.
     pub has_left_node: bool,
@@ -125,9 +136,17 @@ impl JobNodeShares {
         let node_share = self.by_number.get_mut(&number)?;
         let taken = released.iter().filter_map(|core| node_share.cores.get_mut(*core as usize)?.take());
         let cores: Vec<u32> = taken.collect();
+        let (node, before) = (node_share.node, node_share.core_count);
         node_share.core_count -= cores.len() as u32;
-        let (node, memory_bytes) =
-            (node_share.node, if node_share.core_count == 0 { node_share.memory_bytes } else { 0 });
+        let memory_bytes = match node_share.core_count {
+            0 => node_share.memory_bytes,
+            _ if node_share.has_memory_per_core => {
+                mul_div(node_share.memory_bytes, cores.len() as u64, before.into())
+            }
+            _ => 0,
+        };
+        node_share.memory_bytes -= memory_bytes;
+        self.memory_bytes -= memory_bytes;
         if node_share.core_count == 0 {
             self.remove(number);
         }
