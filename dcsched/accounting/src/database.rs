@@ -363,7 +363,16 @@ mod tests {
         let all = [job(1, 0), job(2, 1), job(3, 0).with_billing(5000, 500)];
         write_entries(&path, all[..2].to_vec()).unwrap();
         let old = Connection::open(&path).unwrap();
-        for name in ["mem_bytes", "weighted", "billing_milli", "billing_ms"] {
+        for name in [
+            "mem_bytes",
+            "weighted",
+            "billing_milli",
+            "billing_ms",
+            "cpus",
+            "batch_cpus",
+            "batch_bytes",
+            "batch_host",
+        ] {
             old.execute_batch(&format!("ALTER TABLE jobs DROP {name}")).unwrap();
         }
         old.pragma_update(None, "user_version", 2).unwrap();

@@ -88,7 +88,7 @@ fn format_pending_seconds(job: &SlurmJobRow) -> String {
 pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
     field('a', "Account", "ACCOUNT", |it| text_or(&it.detail.resource_request.scheduling.account, NULL_TEXT)),
     field('b', "tres-per-node", "TRES_PER_NODE", format_gres_per_node),
-    field('c', "MinCpus", "MIN_CPUS", |it| it.totals().cpus.div_ceil(it.node_count()).to_string()),
+    field('c', "MinCpus", "MIN_CPUS", |it| it.cpus_per_node_min().to_string()),
     field('d', "MinTmpDisk", "MIN_TMP_DISK", always_zero),
     field('e', "EndTime", "END_TIME", format_end_time),
     field('f', "Feature", "FEATURES", |it| {

@@ -57,6 +57,11 @@ impl SlurmJobRow {
         totals
     }
 
+    pub fn cpus_per_node_min(&self) -> u32 {
+        let Some(shape) = self.shape() else { return self.totals().cpus.div_ceil(self.node_count()) };
+        shape.cpus_per_task.max(1).saturating_mul(shape.tasks_per_node.max(1)).max(shape.cpus_per_node_min)
+    }
+
     /// The job's number of tasks, and the CPUs per task.
     pub fn task_counts(&self) -> Option<(u32, u32)> {
         if let Some(shape) = self.shape() {

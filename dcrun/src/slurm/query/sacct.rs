@@ -296,6 +296,28 @@ fn fetch_step_entries(
     Ok(steps)
 }
 
+/// The part of a job's entry that belongs to its script's node. Where that is unknown, all nodes count as equal.
+fn batch_step_entry(job: AccountingEntry) -> AccountingEntry {
+    let (nodelist, cpus, asked_bytes) = match job.batch_cpus {
+        0 => {
+            let first = job.nodelist.split(',').next().unwrap_or_default();
+            (first.to_owned(), job.cpu_count() / job.nodes.max(1), job.asked_bytes)
+        }
+        cpus => (job.batch_host.clone(), cpus, job.batch_bytes),
+    };
+    let cores = (cpus * job.cores).div_ceil(job.cpu_count().max(1));
+    AccountingEntry {
+        name: "batch".to_owned(),
+        nodes: 1,
+        subtasks: 1,
+        cores,
+        cpus,
+        asked_bytes,
+        nodelist,
+        ..job
+    }
+}
+
 /// Returns a job's row, followed by the rows of its script and its steps.
 fn expand_with_steps(mut job: SacctRow, steps: Vec<AccountingEntry>) -> Vec<SacctRow> {
     if job.entry.started_ms == 0 {
@@ -309,14 +331,7 @@ fn expand_with_steps(mut job: SacctRow, steps: Vec<AccountingEntry>) -> Vec<Sacc
     };
     let own = job.entry.clone();
     let mut rows = vec![match own.kernel == SCRIPT_KERNEL {
-        true => {
-            let nodelist = own.nodelist.split(',').next().unwrap_or_default().to_owned();
-            let cores = own.cores / own.nodes.max(1);
-            step(
-                "batch".to_owned(),
-                AccountingEntry { name: "batch".to_owned(), nodes: 1, subtasks: 1, cores, nodelist, ..own },
-            )
-        }
+        true => step("batch".to_owned(), batch_step_entry(own)),
         false => step("0".to_owned(), own),
     }];
     let label = |entry: &AccountingEntry| {

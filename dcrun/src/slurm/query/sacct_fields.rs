@@ -91,13 +91,13 @@ impl SacctRow {
         self.entry.nodes.max(asked.unwrap_or(1).into())
     }
 
-    fn format_cores(&self) -> String {
-        self.entry.cores.to_string()
+    fn format_cpus(&self) -> String {
+        self.entry.cpu_count().to_string()
     }
 
-    fn requested_cores(&self) -> u64 {
+    fn requested_cpus(&self) -> u64 {
         let listed = self.job.as_ref().filter(|_| self.entry.cores == 0).map(|job| job.run.cores.into());
-        listed.unwrap_or(self.entry.cores).max(1)
+        listed.unwrap_or(self.entry.cpu_count()).max(1)
     }
 
     fn mem_bytes(&self) -> u64 {
@@ -108,7 +108,7 @@ impl SacctRow {
     }
 
     fn format_tres(&self) -> String {
-        let (entry, nodes, cores) = (&self.entry, self.node_count(), self.requested_cores());
+        let (entry, nodes, cpus) = (&self.entry, self.node_count(), self.requested_cpus());
         let asked = self.job.as_ref().filter(|_| self.step.is_none()).map(|job| &job.detail.resources);
         let mut devices: Vec<_> = asked
             .iter()
@@ -122,10 +122,14 @@ impl SacctRow {
             devices.retain(|(name, _)| split_gres_name(name).0 != GPU_KIND);
             devices.push((GPU_KIND, entry.gpus));
         }
-        let devices: String = devices.iter().map(|(name, count)| format!(",gres/{name}={count}")).collect();
-        let billing =
-            if entry.weighted > 0 && self.step.is_none() { entry.billing_milli / 1000 } else { cores };
-        super::values::format_tres(cores, self.mem_bytes(), nodes, billing, self.unit) + &devices
+        let devices =
+            values::format_device_tres(devices.into_iter().map(|(name, count)| (name, count as u32)));
+        let billing = match entry.cores {
+            _ if entry.weighted > 0 && self.step.is_none() => entry.billing_milli / 1000,
+            0 => cpus,
+            cores => cores,
+        };
+        super::values::format_tres(cpus, self.mem_bytes(), nodes, billing, self.unit) + &devices
     }
 
     fn max_rss(&self) -> String {
@@ -176,7 +180,7 @@ fn not_measured(_: &SacctRow) -> String {
 pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("Account", 10, |it| it.entry.account.clone()),
     field("AdminComment", 15, not_measured),
-    field("AllocCPUS", 10, SacctRow::format_cores),
+    field("AllocCPUS", 10, SacctRow::format_cpus),
     field("AllocNodes", 10, |it| it.entry.nodes.to_string()),
     field("AllocTRES", 10, |it| if it.entry.started_ms > 0 { it.format_tres() } else { String::new() }),
     field("AveCPU", 10, |it| {
@@ -191,8 +195,8 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("Comment", 14, |it| it.only_for_job(&it.entry.comment)),
     field("Constraints", 19, |it| it.only_for_job(&it.entry.features)),
     field("ConsumedEnergy", 14, not_measured),
-    field("CPUTime", 10, |it| format_padded_clock(it.entry.elapsed_ms / 1000 * it.entry.cores * 1000)),
-    field("CPUTimeRAW", 10, |it| (it.entry.elapsed_ms / 1000 * it.entry.cores).to_string()),
+    field("CPUTime", 10, |it| format_padded_clock(it.entry.elapsed_ms / 1000 * it.entry.cpu_count() * 1000)),
+    field("CPUTimeRAW", 10, |it| (it.entry.elapsed_ms / 1000 * it.entry.cpu_count()).to_string()),
     field("DerivedExitCode", 15, not_measured),
     field("Elapsed", 10, |it| format_padded_clock(it.entry.elapsed_ms)),
     field("ElapsedRaw", 10, |it| (it.entry.elapsed_ms / 1000).to_string()),
@@ -216,7 +220,7 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("MaxRSSNode", 10, not_measured),
     field("MaxRSSTask", 10, not_measured),
     field("MaxVMSize", 10, not_measured),
-    field("NCPUS", 10, SacctRow::format_cores),
+    field("NCPUS", 10, SacctRow::format_cpus),
     field("NNodes", 8, |it| it.node_count().to_string()),
     field("NodeList", 15, format_node_list),
     field("NTasks", 8, |it| it.only_for_step(it.entry.subtasks)),
@@ -232,7 +236,7 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
                 .map_or(values::text_or(&it.entry.cause, "None"), |job| job.reason().to_owned()),
         )
     }),
-    field("ReqCPUS", 8, |it| it.requested_cores().to_string()),
+    field("ReqCPUS", 8, |it| it.requested_cpus().to_string()),
     field("ReqMem", 10, |it| it.only_for_job(format_size(it.mem_bytes(), 'M', it.unit))),
     field("ReqNodes", 8, |it| it.node_count().to_string()),
     field("ReqTRES", 10, |it| it.only_for_job(it.format_tres())),

@@ -129,6 +129,7 @@ impl Daemon {
             core_ms: elapsed_ms.saturating_mul(cores),
             ..empty_task_entry(array, index, index.to_string())
         };
+        let entry = self.with_script_nodes(entry, Some(index), node);
         Some(entry.with_billing(held.billing_milli, elapsed_ms.saturating_mul(held.billing_milli) / 1000))
     }
 

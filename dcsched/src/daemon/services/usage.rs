@@ -9,7 +9,7 @@ use dc_model::wire::AttemptUsage;
 use dc_model::{GresCounts, Outcome, Record, SubtaskId, exit};
 use dcsched_accounting::billing::JobBill;
 use dcsched_accounting::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
-use dcsched_core::cluster::{JobId, JobMeter, JobView};
+use dcsched_core::cluster::{JobId, JobMeter, JobView, NodeId};
 use dcsched_core::job::DurableJobState;
 
 const SIGKILL: u8 = 9;
@@ -224,6 +224,11 @@ impl Daemon {
             wants.allocation.unwrap_or(0),
             view.ended_at().unwrap_or_else(clock::now),
         );
+        let mut used = self.with_cpu_count(used, &view);
+        if wants.own_allocation.is_some() && !self.job_cache.arrays.contains_key(&job) {
+            let first = view.job().and_then(|it| it.durable().subtasks.first()).map_or(0, |it| it.node);
+            used = self.with_script_nodes(used, None, first);
+        }
         // Behind an interpreter or a wrapper the kernel is the program that it runs.
         let program = record.programs.first().unwrap_or(&record.kernel).path.file_name().unwrap_or_default();
         let (gpus, gpu_ms) = self.gpu_usage(&view, &used);
@@ -271,6 +276,40 @@ impl Daemon {
             ..used
         };
         Some(apply_bill(entry, bill, peak.billing_milli))
+    }
+
+    /// Adds a job's CPUs at a site that counts threads. The steps of a script that counts threads are scheduled in
+    /// threads, and booked in cores like all jobs.
+    fn with_cpu_count(&self, used: AccountingEntry, view: &JobView<'_>) -> AccountingEntry {
+        let counts = self.aux_state.ledger.nodes_used_by(view.id).map(|node| self.core.cpus_per_core(node));
+        let Some(per_core) = counts.min().filter(|count| *count > 1).map(u64::from) else { return used };
+        let request = view.resource_request();
+        let script = request.step.as_ref().and(request.allocation).and_then(|id| self.core.job(id));
+        if script.and_then(|it| it.resource_request().shape.as_deref()).is_none_or(|it| !it.counts_threads) {
+            return AccountingEntry { cpus: used.cores * per_core, ..used };
+        }
+        let [core_ms, charged_ms, lost_ms] =
+            [used.core_ms, used.charged_ms, used.lost_ms].map(|ms| ms / per_core);
+        let cores = used.cores.div_ceil(per_core).max(used.nodes);
+        AccountingEntry { cpus: cores * per_core, cores, core_ms, charged_ms, lost_ms, ..used }
+    }
+
+    /// Adds what a script or task that runs on `first` has there, and its CPUs on all nodes.
+    pub(super) fn with_script_nodes(
+        &self,
+        entry: AccountingEntry,
+        task: Option<u32>,
+        first: NodeId,
+    ) -> AccountingEntry {
+        let nodes = self.core.nodes_of_script(entry.id, task, first);
+        let Some(own) = nodes.first().filter(|it| first != 0 && it.node == first) else { return entry };
+        AccountingEntry {
+            cpus: entry.cpus.max(nodes.iter().map(|it| u64::from(it.allocated_cpus)).sum()),
+            batch_host: self.node_name(first),
+            batch_cpus: own.allocated_cpus.into(),
+            batch_bytes: own.mem_bytes,
+            ..entry
+        }
     }
 
     /// Returns the peak number of GPUs and the GPU time of a job without a bill. Outside allocations, GPUs come and go

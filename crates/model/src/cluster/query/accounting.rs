@@ -121,9 +121,10 @@ row! {
     AccountingEntry {
         numbers: id, parent, position, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
             subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms,
-            lost_ms, saved_ms, preemptions, preempted_by, gpus, gpu_ms, signal, mem_bytes, weighted, billing_milli, billing_ms;
+            lost_ms, saved_ms, preemptions, preempted_by, gpus, gpu_ms, signal, mem_bytes, weighted, billing_milli, billing_ms,
+            cpus, batch_cpus, batch_bytes;
         texts: name, user, account, queue, kernel, state, nodelist, tasks, qos, reservation, licenses, features, comment,
-            wckey, step, cause;
+            wckey, step, cause, batch_host;
         first: (23, 8);
     }
 }
@@ -136,6 +137,12 @@ impl AccountingEntry {
             return Self { weighted: 0, billing_milli: 0, billing_ms: 0, ..self };
         }
         Self { weighted: 1, billing_milli, billing_ms, ..self }
+    }
+
+    /// The job's CPUs as Slurm's commands count them.
+    #[must_use]
+    pub fn cpu_count(&self) -> u64 {
+        self.cpus.max(self.cores)
     }
 
     /// The job's highest billing, in thousandths of a core.
