@@ -95,3 +95,50 @@ fn an_array_without_memory_escapes_no_limit() {
         scontrol update job=$(hold -H -a1-2) partition=b 2>&1 | grep -o 'submit it there'";
     assert_prints(1, commands, &["4 n2 1 n3", "submit it there"]);
 }
+
+#[test]
+fn tasks_know_their_process_ids_and_cpu_masks() {
+    let commands = r#"run -n2 -c2 -w n2 --wrap 'srun sh -c "echo \$((SLURM_TASK_PID - \$\$)) \$SLURM_CPU_BIND_TYPE\$SLURM_CPU_BIND_LIST"
+        srun -n1 --cpu-bind=none printenv SLURM_CPU_BIND_TYPE'"#;
+    assert_prints(1, commands, &["0 mask_cpu:0x3,0xC", "0 mask_cpu:0x3,0xC", "none"]);
+}
+
+#[test]
+fn sacct_counts_threads_and_usage_counts_cores() {
+    let commands = "job=$(sbatch --parsable -W -o /dev/null -n4 -w n3 --wrap 'srun true')
+        sacct -nP -j $job -o alloccpus | xargs; dcacct --json | grep -o '\"cores\": *[0-9]*' | tr -dc '0-9\\n' | xargs";
+    assert_prints(2, commands, &["4 4 4", "2 2"]);
+}
+
+#[test]
+fn a_waiting_script_names_a_lowered_memory_limit() {
+    let commands = "job=$(hold -H --mem=2G); sed -i \"/memory_default/a memory_max = '1G'\" dc.toml; dcctl reload >/dev/null
+        scontrol release $job; dcctl explain $job | grep -o memory_max; squeue -h -o %r";
+    assert_prints(1, commands, &["memory_max", "MaxMemPerLimit"]);
+}
+
+#[test]
+fn memory_max_limits_jobs_without_a_request() {
+    let commands = "sed -i \"s/memory_default.*/memory_max = '100M\\/cpu'/\" dc.toml; dcctl reload >/dev/null
+        for it in -c2 '-c3 -a1'; do run $it --wrap 'printenv DC_MEM'; done; dcrun -q -n1 -c4 printenv DC_MEM
+        run -n2 --mem-per-cpu=150 --wrap 'echo $SLURM_CPUS_ON_NODE $SLURM_MEM_PER_CPU'";
+    assert_prints(1, commands, &["200", "300", "400", "3 100"]);
+}
+
+#[test]
+fn sacct_shows_what_a_script_has_on_its_own_node() {
+    let commands = "for it in '' -a1; do
+            job=$(sbatch --parsable -W -o /dev/null $it -w n2,n3 -n10 --mem-per-cpu=100 --wrap true)
+            sacct -nP -j $job -o nodelist,alloctres
+        done
+        job=$(sbatch --parsable -W -o /dev/null -G t4:1 --wrap true); sacct -nPX -j $job -o alloctres | grep -o 'gres.*'";
+    let rows = ["n[2-3]|cpu=10,mem=1000M,node=2,billing=10", "n2|cpu=4,mem=400M,node=1,billing=4"];
+    assert_prints(1, commands, &[&rows[..], &rows, &["gres/gpu=1,gres/gpu:t4=1"]].concat());
+}
+
+#[test]
+fn interactive_jobs_are_not_requeued() {
+    let commands = "salloc -Q sh -c 'scontrol requeue $SLURM_JOB_ID; dcctl requeue $SLURM_JOB_ID; srun echo alive' 2>&1 |
+        grep -o 'Only batch jobs\\|cannot run again\\|alive'";
+    assert_prints(1, commands, &["Only batch jobs", "cannot run again", "alive"]);
+}

@@ -13,7 +13,7 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Optional
 
-from differences import job_differences, may_differ_in_size
+from differences import is_plain_srun_refused, job_differences, may_be_refused, may_differ_in_size
 from generate import NODES, Request, random_request, words
 from meaning import broken, job_promises, task_promises
 from observe import NEVER_STARTS, JobResult, Variables, run_request
@@ -78,6 +78,8 @@ def totals(job: JobResult) -> list[int]:
 def check_request(request: Request, slurm: Optional[JobResult], threads: int) -> tuple[str, list[str]]:
     """Returns how far the request was compared, and dc's faults."""
     dc, why = run_request(request, DC_PATIENCE_S)
+    if dc and is_plain_srun_refused(request.header, dc):
+        return "its plain srun is refused by dc, as documented", []
     faults = list(broken_promises(request, dc, threads)) if dc else [why] * (why == NEVER_STARTS)
     if not slurm:
         return "met, though Slurm refuses" if dc else "refused by both", faults
@@ -88,7 +90,7 @@ def check_request(request: Request, slurm: Optional[JobResult], threads: int) ->
         dc, why = run_request(replace(request, header={**request.header, "exclude": ",".join(others)}), DC_PATIENCE_S)
         faults += broken_promises(request, dc, threads) if dc else []
     if not dc:
-        return "refused by dc", [why]
+        return "refused by dc", [why] * (why == NEVER_STARTS or not may_be_refused(request.header))
     if dc["nodes"] == slurm["nodes"]:
         return "compared in full", faults + list(job_differences(request, slurm, dc))
     if set(dc["nodes"]) == set(slurm["nodes"]) and totals(dc) != totals(slurm) and not may_differ_in_size(request.header, threads):

@@ -34,6 +34,17 @@ def may_differ_in_size(header: Options, threads: int) -> bool:
     return "plane" in header.get("distribution", "") or "ntasks" in header and has_maximum or is_rounded and bool({"ntasks", "gpus"} & set(header))
 
 
+def may_be_refused(header: Options) -> bool:
+    """dc keeps to --ntasks-per-gpu on each node, where Slurm puts the tasks of -n on fewer nodes."""
+    return {"ntasks", "ntasks-per-gpu"} <= set(header) and bool({"gres", "gpus-per-node"} & set(header))
+
+
+def is_plain_srun_refused(header: Options, job: JobResult) -> bool:
+    """dc's steps overcommit only with a block distribution."""
+    step = job["steps"][0]
+    return "overcommit" in header and header.get("distribution", "block") != "block" and not step["tasks"] and "error" in step["message"]
+
+
 def is_step_comparable(header: Options, step: Options, script: Variables) -> bool:
     # In dc a step's --ntasks-per-node replaces the job's number of tasks.
     if "ntasks-per-node" in step and "ntasks" not in step and "SLURM_NTASKS" in script:
@@ -88,6 +99,10 @@ def job_differences(request: Request, slurm: JobResult, dc: JobResult) -> Iterat
         # dc spreads such tasks evenly, whatever the sizes of the nodes.
         excused.add("SLURM_TASKS_PER_NODE")
     if "gpus" in header and len(dc["nodes"]) > 1:
+        excused |= GPU_VARIABLES
+    on_first = len(tasks_by_node(slurm["steps"][0]["tasks"]).get(script["SLURMD_NODENAME"], []))
+    if GPU_OPTIONS & set(header) == {"gpus-per-task"} and int(script["SLURM_GPUS_ON_NODE"]) > on_first * count(header, "gpus-per-task"):
+        # Slurm holds GPUs for tasks that the job does not have.
         excused |= GPU_VARIABLES
     yield from variable_differences(script, dc["script"], excused)
     for step, theirs, ours in zip(request.steps, slurm["steps"], dc["steps"]):
