@@ -92,8 +92,16 @@ impl<'a> LedgerAudit<'a> {
     }
 
     fn has_finished_and_was_preempted(&self, run: &LedgerEntry) -> bool {
+        // A script that ignores its steps' statuses also reaches its end when the preemption has stopped one of them.
+        let has_all_steps_work = || {
+            let nodes = read(self.cluster, &format!("{}.{}.nodes", run.job, run.attempt)).lines().count();
+            let steps = format!("{}-step{}-", run.job, run.attempt);
+            self.entries.iter().filter(|task| task.job.starts_with(&steps) && task.has_ended).count()
+                == 2 * nodes
+        };
         run.has_ended
             && self.preemptions(&run.job) > 0
+            && has_all_steps_work()
             && self.runs(&run.job, run.subtask).last() != Some(&run)
             && !self.was_node_absent(run, u64::MAX)
     }
