@@ -272,9 +272,11 @@ fn run_seed(seed: u64) {
 
 #[test]
 fn random_requests_are_met_and_nothing_is_overbooked() {
-    for seed in 0..std::env::var("DC_SEEDS").map_or(60, |seeds| seeds.parse().unwrap()) {
+    let count = dc_test_support::random::count_from_env("DC_SEEDS", 60);
+    for seed in 0..count {
         assert!(std::panic::catch_unwind(|| run_seed(seed)).is_ok(), "seed {seed}");
     }
+    println!("trust: random requests on unequal nodes: {count} sites");
 }
 
 /// Submits a script that runs for long, and returns its nodes, each as its number, tasks, cores and GiB.
