@@ -173,7 +173,9 @@ fn a_lost_node_requeues_the_script_of_an_srun_or_mpirun() {
         let found = (accounted_state(&cluster, name), finished.join(" "), said);
         assert_eq!(found, ((state.to_owned(), reruns), done.to_owned(), last), "{name}: {out}");
         let is_stopped = out.contains("is stopped: an srun step has lost n3");
-        assert!(is_stopped || !["srun", "later", "no-requeue"].contains(&name), "{name}: {out}");
+        assert!(is_stopped || !["srun", "no-requeue"].contains(&name), "{name}: {out}");
+        // A step that cannot start fails at once, and its script may end before the signal arrives.
+        assert!(name != "later" || is_stopped || out.contains("a node of its script has failed"), "{out}");
         assert!(name != "survivors" || out.contains("srun: error: Node failure on n3\n"), "{out}");
     }
     cluster.assert_clean_shutdown();
