@@ -78,6 +78,7 @@ impl Daemon {
                         wants.task_time_s.or(launch.resources.time_limit_s).filter(|seconds| *seconds > 0);
                     // A restarted scheduler must know whether these launches were sent.
                     if wants.no_requeue
+                        || wants.has_task_allocations()
                         || self.core.job(job).is_some_and(|view| view.interruption(subtask).is_some())
                     {
                         self.job_cache

@@ -59,6 +59,7 @@ impl ClusterSimulation {
             |cluster: &Cluster| cluster.job(id).is_some_and(|view| view.interruption(subtask).is_some());
         if let Some(scheduler) = &mut self.scheduler
             && (self.jobs[job].request.no_requeue
+                || self.jobs[job].request.has_task_allocations()
                 || self.jobs[job].request.step.is_some()
                 || is_rerun(&scheduler.cluster))
         {

@@ -70,7 +70,8 @@ pub struct JobCache {
     /// The nodes that have had a starter, for jobs whose starters since submission are all known.
     past_starter_nodes: BTreeMap<JobId, BTreeSet<NodeId>>,
     /// For each job, the journal record that must be durable before its launches are sent. Launches of reruns and
-    /// `--no-requeue` jobs wait, because a launch that a crash erased would be repeated.
+    /// `--no-requeue` jobs wait, because a launch that a crash erased would be repeated. So do those of tasks with
+    /// an allocation, which are killed if a crash erases its record.
     pub launch_marks: BTreeMap<JobUuid, u64>,
     /// Subtasks of all jobs that have not ended.
     pub live_subtask_count: u64,
