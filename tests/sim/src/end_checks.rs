@@ -99,6 +99,11 @@ impl ClusterSimulation {
         // Without other faults, a job that fits on any node must find a good one.
         let is_narrow = job.work.cores_needed_at_once() == 1
             && job.request.allocation.is_none()
+            && job
+                .request
+                .shape
+                .as_ref()
+                .is_none_or(|it| it.task_count_on(it.nodes_min).max(it.cpus_per_task) <= 1)
             && job.request.own_allocation.as_ref().is_none_or(|holds| holds.nodes.nodes_min == 1);
         let must_move = is_narrow && job.request.detached && !self.faults.loses_nodes();
         runs().any(|run| run.exit_status == Some(status))
