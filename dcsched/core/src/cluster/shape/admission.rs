@@ -220,6 +220,9 @@ impl Cluster {
 
     /// Whether a waiting script lacks nothing but a higher `memory_max`, which was lowered after its submission.
     pub(crate) fn is_only_above_memory_max(&self, id: JobId, demand: &ShapeDemand) -> bool {
+        if self.shape_rules_of(id).memory_max == MemoryRequest::Default {
+            return false;
+        }
         let both = self.durable.jobs.get(&id).zip(self.queue_index.subqueue_of(id));
         both.is_some_and(|(entry, subqueue)| {
             let fits = |demand: &ShapeDemand| {
