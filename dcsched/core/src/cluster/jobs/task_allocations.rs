@@ -39,6 +39,13 @@ pub(crate) struct TaskAllocation {
     end_seq: Option<u64>,
 }
 
+impl TaskAllocation {
+    /// Whether the task has ended, and the allocation only waits for the journal or for the task's jobs.
+    pub fn is_ending(&self) -> bool {
+        self.end_seq.is_some()
+    }
+}
+
 #[derive(Default, Debug)]
 pub(crate) struct TaskAllocations {
     all: BTreeMap<TaskAllocationKey, TaskAllocation>,

@@ -5,6 +5,7 @@
 
 use super::unsaved_work::CheckpointProgressMap;
 use crate::cluster::jobs::allocation::STOPPED_BY_SIGTERM;
+use crate::cluster::jobs::task_allocations::TaskAllocation;
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::state::resource_amount::ResourceAmount;
@@ -447,7 +448,11 @@ impl Cluster {
             }
             VictimStage::Stopping => {
                 victim.stage = VictimStage::Killing;
-                self.signal_victim(now, key, SIGKILL, out);
+                // A task that is still a victim for its allocation may already run again elsewhere.
+                let single = key.1.zip(victim.attempt);
+                if single.is_none_or(|(subtask, attempt)| self.is_attempt_running(key.0, subtask, attempt)) {
+                    self.signal_victim(now, key, SIGKILL, out);
+                }
             }
             VictimStage::Killing => {}
         }
@@ -466,7 +471,13 @@ impl Cluster {
     /// Whether a preemption victim still has its cores.
     fn has_victim_cores(&self, (id, subtask): VictimKey, victim: &PreemptionVictim) -> bool {
         if let Some(subtask) = subtask {
-            return victim.attempt.is_some_and(|attempt| self.is_attempt_running(id, subtask, attempt));
+            // A stopped task's allocation outlasts its script. Without a victim the claim would end before it is met.
+            let is_its = |task: &TaskAllocation| {
+                task.is_ending() && task.holdings.iter().any(|it| victim.nodes.contains(&it.node))
+            };
+            return victim.attempt.is_some_and(|attempt| self.is_attempt_running(id, subtask, attempt))
+                || victim.stage != VictimStage::Checkpointing
+                    && self.task_allocations.of_array(id).any(is_its);
         }
         let has_cores = self.allocation_cores(id).next().is_some()
             || self.jobs.get(&id).is_some_and(|it| !it.node_shares.is_empty());
