@@ -37,9 +37,12 @@ fn shards_as_gpus_milli(shards: u64, size: Option<&NodeSize>) -> u64 {
         .map_or(0, |size| mul_div(1000 * count_gpus(&size.devices), shards, count_shards(&size.devices)))
 }
 
-/// The thousandths of GPUs that these devices of a node are.
+/// The thousandths of GPUs that these devices of a node are. A whole node's GPUs come with their shards, which add
+/// nothing.
 pub(crate) fn gpus_milli(devices: &[GresDevice], size: Option<&NodeSize>) -> u64 {
-    1000 * count_gpus(devices) + shards_as_gpus_milli(count_shards(devices), size)
+    let is_whole = |index| devices.iter().any(|it| it.kind == GPU_KIND && it.gpu_index() == index);
+    let shards = devices.iter().filter(|it| it.kind == SHARD_KIND && !is_whole(it.gpu_index())).count();
+    1000 * count_gpus(devices) + shards_as_gpus_milli(shards as u64, size)
 }
 
 /// Whether a job asks for shards. `of_rank`: the devices for each of its ranks.
@@ -174,5 +177,19 @@ impl<'a> JobMeter<'a> {
         let size = self.cluster.node_size(node);
         let threads = size.map_or(1, |size| size.threads_per_core.max(1));
         [(cpus.len() as u64).div_ceil(threads.into()), mem_bytes, gpus_milli(devices, size)]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_of_a_held_gpu_cost_nothing_more() {
+        let gpu = |index| GresDevice { kind: GPU_KIND.into(), index, numa: None, model: String::new() };
+        let devices: Vec<_> = (0..2).map(gpu).chain((0..8).map(|at| gpu(at / 4).shard(at % 4))).collect();
+        let size = NodeSize { devices, ..NodeSize::default() };
+        assert_eq!(gpus_milli(&size.devices, Some(&size)), 2000);
+        assert_eq!(gpus_milli(&[gpu(0), gpu(1).shard(0)], Some(&size)), 1250);
     }
 }
