@@ -184,9 +184,9 @@ fn parse_memory(options: &BatchOptions) -> Result<MemoryRequest, String> {
     let per_cpu = parse_size_option("--mem-per-cpu", options.mem_per_cpu.as_deref())?;
     let per_gpu = parse_size_option("--mem-per-gpu", options.mem_per_gpu.as_deref())?;
     Ok(match (per_node, per_cpu, per_gpu) {
-        (Some(0), ..) | (_, _, Some(0)) => MemoryRequest::All,
+        (Some(0), ..) | (None, Some(0), _) | (_, _, Some(0)) => MemoryRequest::All,
         (Some(bytes), ..) => MemoryRequest::PerNode(bytes),
-        (_, Some(bytes @ 1..), _) => MemoryRequest::PerCpu(bytes),
+        (_, Some(bytes), _) => MemoryRequest::PerCpu(bytes),
         (_, _, Some(bytes)) => MemoryRequest::PerGpu(bytes),
         _ => MemoryRequest::Default,
     })
