@@ -57,6 +57,8 @@ pub fn open_script_cgroup(
     }
     let of_job = open_owned_cgroup(&parent.fd, name.split('.').next().unwrap_or(name), uid)?;
     if let Some(group) = of_job.and_then(|job| open_cgroup(&job, name).ok()) {
+        // An earlier task of the array may have left the group, with another limit.
+        set_memory_limit(parent.is_v2, bytes, |file, value| write_cgroup_file(&group, file, value))?;
         return Ok(Some(group));
     }
     let group = parent.create(&parent.fd, name, 0)?;

@@ -371,6 +371,7 @@ mod tests {
             "cpus",
             "batch_cpus",
             "batch_bytes",
+            "batch_gpus",
             "batch_host",
         ] {
             old.execute_batch(&format!("ALTER TABLE jobs DROP {name}")).unwrap();

@@ -338,8 +338,10 @@ impl Daemon {
                 let task = view.resource_request().parent_task();
                 let bytes = self.core.script_memory_limit(script.id, task, node);
                 let own = view.resource_request().step.as_ref().map_or(0, |step| step.mem_bytes);
+                let cpus = self.core.bound_cpus_of_script(script.id, task, node);
+                let task_key = task.map(|index| dc_model::wire::ScriptMemory::task_key(index, &cpus));
                 ScriptMemoryLimit::OfParent(
-                    dc_model::wire::ScriptMemory { script: script.uuid(), task, bytes },
+                    dc_model::wire::ScriptMemory { script: script.uuid(), task_key, bytes },
                     own,
                 )
             }

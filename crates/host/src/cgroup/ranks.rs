@@ -30,6 +30,7 @@ pub struct RankCgroupLimits {
     pub mem_bytes: u64,
     /// Character devices that cannot be opened, by major and minor number.
     pub denied_devices: Vec<(u32, u32)>,
+    pub has_gpus: bool,
     /// For a script, the group around its own.
     pub script: Option<ScriptCgroup>,
 }
@@ -115,6 +116,12 @@ impl RankCgroupPool {
         limits.script.take_if(|script| !self.parents.iter().any(|parent| script.is_needed_in(parent)));
         let idle = self.idle.iter().rposition(|group| group.limits == limits);
         if let Some(group) = idle.and_then(|at| self.idle.remove(at)) {
+            // Another task may have had the script's group in between, with another limit.
+            for (parent, script) in self.parents.iter().filter_map(|it| Some((it, limits.script.as_ref()?))) {
+                if script.is_needed_in(parent) {
+                    create_inner_group(parent, &script.name, script.mem_bytes)?;
+                }
+            }
             return Ok(group);
         }
         self.created_count += 1;
@@ -138,9 +145,9 @@ impl RankCgroupPool {
     }
 
     /// Keeps a rank's control group for reuse, unless the rank left an OOM kill or memory in use there, which would
-    /// count against the next rank.
+    /// count against the next rank. A group in a script's is not kept if the task had GPUs: the next may have others.
     pub fn release(&mut self, group: RankCgroup) {
-        if !group.dirs_in_script.is_empty()
+        if !group.dirs_in_script.is_empty() && group.limits.has_gpus
             || group.limits.mem_bytes > 0
                 && (group.was_oom_killed() || group.used_bytes() > group.limits.mem_bytes / 16)
         {
@@ -263,8 +270,13 @@ impl RankCgroup {
         &self.dirs
     }
 
+    /// The memory in use; in a script's group with what its steps have left.
     fn used_bytes(&self) -> u64 {
-        let text = self.memory_files.as_ref().and_then(|[_, used]| fs::read_to_string(used).ok());
+        let text = self.memory_files.as_ref().and_then(|[_, used]| {
+            let own = used.parent()?;
+            let dir = if self.dirs_in_script.iter().any(|it| it == own) { own.parent()? } else { own };
+            fs::read_to_string(dir.join(used.file_name()?)).ok()
+        });
         text.and_then(|text| text.trim().parse().ok()).unwrap_or(0)
     }
 }

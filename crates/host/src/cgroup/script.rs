@@ -19,10 +19,10 @@ pub struct ScriptCgroup {
 impl ScriptCgroup {
     /// `job_dir` is the directory of any job on the node. Two nodes on one host differ by the inode of its parent.
     #[must_use]
-    pub fn new(ScriptMemory { script, task, bytes }: ScriptMemory, job_dir: &Path) -> Self {
+    pub fn new(ScriptMemory { script, task_key, bytes }: ScriptMemory, job_dir: &Path) -> Self {
         let node = job_dir.parent().and_then(|jobs| fs::metadata(jobs).ok()).map_or(0, |jobs| jobs.ino());
         Self {
-            name: format!("dc-{script}.{}.{node}{SCRIPT_CGROUP_SUFFIX}", task.unwrap_or(0)),
+            name: format!("dc-{script}.{}.{node}{SCRIPT_CGROUP_SUFFIX}", task_key.unwrap_or_default()),
             mem_bytes: bytes,
         }
     }

@@ -57,7 +57,7 @@ layouts! { WireFormat;
         enforced, step_bytes, gpus, are_gpus_amd, hides_gpus;
         is_script: LenientFlagLayout, linger_ms, script_memory, gpu_details, prefers_gpu_uuids,
     }
-    struct ScriptMemory { script, task, bytes }
+    struct ScriptMemory { script, task_key, bytes }
     struct HostGpuDetails { number, capabilities }
     struct EnforcedLimits { cores, memory, scripts }
     struct HostGpu { id, device_number }

@@ -45,9 +45,19 @@ pub struct HostGpuDetails {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ScriptMemory {
     pub script: JobUuid,
-    pub task: Option<u32>,
+    /// For an array's task, see [`ScriptMemory::task_key`].
+    pub task_key: Option<u32>,
     /// 0: no limit.
     pub bytes: u64,
+}
+
+impl ScriptMemory {
+    /// Tells an array's running tasks on a node apart: the first CPU that a task is bound to there, so that later tasks
+    /// reuse its control group, or else its index.
+    #[must_use]
+    pub fn task_key(index: u32, bound_cpus: &crate::CpuSet) -> u32 {
+        bound_cpus.iter().next().unwrap_or(index)
+    }
 }
 
 impl HostGpu {

@@ -72,8 +72,9 @@ impl GpuAccessController {
             let own = gpu_indices(&launch.resources.devices);
             let task =
                 launch.args.last().and_then(|it| Array::index_from_entry(it)).filter(|_| self.is_script);
+            let task_key = task.map(|index| ScriptMemory::task_key(index, &launch.cpus));
             let group =
-                task.map(|_| ScriptCgroup::new(ScriptMemory { script, task, bytes: 0 }, &self.job_dir));
+                task.map(|_| ScriptCgroup::new(ScriptMemory { script, task_key, bytes: 0 }, &self.job_dir));
             let allowed = match group {
                 Some(group) => self.allow_only(&own, Some(&group)).then_some(&*own),
                 None => Some(&*of_job),

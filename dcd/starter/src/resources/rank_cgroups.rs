@@ -48,12 +48,14 @@ impl RankConfinement {
         let denied = self.host.gpu_file_access(&own).into_iter().filter(|(_, is_allowed)| !is_allowed);
         let script = self.script.as_ref().filter(|_| bytes > 0 || !own.is_empty()).map(|(script, dir)| {
             let task = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
-            ScriptCgroup::new(ScriptMemory { script: *script, task, bytes }, dir)
+            let task_key = task.map(|index| ScriptMemory::task_key(index, &launch.cpus));
+            ScriptCgroup::new(ScriptMemory { script: *script, task_key, bytes }, dir)
         });
         RankCgroupLimits {
             cpus: launch.cpus.union(&launch.resources.allowed_cpus),
             mem_bytes: bytes,
             denied_devices: denied.map(|(file, _)| file).collect(),
+            has_gpus: !own.is_empty(),
             script,
         }
     }

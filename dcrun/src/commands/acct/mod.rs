@@ -210,7 +210,7 @@ fn job_to_json(job: &AccountingEntry) -> Value {
     if job.tasks.is_empty() {
         object["tasks"] = Value::Null;
     }
-    for name in ["position", "weighted", "cpus", "batch_cpus", "batch_bytes", "batch_host"] {
+    for name in ["position", "weighted", "cpus", "batch_cpus", "batch_bytes", "batch_gpus", "batch_host"] {
         object.as_object_mut().and_then(|fields| fields.remove(name));
     }
     object["billing_milli"] = job.peak_billing_milli().into();

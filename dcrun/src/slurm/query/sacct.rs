@@ -298,12 +298,17 @@ fn fetch_step_entries(
 
 /// The part of a job's entry that belongs to its script's node. Where that is unknown, all nodes count as equal.
 fn batch_step_entry(job: AccountingEntry) -> AccountingEntry {
-    let (nodelist, cpus, asked_bytes) = match job.batch_cpus {
+    let (nodelist, cpus, asked_bytes, gpus) = match job.batch_cpus {
         0 => {
             let first = job.nodelist.split(',').next().unwrap_or_default();
-            (first.to_owned(), job.cpu_count() / job.nodes.max(1), job.asked_bytes)
+            (
+                first.to_owned(),
+                job.cpu_count() / job.nodes.max(1),
+                job.asked_bytes,
+                job.gpus / job.nodes.max(1),
+            )
         }
-        cpus => (job.batch_host.clone(), cpus, job.batch_bytes),
+        cpus => (job.batch_host.clone(), cpus, job.batch_bytes, job.batch_gpus),
     };
     let cores = (cpus * job.cores).div_ceil(job.cpu_count().max(1));
     AccountingEntry {
@@ -313,6 +318,7 @@ fn batch_step_entry(job: AccountingEntry) -> AccountingEntry {
         cores,
         cpus,
         asked_bytes,
+        gpus,
         nodelist,
         ..job
     }

@@ -103,6 +103,7 @@ impl SacctRow {
     fn mem_bytes(&self) -> u64 {
         match (self.entry.asked_bytes, self.entry.mem_bytes) {
             (1.., held @ 1..) if self.step.is_none() => held,
+            (_, held @ 1..) if self.entry.parent > 0 => held,
             (asked, _) => asked.saturating_mul(self.node_count()),
         }
     }

@@ -41,10 +41,6 @@ fn slurm_node_variables(name: String, devices: &[GresDevice], list: &'static str
     variables
 }
 
-fn gpu_count(node: &ScriptNode) -> u32 {
-    node.devices.iter().filter(|it| it.kind == GPU_KIND).count() as u32
-}
-
 /// The variables that follow from the shape that a script has got, and from its queue's default of memory.
 fn shape_variables(shape: &ShapeRequest, nodes: &[ScriptNode], default: MemoryRequest) -> SlurmVariables {
     let mut variables =
@@ -53,9 +49,10 @@ fn shape_variables(shape: &ShapeRequest, nodes: &[ScriptNode], default: MemoryRe
         let tasks: u32 = nodes.iter().map(|it| it.tasks).sum();
         variables.extend(["SLURM_NTASKS", "SLURM_NPROCS"].map(|it| (it, tasks.to_string())));
     }
-    let has_gpus = nodes.iter().any(|it| gpu_count(it) > 0);
+    let has_gpus = nodes.iter().any(|it| it.gpu_count() > 0);
     if has_gpus {
-        variables.push((GPUS_BY_NODE_VARIABLE, format_per_node_counts(nodes.iter().map(gpu_count))));
+        variables
+            .push((GPUS_BY_NODE_VARIABLE, format_per_node_counts(nodes.iter().map(ScriptNode::gpu_count))));
     }
     let memory = match default {
         _ if shape.memory != MemoryRequest::Default => None,
@@ -239,8 +236,12 @@ impl Daemon {
         let stored = described.record.env.iter().filter(|var| var.starts_with(b"SLURM_"));
         let stored = stored.map(|var| String::from_utf8_lossy(var) + "\0");
         let mut placed = self.slurm_script_variables((id, task), node, &described.record);
-        let gpus =
-            self.core.nodes_of_script(id, task, node).first().map(gpu_count).filter(|count| *count > 0);
+        let gpus = self
+            .core
+            .nodes_of_script(id, task, node)
+            .first()
+            .map(ScriptNode::gpu_count)
+            .filter(|count| *count > 0);
         placed.extend(gpus.map(|count| ("SLURM_GPUS_ON_NODE", count.to_string())));
         Ok(stored.chain(placed.iter().map(|(name, value)| format!("{name}={value}\0").into())).collect())
     }

@@ -7,6 +7,7 @@ pub(super) mod mail;
 pub(super) mod metrics;
 pub(super) mod notify;
 pub(super) mod site_command;
+mod step_entries;
 pub(super) mod task_entries;
 pub(super) mod time_limit_warnings;
 pub(super) mod usage;

@@ -275,7 +275,7 @@ impl Daemon {
             }),
             ..used
         };
-        Some(apply_bill(entry, bill, peak.billing_milli))
+        Some(self.with_step_resources(apply_bill(entry, bill, peak.billing_milli), &view))
     }
 
     /// Adds a job's CPUs at a site that counts threads. The steps of a script that counts threads are scheduled in
@@ -308,6 +308,7 @@ impl Daemon {
             batch_host: self.node_name(first),
             batch_cpus: own.allocated_cpus.into(),
             batch_bytes: own.mem_bytes,
+            batch_gpus: own.gpu_count().into(),
             ..entry
         }
     }

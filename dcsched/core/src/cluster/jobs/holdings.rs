@@ -21,6 +21,13 @@ pub struct ScriptNode {
     pub devices: Vec<GresDevice>,
 }
 
+impl ScriptNode {
+    #[must_use]
+    pub fn gpu_count(&self) -> u32 {
+        count_gpus(&self.devices) as u32
+    }
+}
+
 impl Cluster {
     pub(crate) fn shape_of(&self, id: JobId) -> Option<&ShapeRequest> {
         self.durable.jobs.get(&id)?.resource_request.shape.as_deref()
@@ -47,6 +54,15 @@ impl Cluster {
             share: held.shares.get(&node).copied().unwrap_or_default(),
         };
         Some(held.cpus_by_node.iter().map(holding).collect())
+    }
+
+    /// The CPUs that a running script or task has on one of its nodes; empty if it is not bound to CPUs.
+    #[must_use]
+    pub fn bound_cpus_of_script(&self, script: JobId, task: Option<u32>, node: NodeId) -> dc_model::CpuSet {
+        let Some(own) = self.placement_of(script, task) else { return Default::default() };
+        let holdings = self.task_allocation(script, task).into_iter().flat_map(|task| &task.holdings);
+        let elsewhere = holdings.filter(|_| !own.cpus.is_empty()).find(|it| it.node == node);
+        elsewhere.map_or(&own.cpus, |it| &it.cpus).clone()
     }
 
     /// The cores of a node that a job holds for its allocation, or for those of its tasks.

@@ -109,6 +109,9 @@ fn script_and_its_steps_share_one_memory_limit() {
         ("-a 7 -n 2", format!("bash hold 50M srun -n 1 {TAKE_40M}"), 253),
         ("-a 7", "bash hold 25M srun bash hold 65M true; true".to_owned(), 253),
         ("-a 1-2 -w n1", format!("srun bash hold 50M {both_tasks}"), 0),
+        ("-a 1-3%1 -w n1", format!("bash hold 10M srun {TAKE_40M}"), 0),
+        ("-a 1-3%1 -w n1", format!("[ $SLURM_ARRAY_TASK_ID != 3 ] || bash hold 50M srun {TAKE_40M}"), 253),
+        ("-a 1-2%1 -N 2", format!("[ $SLURM_ARRAY_TASK_ID = 1 ] || {on_second} {on_second} true"), 253),
         ("-N 2", format!("bash hold 50M {on_second} true"), 0),
         ("-N 2", format!("{on_second} {on_second} true"), 253),
     ] {
