@@ -111,10 +111,36 @@ fn sacct_counts_threads_and_usage_counts_cores() {
 }
 
 #[test]
-fn a_waiting_script_names_a_lowered_memory_limit() {
-    let commands = "job=$(hold -H --mem=2G); sed -i \"/memory_default/a memory_max = '1G'\" dc.toml; dcctl reload >/dev/null
-        scontrol release $job; dcctl explain $job | grep -o memory_max; squeue -h -o %r";
-    assert_prints(1, commands, &["memory_max", "MaxMemPerLimit"]);
+fn scripts_and_arrays_wait_at_a_lowered_memory_limit() {
+    let commands = "jobs=$(hold -H --mem=2G; hold -H -a1-2 --mem=2G)
+        sed -i \"/memory_default/a memory_max = '1G'\" dc.toml; dcctl reload >/dev/null
+        for job in $jobs; do scontrol release $job; dcctl explain $job | grep -o memory_max; done
+        run --wrap true; squeue -h -o %r
+        sed -i /memory_max/d dc.toml; dcctl reload >/dev/null; running 3";
+    assert_prints(1, commands, &["memory_max", "memory_max", "MaxMemPerLimit", "MaxMemPerLimit"]);
+}
+
+#[test]
+fn all_jobs_that_name_a_drained_node_say_so() {
+    let commands =
+        "dcctl drain n3 >/dev/null; for it in -wn3 -wn3 '-wn3 -N2' '-wn3 -a1'; do hold $it >/dev/null; done
+        squeue -h -o %r | uniq -c | xargs";
+    assert_prints(1, commands, &["4 ReqNodeNotAvail"]);
+}
+
+#[test]
+fn sacct_shows_the_memory_and_gpus_of_steps() {
+    let commands = "job=$(sbatch --parsable -W -o /dev/null -w n4,n5 -n2 -G6 --mem=1G --wrap 'srun true
+            srun -N1 -n1 -G1 --mem=100 true; srun --gpus-per-task=1 true; srun --gres=none true')
+        sacct -nP -j $job -o alloctres | sed 's/cpu=.,//; s/,billing=.//' | tail -n +2";
+    let rows = [
+        "mem=1G,node=1,gres/gpu=4",
+        "mem=2G,node=2,gres/gpu=6",
+        "mem=100M,node=1,gres/gpu=1",
+        "mem=2G,node=2,gres/gpu=2",
+        "mem=2G,node=2",
+    ];
+    assert_prints(1, commands, &rows);
 }
 
 #[test]
@@ -141,4 +167,24 @@ fn interactive_jobs_are_not_requeued() {
     let commands = "salloc -Q sh -c 'scontrol requeue $SLURM_JOB_ID; dcctl requeue $SLURM_JOB_ID; srun echo alive' 2>&1 |
         grep -o 'Only batch jobs\\|cannot run again\\|alive'";
     assert_prints(1, commands, &["Only batch jobs", "cannot run again", "alive"]);
+}
+
+#[test]
+fn an_urgent_job_preempts_only_the_tasks_that_hold_its_gpus() {
+    let commands = r#"printf "[[queues]]\nname = 'urgent'\npreempts = ['all']\n" >>dc.toml; dcctl reload >/dev/null
+        task='trap "echo >>stops; sleep 0.$((SLURM_ARRAY_TASK_ID % 2 * 3)); exit 143" TERM; echo >>starts; sleep 600 & wait'
+        for gpus in 1 2; do
+            : >starts; : >stops
+            array=$(sbatch --parsable -o /dev/null -a1-9 -w n4 -G1 --wrap "$task")
+            until [ $(wc -l <starts) = 4 ]; do sleep 0.05; done
+            run -p urgent -N1 -w n4 -G$gpus --mem=100 --wrap 'wc -l <stops'
+            scancel $array; until [ -z "$(squeue -h)" ]; do sleep 0.05; done
+        done"#;
+    assert_prints(1, commands, &["1", "2"]);
+}
+
+#[test]
+fn a_memory_request_of_zero_means_all() {
+    let commands = "for it in --mem=0 --mem-per-cpu=0 --mem-per-gpu=0; do run -w n5 -G1 $it --wrap 'printenv DC_MEM'; done";
+    assert_prints(1, commands, &["8192"; 3]);
 }

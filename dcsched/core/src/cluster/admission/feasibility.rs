@@ -1,6 +1,6 @@
 //! Refuses a job that can never run on the nodes that its queue, constraint and reservation allow.
 
-use crate::cluster::{AllowList, Cluster, DecodedSubmission, JobSubmission, NodeId};
+use crate::cluster::{AllowList, Cluster, DecodedSubmission, JobId, JobSubmission, NodeId};
 use crate::job::{JobSpec, MaxSubtaskNeed};
 use dc_model::cluster::MemoryRequest;
 use dc_model::syntax::size::format_size;
@@ -53,7 +53,7 @@ impl Cluster {
             );
         }
         if job.resource_request.allocation.is_none() {
-            self.check_subtask_memory(job.decoded.spec(), queue)?;
+            self.check_subtask_memory(job.decoded.spec(), usize::MAX, queue)?;
         }
         if asked.constraint.is_empty() && asked.reservation.is_empty() && asked.queues.is_empty() {
             return self.check_fits_nodes(job, queue, self.unconstrained_nodes(job, queue));
@@ -72,8 +72,16 @@ impl Cluster {
             .unwrap_or(Ok(()))
     }
 
-    /// Refuses a job with a subtask that asks for more memory than its queue allows.
-    fn check_subtask_memory(&self, spec: &JobSpec, queue: usize) -> Result<(), String> {
+    /// Fails if the tasks of an array without allocations need more memory than a queue allows.
+    pub(crate) fn check_array_memory(&self, id: JobId, queue: usize) -> Result<(), String> {
+        let has_max = self.queue_index.policy.queues[queue].shape_rules.memory_max != MemoryRequest::Default;
+        let array = (has_max && self.is_array_of_subtasks(id)).then(|| self.job(id)?.job()).flatten();
+        // All tasks need the same.
+        array.map_or(Ok(()), |job| self.check_subtask_memory(job.spec(), 1, queue))
+    }
+
+    /// Fails if one of a job's first `count` subtasks asks for more memory than a queue allows.
+    fn check_subtask_memory(&self, spec: &JobSpec, count: usize, queue: usize) -> Result<(), String> {
         let gpus = spec.options.resources.get(dc_model::node::gres::GPU_KIND).unwrap_or(1);
         let (policy, sizes) = (&self.queue_index.policy, &self.queue_size(queue).distinct_sizes);
         let threads = sizes.keys().filter(|_| policy.counts_threads).map(|size| size.threads_per_core).max();
@@ -81,7 +89,12 @@ impl Cluster {
             let cpus = u64::from(cores) * u64::from(threads.unwrap_or(1));
             policy.queues[queue].shape_rules.memory_max_bytes(cpus, gpus.into()).unwrap_or(u64::MAX)
         };
-        match spec.needs.iter().find(|need| need.mem_bytes > 0 && need.mem_bytes > allowed(need.cores)) {
+        match spec
+            .needs
+            .iter()
+            .take(count)
+            .find(|need| need.mem_bytes > 0 && need.mem_bytes > allowed(need.cores))
+        {
             Some(need) => Err(format!(
                 "a subtask asks for {}, and its queue allows it {} (memory_max in dc.toml)",
                 format_size(need.mem_bytes),

@@ -72,10 +72,10 @@ impl Cluster {
         {
             return format!("{} cannot run it: {why}", self.node_name(*node));
         }
+        if let Some(reason) = self.memory_max_wait_text(id) {
+            return reason;
+        }
         if let Some(demand) = self.shape_demand(id).filter(|_| !self.is_inside_allocation(id)) {
-            if self.is_only_above_memory_max(id, &demand) {
-                return demand.memory_max_text();
-            }
             let ahead = || Some(format!("; job {} is before it", self.job_ahead_of(id)?));
             let entry = self.backfill_reservation_text(id).or_else(ahead).unwrap_or_default();
             return format!("waits for {}{entry}", self.shape_shortage_text(&demand, &eligible));

@@ -1,10 +1,9 @@
 //! Why a job waits, as one of Slurm's reason codes. Unlike [`Cluster::pending_reason_text`] this is cheap enough for
 //! every job of a long queue.
 
-use crate::cluster::shape::ShapeDemand;
 use crate::cluster::{Cluster, JobId};
 use dc_model::cluster::query::detail::NEVER_SATISFIED_REASON;
-use dc_model::cluster::{Hold, MemoryRequest, SchedulingInfo};
+use dc_model::cluster::{Hold, ResourceRequest, SchedulingInfo};
 
 impl Cluster {
     /// Slurm's reason code for why a job, or the next task of an array, does not start.
@@ -34,14 +33,12 @@ impl Cluster {
         if let Some(pending_reason) = self.blocking_rule(id) {
             return pending_reason.code;
         }
-        let exceeds_memory_max = |demand: ShapeDemand| self.is_only_above_memory_max(id, &demand);
-        if self.shape_rules_of(id).memory_max != MemoryRequest::Default
-            && self.shape_demand(id).is_some_and(exceeds_memory_max)
-        {
+        if self.memory_max_wait_text(id).is_some() {
             return "MaxMemPerLimit";
         }
         if self.job_ahead_of(id).is_some() {
-            return "Priority";
+            let lacks_node = self.names_unavailable_node(&entry.resource_request);
+            return if lacks_node { "ReqNodeNotAvail" } else { "Priority" };
         }
         let request = entry.resource_request.node_request();
         let usable = self.durable.nodes.keys().filter(|node| {
@@ -57,6 +54,14 @@ impl Cluster {
             None => usable.take(needed).count() == needed,
         };
         if has_nodes { "Resources" } else { "ReqNodeNotAvail" }
+    }
+
+    /// Whether a node that a job requires is down or drained, or all nodes that it is restricted to.
+    fn names_unavailable_node(&self, request: &ResourceRequest) -> bool {
+        let is_out = |name: &String| !self.node_by_name(name).is_some_and(|it| self.is_node_in_service(it));
+        let only = &request.node_request().only;
+        request.shape.iter().flat_map(|shape| &shape.required_nodes).any(|node| is_out(&node.name))
+            || !only.is_empty() && only.iter().all(is_out)
     }
 
     /// The priority of a job that has not ended.

@@ -80,6 +80,7 @@ impl Cluster {
             return Err(BlockedScope::Subqueue);
         }
         let duration = self.duration_in_subqueue(priority_key.id, subqueue).ok_or(BlockedScope::Job)?;
+        self.check_array_memory(priority_key.id, subqueue.queue).map_err(|_| BlockedScope::Job)?;
         let mut left = [u64::MAX; 3];
         if order.exhausted_budget(subqueue, || true).is_some() {
             if self.needs_gpus(priority_key.id) {
@@ -357,6 +358,7 @@ impl Cluster {
             || order.exhausted_budget(subqueue, || self.needs_gpus(id)).is_some()
             || subqueue.limit_counters.iter().any(|at| order.limit_counters[*at].is_exceeded())
             || subqueue.class.licenses.iter().any(|license| self.is_license_overdrawn(*license))
+            || self.check_array_memory(id, subqueue.queue).is_err()
             || !self.subqueue_has_node(subqueue, node)
             || !self.meets_constraint(id, node)
             || self.blocking_maintenance(id, node).is_some()

@@ -80,7 +80,7 @@ impl ShapeDemand {
         parts.join(" and ") + &nodes
     }
 
-    pub(crate) fn memory_max_text(&self) -> String {
+    fn memory_max_text(&self) -> String {
         format!("{}: that is more memory than its queue allows (memory_max in dc.toml)", self.describe())
     }
 
@@ -218,19 +218,19 @@ impl Cluster {
         if is_open { Ok(None) } else { Err(refusal()) }
     }
 
-    /// Whether a waiting script lacks nothing but a higher `memory_max`, which was lowered after its submission.
-    pub(crate) fn is_only_above_memory_max(&self, id: JobId, demand: &ShapeDemand) -> bool {
-        if self.shape_rules_of(id).memory_max == MemoryRequest::Default {
-            return false;
+    /// Why a job waits, if it lacks nothing but a higher `memory_max`, which was lowered after its submission.
+    pub(crate) fn memory_max_wait_text(&self, id: JobId) -> Option<String> {
+        let queue = self.queue_index.subqueue_of(id)?.queue;
+        if self.shape_rules_of(id).memory_max == MemoryRequest::Default || self.is_inside_allocation(id) {
+            return None;
         }
-        let both = self.durable.jobs.get(&id).zip(self.queue_index.subqueue_of(id));
-        both.is_some_and(|(entry, subqueue)| {
-            let fits = |demand: &ShapeDemand| {
-                let idle = self.idle_offers((&entry.resource_request, demand), (subqueue.queue, 0), true);
-                choose_shape(demand, &idle.offers, ShapeLimits::NONE).is_some()
-            };
-            !fits(demand) && fits(&demand.without_memory_max())
-        })
+        let Some(demand) = self.shape_demand(id) else { return self.check_array_memory(id, queue).err() };
+        let request = &self.durable.jobs.get(&id)?.resource_request;
+        let fits = |demand: &ShapeDemand| {
+            let idle = self.idle_offers((request, demand), (queue, 0), true);
+            choose_shape(demand, &idle.offers, ShapeLimits::NONE).is_some()
+        };
+        (!fits(&demand) && fits(&demand.without_memory_max())).then(|| demand.memory_max_text())
     }
 
     /// The shape that a job is taken to have for its size, before it starts.
