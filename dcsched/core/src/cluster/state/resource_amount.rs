@@ -126,6 +126,9 @@ mod tests {
         assert_eq!(room(&[asked("shard:3")]), [1, 5, 1]);
         assert_eq!(room(&[asked("gpu:1")]), [1, 1, 1]);
         assert_eq!(room(&[shard(0, 0), asked("gpu:1")]), [0, 0, 0]);
+        for waiting in ["gpu:1", "shard:4"] {
+            assert_eq!(room(&[shard(0, 0), shard(1, 0), asked(waiting)]), [0, 0, 0], "{waiting}");
+        }
     }
 
     #[test]

@@ -71,14 +71,17 @@ impl ShardedGpus {
         let kind = split_gres_name(name).0;
         let matching = || self.gpus.iter().filter(|gpu| gres_request_matches(name, (kind, &gpu.model)));
         let is_whole = |gpu: &ShardedGpu| self.whole & bit(gpu.index) != 0;
-        let whole = matching().find(|gpu| is_whole(gpu))?;
+        let (any, whole) = (matching().next()?, matching().find(|gpu| is_whole(gpu)));
         match kind {
             GPU_KIND => {
+                let lost = whole.map(|gpu| (gpu.name(SHARD_KIND), count.saturating_mul(gpu.shards)));
                 self.has_promised_gpus = true;
-                Some((whole.name(SHARD_KIND), count.saturating_mul(whole.shards)))
+                lost
             }
+            // The request waits for a GPU to empty, which new shards could prevent for ever.
+            SHARD_KIND if self.fit_count(name, count) == 0 => Some((any.name(SHARD_KIND), u32::MAX)),
             SHARD_KIND if matching().all(|gpu| is_whole(gpu) || gpu.shards < count) => {
-                Some((whole.name(GPU_KIND), count.div_ceil(whole.shards.max(1))))
+                whole.map(|gpu| (gpu.name(GPU_KIND), count.div_ceil(gpu.shards.max(1))))
             }
             _ => None,
         }
