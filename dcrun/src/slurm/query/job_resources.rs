@@ -78,6 +78,10 @@ impl SlurmJobRow {
         let (key, bytes) = match self.shape().map(|shape| shape.memory) {
             Some(MemoryRequest::PerCpu(bytes)) => ("MinMemoryCPU", bytes),
             Some(MemoryRequest::All) => ("MinMemoryNode", 0),
+            // The queue's default may have changed between submission and start.
+            Some(MemoryRequest::Default) if self.node_count() == 1 => {
+                ("MinMemoryNode", self.totals().mem_bytes)
+            }
             _ => ("MinMemoryNode", self.detail.resource_request.scheduling.mem_bytes),
         };
         (key, values::format_size(bytes, 'M', self.unit))

@@ -54,10 +54,12 @@ fn shape_variables(shape: &ShapeRequest, nodes: &[ScriptNode], default: MemoryRe
         variables
             .push((GPUS_BY_NODE_VARIABLE, format_per_node_counts(nodes.iter().map(ScriptNode::gpu_count))));
     }
+    // An array may have got its limit at its submission, under another default.
+    let (limit, cpus) = nodes.first().map_or((0, 1), |it| (it.mem_bytes, u64::from(it.cpus.max(1))));
     let memory = match default {
-        _ if shape.memory != MemoryRequest::Default => None,
-        MemoryRequest::PerNode(bytes) => Some(("SLURM_MEM_PER_NODE", bytes)),
-        MemoryRequest::PerCpu(bytes) => Some(("SLURM_MEM_PER_CPU", bytes)),
+        _ if shape.memory != MemoryRequest::Default || limit == 0 => None,
+        MemoryRequest::PerNode(bytes) => Some(("SLURM_MEM_PER_NODE", bytes.min(limit))),
+        MemoryRequest::PerCpu(bytes) => Some(("SLURM_MEM_PER_CPU", bytes.min(limit / cpus))),
         MemoryRequest::PerGpu(bytes) if has_gpus => Some(("SLURM_MEM_PER_GPU", bytes)),
         _ => None,
     };

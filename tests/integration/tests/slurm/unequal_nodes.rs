@@ -188,3 +188,12 @@ fn a_memory_request_of_zero_means_all() {
     let commands = "for it in --mem=0 --mem-per-cpu=0 --mem-per-gpu=0; do run -w n5 -G1 $it --wrap 'printenv DC_MEM'; done";
     assert_prints(1, commands, &["8192"; 3]);
 }
+
+#[test]
+fn waiting_jobs_are_told_their_real_limit_after_the_default_has_risen() {
+    let commands = r#"script='echo $SLURM_MEM_PER_CPU $(squeue -h -j $SLURM_JOB_ID -o %m); srun true'
+        plain=$(sbatch --parsable -H -o plain --wrap "$script"); array=$(sbatch --parsable -H -a1 -o array --wrap "$script")
+        sed -i s/500M/900M/ dc.toml; dcctl reload >/dev/null; scontrol release $plain,$array
+        run -d afterok:$plain:$array --wrap 'cat plain array'"#;
+    assert_prints(1, commands, &["500 500M", "900 900M"]);
+}
