@@ -71,15 +71,11 @@ impl OrphanTracker {
 
     /// The live orphans of an attempt.
     pub fn owned_by(&mut self, key: AttemptKey, context: OrphanContext<'_>) -> Vec<Pid> {
-        let found = self
-            .current_orphans(context)
-            .into_iter()
-            .filter(|(_, owner)| *owner == OrphanOwner::Attempt(key));
-        // Zombies among them are reaped later.
-        found
-            .map(|(pid, _)| pid)
-            .filter(|pid| matches!(peek_exited_child(WaitTarget::Pid(*pid)), Ok(None)))
-            .collect()
+        let list = || {
+            let orphans = self.current_orphans(context).into_iter();
+            orphans.filter(|(_, owner)| *owner == OrphanOwner::Attempt(key)).map(|(pid, _)| pid).collect()
+        };
+        live_processes(list, |pid| matches!(peek_exited_child(WaitTarget::Pid(pid)), Ok(None)))
     }
 
     /// Reassigns the orphans of one attempt to another.
@@ -128,6 +124,19 @@ impl OrphanTracker {
     }
 }
 
+/// The listed processes that are no zombies. One that ends between the listing and its check leaves children that the
+/// list lacks, so the list is read again for each new zombie, until a live process is found.
+fn live_processes(mut list: impl FnMut() -> Vec<Pid>, is_alive: impl Fn(Pid) -> bool) -> Vec<Pid> {
+    let mut known_zombies = Vec::new();
+    loop {
+        let (live, zombies): (Vec<Pid>, Vec<Pid>) = list().into_iter().partition(|pid| is_alive(*pid));
+        if !live.is_empty() || zombies == known_zombies {
+            return live;
+        }
+        known_zombies = zombies;
+    }
+}
+
 fn find_orphan_owner(pid: Pid, context: OrphanContext<'_>) -> OrphanOwner {
     // The group is checked first: a process in the middle of an exec has no environment.
     if let Some(key) = getpgid(Some(pid)).ok().and_then(|group| context.table.find_by_group(group)) {
@@ -140,5 +149,18 @@ fn find_orphan_owner(pid: Pid, context: OrphanContext<'_>) -> OrphanOwner {
             context.table.find_attempt(subtask, attempt).map_or(OrphanOwner::Nobody, OrphanOwner::Attempt)
         }
         _ => OrphanOwner::LaunchedUpTo(context.table.newest_serial()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_child_of_a_wrapper_that_ends_during_the_listing_is_found() {
+        let [wrapper, program] = [1, 2].map(Pid::from_raw);
+        let mut lists = [vec![wrapper], vec![wrapper, program]].into_iter();
+        assert_eq!(live_processes(|| lists.next().unwrap(), |pid| pid == program), [program]);
+        assert_eq!(live_processes(|| vec![wrapper], |_| false), []);
     }
 }
