@@ -434,3 +434,32 @@ fn tasks_of_an_array_get_the_cores_that_their_node_needs_for_their_threads() {
     site.submit_shape(ResourceRequest::default(), shape, Some(1), 10 * SECOND_NS).unwrap();
     assert_eq!(site.core.queue_rows()[0].cores, 3);
 }
+
+#[test]
+fn tasks_of_an_array_use_the_memory_of_all_numa_domains() {
+    let mut site = site_of(&[], rules(|_| ()));
+    let mut topology = dc_model::Topology::uniform(8, 4, 4);
+    topology.numa.iter_mut().for_each(|domain| domain.memory_bytes = 8 * GIB);
+    site.add_node("n1", topology, &[]);
+    let shape = ShapeRequest { memory: MemoryRequest::PerNode(5 * GIB), ..tasks(1) };
+    site.submit_shape(ResourceRequest::default(), shape, Some(4), 10 * SECOND_NS).unwrap();
+    site.run_until(SECOND_NS);
+    assert_eq!(
+        site.observations.iter().filter(|it| matches!(it.1, SiteObservation::Launched(..))).count(),
+        3
+    );
+}
+
+#[test]
+fn a_request_for_all_memory_preempts_tasks_whose_shares_are_rounded() {
+    let mut site = site_of(&[[12, 32, 0]], rules(|policy| policy.queues[1].preempts = vec![0]));
+    site.submit_shape(ResourceRequest::default(), tasks(1), Some(3), 1000 * SECOND_NS).unwrap();
+    let mut request = script_request(1, 1, None);
+    request.scheduling = SchedulingInfo { queue: "b".to_owned(), ..request.scheduling };
+    let all = ShapeRequest { memory: MemoryRequest::All, ..tasks(1) };
+    let urgent = site.submit_shape(request, all, None, SECOND_NS).unwrap();
+    site.run_until(500 * SECOND_NS);
+    assert!(
+        site.observations.iter().any(|it| matches!(it.1, SiteObservation::Launched(id, _) if id == urgent))
+    );
+}

@@ -51,7 +51,11 @@ impl Cluster {
             ];
             (*of_part, *of_job) = (*of_part + cores.len(), *of_job + cores.len());
             let freed_bytes = match has_memory_per_core {
-                true => mul_div(*memory_bytes, cores.len() as u64, *part_cores as u64),
+                // A difference of totals, so that all cores together free every byte.
+                true => {
+                    let freed_by = |cores: usize| mul_div(*memory_bytes, cores as u64, *part_cores as u64);
+                    freed_by(*of_part) - freed_by(*of_part - cores.len())
+                }
                 false => *memory_bytes * u64::from(of_part == part_cores),
             };
             live.cores.release(cores, freed_bytes);

@@ -363,8 +363,13 @@ impl Cluster {
             0 if is_array => self.memory_share_of_cores(id, node_id, cores.len() as u32, 0),
             bytes => bytes,
         };
+        let granted_bytes = memory_max_bytes.filter(|_| !self.is_exclusive(id));
         let pool = self.core_pool_for_job_mut(id, node_id)?;
-        let topology = pool.sub_topology(cores)?;
+        let mut topology = pool.sub_topology(cores)?;
+        // The cores were picked without regard to their domains' memory, and a rank may use that of any domain.
+        for domain in &mut topology.numa {
+            domain.memory_bytes = domain.memory_bytes.max(granted_bytes.unwrap_or(0));
+        }
         pool.take(cores, memory_bytes);
         let devices = pool.device_pool.devices_of_cores(cores);
         self.track_taken_resources(
