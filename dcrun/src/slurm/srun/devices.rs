@@ -2,7 +2,7 @@
 
 use super::job::EnclosingJob;
 use super::options::SrunCli;
-use super::plan::SrunStepPlan;
+use super::plan::{MEMORY_UNAVAILABLE_MESSAGE, SrunStepPlan};
 use crate::commands::batch::options::BatchOptions;
 use crate::commands::batch::shape::{GresOptions, parse_size_option};
 use dc_model::GresCounts;
@@ -12,12 +12,22 @@ use dc_model::node::gres::GPU_KIND;
 /// The maximum number of `--gpu-bind` masks per node. With more tasks, the masks repeat.
 const GPU_MASKS_MAX: u32 = 4096;
 
-/// Gives a step that names no GPUs those that its job has asked for, if the job holds more, as it may on whole nodes.
+/// Gives a step that names no GPUs those that its job has asked for, if the job holds more, as it may on whole nodes;
+/// with `--ntasks-per-gpu`, those that its tasks need.
 pub fn inherit_gpu_request(cli: &mut SrunCli, job: &EnclosingJob) -> Result<(), String> {
     let own = &cli.options;
     let named = [&own.gres, &own.gpus, &own.gpus_per_node, &own.gpus_per_task, &job.gpus_per_task];
     if cli.external_launcher || named.into_iter().any(Option::is_some) {
         return Ok(());
+    }
+    if let Some(each) = own.ntasks_per_gpu.filter(|each| *each > 0 && job.gpus_on_node.is_some()) {
+        // Small steps that run side by side would all be bound to the job's first GPU.
+        let plan = SrunStepPlan::new(cli, job)?;
+        let gpus = plan.tasks.div_ceil(each);
+        if !plan.takes_all_cores && plan.nodes.nodes_min == 1 && job.gpus_on_node > Some(gpus) {
+            cli.options.gpus_per_node = Some(gpus.to_string());
+            return Ok(());
+        }
     }
     let (gres, gpus, gpus_per_node) = (job.gres.clone(), job.gpus.clone(), job.gpus_per_node.clone());
     let mut options = BatchOptions { gres, gpus, gpus_per_node, ..own.clone() };
@@ -150,7 +160,7 @@ fn step_memory_limit(cli: &SrunCli, job: &EnclosingJob, cores: u64, gpus: u32) -
         .or(times(parse_size_option("--mem-per-gpu", options.mem_per_gpu.as_deref())?, gpus.into()))
         .unwrap_or(0);
     match job.mem_bytes.is_some_and(|most| asked > most) {
-        true => Err("Memory specification can not be satisfied".to_owned()),
+        true => Err(MEMORY_UNAVAILABLE_MESSAGE.to_owned()),
         false => Ok(asked),
     }
 }

@@ -17,6 +17,8 @@ pub struct JobNode {
     /// The job's own tasks there; 0 if unknown.
     pub tasks: u32,
     pub gpus: Option<u32>,
+    /// The job's memory limit there, if it depends on the node.
+    pub mem_bytes: Option<u64>,
 }
 
 #[derive(Clone, Default, Debug)]
@@ -50,11 +52,13 @@ impl EnclosingJob {
             .ok_or("DC_JOB_NODELIST or SLURM_JOB_CPUS_PER_NODE is unset or invalid")?;
         let [tasks, gpus] = ["SLURM_TASKS_PER_NODE", slurm::GPUS_BY_NODE_VARIABLE]
             .map(|name| counts(text(name)).filter(|all| all.len() == names.len()).unwrap_or_default());
+        let bytes_per_cpu = number("SLURM_MEM_PER_CPU").map(|megabytes| u64::from(megabytes) << 20);
         let node = |(at, (name, cpus)): (usize, (String, u32))| JobNode {
             name,
             cpus,
             tasks: tasks.get(at).copied().unwrap_or(0),
             gpus: gpus.get(at).copied(),
+            mem_bytes: bytes_per_cpu.map(|each| each.saturating_mul(cpus.into())),
         };
         let mut nodes: Vec<_> = names.into_iter().zip(cpus).enumerate().map(node).collect();
         let held: std::collections::BTreeSet<_> = rows.iter().map(|row| &row.name).collect();

@@ -2,15 +2,19 @@
 
 use super::job::{EnclosingJob, JobNode};
 use super::options::SrunCli;
-use crate::commands::batch::shape::{parse_count_option, parse_hosts, parse_node_count_range};
+use crate::commands::batch::shape::{
+    GresOptions, parse_count_option, parse_hosts, parse_node_count_range, parse_size_option,
+};
 use crate::commands::filter;
 use dc_model::cluster::NodeRequest;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::syntax::bind;
 use dc_model::task_layout::{self as layout, TaskRuns};
 use dc_model::{CpuBind, GresCounts, RankDistribution, slurm};
+use std::collections::BTreeSet;
 
 const TOO_MANY_CPUS_MESSAGE: &str = "More processors requested than permitted";
+pub const MEMORY_UNAVAILABLE_MESSAGE: &str = "Memory specification can not be satisfied";
 const NODES_UNAVAILABLE_MESSAGE: &str = "Requested node configuration is not available";
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -248,6 +252,7 @@ fn candidate_nodes<'a>(
     if nodes.len() < count || wanted.iter().any(|name| nodes.iter().all(|node| node.name != *name)) {
         return Err(NODES_UNAVAILABLE_MESSAGE.to_owned());
     }
+    keep_nodes_with_resources(cli, &mut nodes, count, &wanted)?;
     if !wanted.is_empty() || cli.relative.is_some() {
         let mut others =
             count.saturating_sub(nodes.iter().filter(|node| wanted.contains(&node.name)).count());
@@ -256,6 +261,31 @@ fn candidate_nodes<'a>(
         });
     }
     Ok(nodes)
+}
+
+/// Drops the nodes on which the job lacks a step's `--mem`. If `count` nodes with equal parts of `--gpus` are lacking,
+/// keeps those with the most GPUs.
+fn keep_nodes_with_resources(
+    cli: &SrunCli,
+    nodes: &mut Vec<&JobNode>,
+    count: usize,
+    wanted: &[String],
+) -> Result<(), String> {
+    let mem_bytes = parse_size_option("--mem", cli.options.mem.as_deref())?.unwrap_or(0);
+    let (kept, short): (Vec<_>, Vec<_>) =
+        nodes.iter().partition(|node| node.mem_bytes.is_none_or(|limit| limit >= mem_bytes));
+    if kept.len() < count || short.iter().any(|node: &&JobNode| wanted.contains(&node.name)) {
+        return Err(MEMORY_UNAVAILABLE_MESSAGE.to_owned());
+    }
+    *nodes = kept;
+    let each = GresOptions::parse(&cli.options)?.total.div_ceil(count.max(1) as u32);
+    if nodes.iter().filter(|node| node.gpus.is_none_or(|gpus| gpus >= each)).count() < count {
+        let mut best = nodes.clone();
+        best.sort_by_key(|node| std::cmp::Reverse((wanted.contains(&node.name), node.gpus)));
+        let best: BTreeSet<_> = best.into_iter().take(count).map(|node| &node.name).collect();
+        nodes.retain(|node| best.contains(&node.name) || wanted.contains(&node.name));
+    }
+    Ok(())
 }
 
 /// Parses `-m` into the plane size and the distribution within a node.

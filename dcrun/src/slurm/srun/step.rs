@@ -78,6 +78,8 @@ pub fn build_step_job(
         resources: by_node,
         takes_all_cores: plan.takes_all_cores,
         may_shift_tasks: !plan.takes_all_cores && !depends_on_counts,
+        divides_gpus: !step_request.gpu_masks.is_empty()
+            && cli.options.gpu_bind.as_ref().is_some_and(|it| it.ends_with("closest")),
     };
     let mut options = JobOptions {
         is_step: true,

@@ -207,10 +207,16 @@ impl Daemon {
                 names.iter().filter(|name| job_env_value(record, name) == job_env_value(record, names[0]));
             shared.extend(own.map(|name| (*name, counts.clone())));
         }
+        let task_count = tasks().count();
         for (local, task) in gang.ranks.iter_mut().flatten().enumerate() {
-            if let Some(mask) = step.gpu_masks.get(local % step.gpu_masks.len().max(1)) {
+            let gpus = task.resources.devices.iter().filter(|it| it.kind == GPU_KIND).count();
+            if layout.is_some_and(|it| it.divides_gpus) {
+                let first = local * gpus / task_count;
+                let own = first..first + (gpus / task_count).max(1);
+                let mut is_own = (0..gpus).map(|gpu| own.contains(&gpu));
+                task.resources.devices.retain(|it| it.kind != GPU_KIND || is_own.next() == Some(true));
+            } else if let Some(mask) = step.gpu_masks.get(local % step.gpu_masks.len().max(1)) {
                 // The masks are for the node with the most GPUs, and wrap around on others.
-                let gpus = task.resources.devices.iter().filter(|it| it.kind == GPU_KIND).count();
                 let mut bits = (0..gpus)
                     .map(|gpu| (gpu..u64::BITS as usize).step_by(gpus).any(|bit| mask >> bit & 1 == 1));
                 task.resources.devices.retain(|device| device.kind != GPU_KIND || bits.next() == Some(true));

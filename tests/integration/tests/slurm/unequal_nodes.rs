@@ -197,3 +197,18 @@ fn waiting_jobs_are_told_their_real_limit_after_the_default_has_risen() {
         run -d afterok:$plain:$array --wrap 'cat plain array'"#;
     assert_prints(1, commands, &["500 500M", "900 900M"]);
 }
+
+#[test]
+fn a_step_runs_where_its_job_has_the_memory_and_the_gpus() {
+    let commands = "run -w n2,n3 -n10 --wrap 'srun -N1 -n1 --mem=2500M printenv SLURMD_NODENAME'
+        run -w n2,n4,n5 --exclusive --wrap 'srun -N2 -n2 -G6 printenv SLURM_GPUS_ON_NODE'";
+    assert_prints(1, commands, &["n3", "2", "4"]);
+}
+
+#[test]
+fn tasks_and_steps_spread_over_the_gpus_of_their_job() {
+    let commands = r#"run -w n4,n5 -n12 --gres=gpu:2 --wrap 'srun --gpu-bind=closest printenv SLURM_STEP_GPUS' | uniq -c | xargs
+        echo 'touch ran.$SLURM_STEP_GPUS; until [ $(ls ran.* | wc -l) = 4 ]; do sleep 0.05; done' >step
+        run -w n4 -n4 -G4 --ntasks-per-gpu=1 --wrap 'for it in 1 2 3 4; do srun -n1 --exact sh step & done; wait'"#;
+    assert_prints(1, commands, &["6 0 6 1"]);
+}

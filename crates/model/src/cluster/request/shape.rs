@@ -104,6 +104,8 @@ pub struct StepLayout {
     pub takes_all_cores: bool,
     /// Whether the tasks may be divided otherwise, if other steps are in the way.
     pub may_shift_tasks: bool,
+    /// Whether the tasks of each node divide its GPUs in their order, instead of following the step's GPU masks.
+    pub divides_gpus: bool,
 }
 
 impl ShapeRequest {
@@ -178,5 +180,5 @@ layouts! { [F: ByteFormat] F;
     struct NodeHolding { node, cpus, devices, share }
     struct HoldingShare { node_count, tasks, mem_bytes, is_memory_limit }
     struct NodeSize { cores, threads_per_core, mem_bytes, devices }
-    struct StepLayout { task_runs, resources, takes_all_cores, may_shift_tasks }
+    struct StepLayout { task_runs, resources, takes_all_cores, may_shift_tasks, divides_gpus }
 }
