@@ -212,3 +212,11 @@ fn tasks_and_steps_spread_over_the_gpus_of_their_job() {
         run -w n4 -n4 -G4 --ntasks-per-gpu=1 --wrap 'for it in 1 2 3 4; do srun -n1 --exact sh step & done; wait'"#;
     assert_prints(1, commands, &["6 0 6 1"]);
 }
+
+#[test]
+fn a_script_that_cannot_start_on_the_only_node_of_its_size_fails() {
+    let commands =
+        "mkdir gone; job=$(sbatch --parsable -H -c8 -D gone --wrap true); rmdir gone; scontrol release $job
+        run -d afternotok:$job --wrap 'echo it has failed'";
+    assert_prints(1, commands, &["it has failed"]);
+}

@@ -1,6 +1,7 @@
 //! Jobs that fail to start on a node are tried on others. If they start there, the first node is to blame, and it is
 //! drained once that has happened to several users. docs/design/cluster-states.md has the table.
 
+use crate::cluster::shape::ShapeDemand;
 use crate::cluster::state::live_job::JobNodeFaults;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
 use crate::job::JobEvent;
@@ -69,13 +70,14 @@ impl Cluster {
                 && self.has_requested_gres(id, *node)
                 && cores >= most.cores
                 && pool.memory_bytes() >= most.mem_bytes;
-            (suits && counts(*node)).then_some(u64::from(cores - cores % most.cores))
+            (suits && counts(*node)).then_some((*node, u64::from(cores - cores % most.cores)))
         };
-        let (nodes, cores) =
-            self.nodes.iter().filter_map(cores).fold((0, 0), |sum, it| (sum.0 + 1, sum.1 + it));
+        let (nodes, cores): (Vec<NodeId>, Vec<u64>) = self.nodes.iter().filter_map(cores).unzip();
+        let shape = self.whole_shape_request(id).map(|it| ShapeDemand::new(it, self.shape_rules_of(id)));
         live.faults().suspect_nodes.len() < START_FAILURE_NODES_MAX
-            && nodes >= request.nodes_min.max(1)
-            && cores >= entry.resource_request.scheduling.cores_min.into()
+            && nodes.len() >= request.nodes_min.max(1) as usize
+            && cores.iter().sum::<u64>() >= entry.resource_request.scheduling.cores_min.into()
+            && shape.is_none_or(|demand| self.fits_on_idle(&demand, nodes.into_iter()))
     }
 
     /// Keeps a job off a node. `subtask` is the subtask that failed to start there, or `None` if the node refused the

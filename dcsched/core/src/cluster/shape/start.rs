@@ -70,15 +70,20 @@ fn smallest_whole_nodes(
 }
 
 impl Cluster {
+    /// All that a script or one task of an array asks for.
+    pub(crate) fn whole_shape_request(&self, id: JobId) -> Option<ShapeRequest> {
+        let (entry, held) = (self.durable.jobs.get(&id), self.durable.allocations.get(&id));
+        let mem_bytes = entry.map_or(0, |entry| entry.resource_request.scheduling.mem_bytes);
+        Some(match entry.and_then(|entry| entry.resource_request.shape.as_deref()) {
+            Some(shape) if held.is_some() || shape.has_task_allocations => shape.clone(),
+            _ => ShapeRequest::from_equal_nodes(&held?.request, mem_bytes),
+        })
+    }
+
     /// What a waiting script or the next task of an array asks for, in the queue in which it is being scheduled. For a
     /// script that has lost nodes, what it lacks.
     pub(crate) fn shape_demand(&self, id: JobId) -> Option<ShapeDemand> {
-        let (entry, held) = (self.durable.jobs.get(&id), self.durable.allocations.get(&id));
-        let mem_bytes = entry.map_or(0, |entry| entry.resource_request.scheduling.mem_bytes);
-        let mut request = match entry.and_then(|entry| entry.resource_request.shape.as_deref()) {
-            Some(shape) if held.is_some() || shape.has_task_allocations => shape.clone(),
-            _ => ShapeRequest::from_equal_nodes(&held?.request, mem_bytes),
-        };
+        let (mut request, held) = (self.whole_shape_request(id)?, self.durable.allocations.get(&id));
         if let Some(held) = held.filter(|held| !held.cpus_by_node.is_empty() || held.started_at.is_some()) {
             let nodes = held.missing_node_count() as u32;
             let rest = |all: u32, has: u32| if all == 0 { 0 } else { all.saturating_sub(has).max(nodes) };
