@@ -19,6 +19,7 @@ mod named_enum;
 mod persistent_worker;
 mod pmix;
 mod resources;
+pub mod restart_files;
 mod serve;
 mod shim;
 mod shutdown;

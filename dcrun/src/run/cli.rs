@@ -2,6 +2,7 @@
 
 mod cost;
 mod hosts;
+pub mod restart_files;
 
 use clap::{ArgAction, Parser, ValueEnum};
 use std::ffi::OsString;
@@ -302,6 +303,13 @@ pub struct DcrunArgs {
     /// Failures that are tried again: signal, node, progress, exit [default: signal,node,progress]
     #[arg(long, value_name = "LIST|none", help_heading = "Failures")]
     pub restart_on: Option<String>,
+
+    #[command(flatten)]
+    pub restart_files: restart_files::RestartFileArgs,
+
+    /// Restart this program from its own files: lammps, gromacs, qe, another name or a file
+    #[arg(long, value_name = "NAME", help_heading = "Failures")]
+    pub recipe: Option<String>,
 
     /// Go on with the others when a subtask has failed for good
     #[arg(long, help_heading = "Failures")]

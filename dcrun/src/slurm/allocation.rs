@@ -122,6 +122,7 @@ impl PendingAllocation {
         name: &str,
         is_detached: bool,
     ) -> Result<Self, CliError> {
+        refuse_restart_files(options)?;
         let mut options =
             BatchOptions { error: None, input: None, export: None, no_requeue: true, ..options.clone() };
         (options.output, options.chdir) = (Some("/dev/null".to_owned()), Some("/".to_owned()));
@@ -283,4 +284,10 @@ impl HeldAllocation {
         self.success_mailbox.push(has_succeeded);
         let _ = crate::signals::with_signals_unblocked(|| self.thread.join());
     }
+}
+
+/// Refuses the options for restart files: neither a step nor an interactive job is ever restarted.
+pub fn refuse_restart_files(options: &BatchOptions) -> Result<(), CliError> {
+    let given = options.restart_files.first_given();
+    given.map_or(Ok(()), |name| Err(slurm_error(format!("{name} is an option of sbatch and dcrun"))))
 }

@@ -17,6 +17,7 @@ mod memory;
 mod node_options;
 mod options;
 mod record;
+mod restart_files;
 mod section;
 mod stdin;
 mod streams;
@@ -33,6 +34,9 @@ pub(crate) use node_options::take_broadcast_dir;
 pub use node_options::{NodeMpiHint, NodeOptions, OutputOpenMode};
 pub use options::{FailurePolicy, JobOptions, MergeKind, MergeTarget, RetryGrowth, TimeLimitWarning};
 pub use record::{DomainIdentity, DomainKind, JobRecord};
+pub use restart_files::{
+    CHECKPOINT_PLACEHOLDER, COMMAND_PLACEHOLDER, INPUT_PLACEHOLDER, RestartFileOptions, SaveMethod,
+};
 pub use stdin::StdinSource;
 pub use streams::{OriginalStdin, OutputTarget, StdinOption, StreamOptions};
 pub use subtasks::{JobSubtasks, SUBTASKS_MAX};

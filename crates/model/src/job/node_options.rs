@@ -2,6 +2,7 @@
 //! entries of the environment; only this module knows that. The names are reserved: a user's variable of such a name is
 //! left out.
 
+use super::RestartFileOptions;
 use crate::cluster::files::{self, JobFile};
 use std::borrow::Cow;
 
@@ -15,6 +16,7 @@ const OPEN_MODE_ENV_PREFIX: &str = "DC_OPEN_MODE=";
 const ONE_THREAD_ENV_PREFIX: &str = "DC_ONE_THREAD=";
 const PROTECTS_FILES_ENV_PREFIX: &str = "DC_PROTECTS_FILES=";
 const WATCHES_LAUNCHERS_ENV_PREFIX: &str = "DC_WATCHES_LAUNCHERS=";
+const RESTART_FILES_ENV_PREFIX: &str = "DC_RESTART_FILES=";
 /// Prefix of the environment entry with the directory of broadcast files. The name is reserved in a starter's first
 /// message only.
 const BROADCAST_DIR_ENV_PREFIX: &str = "DC_BCAST_DIR=";
@@ -22,7 +24,7 @@ const BROADCAST_DIR_ENV_PREFIX: &str = "DC_BCAST_DIR=";
 const JOB_NAME_ENV_PREFIX: &str = "DC_JOB_NAME=";
 
 /// The job options that nodes obey, copied as a whole from the job record to dcd and the starter. Ranks see each as an
-/// environment variable, except `mpi`, `protects_files` and `watches_launchers` (dc-kernel(7)).
+/// environment variable, except `mpi`, `protects_files`, `watches_launchers` and `restart_files` (dc-kernel(7)).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeOptions {
     /// Whether ranks get other launchers' variables too.
@@ -44,6 +46,7 @@ pub struct NodeOptions {
     pub protects_files: bool,
     /// [`super::FailurePolicy::protects_launched_mpi`], in a starter's first message only.
     pub watches_launchers: bool,
+    pub restart_files: Option<Box<RestartFileOptions>>,
 }
 
 /// How output files are opened (`--open-mode`).
@@ -122,6 +125,7 @@ impl NodeOptions {
             has_items,
             protects_files,
             watches_launchers,
+            restart_files,
         } = self;
         let entries = [
             compat_env.then(|| format!("{COMPAT_ENV_PREFIX}1")),
@@ -135,6 +139,7 @@ impl NodeOptions {
             one_thread.then(|| format!("{ONE_THREAD_ENV_PREFIX}1")),
             protects_files.then(|| format!("{PROTECTS_FILES_ENV_PREFIX}1")),
             watches_launchers.then(|| format!("{WATCHES_LAUNCHERS_ENV_PREFIX}1")),
+            restart_files.as_ref().map(|it| format!("{RESTART_FILES_ENV_PREFIX}{}", it.encode())),
         ];
         entries.into_iter().flatten().map(|entry| entry.into_bytes().into())
     }
@@ -156,6 +161,9 @@ impl NodeOptions {
             options.watches_launchers |= value(WATCHES_LAUNCHERS_ENV_PREFIX) == Some("1");
             options.open_mode =
                 options.open_mode.or_else(|| OutputOpenMode::parse(value(OPEN_MODE_ENV_PREFIX)?));
+            if let Some(text) = value(RESTART_FILES_ENV_PREFIX) {
+                options.restart_files = RestartFileOptions::decode(text).map(Box::new);
+            }
             if options.broadcast.is_empty() {
                 options.broadcast =
                     value(BROADCAST_ENV_PREFIX).and_then(files::parse_file_list).unwrap_or_default();
@@ -211,6 +219,7 @@ fn is_reserved_env_entry(entry: &[u8]) -> bool {
             ITEMS_ENV_PREFIX,
             PROTECTS_FILES_ENV_PREFIX,
             WATCHES_LAUNCHERS_ENV_PREFIX,
+            RESTART_FILES_ENV_PREFIX,
         ]
         .iter()
         .any(|name| entry.starts_with(name.as_bytes()))

@@ -48,7 +48,7 @@ pub struct BatchOptions {
     #[arg(long, value_name = "MODE", value_parser = |text: &str| OutputOpenMode::parse(text).ok_or("wanted append or truncate"))]
     pub open_mode: Option<OutputOpenMode>,
     /// The script's working directory
-    #[arg(short = 'D', long, value_name = "DIRECTORY")]
+    #[arg(short = 'D', long, alias = "ch", value_name = "DIRECTORY")]
     pub chdir: Option<String>,
     /// Run this shell command when the job has ended
     #[arg(long, value_name = "COMMAND")]
@@ -149,6 +149,8 @@ pub struct BatchOptions {
     #[arg(short = 'k', long, value_name = "off", num_args = 0..=1, require_equals = true)]
     #[arg(default_missing_value = "on", value_parser = |word: &str| Ok::<_, String>(!["off", "no", "false", "0"].contains(&&*word.to_lowercase())))]
     pub no_kill: Option<bool>,
+    #[command(flatten)]
+    pub restart_files: crate::run::cli::restart_files::RestartFileArgs,
     /// They were given to a command of Slurm's name.
     #[arg(skip)]
     pub is_slurm: bool,

@@ -7,6 +7,7 @@ use super::record;
 use super::script::BatchScript;
 use super::shape::ScriptResources;
 use crate::commands::{CliError, begin_time};
+use crate::run::cli::restart_files;
 use dc_model::cluster::{
     AllocationRequest, Hold, JobAnnotations, NodeRequest, NodeRow, ResourceRequest, Waits,
 };
@@ -55,6 +56,7 @@ impl BatchRequest {
         record.options.failure.warning = options.signal;
         record.options.node.open_mode =
             options.open_mode.or(options.is_slurm.then_some(OutputOpenMode::Truncate));
+        set_restart_files(&mut record, options).map_err(CliError::message)?;
         record.options.node.one_thread = options.uses_one_thread_per_core();
         for (name, value) in srun_default_variables(options)
             .into_iter()
@@ -89,6 +91,15 @@ impl BatchRequest {
         };
         Ok(Self { record, resource_request, equal_nodes })
     }
+}
+
+fn set_restart_files(record: &mut JobRecord, options: &BatchOptions) -> Result<(), String> {
+    let Some(files) = options.restart_files.resolve(Default::default())? else { return Ok(()) };
+    if record.subtasks.len() > 1 {
+        restart_files::check_files_are_apart(&files, "%a")?;
+    }
+    record.options.node.restart_files = Some(files);
+    Ok(())
 }
 
 /// The scheduler fills in the size of a script's allocation, and decides whether an array's tasks get allocations.

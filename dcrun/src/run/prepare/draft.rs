@@ -128,6 +128,8 @@ impl JobDraft {
         };
         job.options.failure.protects_files = protection == mpi::FileProtection::Always;
         job.options.failure.protects_launched_mpi = protection == mpi::FileProtection::AfterLauncher;
+        super::restart_files::apply(&mut job, subtasks.len(), &cwd, at)
+            .map_err(JobSetupError::RestartFiles)?;
         job.options.node.mpi = mpi.node_mpi_mode(&job, ranks);
         let mut record = JobBuilder::new(uuid, kernel, argv, cwd)
             .name(job.name.clone())

@@ -28,6 +28,9 @@ pub enum JobSetupError {
     /// An option about measured cost or the shape of blocks cannot be followed.
     #[error("{0}")]
     Cost(String),
+    /// `--recipe` or an option for restart files cannot be followed.
+    #[error("{0}")]
+    RestartFiles(String),
     /// The kernel cannot be run.
     #[error("cannot run the kernel: {0}")]
     Kernel(#[from] KernelLookupError),

@@ -10,6 +10,7 @@ mod mpi;
 mod new;
 pub mod plan;
 mod resources;
+mod restart_files;
 mod resume;
 pub mod step;
 mod work;

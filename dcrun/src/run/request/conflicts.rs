@@ -85,6 +85,8 @@ pub(super) fn start_only_options(cli: &DcrunArgs) -> impl Iterator<Item = (&'sta
         ("-D", cli.chdir.is_some()),
         ("--restarts", cli.restarts.is_some()),
         ("--restart-on", cli.restart_on.is_some()),
+        (cli.restart_files.first_given().unwrap_or_default(), cli.restart_files.first_given().is_some()),
+        ("--recipe", cli.recipe.is_some()),
         ("--retry-mem", cli.retry_mem.is_some()),
         ("--retry-time", cli.retry_time.is_some()),
         ("--keep-going", cli.keep_going),

@@ -7,6 +7,7 @@ use super::{
     streams,
 };
 use crate::run::cli::DcrunArgs;
+use crate::run::cli::restart_files::RestartFileArgs;
 use dc_domain::HaloSpec;
 use dc_model::job::{FailurePolicy, JobOptions};
 use dc_model::{MpiFamily, RestartCauseSet};
@@ -56,6 +57,9 @@ pub struct NewJobRequest {
     pub mpi: MpiLaunchMode,
     /// Whether an option asks for restarts.
     pub wants_restarts: bool,
+    pub restart_files: RestartFileArgs,
+    /// The name or file of `--recipe`.
+    pub recipe: Option<String>,
     /// Options for a cluster.
     pub nodes: ClusterOptions,
 }
@@ -159,6 +163,8 @@ pub(super) fn parse_new_job_task(
     let allows_restarts = options.failure.restarts > 0 && options.failure.restart_on != RestartCauseSet::NONE;
     let job = NewJobRequest {
         wants_restarts: has_option && allows_restarts || options.failure.growth.grows_memory(),
+        restart_files: cli.restart_files,
+        recipe: cli.recipe,
         nodes,
         other_programs: Vec::new(),
         auto_cores,

@@ -165,6 +165,7 @@ fn run_step(
     process_env: &ProcessEnv,
     signals: SignalReceiver,
 ) -> Result<u8, CliError> {
+    allocation::refuse_restart_files(&cli.options)?;
     let target = allocation::find_scheduler_for_allocation(process_env, Some(split_job_id(id).0))?;
     exclude_nodes_lacking_features(&mut cli, &target, process_env, &signals)?;
     let (label, unbuffered, time) = (cli.label, cli.unbuffered, cli.options.time.clone());

@@ -1,0 +1,100 @@
+//! How dc checkpoints a program that writes restart files of its own (dc-restart-files(7)).
+
+/// In a restart command or a restart input: the restart file.
+pub const CHECKPOINT_PLACEHOLDER: &str = "{checkpoint}";
+/// In a restart command: the command line of the first attempt.
+pub const COMMAND_PLACEHOLDER: &str = "{command}";
+/// In a restart command: the file that holds [`RestartFileOptions::restart_input`].
+pub const INPUT_PLACEHOLDER: &str = "{input}";
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct RestartFileOptions {
+    /// File name patterns with wildcards. A generation has a match of each.
+    pub patterns: Vec<String>,
+    /// A shell command; `None`: the job's own command finds the files.
+    pub restart_command: Option<String>,
+    /// The program's input, as a recipe has rewritten it for a restart.
+    pub restart_input: Option<String>,
+    pub save_by: Option<SaveMethod>,
+    /// Whether the files fit together only after the program has exited on request.
+    pub is_saved_by_exit: bool,
+    /// Seconds between requests to save, unless `DC_CHECKPOINT_INTERVAL` is set.
+    pub interval_s: Option<u32>,
+}
+
+/// How a program is asked to write its restart files.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SaveMethod {
+    Signal(u8),
+    /// A shell command.
+    Command(String),
+}
+
+impl RestartFileOptions {
+    /// Whether the program is told the name of its restart file, and so does not search for one.
+    #[must_use]
+    pub fn names_checkpoint(&self) -> bool {
+        self.restart_command.iter().chain(&self.restart_input).any(|it| it.contains(CHECKPOINT_PLACEHOLDER))
+    }
+
+    /// Each field as a letter, its length in bytes, a colon and its text.
+    pub(super) fn encode(&self) -> String {
+        let patterns = self.patterns.iter().map(|pattern| Some(('p', pattern.clone())));
+        let others = [
+            self.restart_command.clone().map(|text| ('r', text)),
+            self.restart_input.clone().map(|text| ('i', text)),
+            self.save_by.as_ref().map(|method| match method {
+                SaveMethod::Signal(signal) => ('s', signal.to_string()),
+                SaveMethod::Command(text) => ('c', text.clone()),
+            }),
+            self.is_saved_by_exit.then(|| ('e', String::new())),
+            self.interval_s.map(|seconds| ('t', seconds.to_string())),
+        ];
+        patterns.chain(others).flatten().map(|(tag, text)| format!("{tag}{}:{text}", text.len())).collect()
+    }
+
+    /// Unknown fields are skipped.
+    pub(super) fn decode(mut rest: &str) -> Option<Self> {
+        let mut options = Self::default();
+        while !rest.is_empty() {
+            let (head, tail) = rest.split_once(':')?;
+            let (tag, len) = head.split_at_checked(1)?;
+            let text;
+            (text, rest) = tail.split_at_checked(len.parse().ok()?)?;
+            match tag {
+                "p" => options.patterns.push(text.to_owned()),
+                "r" => options.restart_command = Some(text.to_owned()),
+                "i" => options.restart_input = Some(text.to_owned()),
+                "s" => options.save_by = Some(SaveMethod::Signal(text.parse().ok()?)),
+                "c" => options.save_by = Some(SaveMethod::Command(text.to_owned())),
+                "e" => options.is_saved_by_exit = true,
+                "t" => options.interval_s = Some(text.parse().ok()?),
+                _ => {}
+            }
+        }
+        (!options.patterns.is_empty()).then_some(options)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn options_keep_their_encoding() {
+        let options = RestartFileOptions {
+            patterns: vec!["a:*".to_owned(), "é".to_owned()],
+            restart_command: Some("x {input}".to_owned()),
+            restart_input: Some("1\n".to_owned()),
+            save_by: Some(SaveMethod::Signal(10)),
+            is_saved_by_exit: true,
+            interval_s: Some(60),
+        };
+        let text = "p3:a:*p2:ér9:x {input}i2:1\ns2:10e0:t2:60";
+        assert_eq!(options.encode(), text);
+        assert_eq!(RestartFileOptions::decode(&format!("{text}z1:?")), Some(options));
+        for damaged in ["", "p", "p9:a", "p1:é", "é1:a", "r1:x"] {
+            assert_eq!(RestartFileOptions::decode(damaged), None, "{damaged}");
+        }
+    }
+}
