@@ -456,8 +456,8 @@ fn random_preemptions_are_all_needed_and_jobs_succeed() {
     let (mut preemptions, mut failures) = (0, Vec::new());
     // Rare cases: two jobs claim one node (11, 34), and a preempting job meets its limit of cores (63, 89). In 34 the older
     // claim needs one of a victim's three cores, and the younger counts on the other two. In 745 and 988 a job of the top queue
-    // has yet to run for a second.
-    for seed in (first..first + count).chain([11, 34, 63, 89, 745, 988]) {
+    // has yet to run for a second; in 909 one could wait for a job that ends soon.
+    for seed in (first..first + count).chain([11, 34, 63, 89, 745, 909, 988]) {
         match preempt_at_random(seed) {
             Ok(count) => preemptions += count,
             Err(history) => failures.push(format!("DC_SEED={seed}: {history}")),

@@ -177,6 +177,10 @@ impl Cluster {
             && self.preemption.claim_of(eligibility.priority_key.id).is_none()
     }
 
+    pub(crate) fn overrides_claim_on(&self, node: NodeId) -> bool {
+        self.preemption.claims.iter().any(|it| it.claimed.contains_key(&node) && self.overrides_claim(it))
+    }
+
     /// Whether a more urgent job, which could take over the cores that this job has claimed by preemption, is about to
     /// search for more victims.
     fn may_claim_be_overridden(&self, id: JobId) -> bool {

@@ -57,12 +57,14 @@ impl Cluster {
         let (leaving, units) =
             self.preemptible_units(self.queue_index.subqueues[priority_key.subqueue].queue);
         *examined += self.queue_index.jobs_with_cores.len() + leaving.len() + units.len();
-        let plan = self.choose_victims(priority_key.id, &leaving, &units).filter(|(chosen, _)| {
-            // Capacity that becomes free within the grace period is worth waiting for.
+        let plan = self.choose_victims(priority_key.id, &leaving, &units).filter(|(chosen, claimed)| {
+            // Capacity that becomes free within the grace period is worth waiting for, unless victims would meanwhile
+            // stop for a job that loses their cores to this one.
             let grace_ns = chosen.iter().map(|unit| self.preempt_grace_ns(unit.keys[0].0)).max().unwrap_or(0);
             let (now, patience) =
                 (self.queue_index.now, self.eligible_since(priority_key.id).saturating_add(grace_ns));
-            let waits = own.as_ref().is_some_and(|it| now < it.start && it.start <= patience);
+            let waits = own.as_ref().is_some_and(|it| now < it.start && it.start <= patience)
+                && !claimed.keys().any(|node| self.overrides_claim_on(*node));
             if waits {
                 self.preemption.schedule_pass_at(patience);
             }
