@@ -109,6 +109,7 @@ struct Starter {
     table: AttemptTable,
     timers: StarterTimers,
     lookups: CheckpointLookups,
+    file_watches: restart_files::RestartFileWatches,
     orphans: OrphanTracker,
     /// Set while attempts of a job that protects its files run.
     write_watch: Option<footprint::FileWriteWatch>,
@@ -191,6 +192,7 @@ impl Starter {
             table: AttemptTable::default(),
             timers: StarterTimers::default(),
             lookups: CheckpointLookups::new()?,
+            file_watches: restart_files::RestartFileWatches::default(),
             orphans: OrphanTracker::new(),
             write_watch: None,
             scripts: attempt::script::BatchScriptState::default(),

@@ -42,7 +42,10 @@ impl Starter {
             let _ = poll(&mut wakeup, u16::try_from(left).unwrap_or(u16::MAX));
             for answer in self.lookups.helper_events.take() {
                 // Nothing is launched any more.
-                if !matches!(answer, HelperEvent::Picked { .. } | HelperEvent::PickedSets(_)) {
+                if !matches!(
+                    answer,
+                    HelperEvent::Picked { .. } | HelperEvent::PickedSets(_) | HelperEvent::RestartFiles(..)
+                ) {
                     self.on_helper_event(answer);
                 }
             }

@@ -17,6 +17,7 @@ pub mod own_descriptor;
 pub mod parent;
 pub mod prepare;
 pub mod pty;
+mod recipe;
 pub mod request;
 pub mod slurm_job;
 pub mod ui;

@@ -3,6 +3,7 @@
 
 mod choose;
 mod copy;
+mod files;
 mod prune;
 mod read;
 mod regions;
@@ -11,6 +12,7 @@ mod write;
 
 pub use choose::{CheckpointChoice, ValidCheckpoint};
 pub use copy::IncomingCheckpoint;
+pub use files::StoredFiles;
 pub use prune::PruneOutcome;
 pub use read::CheckpointReader;
 pub use regions::{REGIONS_MAX, Region, RegionMut, RegionTableEntry};

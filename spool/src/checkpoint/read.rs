@@ -121,6 +121,16 @@ impl CheckpointReader {
         self.file.path()
     }
 
+    /// Where the first region starts in the file.
+    pub(super) fn data_offset(&self) -> u64 {
+        self.file.payload_offset() + self.table_bytes
+    }
+
+    /// Reads bytes of the regions by their offset in the file.
+    pub(super) fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), RecordFileError> {
+        self.file.read(offset - self.file.payload_offset(), out)
+    }
+
     /// Checks that these regions, in any order, are exactly those of the checkpoint.
     fn check_regions(&self, regions: &[RegionMut<'_>]) -> Result<(), CheckpointError> {
         let differs =

@@ -13,7 +13,9 @@ use crate::record_file::IO_CHUNK_BYTES;
 use dc_model::JobUuid;
 use dc_model::{Restart, SubtaskId};
 use dc_sys::files::{AtomicFile, FileError, FileOp, OpenDir};
+use std::fs::File;
 use std::io::Read;
+use std::os::unix::fs::FileExt;
 use std::sync::PoisonError;
 
 impl CheckpointStore {
@@ -85,7 +87,7 @@ impl CheckpointStore {
         Ok(dir)
     }
 
-    fn start_checkpoint(
+    pub(super) fn start_checkpoint(
         &self,
         subtask: SubtaskId,
         restart: Restart,
@@ -109,6 +111,7 @@ impl CheckpointStore {
         // The header and the table come last; until then the file is no valid checkpoint.
         file.append(&vec![0; front])?;
         Ok(CheckpointWriter {
+            front_bytes: front as u64,
             file,
             header,
             extension,
@@ -119,7 +122,9 @@ impl CheckpointStore {
     }
 }
 
-struct CheckpointWriter {
+pub(super) struct CheckpointWriter {
+    /// The size of the header and the region table.
+    front_bytes: u64,
     file: AtomicFile,
     header: RecordFileHeader,
     extension: Vec<u8>,
@@ -129,25 +134,58 @@ struct CheckpointWriter {
 }
 
 impl CheckpointWriter {
-    fn start_region(&mut self, id: u32) {
+    pub(super) fn start_region(&mut self, id: u32) {
         self.entries.push(RegionTableEntry { id, bytes: 0 });
     }
 
     /// Appends to the newest region in chunks, so that each is still in the CPU cache when it is written.
-    fn append(&mut self, bytes: &[u8]) -> Result<(), CheckpointError> {
+    pub(super) fn append(&mut self, bytes: &[u8]) -> Result<(), CheckpointError> {
         for chunk in bytes.chunks(IO_CHUNK_BYTES) {
-            self.data_crc = crc32c::crc32c_append(self.data_crc, chunk);
+            self.count(chunk);
             self.file.append(chunk)?;
-        }
-        let len = bytes.len() as u64;
-        self.data_bytes += len;
-        if let Some(entry) = self.entries.last_mut() {
-            entry.bytes += len;
         }
         Ok(())
     }
 
-    fn finish(mut self) -> Result<(), CheckpointError> {
+    /// Appends zeros up to a multiple of `alignment` in the checkpoint, and then the first `len` bytes of a file. The
+    /// bytes are shared with that file where the file system can do so.
+    pub(super) fn append_file(
+        &mut self,
+        source: &File,
+        named: &str,
+        len: u64,
+        alignment: u64,
+    ) -> Result<(), CheckpointError> {
+        let end = self.front_bytes + self.data_bytes;
+        self.append(&vec![0; (end.next_multiple_of(alignment) - end) as usize])?;
+        let shared = self.file.append_by_reference(source, len);
+        let mut chunk = vec![0; IO_CHUNK_BYTES];
+        let mut at = 0;
+        while at < len {
+            let left = if at < shared { shared } else { len } - at;
+            let piece = &mut chunk[..left.min(IO_CHUNK_BYTES as u64) as usize];
+            source
+                .read_exact_at(piece, at)
+                .map_err(|error| FileError::io(FileOp::Read, named.as_ref(), error))?;
+            if at >= shared {
+                self.file.append(piece)?;
+            }
+            self.count(piece);
+            at += piece.len() as u64;
+        }
+        Ok(())
+    }
+
+    /// Adds bytes of the newest region to its length and the checksum.
+    fn count(&mut self, bytes: &[u8]) {
+        self.data_crc = crc32c::crc32c_append(self.data_crc, bytes);
+        self.data_bytes += bytes.len() as u64;
+        if let Some(entry) = self.entries.last_mut() {
+            entry.bytes += bytes.len() as u64;
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Result<(), CheckpointError> {
         let (front, restart) = encode_header_and_table(
             self.header,
             &self.extension,

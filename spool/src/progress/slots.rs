@@ -115,6 +115,21 @@ impl ProgressSlots {
         }
     }
 
+    /// Reports a checkpoint that was stored for a rank which does not use its slot.
+    pub fn report_checkpoint(&self, rank: Rank, subtask: SubtaskId, attempt: Attempt, step: KernelStep) {
+        let (Some(slot), tag) = (self.slot(rank), slot_owner_tag(subtask, attempt)) else { return };
+        let before = self.read(rank).filter(|it| it.attempt == attempt && it.subtask == subtask);
+        if before.is_none() {
+            [TAG_WORD_INDEX, CELLS_WORD_INDEX].into_iter().for_each(|at| slot[at].store(0, Ordering::SeqCst));
+        }
+        let count = before.map_or(0, |it| it.checkpoints) + 1;
+        for (at, value) in
+            [(STEP_WORD_INDEX, step), (CHECKPOINT_COUNT_WORD_INDEX, count), (TAG_WORD_INDEX, tag)]
+        {
+            slot[at].store(value, Ordering::SeqCst);
+        }
+    }
+
     /// Number of slots.
     #[must_use]
     pub fn ranks(&self) -> u32 {

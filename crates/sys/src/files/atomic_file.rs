@@ -132,6 +132,20 @@ impl AtomicFile {
         Ok(())
     }
 
+    /// Appends up to `len` bytes from the start of `source` inside the kernel, which shares their blocks on a file
+    /// system with reflinks. Returns how many; the caller appends the rest, and so meets any error again.
+    pub fn append_by_reference(&mut self, source: &std::fs::File, len: u64) -> u64 {
+        let (Some(fd), Ok(mut to), mut from) = (&self.fd, i64::try_from(self.append_offset), 0) else {
+            return 0;
+        };
+        while let Ok(left @ 1..) = usize::try_from(len - i64::unsigned_abs(from))
+            && let Ok(1..) = nix::fcntl::copy_file_range(source, Some(&mut from), fd, Some(&mut to), left)
+        {
+        }
+        self.append_offset += from.unsigned_abs();
+        from.unsigned_abs()
+    }
+
     /// Writes all of `bytes` at `offset`, for a header that is known only at the end.
     pub fn write_all_at(&mut self, bytes: &[u8], offset: u64) -> Result<(), FileError> {
         let (mut rest, mut offset) = (bytes, offset);

@@ -25,7 +25,10 @@ impl Starter {
     /// Prelaunches the attempt's process. If that fails, the attempt is launched normally when its turn comes.
     pub(crate) fn try_prelaunch(&mut self, key: AttemptKey, predecessor: Pid) -> bool {
         // Later attempts have to pick a checkpoint first.
-        if self.table.get(key).is_none_or(|entry| entry.launch.attempt > Attempt(1)) || !self.has_free_fds() {
+        if self.table.get(key).is_none_or(|entry| entry.launch.attempt > Attempt(1))
+            || !self.has_free_fds()
+            || self.restart_file_options().is_some()
+        {
             return false;
         }
         let subtask = self.table.get(key).map(|entry| entry.launch.subtask);

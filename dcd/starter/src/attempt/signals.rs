@@ -40,6 +40,22 @@ impl Starter {
         if only.is_none() && leaders_only && !wants_checkpoint && self.has_slurm_signalled_ranks(signal) {
             return;
         }
+        if wants_checkpoint && self.restart_file_options().is_some() {
+            let is_target = |entry: &AttemptEntry| only.is_none_or(|only| entry.launch.subtask == only);
+            for key in self.table.keys() {
+                if self
+                    .table
+                    .get(key)
+                    .is_some_and(|entry| is_target(entry) && entry.state == AttemptState::Running)
+                {
+                    self.ask_to_save(key);
+                }
+            }
+            // The program may not know the signal of the warning.
+            if !leaders_only && self.restart_file_options().is_some_and(|it| it.save_by.is_some()) {
+                return;
+            }
+        }
         if wants_checkpoint && !leaders_only && self.is_script() {
             return self.signal_step_ranks(signal, only);
         }

@@ -56,6 +56,7 @@ impl Starter {
             let was = entry.state;
             let (state, actions) = transition(was, event);
             entry.state = state;
+            entry.was_killed |= state != was && matches!(event, AttemptEvent::Kill | AttemptEvent::GraceOver);
             if let Some(report) = entry.report.as_mut().filter(|_| state != was) {
                 report.stopped |= match event {
                     AttemptEvent::Exited | AttemptEvent::Left | AttemptEvent::GraceOver => {
@@ -91,9 +92,12 @@ impl Starter {
             AttemptAction::ReportStarted => self.report_attempt_started(key),
             AttemptAction::Signal => {
                 self.sample_usage(key);
-                self.send_stop_signal(key);
+                if !self.defer_stop_for_save(key) {
+                    self.send_stop_signal(key);
+                }
                 self.dismiss_worker(key);
             }
+            AttemptAction::Insist if self.is_stop_still_deferred(key) => {}
             AttemptAction::Insist => self.escalate_to_sigterm(key),
             AttemptAction::StartGrace => {
                 let now = Instant::now();
@@ -136,7 +140,7 @@ impl Starter {
             return None;
         }
         if attempt <= Attempt(1) {
-            return Some(AttemptEvent::Picked);
+            return (!self.watch_restart_files(&[key])).then_some(AttemptEvent::Picked);
         }
         job.start_pruner(self.lookups.helper_events.clone());
         self.lookups.request_restart_checkpoint(job.spool_and_uuid(), key, (subtask, attempt), resume_before);
@@ -213,6 +217,13 @@ impl Starter {
                     program = Some(job.resolve_program(path).map_err(nul_byte_error)?)
                 }
             }
+        }
+        let command_line = || {
+            let words = job.argv.iter().filter(|_| program.is_none()).chain(&args).skip(1);
+            [program.as_ref().unwrap_or(&job.program)].into_iter().chain(words).cloned().collect()
+        };
+        if let Some((shell, args)) = self.restart_command_line(key, command_line)? {
+            return Ok(LaunchArgsAndEnv { variables: own, args, program: Some(shell) });
         }
         Ok(LaunchArgsAndEnv { variables: own, args, program })
     }
@@ -298,6 +309,7 @@ impl Starter {
         let Some(entry) = self.table.get_mut(key) else { return };
         let Some(process) = entry.process else { return };
         entry.is_start_reported = true;
+        self.file_watches.on_started(key, process.pid);
         self.control.send(&FromStarter::Started {
             subtask: entry.launch.subtask,
             attempt: entry.launch.attempt,
@@ -383,8 +395,8 @@ impl Starter {
     /// Collects an ended attempt's progress (in memory) and result (one system call if there is none). Checkpoints are
     /// looked up by a helper thread.
     pub(crate) fn collect_outcome(&mut self, key: AttemptKey) -> Option<AttemptEvent> {
-        if self.drains.is_draining(key) || self.awaits_footprint(key) {
-            // The lookup is repeated when the output is completely written, or the footprint is known.
+        if self.drains.is_draining(key) || self.awaits_footprint(key) || self.awaits_restart_files(key) {
+            // The lookup is repeated when the output or the restart files are stored, or the footprint is known.
             return None;
         }
         let (Some(entry), Some(job)) = (self.table.get_mut(key), &mut self.job) else { return None };
@@ -444,6 +456,7 @@ impl Starter {
     fn report_attempt_ended(&mut self, key: AttemptKey) {
         self.unblock_successor(key);
         let Some(mut entry) = self.table.remove(key) else { return };
+        self.file_watches.remove(key);
         if entry.process.is_none() && self.protects_files() {
             entry.footprint.get_or_insert(FileFootprint::NoFiles);
         }
@@ -481,6 +494,7 @@ impl Starter {
             match self.table.find_by_pid(pid) {
                 Some(key) => self.on_rank_exited(key, end, child_usage(pid)),
                 None if self.on_launcher_exited(pid, end) || self.on_spawned_exited(pid, end) => {}
+                None if self.on_save_command_exited(pid, end) => {}
                 None => self.on_orphan_exited(pid),
             }
         }
@@ -594,8 +608,11 @@ impl Starter {
                 if let Some(entry) = self.table.get_mut(key) {
                     entry.restart_checkpoint = origin;
                 }
-                self.on_attempt_event(key, AttemptEvent::Picked);
+                if !self.watch_restart_files(&[key]) {
+                    self.on_attempt_event(key, AttemptEvent::Picked);
+                }
             }
+            HelperEvent::RestartFiles(key, event) => self.on_watcher_event(key, event),
             HelperEvent::SetPart { attempt, part } => self.send_safe_set_contribution(attempt, &part),
             HelperEvent::PickedSets(sets) => self.on_restart_sets_found(sets),
             HelperEvent::LastCheckpoint { key, checkpoint, age } => {

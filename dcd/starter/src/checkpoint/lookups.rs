@@ -54,6 +54,8 @@ pub enum HelperEvent {
         deadline: std::time::Instant,
         is_found: bool,
     },
+    /// From the watcher of restart files whose first attempt is this one.
+    RestartFiles(AttemptKey, crate::restart_files::WatcherEvent),
     /// A message for the user.
     Notice(String),
 }

@@ -34,6 +34,10 @@ impl Starter {
             // The earliest timer counts, so this only shortens a running grace period.
             self.set_grace_timer(key, Instant::now());
         }
+        if is_first && within_ms > 0 && self.request_restart_files(key) {
+            return;
+        }
+        let saving = saving.filter(|_| self.restart_file_options().is_none());
         let (Some(progress), Some(until), Some(entry)) = (saving, until, self.table.get(key)) else {
             return self.control.send(&FromStarter::Saved { subtask, attempt, has_checkpoint: false });
         };

@@ -33,6 +33,7 @@ use dc_model::wire::{self, FromStarter};
 use dc_model::{Attempt, LaunchStage, MpiFamily, Outcome, args};
 pub use fences::FenceContributions;
 use listener::{GangListener, GangSocketEvent};
+pub(crate) use native::ExchangeWaiter;
 use native::NativeGang;
 use nix::errno::Errno;
 use nix::sys::memfd::{MFdFlags, memfd_create};
@@ -134,6 +135,15 @@ impl LocalGang {
     #[must_use]
     pub fn needs_terminals(&self) -> bool {
         matches!(self.spec.family, MpiFamily::Pmix | MpiFamily::OpenMpi)
+    }
+
+    /// The numbers of ranks and of nodes in the whole gang.
+    #[must_use]
+    pub fn rank_and_node_counts(&self) -> (u32, u32) {
+        (
+            self.spec.nodes.len().max(self.slots.len()) as u32,
+            self.native.as_ref().map_or(1, |it| it.node_count),
+        )
     }
 
     /// Forgets the launcher after it was killed and reaped: its pid may be reused.
@@ -268,6 +278,15 @@ impl Starter {
             if let Some(entry) = self.table.get_mut(key) {
                 entry.restart_checkpoint = Some(origin);
             }
+        }
+        if !self.watch_restart_files(&self.gang_keys()) {
+            self.launch_gang();
+        }
+    }
+
+    pub(super) fn launch_gang(&mut self) {
+        if !self.gang.as_ref().is_some_and(|gang| gang.stage == GangStage::Picking) {
+            return;
         }
         for key in self.gang_keys() {
             self.on_attempt_event(key, AttemptEvent::Picked);
@@ -481,6 +500,8 @@ impl Starter {
         if gang.stage == GangStage::Picking
             || gang.slots.iter().any(|slot| !slot.is_over)
             || gang.has_spawned()
+            // The nodes may still have to agree on the last restart files.
+            || gang.stage == GangStage::Running && self.file_watches.is_any_running()
         {
             return;
         }
@@ -537,7 +558,7 @@ fn program_index(list: &[wire::AttemptLaunch]) -> u32 {
 }
 
 /// Creates a memfd with this content.
-fn memfd_with_content(content: &[u8]) -> nix::Result<OwnedFd> {
+pub(crate) fn memfd_with_content(content: &[u8]) -> nix::Result<OwnedFd> {
     let file = memfd_create(c"dc-rank", MFdFlags::MFD_CLOEXEC)?;
     let mut rest = content;
     while !rest.is_empty() {

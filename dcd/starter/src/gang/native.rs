@@ -68,6 +68,7 @@ pub enum ExchangeWaiter {
     },
     ServiceRound,
     SafeSet,
+    RestartFiles,
 }
 
 #[derive(Debug)]
@@ -374,7 +375,7 @@ impl Starter {
     }
 
     /// Starts an all-gather of bytes between the nodes of a group, this one included. The waiter gets the bytes of all.
-    pub(super) fn start_exchange(&mut self, waiter: ExchangeWaiter, group: u64, nodes: u32, bytes: Vec<u8>) {
+    pub(crate) fn start_exchange(&mut self, waiter: ExchangeWaiter, group: u64, nodes: u32, bytes: Vec<u8>) {
         if nodes <= 1 {
             return self.on_exchange_complete(waiter, &bytes);
         }
@@ -417,6 +418,7 @@ impl Starter {
                 reply: MpiServiceReply::Done(bytes.to_vec()),
             }),
             ExchangeWaiter::ServiceRound => self.on_service_round_complete(bytes),
+            ExchangeWaiter::RestartFiles => self.file_watches.on_exchanged(bytes),
             ExchangeWaiter::SafeSet => self.on_safe_set_exchanged(bytes),
         }
     }

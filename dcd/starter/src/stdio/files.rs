@@ -172,7 +172,11 @@ impl StreamFiles {
         Ok(self.expand_name(stdout, launch)? == self.expand_name(stderr, launch)?)
     }
 
-    fn expand_name(&self, pattern: &FilePattern, launch: &AttemptLaunch) -> Result<Vec<u8>, StreamFileError> {
+    pub fn expand_name(
+        &self,
+        pattern: &FilePattern,
+        launch: &AttemptLaunch,
+    ) -> Result<Vec<u8>, StreamFileError> {
         let index = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
         // The scheduler numbers a step and its nodes.
         let number = |name| dc_model::args::variable_value(&launch.args, name)?.parse().ok();

@@ -1,22 +1,104 @@
 //! Puts `--recipe` and the options for restart files into a new job.
 
 use super::ProcessEnv;
+use crate::messages;
 use crate::run::cli::restart_files::check_files_are_apart;
+use crate::run::recipe::{BUILT_IN_RECIPES, INPUT_BYTES_MAX, Recipe, RecipeSubjects};
 use crate::run::request::NewJobRequest;
-use std::path::Path;
+use dc_config::UserDirs;
+use dc_model::job::RestartFileOptions;
+use dc_sys::files::escaped;
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
+
+const RECIPE_DIR: &str = "recipes";
 
 /// `cwd` is the ranks' directory. The error is a one-line message.
-pub fn apply(
-    job: &mut NewJobRequest,
-    subtask_count: u32,
-    _cwd: &Path,
-    _at: &ProcessEnv,
-) -> Result<(), String> {
-    let Some(files) = job.restart_files.resolve(Default::default())? else { return Ok(()) };
+pub fn apply(job: &mut NewJobRequest, subtask_count: u32, cwd: &Path, at: &ProcessEnv) -> Result<(), String> {
+    let mut defaults = RestartFileOptions::default();
+    if let Some(name) = &job.recipe {
+        let say = |text: &str| format!("--recipe {}: {text}", escaped(name));
+        let recipe = load_recipe(name, at).map_err(|why| say(&why))?;
+        match recipe.apply(&recipe_subjects(job, at), &|file| {
+            read_text(&cwd.join(file)).map_err(|why| format!("{}: {why}", escaped(file)))
+        }) {
+            Ok((options, warnings)) => {
+                warnings.iter().for_each(|text| messages::print_message(&say(text)));
+                defaults = options;
+            }
+            Err(why) => {
+                messages::print_message(&say(&format!("the job runs without checkpoints: {why}")));
+                return Ok(());
+            }
+        }
+    }
+    let Some(files) = job.restart_files.resolve(defaults)? else { return Ok(()) };
+    if job.options.items.is_some() {
+        return Err(
+            "workers of --items have no restart files; remove --checkpoint-files or --recipe".to_owned()
+        );
+    }
     if subtask_count > 1 && job.options.mpi.is_none() {
-        check_files_are_apart(&files, "%T")?;
+        check_files_are_apart(&files, "%T")
+            .map_err(|why| why + ", or make them one job with --mpi=native")?;
     }
     (job.options.failure.protects_files, job.options.failure.protects_launched_mpi) = (false, false);
     job.options.node.restart_files = Some(files);
     Ok(())
+}
+
+fn recipe_subjects(job: &NewJobRequest, at: &ProcessEnv) -> RecipeSubjects {
+    RecipeSubjects {
+        command: job.kernel.iter().skip(1).map(|word| format!("{}\n", word.display())).collect(),
+        environment: at
+            .vars
+            .iter()
+            .map(|(name, value)| format!("{}={}\n", name.display(), value.display()))
+            .collect(),
+        has_patterns: !job.restart_files.checkpoint_files.is_empty(),
+    }
+}
+
+/// Reads a regular file, up to just beyond the limit. A pipe would lose what the program needs.
+fn read_text(path: &Path) -> io::Result<String> {
+    if !path.metadata()?.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
+    let mut bytes = Vec::new();
+    File::open(path)?.take(INPUT_BYTES_MAX as u64 + 1).read_to_end(&mut bytes)?;
+    match bytes.contains(&0) {
+        true => Err(io::Error::other("not a text")),
+        false => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+    }
+}
+
+/// Loads a recipe by its path, or by its name: the user's, else the site's, else dc's.
+fn load_recipe(name: &str, at: &ProcessEnv) -> Result<Recipe, String> {
+    let is_path = name.contains('/') || name.ends_with(".toml");
+    let own = at
+        .var("XDG_CONFIG_HOME")
+        .map(PathBuf::from)
+        .or(at.var("HOME").map(|home| Path::new(home).join(".config")));
+    let site = dc_config::find_config_file(&UserDirs::from_environment()).ok().flatten();
+    let directories = [
+        own.map(|it| it.join("dc")),
+        site.and_then(|it| Some(it.parent()?.to_owned())),
+        Some("/etc/dc".into()),
+    ];
+    let mut named =
+        directories.into_iter().flatten().map(|it| it.join(RECIPE_DIR).join(format!("{name}.toml")));
+    let file = if is_path { Some(at.cwd.join(name)) } else { named.find(|it| it.exists()) };
+    let text = match (&file, BUILT_IN_RECIPES.iter().find(|(known, _)| *known == name)) {
+        (Some(file), _) => read_text(file).map_err(|why| format!("cannot read {}: {why}", escaped(file)))?,
+        (None, Some((_, text))) => (*text).to_owned(),
+        (None, None) => {
+            let known = BUILT_IN_RECIPES.map(|(name, _)| name).join(", ");
+            return Err(format!(
+                "no such recipe; dc has {known}, and dc-restart-files(7) tells how to add one"
+            ));
+        }
+    };
+    Recipe::parse(&text)
+        .map_err(|(line, why)| format!("{}:{line}: {}", escaped(&file.unwrap_or_default()), escaped(&why)))
 }

@@ -383,12 +383,23 @@ impl Job {
             out.push(JobAction::TasksLost { node: self.durable.subtasks[task.index()].node });
         }
         let is_stopping = self.durable.phase != JobPhase::Running || self.is_paused;
-        let why = gang_attempt.abandoned.unwrap_or(if is_stopping { GiveUp::Stopped } else { GiveUp::Gang });
+        // A program that has saved its restart files on request, and exited, has not failed.
+        let has_saved = self.spec.options.node.restart_files.is_some()
+            && newest_common_checkpoint(&gang_attempt).is_some()
+            && gang_attempt
+                .ends
+                .values()
+                .all(|end| end.stopped && end.outcome != Outcome::Signalled(SIGKILL));
+        let why = gang_attempt.abandoned.unwrap_or(if is_stopping || has_saved {
+            GiveUp::Stopped
+        } else {
+            GiveUp::Gang
+        });
         let mut may_continue = true;
         let first_failed = gang_attempt
             .first_failed
             .or(gang_attempt.first_lost)
-            .filter(|_| gang_attempt.abandoned.is_none() && !self.is_paused);
+            .filter(|_| gang_attempt.abandoned.is_none() && !self.is_paused && !has_saved);
         if let Some(failed) = first_failed {
             let checkpoint = newest_common_checkpoint(&gang_attempt);
             let advanced = checkpoint.is_some() || gang_attempt.made_progress;

@@ -21,11 +21,27 @@ impl Job {
             return true;
         }
         let failures = failures.saturating_sub(self.durable.sizes.raised_limits(subtask).excused_failures);
-        let retry = should_retry(&policy, outcome, advanced, failures) && !self.refuses_rerun(subtask);
+        let retry = should_retry(&policy, outcome, advanced, failures) && !self.refuses_rerun(subtask)
+            || !advanced && self.may_blame_restart_file(subtask, outcome);
         if retry {
             self.raise_time_limit(subtask, outcome, out);
         }
         retry
+    }
+
+    /// Whether a failure may be due to the program's own restart file, so that the one before deserves a try. Only a
+    /// program can tell that its file is damaged, and it does so by any status.
+    fn may_blame_restart_file(&self, subtask: SubtaskId, outcome: Outcome) -> bool {
+        let (options, state) = (
+            &self.spec.options,
+            self.durable.gang.as_ref().unwrap_or(&self.durable.subtasks[subtask.index()]),
+        );
+        options.node.restart_files.is_some()
+            && options.failure.restarts > 0
+            && options.failure.restart_on != RestartCauseSet::NONE
+            && matches!(outcome, Outcome::Exited(_))
+            && state.restarted_from().is_some()
+            && state.restart_before().is_none()
     }
 }
 

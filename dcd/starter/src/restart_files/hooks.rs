@@ -1,0 +1,387 @@
+//! Connects the watchers of restart files to attempts: their launch waits for the restore, their stop signal for the
+//! program to save, and their end report for the last generation to be stored.
+
+use super::RESTART_FILES_FENCE_GROUP;
+use super::glob::{ANY_RANK, FileGlob, MatchedFile};
+use super::watcher::{RestartFileWatcher, ToWatcher, WatcherEvent, WatcherSetup};
+use super::watches::{RestartFileWatch, asks_to_terminate};
+use crate::Starter;
+use crate::attempt::state_machine::{AttemptEvent, AttemptState};
+use crate::attempt::stop_plan::{ProcessStopAction, StopPlan};
+use crate::attempt::table::AttemptKey;
+use crate::gang::{ExchangeWaiter, memfd_with_content};
+use crate::job::nul_byte_error;
+use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan};
+use dc_host::process::syscalls::{ProcessTermination, WaitTarget, reap, signal_process};
+use dc_host::process::tree;
+use dc_model::job::{CHECKPOINT_PLACEHOLDER, RestartFileOptions, SaveMethod};
+use dc_model::wire::{AttemptLaunch, FromStarter};
+use dc_model::{CpuSet, LaunchStage, Outcome, Rank, args};
+use nix::errno::Errno;
+use nix::unistd::Pid;
+use std::ffi::{CStr, CString, OsStr};
+use std::os::fd::AsFd;
+use std::os::unix::ffi::OsStrExt;
+use std::time::{Duration, Instant};
+
+const SHELL: &CStr = c"/bin/sh";
+
+fn shell_args(command: &str) -> Result<Vec<CString>, ProcessLaunchError> {
+    Ok(vec![c"sh".into(), c"-c".into(), CString::new(command).map_err(nul_byte_error)?, c"sh".into()])
+}
+
+impl Starter {
+    pub(crate) fn restart_file_options(&self) -> Option<&RestartFileOptions> {
+        self.hello.as_ref()?.options.restart_files.as_deref()
+    }
+
+    fn watcher_setup(&self, keys: &[AttemptKey]) -> Option<WatcherSetup> {
+        let (options, hello, job) = (self.restart_file_options()?, self.hello.as_ref()?, self.job.as_ref()?);
+        let first = self.table.get(*keys.first()?)?;
+        let (launch, gang) = (&first.launch, self.gang.as_ref().map(|gang| gang.rank_and_node_counts()));
+        let (ranks, nodes) = gang.unwrap_or((1, 1));
+        // The rank of an independent subtask may change between its attempts.
+        let named = match gang {
+            Some(_) => AttemptLaunch {
+                rank: ANY_RANK,
+                subtask: dc_model::SubtaskId(ANY_RANK.0),
+                ..(**launch).clone()
+            },
+            None => AttemptLaunch { rank: Rank(launch.subtask.0), ..(**launch).clone() },
+        };
+        let expand = |pattern: &String| {
+            let name =
+                FileGlob::placeholders(pattern).ok().and_then(|it| job.files.expand_name(&it, &named).ok());
+            name.map_or(pattern.clone(), |name| String::from_utf8_lossy(&name).into_owned())
+        };
+        let is_leader = gang.is_none() || launch.rank == Rank(0);
+        let interval = hello
+            .env
+            .iter()
+            .find_map(|it| str::from_utf8(it.strip_prefix(b"DC_CHECKPOINT_INTERVAL=")?).ok()?.parse().ok());
+        let interval = interval.or(options.interval_s.map(f64::from)).filter(|_| options.save_by.is_some());
+        Some(WatcherSetup {
+            key: keys[0],
+            options: options.clone(),
+            patterns: options.patterns.iter().filter(|_| is_leader).map(expand).collect(),
+            cwd: OsStr::from_bytes(&hello.cwd).into(),
+            spool: job.spool.clone(),
+            job: job.uuid,
+            attempt: launch.attempt,
+            subtasks: keys.iter().filter_map(|key| Some(self.table.get(*key)?.launch.subtask)).collect(),
+            ranks,
+            has_other_nodes: nodes > 1,
+            has_unseen_writers: self.is_script()
+                && args::variable_value(&launch.args, "SLURM_JOB_NUM_NODES").is_some_and(|it| it != "1"),
+            origin: first.restart_checkpoint.as_ref().map(|it| (it.from, it.path.clone())),
+            first_listing: self.file_watches.first_listings.get(&launch.subtask).cloned(),
+            save_interval: interval.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
+            grace: job.grace,
+        })
+    }
+
+    /// Starts the watcher of attempts whose checkpoint is picked. Returns whether their launch has to wait for it.
+    pub(crate) fn watch_restart_files(&mut self, keys: &[AttemptKey]) -> bool {
+        let Some(setup) = self.watcher_setup(keys) else { return false };
+        let ((watcher, inbox), events) = (std::sync::mpsc::channel(), self.lookups.helper_events.clone());
+        let is_leader = !setup.patterns.is_empty();
+        let thread = std::thread::Builder::new().name("restart files".to_owned());
+        let started = thread.spawn(move || RestartFileWatcher::run(setup, inbox, events));
+        if let Err(error) = &started {
+            self.control.send_notice(format!("cannot start a thread for restart files: {error}"));
+        }
+        let (watcher, has_restore_failed) = (started.is_ok().then_some(watcher), started.is_err());
+        self.file_watches.add(RestartFileWatch {
+            keys: keys.to_vec(),
+            is_leader,
+            watcher,
+            has_restore_failed,
+            ..Default::default()
+        });
+        started.is_ok()
+    }
+
+    pub(crate) fn on_watcher_event(&mut self, first_key: AttemptKey, event: WatcherEvent) {
+        let Some(watch) = self.file_watches.by_first_key(first_key) else { return };
+        let keys = watch.keys.clone();
+        match event {
+            WatcherEvent::Ready(names, listing) => self.on_files_restored(keys[0], names, listing),
+            WatcherEvent::Exchange(bytes) => {
+                let nodes = self.gang.as_ref().map_or(1, |gang| gang.rank_and_node_counts().1);
+                self.start_exchange(ExchangeWaiter::RestartFiles, RESTART_FILES_FENCE_GROUP, nodes, bytes);
+            }
+            WatcherEvent::SaveIsDue => _ = self.ask_to_save(keys[0]),
+            WatcherEvent::Stored { step, is_answer } => {
+                watch.has_stored = true;
+                watch.answered_at =
+                    watch.answered_at.or((is_answer && watch.asked_at.is_some()).then(Instant::now));
+                self.report_stored_files(&keys, step);
+                if is_answer {
+                    self.end_wait_for_save(keys[0]);
+                }
+            }
+            WatcherEvent::Finished => {
+                watch.watcher = None;
+                self.end_wait_for_save(keys[0]);
+                for key in keys {
+                    if self.table.get(key).is_some_and(|entry| entry.state == AttemptState::Looking)
+                        && let Some(event) = self.collect_outcome(key)
+                    {
+                        self.on_attempt_event(key, event);
+                    }
+                }
+                self.finish_gang_if_done();
+            }
+        }
+    }
+
+    fn on_files_restored(
+        &mut self,
+        key: AttemptKey,
+        names: Result<Vec<String>, String>,
+        listing: Vec<MatchedFile>,
+    ) {
+        let text = self.restart_file_options().and_then(|it| it.restart_input.as_ref());
+        let restored = names.and_then(|names| {
+            let text = text.zip(names.first()).map(|(text, name)| text.replace(CHECKPOINT_PLACEHOLDER, name));
+            let input = text.map(|text| memfd_with_content(text.as_bytes())).transpose();
+            Ok((names, input.map_err(|why| why.to_string())?))
+        });
+        let (Some(watch), Some(entry)) = (self.file_watches.get_mut(key), self.table.get(key)) else {
+            return;
+        };
+        match restored {
+            Ok(restored) => (watch.names, watch.input) = restored,
+            Err(why) => {
+                watch.has_restore_failed = true;
+                self.control.send_notice(format!("restart files cannot be put back: {why}"));
+            }
+        }
+        if entry.restart_checkpoint.is_none() {
+            self.file_watches.first_listings.entry(entry.launch.subtask).or_insert(listing);
+        }
+        if self.is_gang_member(key) {
+            self.launch_gang()
+        } else {
+            self.on_attempt_event(key, AttemptEvent::Picked)
+        }
+    }
+
+    /// Shows a stored generation in the progress slots, as a kernel shows its checkpoints.
+    fn report_stored_files(&mut self, keys: &[AttemptKey], step: u64) {
+        let Some(job) = &mut self.job else { return };
+        job.start_pruner(self.lookups.helper_events.clone());
+        for launch in keys.iter().filter_map(|key| Some(&self.table.get(*key)?.launch)) {
+            job.progress_slots
+                .iter()
+                .for_each(|it| it.report_checkpoint(launch.rank, launch.subtask, launch.attempt, step));
+        }
+    }
+
+    /// The program and arguments with which an attempt restarts, given its own; `None` if it needs no others.
+    pub(crate) fn restart_command_line(
+        &self,
+        key: AttemptKey,
+        own: impl FnOnce() -> Vec<CString>,
+    ) -> Result<Option<(CString, Vec<CString>)>, ProcessLaunchError> {
+        let (Some(watch), Some(options), Some(entry)) =
+            (self.file_watches.get(key), self.restart_file_options(), self.table.get(key))
+        else {
+            return Ok(None);
+        };
+        if watch.has_restore_failed {
+            return Err(ProcessLaunchError { stage: LaunchStage::Files, errno: Errno::EIO as i32 });
+        }
+        let Some(command) = watch.restart_command(options, entry.launch.rank) else { return Ok(None) };
+        Ok(Some((SHELL.into(), [shell_args(&command)?, own()].concat())))
+    }
+
+    /// Asks the program of an attempt to save, unless it is doing so. Returns whether an answer can be expected.
+    pub(crate) fn ask_to_save(&mut self, key: AttemptKey) -> bool {
+        let method = self.restart_file_options().and_then(|it| it.save_by.clone());
+        let (Some(method), Some(watch)) =
+            (method, self.file_watches.get(key).filter(|it| it.watcher.is_some()))
+        else {
+            return false;
+        };
+        let grace = self.job.as_ref().map_or(Duration::ZERO, |job| job.grace);
+        if watch.is_awaiting_save() && watch.asked_at.is_some_and(|at| at.elapsed() < grace) {
+            return true;
+        }
+        let (keys, is_leader) = (watch.keys.clone(), watch.is_leader);
+        let is_asked = match method {
+            // Another node's ranks may be the ones that catch it.
+            SaveMethod::Signal(signal) => {
+                keys.iter().filter(|key| self.signal_catchers(**key, signal)).count() > 0 || !is_leader
+            }
+            SaveMethod::Command(command) => !is_leader || self.run_save_command(keys[0], &command),
+        };
+        if let Some(watch) = self.file_watches.get_mut(key).filter(|_| is_asked) {
+            (watch.asked_at, watch.answered_at) = (Some(Instant::now()), None);
+            watch.send(ToWatcher::Asked);
+        }
+        is_asked
+    }
+
+    /// Sends a signal to those processes of an attempt that would not die of it. Returns whether there are any.
+    fn signal_catchers(&mut self, key: AttemptKey, signal: u8) -> bool {
+        let Some(process) = self.table.get(key).and_then(|entry| entry.process) else { return false };
+        let tree = tree::snapshot_process_tree(&self.attempt_processes(key), signal);
+        let actions = StopPlan::new(&tree, process.pid).process_actions;
+        let catchers = tree
+            .iter()
+            .zip(actions)
+            .filter(|(it, action)| it.survives_signal && *action == ProcessStopAction::Signal);
+        catchers.filter(|(it, _)| signal_process(it.pid, signal).is_ok()).count() > 0
+    }
+
+    fn run_save_command(&mut self, key: AttemptKey, command: &str) -> bool {
+        let launched = self.launch_args_and_env(key, key).and_then(|own| {
+            let failed = |errno: Errno| ProcessLaunchError { stage: LaunchStage::Pipes, errno: errno as i32 };
+            let (job, argv) = (self.job.as_ref().ok_or(failed(Errno::ECHILD))?, shell_args(command)?);
+            let nowhere =
+                std::fs::File::options().write(true).open("/dev/null").map_err(|_| failed(Errno::last()))?;
+            self.launcher.launch(&ProcessLaunchPlan {
+                program: SHELL,
+                argv: [&argv, &[]],
+                env: [job.env.shared_vars(), &own.variables],
+                pid_variable: None,
+                cwd: job.cwd.as_deref(),
+                cgroup_join_files: &[],
+                cpus: &CpuSet::new(),
+                numa: None,
+                stdin: None,
+                stdout: nowhere.as_fd(),
+                stderr: nowhere.as_fd(),
+                signal_mask: &self.rank_mask,
+                files_max: job.rank_nofile_limits,
+                pmi: None,
+            })
+        });
+        match &launched {
+            Ok(process) => _ = self.file_watches.save_commands.insert(process.pid, key),
+            Err(error) => self.control.send_notice(format!(
+                "cannot run the command of --save-by: {}",
+                Errno::from_raw(error.errno).desc()
+            )),
+        }
+        launched.is_ok()
+    }
+
+    /// Reaps a command of `--save-by`; returns whether the process was one.
+    pub(crate) fn on_save_command_exited(&mut self, pid: Pid, end: ProcessTermination) -> bool {
+        let Some(key) = self.file_watches.save_commands.remove(&pid) else { return false };
+        let _ = reap(WaitTarget::Pid(pid));
+        self.launcher.release_context(pid);
+        let outcome = match end {
+            ProcessTermination::Exited(0) => return true,
+            ProcessTermination::Exited(status) => Outcome::Exited(status),
+            ProcessTermination::Signalled(signal) => Outcome::Signalled(signal),
+        };
+        self.control.send_notice(format!("the command of --save-by has failed: {outcome}"));
+        self.file_watches.get_mut(key).into_iter().for_each(|watch| watch.asked_at = None);
+        self.end_wait_for_save(key);
+        true
+    }
+
+    /// Handles the scheduler's request to save. Returns whether the answer follows later.
+    pub(crate) fn request_restart_files(&mut self, key: AttemptKey) -> bool {
+        let is_asked = self.ask_to_save(key);
+        self.file_watches
+            .get_mut(key)
+            .filter(|_| is_asked)
+            .into_iter()
+            .for_each(|it| _ = it.unanswered.insert(key));
+        is_asked
+    }
+
+    /// Asks a program that is being stopped to save first. Returns whether its stop signal has to wait.
+    pub(crate) fn defer_stop_for_save(&mut self, key: AttemptKey) -> bool {
+        let is_needless =
+            |watch: &RestartFileWatch| watch.has_just_saved() || watch.deferred_stops.contains(&key);
+        if self.file_watches.get(key).is_none_or(is_needless) || !self.ask_to_save(key) {
+            return false;
+        }
+        self.file_watches.get_mut(key).is_some_and(|watch| watch.deferred_stops.insert(key))
+    }
+
+    fn end_wait_for_save(&mut self, key: AttemptKey) {
+        let Some(watch) = self.file_watches.get_mut(key) else { return };
+        let (has_checkpoint, stops) =
+            (watch.answered_at.is_some(), std::mem::take(&mut watch.deferred_stops));
+        for entry in std::mem::take(&mut watch.unanswered).into_iter().filter_map(|key| self.table.get(key)) {
+            let AttemptLaunch { subtask, attempt, .. } = *entry.launch;
+            self.control.send(&FromStarter::Saved { subtask, attempt, has_checkpoint });
+        }
+        // A program that was told to terminate is left to finish its output, until half of the grace period is over.
+        let is_ending = has_checkpoint && self.restart_file_options().is_some_and(asks_to_terminate);
+        for key in stops {
+            match self.file_watches.get_mut(key).filter(|_| is_ending) {
+                Some(watch) => _ = watch.deferred_stops.insert(key),
+                None if self.table.get(key).is_some_and(|it| it.state.is_stopped_by_dc()) => {
+                    self.send_stop_signal(key)
+                }
+                None => {}
+            }
+        }
+    }
+
+    /// At half of the grace period: whether the stop signal still waits for the program to save. If the program has
+    /// saved and runs on, sends the signal.
+    pub(crate) fn is_stop_still_deferred(&mut self, key: AttemptKey) -> bool {
+        let Some(watch) = self.file_watches.get_mut(key).filter(|it| it.deferred_stops.contains(&key)) else {
+            return false;
+        };
+        let is_saving = watch.is_awaiting_save();
+        if !is_saving {
+            watch.deferred_stops.remove(&key);
+            self.send_stop_signal(key);
+        }
+        is_saving
+    }
+
+    /// Tells the watcher of an attempt's end. Returns whether the report has to wait for it; if not, completes the report.
+    pub(crate) fn awaits_restart_files(&mut self, key: AttemptKey) -> bool {
+        let options = self.hello.as_ref().and_then(|hello| hello.options.restart_files.as_deref());
+        let (Some(options), Some(watch), Some(entry)) =
+            (options, self.file_watches.get_mut(key), self.table.get_mut(key))
+        else {
+            return false;
+        };
+        let Some(report) = entry.report.as_mut() else { return false };
+        if !watch.ends.contains_key(&key) {
+            let is_killed = report.outcome.signal().is_some()
+                || report.outcome == Outcome::OutOfMemory
+                || entry.was_killed;
+            let is_orderly = watch.may_exit_on_request(options) && !is_killed;
+            watch.ends.insert(key, is_orderly);
+            if entry.process.is_some() {
+                watch.send(ToWatcher::Ended { is_orderly });
+            }
+        }
+        if watch.watcher.is_some() {
+            return true;
+        }
+        // An exit on request leaves work undone, whatever its status.
+        let has_stopped = watch.ends[&key] && (watch.answered_at.is_some() || asks_to_terminate(options));
+        report.stopped |= has_stopped && !entry.is_over_time_limit;
+        if report.stopped && report.outcome.is_success() {
+            // Only the checkpoints of an unfinished attempt are looked up.
+            report.outcome = Outcome::Signalled(nix::libc::SIGTERM as u8);
+        }
+        let has_ended = !report.stopped && report.outcome.signal().is_none();
+        if watch.is_leader
+            && watch.keys[0] == key
+            && !watch.has_stored
+            && watch.names.is_empty()
+            && !has_ended
+        {
+            let patterns = options.patterns.join(" and ").escape_debug().to_string();
+            self.control.send_notice(format!("no complete restart file of {patterns} has appeared"));
+        }
+        if report.outcome.is_success() {
+            self.file_watches.first_listings.remove(&entry.launch.subtask);
+        }
+        false
+    }
+}

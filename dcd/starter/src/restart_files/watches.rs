@@ -1,0 +1,129 @@
+//! The event loop's state of the attempts whose restart files are watched.
+
+use super::glob::MatchedFile;
+use super::restore;
+use super::watcher::ToWatcher;
+use crate::attempt::table::AttemptKey;
+use dc_model::job::{RestartFileOptions, SaveMethod};
+use dc_model::{Rank, SubtaskId};
+use nix::libc::{SIGINT, SIGTERM};
+use nix::unistd::Pid;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::mpsc::Sender;
+use std::time::{Duration, Instant};
+
+/// A program that exits within this time of saving on request has stopped because of the request.
+const EXIT_AFTER_SAVE: Duration = Duration::from_secs(2);
+
+/// One attempt, or the ranks of a gang on this node.
+#[derive(Default, Debug)]
+pub struct RestartFileWatch {
+    pub keys: Vec<AttemptKey>,
+    pub is_leader: bool,
+    /// `None` once the thread has finished.
+    pub watcher: Option<Sender<ToWatcher>>,
+    pub has_restore_failed: bool,
+    /// The values of `{checkpoint}`; empty in a run from the beginning.
+    pub names: Vec<String>,
+    /// The file behind `{input}`.
+    pub input: Option<OwnedFd>,
+    pub asked_at: Option<Instant>,
+    /// When the last request to save was fulfilled.
+    pub answered_at: Option<Instant>,
+    pub has_stored: bool,
+    /// The attempts whose stop signal waits for the program to save.
+    pub deferred_stops: BTreeSet<AttemptKey>,
+    /// The attempts that owe the scheduler an answer to its request to save.
+    pub unanswered: BTreeSet<AttemptKey>,
+    /// The attempts whose end the thread knows, and whether the program may have exited because it was asked to save.
+    pub ends: BTreeMap<AttemptKey, bool>,
+}
+
+impl RestartFileWatch {
+    pub fn send(&self, message: ToWatcher) {
+        // A thread that has finished needs no message.
+        self.watcher.iter().zip([message]).for_each(|(watcher, message)| _ = watcher.send(message));
+    }
+
+    pub fn is_awaiting_save(&self) -> bool {
+        self.asked_at.is_some() && self.answered_at.is_none() && self.watcher.is_some()
+    }
+
+    pub fn has_just_saved(&self) -> bool {
+        self.answered_at.is_some_and(|at| at.elapsed() < EXIT_AFTER_SAVE)
+    }
+
+    /// Whether an exit at this moment may be the program's response to a request to save.
+    pub fn may_exit_on_request(&self, options: &RestartFileOptions) -> bool {
+        self.asked_at.is_some()
+            && (self.answered_at.is_none() || self.has_just_saved() || asks_to_terminate(options))
+    }
+
+    /// The shell command with which a rank restarts; `None`: its own command line.
+    pub fn restart_command(&self, options: &RestartFileOptions, rank: Rank) -> Option<String> {
+        let name = self.names.get(rank.0 as usize).or(self.names.first())?;
+        let input =
+            self.input.as_ref().map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
+        Some(restore::shell_command(options.restart_command.as_ref()?, name, &input.unwrap_or_default()))
+    }
+}
+
+/// Whether the request to save is a signal that ends a program.
+pub fn asks_to_terminate(options: &RestartFileOptions) -> bool {
+    matches!(options.save_by, Some(SaveMethod::Signal(signal)) if [SIGTERM, SIGINT].contains(&signal.into()))
+}
+
+#[derive(Default, Debug)]
+pub struct RestartFileWatches {
+    /// By the first of their attempts.
+    watches: BTreeMap<AttemptKey, RestartFileWatch>,
+    first_keys: BTreeMap<AttemptKey, AttemptKey>,
+    /// The files that were there before a subtask's first attempt, until it has a checkpoint or is done.
+    pub(super) first_listings: BTreeMap<SubtaskId, Vec<MatchedFile>>,
+    /// The running commands of `--save-by`.
+    pub(super) save_commands: BTreeMap<Pid, AttemptKey>,
+}
+
+impl RestartFileWatches {
+    pub(super) fn add(&mut self, watch: RestartFileWatch) {
+        self.first_keys.extend(watch.keys.iter().map(|key| (*key, watch.keys[0])));
+        self.watches.insert(watch.keys[0], watch);
+    }
+
+    pub(super) fn get(&self, key: AttemptKey) -> Option<&RestartFileWatch> {
+        self.watches.get(self.first_keys.get(&key)?)
+    }
+
+    pub(super) fn get_mut(&mut self, key: AttemptKey) -> Option<&mut RestartFileWatch> {
+        self.watches.get_mut(self.first_keys.get(&key)?)
+    }
+
+    pub(super) fn by_first_key(&mut self, key: AttemptKey) -> Option<&mut RestartFileWatch> {
+        self.watches.get_mut(&key)
+    }
+
+    pub fn is_any_running(&self) -> bool {
+        self.watches.values().any(|it| it.watcher.is_some())
+    }
+
+    /// Forgets an attempt whose end is reported. One that never had a process ends the thread too.
+    pub fn remove(&mut self, key: AttemptKey) {
+        let Some(first) = self.first_keys.remove(&key) else { return };
+        let Some(watch) = self.watches.get_mut(&first) else { return };
+        watch.keys.retain(|it| *it != key);
+        watch.send(ToWatcher::Ended { is_orderly: false });
+        if watch.keys.is_empty() {
+            self.watches.remove(&first);
+        }
+    }
+
+    /// Hands the answer of an exchange between a gang's nodes to its thread.
+    pub fn on_exchanged(&self, bytes: &[u8]) {
+        self.watches.values().for_each(|it| it.send(ToWatcher::Exchanged(bytes.to_vec())));
+    }
+
+    pub fn on_started(&self, key: AttemptKey, pid: Pid) {
+        self.get(key).into_iter().for_each(|it| it.send(ToWatcher::Started(pid)));
+    }
+}
