@@ -4,5 +4,6 @@ mod dynamic_processes;
 mod external_launcher;
 mod mpirun_options;
 mod one_machine;
+mod restart_files;
 mod several_hosts;
 mod shallow;

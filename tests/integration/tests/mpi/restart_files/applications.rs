@@ -1,0 +1,120 @@
+//! Debian's LAMMPS, GROMACS and Quantum ESPRESSO, with nothing but `--recipe`, on two of three nodes. After each fault
+//! the result is that of an undisturbed run, and the job has gone on from a checkpoint.
+
+use super::{SUITE_DIR, cluster};
+use dc_integration::wait::until;
+use dc_integration::{ClusterSpec, TestCluster, workspace_root};
+use nix::sys::signal::Signal;
+use std::path::Path;
+use std::time::Duration;
+
+const RUN_TIMEOUT: Duration = Duration::from_secs(600);
+const ALL_FAULTS: [Fault; 5] =
+    [Fault::KilledRank, Fault::TimeLimit, Fault::Preemption, Fault::Move, Fault::LostHost];
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Fault {
+    KilledRank,
+    LostHost,
+    TimeLimit,
+    Preemption,
+    Move,
+}
+
+/// The step of the newest checkpoint that a host has, or has a copy of, since the run's directory was prepared.
+fn newest_step(cluster: &TestCluster, host: usize, dir: &Path) -> Option<u64> {
+    let state = ClusterSpec::node_state_dir(&cluster.net);
+    let line = format!("find {} {1} -name '*.ckpt' ! -name '.*' -newer {1}/begun -printf '%f\\n'", state.display(), dir.display());
+    let names = cluster.host(host).sh(&line).run().stdout;
+    names
+        .lines()
+        .filter_map(|name| dc_spool::layout::parse_checkpoint_file_name(name.as_ref()))
+        .map(|it| it.step)
+        .max()
+}
+
+fn check(recipe: &str, program: &str, faults: &[Fault]) {
+    let Some(mut cluster) = cluster(recipe) else { return };
+    if cluster.host(0).sh(&format!("command -v {program}")).run().stdout.is_empty() {
+        return dc_test_support::skip!("needs {program}: apt-get install lammps gromacs quantum-espresso");
+    }
+    let script = workspace_root().join(SUITE_DIR).join("applications.sh");
+    let mut results = Vec::new();
+    for fault in [None].into_iter().chain(faults.iter().copied().map(Some)) {
+        let dir = cluster.net.shared_dir().join(format!("run{}", results.len()));
+        std::fs::create_dir(&dir).unwrap();
+        let start = |cluster: &TestCluster, task: &str, options: &str| {
+            cluster.command(0, &script).args(&format!("{task} {recipe} {options}")).dir(&dir).start()
+        };
+        let _ = start(&cluster, "prepare", "").finish().assert_status(0);
+        std::fs::write(dir.join("begun"), "").unwrap();
+        let options = if fault.is_some() { "-n 2 --continue job" } else { "-n 1" };
+        let mut dcrun = start(&cluster, "run", options);
+        let mut stored_step = 0;
+        if let Some(fault) = fault {
+            let runs_on = |host: &usize| !cluster.host(*host).processes_named(program).is_empty();
+            let (first, second);
+            (first, second, stored_step) = until("a checkpoint", || {
+                let hosts: Vec<_> = (1..4).filter(runs_on).collect();
+                let steps: Option<Vec<_>> = hosts.iter().map(|host| newest_step(&cluster, *host, &dir)).collect();
+                Some((*hosts.first()?, *hosts.get(1)?, steps?.into_iter().min()?))
+            });
+            let ok = |line: String| _ = cluster.command(0, "sh").arg("-c").arg(line).run().assert_status(0);
+            match fault {
+                Fault::KilledRank => assert_eq!(
+                    until("a rank", || Some(cluster.host(second).kill_named(program)).filter(|it| *it > 0)),
+                    1
+                ),
+                Fault::LostHost => cluster.host(first).power_off(),
+                Fault::Preemption => ok("dcrun -p urgent -N 3 -n 3 true".to_owned()),
+                Fault::Move => ok(format!("dcctl drain --move {}", cluster.host(first).name())),
+                Fault::TimeLimit => {
+                    dcrun.signal(Signal::SIGTERM);
+                    let _ = dcrun.finish_within(RUN_TIMEOUT).assert_status(143);
+                    let limited =
+                        start(&cluster, "run", &format!("{options} -t 2s")).finish_within(RUN_TIMEOUT);
+                    let _ = limited.assert_status(124);
+                    dcrun = start(&cluster, "run", &format!("{options} -t 1h"));
+                }
+            }
+        }
+        let stderr = dcrun.finish_within(RUN_TIMEOUT).assert_status(0).stderr;
+        let steps =
+            stderr.lines().filter_map(|it| it.split_once("the restart file of step ")?.1.parse().ok());
+        assert!(
+            fault.is_none() || steps.max() >= Some(stored_step),
+            "{fault:?}, after step {stored_step}: {stderr}"
+        );
+        assert!(!stderr.contains("from the beginning"), "{fault:?}: {stderr}");
+        results.push(start(&cluster, "result", "").finish().assert_status(0).stdout);
+        assert_eq!(results.last(), results.first(), "{fault:?}: {stderr}");
+        let _ = cluster.command(0, "dcctl").args("resume n[2-4]").run();
+        if let Some(off) = (1..4).find(|host| !cluster.host(*host).is_on()) {
+            cluster.power_on(off);
+        }
+    }
+    println!("trust: {program} by its recipe: {} faults", faults.len());
+}
+
+#[test]
+fn lammps_survives_a_killed_rank() {
+    check("lammps", "lmp", &[Fault::KilledRank]);
+}
+
+#[test]
+#[ignore = "takes minutes: make trust"]
+fn lammps_survives_all_faults() {
+    check("lammps", "lmp", &ALL_FAULTS);
+}
+
+#[test]
+#[ignore = "takes minutes: make trust"]
+fn gromacs_survives_all_faults() {
+    check("gromacs", "gmx_mpi", &ALL_FAULTS);
+}
+
+#[test]
+#[ignore = "takes minutes: make trust"]
+fn quantum_espresso_survives_all_faults() {
+    check("qe", "pw.x", &ALL_FAULTS);
+}

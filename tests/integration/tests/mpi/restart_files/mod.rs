@@ -1,0 +1,147 @@
+//! Programs that write restart files of their own restart from them (dc-restart-files(7)).
+
+mod applications;
+
+use dc_integration::wait::until;
+use dc_integration::{ClusterSpec, TestCluster, TestDir, workspace_root};
+use dc_test_support::random::{TestRng, count_from_env};
+use nix::sys::signal::Signal;
+use std::fs;
+
+const SUITE_DIR: &str = "tests/integration/tests/mpi/restart_files";
+const KILL_IN_THIRD_WRITE: &str = "[ $step.$DC_ATTEMPT.$DC_RANK != 3.1.0 ] || kill -9 $$";
+
+fn test_dir() -> TestDir {
+    let test_dir = TestDir::new();
+    fs::copy(workspace_root().join(SUITE_DIR).join("counter"), test_dir.path("counter")).unwrap();
+    test_dir
+}
+
+/// A scheduler's host and three nodes of one core, with a queue that preempts.
+fn cluster(what: &str) -> Option<TestCluster> {
+    let tables = "[[queues]]\nname = 'main'\n[[queues]]\nname = 'urgent'\npreempts = ['main']\n".to_owned();
+    let cluster = TestCluster::start(
+        what,
+        ClusterSpec { first_node: 1, tables, ..ClusterSpec::new(4, 1).lease_ms(4000) },
+    )?;
+    fs::copy(workspace_root().join(SUITE_DIR).join("counter"), cluster.net.shared_dir().join("counter"))
+        .unwrap();
+    Some(cluster)
+}
+
+#[test]
+fn a_half_written_file_is_never_taken() {
+    for (pattern, name, restart) in [
+        ("state", "state", "{command} {checkpoint}"),
+        ("state.*", "state.STEP", "{command} {checkpoint}"),
+        ("it's", "it's", "{command} {checkpoint}"),
+        ("state.*", "state.STEP", "{command} $(ls state.* | tail -n 1)"),
+    ] {
+        let test_dir = test_dir();
+        let dcrun = test_dir.dcrun(&format!("--checkpoint-files {pattern} --restart-with")).arg(restart);
+        let done =
+            dcrun.arg("./counter").arg(name).env("AT_STEP", KILL_IN_THIRD_WRITE).run().assert_status(0);
+        assert_eq!(done.stdout_text(), "rank 0 starts at 0\nrank 0 starts at 2\nrank 0 is done\n", "{name}");
+        test_dir.assert_no_leftovers();
+    }
+}
+
+#[test]
+fn a_file_that_the_program_rejects_gives_way_to_the_one_before() {
+    let test_dir = test_dir();
+    let dcrun = test_dir.dcrun("--checkpoint-files state ./counter state state");
+    let done = dcrun
+        .env("AT_STEP", format!("[ $step.$DC_ATTEMPT != 2.1 ] || echo rot; {KILL_IN_THIRD_WRITE}"))
+        .run();
+    let done = done.assert_status(0).assert_stderr(&["state is damaged"]);
+    assert_eq!(done.stdout_text(), "rank 0 starts at 0\nrank 0 starts at 1\nrank 0 is done\n");
+}
+
+#[test]
+fn independent_subtasks_need_files_of_their_own() {
+    let test_dir = test_dir();
+    let run =
+        |pattern| test_dir.dcrun(&format!("-n 2 --oversubscribe --checkpoint-files {pattern} true")).run();
+    let _ = run("state").assert_status(125).assert_stderr_line(&["would share these files", "%T"]);
+    let _ = run("state.%T").assert_status(0);
+    for wrong in
+        ["--restart-with x", "--checkpoint-files a --save-by KILL", "--recipe none", "--checkpoint-files a["]
+    {
+        let _ = test_dir.dcrun(&format!("{wrong} true")).run().assert_status(125).assert_stderr_line(&["--"]);
+    }
+}
+
+#[test]
+fn a_stopped_program_saves_first_and_continues_later() {
+    for (save_by, signal) in [("USR1", "USR1"), ("TERM", "TERM"), ("pkill -USR2 -g $(cat group)", "USR2")] {
+        let test_dir = test_dir();
+        test_dir.write_script("wrapper", "echo $$ >group; exec ./counter state state");
+        let dcrun = || {
+            test_dir
+                .dcrun("--continue job --checkpoint-files state --save-by")
+                .arg(save_by)
+                .arg("./wrapper")
+                .env("ON_SIGNAL", signal)
+        };
+        let first = dcrun().start();
+        until("the program", || test_dir.path("waiting.0").exists().then_some(()));
+        first.signal(Signal::SIGTERM);
+        let _ = first.finish().assert_status(143);
+        fs::remove_file(test_dir.path("state")).unwrap();
+        assert_eq!(dcrun().run().assert_status(0).stdout_text(), "rank 0 starts at 2\nrank 0 is done\n");
+    }
+}
+
+#[test]
+fn an_exit_after_a_periodic_request_is_neither_success_nor_failure() {
+    for mpi in ["none", "native"] {
+        let test_dir = test_dir();
+        let line =
+            format!("--mpi={mpi} --restarts 0 --checkpoint-files state --save-by USR1 ./counter state state");
+        let done = test_dir.dcrun(&line).env("ON_SIGNAL", "USR1").env("DC_CHECKPOINT_INTERVAL", "0.5").run();
+        assert!(done.assert_status(0).stdout_text().ends_with("rank 0 is done\n"), "{mpi}");
+    }
+}
+
+#[test]
+fn ranks_on_several_nodes_and_scripts_restart_from_their_files() {
+    let Some(cluster) = cluster("restart files") else { return };
+    let sh = |line: &str| cluster.command(0, "sh").arg("-c").arg(line);
+    // The rank on the second node dies in its write, when the first has written its file.
+    let kill = "[ $step.$DC_ATTEMPT.$DC_RANK != 3.1.1 ] || { until grep -qx 3 state.0; do sleep 0.02; done; sleep 0.5; kill -9 $$; }";
+    let line = "dcrun -n 2 --mpi=native --checkpoint-files state.%t --restart-with '{command} {checkpoint}' ./counter state.RANK | sort";
+    let done = sh(line).env("AT_STEP", kill).run().assert_status(0);
+    let of_rank = |rank| format!("rank {rank} is done\nrank {rank} starts at 0\nrank {rank} starts at 2\n");
+    assert_eq!(done.stdout, of_rank(0) + &of_rank(1), "{}", done.stderr);
+
+    let line = "dcbatch -W -a 7 -w n2 --ch . -o out --checkpoint-files 'own.%a' --save-by USR1 --wrap './counter own.7 own.7' &
+        until [ -e waiting.0 ]; do sleep 0.02; done; dcrun -p urgent -w n2 rm own.7; wait $!; grep ^rank out";
+    let done = sh(line).env("ON_SIGNAL", "USR1").run().assert_status(0);
+    assert!(
+        done.stdout.ends_with("rank 0 starts at 0\nrank 0 starts at 2\nrank 0 is done\n"),
+        "{}",
+        done.stdout
+    );
+}
+
+/// The program writes its file in place, in pieces, for most of its time. `DC_KILLS` sets the number of runs.
+#[test]
+fn kills_at_random_moments_leave_a_whole_recent_file() {
+    let (mut random, runs) = (TestRng::for_test("restart files"), count_from_env("DC_KILLS", 1));
+    let program = "step=0; [ ! -e state ] || { step=$(uniq state); [ $(wc -l <state) = 8 ] || step=damaged; }
+        echo from $step; [ $DC_ATTEMPT = 1 ] || exit 0
+        piece=0; while :; do step=$((step + 1))
+            for it in 1 2 3 4 5 6 7 8; do
+                piece=$((piece + 1)); [ $piece != $1 ] || kill -9 $$; echo $step; sleep 0.02
+            done >state
+            while [ $(find $DC_SPOOL/ckpt -name \"*$step*\" -type f ! -name '.*' | wc -l) = 0 ]; do sleep 0.02; done
+        done";
+    for _ in 0..runs {
+        let (test_dir, piece) = (TestDir::new(), 1 + random.below(32));
+        test_dir.write_script("program", program);
+        let done =
+            test_dir.dcrun(&format!("--checkpoint-files state ./program {piece}")).run().assert_status(0);
+        assert_eq!(done.stdout_text(), format!("from 0\nfrom {}\n", (piece - 1) / 8));
+    }
+    println!("trust: kills in the write of a restart file: {runs} runs");
+}
