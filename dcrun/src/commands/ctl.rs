@@ -27,7 +27,7 @@ pub struct DcctlCli {
 
 #[derive(Subcommand, Debug)]
 enum DcctlSubcommand {
-    /// Start nothing new on nodes; what runs there goes on
+    /// Start nothing new on nodes; what runs there goes on, or moves with --move
     Drain {
         /// Such as n[1-4],n9
         #[arg(required = true, value_name = "NODES")]
@@ -35,6 +35,9 @@ enum DcctlSubcommand {
         /// The reason, as free text
         #[arg(short, long, value_name = "TEXT", default_value = "")]
         reason: String,
+        /// Have the jobs that can save do so, and continue on other nodes ahead of the queue
+        #[arg(long = "move")]
+        moves_jobs: bool,
     },
     /// Use nodes again that were drained
     Resume {
@@ -145,11 +148,11 @@ enum DcctlSubcommand {
 /// Fails if the subcommand had no effect.
 pub fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     match cli.command {
-        DcctlSubcommand::Drain { nodes, reason } => {
-            set_nodes_drained(&cli.sched, printer, &nodes, true, reason)
+        DcctlSubcommand::Drain { nodes, reason, moves_jobs } => {
+            set_nodes_drained(&cli.sched, printer, &nodes, true, reason, moves_jobs)
         }
         DcctlSubcommand::Resume { nodes } => {
-            set_nodes_drained(&cli.sched, printer, &nodes, false, String::new())
+            set_nodes_drained(&cli.sched, printer, &nodes, false, String::new(), false)
         }
         DcctlSubcommand::Forget(given) => forget::forget_nodes(&cli.sched, printer, &given),
         DcctlSubcommand::Explain { what } => explain_jobs_or_nodes(&cli.sched, printer, what),
@@ -191,6 +194,7 @@ fn set_nodes_drained(
     lists: &[String],
     drain: bool,
     reason: String,
+    moves_jobs: bool,
 ) -> Result<u8, CliError> {
     if reason.len() > DRAIN_REASON_BYTES_MAX {
         let bytes = reason.len();
@@ -199,7 +203,14 @@ fn set_nodes_drained(
         )));
     }
     let nodes = filter::expand_hosts(lists)?;
-    let answer = sched.connect()?.request_text(|request| FromClient::Drain { request, nodes, drain, reason });
+    let mut connection = sched.connect()?;
+    if moves_jobs && connection.version() < dc_model::VERSION_7 {
+        return Err(CliError::message(
+            "--move: the scheduler is of an older release: upgrade it, or drain without --move",
+        ));
+    }
+    let answer =
+        connection.request_text(|request| FromClient::Drain { request, nodes, drain, reason, moves_jobs });
     print_scheduler_answer(printer, answer)
 }
 

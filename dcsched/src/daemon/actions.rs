@@ -2,7 +2,7 @@
 
 use super::requests::submission::{ScriptMemoryLimit, encode_starter_hello};
 use super::{Daemon, DaemonError, clock};
-use dc_model::cluster::{ClusterRecord, ToClient, ToNode};
+use dc_model::cluster::{ClusterRecord, MoveNote, ToClient, ToNode};
 use dc_model::wire::ToStarter;
 use dc_model::{JobUuid, Record};
 use dcsched_core::cluster::{ClusterAction, JobId, NodeId, is_large_job};
@@ -228,7 +228,9 @@ impl Daemon {
                 self.replan_time_limit_warnings(*job);
                 self.notify_preempted(*job, *subtask, *by);
             }
+            ClusterRecord::MoveNoted { job, note } => self.on_move_noted(*job, *note),
             ClusterRecord::Submitted { .. }
+            | ClusterRecord::MoveOrdered { .. }
             | ClusterRecord::Interrupted { .. }
             | ClusterRecord::StepLost { .. }
             | ClusterRecord::Rerun { .. }
@@ -266,7 +268,10 @@ impl Daemon {
             ClusterRecord::Requeued { job } => Some(job),
             // Without these the stop would count as a failure of an MPI job.
             ClusterRecord::Changed { job, change } if change.requeue => Some(job),
-            ClusterRecord::Preempted { job, .. } => Some(job),
+            ClusterRecord::Preempted { job, .. }
+            | ClusterRecord::MoveNoted { job, note: MoveNote::GapTaken { .. } | MoveNote::Stopped { .. } } => {
+                Some(job)
+            }
             ClusterRecord::Job { job, record: Record::Stopping { .. } } => {
                 let wants = self.core.job(*job).map(|view| view.resource_request());
                 let script = wants.and_then(|wants| self.core.job(wants.allocation?));

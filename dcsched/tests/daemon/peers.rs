@@ -492,7 +492,13 @@ fn as_another_user() {
             leaders_only: false,
             wants_checkpoint: false,
         }),
-        Box::new(|request| FromClient::Drain { request, nodes: vec![], drain: true, reason: String::new() }),
+        Box::new(|request| FromClient::Drain {
+            request,
+            nodes: vec![],
+            drain: true,
+            reason: String::new(),
+            moves_jobs: false,
+        }),
         Box::new(|request| FromClient::Reload { request }),
     ];
     for make in ask {

@@ -221,7 +221,13 @@ fn listings_drain_and_explain_show_current_state() {
 
     let drain = |nodes: &[&str], drain| {
         let nodes: Vec<_> = nodes.iter().map(|name| (*name).to_owned()).collect();
-        move |request| FromClient::Drain { request, nodes: nodes.clone(), drain, reason: "disk\n".into() }
+        move |request| FromClient::Drain {
+            request,
+            nodes: nodes.clone(),
+            drain,
+            reason: "disk\n".into(),
+            moves_jobs: false,
+        }
     };
     assert!(expect_refusal(ask(&drain(&["n1", "n\u{1b}2"], true))).contains("nothing was changed"));
     assert!(text(ask(&drain(&["n1"], true))).contains("n1"));
@@ -253,7 +259,13 @@ fn node_can_be_forgotten_only_after_lease_ends() {
         client.next_reply().unwrap()
     };
     let forget = |request, nodes| FromClient::ForgetNodes { request, nodes };
-    let resume = |request, nodes| FromClient::Drain { request, nodes, drain: false, reason: String::new() };
+    let resume = |request, nodes| FromClient::Drain {
+        request,
+        nodes,
+        drain: false,
+        reason: String::new(),
+        moves_jobs: false,
+    };
     let (a, b) = (daemon.node("a", 1), daemon.node("b", 1));
     assert!(expect_refusal(ask(&mut client, &forget, &["a"])).contains("a is connected: stop its dcd first"));
     drop(a);

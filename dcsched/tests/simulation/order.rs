@@ -4,7 +4,7 @@
 //! on Monday, 2027-03-01, at 00:00. `DC_REWRITE=1` writes the transcripts anew.
 
 use dc_model::cluster::{
-    Change, ClusterRecord, Hold, PolicyChange, PolicyOptionTexts, ResourceRequest, SchedulingInfo,
+    Change, ClusterRecord, Hold, MoveCause, PolicyChange, PolicyOptionTexts, ResourceRequest, SchedulingInfo,
 };
 use dc_model::syntax::timespec;
 use dc_model::{GresCounts, LaunchStage, Outcome, TimeSpec};
@@ -75,6 +75,7 @@ fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> String {
         wants.nodes.exclusive = keys.contains_key("exclusive");
     }
     (wants.scheduling, wants.policy) = texts(|key| keys.get(key).copied()).parse().unwrap();
+    wants.time_min_ns = keys.get("time-min").copied().map(parse_time_ns);
     wants.no_requeue = keys.contains_key("no-requeue");
     wants.scheduling.kernel = number("kernel", 0).into();
     let mut answer = String::new();
@@ -152,6 +153,24 @@ fn play_transcript(transcript: &str) -> String {
                 site.observations.clear();
             }
             ["cancel", job] => site.step(ClusterEvent::Cancel { jobs: vec![job.parse().unwrap()] }),
+            [command @ ("drain" | "move" | "resume"), ref names @ ..] => {
+                let nodes: Vec<_> = names.iter().map(|name| site.core.node_by_name(name).unwrap()).collect();
+                for &node in &nodes {
+                    site.step(ClusterEvent::Drain {
+                        node,
+                        drain: command != "resume",
+                        reason: String::new(),
+                    });
+                }
+                if command == "move" {
+                    site.step(ClusterEvent::MoveJobs { nodes: nodes.clone() });
+                    answer = site.core.drain_outcomes(&nodes).join("\n");
+                }
+            }
+            ["limit", job] => {
+                let ns = site.core.job(job.parse().unwrap()).unwrap().time_limit_ns();
+                answer = ns.map_or("none".to_owned(), |ns| TimeSpec { ms: ns / 1_000_000 }.to_string());
+            }
             ["why", job] => answer = site.core.pending_reason_text(job.parse().unwrap()),
             ["explain", job] => answer = site.core.explain_job(job.parse().unwrap()),
             ["queue", job] => answer = site.core.queue_label(job.parse().unwrap()),
@@ -186,6 +205,10 @@ fn play_transcript(transcript: &str) -> String {
                 SiteObservation::Launched(job, node) => format!("{at} job {job} starts {count} on n{node}\n"),
                 SiteObservation::Asked(job) => format!("{at} job {job} is asked to save {count}\n"),
                 SiteObservation::Preempted(job, by) => format!("{at} job {job} stops {count} for job {by}\n"),
+                SiteObservation::Moved(job, MoveCause::Drain) => {
+                    format!("{at} job {job} stops {count} to move\n")
+                }
+                SiteObservation::Moved(job, MoveCause::GapEnd) => format!("{at} job {job} leaves its gap\n"),
                 SiteObservation::Ended(_, 0) => continue,
                 SiteObservation::Ended(job, status) => format!("{at} job {job} ends with status {status}\n"),
             };
@@ -386,6 +409,7 @@ fn job_of(seen: &SiteObservation) -> u64 {
     let (SiteObservation::Launched(job, _)
     | SiteObservation::Ended(job, _)
     | SiteObservation::Asked(job)
+    | SiteObservation::Moved(job, _)
     | SiteObservation::Preempted(job, _)) = seen;
     *job
 }
@@ -466,6 +490,59 @@ fn random_preemptions_are_all_needed_and_jobs_succeed() {
     println!("trust: {count} sites with three queues: {preemptions} preemptions");
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
     assert!(preemptions > 20 * count, "{preemptions}");
+}
+
+/// Random jobs with and without `--time-min`, while nodes are drained and resumed. Only jobs that save are stopped, they
+/// lose next to nothing, and all succeed.
+#[test]
+fn random_moves_lose_no_work() {
+    let kinds = [
+        "dcrun n=9",
+        "dcrun n=5 array gib=3",
+        "dcrun n=3 c=3 t=9h",
+        "dcrun n=7 mpi t=2h",
+        "dcrun n=3 mpi gpus=1 t=1h",
+        "dcrun n=3 exclusive t=9h",
+        "dcbatch t=20m",
+        "dcbatch N=2 c=3 t=3h",
+        "dcbatch N=3 c=0 t=20m",
+    ];
+    let mut causes = Vec::new();
+    for seed in 0..dc_test_support::random::count_from_env("DC_SEEDS", 4) {
+        let (mut site, mut random) = (SimSite::default(), dc_test_support::random::TestRng::from_seed(seed));
+        let mut pick = |count: usize| random.below(count as u64) as usize;
+        site.step(policy_event("queues = [{ name = 'a' }]"));
+        site.add_nodes(4, 4, &gpu_devices(2));
+        let mut savers = BTreeSet::new();
+        for job in 1..=40 {
+            let (kind, saving) =
+                (kinds[pick(kinds.len())], ["", "saves=20s", "saves=20s time-min=5m"][pick(3)]);
+            let line = format!("{kind} {saving} user={} takes={}s", pick(3), 1 + pick(900));
+            let words: Vec<_> = line.split_whitespace().collect();
+            assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"), "{line}");
+            savers.extend((!saving.is_empty()).then_some(job));
+            let (node, drain) = (1 + pick(4) as u32, pick(3) == 0);
+            site.step(ClusterEvent::Drain { node, drain, reason: String::new() });
+            site.step(ClusterEvent::MoveJobs { nodes: vec![node] });
+            site.run_until(site.now + pick(400) as u64 * SECOND_NS);
+        }
+        (1..=4).for_each(|node| site.step(ClusterEvent::Drain { node, drain: false, reason: String::new() }));
+        site.run_until(parse_time_ns("3d"));
+        let ended = site.observations.iter().filter(|it| matches!(it.1, SiteObservation::Ended(_, 0)));
+        assert_eq!(ended.count(), 40, "seed {seed}: {:?}", site.observations);
+        for (_, seen) in &site.observations {
+            let SiteObservation::Moved(job, cause) = seen else { continue };
+            assert!(savers.contains(job), "seed {seed}: job {job}");
+            causes.push(*cause);
+        }
+        for (uuid, lost_ns) in &site.kernels.lost_ns {
+            let job = site.core.job_by_uuid(*uuid).unwrap();
+            let of_job = site.observations.iter().filter(|it| job_of(&it.1) == job);
+            let saves = of_job.filter(|it| matches!(it.1, SiteObservation::Asked(_))).count() as u64;
+            assert!(*lost_ns <= saves * 40 * SECOND_NS, "seed {seed}: job {job} has lost {lost_ns} ns");
+        }
+    }
+    assert!(causes.contains(&MoveCause::Drain) && causes.contains(&MoveCause::GapEnd), "{causes:?}");
 }
 
 /// The urgent job needs one of two processors after 100 min. The younger job has run for 90 min, and saved at 60.

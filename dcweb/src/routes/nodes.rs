@@ -207,6 +207,7 @@ fn set_node_drained(app: &WebApp, name: &str, reason: Option<String>) -> Result<
         nodes: names,
         drain: is_drained,
         reason,
+        moves_jobs: false,
     })?;
     app.invalidate_caches();
     Ok(Done { message: message.trim().to_owned() })

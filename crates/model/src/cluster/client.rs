@@ -226,6 +226,8 @@ pub enum FromClient {
         nodes: Vec<String>,
         drain: bool,
         reason: String,
+        /// Whether the jobs there that can save continue on other nodes. Since version 7.
+        moves_jobs: bool,
     },
     /// Removes nodes that are gone for good from the scheduler's records.
     ForgetNodes {

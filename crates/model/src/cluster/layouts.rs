@@ -140,7 +140,7 @@ layouts! { WireFormat;
         LIST_NODES_KIND => ListNodes { request },
         0x46 => ListJobs { request, ids, ended },
         0x47 => ListSubtasks { request, job, from, count_max },
-        0x48 => Drain { request, nodes: NodeNames, drain, reason: BoundedText<1024> },
+        0x48 => Drain { request, nodes: NodeNames, drain, reason: BoundedText<1024>; moves_jobs },
         0x49 => Explain { request, what: BoundedText<1024> },
         0x4a => Reload { request },
         0x4b => AckRecords { job, seq },
@@ -166,7 +166,7 @@ layouts! { WireFormat;
     struct ResourceRequest {
         nodes, time_limit_ns, detached, keep_dirs, inputs;
         allocation: ZeroIsNone<WireFormat>, resume_state, own_allocation: OwnAllocationLayout<WireFormat>, waits, scheduling, no_requeue | priority | task_time_s,
-        policy, annotations, step, no_kill, array_task, shape, step_layout,
+        policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns,
     }
     struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyRequest {

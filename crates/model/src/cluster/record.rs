@@ -171,6 +171,35 @@ pub enum ClusterRecord {
     },
     /// An operator drains a node (nothing new starts there), or puts it back into use.
     NodeDrain { node: u32, drain: bool, reason: String },
+    /// The jobs that can save leave a drained node, until it is put back into use.
+    MoveOrdered { node: u32 },
+    /// A step in a job's move to other nodes, or to a later time.
+    MoveNoted { job: u64, note: MoveNote },
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MoveNote {
+    /// The job starts in a gap of the schedule, whose length is the time limit of this run.
+    GapTaken { length_ns: u64 },
+    /// The job has shown that it saves, so the end of a gap does not end it.
+    CanSave,
+    /// The job, or one of its subtasks, is stopped in order to continue from its checkpoints.
+    Stopped {
+        subtask: Option<SubtaskId>,
+        cause: MoveCause,
+        /// Time on the scheduler's axis, in ns.
+        at: u64,
+        /// The cores that the job has until then.
+        cores: u64,
+    },
+    /// The job has got cores for those that it left on a drained node, and is no longer ahead of the queue.
+    Arrived,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MoveCause {
+    Drain,
+    GapEnd,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -17,6 +17,7 @@ fn sample_request() -> Box<ResourceRequest> {
     Box::new(ResourceRequest {
         shape: None,
         step_layout: None,
+        time_min_ns: None,
         no_requeue: false,
         no_kill: false,
         array_task: None,
@@ -152,7 +153,13 @@ fn sample_from_client_messages() -> Vec<FromClient> {
         FromClient::ListAllocationNodes { request: 1, allocation: 2 },
         FromClient::ListJobs { request: 1, ids: vec![2, 3], ended: true },
         FromClient::ListSubtasks { request: 1, job: JobRef::Id(2), from: 3, count_max: 4 },
-        FromClient::Drain { request: 1, nodes: vec!["n1".into()], drain: true, reason: "disk".into() },
+        FromClient::Drain {
+            request: 1,
+            nodes: vec!["n1".into()],
+            drain: true,
+            reason: "disk".into(),
+            moves_jobs: false,
+        },
         FromClient::Explain { request: 1, what: "2".into() },
         FromClient::Reload { request: 1 },
         FromClient::Accounting {

@@ -160,6 +160,7 @@ pub(crate) fn submit_script(
     if connection.version() < dc_model::VERSION_6 {
         warnings = downgrade_to_version_5(options, &mut request)?;
     }
+    warnings.extend(request::time_min_warning(options, connection.version()));
     if let Some((given, ns)) = options.begin.as_ref().zip(request.resource_request.waits.begin_ns.as_mut()) {
         *ns = super::begin_time::encode_begin_for_version(
             super::begin_time::relative_begin_to_delay(given, *ns),

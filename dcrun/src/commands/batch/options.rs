@@ -33,8 +33,11 @@ pub struct BatchOptions {
     #[arg(long, alias = "tasks-per-node", value_name = "COUNT")]
     pub ntasks_per_node: Option<String>,
     /// Time limit of the script and its jobs
-    #[arg(short, long, value_name = "TIME", allow_negative_numbers = true)]
+    #[arg(short, long, aliases = ["ti", "tim"], value_name = "TIME", allow_negative_numbers = true)]
     pub time: Option<String>,
+    /// Start in a gap of at least this length; a job that can save continues later
+    #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
+    pub time_min: Option<String>,
     /// The file of the script's standard output [default: dc-%j.out]
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<String>,

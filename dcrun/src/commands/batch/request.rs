@@ -14,6 +14,7 @@ use dc_model::cluster::{
 use dc_model::job::{JobRecord, OutputOpenMode, RunInputs, StdinOption, StdinSource};
 use dc_model::node::tmpdir::KEEP_TMPDIR_VARIABLE;
 use dc_model::syntax::pattern::FilePattern;
+use dc_model::syntax::timespec::TimeLimit;
 use dc_sys::files::escaped;
 use jiff::Zoned;
 use std::ffi::OsString;
@@ -43,6 +44,7 @@ impl BatchRequest {
         let asked = ScriptResources::from_options(options, nodes).map_err(CliError::message)?;
         let equal_nodes = (version < dc_model::VERSION_7).then(|| EqualNodes::new(&asked, nodes));
         let equal_nodes = equal_nodes.transpose().map_err(CliError::message)?;
+        let time_min_ns = parse_time_min(options, asked.time_limit_ns).map_err(CliError::message)?;
         remove_outer_job_variables(&mut from.vars, options);
         let keeps_tmpdir = exports_tmpdir(&from.vars, options);
         let (mut record, mut inputs) = record::build_job_record(
@@ -83,6 +85,7 @@ impl BatchRequest {
             policy,
             inputs: inputs.encode(),
             waits,
+            time_min_ns: time_min_ns.filter(|_| time_min_warning(options, version).is_none()),
             annotations: job_annotations(script, options),
             ..match &equal_nodes {
                 Some(nodes) => nodes.resource_request(array.as_ref()),
@@ -91,6 +94,27 @@ impl BatchRequest {
         };
         Ok(Self { record, resource_request, equal_nodes })
     }
+}
+
+fn parse_time_min(options: &BatchOptions, limit_ns: Option<u64>) -> Result<Option<u64>, String> {
+    let Some(given) = options.time_min.as_deref().filter(|given| !given.is_empty()) else { return Ok(None) };
+    let wrong = |why: &dyn std::fmt::Display| format!("--time-min {}: {why}", escaped(given));
+    let ns = given.parse::<TimeLimit>().map_err(|why| wrong(&why))?.ns();
+    // A script's #SBATCH line must not stand in the way of a shorter -t on the command line.
+    if !options.is_slurm && limit_ns.is_some() && ns > limit_ns {
+        return Err(wrong(&"it is longer than the time limit: lower it, or raise -t"));
+    }
+    Ok(ns)
+}
+
+/// Says why `--time-min` has no effect with a scheduler of this protocol version.
+pub fn time_min_warning(options: &BatchOptions, version: u16) -> Option<String> {
+    options.time_min.as_ref()?;
+    let why = match version {
+        ..dc_model::VERSION_7 => "the scheduler must be upgraded for it",
+        _ => options.array.as_ref().map(|_| "the tasks of an array wait for their whole time")?,
+    };
+    Some(format!("--time-min has no effect: {why}"))
 }
 
 fn set_restart_files(record: &mut JobRecord, options: &BatchOptions) -> Result<(), String> {

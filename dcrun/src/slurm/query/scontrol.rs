@@ -383,6 +383,7 @@ impl ScontrolCli {
                 nodes,
                 drain,
                 reason,
+                moves_jobs: false,
             });
         }
         let Some(jobs) = take(&["jobid", "job"]) else {

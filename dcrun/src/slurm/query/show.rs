@@ -59,9 +59,13 @@ pub fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
             job.state.format_exit_code(run.status, run.signal)
         ),
         format!(
-            "RunTime={} TimeLimit={} TimeMin=N/A",
+            "RunTime={} TimeLimit={} TimeMin={}",
             format_padded_clock(run.elapsed_ms),
-            format_time_limit(detail.limit_ms, format_padded_clock)
+            format_time_limit(detail.limit_ms, format_padded_clock),
+            detail
+                .resource_request
+                .time_min_ns
+                .map_or("N/A".to_owned(), |ns| format_padded_clock(ns / 1_000_000))
         ),
         format!("SubmitTime={} EligibleTime={}", when(detail.submitted_ms), when(job.eligible_ms())),
         format!("StartTime={} EndTime={} Deadline=N/A", when(job.start_ms()), when(job.end_ms())),

@@ -50,7 +50,6 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("stepmgr", None, NoValue, AlreadySatisfied),
     ("oversubscribe", Some('s'), NoValue, AlreadySatisfied),
     ("prefer", None, Value, AlreadySatisfied),
-    ("time-min", None, Value, AlreadySatisfied),
     ("verbose", Some('v'), NoValue, AlreadySatisfied),
     ("wait-all-nodes", None, Value, AlreadySatisfied),
     ("cluster-constraint", None, Value, Ignored),

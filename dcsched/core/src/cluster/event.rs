@@ -247,6 +247,10 @@ pub enum ClusterEvent {
         drain: bool,
         reason: String,
     },
+    /// Have the jobs on these drained nodes save and continue elsewhere, until the nodes are resumed.
+    MoveJobs {
+        nodes: Vec<NodeId>,
+    },
     /// Remove a node for good. Ignored unless the node is lost.
     ForgetNode {
         node: NodeId,

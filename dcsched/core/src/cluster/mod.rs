@@ -9,6 +9,7 @@
 mod admission;
 mod event;
 mod jobs;
+mod moves;
 mod nodes;
 mod preemption;
 mod priority;
@@ -156,6 +157,7 @@ pub struct Cluster {
     dependencies: DependencyTracker,
     aftercorr: admission::aftercorr::AftercorrTracker,
     preemption: preemption::claims::PreemptionState,
+    moves: moves::MoveState,
     decode_spec: Option<DecodeSpecFn>,
     shorten_record: Option<ShortenRecordFn>,
     /// Free capacity or demand changed since the last scheduling pass.
@@ -218,6 +220,7 @@ impl Cluster {
             dependencies: DependencyTracker::default(),
             aftercorr: admission::aftercorr::AftercorrTracker::default(),
             preemption: preemption::claims::PreemptionState::default(),
+            moves: moves::MoveState::default(),
             decode_spec: None,
             shorten_record: None,
             needs_pass: false,
@@ -335,6 +338,7 @@ impl Cluster {
             ClusterEvent::Checkpoints { job, progress, polls_for_checkpoints } => {
                 self.record_use_of_checkpoints(now, job, &progress, polls_for_checkpoints, out);
                 self.on_checkpoint_counts(now, job, &progress, polls_for_checkpoints);
+                self.maybe_record_can_save(job, out);
             }
             ClusterEvent::TimeAxis { boot, offset_ns } => {
                 if self.durable.axis != Some((boot, offset_ns)) {
@@ -354,6 +358,7 @@ impl Cluster {
                 self.step_job(now, job, crate::job::JobEvent::MergeEnded { status }, out);
             }
             ClusterEvent::Drain { node, drain, reason } => self.on_drain(now, node, drain, reason, out),
+            ClusterEvent::MoveJobs { nodes } => self.on_move_jobs(&nodes, out),
             ClusterEvent::ForgetNode { node } => self.on_forget_node(node, out),
         }
         if is_refused {

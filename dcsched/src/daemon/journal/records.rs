@@ -1,7 +1,7 @@
 //! Encodes the scheduler's decisions as journal records, each a type and a payload (docs/formats/journal-format.md). A
 //! submission too long for one record is split into pieces, which count only once the last is written.
 
-use dc_model::cluster::{ClusterRecord, StopNote};
+use dc_model::cluster::{ClusterRecord, MoveCause, MoveNote, StopNote};
 use dc_model::codec::{
     BoundedText, ByteFormat, ByteReader, ByteWriter, DecodeError, EnumLayout, LengthPrefixed,
     UnflaggedOption, ZeroIsNone,
@@ -68,7 +68,13 @@ layouts! { DecisionFormat;
         81 => NodeSized { node, size },
         83 => TaskHolds { job, subtask, holdings },
         88 => PeriodBegan { period, first_day },
+        89 => MoveOrdered { node },
+        90 => MoveNoted { job, note },
     }
+    enum MoveNote: u8, "note on a move" {
+        1 => GapTaken { length_ns }, 2 => CanSave, 3 => Stopped { subtask, cause, at, cores }, 4 => Arrived,
+    }
+    enum MoveCause: u8, "cause of a move" { 1 => Drain, 2 => GapEnd }
     enum StopNote: u8, "note on a stop" {
         1 => Known { subtask, attempt }, 2 => Cancelled { subtask, attempt }, 3 => EndedFirst { subtask },
     }
@@ -242,6 +248,10 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
         ),
         Ok(ClusterRecord::StopNoted { job, note }) => {
             named("stop-noted", vec![("job", json!(job)), ("note", json!(format!("{note:?}")))])
+        }
+        Ok(ClusterRecord::MoveOrdered { node }) => named("move-ordered", vec![("node", json!(node))]),
+        Ok(ClusterRecord::MoveNoted { job, note }) => {
+            named("move-noted", vec![("job", json!(job)), ("note", json!(format!("{note:?}")))])
         }
         Ok(ClusterRecord::PreemptionBar { job, is_barred, .. }) => {
             named("preemption-bar", vec![("job", json!(job)), ("barred", json!(is_barred))])

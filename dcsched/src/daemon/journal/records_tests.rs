@@ -16,6 +16,7 @@ fn submitted(record: &[u8]) -> ClusterRecord {
         resource_request: Box::new(ResourceRequest {
             shape: None,
             step_layout: None,
+            time_min_ns: None,
             no_kill: false,
             array_task: None,
             no_requeue: false,
@@ -132,6 +133,12 @@ fn sample_records() -> Vec<ClusterRecord> {
         ClusterRecord::AllocationDrops { allocation: 8, node: 3 },
         ClusterRecord::JobOver { job: 7, at: 9, reason: String::new(), state: Some(JobEndState::NodeFailed) },
         ClusterRecord::StepLost { job: 7, subtask: SubtaskId(1), attempt: Attempt(2), node: 3 },
+        ClusterRecord::MoveOrdered { node: 2 },
+        ClusterRecord::MoveNoted { job: 7, note: MoveNote::GapTaken { length_ns: 5 } },
+        ClusterRecord::MoveNoted {
+            job: 7,
+            note: MoveNote::Stopped { subtask: None, cause: MoveCause::GapEnd, at: 9, cores: 4 },
+        },
     ]
 }
 
@@ -289,6 +296,9 @@ fn dump_describes_every_record_type() {
         "allocation-drops",
         "job-over",
         "step-lost",
+        "move-ordered",
+        "move-noted",
+        "move-noted",
     ];
     assert_eq!(names, wanted);
     let fields = described(&sample_records()[1]).fields;

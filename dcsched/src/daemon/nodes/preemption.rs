@@ -1,7 +1,7 @@
-//! The messages of preemption: requests to save, the fetching of checkpoints, and the lines for the victim's user.
+//! The messages of preemption and of moves: requests to save, the fetching of checkpoints, and the lines for the victim's user.
 
 use crate::daemon::Daemon;
-use dc_model::cluster::ToNode;
+use dc_model::cluster::{MoveCause, MoveNote, ToNode};
 use dc_model::wire::ToStarter;
 use dc_model::{Attempt, JobUuid, SubtaskId, VERSION_6};
 use dcsched_core::cluster::{JobId, NodeId};
@@ -37,6 +37,30 @@ impl Daemon {
     pub(crate) fn notify_preempted(&mut self, id: JobId, subtask: Option<SubtaskId>, by: JobId) {
         info!(job = id, subtask = subtask.map(|it| it.0), by, "preempted");
         let Some(view) = self.core.job(id) else { return };
+        let then = match view.is_script() && view.resource_request().no_requeue {
+            true => "it does not run again (--no-requeue)",
+            false if self.core.protects_files(id) => {
+                "it starts again only if it has written no files (--restarts)"
+            }
+            false => "it starts again when cores are free",
+        };
+        self.notify_victim(id, subtask, &format!("is preempted by job {by}; {then}"));
+    }
+
+    pub(crate) fn on_move_noted(&mut self, id: JobId, note: MoveNote) {
+        self.replan_time_limit_warnings(id);
+        let MoveNote::Stopped { subtask, cause, .. } = note else { return };
+        info!(job = id, subtask = subtask.map(|it| it.0), ?cause, "moves");
+        let what = match cause {
+            MoveCause::Drain => "has saved and leaves a drained node; it continues ahead of the queue",
+            MoveCause::GapEnd => "stops at the end of its gap (--time-min); it continues when cores are free",
+        };
+        self.notify_victim(id, subtask, what);
+    }
+
+    /// Tells a user that `what` happens to a job or a subtask.
+    fn notify_victim(&mut self, id: JobId, subtask: Option<SubtaskId>, what: &str) {
+        let Some(view) = self.core.job(id) else { return };
         let Some(job) = view.job() else { return };
         let (uuid, is_script) = (view.uuid(), view.is_script());
         let running = match subtask {
@@ -50,12 +74,7 @@ impl Daemon {
             Some((subtask, None)) => format!("subtask {subtask} of job {id}"),
             None => format!("job {id}"),
         };
-        let then = match is_script && view.resource_request().no_requeue {
-            true => "it does not run again (--no-requeue)",
-            false if job.protects_files() => "it starts again only if it has written no files (--restarts)",
-            false => "it starts again when cores are free",
-        };
-        let text = format!("{who} is preempted by job {by}; {then}");
+        let text = format!("{who} {what}");
         for it in running.iter().filter(|_| is_script) {
             let remark =
                 ToStarter::StderrNotice { subtask: it.subtask, attempt: it.attempt, text: text.clone() };
@@ -66,7 +85,7 @@ impl Daemon {
         }
     }
 
-    /// Has the node fetch checkpoints before a preempted subtask or MPI job is launched there. `prints_notice`: this
+    /// Has the node fetch checkpoints before a preempted or moved subtask or MPI job is launched there. `prints_notice`: this
     /// subtask writes the notice to a detached job's output.
     pub(crate) fn prepare_restart_after_preemption(
         &mut self,
@@ -77,11 +96,9 @@ impl Daemon {
     ) {
         // After a restore too, a job's checkpoints may be on other nodes than those that it gets.
         let is_restored = id <= self.core.last_job_at_restore();
-        let Some(view) = self
-            .core
-            .job(id)
-            .filter(|view| (is_restored || view.preemptions().count > 0) && attempt > Attempt(1))
-        else {
+        let Some(view) = self.core.job(id).filter(|view| {
+            (is_restored || view.preemptions().count > 0 || view.move_count() > 0) && attempt > Attempt(1)
+        }) else {
             return;
         };
         let (uuid, past) = (view.uuid(), view.preemptions());

@@ -65,7 +65,8 @@ impl Daemon {
         }
         let known = self.progress.0.entry(id).or_default();
         known.extend(ranks.iter().map(|ranks| (ranks.subtask, (ranks.attempt, ranks.cells))));
-        if self.core.is_preemption_enabled() || self.core.protects_files(id) {
+        let saves = polls_for_checkpoints || ranks.iter().any(|rank| rank.checkpoints > 0);
+        if saves || self.core.is_preemption_enabled() {
             self.step_core(ClusterEvent::Checkpoints {
                 job: id,
                 progress: ranks.clone(),

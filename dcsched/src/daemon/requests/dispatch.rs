@@ -167,8 +167,8 @@ impl Daemon {
             FromClient::ListSubtasks { request, job, from, count_max } => {
                 self.list_subtasks(connection, principal, request, job, (from, count_max));
             }
-            FromClient::Drain { request, nodes, drain, reason } => {
-                self.on_drain_nodes(connection, principal, request, &nodes, (drain, &reason))?;
+            FromClient::Drain { request, nodes, drain, reason, moves_jobs } => {
+                self.on_drain_nodes(connection, principal, request, &nodes, (drain, &reason), moves_jobs)?;
             }
             FromClient::ForgetNodes { request, nodes } => {
                 self.on_forget_nodes(connection, principal, request, &nodes)?

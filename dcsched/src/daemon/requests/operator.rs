@@ -11,6 +11,8 @@ use tracing::info;
 
 /// A list of node names longer than this is replaced by their number in a reply.
 const NODE_NAME_LIST_BYTES_MAX: usize = 4096;
+/// Keeps the list of jobs that move or stay within the size of a reply.
+const MOVE_LINES_MAX: usize = 4096;
 
 impl Daemon {
     pub(crate) fn on_drain_nodes(
@@ -20,6 +22,7 @@ impl Daemon {
         request: u64,
         names: &[String],
         (drain, reason): (bool, &str),
+        moves_jobs: bool,
     ) -> Result<(), DaemonError> {
         let Some(nodes) = self.resolve_nodes_or_refuse(connection, principal, request, names) else {
             return Ok(());
@@ -29,13 +32,27 @@ impl Daemon {
             info!(node = name, uid = principal.uid(), reason, "{}", if drain { "drain" } else { "resume" });
             self.step_core(ClusterEvent::Drain { node: *node, drain, reason: reason.clone() })?;
         }
-        let text = if drain {
+        let text = if drain && moves_jobs {
+            // Only now, so that no job counts on another node of the list.
+            self.step_core(ClusterEvent::MoveJobs { nodes: nodes.clone() })?;
+            self.move_reply_text(names, &nodes)
+        } else if drain {
             format!("nothing new starts on {}", format_node_names(names))
         } else {
             self.resume_reply_text(names, &nodes)
         };
         self.reply_when_durable(connection, &ToClient::Text { request, text });
         Ok(())
+    }
+
+    fn move_reply_text(&self, names: &[String], nodes: &[NodeId]) -> String {
+        let mut lines = self.core.drain_outcomes(nodes);
+        if lines.len() > MOVE_LINES_MAX {
+            lines.truncate(MOVE_LINES_MAX);
+            lines.push("and more: dcctl explain NODE lists the jobs of a node".to_owned());
+        }
+        lines.insert(0, format!("nothing new starts on {}", format_node_names(names)));
+        lines.join("\n")
     }
 
     /// Builds the reply to an operator's request to resume nodes. It lists nodes without a connected dcd separately,

@@ -139,6 +139,9 @@ impl Daemon {
                 continue;
             }
             self.warnings.planned.insert(key, None);
+            if self.core.continues_after_gap(job) {
+                continue;
+            }
             match kind {
                 TimeLimitWarningKind::Signal => self.signal_before_limit(job, task),
                 TimeLimitWarningKind::Mail(percent) => {

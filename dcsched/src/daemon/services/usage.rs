@@ -38,6 +38,7 @@ impl Daemon {
             | ClusterRecord::Paused { .. }
             | ClusterRecord::NodeDown { .. }
             | ClusterRecord::Preempted { .. }
+            | ClusterRecord::MoveNoted { .. }
             | ClusterRecord::Requeued { .. } => {
                 self.record_clock()?;
             }

@@ -136,6 +136,7 @@ impl Daemon {
             array_task: None,
             shape: None,
             step_layout: None,
+            time_min_ns: None,
             ..view.resource_request().clone()
         });
         if record.len() + state.len() + resource_request.inputs.len() > BYTES_MAX {

@@ -11,7 +11,9 @@ pub mod swf;
 pub use checkpoints::SimCheckpointing;
 
 use dc_model::cluster::node::NodeIncarnation;
-use dc_model::cluster::{AllocationRequest, ClusterRecord, NodeRequest, ResourceRequest, ShapeRequest};
+use dc_model::cluster::{
+    AllocationRequest, ClusterRecord, MoveCause, MoveNote, NodeRequest, ResourceRequest, ShapeRequest,
+};
 use dc_model::codec::{ByteReader, ByteWriter};
 use dc_model::job::Array;
 use dc_model::wire::FromStarter;
@@ -146,6 +148,7 @@ pub enum SiteObservation {
     Asked(JobId),
     /// The preempted job, and the job that it is stopped for.
     Preempted(JobId, JobId),
+    Moved(JobId, MoveCause),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -307,6 +310,9 @@ impl SimSite {
             ClusterAction::Append { record, .. } => {
                 if let ClusterRecord::Preempted { job, by, .. } = record {
                     self.observations.push((self.now, SiteObservation::Preempted(job, by)));
+                }
+                if let ClusterRecord::MoveNoted { job, note: MoveNote::Stopped { cause, .. } } = record {
+                    self.observations.push((self.now, SiteObservation::Moved(job, cause)));
                 }
                 if let Some(journal) = &mut self.journal {
                     journal.push(record);

@@ -67,6 +67,8 @@ pub struct ResourceRequest {
     pub shape: Option<Arc<ShapeRequest>>,
     /// A step's tasks on its nodes; without it they are spread evenly. Since version 7.
     pub step_layout: Option<Arc<StepLayout>>,
+    /// `--time-min`: the shortest gap in the schedule that the job starts in, in ns. Since version 7.
+    pub time_min_ns: Option<u64>,
 }
 
 /// The resources that an allocation requests: equal nodes. With a [`ResourceRequest::shape`], only the names of nodes
@@ -112,6 +114,7 @@ impl ResourceRequest {
     /// Clears the fields that a peer of version 6 cannot read.
     pub fn downgrade_to_version_6(&mut self) {
         (self.no_kill, self.array_task, self.shape, self.step_layout) = (false, None, None, None);
+        self.time_min_ns = None;
     }
 
     /// Index of the array task that this job runs in, as an srun step or as another job.

@@ -162,7 +162,7 @@ impl Cluster {
         if self.jobs.get(&id).and_then(|live| live.time_limit_deadline).is_some_and(|due| due <= now) {
             let later = self.is_run_time_uncertain(now, id).then_some(now + TIME_LIMIT_DEFERRAL_NS);
             self.update_job_deadline(id, |live| live.time_limit_deadline = later);
-            if later.is_none() {
+            if later.is_none() && !self.continues_after_gap(id) {
                 self.stop_job(now, id, StopReason::TimeLimit, String::new(), out);
             }
         }

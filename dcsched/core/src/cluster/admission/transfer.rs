@@ -67,6 +67,8 @@ impl Cluster {
             .ok_or("its record cannot be read")?;
         let (mut resource_request, old) =
             (entry.resource_request.clone(), &entry.resource_request.scheduling);
+        // The new queue has to admit the job's own time limit, and not the length of its gap.
+        entry.incidents().moves.gap.iter().for_each(|gap| gap.change_at_end().apply(&mut resource_request));
         change.apply(&mut resource_request);
         let [queue, account] = [(&named.queue, &old.queue), (&named.account, &old.account)]
             .map(|(new, old)| if new.is_empty() { old } else { new }.clone());

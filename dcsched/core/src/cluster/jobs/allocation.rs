@@ -363,7 +363,7 @@ impl Cluster {
 
     /// Ends an allocation at its time limit. The limit may have been extended since this deadline was set.
     pub(crate) fn on_allocation_deadline(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
-        if !self.is_past_time_limit(now, id) || self.is_being_requeued(id) {
+        if !self.is_past_time_limit(now, id) || self.is_being_requeued(id) || self.continues_after_gap(id) {
             return;
         }
         if self.is_run_time_uncertain(now, id)

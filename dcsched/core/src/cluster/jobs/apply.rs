@@ -108,9 +108,7 @@ impl Cluster {
                 }
                 self.on_task_record(id, &record);
                 self.stop_steps_of_task(now, id, &record, out);
-                if self.preemption.is_enabled() {
-                    self.preemption.checkpoint_marks.on_record(now, id, &record);
-                }
+                self.preemption.checkpoint_marks.on_record(now, id, &record);
                 self.append_to_journal(ClusterRecord::Job { job: id, record }, job_seq, out);
                 self.unsynced_decisions.push_back((self.seq, id, job_seq));
             }
@@ -208,6 +206,8 @@ impl Cluster {
             self.notify_dependents_of_start(id);
             self.open_starters_on_earlier_nodes(id, out);
             self.set_time_limit_deadline(now, id);
+            // The end of a gap counts from here.
+            self.needs_pass |= self.durable.jobs[&id].incidents().moves.gap.is_some();
         }
     }
 

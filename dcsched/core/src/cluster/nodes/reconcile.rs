@@ -47,6 +47,7 @@ impl Cluster {
             self.commit_record(ClusterRecord::AllocationDrops { allocation, node }, out);
         }
         self.recover_allocations();
+        self.recover_moves();
         self.task_allocations =
             super::super::jobs::task_allocations::TaskAllocations::recover(&self.durable.task_holdings);
         for id in self.durable.jobs.keys().copied().collect::<Vec<_>>() {

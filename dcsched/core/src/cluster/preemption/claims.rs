@@ -1,5 +1,6 @@
 //! Preemption in progress. A pending job has a *claim* on cores of some nodes; its *victims* are asked to checkpoint,
-//! and then stopped. `victims.rs` chooses them. docs/design/preemption-states.md has the table.
+//! and then stopped. `victims.rs` chooses them. docs/design/preemption-states.md has the table. A job that moves
+//! (`moves/`) is a victim without a claim.
 //!
 //! Only the stop of a victim is journalled. A restarted scheduler has no claims, and chooses anew.
 
@@ -11,7 +12,7 @@ use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, SchedulingPolicy};
 use crate::job::{JobAction, JobEvent, JobPhase, RunningAttempt};
-use dc_model::cluster::{Change, ClusterRecord};
+use dc_model::cluster::{Change, ClusterRecord, MoveCause};
 use dc_model::{Attempt, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +20,8 @@ const SIGKILL: u8 = 9;
 const SIGTERM: u8 = 15;
 /// The least time between SIGTERM and SIGKILL for a preemption victim, in ns.
 const SIGKILL_DELAY_NS: u64 = 10 * crate::cluster::priority::policy::SECOND_NS;
+/// The time to save for a move, in ns, in a queue that gives none for a preemption.
+const FALLBACK_MOVE_GRACE_NS: u64 = 120 * crate::cluster::priority::policy::SECOND_NS;
 
 /// A preemption victim: a whole job, or one subtask of a job that continues.
 pub(crate) type VictimKey = (JobId, Option<SubtaskId>);
@@ -81,9 +84,15 @@ pub(crate) enum VictimStage {
     Killing,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum VictimCause {
+    Preemptor(JobId),
+    Move(MoveCause),
+}
+
 #[derive(Debug)]
 pub(crate) struct PreemptionVictim {
-    pub preemptor: JobId,
+    cause: VictimCause,
     pub stage: VictimStage,
     pub grace_end: Tick,
     /// Since when the victim could be stopped: it has checkpointed, or its grace period is over.
@@ -93,6 +102,19 @@ pub(crate) struct PreemptionVictim {
     attempt: Option<Attempt>,
     /// Attempts that were asked to checkpoint and have not answered: the victim's own, and those of its steps.
     unanswered: BTreeMap<(JobId, SubtaskId), Attempt>,
+}
+
+impl PreemptionVictim {
+    pub fn preemptor(&self) -> Option<JobId> {
+        match self.cause {
+            VictimCause::Preemptor(id) => Some(id),
+            VictimCause::Move(_) => None,
+        }
+    }
+
+    pub fn is_ready(&self) -> bool {
+        self.ready_since.is_some()
+    }
 }
 
 impl PreemptionState {
@@ -106,6 +128,10 @@ impl PreemptionState {
 
     pub fn next_deadline(&self) -> Option<Tick> {
         self.next_deadline
+    }
+
+    pub fn take_due_pass(&mut self, now: Tick) -> bool {
+        self.next_deadline.take_if(|due| *due <= now).is_some()
     }
 
     pub fn schedule_pass_at(&mut self, at: Tick) {
@@ -128,14 +154,11 @@ impl PreemptionState {
             edges()
                 .for_each(|(at, to)| self.tiers[to] = self.tiers[to].max(self.tiers[at].saturating_add(1)));
         }
-        if !self.is_enabled() {
-            self.checkpoint_marks = CheckpointProgressMap::default();
-        }
     }
 }
 
 impl Cluster {
-    /// Whether any queue preempts another, so that `ClusterEvent::Checkpoints` matters.
+    /// Whether any queue preempts another.
     #[must_use]
     pub fn is_preemption_enabled(&self) -> bool {
         self.preemption.is_enabled()
@@ -269,10 +292,32 @@ impl Cluster {
         &mut self,
         key: VictimKey,
         nodes: BTreeSet<NodeId>,
-        preemptor: JobId,
+        cause: VictimCause,
         out: &mut Vec<ClusterAction>,
     ) {
-        let (id, now, grace_ns) = (key.0, self.queue_index.now, self.preempt_grace_ns(key.0));
+        let grace_ns = match cause {
+            VictimCause::Preemptor(_) => self.preempt_grace_ns(key.0),
+            VictimCause::Move(_) => self.move_grace_ns(key.0),
+        };
+        self.add_victim_until(key, nodes, cause, self.queue_index.now.saturating_add(grace_ns), out);
+    }
+
+    /// Like [`Cluster::add_victim`], with a grace period that ends at this time. Work that is a victim already keeps
+    /// its request, and gets this cause and no later end.
+    pub(crate) fn add_victim_until(
+        &mut self,
+        key: VictimKey,
+        nodes: BTreeSet<NodeId>,
+        cause: VictimCause,
+        grace_end: Tick,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if let Some(victim) = self.preemption.victims.get_mut(&key) {
+            (victim.cause, victim.grace_end) = (cause, victim.grace_end.min(grace_end));
+            return;
+        }
+        let (id, now) = (key.0, self.queue_index.now);
+        let grace_ns = grace_end.saturating_sub(now);
         let mut attempts = self.victim_attempts(key);
         let attempt = key.1.and(attempts.first().map(|(_, it)| it.attempt));
         let stage =
@@ -290,7 +335,7 @@ impl Cluster {
         });
         self.preemption.victims.insert(
             key,
-            PreemptionVictim { preemptor, stage, grace_end, ready_since: None, nodes, attempt, unanswered },
+            PreemptionVictim { cause, stage, grace_end, ready_since: None, nodes, attempt, unanswered },
         );
         self.needs_pass = true;
     }
@@ -323,7 +368,7 @@ impl Cluster {
     /// Leaves the attempts of a cancelled job or task only their own grace period. They need not be known as victims:
     /// they may have been spared, or preempted before the scheduler restarted.
     pub(crate) fn revoke_preempt_grace(&self, key: VictimKey, out: &mut Vec<ClusterAction>) {
-        if self.preemption.is_enabled() && self.preempt_grace_ns(key.0) > 0 {
+        if self.preemption.is_enabled() && self.preempt_grace_ns(key.0) > 0 || self.may_be_moving(key.0) {
             self.request_checkpoints(self.victim_attempts(key), 0, out);
         }
     }
@@ -332,6 +377,10 @@ impl Cluster {
         self.queue_index
             .subqueue_of(id)
             .map_or(0, |subqueue| self.queue_index.policy.queues[subqueue.queue].preempt_grace_ns)
+    }
+
+    pub(crate) fn move_grace_ns(&self, id: JobId) -> u64 {
+        Some(self.preempt_grace_ns(id)).filter(|ns| *ns > 0).unwrap_or(FALLBACK_MOVE_GRACE_NS)
     }
 
     /// Handles an attempt's answer to the request to checkpoint.
@@ -357,7 +406,7 @@ impl Cluster {
     /// Moves each preemption victim on through checkpointing, stopping and killing, by the table in
     /// docs/design/preemption-states.md.
     pub(crate) fn advance_preemption_victims(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        self.needs_pass |= self.preemption.next_deadline.take_if(|due| *due <= now).is_some();
+        self.needs_pass |= self.preemption.take_due_pass(now);
         if !self.needs_pass || self.preemption.victims.is_empty() && self.preemption.withdrawn.is_empty() {
             return;
         }
@@ -378,12 +427,14 @@ impl Cluster {
             .map(|claim| (claim.priority_key.id, (claim.stop_group, nodes(claim))))
             .collect();
         victims.retain(|key, victim| {
-            let waits = saving.get(&victim.preemptor).is_some_and(|(together, nodes)| match together {
-                VictimStopGroup::None => false,
-                VictimStopGroup::PerNode => !nodes.is_disjoint(&victim.nodes),
-                VictimStopGroup::All => !nodes.is_empty(),
+            let waits = victim.preemptor().and_then(|by| saving.get(&by)).is_some_and(|(together, nodes)| {
+                match together {
+                    VictimStopGroup::None => false,
+                    VictimStopGroup::PerNode => !nodes.is_disjoint(&victim.nodes),
+                    VictimStopGroup::All => !nodes.is_empty(),
+                }
             });
-            let waits = waits || self.may_claim_be_overridden(victim.preemptor);
+            let waits = waits || victim.preemptor().is_some_and(|by| self.may_claim_be_overridden(by));
             self.advance_preemption_victim(now, *key, victim, waits, out)
         });
         let single = victims.iter().filter(|(key, _)| key.1.is_some());
@@ -399,22 +450,33 @@ impl Cluster {
         }
     }
 
-    /// Records when a checkpointing preemption victim is ready to stop. Returns whether a preempting job still needs
-    /// its cores.
-    fn update_checkpointing_victim(&self, now: Tick, key: VictimKey, victim: &mut PreemptionVictim) -> bool {
+    /// Records when a checkpointing preemption victim is ready to stop. Returns whether it still moves, or a
+    /// preempting job still needs its cores.
+    fn update_checkpointing_victim(
+        &mut self,
+        now: Tick,
+        key: VictimKey,
+        victim: &mut PreemptionVictim,
+    ) -> bool {
+        if !self.has_victim_cores(key, victim) {
+            return false;
+        }
+        victim.unanswered.retain(|(job, subtask), attempt| self.is_attempt_running(*job, *subtask, *attempt));
+        if victim.unanswered.is_empty() || now >= victim.grace_end || self.is_being_stopped(key.0) {
+            victim.ready_since.get_or_insert(now);
+        }
+        if let VictimCause::Move(cause) = victim.cause
+            && self.confirm_move(key, victim, cause)
+        {
+            return true;
+        }
         let needs_it = |claim: &&PreemptionClaim| {
             claim.victims.contains(&key)
                 && self.is_still_pending(claim.priority_key)
                 && victim.nodes.iter().any(|node| claim.claimed.contains_key(node))
         };
-        let claim =
-            self.preemption.claims.iter().find(needs_it).filter(|_| self.has_victim_cores(key, victim));
-        let Some(claim) = claim else { return false };
-        victim.preemptor = claim.priority_key.id;
-        victim.unanswered.retain(|(job, subtask), attempt| self.is_attempt_running(*job, *subtask, *attempt));
-        if victim.unanswered.is_empty() || now >= victim.grace_end || self.is_being_stopped(key.0) {
-            victim.ready_since.get_or_insert(now);
-        }
+        let Some(claim) = self.preemption.claims.iter().find(needs_it) else { return false };
+        victim.cause = VictimCause::Preemptor(claim.priority_key.id);
         true
     }
 
@@ -436,7 +498,7 @@ impl Cluster {
             }
             victim.stage = VictimStage::Stopping;
             victim.grace_end = victim.grace_end.max(now + SIGKILL_DELAY_NS);
-            self.stop_victim(now, key, victim.preemptor, out);
+            self.stop_victim(now, key, victim.cause, out);
         }
         if !self.has_victim_cores(key, victim) {
             if victim.stage != VictimStage::Checkpointing {
@@ -492,24 +554,37 @@ impl Cluster {
         &mut self,
         now: Tick,
         key @ (id, subtask): VictimKey,
-        by: JobId,
+        cause: VictimCause,
         out: &mut Vec<ClusterAction>,
     ) {
         if self.is_being_stopped(id) {
             return;
         }
-        let lost_ms = self.unsaved_core_ms(key, u64::MAX);
-        let attempt = subtask.and_then(|subtask| Some(self.job(id)?.job()?.running(subtask)?.attempt));
-        self.commit_record(ClusterRecord::Preempted { job: id, subtask, by, at: now, lost_ms, attempt }, out);
+        let ended_by = match cause {
+            VictimCause::Preemptor(by) => {
+                let lost_ms = self.unsaved_core_ms(key, u64::MAX);
+                let attempt =
+                    subtask.and_then(|subtask| Some(self.job(id)?.job()?.running(subtask)?.attempt));
+                self.commit_record(
+                    ClusterRecord::Preempted { job: id, subtask, by, at: now, lost_ms, attempt },
+                    out,
+                );
+                self.is_rerun_forbidden(id).then_some(by)
+            }
+            VictimCause::Move(cause) => {
+                self.record_move(now, key, cause, out);
+                None
+            }
+        };
         self.set_time_limit_deadline(now, id);
-        match (subtask, self.is_rerun_forbidden(id)) {
-            (Some(subtask), true) => self.cancel_tasks(now, id, vec![subtask], out),
-            (Some(_), false) => self.signal_victim(now, key, SIGTERM, out),
-            (None, true) => {
+        match (subtask, ended_by) {
+            (Some(subtask), Some(_)) => self.cancel_tasks(now, id, vec![subtask], out),
+            (Some(_), None) => self.signal_victim(now, key, SIGTERM, out),
+            (None, Some(by)) => {
                 let why = format!("preempted by job {by}, and not run again (--no-requeue)");
                 self.stop_job(now, id, STOPPED_BY_SIGTERM, why, out);
             }
-            (None, false) => self.requeue_victim(now, id, out),
+            (None, None) => self.requeue_victim(now, id, out),
         }
     }
 
@@ -521,7 +596,7 @@ impl Cluster {
                     now,
                     job,
                     STOPPED_BY_SIGTERM,
-                    format!("its script {} was preempted", key.0),
+                    format!("its script {} was preempted or moved", key.0),
                     out,
                 );
             }

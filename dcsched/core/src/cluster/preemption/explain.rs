@@ -46,7 +46,10 @@ impl Cluster {
             (&[VictimStage::Checkpointing][..], "asked to save"),
             (&[VictimStage::Stopping, VictimStage::Killing], "being stopped"),
         ] {
-            let these: Vec<_> = victims.clone().filter(|(_, it)| stages.contains(&it.stage)).collect();
+            let these: Vec<_> = victims
+                .clone()
+                .filter(|(_, it)| stages.contains(&it.stage) && it.preemptor().is_some())
+                .collect();
             let who = match these[..] {
                 [] => continue,
                 [((_, None), _)] => "it is".to_owned(),
@@ -55,7 +58,7 @@ impl Cluster {
             };
             text += &format!(
                 "{who} {what}, to make room for {}\n",
-                format_job_list(&these.iter().map(|(_, it)| it.preemptor).collect())
+                format_job_list(&these.iter().filter_map(|(_, it)| it.preemptor()).collect())
             );
         }
         text.extend(

@@ -1,6 +1,5 @@
 //! The work that a stop would lose: core time since the last checkpoints. Nodes report counts of checkpoints with their
-//! heartbeats, and the scheduler records when a count rises. The data is only a hint, and is tracked only if a queue
-//! preempts.
+//! heartbeats, and the scheduler records when a count rises. The data is only a hint.
 
 use super::claims::VictimKey;
 use crate::cluster::{Cluster, JobId};
@@ -19,19 +18,27 @@ pub(crate) struct CheckpointProgress {
     /// Time of the attempt's newest checkpoint, or of its launch.
     pub saved_at: Tick,
     pub checkpoints: u32,
+    pub has_saved: bool,
     /// Whether the kernel polls dc to learn when a checkpoint is due, and so would write one on request.
     pub polls_for_checkpoints: bool,
 }
 
 impl CheckpointProgress {
     fn new(launched_at: Tick) -> Self {
-        Self { launched_at, saved_at: launched_at, checkpoints: 0, polls_for_checkpoints: false }
+        Self {
+            launched_at,
+            saved_at: launched_at,
+            checkpoints: 0,
+            has_saved: false,
+            polls_for_checkpoints: false,
+        }
     }
 }
 
 impl CheckpointProgressMap {
     pub fn on_checkpoint(&mut self, of: (JobId, SubtaskId), now: Tick) {
-        self.0.entry(of).or_insert(CheckpointProgress::new(now)).saved_at = now;
+        let mark = self.0.entry(of).or_insert(CheckpointProgress::new(now));
+        (mark.saved_at, mark.has_saved) = (now, true);
     }
 
     pub fn on_record(&mut self, now: Tick, id: JobId, record: &Record) {
@@ -57,9 +64,7 @@ impl Cluster {
         progress: &[RankProgress],
         polls_for_checkpoints: bool,
     ) {
-        let Some(job) =
-            self.jobs.get(&id).and_then(|live| live.job.as_ref()).filter(|_| self.is_preemption_enabled())
-        else {
+        let Some(job) = self.jobs.get(&id).and_then(|live| live.job.as_ref()) else {
             return;
         };
         let unseen = CheckpointProgress::new(self.time_limit_start(id));
@@ -74,7 +79,10 @@ impl Cluster {
                 .entry((id, subtask))
                 .or_insert(CheckpointProgress { checkpoints, ..unseen });
             let saved_at = if checkpoints > mark.checkpoints { now } else { mark.saved_at };
-            *mark = CheckpointProgress { saved_at, checkpoints, polls_for_checkpoints, ..*mark };
+            let has_saved = mark.has_saved || checkpoints > 0;
+            let is_news = (has_saved, polls_for_checkpoints) != (mark.has_saved, mark.polls_for_checkpoints);
+            self.needs_pass |= is_news && self.moves.awaits_checkpoints();
+            *mark = CheckpointProgress { saved_at, checkpoints, has_saved, polls_for_checkpoints, ..*mark };
         }
     }
 

@@ -1,13 +1,13 @@
 //! Chooses the victims of a waiting job: the cheapest running work whose cores let it start, and none that it could do
 //! without. The cost of a victim is the core time that it would lose.
 
-use super::claims::{PreemptionClaim, VictimKey, VictimStage, VictimStopGroup};
+use super::claims::{PreemptionClaim, VictimCause, VictimKey, VictimStage, VictimStopGroup};
 use super::preemptor::PreemptionScope;
 use super::what_if::{ReleasableCores, TrialPlacement, placed_cores};
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::state::history::mul_div;
-use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
 use crate::job::{Job, RunningAttempt};
 use dc_model::CpuBind;
 use std::collections::{BTreeMap, BTreeSet};
@@ -92,7 +92,7 @@ impl Cluster {
                     self.add_victim(
                         *key,
                         unit.pieces.iter().map(|piece| piece.node).collect(),
-                        priority_key.id,
+                        VictimCause::Preemptor(priority_key.id),
                         out,
                     );
                 }
@@ -261,6 +261,14 @@ impl Cluster {
         }
         too_young.into_iter().for_each(|at| self.preemption.schedule_pass_at(at));
         (leaving, units)
+    }
+
+    /// The parts of a job that can be stopped on their own, each with its nodes.
+    pub(crate) fn possible_victims_of_job(&self, id: JobId) -> Vec<(VictimKey, BTreeSet<NodeId>)> {
+        let with_nodes = |PreemptibleUnit { keys, pieces, .. }| {
+            keys.into_iter().map(move |key| (key, pieces.iter().map(|piece| piece.node).collect()))
+        };
+        self.preemptible_units_of_job(id).into_iter().flat_map(with_nodes).collect()
     }
 
     /// Splits a job into preemptible units. A script or an MPI job is one unit. Independent subtasks are one each, or

@@ -23,6 +23,8 @@ pub(crate) const AGING_JOBS_MAX: usize = 32;
 pub(crate) struct PriorityKey {
     /// Queues that can be preempted come after those that preempt them.
     preemption_tier: u8,
+    /// False for the extra turn of a job that has left a drained node.
+    pub is_regular_turn: bool,
     /// Since when an overdue job has waited; `Tick::MAX` for others.
     overdue_since: Tick,
     priority: Reverse<u64>,
@@ -33,6 +35,10 @@ pub(crate) struct PriorityKey {
 }
 
 impl PriorityKey {
+    pub fn ahead_of_queue(self) -> Self {
+        Self { is_regular_turn: false, ..self }
+    }
+
     pub fn is_overdue(self) -> bool {
         self.overdue_since < Tick::MAX
     }
@@ -65,6 +71,10 @@ pub(crate) struct PriorityWalk {
 }
 
 impl PriorityWalk {
+    pub fn new(cluster: &Cluster) -> Self {
+        Self { successors: cluster.turns_ahead_of_queue().collect(), ..Self::default() }
+    }
+
     pub fn next(&mut self, cluster: &Cluster) -> Option<PriorityKey> {
         let after = (self.last_head.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
         let head = cluster.queue_index.heads.range(after).find(|head| !self.visited.contains(&head.subqueue));
@@ -78,6 +88,9 @@ impl PriorityWalk {
 
     /// Continues the walk with the next job in the subqueue of a visited job.
     pub fn continue_subqueue(&mut self, cluster: &Cluster, visited: PriorityKey) {
+        if !visited.is_regular_turn {
+            return;
+        }
         let next = cluster.queue_index.subqueues[visited.subqueue].pending.range(visited.id + 1..).next();
         self.successors.extend(next.and_then(|id| cluster.priority_key_in(*id, visited.subqueue)));
     }
@@ -175,6 +188,7 @@ impl Cluster {
         let preemption_tier = self.preemption.queue_tier(subqueue.queue);
         Some(PriorityKey {
             preemption_tier,
+            is_regular_turn: true,
             overdue_since,
             priority: Reverse(priority_factors.sum()),
             id,
@@ -186,6 +200,10 @@ impl Cluster {
     /// A pending job that is scheduled before this one.
     pub(crate) fn job_ahead_of(&self, id: JobId) -> Option<JobId> {
         let subqueue = self.queue_index.jobs.get(&id)?.subqueue;
+        if let Some(moved) = self.turns_ahead_of_queue().min().filter(|it| Some(*it) < self.priority_key(id))
+        {
+            return (moved.id != id).then_some(moved.id);
+        }
         let other = self.queue_index.heads.iter().find(|head| head.subqueue != subqueue && head.id != id);
         let other =
             other.filter(|head| self.priority_key(id).is_some_and(|own| **head < own)).map(|head| head.id);

@@ -163,7 +163,7 @@ pub struct QueuePolicy {
     pub charge_weights: ChargeWeights,
     /// Indices of the queues that this queue preempts. They form no cycle.
     pub preempts: Vec<usize>,
-    /// How long the queue's jobs may take to checkpoint when they are preempted.
+    /// How long the queue's jobs may take to checkpoint when they are preempted or move.
     pub preempt_grace_ns: u64,
     /// How long the queue's jobs run before they may be preempted.
     pub preempt_after_ns: u64,

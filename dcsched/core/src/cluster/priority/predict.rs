@@ -186,10 +186,11 @@ impl Cluster {
         let (kernel, ran_ns) = (scheduling.kernel, now.saturating_sub(started_at));
         let cells = cells_on_busiest_core(scheduling, live.peak_cores.into());
         let predicted_ns = self.durable.history.predict_ns(kernel, cells).unwrap_or(0);
-        // The time of a preempted job covers only its last run.
+        // The time of a preempted or moved job covers only its last run.
         if kernel == 0
             || cells == 0
             || entry.incidents().preemptions.count > 0
+            || entry.incidents().moves.count > 0
             || ran_ns.max(predicted_ns) < SECOND_NS
         {
             return;

@@ -180,6 +180,7 @@ impl Cluster {
         }
         text.extend(self.explain_priority(id));
         text += &self.explain_preemption(id);
+        text += &self.explain_moves(id);
         let reason = self.pending_reason_text(id);
         if !reason.is_empty() {
             text += &format!("{reason}\n");
@@ -214,6 +215,6 @@ impl Cluster {
                 text += &format!("job {job} has {cores} cores there\n");
             }
         }
-        text
+        text + &self.explain_moves_off_node(id)
     }
 }

@@ -77,6 +77,12 @@ impl<'a> JobView<'a> {
         &self.entry.incidents().preemptions
     }
 
+    /// How often the job or its subtasks were stopped to leave a drained node, or at the end of a gap.
+    #[must_use]
+    pub fn move_count(&self) -> u64 {
+        self.entry.incidents().moves.count
+    }
+
     /// How often a script, or any task of an array, was launched again after an interruption.
     #[must_use]
     pub fn rerun_count(&self) -> u64 {

@@ -37,6 +37,10 @@ impl Cluster {
     pub(crate) fn run_scheduling_pass(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
         self.update_queue_index(out);
         self.refresh_priorities();
+        self.needs_pass |= self.preemption.take_due_pass(now);
+        if self.needs_pass && self.has_disk_space {
+            self.start_due_moves(now, out);
+        }
         self.advance_preemption_victims(now, out);
         // A second pass for cores that jobs released during the first.
         for _ in 0..2 {
@@ -48,6 +52,7 @@ impl Cluster {
             self.needs_pass = false;
             self.schedule_in_allocations(now, out);
             self.schedule_subqueues(now, out);
+            self.record_arrivals(out);
             self.advance_preemption_victims(now, out);
         }
     }
@@ -81,12 +86,12 @@ impl Cluster {
         self.queue_index.previous_backfill = std::mem::take(&mut self.queue_index.backfill_reservations);
         self.queue_index.license_usage.claims.clear();
         self.queue_index.exhausted_node_sets.clear();
-        let (mut walk, mut awaited) = (PriorityWalk::default(), BTreeSet::new());
         let (mut skipped, mut scan_budget) = (0, NODE_SCANS_PER_PASS_MAX);
         let proving = std::mem::take(&mut self.preemption.queues_awaiting_proof);
         self.schedule_preemptors(now, out);
         self.schedule_replacement_nodes(now, out);
         let mut search = self.start_victim_search(now);
+        let (mut walk, mut awaited) = (PriorityWalk::new(self), BTreeSet::new());
         while (!self.free_nodes.is_empty() || !search.queues.is_empty())
             && let Some(priority_key) = walk.next(self)
         {
@@ -95,7 +100,8 @@ impl Cluster {
             if self.free_nodes.is_empty() && !may_preempt {
                 continue;
             }
-            if self.preemption.claim_of(priority_key.id).is_some() {
+            // A moved job may have got its cores in its extra turn.
+            if self.preemption.claim_of(priority_key.id).is_some() || !self.is_still_pending(priority_key) {
                 walk.continue_subqueue(self, priority_key);
                 continue;
             }
@@ -108,7 +114,7 @@ impl Cluster {
                     Err(BlockedScope::Job) => false,
                     Ok(served) => served == PlacementResult::Placed,
                 };
-            if may_preempt && self.is_still_pending(priority_key) {
+            if may_preempt && priority_key.is_regular_turn && self.is_still_pending(priority_key) {
                 is_served |= self.search_victims(now, priority_key, &mut search, out);
             }
             skipped += usize::from(!is_served);
@@ -131,7 +137,13 @@ impl Cluster {
     ) -> Result<PlacementResult, BlockedScope> {
         self.adjust_array_lanes(now, priority_key.id, scan_budget, out);
         self.set_eligibility(priority_key, awaited)?;
-        let served = self.schedule_job(now, priority_key.id, scan_budget, out);
+        let eligibility = self.queue_index.eligibility;
+        let mut served = self.schedule_job(now, priority_key.id, scan_budget, out);
+        if served != PlacementResult::Placed
+            && eligibility.is_some_and(|it| self.try_start_in_gap(now, it, scan_budget, out))
+        {
+            served = PlacementResult::Placed;
+        }
         self.queue_index.eligibility = None;
         self.update_queue_index(out);
         Ok(served)
@@ -164,6 +176,9 @@ impl Cluster {
                     return Err(BlockedScope::Job);
                 }
             }
+        }
+        if !priority_key.is_regular_turn {
+            eligibility.cores_left = eligibility.cores_left.min(self.cores_due_after_move(priority_key.id));
         }
         self.queue_index.eligibility = Some(eligibility);
         Ok(())

@@ -4,6 +4,7 @@
 use super::incidents::{JobIncidents, PreemptionHistory};
 use super::job_records::{JobRecordBases, StoredJobRecord};
 use crate::cluster::jobs::array_lanes::{ArrayLanePositions, set_array_lanes};
+use crate::cluster::moves::history::MoveHistory;
 use crate::cluster::preemption::preemptor::PreemptorState;
 use crate::cluster::preemption::stop_notes::AttemptStopNotes;
 use crate::cluster::{JobId, NodeId, RenameJobFn};
@@ -62,8 +63,17 @@ impl JobEntry {
             lost_steps: BTreeMap::new(),
             stops: AttemptStopNotes::NONE,
             preemptor: PreemptorState::Unused,
+            moves: MoveHistory::NONE,
         };
         self.incidents.as_deref().unwrap_or(&NONE)
+    }
+
+    /// Gives a job that continues with fewer cores its whole time limit again, as a requeued one gets it. The end of a
+    /// gap stays where it is.
+    pub fn restart_time_limit(&mut self, at: Tick) {
+        if self.resource_request.time_limit_ns.is_some() && self.incidents().moves.gap.is_none() {
+            self.started_at = self.started_at.map(|_| at);
+        }
     }
 
     /// Holds an unfinished job after a restore from backup, and skips `attempts` attempt numbers, which may have been
@@ -178,6 +188,8 @@ pub(crate) struct NodeRecord {
     pub state_dir_id: Option<[u8; 16]>,
     /// The node's hardware when it last registered; `None` if that was with an earlier release.
     pub size: Option<NodeSize>,
+    /// The node is drained, and the jobs that can save leave it.
+    pub moves_jobs: bool,
 }
 
 #[derive(Clone, Default, Debug)]
@@ -309,11 +321,25 @@ impl DurableClusterState {
             ClusterRecord::WaitOver { job, after } => {
                 self.job_mut(*job)?.resource_request.waits.mark_satisfied(after)
             }
-            ClusterRecord::Changed { job, change } => self.apply_change(*job, change)?,
+            ClusterRecord::Changed { job, change } => {
+                // A new time limit takes the place of a gap.
+                if change.time_limit_ns.is_some() {
+                    self.job_mut(*job)?.leave_gap();
+                }
+                self.apply_change(*job, change)?;
+            }
+            ClusterRecord::MoveNoted { job, note } => {
+                if let Some(change) = self.job_mut(*job)?.apply_move_note(*note) {
+                    self.apply_change(*job, &change)?;
+                }
+            }
             ClusterRecord::FilesKept { job } => {
                 self.job_mut(*job)?.resource_request.waits.awaits_resume = true
             }
             ClusterRecord::Requeued { job } => {
+                if let Some(change) = self.job_mut(*job)?.leave_gap() {
+                    self.apply_change(*job, &change)?;
+                }
                 let entry = self.job_mut(*job)?;
                 (entry.started_at, entry.resource_request.waits.is_requeued) = (None, false);
                 // The end of an interrupted script counts until its rerun.
@@ -336,11 +362,7 @@ impl DurableClusterState {
                     *state = PreemptorState::HasPreempted;
                 }
                 if subtask.is_some() {
-                    // A job that continues with fewer cores gets its whole time limit again, as a requeued one does.
-                    let entry = self.job_mut(*job)?;
-                    entry.started_at = entry
-                        .started_at
-                        .map(|started_at| entry.resource_request.time_limit_ns.map_or(started_at, |_| *at));
+                    self.job_mut(*job)?.restart_time_limit(*at);
                 }
             }
             ClusterRecord::StopNoted { job, note } => {
@@ -435,6 +457,7 @@ impl DurableClusterState {
                         drain_reason: None,
                         state_dir_id: None,
                         size: None,
+                        moves_jobs: false,
                     },
                 );
             }
@@ -458,8 +481,11 @@ impl DurableClusterState {
             }
             ClusterRecord::LeaseTold { lease_ns } => self.lease_ns = *lease_ns,
             ClusterRecord::NodeDrain { node, drain, reason } => {
-                self.node_mut(*node)?.drain_reason = drain.then(|| reason.clone());
+                let node_record = self.node_mut(*node)?;
+                node_record.drain_reason = drain.then(|| reason.clone());
+                node_record.moves_jobs &= *drain;
             }
+            ClusterRecord::MoveOrdered { node } => self.node_mut(*node)?.moves_jobs = true,
         }
         Ok(())
     }

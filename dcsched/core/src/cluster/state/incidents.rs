@@ -1,5 +1,6 @@
-//! The durable facts about a job that was paused, interrupted, preempted or restored. Most jobs have none.
+//! The durable facts about a job that was paused, interrupted, preempted, moved or restored. Most jobs have none.
 
+use crate::cluster::moves::history::MoveHistory;
 use crate::cluster::preemption::preemptor::PreemptorState;
 use crate::cluster::preemption::stop_notes::AttemptStopNotes;
 use crate::cluster::{JobId, NodeId};
@@ -24,6 +25,7 @@ pub(crate) struct JobIncidents {
     pub lost_steps: BTreeMap<SubtaskId, (Attempt, NodeId)>,
     pub stops: AttemptStopNotes,
     pub preemptor: PreemptorState,
+    pub moves: MoveHistory,
 }
 
 /// How often a job or its subtasks were preempted, and at what cost.
@@ -121,6 +123,7 @@ const HAS_PREEMPTIONS: u8 = 1 << 1;
 const HAS_LOST_STEPS: u8 = 1 << 2;
 const HAS_STOPS: u8 = 1 << 3;
 const HAS_TASKS_OUT_OF_MEMORY: u8 = 1 << 4;
+const HAS_MOVES: u8 = 1 << 5;
 
 layout!(StoredFormat: JobIncidents, 17,
 |it, w| {
@@ -131,6 +134,7 @@ layout!(StoredFormat: JobIncidents, 17,
     flags |= if it.lost_steps.is_empty() { 0 } else { HAS_LOST_STEPS };
     flags |= if has_stops { HAS_STOPS } else { 0 };
     flags |= if it.tasks_out_of_memory.is_empty() { 0 } else { HAS_TASKS_OUT_OF_MEMORY };
+    flags |= if it.moves == MoveHistory::NONE { 0 } else { HAS_MOVES };
     StoredFormat::put(&(it.paused_until, it.attempt_min, flags), w);
     StoredFormat::put(&it.interruptions, w);
     if it.preemptions.count > 0 {
@@ -147,10 +151,13 @@ layout!(StoredFormat: JobIncidents, 17,
     if !it.tasks_out_of_memory.is_empty() {
         StoredFormat::put(&it.tasks_out_of_memory, w);
     }
+    if it.moves != MoveHistory::NONE {
+        StoredFormat::put(&it.moves, w);
+    }
 },
 |r| {
     let ((paused_until, attempt_min, flags), interruptions): ((_, _, u8), _) = StoredFormat::get(r)?;
-    if flags & !(1 | HAS_PREEMPTIONS | HAS_LOST_STEPS | HAS_STOPS | HAS_TASKS_OUT_OF_MEMORY) != 0 {
+    if flags & !(1 | HAS_PREEMPTIONS | HAS_LOST_STEPS | HAS_STOPS | HAS_TASKS_OUT_OF_MEMORY | HAS_MOVES) != 0 {
         return Err(DecodeError::Invalid("incidents of a job"));
     }
     let has_step_out_of_memory = flags & 1 != 0;
@@ -166,6 +173,9 @@ layout!(StoredFormat: JobIncidents, 17,
     }
     if flags & HAS_TASKS_OUT_OF_MEMORY != 0 {
         it.tasks_out_of_memory = StoredFormat::get(r)?;
+    }
+    if flags & HAS_MOVES != 0 {
+        it.moves = StoredFormat::get(r)?;
     }
     Ok(it)
 });

@@ -5,6 +5,7 @@ use super::durable::{
 };
 use super::live_job::{JobStateRef, LiveJob};
 use crate::cluster::jobs::array_lanes::ArrayLanePositions;
+use crate::cluster::moves::history::MoveHistory;
 use crate::cluster::{Cluster, ClusterConfig};
 use crate::job::{self, JobSpec};
 use dc_model::cluster::{AllocationRequest, ResourceRequest};
@@ -172,7 +173,11 @@ impl Cluster {
             self.durable.last_job, self.durable.last_node, self.durable.lease_ns
         );
         for (id, node_record) in &self.durable.nodes {
-            let _ = writeln!(text, "node {id} {}", format!("{node_record:?}").replace(", size: None", ""));
+            let _ = writeln!(
+                text,
+                "node {id} {}",
+                format!("{node_record:?}").replace(", size: None", "").replace(", moves_jobs: false", "")
+            );
         }
         text += &self.durable.history.projection();
         if self.durable.axis_check != Default::default() {
@@ -188,7 +193,8 @@ impl Cluster {
         for (id, entry) in &self.durable.jobs {
             let _ = writeln!(text, "job {id} {:?} {:?} {}", entry.uuid, entry.key, entry.uid);
             let _ = writeln!(text, "began {:?} over {:?}", entry.started_at, entry.end);
-            text.extend(entry.incidents.iter().map(|incidents| format!("{incidents:?}\n")));
+            let no_moves = format!(", moves: {:?}", MoveHistory::NONE);
+            text.extend(entry.incidents.iter().map(|it| format!("{it:?}\n").replace(&no_moves, "")));
             match job_state(self.jobs.get(id).map(Box::as_ref), entry) {
                 Some(JobStateRef::Unfinished(durable)) => text += &durable.projection(),
                 Some(JobStateRef::Archived(past)) => {
@@ -234,9 +240,10 @@ layout!(StoredFormat: AllocationEntry, 37 + <StoredFormat as ByteLayout<Allocati
 });
 
 layout!(StoredFormat: NodeRecord, 9,
-|NodeRecord { name, is_up, drain_reason, state_dir_id, size }, w| {
+|NodeRecord { name, is_up, drain_reason, state_dir_id, size, moves_jobs }, w| {
     StoredFormat::put(name, w);
-    w.u8(u8::from(*is_up) | u8::from(drain_reason.is_some()) << 1 | u8::from(state_dir_id.is_some()) << 2 | u8::from(size.is_some()) << 3);
+    w.u8(u8::from(*is_up) | u8::from(drain_reason.is_some()) << 1 | u8::from(state_dir_id.is_some()) << 2 | u8::from(size.is_some()) << 3
+        | u8::from(*moves_jobs) << 4);
     w.bytes(drain_reason.as_deref().unwrap_or_default().as_bytes());
     state_dir_id.iter().for_each(|state_dir_id| w.raw(state_dir_id));
     size.iter().for_each(|size| StoredFormat::put(size, w));
@@ -245,8 +252,8 @@ layout!(StoredFormat: NodeRecord, 9,
     let (name, bits, reason): (_, u8, _) = StoredFormat::get(r)?;
     let state_dir_id = if bits & 4 != 0 { Some(r.array()?) } else { None };
     let size = if bits & 8 != 0 { Some(StoredFormat::get(r)?) } else { None };
-    let node_record = NodeRecord { name, is_up: bits & 1 != 0, drain_reason: (bits & 2 != 0).then_some(reason), state_dir_id, size };
-    if bits > 15 { Err(DecodeError::Invalid("node")) } else { Ok(node_record) }
+    let node_record = NodeRecord { name, is_up: bits & 1 != 0, drain_reason: (bits & 2 != 0).then_some(reason), state_dir_id, size, moves_jobs: bits & 16 != 0 };
+    if bits > 31 { Err(DecodeError::Invalid("node")) } else { Ok(node_record) }
 });
 
 /// Writes when a job started and ended, and why.

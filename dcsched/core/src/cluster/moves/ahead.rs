@@ -1,0 +1,43 @@
+//! A job that has left a drained node has a turn ahead of the queue, until it has its cores again.
+
+use crate::cluster::priority::multifactor::PriorityKey;
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use dc_model::cluster::MoveNote;
+
+impl Cluster {
+    /// The extra turns of the moved jobs that wait for cores.
+    pub(crate) fn turns_ahead_of_queue(&self) -> impl Iterator<Item = PriorityKey> {
+        let waiting = self.moves.jobs_ahead.iter().filter(|id| self.is_ahead_of_queue(**id));
+        waiting.filter_map(|id| Some(self.priority_key(*id)?.ahead_of_queue()))
+    }
+
+    pub(super) fn is_ahead_of_queue(&self, id: JobId) -> bool {
+        self.queue_index.subqueue_of(id).is_some_and(|subqueue| subqueue.pending.contains(&id))
+            && self.cores_due_after_move(id) > 0
+    }
+
+    /// The most cores that a job may take ahead of the queue: a job of many subtasks gets back only what it has left.
+    pub(crate) fn cores_due_after_move(&self, id: JobId) -> u64 {
+        let Some(ahead) = self.move_history(id).ahead else { return 0 };
+        match ahead.cores.map_or(u64::MAX, |before| before.saturating_sub(self.counted_cores(id))) {
+            0 => 0,
+            cores => cores.max(self.min_cores_to_start(id)),
+        }
+    }
+
+    /// Ends the precedence of the jobs that have stopped and wait no more. The queue index must be up to date.
+    pub(crate) fn record_arrivals(&mut self, out: &mut Vec<ClusterAction>) {
+        for id in self.moves.jobs_ahead.clone() {
+            let is_on_its_way = self.is_ahead_of_queue(id)
+                || self.is_being_requeued(id)
+                || self.unreconciled_jobs.contains(&id)
+                || self.preemption.victims.range((id, None)..(id + 1, None)).next().is_some();
+            if !is_on_its_way {
+                if self.durable.jobs.contains_key(&id) {
+                    self.record_move_note(id, MoveNote::Arrived, out);
+                }
+                self.moves.jobs_ahead.remove(&id);
+            }
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! The durable facts about a job's moves, and how each record changes them.
+
+use crate::cluster::priority::predict::time_limit_ns;
+use crate::cluster::state::durable::JobEntry;
+use dc_model::cluster::{Change, MoveCause, MoveNote};
+use dc_model::layouts;
+use dc_model::stored::StoredFormat;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(crate) struct MoveHistory {
+    /// Stops of the job or of its subtasks.
+    pub count: u64,
+    pub ahead: Option<AheadOfQueue>,
+    /// The gap that this run has. Its length is in the job's request, as the time limit.
+    pub gap: Option<TakenGap>,
+    pub can_save: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct AheadOfQueue {
+    /// The cores that the job had before single subtasks moved; `None` if it moves as a whole.
+    pub cores: Option<u64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct TakenGap {
+    /// The time limit of the job's next run; `None` if it has none.
+    pub next_limit_ns: Option<u64>,
+}
+
+layouts! { StoredFormat;
+    struct MoveHistory { count, ahead, gap, can_save }
+    struct AheadOfQueue { cores }
+    struct TakenGap { next_limit_ns }
+}
+
+impl MoveHistory {
+    pub const NONE: Self = Self { count: 0, ahead: None, gap: None, can_save: false };
+}
+
+impl TakenGap {
+    pub fn change_at_end(self) -> Change {
+        Change { time_limit_ns: Some(self.next_limit_ns.unwrap_or(0)), ..Change::default() }
+    }
+}
+
+impl JobEntry {
+    /// Returns the change of the job's time limit that follows from the note.
+    pub(crate) fn apply_move_note(&mut self, note: MoveNote) -> Option<Change> {
+        let (limit_ns, started_at) = (time_limit_ns(&self.resource_request), self.started_at);
+        let history = &mut self.incidents.get_or_insert_default().moves;
+        match note {
+            MoveNote::GapTaken { length_ns } => {
+                history.gap.get_or_insert(TakenGap { next_limit_ns: limit_ns });
+                return Some(Change { time_limit_ns: Some(length_ns), ..Change::default() });
+            }
+            MoveNote::CanSave => history.can_save = true,
+            MoveNote::Stopped { cause: MoveCause::GapEnd, at, .. } => {
+                history.count += 1;
+                let ran_ns = at.saturating_sub(started_at.unwrap_or(at)).min(limit_ns.unwrap_or(0));
+                if let Some(TakenGap { next_limit_ns: Some(ns) }) = &mut history.gap {
+                    *ns = ns.saturating_sub(ran_ns).max(1);
+                }
+            }
+            MoveNote::Stopped { cause: MoveCause::Drain, subtask, at, cores } => {
+                history.count += 1;
+                let most = history.ahead.and_then(|it| it.cores).unwrap_or(0).max(cores);
+                history.ahead = Some(AheadOfQueue { cores: subtask.map(|_| most) });
+                if subtask.is_some() {
+                    self.restart_time_limit(at);
+                }
+            }
+            MoveNote::Arrived => history.ahead = None,
+        }
+        None
+    }
+
+    /// Ends the gap that the job runs in, if any. Returns the change that gives the job its own time limit back.
+    pub(crate) fn leave_gap(&mut self) -> Option<Change> {
+        self.incidents.as_mut()?.moves.gap.take().map(TakenGap::change_at_end)
+    }
+}
