@@ -333,6 +333,10 @@ pub struct DcrunArgs {
     )]
     pub time: Option<String>,
 
+    /// In a cluster, start in a gap of at least this length; a job that can save continues later
+    #[arg(long, value_name = "TIME", allow_negative_numbers = true, help_heading = "Failures")]
+    pub time_min: Option<String>,
+
     /// Time limit of each attempt; exceeding it is a failure
     #[arg(long, value_name = "TIME", allow_negative_numbers = true, help_heading = "Failures")]
     pub subtask_time: Option<String>,

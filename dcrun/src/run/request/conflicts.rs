@@ -52,6 +52,7 @@ fn run_only_options(cli: &DcrunArgs) -> impl Iterator<Item = (&'static str, bool
         ("--merge", !cli.merge.is_empty()),
         ("--fill", cli.fill.is_some()),
         ("-t", cli.time.is_some()),
+        ("--time-min", cli.time_min.is_some()),
         ("-p", cli.queue.is_some()),
         ("-A", cli.account.is_some()),
         ("--constraint", cli.constraint.is_some()),

@@ -31,6 +31,8 @@ pub struct RunOptions {
     pub time_limit: Option<Duration>,
     /// Whether the user asks for no time limit, which drops the one given at the job's start.
     pub lifts_time_limit: bool,
+    /// The shortest gap in a cluster's schedule that the job starts in.
+    pub time_min: Option<Duration>,
     /// Time limit of each attempt, in seconds; 0 means unlimited.
     pub subtask_time_s: Option<u32>,
     /// The signal that ranks get before the time limit.
@@ -125,6 +127,7 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         policy,
         lifts_time_limit: time_limit == Some(None),
         time_limit: time_limit.flatten(),
+        time_min: parse_time_min(cli.time_min.as_deref(), time_limit.flatten())?,
         subtask_time_s: parse_subtask_time(cli.subtask_time.as_deref())?,
         grace: grace.map(parse_grace).transpose()?,
         warning: cli.signal.as_deref().map(failure::parse_time_limit_warning).transpose()?,
@@ -158,6 +161,16 @@ fn parse_time_limit(option: &'static str, given: &str) -> Result<Option<Duration
         why: e.to_string(),
     })?;
     Ok(limit.duration())
+}
+
+fn parse_time_min(given: Option<&str>, limit: Option<Duration>) -> Result<Option<Duration>, RequestError> {
+    let Some(given) = given else { return Ok(None) };
+    let (option, least) = ("--time-min", parse_time_limit("--time-min", given)?);
+    if limit.is_some() && least > limit {
+        let why = "it is longer than the time limit: lower it, or raise -t".to_owned();
+        return Err(RequestError::Time { option, given: given.to_owned(), why });
+    }
+    Ok(least)
 }
 
 /// The value of `--subtask-time`, in seconds.

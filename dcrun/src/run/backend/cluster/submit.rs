@@ -245,11 +245,14 @@ fn send_submission(
         let text = "the scheduler must be upgraded for this distribution of tasks".to_owned();
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
     }
+    if run_options.time_min.is_some() && !is_version_7 {
+        messages::print_message("--time-min has no effect: the scheduler must be upgraded for it");
+    }
+    let saturating_ns = |time: std::time::Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
     let request = ResourceRequest {
         nodes: job.node_request.clone(),
-        time_limit_ns: run_options
-            .time_limit
-            .map(|limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)),
+        time_limit_ns: run_options.time_limit.map(saturating_ns),
+        time_min_ns: run_options.time_min.filter(|_| is_version_7).map(saturating_ns),
         detached,
         keep_dirs: run_options.keep,
         scheduling: run_options.scheduling.clone(),
