@@ -2,6 +2,7 @@
 //! only, so a start from a step above 0 proves the request.
 
 mod in_vain;
+mod moves;
 mod one_host;
 mod own_ends;
 
