@@ -30,7 +30,7 @@ layouts! { StoredFormat;
         nodes, time_limit_ns, detached, keep_dirs, inputs;
         allocation: ZeroIsNone<StoredFormat>, resume_state, own_allocation: OwnAllocationLayout<StoredFormat>, waits, scheduling,
         no_requeue | priority | task_time_s,
-        policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns,
+        policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns, continues_in_rerun,
     }
     struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyRequest {

@@ -166,7 +166,7 @@ layouts! { WireFormat;
     struct ResourceRequest {
         nodes, time_limit_ns, detached, keep_dirs, inputs;
         allocation: ZeroIsNone<WireFormat>, resume_state, own_allocation: OwnAllocationLayout<WireFormat>, waits, scheduling, no_requeue | priority | task_time_s,
-        policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns,
+        policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns, continues_in_rerun,
     }
     struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyRequest {

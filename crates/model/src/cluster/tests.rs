@@ -18,6 +18,7 @@ fn sample_request() -> Box<ResourceRequest> {
         shape: None,
         step_layout: None,
         time_min_ns: None,
+        continues_in_rerun: false,
         no_requeue: false,
         no_kill: false,
         array_task: None,

@@ -107,7 +107,10 @@ pub fn run_job_to_end<B: Backend>(
     let RunSetup { prepared, replica: job, slots, hello, directory, at_scheduler, is_resumable } = start;
     print_startup_warnings(&prepared, &run_options, is_resumable);
     let is_requeued = at.var("SLURM_RESTART_COUNT").is_some_and(|count| !count.is_empty() && count != "0");
-    let begins_anew = is_requeued && !run_options.continues && prepared.account.next_run() <= 1;
+    let begins_anew = is_requeued
+        && !run_options.continues
+        && !run_options.continues_in_rerun
+        && prepared.account.next_run() <= 1;
     if begins_anew
         && prepared.record.expects_checkpoints_or_results()
         && run_options.verbosity > Verbosity::Quiet

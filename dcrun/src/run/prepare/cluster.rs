@@ -52,6 +52,7 @@ impl PreparedClusterJob {
 /// # Errors
 /// If the request is invalid.
 pub fn prepare_new_cluster_job(
+    uuid: Option<dc_model::JobUuid>,
     job: &NewJobRequest,
     directory: Option<&Path>,
     nodes: &[NodeRow],
@@ -60,7 +61,7 @@ pub fn prepare_new_cluster_job(
 ) -> Result<PreparedClusterJob, JobSetupError> {
     let offer = ClusterOffer::new(nodes, &job.nodes.node_request)?;
     let mut draft = JobDraft::new(
-        generate_job_uuid()?,
+        uuid.map_or_else(generate_job_uuid, Ok)?,
         job,
         CheckedJobFiles::for_run(job, run_options, at)?,
         run_options,

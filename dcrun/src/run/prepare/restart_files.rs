@@ -20,9 +20,7 @@ pub fn apply(job: &mut NewJobRequest, subtask_count: u32, cwd: &Path, at: &Proce
     if let Some(name) = &job.recipe {
         let say = |text: &str| format!("--recipe {}: {text}", escaped(name));
         let recipe = load_recipe(name, at).map_err(|why| say(&why))?;
-        match recipe.apply(&recipe_subjects(job, at), &|file| {
-            read_text(&cwd.join(file)).map_err(|why| format!("{}: {why}", escaped(file)))
-        }) {
+        match apply_recipe(&recipe, job, cwd, at) {
             Ok((options, warnings)) => {
                 warnings.iter().for_each(|text| messages::print_message(&say(text)));
                 defaults = options;
@@ -48,8 +46,20 @@ pub fn apply(job: &mut NewJobRequest, subtask_count: u32, cwd: &Path, at: &Proce
     Ok(())
 }
 
-fn recipe_subjects(job: &NewJobRequest, at: &ProcessEnv) -> RecipeSubjects {
-    RecipeSubjects {
+/// A text that changes when the job's recipe or the input that it reads does.
+pub fn recipe_fingerprint(job: &NewJobRequest, at: &ProcessEnv) -> String {
+    let recipe = job.recipe.as_ref().and_then(|name| load_recipe(name, at).ok());
+    let cwd = at.cwd.join(job.chdir.as_deref().unwrap_or(Path::new("")));
+    format!("{:?}", recipe.map(|recipe| apply_recipe(&recipe, job, &cwd, at)))
+}
+
+fn apply_recipe(
+    recipe: &Recipe,
+    job: &NewJobRequest,
+    cwd: &Path,
+    at: &ProcessEnv,
+) -> Result<(RestartFileOptions, Vec<String>), String> {
+    let subjects = RecipeSubjects {
         command: job.kernel.iter().skip(1).map(|word| format!("{}\n", word.display())).collect(),
         environment: at
             .vars
@@ -57,7 +67,10 @@ fn recipe_subjects(job: &NewJobRequest, at: &ProcessEnv) -> RecipeSubjects {
             .map(|(name, value)| format!("{}={}\n", name.display(), value.display()))
             .collect(),
         has_patterns: !job.restart_files.checkpoint_files.is_empty(),
-    }
+    };
+    recipe.apply(&subjects, &|file| {
+        read_text(&cwd.join(file)).map_err(|why| format!("{}: {why}", escaped(file)))
+    })
 }
 
 /// Reads a regular file, up to just beyond the limit. A pipe would lose what the program needs.

@@ -69,6 +69,8 @@ pub struct ResourceRequest {
     pub step_layout: Option<Arc<StepLayout>>,
     /// `--time-min`: the shortest gap in the schedule that the job starts in, in ns. Since version 7.
     pub time_min_ns: Option<u64>,
+    /// Whether the job is a step that its script resumes when it runs again. Since version 7.
+    pub continues_in_rerun: bool,
 }
 
 /// The resources that an allocation requests: equal nodes. With a [`ResourceRequest::shape`], only the names of nodes
@@ -114,7 +116,7 @@ impl ResourceRequest {
     /// Clears the fields that a peer of version 6 cannot read.
     pub fn downgrade_to_version_6(&mut self) {
         (self.no_kill, self.array_task, self.shape, self.step_layout) = (false, None, None, None);
-        self.time_min_ns = None;
+        (self.time_min_ns, self.continues_in_rerun) = (None, false);
     }
 
     /// Index of the array task that this job runs in, as an srun step or as another job.

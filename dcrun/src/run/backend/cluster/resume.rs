@@ -24,18 +24,32 @@ pub fn resume_job(
     changes: ResumeOverrides<'_>,
     detach: bool,
 ) -> Result<u8, DcrunError> {
+    match prepare_resumed_job(&mut session, target, id, changes, detach)? {
+        Some((scheduler, job)) => {
+            submit_and_follow(session, scheduler, job, (detach, &Waits::default()), None)
+        }
+        None => Ok(crate::run::print_already_succeeded(&format!("job {id}"), &session.run_options)),
+    }
+}
+
+/// Returns `None` if the job has succeeded.
+pub(super) fn prepare_resumed_job(
+    session: &mut DcrunSession<'_>,
+    target: SchedulerTarget,
+    id: u64,
+    changes: ResumeOverrides<'_>,
+    detach: bool,
+) -> Result<Option<(SchedulerSession, cluster::PreparedClusterJob)>, DcrunError> {
     let refused = |exit_status, why: &str| {
         Err(ClusterError::Refused { exit_status, text: format!("job {id} {why}") }.into())
     };
     let SchedulerSession { target, mut connection, .. } =
-        SchedulerSession::connect_and_wait_for_nodes(target, &session)?;
+        SchedulerSession::connect_and_wait_for_nodes(target, session)?;
     match connection.list_jobs(vec![id], true, &session.signals)?.first().map(|row| row.status) {
         Some(None) => {
             return refused(exit::ALREADY_RUNNING, &format!("has not ended: dcrun --attach {id} follows it"));
         }
-        Some(Some(exit::OK)) => {
-            return Ok(crate::run::print_already_succeeded(&format!("job {id}"), &session.run_options));
-        }
+        Some(Some(exit::OK)) => return Ok(None),
         _ => {}
     }
     let attached = connection.attach(JobRef::Id(id), &session.signals)?;
@@ -53,7 +67,7 @@ pub fn resume_job(
     }
     // This connection would next deliver the end of the old run, so open a new one.
     connection.close();
-    let scheduler = SchedulerSession::connect_and_wait_for_nodes(target, &session)?;
+    let scheduler = SchedulerSession::connect_and_wait_for_nodes(target, session)?;
     record.options.node.resumed_job = Some(id);
     inherit_scheduling_options(&mut session.run_options, &attached.resource_request);
     let site = (&scheduler.nodes[..], &attached.resource_request.nodes);
@@ -64,7 +78,7 @@ pub fn resume_job(
         &mut session.run_options,
         session.at,
     )?;
-    submit_and_follow(session, scheduler, job, (detach, &Waits::default()), None)
+    Ok(Some((scheduler, job)))
 }
 
 /// Fills in the scheduling options that the command line omits from the job's earlier run. The reservation is not

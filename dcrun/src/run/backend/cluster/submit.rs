@@ -21,6 +21,9 @@ use dc_model::exit;
 use dc_spool::spool::Spool;
 use dc_sys::files::escaped;
 
+use super::resume::prepare_resumed_job;
+use super::script_step::{EarlierStep, ScriptStep};
+use crate::run::prepare::ResumeOverrides;
 use std::borrow::Cow;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -99,7 +102,7 @@ pub fn query_cluster_offer(
 /// # Errors
 /// If the job is rejected, or cannot be followed.
 pub fn submit(
-    session: DcrunSession<'_>,
+    mut session: DcrunSession<'_>,
     target: SchedulerTarget,
     job: &NewJobRequest,
     spool: Option<&Path>,
@@ -119,7 +122,21 @@ pub fn submit(
         let (asked, nodes) = scheduler.request_with_retry(PRE_SUBMIT_RETRY_TIMEOUT, &session, of_queue)?;
         scheduler = SchedulerSession { nodes, ..asked };
     }
+    let is_step = scheduler
+        .target
+        .allocation
+        .is_some_and(|script| scheduler.target.own_job.is_some_and(|own| own.0 == script));
+    let is_step = is_step && spool.is_none() && !job.nodes.detach && job.options.items.is_none();
+    let step = is_step.then(|| ScriptStep::begin(job, session.at)).flatten();
+    session.run_options.continues_in_rerun = step.is_some();
+    if let Some(step) = step.as_ref().filter(|it| it.is_in_rerun())
+        && let Some((resumed_at, resumed)) = resume_interrupted_step(&mut session, &mut scheduler, step)
+    {
+        scheduler.connection.close();
+        return submit_and_follow(session, resumed_at, resumed, (false, &job.nodes.dependencies), None);
+    }
     let made = cluster::prepare_new_cluster_job(
+        step.as_ref().map(ScriptStep::uuid),
         job,
         spool,
         &nodes_with_lost_placeholders(&scheduler, &session),
@@ -127,6 +144,45 @@ pub fn submit(
         session.at,
     )?;
     submit_and_follow(session, scheduler, made, (job.nodes.detach, &job.nodes.dependencies), spool)
+}
+
+/// Prepares the job that this step was in an earlier run of its script, or says why the step starts anew.
+fn resume_interrupted_step(
+    session: &mut DcrunSession<'_>,
+    scheduler: &mut SchedulerSession,
+    step: &ScriptStep,
+) -> Option<(SchedulerSession, PreparedClusterJob)> {
+    let earlier = scheduler
+        .connection
+        .list_jobs(Vec::new(), true, &session.signals)
+        .map(|jobs| step.find_earlier(&jobs));
+    let why = match earlier {
+        Ok(EarlierStep::Nothing) => return None,
+        Ok(EarlierStep::Same(id)) => {
+            let (changes, own_options) =
+                (ResumeOverrides { force: false, merges: &[], files: &[] }, session.run_options.clone());
+            match prepare_resumed_job(session, scheduler.target.clone(), id, changes, false) {
+                Ok(resumed) => {
+                    if session.run_options.verbosity > Verbosity::Quiet {
+                        messages::print_message(&format!(
+                            "this step goes on from job {id} of the script's earlier run"
+                        ));
+                    }
+                    return resumed;
+                }
+                Err(error) => {
+                    session.run_options = own_options;
+                    error.to_string()
+                }
+            }
+        }
+        Ok(EarlierStep::Different(id)) => format!(
+            "the interrupted job {id} had another position in the script, command, directory or input"
+        ),
+        Err(error) => error.to_string(),
+    };
+    messages::print_message(&format!("this step starts anew: {why}"));
+    None
 }
 
 /// Returns the scheduler's nodes. Inside a job script, adds a placeholder for each node that the allocation has lost,
@@ -253,6 +309,7 @@ fn send_submission(
         nodes: job.node_request.clone(),
         time_limit_ns: run_options.time_limit.map(saturating_ns),
         time_min_ns: run_options.time_min.filter(|_| is_version_7).map(saturating_ns),
+        continues_in_rerun: run_options.continues_in_rerun && is_version_7,
         detached,
         keep_dirs: run_options.keep,
         scheduling: run_options.scheduling.clone(),

@@ -134,6 +134,15 @@ impl Cluster {
             if !is_old && !are_many && !are_large {
                 return;
             }
+            if !are_many
+                && !are_large
+                && self.config.ended_retention_ns > 0
+                && self.awaits_its_scripts_rerun(id)
+            {
+                self.ended_jobs.remove(&(since, id));
+                self.ended_jobs.insert((now, id));
+                continue;
+            }
             self.remove_kept_files(id, out);
             self.forget_job(since, id, out);
         }

@@ -57,6 +57,14 @@ impl Cluster {
         }
     }
 
+    /// Whether an ended step has left checkpoints or results, and its script may still come back for them.
+    pub(crate) fn awaits_its_scripts_rerun(&self, id: JobId) -> bool {
+        let request = self.durable.jobs.get(&id).map(|entry| &entry.resource_request);
+        let script =
+            request.filter(|it| it.continues_in_rerun && it.waits.awaits_resume).and_then(|it| it.allocation);
+        script.and_then(|script| self.jobs.get(&script)).is_some_and(|live| live.ended_at.is_none())
+    }
+
     /// Opens starters for a resumed job on the nodes of its earlier runs. Only a starter can read another user's
     /// checkpoints for the node that needs them.
     pub(crate) fn open_starters_on_earlier_nodes(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {

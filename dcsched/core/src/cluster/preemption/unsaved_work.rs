@@ -96,14 +96,12 @@ impl Cluster {
             .unwrap_or_else(|| CheckpointProgress::new(self.time_limit_start(id)))
     }
 
-    /// Whether a step continues from its checkpoints when its script runs again (`dcrun --continue`).
+    /// Whether a step continues from its checkpoints when its script runs again.
     pub(crate) fn continues_from_checkpoints(&self, id: JobId) -> bool {
-        let inputs = self
-            .durable
-            .jobs
-            .get(&id)
-            .and_then(|entry| RunInputs::decode(&entry.resource_request.inputs).ok());
-        inputs.is_some_and(|inputs| !inputs.shared_directory.is_empty())
+        self.durable.jobs.get(&id).map(|entry| &entry.resource_request).is_some_and(|request| {
+            request.continues_in_rerun
+                || RunInputs::decode(&request.inputs).is_ok_and(|inputs| !inputs.shared_directory.is_empty())
+        })
     }
 
     /// The steps of a script that have cores.

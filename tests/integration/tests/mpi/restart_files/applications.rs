@@ -24,7 +24,11 @@ enum Fault {
 /// The step of the newest checkpoint that a host has, or has a copy of, since the run's directory was prepared.
 fn newest_step(cluster: &TestCluster, host: usize, dir: &Path) -> Option<u64> {
     let state = ClusterSpec::node_state_dir(&cluster.net);
-    let line = format!("find {} {1} -name '*.ckpt' ! -name '.*' -newer {1}/begun -printf '%f\\n'", state.display(), dir.display());
+    let line = format!(
+        "find {} {1} -name '*.ckpt' ! -name '.*' -newer {1}/begun -printf '%f\\n'",
+        state.display(),
+        dir.display()
+    );
     let names = cluster.host(host).sh(&line).run().stdout;
     names
         .lines()
@@ -56,7 +60,8 @@ fn check(recipe: &str, program: &str, faults: &[Fault]) {
             let (first, second);
             (first, second, stored_step) = until("a checkpoint", || {
                 let hosts: Vec<_> = (1..4).filter(runs_on).collect();
-                let steps: Option<Vec<_>> = hosts.iter().map(|host| newest_step(&cluster, *host, &dir)).collect();
+                let steps: Option<Vec<_>> =
+                    hosts.iter().map(|host| newest_step(&cluster, *host, &dir)).collect();
                 Some((*hosts.first()?, *hosts.get(1)?, steps?.into_iter().min()?))
             });
             let ok = |line: String| _ = cluster.command(0, "sh").arg("-c").arg(line).run().assert_status(0);

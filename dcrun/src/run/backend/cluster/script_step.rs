@@ -1,0 +1,132 @@
+//! A dcrun in a batch script goes on where it was stopped when the script runs again. The UUID of its job is derived
+//! from its script, its position there, its command line, its directory and its inputs, so that the next run finds it.
+
+use crate::run::prepare::{ProcessEnv, recipe_fingerprint};
+use crate::run::request::{NewJobRequest, SubtaskSource};
+use dc_model::JobUuid;
+use dc_model::cluster::JobRow;
+use dc_model::exit;
+use dc_model::job::StdinOption;
+use dc_sys::hash::{hash64, identify_file};
+use nix::fcntl::{Flock, FlockArg};
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::FileTypeExt;
+use std::path::{Path, PathBuf};
+
+/// A larger input is known by its size and its time, not by its content.
+const HASHED_INPUT_BYTES_MAX: u64 = 16 << 20;
+/// The line that a step appends to the script's log at its end.
+const ENDED_LINE: &str = "ended";
+
+/// What an earlier run of the script has left for a step.
+#[derive(PartialEq, Eq, Debug)]
+pub enum EarlierStep {
+    Nothing,
+    /// The job with this number is the same step, and has not succeeded.
+    Same(u64),
+    /// The job with this number was interrupted, but is another step.
+    Different(u64),
+}
+
+#[derive(Debug)]
+pub struct ScriptStep {
+    /// Lists the steps of this run of the script as they start and end.
+    log: PathBuf,
+    script_hash: u64,
+    step_hash: u64,
+    attempt: u32,
+}
+
+impl ScriptStep {
+    /// Notes the start of a step. `None` outside a script, or if an input cannot be compared with that of a later run.
+    pub fn begin(job: &NewJobRequest, at: &ProcessEnv) -> Option<Self> {
+        let text = |name| at.var(name)?.to_str();
+        let (subtask, attempt) = (text("DC_SUBTASK")?, text("DC_ATTEMPT")?.parse().ok()?);
+        let script_hash = hash64(format!("{} {subtask}", text("DC_JOB_UUID")?).as_bytes());
+        let log = Path::new(at.var("DC_SPOOL")?).join(format!(".tmp-steps-{subtask}-{attempt}"));
+        let inputs = input_fingerprints(job, &at.cwd).filter(|_| at.var("SLURM_STEP_ID").is_none())?;
+        let command = format!("{:016x}", hash64(format!("{job:?} {:?}", at.cwd).as_bytes()));
+
+        let file = File::options().read(true).append(true).create(true).open(&log).ok()?;
+        let (mut file, mut lines) = (Flock::lock(file, FlockArg::LockExclusive).ok()?, String::new());
+        file.read_to_string(&mut lines).ok()?;
+        file.write_all(format!("{command}\n").as_bytes()).ok()?;
+        // Steps that start side by side do so in any order.
+        let position = [ENDED_LINE, &command].map(|line| lines.lines().filter(|it| *it == line).count());
+        let step = format!("{position:?} {command} {inputs:?} {}", recipe_fingerprint(job, at));
+        Some(Self { log, script_hash, step_hash: hash64(step.as_bytes()), attempt })
+    }
+
+    pub fn is_in_rerun(&self) -> bool {
+        self.attempt > 1
+    }
+
+    /// The UUID of this step, if it starts anew.
+    pub fn uuid(&self) -> JobUuid {
+        self.uuid_in(self.attempt)
+    }
+
+    fn uuid_in(&self, attempt: u32) -> JobUuid {
+        let own = hash64(format!("{} {} {attempt}", self.script_hash, self.step_hash).as_bytes());
+        JobUuid((u128::from(own) << 64 | u128::from(self.script_hash)).to_be_bytes())
+    }
+
+    pub fn find_earlier(&self, jobs: &[JobRow]) -> EarlierStep {
+        let mut of_script: Vec<_> =
+            jobs.iter().filter(|it| it.uuid.0[8..] == self.script_hash.to_be_bytes()).collect();
+        of_script.sort_by_key(|it| std::cmp::Reverse(it.id));
+        let own: Vec<_> = (1..self.attempt).map(|attempt| self.uuid_in(attempt)).collect();
+        match of_script.iter().find(|it| own.contains(&it.uuid)) {
+            Some(same) if same.status == Some(exit::OK) => EarlierStep::Nothing,
+            Some(same) => EarlierStep::Same(same.id),
+            None => {
+                let interrupted = of_script.iter().find(|it| it.status > Some(exit::SIGNAL_BASE));
+                interrupted.map_or(EarlierStep::Nothing, |it| EarlierStep::Different(it.id))
+            }
+        }
+    }
+}
+
+impl Drop for ScriptStep {
+    fn drop(&mut self) {
+        // Without the line later steps have other positions, and at worst start anew.
+        let _ = File::options()
+            .append(true)
+            .open(&self.log)
+            .and_then(|mut it| it.write_all(format!("{ENDED_LINE}\n").as_bytes()));
+    }
+}
+
+/// The state of each file that the command line declares, and of standard input. `None` if one is a pipe.
+fn input_fingerprints(job: &NewJobRequest, cwd: &Path) -> Option<Vec<String>> {
+    let sources = std::iter::once(&job.work).chain(job.other_programs.iter().map(|it| &it.work));
+    let mut files: Vec<PathBuf> = sources
+        .flat_map(|work| match work {
+            SubtaskSource::Plain => Vec::new(),
+            SubtaskSource::Pieces { files, .. } => files.clone(),
+            SubtaskSource::Domain { file, .. }
+            | SubtaskSource::List { file, .. }
+            | SubtaskSource::Commands { file }
+            | SubtaskSource::Weights { file } => vec![file.clone()],
+        })
+        .collect();
+    files.extend(job.nodes.bcast.iter().cloned());
+    files.push(match &job.options.streams.stdin {
+        StdinOption::File(name) => OsStr::from_bytes(name).into(),
+        _ => "-".into(),
+    });
+    let fingerprint = |file: PathBuf| {
+        let path = if file == Path::new("-") { "/dev/stdin".into() } else { cwd.join(file) };
+        let found = path.metadata().ok()?;
+        match found.len() {
+            _ if found.file_type().is_char_device() => Some(String::new()),
+            _ if !found.is_file() => None,
+            0..=HASHED_INPUT_BYTES_MAX => Some(identify_file(&path).ok()?.hash.to_string()),
+            len => Some(format!("{len} {:?}", found.modified().ok()?)),
+        }
+    };
+    files.into_iter().map(fingerprint).collect()
+}
