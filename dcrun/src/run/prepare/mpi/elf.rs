@@ -68,8 +68,16 @@ fn parse_dynamic_section<'d, E: FileHeader<Endian = Endianness>, R: ReadRef<'d>>
     };
     let value = |wanted: u32| entries().find(|(tag, _)| *tag == u64::from(wanted)).map(|(_, value)| value);
     let (address, size) = (value(elf::DT_STRTAB)?, value(elf::DT_STRSZ)?.min(STRING_TABLE_BYTES_MAX));
-    let strings =
-        segments.iter().find_map(|segment| segment.data_range(endian, data, address, size).ok().flatten())?;
+    // Only the start of the string table need be in a segment: patchelf can leave one that reaches beyond it.
+    let start =
+        segments.iter().filter(|segment| segment.p_type(endian) == elf::PT_LOAD).find_map(|segment| {
+            let (offset, bytes) = segment.file_range(endian);
+            address
+                .checked_sub(segment.p_vaddr(endian).into())
+                .filter(|within| *within < bytes)?
+                .checked_add(offset)
+        })?;
+    let strings = data.read_bytes_at(start, size.min(data.len().ok()?.checked_sub(start)?)).ok()?;
     facts.imports_spawn =
         strings.windows(SPAWN_SYMBOL.len()).any(|name| name.eq_ignore_ascii_case(SPAWN_SYMBOL));
     let text = |offset: u64| string_at(strings, offset);

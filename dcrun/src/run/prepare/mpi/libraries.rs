@@ -102,6 +102,8 @@ impl<'a> LibraryResolver<'a> {
             return self.read_library(Path::new(name), own.is_64);
         }
         let expand = |path: &String| {
+            // The loader follows a link to a program, as into a conda environment, before it takes the directory.
+            let by = if facts == own { by.canonicalize().unwrap_or_default() } else { by.to_owned() };
             let origin = by.parent().map(|dir| dir.to_string_lossy().into_owned()).unwrap_or_default();
             path.replace("${ORIGIN}", &origin).replace("$ORIGIN", &origin)
         };

@@ -162,6 +162,21 @@ mod tests {
         }
     }
 
+    /// As patchelf leaves it in conda's programs.
+    #[test]
+    fn string_table_may_reach_beyond_its_segment() {
+        let mut bytes = std::fs::read(std::env::current_exe().unwrap()).unwrap();
+        let before = read_link_info(&bytes[..]).unwrap().needed;
+        let number = |at: usize| u64::from_ne_bytes(bytes[at..at + 8].try_into().unwrap()) as usize;
+        let mut headers = (number(32)..).step_by(56);
+        let dynamic =
+            headers.find(|at| bytes[*at..*at + 4] == object::elf::PT_DYNAMIC.to_ne_bytes()).unwrap();
+        let mut entries = (number(dynamic + 8)..).step_by(16);
+        let size = entries.find(|at| number(*at) == object::elf::DT_STRSZ as usize).unwrap() + 8;
+        bytes[size..size + 8].copy_from_slice(&u64::MAX.to_ne_bytes());
+        assert_eq!(read_link_info(&bytes[..]).unwrap().needed, before);
+    }
+
     /// Uses the test's own executable, which is no MPI program: whole, truncated, and with each header bit flipped.
     #[test]
     fn damaged_elf_files_are_inspected_without_panic() {
