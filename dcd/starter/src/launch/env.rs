@@ -4,6 +4,7 @@
 use super::gpu_env::GpuEnvironment;
 use super::position::NodePosition;
 use super::{compat_env, python_path};
+use dc_model::args::VARIABLE_ENTRY_PREFIX;
 use dc_model::wire::{AttemptLaunch, LaunchResources, OpenMpSetup, StarterHello};
 use dc_model::{CpuSet, Restart};
 use std::ffi::{CString, NulError, OsStr};
@@ -236,11 +237,17 @@ impl RankEnvironment {
                 .into_iter()
                 .try_for_each(&mut set)?;
         }
-        if self.openmp != OpenMpSetup::Unchanged {
+        let is_users =
+            |entry: &Vec<u8>| entry.strip_prefix(&[VARIABLE_ENTRY_PREFIX]).is_some_and(sets_openmp);
+        if self.openmp != OpenMpSetup::Unchanged && !launch.args.iter().any(is_users) {
             set(format!("OMP_NUM_THREADS={}", launch.cores.max(1)))?;
             if bound {
-                set(format!("OMP_PLACES={}", omp_places(cpus, launch.cores, self.openmp)))?;
-                set("OMP_PROC_BIND=close".to_owned())?;
+                // With a place for each core, OpenMP would bind the first thread to one when it is loaded, and all
+                // other threads and child processes would inherit that.
+                let all: Vec<String> = cpus.iter().map(|cpu| cpu.to_string()).collect();
+                set(format!("OMP_PLACES={{{}}}", all.join(",")))?;
+                // Some libraries take the number of places for that of their cores, unless binding is off.
+                set(format!("OMP_PROC_BIND={}", if launch.cores > 1 { "false" } else { "close" }))?;
             }
         }
         if let Some(origin) = origin {
@@ -267,18 +274,6 @@ pub(super) fn env_var_value<'a>(var: &'a CString, name: &str) -> Option<&'a str>
 /// Whether the user has set one of the variables that dc would set to match the CPUs.
 fn sets_openmp(var: &[u8]) -> bool {
     ["OMP_NUM_THREADS=", "OMP_PLACES=", "OMP_PROC_BIND="].iter().any(|name| var.starts_with(name.as_bytes()))
-}
-
-/// The value of OMP_PLACES, one place per core: CPU numbers where each core has one CPU, otherwise left to
-/// the runtime. If other ranks have the same CPUs, all of them are one place.
-fn omp_places(cpus: &CpuSet, cores: u32, openmp: OpenMpSetup) -> String {
-    if openmp == OpenMpSetup::OnePlace {
-        return format!("{{{}}}", cpus.iter().map(|cpu| cpu.to_string()).collect::<Vec<_>>().join(","));
-    }
-    if cpus.len() != cores as usize {
-        return "cores".to_owned();
-    }
-    cpus.iter().map(|cpu| format!("{{{cpu}}}")).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]

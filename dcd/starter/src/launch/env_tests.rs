@@ -104,11 +104,11 @@ fn openmp_vars_are_set_unless_user_set_them() {
         let vars = rank_env(&hello(env, OpenMpSetup::Places), &launch(cpus, cores), None);
         vars.into_iter().filter(|var| var.starts_with("OMP_")).collect()
     };
-    assert_eq!(omp(&[], "2,3", 2), ["OMP_NUM_THREADS=2", "OMP_PLACES={2},{3}", "OMP_PROC_BIND=close"]);
-    assert_eq!(omp(&[], "0-3", 2), ["OMP_NUM_THREADS=2", "OMP_PLACES=cores", "OMP_PROC_BIND=close"]);
+    assert_eq!(omp(&[], "2,3", 2), ["OMP_NUM_THREADS=2", "OMP_PLACES={2,3}", "OMP_PROC_BIND=false"]);
+    assert_eq!(omp(&[], "0-1", 1), ["OMP_NUM_THREADS=1", "OMP_PLACES={0,1}", "OMP_PROC_BIND=close"]);
     assert_eq!(omp(&[], "", 2), ["OMP_NUM_THREADS=2"]);
     let domain = rank_env(&hello(&[], OpenMpSetup::OnePlace), &launch("0-3", 2), None);
-    for var in ["OMP_NUM_THREADS=2", "OMP_PLACES={0,1,2,3}", "OMP_PROC_BIND=close"] {
+    for var in ["OMP_NUM_THREADS=2", "OMP_PLACES={0,1,2,3}", "OMP_PROC_BIND=false"] {
         assert!(domain.contains(&var.to_owned()), "{domain:?}");
     }
     assert_eq!(omp(&["OMP_NUM_THREADS=9"], "2,3", 2), ["OMP_NUM_THREADS=9"]);

@@ -116,8 +116,8 @@ fn openmp_follows_the_binding() {
     assert_eq!(omp(&mask), ["1", &format!("{{{first}}}"), "close"]);
     assert_eq!(omp("--bind none -c 2"), ["2", "-", "-"]);
     let thread = omp("--bind thread -c 2");
-    assert_eq!((thread[0].as_str(), thread[2].as_str()), ("2", "close"));
-    assert!(thread[1].contains("},{"), "a place for each thread: {thread:?}");
+    assert_eq!((thread[0].as_str(), thread[2].as_str()), ("2", "false"));
+    assert!(!thread[1].contains("},{"), "the first thread keeps both CPUs: {thread:?}");
     for word in ["numa", "socket"] {
         let [threads, places, bound] = omp(&format!("--bind {word}"));
         assert_eq!((threads.as_str(), bound.as_str()), ("1", "close"));
