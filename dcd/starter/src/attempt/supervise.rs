@@ -246,7 +246,7 @@ impl Starter {
             argv: [if program.is_some() { &[] } else { &job.argv }, &args],
             env: [job.env.shared_vars(), &own],
             pid_variable: None,
-            cwd: job.cwd.as_deref(),
+            cwd: crate::launch::env::own_directory(&own).or(job.cwd.as_deref()),
             cgroup_join_files: entry.cgroup.as_ref().map_or(&[], |group| &group.join_files),
             cpus: if self.binds_cpus { &launch.cpus } else { &unbound },
             numa: launch.numa.filter(|_| job.prefers_memory && self.binds_cpus),

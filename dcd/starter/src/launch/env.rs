@@ -7,7 +7,7 @@ use super::{compat_env, python_path};
 use dc_model::args::VARIABLE_ENTRY_PREFIX;
 use dc_model::wire::{AttemptLaunch, LaunchResources, OpenMpSetup, StarterHello};
 use dc_model::{CpuSet, Restart};
-use std::ffi::{CString, NulError, OsStr};
+use std::ffi::{CStr, CString, NulError, OsStr};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -33,11 +33,15 @@ const PER_SUBTASK_VARS: &[&str] = &[
     "DC_SUBTASK_TIME",
     "DC_SPOOL",
     "DC_PROGRESS",
+    "DC_WDIR",
     // For the starter alone.
     "DC_MPI_HINT",
     "DC_PROTECTS_FILES",
     "DC_WATCHES_LAUNCHERS",
 ];
+
+/// The variable of a subtask that has a working directory of its own, as a program of dcmpiexec may.
+pub const DIRECTORY_VAR_PREFIX: &str = "DC_WDIR=";
 
 /// An environment variable with a numeric value.
 pub(crate) type NumericVar = (&'static str, u32);
@@ -264,6 +268,12 @@ impl RankEnvironment {
 /// Builds the variable `name=path`.
 pub(crate) fn path_var(name: &str, path: &Path) -> Option<CString> {
     CString::new([name.as_bytes(), b"=", path.as_os_str().as_bytes()].concat()).ok()
+}
+
+/// The directory that a rank's own variables choose in place of the job's.
+pub(crate) fn own_directory(own: &[CString]) -> Option<&CStr> {
+    let prefix = DIRECTORY_VAR_PREFIX.as_bytes();
+    CStr::from_bytes_with_nul(own.iter().find_map(|var| var.as_bytes_with_nul().strip_prefix(prefix))?).ok()
 }
 
 /// The value of a variable, if it has this name.

@@ -11,3 +11,5 @@ pub(super) mod python_path;
 pub mod slurm_commands;
 pub(super) mod tmpdir;
 pub(super) mod unexpected_mpi;
+
+pub use env::DIRECTORY_VAR_PREFIX;
