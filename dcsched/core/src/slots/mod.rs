@@ -159,6 +159,11 @@ impl SlotAllocator {
         self.node_shares.get(node_share).map(|node_share| node_share.node)
     }
 
+    /// The ranks of a gang that belong in these node shares.
+    pub fn fixed_ranks(&self) -> impl Iterator<Item = u32> {
+        self.node_shares.iter().flat_map(|node_share| node_share.fixed_ranks.iter().copied())
+    }
+
     /// The speed of a node share's cores; 1000 is the mean.
     #[must_use]
     pub fn speed_permille(&self, node_share: u32) -> u32 {

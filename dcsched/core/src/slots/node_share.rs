@@ -20,6 +20,8 @@ pub struct NodeShareSpec {
     pub speed_permille: u32,
     /// The most ranks of the job that may run on the node at once, over all its shares there. The lowest limit applies.
     pub ranks_max: Option<u32>,
+    /// The ranks of a gang that belong in this share, whatever their cost.
+    pub fixed_ranks: Vec<u32>,
 }
 
 impl NodeShareSpec {
@@ -34,6 +36,7 @@ impl NodeShareSpec {
             devices: Vec::new(),
             speed_permille: 1000,
             ranks_max: None,
+            fixed_ranks: Vec::new(),
         }
     }
 }
@@ -45,6 +48,7 @@ pub(super) struct NodeShareSlots {
     pub pool: CorePool,
     pub speed_permille: u32,
     pub ranks_max: Option<u32>,
+    pub fixed_ranks: Vec<u32>,
     pub ranks: u32,
     /// The fewest cores that a rank gets: the tasks of a step divide all cores of their share.
     pub rank_cores_min: u32,
@@ -73,6 +77,7 @@ impl NodeShareSlots {
             pool: pool.with_contention(contention).with_devices(&spec.devices, &settings.resources),
             speed_permille: spec.speed_permille.max(1),
             ranks_max: spec.ranks_max,
+            fixed_ranks: spec.fixed_ranks.clone(),
             ranks: 0,
             rank_cores_min: tasks.map_or(0, |tasks| topology.cores.len() as u32 / tasks.max(1)),
             cpu_map_units,

@@ -28,6 +28,7 @@ fn node_share(number: u32) -> NodeShareSpec {
         memory_max_bytes: None,
         speed_permille: 900 + number % 7 * 30,
         ranks_max: None,
+        fixed_ranks: Vec::new(),
         devices: Vec::new(),
     }
 }

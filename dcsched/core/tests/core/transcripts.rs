@@ -117,6 +117,7 @@ fn node_share(words: &[&str]) -> NodeShareSpec {
         memory_max_bytes: None,
         speed_permille: number(words, "speed", 1000) as u32,
         ranks_max: value(words, "ranks-max").map(|most| most.parse().unwrap()),
+        fixed_ranks: Vec::new(),
         devices: Vec::new(),
     }
 }

@@ -139,7 +139,7 @@ struct PrivateScheduler {
 
 impl PrivateScheduler {
     fn new(
-        daemon: Daemon,
+        mut daemon: Daemon,
         dir: PrivateDaemonDir,
         nodes: Vec<ExpectedNode>,
         agent_pool: &LaunchAgentPool,
@@ -148,6 +148,7 @@ impl PrivateScheduler {
             .poller
             .add(&agent_pool.events, PRIVATE_SCHEDULER_POLL_TOKEN, PollInterest::READ)
             .map_err(|errno| errno.to_string())?;
+        daemon.core.set_host_order(nodes.iter().map(|node| node.identity.name.clone()));
         let now = clock::now();
         Ok(Self {
             daemon,
@@ -188,10 +189,12 @@ impl PrivateScheduler {
         core.node(core.node_by_name(&self.nodes.get(index)?.identity.name)?)
     }
 
-    /// The nodes that have registered and are not known to be up.
+    /// The nodes that can be given work and are not known to be up. Registration is not enough: a job with a range of
+    /// ranks would start without those that are not ready yet.
     fn newly_registered_nodes(&self) -> Vec<usize> {
         let is_new = |index: &usize| {
-            self.nodes[*index].state == ExpectedNodeState::Starting && self.registered_node(*index).is_some()
+            self.nodes[*index].state == ExpectedNodeState::Starting
+                && self.registered_node(*index).is_some_and(|view| self.daemon.core.is_node_ready(view.id))
         };
         (0..self.nodes.len()).filter(is_new).collect()
     }

@@ -30,12 +30,14 @@ impl NodeTier {
     }
 }
 
-/// A node with free cores. The order is that in which subtasks get them: by tier, then the emptiest, then the fastest.
+/// A node with free cores. The order is that in which subtasks get them: by tier, then the emptiest, then the fastest,
+/// then the first of a host file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct FreeNode {
     pub tier: NodeTier,
     free: Reverse<u32>,
     speed: Reverse<u32>,
+    position: u32,
     pub node: NodeId,
 }
 
@@ -115,10 +117,16 @@ pub(crate) enum NodeOfferMode {
 impl Cluster {
     /// Updates a node's entry among the free nodes, after its free cores may have changed.
     pub(crate) fn update_free_node(&mut self, id: NodeId) {
-        let is_usable = self.is_node_usable(id);
+        let (is_usable, position) = (self.is_node_usable(id), self.host_order.position(self.node_name(id)));
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let (free, speed) = (Reverse(node.cores.free_count()), Reverse(node.effective_speed_permille()));
-        let key = (is_usable && free.0 > 0).then_some(FreeNode { tier: node.tier, free, speed, node: id });
+        let key = (is_usable && free.0 > 0).then_some(FreeNode {
+            tier: node.tier,
+            free,
+            speed,
+            position,
+            node: id,
+        });
         // A change of the measured speed alone takes effect with the next change of free cores.
         if node.free_node_key.map(|it| (it.tier, it.free)) == key.map(|it| (it.tier, it.free)) {
             return;
@@ -186,7 +194,13 @@ impl Cluster {
             let cores = self.allocation_pools(id, allocation);
             let key = |(&node, cores): (&NodeId, &crate::cluster::state::core_pool::NodeCorePool)| {
                 let speed = Reverse(self.nodes.get(&node).map_or(0, |node| node.effective_speed_permille()));
-                FreeNode { tier: NodeTier::default(), free: Reverse(cores.free_count()), speed, node }
+                FreeNode {
+                    tier: NodeTier::default(),
+                    free: Reverse(cores.free_count()),
+                    speed,
+                    position: 0,
+                    node,
+                }
             };
             let mut free_nodes: Vec<_> = cores.into_iter().flatten().map(key).collect();
             free_nodes.retain(|it| it.cores() > 0 && self.is_node_usable_for(id, it.node));

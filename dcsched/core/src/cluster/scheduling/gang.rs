@@ -1,5 +1,5 @@
 //! Cores for the ranks of an MPI job, all at once: on the node with the fewest free cores that has enough;
-//! else, where dc launches the ranks itself, on as few nodes as possible.
+//! else, where dc launches the ranks itself, on as few nodes as possible. `host_order.rs` has the exceptions.
 
 use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
@@ -92,7 +92,13 @@ impl Cluster {
             Some((spread, request)) => (Some(spread.clone()), request),
             None => (self.jobs.get(&id).and_then(|live| live.job.as_ref()?.multi_node_shape()), request),
         };
+        let layout = spread.as_ref().and_then(|spread| self.ranks_by_layout(id, spread.rank_count()));
+        let starts_on_first_host = spread
+            .as_ref()
+            .is_some_and(|spread| !self.nodes_from_first_host(id, request, spread, scan_budget).is_empty());
         let is_for_one = request.nodes_min <= 1
+            && layout.is_none()
+            && !starts_on_first_host
             && spread.as_ref().is_none_or(|spread| {
                 request.ranks_per_node == 0 || spread.rank_count() <= request.ranks_per_node
             });
@@ -143,7 +149,7 @@ impl Cluster {
             return PlacementResult::NeedsReservation;
         }
         let mut events = Vec::new();
-        for (node, ranks, cores_per_node) in nodes_min {
+        for (at, (node, ranks, cores_per_node)) in nodes_min.into_iter().enumerate() {
             let Some(pool) = self.core_pool_for_job(id, node) else { continue };
             let cores_per_node = self.pick_share_cores(
                 id,
@@ -160,6 +166,11 @@ impl Cluster {
                 if let JobEvent::NodeShareJoined(node_share) = &mut event {
                     // A whole node may have room for the ranks of the others too.
                     node_share.ranks_max = Some(ranks);
+                    node_share.fixed_ranks = match layout.as_ref().and_then(|layout| layout.get(at)) {
+                        Some((_, ranks)) => ranks.clone(),
+                        None if at == 0 && self.has_ordered_nodes(id) => vec![0],
+                        None => Vec::new(),
+                    };
                 }
                 events.push(event);
             }
@@ -199,7 +210,7 @@ impl Cluster {
             self.is_node_usable_for(id, **node) && self.is_node_eligible(id, request, **node)
         };
         let pools = self.nodes.keys().filter(may_use).filter_map(|node| self.core_pool_for_job(id, *node));
-        let mut cores: Vec<u32> = pools.map(|pool| pool.core_count()).collect();
+        let mut cores: Vec<u32> = pools.map(|pool| pool.own_core_count()).collect();
         cores.sort_unstable_by(|a, b| b.cmp(a));
         cores.truncate(if nodes_max == 0 { usize::MAX } else { nodes_max as usize });
         let spread = job.gang_shape()?.oversubscribed_to_fit(&cores, request);
@@ -212,9 +223,17 @@ impl Cluster {
         &self,
         id: JobId,
         request: &NodeRequest,
-        mut left: GangShape,
+        left: GangShape,
         scan_budget: &mut u32,
     ) -> Vec<(NodeId, u32, u32)> {
+        if let Some(layout) = self.ranks_by_layout(id, left.rank_count()) {
+            return self.fit_layout(id, request, &left, &layout);
+        }
+        let in_order = self.nodes_from_first_host(id, request, &left, scan_budget);
+        let slots = self.fill_nodes(id, request, left.clone(), in_order);
+        if slots.iter().map(|slot| slot.1).sum::<u32>() == left.rank_count() {
+            return slots;
+        }
         let piece = left.min_cores_per_rank();
         let cores = left.ranks.iter().map(|(ranks, cores)| u64::from(*ranks) * u64::from(*cores)).sum();
         let one = CoreDemand { cores, piece, piece_mem_bytes: left.mem_bytes };
@@ -222,22 +241,38 @@ impl Cluster {
         let is_even = left.ranks.len() == 1;
         let offer =
             if request.nodes_min > 1 || !is_even { NodeOfferMode::All } else { NodeOfferMode::Enough };
-        let mut nodes = self.offered_nodes(id, request, one, offer, scan_budget);
+        let mut slots =
+            self.fill_nodes(id, request, left, self.offered_nodes(id, request, one, offer, scan_budget));
+        if is_even && self.has_ordered_nodes(id) {
+            slots.sort_by_cached_key(|(node, ..)| self.host_order_key(*node));
+        }
+        slots
+    }
+
+    /// How many ranks a node's free memory and devices suffice for.
+    pub(super) fn ranks_fitting_besides_cores(&self, id: JobId, node: NodeId, mem_bytes: u64) -> u32 {
+        let Some(pool) = self.core_pool_for_job(id, node) else { return 0 };
+        let by_memory = pool.memory_free_bytes().checked_div(mem_bytes).and_then(|it| u32::try_from(it).ok());
+        let by_spare = self.ranks_fitting_spare(id, node, mem_bytes, 1);
+        by_memory.unwrap_or(u32::MAX).min(by_spare).min(self.ranks_fitting_free_gres(id, pool))
+    }
+
+    /// Gives each of these nodes in turn as many of a gang's ranks as it can take.
+    fn fill_nodes(
+        &self,
+        id: JobId,
+        request: &NodeRequest,
+        mut left: GangShape,
+        mut nodes: Vec<NodeId>,
+    ) -> Vec<(NodeId, u32, u32)> {
         if request.nodes_max > 0 {
             nodes.truncate(request.nodes_max as usize);
         }
         let mut slots = Vec::new();
         for (at, node) in nodes.iter().enumerate() {
-            let mut ranks_max = max_ranks_on_node(request, at, left.rank_count());
-            let Some(pool) = self.core_pool_for_job(id, *node) else { continue };
-            if let Some(fitting) = pool.memory_free_bytes().checked_div(left.mem_bytes) {
-                ranks_max = ranks_max.min(u32::try_from(fitting).unwrap_or(u32::MAX));
-            }
-            ranks_max = ranks_max.min(self.ranks_fitting_spare(id, *node, left.mem_bytes, 1));
-            let (ranks, cores) = left.place_ranks(
-                self.free_cores_for(id, *node),
-                ranks_max.min(self.ranks_fitting_free_gres(id, pool)),
-            );
+            let ranks_max = max_ranks_on_node(request, at, left.rank_count())
+                .min(self.ranks_fitting_besides_cores(id, *node, left.mem_bytes));
+            let (ranks, cores) = left.place_ranks(self.free_cores_for(id, *node), ranks_max);
             if ranks > 0 {
                 slots.push((*node, ranks, cores));
             }

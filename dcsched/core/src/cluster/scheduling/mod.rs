@@ -8,6 +8,7 @@ pub(super) mod free_nodes;
 pub(super) mod gang;
 pub(super) mod gang_plan;
 pub(super) mod gres;
+pub(super) mod host_order;
 pub(super) mod licenses;
 pub(super) mod operator_reservations;
 pub(super) mod pass;

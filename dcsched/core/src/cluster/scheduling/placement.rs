@@ -392,6 +392,7 @@ impl Cluster {
             devices,
             speed_permille: node.effective_speed_permille(),
             ranks_max: (ranks_per_node > 0).then_some(ranks_per_node),
+            fixed_ranks: Vec::new(),
         };
         live.first_cores_at.get_or_insert(now);
         let mut events = vec![JobEvent::NodeShareJoined(Box::new(spec))];

@@ -54,6 +54,11 @@ impl NodeCorePool {
         self.carved_cores.len() as u32
     }
 
+    /// The cores that the pool can give out: its part of the node, if it was split off.
+    pub fn own_core_count(&self) -> u32 {
+        if self.carved_cores.is_empty() { self.core_count() } else { self.carved_core_count() }
+    }
+
     pub fn carved_cores(&self) -> &[u32] {
         &self.carved_cores
     }

@@ -154,7 +154,9 @@ impl Cluster {
         self.is_node_usable(id) || self.is_node_ready(id) && self.is_step(job)
     }
 
-    pub(crate) fn is_node_ready(&self, id: NodeId) -> bool {
+    /// Whether a node that has registered can be given work: it has listed what it runs, and its record is on disk.
+    #[must_use]
+    pub fn is_node_ready(&self, id: NodeId) -> bool {
         self.nodes.get(&id).is_some_and(|node| node.is_ready(self.durable_seq))
     }
 

@@ -31,21 +31,23 @@ impl RankLoadGroup {
 }
 
 /// Balances the load of nodes or NUMA domains by swapping placements among those of `ranks` that need the same cores
-/// and memory. `home` returns the id and capacity of a placement's node or NUMA domain. Returns the ranks of each node
-/// or domain.
+/// and memory. `home` returns the id and capacity of a placement's node or NUMA domain, which the ranks in `fixed` keep.
+/// Returns the ranks of each node or domain.
 pub(crate) fn balance_placements(
     needs: &[SubtaskNeed],
     placements: &mut [RankPlacement],
     ranks: Vec<usize>,
+    fixed: &BTreeSet<usize>,
     home: impl Fn(&RankPlacement) -> (u32, u64),
 ) -> Vec<Vec<usize>> {
-    assign_cores_in_rank_order(needs, placements, &ranks);
+    let movable: Vec<usize> = ranks.iter().copied().filter(|rank| !fixed.contains(rank)).collect();
+    assign_cores_in_rank_order(needs, placements, &movable);
     let mut homes: BTreeMap<(u32, u64), Vec<usize>> = BTreeMap::new();
     ranks.into_iter().for_each(|rank| homes.entry(home(&placements[rank])).or_default().push(rank));
     let share =
         |((_, capacity), ranks): ((u32, u64), _)| RankLoadGroup { ranks, capacity: capacity.max(1).into() };
     let mut shares: Vec<RankLoadGroup> = homes.into_iter().map(share).collect();
-    balance_by_swaps(needs, &mut shares, |one, other| placements.swap(one, other));
+    balance_by_swaps(needs, &mut shares, fixed, |one, other| placements.swap(one, other));
     shares
         .into_iter()
         .map(|share| share.ranks)
@@ -67,6 +69,7 @@ fn assign_cores_in_rank_order(needs: &[SubtaskNeed], placements: &mut [RankPlace
 fn balance_by_swaps(
     needs: &[SubtaskNeed],
     shares: &mut [RankLoadGroup],
+    fixed: &BTreeSet<usize>,
     mut on_swap: impl FnMut(usize, usize),
 ) {
     let mut loads: BTreeSet<(u128, usize)> = shares.iter().map(|share| share.load(needs)).zip(0..).collect();
@@ -85,7 +88,7 @@ fn balance_by_swaps(
             // `wanted` cells would make both loads equal if moved. `limit` cells would raise the lower load to the old
             // higher one.
             let (wanted, limit) = (excess / (from.capacity + to.capacity), excess.div_ceil(from.capacity));
-            Some((*low, *least, best_swap_pair(needs, &from.ranks, &to.ranks, wanted, limit)?))
+            Some((*low, *least, best_swap_pair(needs, &from.ranks, &to.ranks, fixed, wanted, limit)?))
         });
         let Some((low, least, (one, other))) = swap else { return };
         let (costly, cheap) = (shares[most].ranks[one], shares[least].ranks[other]);
@@ -102,6 +105,7 @@ fn best_swap_pair(
     needs: &[SubtaskNeed],
     costly: &[usize],
     cheap: &[usize],
+    fixed: &BTreeSet<usize>,
     wanted: u128,
     limit: u128,
 ) -> Option<(usize, usize)> {
@@ -109,11 +113,12 @@ fn best_swap_pair(
     let mut by_size: Vec<_> = cheap
         .iter()
         .enumerate()
+        .filter(|(_, rank)| !fixed.contains(rank))
         .map(|(at, rank)| (size(*rank), u128::from(needs[*rank].cells), at))
         .collect();
     by_size.sort_unstable();
     let mut best: Option<(u128, usize, usize)> = None;
-    for (at, rank) in costly.iter().enumerate() {
+    for (at, rank) in costly.iter().enumerate().filter(|(_, rank)| !fixed.contains(rank)) {
         let (size, cells) = (size(*rank), u128::from(needs[*rank].cells));
         let after =
             by_size.partition_point(|other| (other.0, other.1) < (size, cells.saturating_sub(wanted)));
@@ -150,7 +155,7 @@ mod tests {
             capacity: u128::from(*speed),
         };
         let mut shares: Vec<_> = speeds.iter().enumerate().map(share).collect();
-        balance_by_swaps(&needs(cells), &mut shares, |_, _| {});
+        balance_by_swaps(&needs(cells), &mut shares, &BTreeSet::new(), |_, _| {});
         shares.into_iter().map(|share| share.ranks).collect()
     }
 

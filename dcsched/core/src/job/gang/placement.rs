@@ -62,6 +62,13 @@ impl GangState {
     fn place_across_node_shares(&mut self) -> Result<Vec<RankPlacement>, u32> {
         let mut placements = vec![None; self.rank_needs.len()];
         for node_share in self.node_shares.values_mut() {
+            for rank in node_share.fixed_ranks().collect::<Vec<_>>() {
+                if let Some(placement @ None) = placements.get_mut(rank as usize) {
+                    *placement = node_share.try_place_rank(Rank(rank), self.rank_needs[rank as usize]);
+                }
+            }
+        }
+        for node_share in self.node_shares.values_mut() {
             // Skip a rank that is too large, as `GangShape::place_ranks` did when the shares were sized.
             for ((rank, placement), need) in (0..).map(Rank).zip(&mut placements).zip(&self.rank_needs) {
                 if placement.is_none() && node_share.has_free_slot() {
@@ -123,10 +130,13 @@ impl GangState {
             .iter()
             .map(node)
             .for_each(|(node_share, capacity)| *capacities.entry(node_share).or_default() += capacity);
-        for ranks in balance_placements(&self.rank_needs, &mut placements, ranks, |placement| {
-            (placement.node_share, capacities[&placement.node_share])
-        }) {
-            balance_placements(&self.rank_needs, &mut placements, ranks, |placement| {
+        let fixed = self.node_shares.values().flat_map(SlotAllocator::fixed_ranks).map(|rank| rank as usize);
+        for ranks in
+            balance_placements(&self.rank_needs, &mut placements, ranks, &fixed.collect(), |placement| {
+                (placement.node_share, capacities[&placement.node_share])
+            })
+        {
+            balance_placements(&self.rank_needs, &mut placements, ranks, &BTreeSet::new(), |placement| {
                 self.node_shares[&placement.node_share].numa_of(placement)
             });
         }

@@ -251,6 +251,7 @@ impl FakeNodePool {
             memory_max_bytes,
             speed_permille,
             ranks_max,
+            fixed_ranks: Vec::new(),
             devices: Vec::new(),
         }
     }
