@@ -437,6 +437,9 @@ pub struct DcrunArgs {
     /// Whether `--` stands before the kernel.
     #[arg(skip)]
     pub after_dashes: bool,
+
+    #[arg(skip)]
+    pub mpiexec: super::mpiexec::MpiexecArgs,
 }
 
 impl DcrunArgs {

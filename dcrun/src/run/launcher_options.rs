@@ -17,6 +17,9 @@ pub enum LauncherOptionError {
     /// An unknown option that would be read as `-h` with a value attached.
     #[error("there is no option {given}; dcrun --help lists the options")]
     Unknown { given: String },
+    /// An option of dcmpiexec that cannot be followed.
+    #[error("{given}: {why}")]
+    Invalid { given: String, why: String },
 }
 
 const OPTION_ALIASES: &[(&str, &str)] = &[

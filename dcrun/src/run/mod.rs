@@ -68,7 +68,9 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
 
     let args: Vec<_> = std::env::args_os().collect();
     let cli = match &mut at {
-        Ok(at) if mpiexec::is_invoked_as_mpiexec(&args) => mpiexec::parse_mpiexec_args(args, at)?,
+        Ok(at) if mpiexec::is_invoked_as_mpiexec(&args) => {
+            mpiexec::parse_mpiexec_args(args, at, &mut machine)?
+        }
         _ => DcrunArgs::parse_args(launcher_options::translate_options(args)?)?,
     };
     if cli.overlap.is_some() {

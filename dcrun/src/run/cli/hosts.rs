@@ -1,5 +1,6 @@
 //! Options for a run over several hosts that have no scheduler.
 
+use crate::run::backend::cluster::hostfile::ParsedHostfile;
 use clap::Args;
 use std::path::PathBuf;
 
@@ -18,4 +19,8 @@ pub struct HostOptions {
     /// The remote shell: CMD HOST COMMAND... [default: DC_AGENT, ssh]
     #[arg(long, value_name = "CMD", requires = "hostfile", help_heading = "Cluster")]
     pub agent: Option<String>,
+
+    /// The hosts, where dcmpiexec has read them already.
+    #[arg(skip)]
+    pub listed: Option<ParsedHostfile>,
 }

@@ -10,12 +10,14 @@ use super::{
     kernel, learned, mpi,
 };
 use crate::messages;
+use crate::run::history;
 use crate::run::request::{NewJobRequest, RunOptions, SubtaskSource, Verbosity};
 use dc_client::JobBuilder;
 use dc_client::environment::{InheritedEnvironment, strip_outer_rank_variables};
 use dc_client::report::JobReportBuilder;
 use dc_domain::file::DomainFile;
 use dc_model::JobUuid;
+use dc_model::cluster::NodeRow;
 use dc_model::format::count_with_noun;
 use dc_model::job::{FileIdentity, JobOptions, JobRecord, MergeTarget, StdinSource, StreamOptions};
 use dc_spool::layout;
@@ -113,6 +115,16 @@ impl JobDraft {
         let mut job = job.clone();
         job.options.mpi = mpi.launcher.as_ref().map(|launcher| launcher.family);
         job.options.node.mpi_time &= job.options.mpi.is_some();
+        if let Some(map) = &run_options.rank_map {
+            let counted = match &mut site {
+                ExecutionSite::Local(machine) => {
+                    let (name, cores) = (history::local_host_name(), machine.topology()?.cores.len() as u32);
+                    map.count_ranks(&mut job, &[NodeRow { name, cores, ..NodeRow::default() }], true)
+                }
+                ExecutionSite::Cluster(offer) => map.count_ranks(&mut job, offer.nodes(), false),
+            };
+            counted.map_err(JobSetupError::RankMap)?;
+        }
         let built = match &mut site {
             ExecutionSite::Local(machine) => build_local_subtasks(&mut job, &at.cwd, machine)?,
             ExecutionSite::Cluster(offer) => offer.build_subtasks(&mut job, &at.cwd)?,

@@ -31,6 +31,9 @@ pub enum JobSetupError {
     /// `--recipe` or an option for restart files cannot be followed.
     #[error("{0}")]
     RestartFiles(String),
+    /// dcmpiexec's hosts or mapping do not fit the nodes.
+    #[error("{0}")]
+    RankMap(String),
     /// The kernel cannot be run.
     #[error("cannot run the kernel: {0}")]
     Kernel(#[from] KernelLookupError),

@@ -36,6 +36,8 @@ pub struct NewJobRequest {
     pub has_colon: bool,
     /// The other programs of an MPI job.
     pub other_programs: Vec<MpmdProgram>,
+    /// The variables that only one program has, as `NAME=value`, by its number.
+    pub program_variables: Vec<Vec<Vec<u8>>>,
     /// Whether the first program has `-c auto`, which chooses its subtasks' cores by cost.
     pub auto_cores: bool,
     /// The number of ranks; `None` means as many as the work and the cores make useful.
@@ -167,6 +169,7 @@ pub(super) fn parse_new_job_task(
         recipe: cli.recipe,
         nodes,
         other_programs: Vec::new(),
+        program_variables: cli.mpiexec.program_variables,
         auto_cores,
         has_colon: !cli.after_dashes && cli.kernel.iter().any(|arg| arg == ":"),
         kernel: cli.kernel,

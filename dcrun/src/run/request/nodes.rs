@@ -51,6 +51,7 @@ pub(super) fn parse_scheduler_choice(cli: &DcrunArgs) -> Result<SchedulerChoice,
             let (hosts_min, _) = cli.nodes.as_deref().map_or(Ok((0, 0)), parse_node_range)?;
             SchedulerChoice::Hostfile(HostfileRequest {
                 file: file.clone(),
+                listed: cli.hosts.listed.clone(),
                 agent: cli.hosts.agent.clone(),
                 hosts_min,
             })

@@ -55,6 +55,8 @@ pub struct RunOptions {
     pub requeues: bool,
     /// The file that the measured cost is written to.
     pub save_cost: Option<PathBuf>,
+    /// dcmpiexec's rules for the number of ranks and their hosts.
+    pub rank_map: Option<crate::run::mpiexec::RankMap>,
     /// Set if the job is a step of srun.
     pub step: Option<crate::run::ui::reporter::SrunStepOptions>,
 }
@@ -137,6 +139,7 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         continues: false,
         requeues: cli.requeue,
         save_cost: cli.cost.save_cost.clone(),
+        rank_map: cli.mpiexec.rank_map.clone(),
         step: None,
     })
 }

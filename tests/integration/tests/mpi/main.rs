@@ -2,6 +2,7 @@
 
 mod dynamic_processes;
 mod external_launcher;
+mod launcher_lines;
 mod mpirun_options;
 mod one_machine;
 mod several_hosts;

@@ -114,10 +114,6 @@ fn dcmpiexec_does_not_restart_and_refuses_what_it_cannot_do() {
         "once\n"
     );
     mpiexec(&test_dir, "-genv A").run().assert_status(125).assert_stderr_line(&["-genv", "a value"]);
-    mpiexec(&test_dir, "-env A 1 true : true")
-        .run()
-        .assert_status(125)
-        .assert_stderr_line(&["-env", "-genv"]);
 }
 
 #[test]

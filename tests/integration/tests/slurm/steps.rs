@@ -63,6 +63,21 @@ fn steps_have_slurms_layouts_and_statuses() {
 }
 
 #[test]
+fn dcmpiexec_follows_the_tasks_of_its_script() {
+    let cluster = OneHostCluster::start();
+    let job = r#"
+        show='echo $PMI_RANK$(echo $DC_NODELIST | cut -d, -f$((DC_NODEID + 1)))'
+        nodes() { dcmpiexec "$@" sh -c "$show" 2>&1 | sort | xargs; }
+        nodes; nodes -n 3 --map-by node; nodes -ppn 2; nodes --host n2:2,n1; nodes -n 5 | wc -w; nodes -H n3
+    "#;
+    assert_lines(
+        &run_in_login_shell(&cluster, job, "sbatch -Q -W -N2 -n2 -o out job; cat out"),
+        "0n1 1n2 | 0n1 1n2 2n1 | 0n1 1n1 2n2 3n2 | 0n2 1n2 2n1 | 5
+         | dcrun: --host n3: the job has no such node in service; dcinfo lists the nodes",
+    );
+}
+
+#[test]
 fn scripts_get_the_whole_environment_and_no_stale_variables() {
     let cluster = OneHostCluster::start();
     let job = r#"

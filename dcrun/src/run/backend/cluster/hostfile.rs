@@ -23,6 +23,10 @@ pub struct HostfileEntry {
 pub struct ParsedHostfile {
     /// The distinct hosts, in file order.
     pub hosts: Vec<HostfileEntry>,
+    /// Each line's host, as an index into `hosts`, and its slots.
+    pub lines: Vec<(usize, Option<u32>)>,
+    /// Whether slots are written as for MPICH: `n1:4`.
+    pub has_colons: bool,
     /// The host file's keywords that dc ignores, each with the line number of its first occurrence.
     pub ignored: BTreeMap<String, usize>,
 }
@@ -34,7 +38,6 @@ pub struct ParsedHostfile {
 pub fn parse(text: &str) -> Result<ParsedHostfile, String> {
     let mut file = ParsedHostfile::default();
     let mut places: BTreeMap<String, usize> = BTreeMap::new();
-    let mut index = 0;
     for (number, line) in (1..).zip(text.lines()) {
         let line = line.split('#').next().unwrap_or_default();
         // `slots = 4` is one word.
@@ -76,10 +79,11 @@ pub fn parse(text: &str) -> Result<ParsedHostfile, String> {
             None if file.hosts.len() == HOSTS_MAX => return Err(format!("more than {HOSTS_MAX} hosts")),
             None => {
                 places.insert(node.to_owned(), file.hosts.len());
-                file.hosts.push(HostfileEntry { name: name.to_owned(), slots, index });
+                file.hosts.push(HostfileEntry { name: name.to_owned(), slots, index: file.lines.len() });
             }
         }
-        index += 1;
+        file.lines.push((places[node], slots));
+        file.has_colons |= first.contains(':');
     }
     if file.hosts.is_empty() { Err("the file lists no hosts".to_owned()) } else { Ok(file) }
 }

@@ -5,7 +5,7 @@ mod allocation;
 mod backend;
 mod descriptors;
 mod handlers;
-mod hostfile;
+pub mod hostfile;
 mod idle_cores;
 mod job_directory;
 mod mpi_gather;
@@ -20,8 +20,8 @@ mod submit;
 mod target;
 
 pub use allocation::leave_allocation;
-pub use pbs::without_pbs_threads;
-pub use private_cluster::HostfileRequest;
+pub use pbs::{node_file_path as pbs_node_file_path, without_pbs_threads};
+pub use private_cluster::{HostfileRequest, read_hostfile};
 pub use resume::{resume_directory, resume_job};
 pub use submit::{query_cluster_offer, submit, submit_step};
 pub use target::{

@@ -30,6 +30,8 @@ static PBS_CORES: OnceLock<u32> = OnceLock::new();
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct HostfileRequest {
     pub file: PathBuf,
+    /// The hosts, if they have been read already.
+    pub listed: Option<ParsedHostfile>,
     /// The remote shell given with `--agent`, which overrides `DC_AGENT`.
     pub agent: Option<String>,
     /// The minimum number of hosts that must start; 0 means all.
@@ -43,7 +45,7 @@ pub fn start_from_hostfile(
     job: Option<&NewJobRequest>,
     at: &ProcessEnv,
 ) -> Result<String, String> {
-    let file = read_hostfile(&at.cwd.join(&hosts.file))?;
+    let file = hosts.listed.clone().map_or_else(|| read_hostfile(&at.cwd.join(&hosts.file)), Ok)?;
     let shown = hosts.file.display();
     for (word, line) in &file.ignored {
         messages::print_message(&format!("{shown}:{line}: {word} is ignored"));
@@ -121,7 +123,7 @@ pub fn check_mpi_connectivity(
     ))
 }
 
-fn read_hostfile(path: &Path) -> Result<ParsedHostfile, String> {
+pub fn read_hostfile(path: &Path) -> Result<ParsedHostfile, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(HOSTFILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     let why = match read {

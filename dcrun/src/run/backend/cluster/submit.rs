@@ -16,13 +16,14 @@ use dc_client::{
     AcceptedSubmission, ClusterError, InterruptSource, PRE_SUBMIT_RETRY_TIMEOUT, PreparedSubmission,
     SchedulerConnection, SchedulerTarget, broadcast,
 };
-use dc_model::cluster::{NodeRequest, NodeRow, NodeState, ResourceRequest, Waits};
+use dc_model::cluster::{NodeRequest, NodeRow, NodeState, ResourceRequest, StepLayout, Waits};
 use dc_model::exit;
 use dc_spool::spool::Spool;
 use dc_sys::files::escaped;
 
 use std::borrow::Cow;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const NODE_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -245,8 +246,9 @@ fn send_submission(
         let text = "the scheduler must be upgraded for this distribution of tasks".to_owned();
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
     }
+    let (nodes, rank_layout) = map_ranks(job, run_options, &scheduler.nodes, is_version_7)?;
     let request = ResourceRequest {
-        nodes: job.node_request.clone(),
+        nodes,
         time_limit_ns: run_options
             .time_limit
             .map(|limit| u64::try_from(limit.as_nanos()).unwrap_or(u64::MAX)),
@@ -257,7 +259,12 @@ fn send_submission(
         inputs: job.prepared.inputs.encode(),
         allocation: scheduler.target.allocation,
         step: run_options.step.as_ref().map(|step| step.request.clone()),
-        step_layout: run_options.step.as_ref().filter(|_| is_version_7).map(|step| step.layout.clone()),
+        step_layout: run_options
+            .step
+            .as_ref()
+            .filter(|_| is_version_7)
+            .map(|step| step.layout.clone())
+            .or(rank_layout),
         no_kill: run_options.step.as_ref().is_some_and(|step| step.no_kill),
         array_task: scheduler.target.own_job.and_then(|(_, task)| task).filter(|_| names_task),
         resume_state: job.state.clone(),
@@ -277,6 +284,29 @@ fn send_submission(
         }
     };
     Ok((SchedulerSession { target, connection, nodes }, accepted, attached))
+}
+
+/// The job's request for nodes, and the node of each rank if dcmpiexec's rules decide that.
+fn map_ranks(
+    job: &PreparedClusterJob,
+    run_options: &RunOptions,
+    nodes: &[NodeRow],
+    takes_layouts: bool,
+) -> Result<(NodeRequest, Option<Arc<StepLayout>>), JobSetupError> {
+    let mut request = job.node_request.clone();
+    let Some(map) = &run_options.rank_map else { return Ok((request, None)) };
+    let offer = ClusterOffer::new(nodes, &request)?;
+    let runs =
+        map.place_ranks(&job.prepared.record, offer.nodes(), &mut request).map_err(JobSetupError::RankMap)?;
+    if runs.is_some() && !takes_layouts {
+        if map.names_nodes() {
+            return Err(JobSetupError::RankMap(
+                "the scheduler must be upgraded for --host and --map-by".to_owned(),
+            ));
+        }
+        return Ok((NodeRequest { ranks_per_node: map.fixed_per_host().unwrap_or(0), ..request }, None));
+    }
+    Ok((request, runs.map(|task_runs| Arc::new(StepLayout { task_runs, ..StepLayout::default() }))))
 }
 
 fn report_detached_job(

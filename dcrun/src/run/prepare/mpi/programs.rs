@@ -6,7 +6,7 @@ use crate::run::prepare::JobSetupError;
 use crate::run::prepare::work::BuiltSubtasks;
 use crate::run::request::{MpmdProgram, NewJobRequest, SubtaskSource};
 use dc_domain::file::DomainFile;
-use dc_model::args::{VARIABLE_ENTRY_PREFIX, encode_program_entry};
+use dc_model::args::{self, VARIABLE_ENTRY_PREFIX, encode_program_entry};
 use dc_model::job::{DomainIdentity, JobSubtasks};
 use dc_model::{Subtask, SubtaskArgs};
 use std::collections::BTreeMap;
@@ -45,6 +45,12 @@ pub fn build_mpmd_subtasks(
         }
         next += part.ranks;
         first.notes.extend(built.notes);
+    }
+    for subtask in &mut all {
+        let own =
+            job.program_variables.get(args::program(subtask.args.iter()).0 as usize).into_iter().flatten();
+        let own = own.map(|variable| [&[VARIABLE_ENTRY_PREFIX], &variable[..]].concat());
+        subtask.args = subtask.args.to_vec().into_iter().chain(own).collect();
     }
     if job.options.merges.iter().any(|merge| merge.kind.is_grid()) {
         first.notes.push("the merged grid has the results of the first program only".to_owned());

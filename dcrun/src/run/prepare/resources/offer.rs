@@ -104,6 +104,12 @@ impl ClusterOffer {
         PredictionCores::for_cluster(record, &self.nodes, request)
     }
 
+    /// The nodes that the job may use.
+    #[must_use]
+    pub fn nodes(&self) -> &[NodeRow] {
+        &self.nodes
+    }
+
     /// Cores of the largest node.
     fn largest_node_cores(&self) -> u32 {
         self.cores.first().copied().unwrap_or(1)
