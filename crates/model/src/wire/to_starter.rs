@@ -47,10 +47,9 @@ pub struct StarterHello {
 pub enum OpenMpSetup {
     /// Sets nothing: the user's own settings apply.
     Unchanged = 0,
-    /// One OpenMP place for each of the rank's cores (or hardware threads).
+    /// The rank has CPUs of its own. They are one OpenMP place; a starter of protocol 6 makes a place of each core.
     Places = 1,
-    /// A single place with all the rank's CPUs, because other ranks share them: with separate places every runtime
-    /// would start on the same ones.
+    /// Other ranks share the rank's CPUs, which are one place for every starter.
     OnePlace = 2,
 }
 

@@ -65,7 +65,8 @@ pub struct ResourceRequest {
     pub array_task: Option<u32>,
     /// What a script, or each task of an array, asks for. Since version 7.
     pub shape: Option<Arc<ShapeRequest>>,
-    /// A step's tasks on its nodes; without it they are spread evenly. Since version 7.
+    /// A step's tasks on its nodes; without it they are spread evenly. For an MPI job that is no step, its ranks on
+    /// the nodes of `nodes.only`. Since version 7.
     pub step_layout: Option<Arc<StepLayout>>,
 }
 
