@@ -58,7 +58,7 @@ impl BatchRequest {
         record.options.failure.warning = options.signal;
         record.options.node.open_mode =
             options.open_mode.or(options.is_slurm.then_some(OutputOpenMode::Truncate));
-        set_restart_files(&mut record, options).map_err(CliError::message)?;
+        set_restart_files(&mut record, options, version).map_err(CliError::message)?;
         record.options.node.one_thread = options.uses_one_thread_per_core();
         for (name, value) in srun_default_variables(options)
             .into_iter()
@@ -117,12 +117,15 @@ pub fn time_min_warning(options: &BatchOptions, version: u16) -> Option<String> 
     Some(format!("--time-min has no effect: {why}"))
 }
 
-fn set_restart_files(record: &mut JobRecord, options: &BatchOptions) -> Result<(), String> {
+fn set_restart_files(record: &mut JobRecord, options: &BatchOptions, version: u16) -> Result<(), String> {
     let Some(files) = options.restart_files.resolve(Default::default())? else { return Ok(()) };
+    if version < dc_model::VERSION_7 {
+        return Err(restart_files::RESTART_FILES_NEED_UPGRADE.to_owned());
+    }
     if record.subtasks.len() > 1 {
         restart_files::check_files_are_apart(&files, "%a")?;
     }
-    record.options.node.restart_files = Some(files);
+    (record.options.failure.has_restart_files, record.options.node.restart_files) = (true, Some(files));
     Ok(())
 }
 

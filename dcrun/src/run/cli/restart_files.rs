@@ -4,6 +4,9 @@ use dc_model::job::{RestartFileOptions, SaveMethod};
 use dc_starter::restart_files::FileGlob;
 use nix::libc::{SIGKILL, SIGSTOP};
 
+pub const RESTART_FILES_NEED_UPGRADE: &str =
+    "--checkpoint-files and --recipe need an upgraded scheduler and nodes";
+
 #[derive(clap::Args, Clone, PartialEq, Eq, Default, Debug)]
 pub struct RestartFileArgs {
     /// Take the program's own restart files as checkpoints; may be repeated

@@ -42,7 +42,7 @@ pub fn apply(job: &mut NewJobRequest, subtask_count: u32, cwd: &Path, at: &Proce
             .map_err(|why| why + ", or make them one job with --mpi=native")?;
     }
     (job.options.failure.protects_files, job.options.failure.protects_launched_mpi) = (false, false);
-    job.options.node.restart_files = Some(files);
+    (job.options.failure.has_restart_files, job.options.node.restart_files) = (true, Some(files));
     Ok(())
 }
 

@@ -17,6 +17,7 @@ fn submitted(record: &[u8]) -> ClusterRecord {
             shape: None,
             step_layout: None,
             time_min_ns: None,
+            continues_in_rerun: false,
             no_kill: false,
             array_task: None,
             no_requeue: false,

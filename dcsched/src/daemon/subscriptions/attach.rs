@@ -137,6 +137,7 @@ impl Daemon {
             shape: None,
             step_layout: None,
             time_min_ns: None,
+            continues_in_rerun: false,
             ..view.resource_request().clone()
         });
         if record.len() + state.len() + resource_request.inputs.len() > BYTES_MAX {

@@ -31,7 +31,7 @@ impl Cluster {
     /// What is known of each running attempt of a job or a subtask, without its steps.
     pub(super) fn attempts_save_evidence(&self, (id, subtask): VictimKey) -> Vec<SaveEvidence> {
         let Some(job) = self.job(id).and_then(|view| view.job()) else { return Vec::new() };
-        let has_restart_files = job.spec().options.node.restart_files.is_some();
+        let has_restart_files = job.spec().options.failure.has_restart_files;
         let evidence = |subtask| match self.checkpoint_progress((id, Some(subtask))) {
             progress if progress.has_saved => SaveEvidence::HasSaved,
             progress if progress.polls_for_checkpoints || has_restart_files => SaveEvidence::Expected,

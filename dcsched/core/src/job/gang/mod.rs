@@ -384,7 +384,7 @@ impl Job {
         }
         let is_stopping = self.durable.phase != JobPhase::Running || self.is_paused;
         // A program that has saved its restart files on request, and exited, has not failed.
-        let has_saved = self.spec.options.node.restart_files.is_some()
+        let has_saved = self.spec.options.failure.has_restart_files
             && newest_common_checkpoint(&gang_attempt).is_some()
             && gang_attempt
                 .ends

@@ -36,7 +36,7 @@ impl Job {
             &self.spec.options,
             self.durable.gang.as_ref().unwrap_or(&self.durable.subtasks[subtask.index()]),
         );
-        options.node.restart_files.is_some()
+        options.failure.has_restart_files
             && options.failure.restarts > 0
             && options.failure.restart_on != RestartCauseSet::NONE
             && matches!(outcome, Outcome::Exited(_))
