@@ -94,6 +94,7 @@ install:
 	install -D -m 644 python/dcspool.py $(DESTDIR)$(PYTHONDIR)/dcspool.py
 	install -D -m 644 -t $(DESTDIR)$(PYTHONDIR)/dc python/dc/*.py python/dc/py.typed
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/dc contrib/prometheus/dc-rules.yml
+	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/dc/recipes dcrun/recipes/*.toml
 	install -D -m 644 contrib/completion/dcrun $(COMPLETIONDIR)/dcrun
 	for name in dcbatch dcacct dccron dcinfo dcqueue dccancel dcctl dcspool dcsched dcd dcweb; do ln -sf dcrun $(COMPLETIONDIR)/$$name || exit; done
 	for page in man/*.[1-9]; do \

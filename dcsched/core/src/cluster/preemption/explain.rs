@@ -95,7 +95,7 @@ impl Cluster {
             } else if self.protects_files(id) {
                 "it would not run again if it has written files (--restarts)"
             } else if steps.iter().any(|step| !self.continues_from_checkpoints(*step)) {
-                "its steps without dcrun --continue would begin anew"
+                "some of its steps would begin anew"
             } else if is_asking(&id) || !steps.is_empty() && steps.iter().all(is_asking) {
                 "it saves on request"
             } else {
