@@ -61,6 +61,8 @@ const OUTER_RANK_VARIABLES: &[&str] = &[
     "DC_COMPAT_ENV",
     "DC_MPI_HINT",
     "DC_PROTECTS_FILES",
+    "DC_RESTART_FILES",
+    "DC_WDIR",
     "DC_WATCHES_LAUNCHERS",
     "DC_OPEN_MODE",
     "DC_ONE_THREAD",

@@ -6,6 +6,7 @@ set -eu
 task=$1 recipe=$2
 shift 2
 
+# shellcheck disable=SC2016 # $(pe) is for LAMMPS.
 prepare_lammps() {
     printf '%s\n' 'units lj' 'lattice fcc 0.8442' 'region box block 0 5 0 5 0 5' 'create_box 1 box' 'create_atoms 1 box' \
         'mass 1 1.0' 'velocity all create 1.44 38 loop geom' 'pair_style lj/cut 2.5' 'pair_coeff 1 1 1.0 1.0' \

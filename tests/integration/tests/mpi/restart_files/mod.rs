@@ -151,9 +151,9 @@ fn steps_of_a_preempted_script_go_on_unless_they_have_changed() {
     let Some(cluster) = cluster("steps of a preempted script") else { return };
     let step = "dcrun --subtasks list --checkpoint-files state --save-by USR1 ./counter state state";
     for (name, before, wanted) in [
-        ("same", "echo 1 >list", "goes on from job"),
-        ("input", "echo $DC_ATTEMPT >list", "starts anew"),
-        ("position", "echo 1 >list; [ $DC_ATTEMPT = 1 ] || dcrun true", "starts anew"),
+        ("same", "echo a 1 >list", "goes on from job"),
+        ("input", "echo a $DC_ATTEMPT >list", "starts anew"),
+        ("position", "echo a 1 >list; [ $DC_ATTEMPT = 1 ] || dcrun true", "starts anew"),
     ] {
         // A run that starts anew must not wait for the signal.
         let script = format!(
@@ -161,7 +161,7 @@ fn steps_of_a_preempted_script_go_on_unless_they_have_changed() {
         );
         let line = format!(
             "mkdir {name}; cd {name}; cp ../counter .; dcbatch -W -w n2 -o out --wrap \"$0\" >/dev/null &
-            until [ -e waiting.0 ]; do sleep 0.02; done; dcrun -p urgent -w n2 true; wait $! && cat out"
+            until [ -e waiting.0 ] || ! kill -0 $!; do sleep 0.02; done; dcrun -p urgent -w n2 true; wait $!; cat out"
         );
         let out = cluster.command(0, "sh").arg("-c").arg(line).arg(script).run().assert_status(0).stdout;
         assert!(out.contains(wanted) && out.contains("rank 0 is done"), "{name}: {out}");
