@@ -56,8 +56,10 @@ impl BatchRequest {
             &from,
         )?;
         record.options.failure.warning = options.signal;
+        // A script that goes on from its restart files does not write its earlier output again.
+        let is_truncated = options.is_slurm && options.restart_files.first_given().is_none();
         record.options.node.open_mode =
-            options.open_mode.or(options.is_slurm.then_some(OutputOpenMode::Truncate));
+            options.open_mode.or(is_truncated.then_some(OutputOpenMode::Truncate));
         set_restart_files(&mut record, options, version).map_err(CliError::message)?;
         record.options.node.one_thread = options.uses_one_thread_per_core();
         for (name, value) in srun_default_variables(options)

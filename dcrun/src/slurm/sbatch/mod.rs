@@ -234,6 +234,13 @@ mod tests {
     }
 
     #[test]
+    fn released_abbreviations_keep_their_meaning() {
+        let it = options("#SBATCH --ch d --res r --ti 5\n").unwrap();
+        let given = [&it.chdir, &it.policy.reservation, &it.time].map(Option::as_deref);
+        assert_eq!(given, ["d", "r", "5"].map(Some));
+    }
+
+    #[test]
     fn unknown_ambiguous_and_unsupported_options_are_refused() {
         for (line, why) in [
             ("--nonsense", "line 2: unexpected argument '--nonsense'"),

@@ -71,6 +71,10 @@ fn tutorial_runs_as_written() {
                 at.run_ok(resume).assert_stderr(&["resuming count.sh", "results are merged into"]);
                 assert_eq!(at.read("sums.txt"), "22140\n".repeat(4));
             }
+            [train] if train.ends_with("train.py") => {
+                let out = at.run_ok(train).stdout_text();
+                assert!(out.ends_with("weight 2.8125\n") && out.lines().count() == 3, "{out}");
+            }
             [list] if list == "dcrun --list" => {
                 let listed = at.run_ok(list).stdout_text();
                 let states = listed.lines().skip(1).map(|row| row.split_whitespace().next().unwrap());
