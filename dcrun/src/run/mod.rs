@@ -19,6 +19,7 @@ pub mod prepare;
 pub mod pty;
 mod recipe;
 pub mod request;
+mod script_step;
 pub mod slurm_job;
 pub mod ui;
 pub mod web;
@@ -32,6 +33,7 @@ use dc_model::exit;
 use event_loop::DcrunSession;
 use prepare::{JobSetupError, LocalMachine, ProcessEnv, ResumeOutcome, ResumeOverrides};
 use request::{DcrunRequest, DcrunTask, RequestError, RunOptions, SchedulerChoice, Verbosity};
+use script_step::ScriptStep;
 use std::process::ExitCode;
 use std::time::Instant;
 use ui::console::{EventFile, EventSink};
@@ -141,8 +143,16 @@ fn run_task(
                 return backend::cluster::submit(open_event_stream(session)?, target, &job, spool.as_deref());
             }
             request::adapt_to_single_machine(&mut job, &history::local_host_name())?;
-            let session = prepare_local_session(session, machine)?;
-            let ready = prepare::new(&job, spool.as_deref(), &session.run_options, at, machine)?;
+            let mut session = prepare_local_session(session, machine)?;
+            let is_in_script =
+                ["DC_ARRAY_TASK_ID", "DC_ALLOCATION"].iter().any(|name| at.var(name).is_some());
+            let is_step = is_in_script && spool.is_none() && job.options.items.is_none();
+            let step = is_step.then(|| ScriptStep::begin(&job, at)).flatten();
+            let uuid = step.as_ref().map(ScriptStep::uuid);
+            let ready = match step.as_ref().and_then(|it| resume_local_step(it, &mut session, machine)) {
+                Some(resumed) => resumed,
+                None => prepare::new(uuid, &job, spool.as_deref(), &session.run_options, at, machine)?,
+            };
             backend::local::run_local_job(session, ready)
         }
         DcrunTask::Resume { spool: None, force, merges, nodes, typed } => {
@@ -191,6 +201,31 @@ fn run_task(
         }
         DcrunTask::Plan { .. } | DcrunTask::Report { .. } | DcrunTask::List | DcrunTask::MpiList { .. } => {
             Ok(exit::OK)
+        }
+    }
+}
+
+/// Prepares the job that a step on its script's own cores was in an earlier run of the script, if there is one.
+fn resume_local_step(
+    step: &ScriptStep,
+    session: &mut DcrunSession<'_>,
+    machine: &mut LocalMachine,
+) -> Option<prepare::ReadyLocalJob> {
+    let directory = step.find_earlier_directory(session.at)?;
+    let mut run_options = RunOptions { continues_in_rerun: true, ..session.run_options.clone() };
+    let changes = ResumeOverrides { force: false, merges: &[], files: &[] };
+    match prepare::resume(&directory, changes, &mut run_options, session.at, machine) {
+        Ok(ResumeOutcome::Ready(ready)) => {
+            if run_options.verbosity > Verbosity::Quiet {
+                messages::print_message("this step goes on from the script's earlier run");
+            }
+            session.run_options = run_options;
+            Some(ready)
+        }
+        Ok(ResumeOutcome::Succeeded { .. }) => None,
+        Err(error) => {
+            messages::print_message(&format!("this step starts anew: {error}"));
+            None
         }
     }
 }

@@ -82,6 +82,8 @@ pub struct Recipe {
     save_by: Option<String>,
     request_file: Option<String>,
     #[serde(default)]
+    removes_request_file: bool,
+    #[serde(default)]
     saved_by_exit: bool,
     interval: Option<u32>,
     include: Option<LineRegex>,
@@ -150,6 +152,7 @@ impl Recipe {
             restart_input: has_input.then(|| run.edited(RuleSubject::Input)).transpose()?,
             save_by: in_shell(&self.save_by)?.as_deref().map(parse_save_method).transpose()?,
             request_file: self.request_file.as_ref().map(|it| run.fill(it, str::to_owned)).transpose()?,
+            removes_request_file: self.removes_request_file,
             is_saved_by_exit: self.saved_by_exit,
             interval_s: self.interval,
         };

@@ -6,6 +6,7 @@ use crate::record_file::IO_CHUNK_BYTES;
 use dc_model::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter};
 use dc_model::{Restart, SubtaskId};
 use dc_sys::files::{AtomicFile, FileError, FileOp, escaped};
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -31,9 +32,16 @@ struct FileEntry {
     modified_ns: u64,
 }
 
+/// A symbolic link on the way to a file, such as `latest`.
+struct LinkEntry {
+    path: String,
+    target: String,
+}
+
 struct FileList {
     names: Vec<String>,
     entries: Vec<FileEntry>,
+    links: Vec<LinkEntry>,
 }
 
 struct FileListFormat;
@@ -41,7 +49,30 @@ impl ByteFormat for FileListFormat {}
 
 dc_model::layouts! { FileListFormat;
     struct FileEntry { path, len, mode, modified_ns }
-    struct FileList { names, entries }
+    struct LinkEntry { path, target }
+    struct FileList { names, entries, links }
+}
+
+/// The links among these files and the directories above them, the outermost first.
+fn find_links(cwd: &Path, paths: &[String]) -> Vec<LinkEntry> {
+    let above: BTreeSet<_> = paths.iter().flat_map(|path| Path::new(path).ancestors()).collect();
+    let link = |path: &Path| {
+        let target = cwd.join(path).read_link().ok()?.into_os_string().into_string().ok()?;
+        Some(LinkEntry { path: path.to_str()?.to_owned(), target })
+    };
+    above.into_iter().filter(|path| path.file_name().is_some()).filter_map(link).collect()
+}
+
+/// Makes a link point where it did. The files are otherwise written into those of a later generation.
+fn restore_link(link: &Path, target: &Path, is_directory: bool) -> io::Result<()> {
+    let parent = link.parent().unwrap_or(link);
+    fs::create_dir_all(parent)?;
+    if link.read_link().ok().as_deref() != Some(target) {
+        let _ = fs::remove_file(link); // Whatever stays in the way is reported next.
+        std::os::unix::fs::symlink(target, link)?;
+    }
+    let real = parent.join(target);
+    fs::create_dir_all(if is_directory { &real } else { real.parent().unwrap_or(parent) })
 }
 
 impl CheckpointStore {
@@ -67,7 +98,8 @@ impl CheckpointStore {
             Ok(FileEntry { path: path.clone(), len: found.len(), mode: found.mode() & 0o777, modified_ns })
         };
         let entries = files.paths.iter().map(entry).collect::<Result<_, FileError>>()?;
-        let (list, mut w) = (FileList { names: files.names.clone(), entries }, ByteWriter::new());
+        let list = FileList { names: files.names.clone(), entries, links: find_links(cwd, &files.paths) };
+        let mut w = ByteWriter::new();
         FileListFormat::put(&list, &mut w);
         let mut checkpoint = self.start_checkpoint(subtask, restart, 2)?;
         checkpoint.start_region(LIST_REGION_ID);
@@ -101,11 +133,19 @@ impl CheckpointReader {
         self.read_at(at, &mut bytes)?;
         at += region.bytes;
         let list: FileList = FileListFormat::get(&mut ByteReader::new(&bytes)).map_err(|_| other_kind())?;
+        for LinkEntry { path, target } in &list.links {
+            let is_directory = !list.entries.iter().any(|it| it.path == *path);
+            restore_link(&cwd.join(path), target.as_ref(), is_directory)
+                .map_err(|error| FileError::io(FileOp::Write, path.as_ref(), error))?;
+        }
         let mut chunk = vec![0; IO_CHUNK_BYTES];
         for entry in &list.entries {
             let path = cwd.join(&entry.path);
             let unwritable = |error: io::Error| FileError::io(FileOp::Write, &path, error);
             path.parent().map_or(Ok(()), fs::create_dir_all).map_err(unwritable)?;
+            if path.is_symlink() && !list.links.iter().any(|it| it.path == entry.path) {
+                fs::remove_file(&path).map_err(unwritable)?;
+            }
             let mut file = AtomicFile::for_target(&path)?;
             at = at.next_multiple_of(FILE_ALIGNMENT);
             for start in (0..entry.len).step_by(IO_CHUNK_BYTES) {

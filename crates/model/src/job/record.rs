@@ -33,11 +33,11 @@ pub struct JobRecord {
 }
 
 impl JobRecord {
-    /// Whether the job is expected to write checkpoints or results, because it has a domain or a merge. Other jobs show
-    /// that only by writing one.
+    /// Whether the job is expected to write checkpoints or results, because it has a domain, a merge or restart files.
+    /// Other jobs show that only by writing one.
     #[must_use]
     pub fn expects_checkpoints_or_results(&self) -> bool {
-        self.domain.is_some() || !self.options.merges.is_empty()
+        self.domain.is_some() || !self.options.merges.is_empty() || self.options.failure.has_restart_files
     }
 
     /// The number of subtasks that run the kernel and are cut from the domain. They precede those of other programs.

@@ -18,6 +18,8 @@ pub struct RestartFileOptions {
     pub save_by: Option<SaveMethod>,
     /// A file by which the program is asked to save. One that is left over would stop the next run.
     pub request_file: Option<String>,
+    /// Whether the program removes that file when it obeys.
+    pub removes_request_file: bool,
     /// Whether the files fit together only after the program has exited on request.
     pub is_saved_by_exit: bool,
     /// Seconds between requests to save, unless `DC_CHECKPOINT_INTERVAL` is set.
@@ -50,6 +52,7 @@ impl RestartFileOptions {
                 SaveMethod::Command(text) => ('c', text.clone()),
             }),
             self.request_file.clone().map(|text| ('f', text)),
+            self.removes_request_file.then(|| ('d', String::new())),
             self.is_saved_by_exit.then(|| ('e', String::new())),
             self.interval_s.map(|seconds| ('t', seconds.to_string())),
         ];
@@ -71,6 +74,7 @@ impl RestartFileOptions {
                 "s" => options.save_by = Some(SaveMethod::Signal(text.parse().ok()?)),
                 "c" => options.save_by = Some(SaveMethod::Command(text.to_owned())),
                 "f" => options.request_file = Some(text.to_owned()),
+                "d" => options.removes_request_file = true,
                 "e" => options.is_saved_by_exit = true,
                 "t" => options.interval_s = Some(text.parse().ok()?),
                 _ => {}
@@ -92,10 +96,11 @@ mod tests {
             restart_input: Some("1\n".to_owned()),
             save_by: Some(SaveMethod::Signal(10)),
             request_file: Some("x".to_owned()),
+            removes_request_file: true,
             is_saved_by_exit: true,
             interval_s: Some(60),
         };
-        let text = "p3:a:*p2:ér9:x {input}i2:1\ns2:10f1:xe0:t2:60";
+        let text = "p3:a:*p2:ér9:x {input}i2:1\ns2:10f1:xd0:e0:t2:60";
         assert_eq!(options.encode(), text);
         assert_eq!(RestartFileOptions::decode(&format!("{text}z1:?")), Some(options));
         for damaged in ["", "p", "p9:a", "p1:é", "é1:a", "r1:x"] {

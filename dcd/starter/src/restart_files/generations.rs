@@ -133,12 +133,24 @@ impl GenerationTracker {
     /// in order, so that waiting would change nothing.
     pub fn complete_generations(&self, now: Duration, is_final: bool) -> Vec<Generation> {
         let mut groups = self.groups();
-        groups.sort_by_key(|group| Reverse(group.files.iter().map(|it| it.stamp.modified_ns).max()));
+        groups.sort_by_key(|group| Reverse(group.modified_ns()));
         let complete = |(at, group): (usize, &FileGroup<'_>)| {
             let (generation, due) = self.generation_and_due_time(group, at == 0)?;
             (is_final || due <= now).then_some(generation)
         };
         groups.iter().enumerate().filter_map(complete).collect()
+    }
+
+    /// The files of the newest group, complete or not; with `is_one_group`, all files.
+    pub fn newest_paths(&self, is_one_group: bool) -> Vec<String> {
+        let files = match is_one_group || self.listing.is_empty() {
+            true => self.listing.iter().collect(),
+            false => {
+                let newest = self.groups().into_iter().max_by_key(FileGroup::modified_ns);
+                newest.map(|group| group.files).unwrap_or_default()
+            }
+        };
+        files.into_iter().map(|it| it.path.clone()).collect()
     }
 
     /// All files as one generation, if each pattern has a match and one has changed.

@@ -43,6 +43,13 @@ pub struct MatchedFile {
     pub stamp: FileStamp,
 }
 
+impl MatchedFile {
+    /// Whether this is the other file, or a copy of it that was put back.
+    pub fn has_content_of(&self, other: &Self) -> bool {
+        self.path == other.path && self.stamp == FileStamp { inode: self.stamp.inode, ..other.stamp }
+    }
+}
+
 #[derive(Debug)]
 enum PathComponent {
     Name(String),

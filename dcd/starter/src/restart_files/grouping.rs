@@ -21,6 +21,10 @@ pub struct FileGroup<'a> {
 }
 
 impl<'a> FileGroup<'a> {
+    pub fn modified_ns(&self) -> Option<i128> {
+        self.files.iter().map(|it| it.stamp.modified_ns).max()
+    }
+
     /// The matches of the first pattern, by the rank that their names have or seem to have.
     pub fn matches_by_rank(&self) -> BTreeMap<u64, &'a str> {
         let rank = |file: &MatchedFile| {

@@ -3,6 +3,7 @@
 
 use super::RESTART_FILES_FENCE_GROUP;
 use super::glob::{ANY_RANK, FileGlob, MatchedFile};
+use super::held_shells::HeldShells;
 use super::watcher::{RestartFileWatcher, ToWatcher, WatcherEvent, WatcherSetup};
 use super::watches::{RestartFileWatch, asks_to_terminate};
 use crate::Starter;
@@ -22,7 +23,7 @@ use nix::unistd::Pid;
 use std::ffi::{CStr, CString, OsStr};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const SHELL: &CStr = c"/bin/sh";
 
@@ -111,10 +112,15 @@ impl Starter {
                 self.start_exchange(ExchangeWaiter::RestartFiles, RESTART_FILES_FENCE_GROUP, nodes, bytes);
             }
             WatcherEvent::SaveIsDue => _ = self.ask_to_save(keys[0]),
+            WatcherEvent::ProgramExited(shells) => {
+                watch.has_ended_shells = true;
+                shells.terminate();
+            }
             WatcherEvent::Stored { step, is_answer } => {
                 watch.has_stored = true;
-                watch.answered_at =
-                    watch.answered_at.or((is_answer && watch.asked_at.is_some()).then(Instant::now));
+                if is_answer {
+                    watch.on_answered();
+                }
                 self.report_stored_files(&keys, step);
                 if is_answer {
                     self.end_wait_for_save(keys[0]);
@@ -208,31 +214,44 @@ impl Starter {
         if watch.is_awaiting_save() && watch.asked_at.is_some_and(|at| at.elapsed() < grace) {
             return true;
         }
-        let (keys, is_leader) = (watch.keys.clone(), watch.is_leader);
+        let (keys, is_leader, mut held) = (watch.keys.clone(), watch.is_leader, Vec::new());
+        let may_exit = self.may_exit_after_saving(key);
+        // Only the watcher of rank 0 sees the files, and can tell when the shells may go on.
+        let holds_shells = may_exit && self.gang.as_ref().is_none_or(|it| it.rank_and_node_counts().1 == 1);
         let is_asked = match method {
             // Another node's ranks may be the ones that catch it.
             SaveMethod::Signal(signal) => {
-                keys.iter().filter(|key| self.signal_catchers(**key, signal)).count() > 0 || !is_leader
+                let signal_one =
+                    |key: &&_| self.signal_catchers(**key, signal, holds_shells.then_some(&mut held));
+                keys.iter().filter(signal_one).count() > 0 || !is_leader
             }
             SaveMethod::Command(command) => !is_leader || self.run_save_command(keys[0], &command),
         };
         if let Some(watch) = self.file_watches.get_mut(key).filter(|_| is_asked) {
-            (watch.asked_at, watch.answered_at) = (Some(Instant::now()), None);
-            watch.send(ToWatcher::Asked);
+            watch.on_asked();
+            watch.send(ToWatcher::Asked(held));
         }
         is_asked
     }
 
+    fn may_exit_after_saving(&mut self, key: AttemptKey) -> bool {
+        let options = self.hello.as_ref().and_then(|hello| hello.options.restart_files.as_deref());
+        self.file_watches
+            .get_mut(key)
+            .zip(options)
+            .is_some_and(|(it, options)| it.may_exit_after_saving(options))
+    }
+
     /// Sends a signal to those processes of an attempt that would not die of it. Returns whether there are any.
-    fn signal_catchers(&mut self, key: AttemptKey, signal: u8) -> bool {
+    /// With `held`, the shells around them are suspended first.
+    fn signal_catchers(&mut self, key: AttemptKey, signal: u8, held: Option<&mut Vec<HeldShells>>) -> bool {
         let Some(process) = self.table.get(key).and_then(|entry| entry.process) else { return false };
         let tree = tree::snapshot_process_tree(&self.attempt_processes(key), signal);
         let actions = StopPlan::new(&tree, process.pid).process_actions;
-        let catchers = tree
-            .iter()
-            .zip(actions)
-            .filter(|(it, action)| it.survives_signal && *action == ProcessStopAction::Signal);
-        catchers.filter(|(it, _)| signal_process(it.pid, signal).is_ok()).count() > 0
+        let is_catcher = |at: &usize| tree[*at].survives_signal && actions[*at] == ProcessStopAction::Signal;
+        let catchers: Vec<_> = (0..tree.len()).filter(is_catcher).collect();
+        held.into_iter().for_each(|held| held.extend(HeldShells::suspend(&tree, &catchers)));
+        catchers.iter().filter(|at| signal_process(tree[**at].pid, signal).is_ok()).count() > 0
     }
 
     fn run_save_command(&mut self, key: AttemptKey, command: &str) -> bool {
@@ -350,7 +369,7 @@ impl Starter {
         };
         let Some(report) = entry.report.as_mut() else { return false };
         if !watch.ends.contains_key(&key) {
-            let is_killed = report.outcome.signal().is_some()
+            let is_killed = report.outcome.signal().is_some() && !watch.has_ended_shells
                 || report.outcome == Outcome::OutOfMemory
                 || entry.was_killed;
             let is_orderly = watch.may_exit_on_request(options) && !is_killed;
@@ -364,7 +383,12 @@ impl Starter {
         }
         // An exit on request leaves work undone, whatever its status.
         let has_stopped = watch.ends[&key] && (watch.answered_at.is_some() || asks_to_terminate(options));
-        report.stopped |= has_stopped && !entry.is_over_time_limit;
+        let is_restarted = has_stopped && !entry.is_over_time_limit && !report.stopped;
+        if is_restarted && watch.is_leader && watch.keys[0] == key {
+            self.control
+                .send_notice("the program has saved and exited on request: it is restarted".to_owned());
+        }
+        report.stopped |= is_restarted;
         if report.stopped && report.outcome.is_success() {
             // Only the checkpoints of an unfinished attempt are looked up.
             report.outcome = Outcome::Signalled(nix::libc::SIGTERM as u8);

@@ -4,6 +4,7 @@
 mod generations;
 mod glob;
 mod grouping;
+mod held_shells;
 mod hooks;
 mod restore;
 mod watcher;

@@ -5,6 +5,8 @@
 use super::generations::{Generation, GenerationTracker};
 use super::glob::{FileGlob, FileStamp, MatchedFile};
 use super::grouping::GenerationRules;
+use super::held_shells::{HeldShells, ProgramState};
+use super::watches::{EXIT_AFTER_SAVE, asks_to_terminate};
 use super::{restore, writers};
 use crate::attempt::table::AttemptKey;
 use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
@@ -34,7 +36,7 @@ pub enum ToWatcher {
     Ended {
         is_orderly: bool,
     },
-    Asked,
+    Asked(Vec<HeldShells>),
     /// The contributions of all nodes to the last exchange.
     Exchanged(Vec<u8>),
 }
@@ -46,6 +48,8 @@ pub enum WatcherEvent {
     Ready(Result<Vec<String>, String>, Vec<MatchedFile>),
     Exchange(Vec<u8>),
     SaveIsDue,
+    /// The program inside these shells has exited on request.
+    ProgramExited(HeldShells),
     /// A checkpoint was stored. It `is_answer` if its files were written after the last request to save.
     Stored {
         step: u64,
@@ -112,6 +116,7 @@ pub struct RestartFileWatcher {
     /// Whether a rank has ended otherwise, so that its files may be cut short.
     is_abandoned: bool,
     asked_at: Option<Instant>,
+    held_shells: Vec<HeldShells>,
     exchanged: Option<Vec<u8>>,
     /// The last process that was seen writing, and when.
     writer: Option<(Pid, Instant)>,
@@ -132,6 +137,7 @@ impl RestartFileWatcher {
             ended_at: None,
             is_abandoned: false,
             asked_at: None,
+            held_shells: Vec::new(),
             exchanged: None,
             writer: None,
             has_reported_error: false,
@@ -140,9 +146,11 @@ impl RestartFileWatcher {
         let listing = watcher.list();
         watcher.remove_request_file();
         // No rank starts before the leader has restored the files.
-        if names.as_ref().is_ok_and(Vec::is_empty) || watcher.exchange(Vec::new()).is_some() {
-            watcher.send(WatcherEvent::Ready(names, listing.clone()));
-            let _ = if watcher.globs.is_empty() { watcher.follow() } else { watcher.lead(listing) };
+        if names.is_ok() && watcher.setup.origin.is_none() || watcher.exchange(Vec::new()).is_some() {
+            let tracker = GenerationTracker::new(watcher.rules(), listing.clone());
+            watcher.store_inherited_files(&tracker);
+            watcher.send(WatcherEvent::Ready(names, listing));
+            let _ = if watcher.globs.is_empty() { watcher.follow() } else { watcher.lead(tracker) };
             watcher.remove_request_file();
         }
         watcher.send(WatcherEvent::Finished);
@@ -167,6 +175,13 @@ impl RestartFileWatcher {
         }
     }
 
+    /// Whether the program has ended by itself, without seeing the request to save.
+    fn is_request_unread(&self, has_ended: bool) -> bool {
+        let WatcherSetup { options, cwd, .. } = &self.setup;
+        let file = options.request_file.as_ref().filter(|_| has_ended && options.removes_request_file);
+        file.is_some_and(|file| cwd.join(file).exists())
+    }
+
     fn list(&self) -> Vec<MatchedFile> {
         let mut found = Vec::new();
         self.globs.iter().enumerate().for_each(|(at, glob)| glob.find(&self.setup.cwd, at, &mut found));
@@ -179,9 +194,11 @@ impl RestartFileWatcher {
         let WatcherSetup { cwd, job, subtasks, origin, first_listing, options, .. } = &self.setup;
         let Some((from, path)) = origin else {
             if let Some(first) = first_listing {
-                restore::move_unfinished_aside(cwd, &self.list(), |it| !first.contains(it))?
-                    .iter()
-                    .for_each(|it| self.notify(it));
+                restore::move_unfinished_aside(cwd, &self.list(), |it| {
+                    !first.iter().any(|old| it.has_content_of(old))
+                })?
+                .iter()
+                .for_each(|it| self.notify(it));
             }
             return Ok(Vec::new());
         };
@@ -196,7 +213,14 @@ impl RestartFileWatcher {
         };
         restore::move_unfinished_aside(cwd, &listing, is_unfinished)?.iter().for_each(|it| self.notify(it));
         if let Some(name) = stored.names.first().filter(|_| !self.globs.is_empty()) {
-            self.notify(&format!("goes on from {}, the restart file of step {}", escaped(name), from.step));
+            self.notify(&format!(
+                "goes on from {}, generation {} of its restart files",
+                escaped(name),
+                from.step
+            ));
+        }
+        if stored.names.is_empty() && !self.globs.is_empty() {
+            self.notify("starts again with the restart files that it found at its first start");
         }
         Ok(stored.names)
     }
@@ -211,7 +235,10 @@ impl RestartFileWatcher {
                     self.ended_at = (self.orderly_ends >= self.rank_pids.len()).then(Instant::now);
                 }
                 Ok(ToWatcher::Ended { is_orderly: false }) => self.is_abandoned = true,
-                Ok(ToWatcher::Asked) => self.asked_at = Some(Instant::now()),
+                Ok(ToWatcher::Asked(shells)) => {
+                    self.asked_at = Some(Instant::now());
+                    self.held_shells.extend(shells);
+                }
                 Ok(ToWatcher::Exchanged(bytes)) => self.exchanged = Some(bytes),
                 Err(RecvTimeoutError::Timeout) => return,
                 Err(RecvTimeoutError::Disconnected) => return self.is_abandoned = true,
@@ -287,14 +314,50 @@ impl RestartFileWatcher {
         }
     }
 
-    fn lead(&mut self, listing: Vec<MatchedFile>) -> Option<()> {
-        let is_per_rank = self.globs.iter().map(|it| it.is_per_rank).collect();
-        let rules = GenerationRules {
-            is_per_rank,
+    fn rules(&self) -> GenerationRules {
+        GenerationRules {
+            is_per_rank: self.globs.iter().map(|it| it.is_per_rank).collect(),
             ranks: self.setup.ranks,
             names_checkpoint: self.setup.options.names_checkpoint(),
-        };
-        let mut tracker = GenerationTracker::new(rules, listing);
+        }
+    }
+
+    /// Stores the files that an earlier job has left as step 0: this job may go on from them, and overwrite them.
+    fn store_inherited_files(&mut self, tracker: &GenerationTracker) -> Option<()> {
+        let WatcherSetup { origin, attempt, options, .. } = &self.setup;
+        let paths = tracker.newest_paths(options.is_saved_by_exit);
+        if origin.is_none() && attempt.0 == 1 && !paths.is_empty() {
+            let message = LeaderMessage { paths, ..LeaderMessage::default() };
+            self.announce(&message)?;
+            if self.vote(true)? {
+                self.store(&message, &|| true);
+            }
+        }
+        Some(())
+    }
+
+    /// Ends the held shells whose program has exited on request, and lets those go on whose program does not.
+    /// `states` are from before the last listing, so that it has the files of the programs that have exited.
+    fn release_shells(&mut self, states: Vec<ProgramState>, changed_at: Instant, saved_at: Instant) {
+        let Some(asked_at) = self.asked_at else { return };
+        let is_terminated = asks_to_terminate(&self.setup.options);
+        let goes_on = !is_terminated && saved_at > asked_at && saved_at.elapsed() > EXIT_AFTER_SAVE;
+        for (held, state) in std::mem::take(&mut self.held_shells).into_iter().zip(states) {
+            match state {
+                ProgramState::Running
+                    if !goes_on && (is_terminated || asked_at.elapsed() < self.setup.grace) =>
+                {
+                    self.held_shells.push(held);
+                }
+                ProgramState::Exited if is_terminated || changed_at >= asked_at => {
+                    self.send(WatcherEvent::ProgramExited(held));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    fn lead(&mut self, mut tracker: GenerationTracker) -> Option<()> {
         let (mut changed_at, mut saved_at, mut cost) = (Instant::now(), Instant::now(), Duration::ZERO);
         loop {
             let quiet = changed_at.max(self.asked_at.unwrap_or(changed_at)).elapsed();
@@ -305,14 +368,18 @@ impl RestartFileWatcher {
                 return None;
             }
             let (begun, is_last) = (Instant::now(), self.ended_at.is_some());
-            if (is_last || !self.setup.options.is_saved_by_exit)
+            let states: Vec<_> = self.held_shells.iter().map(HeldShells::program_state).collect();
+            let has_exited = is_last || states.contains(&ProgramState::Exited);
+            if (has_exited || !self.setup.options.is_saved_by_exit)
+                && !self.is_request_unread(is_last)
                 && tracker.on_listing(self.started_at.elapsed(), self.list())
             {
                 changed_at = begun;
             }
+            self.release_shells(states, changed_at, saved_at);
             let has_rested = !self.setup.has_unseen_writers || changed_at.elapsed() > UNSEEN_WRITER_REST;
             let complete = match self.setup.options.is_saved_by_exit {
-                true => tracker.all_files().into_iter().collect(),
+                true => tracker.all_files().filter(|_| is_last).into_iter().collect(),
                 false if tracker.has_fresh_files() && (has_rested || is_last) => {
                     tracker.complete_generations(self.started_at.elapsed(), is_last)
                 }
@@ -380,6 +447,8 @@ impl RestartFileWatcher {
                 })
             });
         match &stored {
+            // Inherited files are no progress.
+            Ok(true) if message.step == 0 => {}
             Ok(true) => self.send(WatcherEvent::Stored { step: message.step, is_answer: message.is_answer }),
             Err(error) if is_unchanged() && !std::mem::replace(&mut self.has_reported_error, true) => {
                 self.notify(&format!(

@@ -14,7 +14,7 @@ use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 /// A program that exits within this time of saving on request has stopped because of the request.
-const EXIT_AFTER_SAVE: Duration = Duration::from_secs(2);
+pub const EXIT_AFTER_SAVE: Duration = Duration::from_secs(2);
 
 /// One attempt, or the ranks of a gang on this node.
 #[derive(Default, Debug)]
@@ -32,6 +32,12 @@ pub struct RestartFileWatch {
     /// When the last request to save was fulfilled.
     pub answered_at: Option<Instant>,
     pub has_stored: bool,
+    /// Whether the program has fulfilled an earlier request.
+    pub has_answered_before: bool,
+    /// Whether the program is known to go on after saving, so that its exit is its own.
+    pub outlives_requests: bool,
+    /// Whether dc has ended the shells around a program that had exited on request.
+    pub has_ended_shells: bool,
     /// The attempts whose stop signal waits for the program to save.
     pub deferred_stops: BTreeSet<AttemptKey>,
     /// The attempts that owe the scheduler an answer to its request to save.
@@ -54,10 +60,27 @@ impl RestartFileWatch {
         self.answered_at.is_some_and(|at| at.elapsed() < EXIT_AFTER_SAVE)
     }
 
+    pub fn on_asked(&mut self) {
+        self.has_answered_before |= self.answered_at.is_some();
+        (self.asked_at, self.answered_at) = (Some(Instant::now()), None);
+    }
+
+    pub fn on_answered(&mut self) {
+        if self.asked_at.is_some() && self.answered_at.is_none() {
+            self.outlives_requests |= self.has_answered_before;
+            self.answered_at = Some(Instant::now());
+        }
+    }
+
+    /// Whether the program is not known to go on after saving.
+    pub fn may_exit_after_saving(&mut self, options: &RestartFileOptions) -> bool {
+        self.outlives_requests |= self.answered_at.is_some() && !self.has_just_saved();
+        !self.outlives_requests || asks_to_terminate(options) || options.is_saved_by_exit
+    }
+
     /// Whether an exit at this moment may be the program's response to a request to save.
-    pub fn may_exit_on_request(&self, options: &RestartFileOptions) -> bool {
-        self.asked_at.is_some()
-            && (self.answered_at.is_none() || self.has_just_saved() || asks_to_terminate(options))
+    pub fn may_exit_on_request(&mut self, options: &RestartFileOptions) -> bool {
+        self.has_ended_shells || self.asked_at.is_some() && self.may_exit_after_saving(options)
     }
 
     /// The shell command with which a rank restarts; `None`: its own command line.

@@ -59,7 +59,8 @@ impl RestartFileArgs {
 
 /// Parses a signal's name or number; any other text is a command.
 pub fn parse_save_method(given: &str) -> Result<SaveMethod, String> {
-    let is_misspelt = given.starts_with("SIG") || given.trim().bytes().all(|byte| byte.is_ascii_digit());
+    let is_misspelt = given.starts_with("SIG")
+        || given.trim().bytes().all(|byte| byte.is_ascii_digit() || byte.is_ascii_uppercase());
     match dc_client::signal::parse_signal(given) {
         Some(signal) if ![SIGKILL, SIGSTOP].contains(&signal.into()) => Ok(SaveMethod::Signal(signal)),
         None if !is_misspelt => Ok(SaveMethod::Command(given.to_owned())),

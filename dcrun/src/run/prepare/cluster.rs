@@ -148,10 +148,11 @@ pub fn resume_from_scheduler_state(
     run_options: &mut RunOptions,
     at: &ProcessEnv,
 ) -> Result<PreparedClusterJob, JobSetupError> {
-    // An array's variables of Slurm come from dcbatch, not from an outer job.
-    let of_array = record.options.array.as_ref().map(|_| record.env.clone());
+    // A script's variables of Slurm come from dcbatch, not from an outer job.
+    let is_script = record.options.array.is_some() || run_options.resumed_script.is_some();
+    let of_script = is_script.then(|| record.env.clone());
     apply_run_options(&mut record, changes.merges, run_options, at)?;
-    record.env = of_array.unwrap_or(record.env);
+    record.env = of_script.unwrap_or(record.env);
     let account = report_builder_from_state(&record, &state, state.epoch.div_ceil(2));
     let prepared = prepare_next_run(record, account, &state, changes, (nodes, request), run_options, at)?;
     let state = Job::from_durable(cluster_job_spec(&prepared.record), state).into_resume_state();

@@ -25,7 +25,7 @@ pub use new::{PlannedJob, new, plan_without_running};
 pub use resources::claim::HostClaim;
 pub use resources::machine::{LocalMachine, PrelaunchedStarter};
 pub use resources::offer::ClusterOffer;
-pub use restart_files::recipe_fingerprint;
+pub use restart_files::recipe_options;
 pub use resume::past_runs::read_job_report_data;
 pub use resume::same_job::check_same_job;
 pub use resume::{ResumeOutcome, ResumeOverrides, resume};

@@ -31,13 +31,14 @@ use std::path::Path;
 /// # Errors
 /// If any step fails. Nothing is then left behind.
 pub fn new(
+    uuid: Option<JobUuid>,
     job: &NewJobRequest,
     directory: Option<&Path>,
     run_options: &RunOptions,
     at: &ProcessEnv,
     machine: &mut LocalMachine,
 ) -> Result<ReadyLocalJob, JobSetupError> {
-    let uuid = generate_job_uuid()?;
+    let uuid = uuid.map_or_else(generate_job_uuid, Ok)?;
     if job.work == SubtaskSource::Plain && job.options.items.is_none() {
         // If nothing else determines the number of ranks, the starter need not wait for the rest.
         machine.prelaunch_starter(job.ranks.unwrap_or(1), uuid)?;

@@ -46,11 +46,11 @@ pub fn apply(job: &mut NewJobRequest, subtask_count: u32, cwd: &Path, at: &Proce
     Ok(())
 }
 
-/// A text that changes when the job's recipe or the input that it reads does.
-pub fn recipe_fingerprint(job: &NewJobRequest, at: &ProcessEnv) -> String {
-    let recipe = job.recipe.as_ref().and_then(|name| load_recipe(name, at).ok());
+/// What the job's recipe makes of its command and its input, or why it cannot restart them. `None` without a recipe.
+pub fn recipe_options(job: &NewJobRequest, at: &ProcessEnv) -> Option<Result<RestartFileOptions, String>> {
+    let recipe = load_recipe(job.recipe.as_ref()?, at).ok()?;
     let cwd = at.cwd.join(job.chdir.as_deref().unwrap_or(Path::new("")));
-    format!("{:?}", recipe.map(|recipe| apply_recipe(&recipe, job, &cwd, at)))
+    Some(apply_recipe(&recipe, job, &cwd, at).map(|(options, _)| options))
 }
 
 fn apply_recipe(

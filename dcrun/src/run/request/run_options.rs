@@ -33,6 +33,8 @@ pub struct RunOptions {
     pub lifts_time_limit: bool,
     /// Whether the job is a step that its script resumes when it runs again.
     pub continues_in_rerun: bool,
+    /// The request of the batch script that is resumed.
+    pub resumed_script: Option<Box<dc_model::cluster::ResourceRequest>>,
     /// The shortest gap in a cluster's schedule that the job starts in.
     pub time_min: Option<Duration>,
     /// Time limit of each attempt, in seconds; 0 means unlimited.
@@ -132,6 +134,7 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         lifts_time_limit: time_limit == Some(None),
         time_limit: time_limit.flatten(),
         continues_in_rerun: false,
+        resumed_script: None,
         time_min: parse_time_min(cli.time_min.as_deref(), time_limit.flatten())?,
         subtask_time_s: parse_subtask_time(cli.subtask_time.as_deref())?,
         grace: grace.map(parse_grace).transpose()?,

@@ -15,7 +15,6 @@ mod private_cluster;
 mod results;
 mod resume;
 mod savings;
-mod script_step;
 mod stranded;
 mod submit;
 mod target;

@@ -8,7 +8,7 @@ use crate::run::event_loop::DcrunSession;
 use crate::run::prepare::{ResumeOutcome, ResumeOverrides, cluster};
 use dc_client::{ClusterError, SchedulerTarget};
 use dc_model::cluster::client::JobRef;
-use dc_model::cluster::{NodeRequest, ResourceRequest, SchedulingInfo, Waits};
+use dc_model::cluster::{AllocationRequest, NodeRequest, ResourceRequest, SchedulingInfo, Waits};
 use dc_model::codec::{ByteReader, DecodeError};
 use dc_model::exit;
 use dc_spool::lock::JobLock;
@@ -26,6 +26,7 @@ pub fn resume_job(
 ) -> Result<u8, DcrunError> {
     match prepare_resumed_job(&mut session, target, id, changes, detach)? {
         Some((scheduler, job)) => {
+            let detach = detach || session.run_options.resumed_script.is_some();
             submit_and_follow(session, scheduler, job, (detach, &Waits::default()), None)
         }
         None => Ok(crate::run::print_already_succeeded(&format!("job {id}"), &session.run_options)),
@@ -70,6 +71,9 @@ pub(super) fn prepare_resumed_job(
     let scheduler = SchedulerSession::connect_and_wait_for_nodes(target, session)?;
     record.options.node.resumed_job = Some(id);
     inherit_scheduling_options(&mut session.run_options, &attached.resource_request);
+    if attached.resource_request.own_allocation.is_some() {
+        session.run_options.resumed_script = Some(attached.resource_request.clone().into());
+    }
     let site = (&scheduler.nodes[..], &attached.resource_request.nodes);
     let job = cluster::resume_from_scheduler_state(
         (record, state),
@@ -79,6 +83,27 @@ pub(super) fn prepare_resumed_job(
         session.at,
     )?;
     Ok(Some((scheduler, job)))
+}
+
+/// Adds to the request for a resumed batch script what only dcbatch can ask for. `-t` limits its allocation.
+pub(super) fn with_script_request(new: ResourceRequest, old: &ResourceRequest) -> ResourceRequest {
+    let with_limit = |holds: &AllocationRequest| AllocationRequest {
+        time_limit_ns: new.time_limit_ns.or(holds.time_limit_ns),
+        ..holds.clone()
+    };
+    ResourceRequest {
+        own_allocation: old.own_allocation.as_deref().map(|holds| with_limit(holds).into()),
+        shape: old.shape.clone(),
+        time_limit_ns: None,
+        time_min_ns: new.time_min_ns.or(old.time_min_ns),
+        inputs: old.inputs.clone(),
+        annotations: old.annotations.clone(),
+        no_requeue: old.no_requeue,
+        no_kill: old.no_kill,
+        allocation: None,
+        array_task: None,
+        ..new
+    }
 }
 
 /// Fills in the scheduling options that the command line omits from the job's earlier run. The reservation is not

@@ -1,7 +1,6 @@
 //! Submits a job, and follows it unless it is detached.
 
 use super::resume::prepare_resumed_job;
-use super::script_step::{EarlierStep, ScriptStep};
 use super::{SchedulerSession, follow_job, output_files_message, savings};
 use crate::error::DcrunError;
 use crate::messages;
@@ -12,6 +11,7 @@ use crate::run::prepare::ResumeOverrides;
 use crate::run::prepare::cluster::PreparedClusterJob;
 use crate::run::prepare::{ClusterOffer, JobSetupError, cluster};
 use crate::run::request::{NewJobRequest, RequestError, RunOptions, Verbosity};
+use crate::run::script_step::{EarlierStep, ScriptStep};
 use crate::run::ui::reporter::AttachRole;
 use dc_cli::CliError;
 use dc_client::follow::JobAttachment;
@@ -334,6 +334,10 @@ fn send_submission(
         resume_state: job.state.clone(),
         waits: waits.clone(),
         ..ResourceRequest::default()
+    };
+    let request = match &run_options.resumed_script {
+        Some(script) => super::resume::with_script_request(request, script),
+        None => request,
     };
     let SchedulerSession { target, connection, nodes } = scheduler;
     let (submission, signals) = (PreparedSubmission::new(record, request)?, &session.signals);

@@ -130,7 +130,7 @@ pub(super) fn apply_run_options(
     run_options: &mut RunOptions,
     at: &ProcessEnv,
 ) -> Result<(), JobSetupError> {
-    refresh_env(&mut record.env, run_options.continues, at);
+    refresh_env(&mut record.env, run_options.continues || run_options.continues_in_rerun, at);
     let warns_anew = run_options.warning.is_some();
     run_options.inherit_from_job(&record.options);
     if let Err(error) = check_time_limit_warning(run_options.warning, run_options.time_limit) {

@@ -1,6 +1,7 @@
 //! Checks that the job in the directory of `--continue` is the one that the command line describes.
 
 use super::check_owner;
+use crate::run::prepare::restart_files::recipe_options;
 use crate::run::prepare::work::{BuiltSubtasks, build_subtasks, is_mesh};
 use crate::run::prepare::{JobSetupError, LocalMachine, ProcessEnv, find_mpmd_programs, kernel};
 use crate::run::request::{NewJobRequest, SubtaskSource};
@@ -35,6 +36,7 @@ pub fn check_same_job(
     };
     let difference = command_difference(&record, typed, at, machine)
         .or_else(|| domain_difference(&record, typed, &at.cwd))
+        .or_else(|| recipe_input_difference(&record, typed, at))
         .or_else(|| items_difference(&record, typed))
         .or_else(|| merges_difference(&record, typed, &at.cwd));
     let Some((what, stored, typed)) = difference else { return Ok(()) };
@@ -145,6 +147,19 @@ fn domain_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> O
     let is_same = old_path.is_none_or(|old| is_same_file(&path, old))
         && DomainSelection::parse(old_selection).is_ok_and(is_selected);
     (!is_same).then(|| ("another domain", named(old_path.unwrap_or(&stored.file.path), old_selection), given))
+}
+
+/// A restart reads the input as its recipe rewrote it at the first run, and would miss an edit.
+fn recipe_input_difference(
+    record: &JobRecord,
+    typed: &NewJobRequest,
+    at: &ProcessEnv,
+) -> Option<JobDifference> {
+    let stored = record.options.node.restart_files.as_ref()?.restart_input.as_ref()?;
+    let given = recipe_options(typed, at)?.ok().and_then(|it| it.restart_input).unwrap_or_default();
+    let line = |text: &str, at| text.lines().nth(at).map_or("its end".to_owned(), |it: &str| quoted(it));
+    let at = stored.lines().zip(given.lines()).take_while(|(old, new)| old == new).count();
+    (*stored != given).then(|| ("another input", line(stored, at), line(&given, at)))
 }
 
 /// Compares the `--items` options of the stored job and the command line. The items themselves are compared with the

@@ -13,8 +13,8 @@ use dc_model::job::RunInputs;
 const RESUMABLE_BYTES_MAX: usize = 14 << 20;
 
 impl JobEntry {
-    /// Whether the job is of a resumable kind: not a script with an allocation, and not a job that continues from its
-    /// own directory.
+    /// Whether the job is of a kind that is always resumable: not a script with an allocation, and not a job that
+    /// continues from its own directory.
     fn is_resumable_kind(&self) -> bool {
         self.resource_request.own_allocation.is_none()
             && RunInputs::decode(&self.resource_request.inputs)
@@ -37,9 +37,8 @@ impl JobEntry {
             })
         };
         past.status != exit::OK
-            && self.is_resumable_kind()
             && self.record.len() + past.bytes().len() <= RESUMABLE_BYTES_MAX
-            && (self.resource_request.waits.awaits_resume || has_done())
+            && (self.resource_request.waits.awaits_resume || self.is_resumable_kind() && has_done())
     }
 }
 
@@ -52,7 +51,13 @@ impl Cluster {
         let has_files = live.has_checkpoints
             || !job_entry.resource_request.resume_state.is_empty()
             || entries.any(|entry| entry.result.is_some() || entry.checkpoints.is_some());
-        if has_files && job_entry.is_resumable_kind() {
+        let is_script_with_restart_files = job_entry.resource_request.own_allocation.is_some()
+            && live
+                .job
+                .as_ref()
+                .map(|job| &job.spec().options)
+                .is_some_and(|it| it.failure.has_restart_files && it.array.is_none());
+        if has_files && (job_entry.is_resumable_kind() || is_script_with_restart_files) {
             self.commit_record(ClusterRecord::FilesKept { job: id }, out);
         }
     }

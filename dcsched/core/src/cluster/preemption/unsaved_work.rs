@@ -64,6 +64,10 @@ impl Cluster {
         progress: &[RankProgress],
         polls_for_checkpoints: bool,
     ) {
+        // An attempt that is lost with its node reports no checkpoint, but has left copies.
+        if let Some(live) = self.jobs.get_mut(&id) {
+            live.has_checkpoints |= progress.iter().any(|it| it.checkpoints > 0);
+        }
         let Some(job) = self.jobs.get(&id).and_then(|live| live.job.as_ref()) else {
             return;
         };

@@ -85,7 +85,7 @@ fn check(recipe: &str, program: &str, faults: &[Fault]) {
         }
         let stderr = dcrun.finish_within(RUN_TIMEOUT).assert_status(0).stderr;
         let steps =
-            stderr.lines().filter_map(|it| it.split_once("the restart file of step ")?.1.parse().ok());
+            stderr.lines().filter_map(|it| it.split_once(", generation ")?.1.split(' ').next()?.parse().ok());
         assert!(
             fault.is_none() || steps.max() >= Some(stored_step),
             "{fault:?}, after step {stored_step}: {stderr}"

@@ -22,7 +22,7 @@ fn cluster(what: &str) -> Option<TestCluster> {
     let tables = "[[queues]]\nname = 'main'\n[[queues]]\nname = 'urgent'\npreempts = ['main']\n".to_owned();
     let cluster = TestCluster::start(
         what,
-        ClusterSpec { first_node: 1, tables, ..ClusterSpec::new(4, 1).lease_ms(4000) },
+        ClusterSpec { first_node: 1, tables, keep: "partner", ..ClusterSpec::new(4, 1).lease_ms(4000) },
     )?;
     fs::copy(workspace_root().join(SUITE_DIR).join("counter"), cluster.net.shared_dir().join("counter"))
         .unwrap();
@@ -167,4 +167,117 @@ fn steps_of_a_preempted_script_go_on_unless_they_have_changed() {
         assert!(out.contains(wanted) && out.contains("rank 0 is done"), "{name}: {out}");
         assert_eq!(out.contains("starts at 2"), name == "same", "{out}");
     }
+}
+
+#[test]
+fn files_of_an_earlier_job_are_put_back() {
+    let test_dir = test_dir();
+    fs::write(test_dir.path("state"), "2\nend\n").unwrap();
+    let dcrun = test_dir.dcrun("--checkpoint-files state ./counter state state");
+    let done = dcrun.env("AT_STEP", KILL_IN_THIRD_WRITE).run().assert_status(0);
+    assert_eq!(done.stdout_text(), "rank 0 starts at 2\nrank 0 starts at 2\nrank 0 is done\n");
+}
+
+#[test]
+fn a_link_is_put_back_and_later_files_stay() {
+    let test_dir = TestDir::new();
+    test_dir.write_script(
+        "program",
+        "[ $DC_ATTEMPT = 1 ] || exec cat latest/state d1/state d2/state
+        mkdir d1 d2; echo 1 >d1/state; ln -s d1 latest
+        until find $DC_SPOOL/ckpt -name '*.ckpt' ! -name '.*' | grep -q .; do sleep 0.02; done
+        exec >d2/state; echo 2; ln -sfn d2 latest; rm -r d1; kill -9 $$",
+    );
+    let done = test_dir.dcrun("--checkpoint-files latest ./program").run().assert_status(0);
+    assert_eq!(done.stdout_text(), "1\n1\n2\n");
+}
+
+#[test]
+fn a_script_does_not_run_on_after_its_program_has_saved_and_exited() {
+    for signal in ["USR1", "TERM"] {
+        let test_dir = test_dir();
+        test_dir.write_script("script", "./counter state state; echo next line");
+        let dcrun = || {
+            test_dir.dcrun(&format!("--continue job --checkpoint-files state --save-by {signal} ./script"))
+        };
+        let first = dcrun().env("ON_SIGNAL", signal).start();
+        until("the program", || test_dir.path("waiting.0").exists().then_some(()));
+        first.signal(Signal::SIGTERM);
+        assert_eq!(first.finish().assert_status(143).stdout_text(), "rank 0 starts at 0\n", "{signal}");
+        let rest = dcrun().run().assert_status(0).stdout_text();
+        assert_eq!(rest, "rank 0 starts at 2\nrank 0 is done\nnext line\n", "{signal}");
+    }
+}
+
+#[test]
+fn a_program_that_goes_on_after_saving_ends_once() {
+    let test_dir = TestDir::new();
+    test_dir.write_script(
+        "program",
+        "saves=0; trap 'saves=$((saves + 1)); echo $saves >state' USR1
+        until [ -n \"$(find $DC_SPOOL/ckpt -name '*3.ckpt' 2>/dev/null)\" ]; do sleep 0.02; done; echo result",
+    );
+    let dcrun = test_dir.dcrun("--checkpoint-files state --save-by USR1 ./program");
+    assert_eq!(dcrun.env("DC_CHECKPOINT_INTERVAL", "0.2").run().assert_status(0).stdout_text(), "result\n");
+}
+
+#[test]
+fn continue_refuses_an_edited_input() {
+    let test_dir = TestDir::new();
+    let recipe = "checkpoint_files = ['state']\nvalue = [{ name = 'input_file', text = 'input' }]";
+    fs::write(test_dir.path("own.toml"), recipe).unwrap();
+    for (input, status) in [("same\ncold", 1), ("same\ncold", 1), ("same\nhot", 125)] {
+        fs::write(test_dir.path("input"), input).unwrap();
+        let done = test_dir.dcrun("--continue job --recipe own.toml false").run().assert_status(status);
+        assert_eq!(
+            done.stderr_text().contains("another input: cold, and this command has hot"),
+            status == 125
+        );
+    }
+}
+
+#[test]
+fn scripts_go_on_in_an_array_after_a_cancel_and_after_a_lost_node() {
+    let Some(cluster) = cluster("scripts with restart files") else { return };
+    let options = "--checkpoint-files state --save-by USR1";
+    let submit = |cluster: &TestCluster, name: &str, line: String| {
+        let line = format!(
+            "mkdir {name}; cd {name}; cp ../counter .; export XDG_STATE_HOME=$PWD
+            job=$(dcbatch --parsable -o out {line}); until [ -e waiting.0 ]; do sleep 0.02; done; echo $job"
+        );
+        cluster.command(0, "sh").arg("-c").arg(line).env("ON_SIGNAL", "USR1").run().assert_status(0).stdout
+    };
+    let sh = |cluster: &TestCluster, line: &str| {
+        _ = cluster.command(0, "sh").arg("-c").arg(line).run().assert_status(0)
+    };
+    let assert_goes_on = |cluster: &TestCluster, name: &str, start: &str| {
+        let file = cluster.net.shared_dir().join(name).join("out");
+        let out = until("the end", || fs::read_to_string(&file).ok().filter(|it| it.contains("is done")));
+        assert!(out.contains("starts at 0") && out.contains(start), "{name}: {out}");
+    };
+    submit(
+        &cluster,
+        "array",
+        format!("-a 1 -w n2 --wrap 'rm -f state; dcrun {options} ./counter state state'"),
+    );
+    sh(&cluster, "dcrun -p urgent -w n2 true");
+    assert_goes_on(&cluster, "array", "starts at 2");
+
+    let job = submit(&cluster, "cancel", format!("{options} --wrap './counter state state'"));
+    let job = job.trim();
+    sh(&cluster, &format!("dccancel {job}; dcrun --attach {job}; rm cancel/state; dcrun --resume {job}"));
+    assert_goes_on(&cluster, "cancel", "starts at 2");
+
+    let wait = "[ $step.$DC_ATTEMPT != 3.1 ] || { touch waiting.0; sleep 600; }";
+    fs::write(cluster.net.shared_dir().join("wait"), wait).unwrap();
+    let step =
+        "rm -f state; ON_SIGNAL= AT_STEP=\". ../wait\" dcrun --checkpoint-files state ./counter state state";
+    submit(&cluster, "lost", format!("--wrap '{step}'"));
+    let host = (1..4).find(|host| !cluster.host(*host).processes_named("counter").is_empty()).unwrap();
+    let copies = format!("find {} -name '*2.ckpt'", ClusterSpec::node_state_dir(&cluster.net).display());
+    let has_copy =
+        |other: usize| other != host && cluster.host(other).sh(&copies).run().stdout.contains("ckpt");
+    until("a copy", || (1..4).any(has_copy).then_some(()));
+    cluster.host(host).power_off();
+    assert_goes_on(&cluster, "lost", "starts at 2");
 }

@@ -1,12 +1,13 @@
 //! A dcrun in a batch script goes on where it was stopped when the script runs again. The UUID of its job is derived
 //! from its script, its position there, its command line, its directory and its inputs, so that the next run finds it.
 
-use crate::run::prepare::{ProcessEnv, recipe_fingerprint};
+use crate::run::prepare::{ProcessEnv, recipe_options, state_directory};
 use crate::run::request::{NewJobRequest, SubtaskSource};
 use dc_model::JobUuid;
 use dc_model::cluster::JobRow;
 use dc_model::exit;
 use dc_model::job::StdinOption;
+use dc_sys::files::OpenDir;
 use dc_sys::hash::{hash64, identify_file};
 use nix::fcntl::{Flock, FlockArg};
 use std::ffi::OsStr;
@@ -56,7 +57,7 @@ impl ScriptStep {
         file.write_all(format!("{command}\n").as_bytes()).ok()?;
         // Steps that start side by side do so in any order.
         let position = [ENDED_LINE, &command].map(|line| lines.lines().filter(|it| *it == line).count());
-        let step = format!("{position:?} {command} {inputs:?} {}", recipe_fingerprint(job, at));
+        let step = format!("{position:?} {command} {inputs:?} {:?}", recipe_options(job, at));
         Some(Self { log, script_hash, step_hash: hash64(step.as_bytes()), attempt })
     }
 
@@ -72,6 +73,22 @@ impl ScriptStep {
     fn uuid_in(&self, attempt: u32) -> JobUuid {
         let own = hash64(format!("{} {} {attempt}", self.script_hash, self.step_hash).as_bytes());
         JobUuid((u128::from(own) << 64 | u128::from(self.script_hash)).to_be_bytes())
+    }
+
+    /// The directory that this step has left in an earlier run of its script, if it ran on the script's own cores.
+    pub fn find_earlier_directory(&self, at: &ProcessEnv) -> Option<PathBuf> {
+        let state =
+            state_directory(|name| at.var(name).map(OsStr::to_owned)).filter(|_| self.is_in_rerun())?;
+        let directories: Vec<_> = state.read_dir().ok()?.flatten().map(|it| it.path()).collect();
+        (1..self.attempt).rev().map(|attempt| self.uuid_in(attempt)).find_map(|uuid| {
+            let end = format!("-{:08x}", uuid.short_id());
+            let is_own = |path: &&PathBuf| {
+                let record = || dc_spool::job::load(&OpenDir::open(path).ok()?).ok();
+                path.as_os_str().as_bytes().ends_with(end.as_bytes())
+                    && record().is_some_and(|it| it.uuid == uuid)
+            };
+            directories.iter().find(is_own).cloned()
+        })
     }
 
     pub fn find_earlier(&self, jobs: &[JobRow]) -> EarlierStep {
