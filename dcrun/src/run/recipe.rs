@@ -145,9 +145,7 @@ impl Recipe {
         }
         let patterns = self.checkpoint_files.iter().filter(|_| !subjects.has_patterns);
         let options = RestartFileOptions {
-            patterns: patterns
-                .map(|it| run.fill(it, |it| it.replace('%', "%%")))
-                .collect::<Result<_, _>>()?,
+            patterns: patterns.map(|it| run.fill_pattern(it)).collect::<Result<_, _>>()?,
             restart_command,
             restart_input: has_input.then(|| run.edited(RuleSubject::Input)).transpose()?,
             save_by: in_shell(&self.save_by)?.as_deref().map(parse_save_method).transpose()?,
@@ -205,8 +203,12 @@ impl RecipeRun<'_> {
         }
     }
 
-    /// The result of the first rule of this name that applies.
     fn value(&self, name: &str) -> Result<String, String> {
+        self.value_and_rule(name).map(|(value, _)| value)
+    }
+
+    /// The result of the first rule of this name that applies.
+    fn value_and_rule(&self, name: &str) -> Result<(String, &ValueRule), String> {
         for rule in self.recipe.value.iter().filter(|it| it.name == name) {
             let mut value = rule.text.clone().unwrap_or_default();
             if let Some(regex) = &rule.find {
@@ -214,13 +216,35 @@ impl RecipeRun<'_> {
                 value.clear();
                 found.expand(rule.text.as_deref().unwrap_or("$1"), &mut value);
             }
-            return rule.error.clone().map_or(Ok(value), Err);
+            return rule.error.clone().map_or(Ok((value, rule)), Err);
         }
         Err(format!("it finds no {name}"))
     }
 
     /// Replaces each `{NAME}` of a value by what `escape` makes of it.
     fn fill(&self, template: &str, escape: impl Fn(&str) -> String) -> Result<String, String> {
+        self.fill_by(template, |name| Ok(escape(&self.value(name)?)))
+    }
+
+    /// Fills in a pattern of file names. Only a rule's own `text` may have wildcards.
+    fn fill_pattern(&self, template: &str) -> Result<String, String> {
+        self.fill_by(template, |name| {
+            let (value, rule) = self.value_and_rule(name)?;
+            let piece = |it: char| match it {
+                '%' => Ok("%%".to_owned()),
+                '*' | '?' | '[' if rule.text.is_none() => Ok(format!("[{it}]")),
+                '{' if rule.text.is_none() => Err(format!("its {name} has a {{; choose another")),
+                _ => Ok(it.to_string()),
+            };
+            value.chars().map(piece).collect()
+        })
+    }
+
+    fn fill_by(
+        &self,
+        template: &str,
+        text_of: impl Fn(&str) -> Result<String, String>,
+    ) -> Result<String, String> {
         let mut pieces = template.split('{');
         let mut filled = pieces.next().unwrap_or_default().to_owned();
         for piece in pieces {
@@ -228,7 +252,7 @@ impl RecipeRun<'_> {
                 .split_once('}')
                 .filter(|(name, _)| self.recipe.value.iter().any(|it| it.name == *name))
             {
-                Some((name, rest)) => filled += &(escape(&self.value(name)?) + rest),
+                Some((name, rest)) => filled += &(text_of(name)? + rest),
                 None => filled.extend(["{", piece]),
             }
         }
@@ -269,6 +293,18 @@ mod tests {
             ("lammps", "-i in", "read_data d; restart 0; restart 100 d/r*.bin", "d/r[0-9]*.bin"),
             ("lammps", "-in in", "read_data d; restart ${n} a b", "{a,b}"),
             ("lammps", "-in in", "read_data d; include more", "inner.[0-9]*"),
+            ("lammps", "-in in", "read_data d; restart 100 \"r.*.rst\"", "r.[0-9]*.rst"),
+            ("lammps", "-in in", "read_data d; restart 100 'a' \"b\" # c", "{a,b}"),
+            (
+                "lammps",
+                "-in in",
+                "read_data d; restart 9 r; fix 1 all nvt temp ${t} $(v_x) $(100*dt); run 9",
+                "r.[0-9]*",
+            ),
+            ("lammps", "-in in", "read_data d; restart 9 r; fix h all halt 1 tlimit > 9; run 9", "r.[0-9]*"),
+            ("qe", "-in in", "&control title='Si!', prefix='si', outdir='t'", "t/si.{save,"),
+            ("qe", "-in in", "&control calculation='md' ! restart_mode='restart'", "./pwscf.{save,"),
+            ("gromacs", "mdrun -deffnm a[1]", "", "a[[]1].cpt"),
             ("gromacs", "mdrun -s x", "", "state.cpt"),
             ("gromacs", "mdrun -deffnm 5%", "", "5%%.cpt"),
             ("gromacs", "mdrun -deffnm a -cpo b.cpt", "", "b.cpt"),
@@ -287,6 +323,36 @@ mod tests {
             ("lammps", "-in in", "read_data d; restart 9 ${name}", "has a variable"),
             ("lammps", "-in in", "read_data d; restart 9 r; run 9; reset_timestep 0", "steps would repeat"),
             ("lammps", "-in in", "read_restart old; restart 9 r; run 9", "first step is unknown"),
+            ("lammps", "-in in", "read_data d; restart 9 \"my r\"", "has a space"),
+            ("lammps", "-in in", "read_data d; shell cd sub; restart 9 r; run 9", "shell cd"),
+            (
+                "lammps",
+                "-in in",
+                "read_data d; restart 9 r; fix 1 all halt 1 v_t > 1; run 9; run 9",
+                "fix halt",
+            ),
+            (
+                "lammps",
+                "-in in",
+                "read_data d; restart 9 r; fix 1 all ave/time 1 1 1 v_t ave running; run 9",
+                "averages",
+            ),
+            (
+                "lammps",
+                "-in in",
+                "read_data d; restart 9 r; label a; run 9; if \"$(temp) < 1\" then \"jump SELF a\"",
+                "$(temp)",
+            ),
+            (
+                "lammps",
+                "-in in",
+                "read_data d; restart 9 r; variable t equal lx; variable l equal $t; run 9",
+                "is copied",
+            ),
+            ("lammps", "-in in", "read_data d; restart 9 r; run $(100-step)", "computed from step"),
+            ("qe", "-in in", "&control title='a!', disk_io='none'", "writes no restart files"),
+            ("qe", "-in in", "&control calculation='vc-md'", "vc-md"),
+            ("qe", "-in in", "&control calculation='md', restart_mode='restart'", "earlier job"),
             ("gromacs", "mdrun -nsteps 5", "", "-nsteps"),
             ("qe", "-in in", "&control disk_io='none'", "writes no restart files"),
         ] {

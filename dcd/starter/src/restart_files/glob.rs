@@ -222,6 +222,7 @@ mod tests {
         let absolute = format!("{}/b", dir.path().display());
         for (pattern, wanted) in [
             ("a.?", "a.1=/1"),
+            ("[[b]", "b=/b"),
             ("*[!0-9]", "b=//b"),
             (".*", ".a.2=/a.2"),
             (&format!("a.*.{ANY_RANK}"), "a.20.03=/20@3"),

@@ -100,7 +100,8 @@ fn debian_package_works_in_a_clean_root() {
     );
     assert!(done.stdout_text().contains("completes drain\n"), "{done}");
     assert!(
-        done.stdout_text().contains("completes --reservation --restart-on --restarts --result --resume\n"),
+        done.stdout_text()
+            .contains("completes --reservation --restart-on --restart-with --restarts --result --resume\n"),
         "{done}"
     );
 }

@@ -22,7 +22,7 @@ impl Job {
         }
         let failures = failures.saturating_sub(self.durable.sizes.raised_limits(subtask).excused_failures);
         let retry = should_retry(&policy, outcome, advanced, failures) && !self.refuses_rerun(subtask)
-            || !advanced && self.may_blame_restart_file(subtask, outcome);
+            || !advanced && failures <= policy.restarts && self.may_blame_restart_file(subtask, outcome);
         if retry {
             self.raise_time_limit(subtask, outcome, out);
         }
@@ -37,7 +37,6 @@ impl Job {
             self.durable.gang.as_ref().unwrap_or(&self.durable.subtasks[subtask.index()]),
         );
         options.failure.has_restart_files
-            && options.failure.restarts > 0
             && options.failure.restart_on != RestartCauseSet::NONE
             && matches!(outcome, Outcome::Exited(_))
             && state.restarted_from().is_some()

@@ -167,7 +167,8 @@ impl DurableSubtaskState {
                 SubtaskPhase::Granted,
                 Record::GivenUp { attempt, why: GiveUp::RunLost | GiveUp::NodeLost, .. },
             ) if is_current(attempt) => SubtaskPhase::Waiting,
-            (SubtaskPhase::Computing, Record::GivenUp { attempt, .. }) if is_current(attempt) => {
+            (SubtaskPhase::Computing, Record::GivenUp { attempt, why, .. }) if is_current(attempt) => {
+                self.record_interruption(*why);
                 SubtaskPhase::Waiting
             }
             (SubtaskPhase::Computed | SubtaskPhase::Merging, Record::ResultLost { attempt, .. })
@@ -200,7 +201,17 @@ impl DurableSubtaskState {
                 self.failures = self.failures.saturating_add(1);
                 self.record_failed_restart(*checkpoint);
             }
+            Record::GivenUp { why, .. } => self.record_interruption(*why),
             _ => {}
+        }
+    }
+
+    /// Lifts the limit on restarts after an attempt that has not failed: its own checkpoints lie beyond that limit.
+    fn record_interruption(&mut self, why: GiveUp) {
+        if let Some(known) =
+            self.checkpoints.as_mut().filter(|_| why != GiveUp::Gang && self.last_outcome.is_none())
+        {
+            known.restart_before = None;
         }
     }
 

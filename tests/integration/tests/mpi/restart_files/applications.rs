@@ -92,6 +92,7 @@ fn check(recipe: &str, program: &str, faults: &[Fault]) {
         );
         assert!(!stderr.contains("from the beginning"), "{fault:?}: {stderr}");
         results.push(start(&cluster, "result", "").finish().assert_status(0).stdout);
+        assert!(results[0].starts_with("result -") && !results[0].contains("0.000"), "{}", results[0]);
         assert_eq!(results.last(), results.first(), "{fault:?}: {stderr}");
         let _ = cluster.command(0, "dcctl").args("resume n[2-4]").run();
         if let Some(off) = (1..4).find(|host| !cluster.host(*host).is_on()) {

@@ -31,7 +31,7 @@ prepare_gromacs() {
     gmx grompp -f argon.mdp -c argon.gro -p argon.top -o md.tpr >grompp.out 2>&1
 }
 run_gromacs() { exec dcrun "$@" gmx_mpi mdrun -deffnm md -cpt 0.01 -ntomp 1 -pin off -dlb no; }
-result_gromacs() { grep -A 1 'Potential' md.log | tail -n 1 | awk '{ printf "result %.3f\n", $3 }'; }
+result_gromacs() { grep -A 1 ' Potential ' md.log | tail -n 1 | awk '{ printf "result %.3f\n", $3 }'; }
 
 prepare_qe() {
     printf '%s\n' "&control prefix = 'si', outdir = 'scratch', pseudo_dir = '/usr/share/espresso/pseudo' /" \

@@ -281,3 +281,16 @@ fn scripts_go_on_in_an_array_after_a_cancel_and_after_a_lost_node() {
     cluster.host(host).power_off();
     assert_goes_on(&cluster, "lost", "starts at 2");
 }
+
+#[test]
+fn a_failure_that_recurs_after_each_save_ends_the_job() {
+    let test_dir = TestDir::new();
+    test_dir.write_script(
+        "program",
+        "[ \"$(cat state 2>&1)\" != late ] || exit 3
+        if [ -e state ]; then next=late; else next=early; fi
+        trap 'echo $next >state; exit' USR1; while :; do sleep 0.02; done",
+    );
+    let dcrun = test_dir.dcrun("--restarts 3 --checkpoint-files state --save-by USR1 ./program");
+    let _ = dcrun.env("DC_CHECKPOINT_INTERVAL", "0.1").run().assert_status(3);
+}
