@@ -53,7 +53,9 @@ use stdio::stdin_feeds::StdinFeeds;
 /// Whether a notice is shown even with `-q`, because the job may exit with status 0 without having done its work.
 #[must_use]
 pub fn is_urgent_notice(notice: &str) -> bool {
-    notice == launch::unexpected_mpi::UNEXPECTED_MPI_NOTICE || notice.starts_with(gang::SPAWN_FAILED_NOTICE)
+    notice == launch::unexpected_mpi::UNEXPECTED_MPI_NOTICE
+        || notice.starts_with(gang::SPAWN_FAILED_NOTICE)
+        || notice.contains(attempt::leftovers::KILLED_READER_NOTICE)
 }
 
 /// The starter's lease state machine and report log, exported for the cluster simulator.

@@ -2,7 +2,7 @@
 
 use super::children;
 use super::syscalls::pipe_identity;
-use nix::libc::O_NONBLOCK;
+use nix::libc::{O_NONBLOCK, SIGKILL};
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::unistd::Pid;
 use std::fs;
@@ -38,16 +38,29 @@ pub struct TreeProcess {
 /// Lists these processes and their descendants, parents first. Processes that end meanwhile are left out.
 #[must_use]
 pub fn snapshot_process_tree(roots: &[Pid], signal: u8) -> Vec<TreeProcess> {
+    let mut tree = read_tree(roots, signal);
+    // Descriptors are listed only where a pipe could matter.
+    if tree.len() > 1 && tree.iter().any(|process| process.survives_signal) {
+        tree.iter_mut().for_each(list_pipes);
+    }
+    tree
+}
+
+/// Like [`snapshot_process_tree`] for SIGKILL, but always with the pipes.
+#[must_use]
+pub fn snapshot_with_pipes(roots: &[Pid]) -> Vec<TreeProcess> {
+    let mut tree = read_tree(roots, SIGKILL as u8);
+    tree.iter_mut().for_each(list_pipes);
+    tree
+}
+
+fn read_tree(roots: &[Pid], signal: u8) -> Vec<TreeProcess> {
     let mut tree: Vec<_> = roots.iter().filter_map(|pid| read_tree_process(*pid, None, signal)).collect();
     let mut next = 0;
     while let Some(pid) = tree.get(next).map(|process| process.pid) {
         let children = children::children_of(pid).unwrap_or_default();
         tree.extend(children.into_iter().filter_map(|child| read_tree_process(child, Some(next), signal)));
         next += 1;
-    }
-    // Descriptors are listed only where a pipe could matter.
-    if tree.len() > 1 && tree.iter().any(|process| process.survives_signal) {
-        tree.iter_mut().for_each(list_pipes);
     }
     tree
 }

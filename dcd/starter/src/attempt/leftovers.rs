@@ -3,16 +3,18 @@
 //! reported.
 
 use super::orphans::OrphanContext;
+use super::pipe_readers::find_pipe_readers;
 use super::state_machine::{AttemptEvent, AttemptState};
 use super::table::{AttemptEntry, AttemptKey};
 use crate::Starter;
 use crate::timers::StarterTimer;
 use dc_host::process::activity::ProcessActivity;
-use dc_host::process::syscalls::{WaitTarget, reap, signal_group};
+use dc_host::process::syscalls::{WaitTarget, reap, signal_group, signal_process};
+use dc_host::process::tree;
 use dc_model::LaunchStage;
 use dc_sys::files::escaped;
 use nix::errno::Errno;
-use nix::libc::{SIGCONT, SIGINT};
+use nix::libc::{SIGCONT, SIGINT, SIGKILL};
 use nix::unistd::{Pid, getpgid};
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -26,6 +28,10 @@ const LEFTOVER_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const PROCESSES_PER_NOTICE_MAX: usize = 5;
 /// How many attempts get a notice about idle leftovers. Every subtask of a job may leave the same agent behind.
 const LEFTOVER_NOTICES_MAX: u32 = 10;
+/// How often a snapshot of leftover processes is taken while they keep changing.
+const SNAPSHOT_TRIES_MAX: u32 = 8;
+/// Part of the notice that a process such as gzip was killed before the end of its input or output.
+pub const KILLED_READER_NOTICE: &str = "a pipe was still open, so output may be missing";
 
 /// The activity of an attempt's leftover processes, as of the last check.
 #[derive(Clone, Debug)]
@@ -95,11 +101,41 @@ impl Starter {
         if !is_waited_for || !self.is_gang_member(key) || self.table.get(key).is_some_and(is_signalled) {
             return is_waited_for && !self.leftover_pids(key).is_empty();
         }
-        // Otherwise a rank of an MPI job waits only for spawned processes, and not after its own failure.
+        if self.spawned_pids(key).is_empty() {
+            return self.keep_only_pipe_readers(key);
+        }
+        // Spawned processes are not waited for after their rank's own failure.
         let has_failed = self.table.get(key).is_some_and(|entry| {
             !entry.state.is_stopped_by_dc() && entry.report.is_some_and(|report| !report.outcome.is_success())
         });
-        !has_failed && !self.spawned_pids(key).is_empty()
+        !has_failed
+    }
+
+    /// An attempt's leftover processes and their descendants: those that read a pipe, and the others.
+    fn split_off_pipe_readers(&mut self, key: AttemptKey) -> (Vec<Pid>, Vec<Pid>) {
+        let (mut roots, mut processes) = (Vec::new(), Vec::new());
+        // A process that ends during the snapshot leaves children that the snapshot lacks.
+        for _ in 0..SNAPSHOT_TRIES_MAX {
+            let current = self.leftover_pids(key);
+            if current == roots {
+                break;
+            }
+            (processes, roots) = (tree::snapshot_with_pipes(&current), current);
+        }
+        let is_reader = find_pipe_readers(&processes, self.table.get(key).and_then(|entry| entry.stdin_pipe));
+        let with = |wanted| {
+            processes.iter().zip(&is_reader).filter(|it| *it.1 == wanted).map(|it| it.0.pid).collect()
+        };
+        (with(true), with(false))
+    }
+
+    /// Returns whether any leftover process reads a pipe. If so it kills the others, which may hold that pipe open.
+    fn keep_only_pipe_readers(&mut self, key: AttemptKey) -> bool {
+        let (readers, others) = self.split_off_pipe_readers(key);
+        if !readers.is_empty() {
+            others.into_iter().for_each(|pid| _ = signal_process(pid, SIGKILL as u8));
+        }
+        !readers.is_empty()
     }
 
     /// Checks for new orphans, and for attempts that have no processes left. Called after processes have ended.
@@ -227,7 +263,16 @@ impl Starter {
         }
         if self.leftover_notice_count < LEFTOVER_NOTICES_MAX {
             self.leftover_notice_count += 1;
-            self.report_leftovers(key, "idle, and", "the attempt's exit status is unchanged");
+            let has_reader = !self.split_off_pipe_readers(key).0.is_empty();
+            let then =
+                if has_reader { KILLED_READER_NOTICE } else { "the attempt's exit status is unchanged" };
+            self.report_leftovers(key, "idle, and", then);
+            if has_reader {
+                self.write_to_script_stderr(
+                    key,
+                    &format!("the script has left idle processes behind, which are killed: {then}"),
+                );
+            }
             if self.leftover_notice_count == LEFTOVER_NOTICES_MAX {
                 self.control.send_notice("other subtasks that leave idle processes behind are not reported");
             }

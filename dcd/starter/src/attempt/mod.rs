@@ -3,6 +3,7 @@
 pub(super) mod admission;
 pub(super) mod leftovers;
 pub(super) mod orphans;
+pub(super) mod pipe_readers;
 pub(super) mod prelaunch;
 pub(super) mod script;
 pub(super) mod signals;

@@ -14,7 +14,8 @@ use crate::stdio::setup::RankStdio;
 use crate::timers::StarterTimer;
 use dc_host::launch::{LaunchedProcess, ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
 use dc_host::process::syscalls::{
-    ProcessTermination, WaitTarget, child_usage, peek_exited_child, reap, signal_group, signal_process,
+    ProcessTermination, WaitTarget, child_usage, peek_exited_child, pipe_identity, reap, signal_group,
+    signal_process,
 };
 use dc_model::args::SubtaskArgEntry;
 use dc_model::wire::{
@@ -24,6 +25,7 @@ use dc_model::{Attempt, CpuSet, LaunchStage, Outcome};
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGTERM};
 use nix::unistd::Pid;
 use std::ffi::CString;
+use std::os::fd::AsRawFd;
 use std::time::Instant;
 
 const UNKNOWN_ATTEMPT_ERROR: ProcessLaunchError =
@@ -74,7 +76,7 @@ impl Starter {
                         u64::try_from(process.started_at.elapsed().as_nanos()).unwrap_or(u64::MAX);
                 }
             }
-            let left = entry.report.filter(|_| was == AttemptState::Leaving && state != was);
+            let left = entry.report.filter(|_| was.has_leftovers() && !state.has_leftovers());
             for action in actions {
                 pending_event = self.perform_attempt_action(key, *action).or(pending_event);
             }
@@ -241,10 +243,12 @@ impl Starter {
             self.launch_args_and_env(key, key)?;
         own.extend(tmpdir);
         let stdio = self.set_up_stdio(key)?;
-        self.table
-            .get_mut(key)
-            .into_iter()
-            .for_each(|entry| entry.outputs = OutputFileIds::from_stdio(&stdio));
+        if let Some(entry) = self.table.get_mut(key) {
+            entry.outputs = OutputFileIds::from_stdio(&stdio);
+            entry.stdin_pipe = stdio
+                .stdin()
+                .and_then(|fd| pipe_identity(format!("/proc/self/fd/{}", fd.as_raw_fd()).as_ref()));
+        }
         self.keep_stderr(key, stdio.stderr());
         self.watch_writes(key);
         let (Some(entry), Some(job)) = (self.table.get(key), &self.job) else {
@@ -548,16 +552,19 @@ impl Starter {
         }
         let event = if self.has_leftovers_to_await(key) { AttemptEvent::Left } else { AttemptEvent::Exited };
         self.on_attempt_event(key, event);
-        if let Some(report) = report.filter(|_| self.gang.is_some() && !self.has_stopping_leftovers(key)) {
+        if let Some(report) = report.filter(|_| self.gang.is_some() && !self.is_kept_by_leftovers(key)) {
             self.on_gang_rank_exited(key, report);
             self.finish_gang_if_done();
         }
     }
 
-    /// Whether an attempt's main process has ended after the stop signal, while the processes it started are still in
-    /// their grace period.
-    pub(crate) fn has_stopping_leftovers(&self, key: AttemptKey) -> bool {
-        self.table.get(key).is_some_and(|entry| entry.state == AttemptState::Leaving)
+    /// Whether a rank's main process has ended, while processes that it started are in their grace period. Spawned
+    /// processes do not keep a rank that has ended by itself: they belong to the job.
+    pub(crate) fn is_kept_by_leftovers(&self, key: AttemptKey) -> bool {
+        self.table.get(key).is_some_and(|entry| match entry.state {
+            AttemptState::Lingering => self.spawned_pids(key).is_empty(),
+            state => state == AttemptState::Leaving,
+        })
     }
 
     fn on_orphan_exited(&mut self, pid: Pid) {

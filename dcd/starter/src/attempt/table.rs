@@ -102,6 +102,8 @@ pub struct AttemptEntry {
     pub report: Option<AttemptEndReport>,
     /// The activity of leftover processes, while they are watched.
     pub leftovers: Option<LeftoverActivity>,
+    /// The rank's standard input, if it is a pipe.
+    pub stdin_pipe: Option<dc_host::process::tree::PipeId>,
     /// A script's standard error, while it runs.
     pub stderr: Option<std::fs::File>,
     /// Resource usage at the time when dc signalled the attempt.
@@ -203,6 +205,7 @@ impl AttemptTable {
             direct_files: Vec::new(),
             report: None,
             leftovers: None,
+            stdin_pipe: None,
             stderr: None,
             usage_at_stop: AttemptUsage::default(),
             spawned_cpu_us: 0,

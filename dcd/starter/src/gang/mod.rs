@@ -418,7 +418,7 @@ impl Starter {
         }
     }
 
-    /// Handles the end of a stopped rank's last process. Until then the rank needed its shim, PMI and shared memory.
+    /// Handles the end of a rank's last process. Until then the rank needed its shim, PMI and shared memory.
     pub(super) fn on_gang_rank_leftovers_ended(&mut self, lead_key: AttemptKey, report: AttemptEndReport) {
         let mut slots = self.gang.iter().flat_map(|gang| &gang.slots);
         if let Some(slot) = slots.position(|slot| !slot.is_over && slot.keys.first() == Some(&lead_key)) {

@@ -38,7 +38,7 @@ impl Starter {
             (FromShim::Ended(end, usage), Some(slot)) => {
                 let lead_key = gang.slots[slot].keys.first().copied();
                 self.on_kernel_ended(slot, end, usage);
-                if !lead_key.is_some_and(|lead_key| self.has_stopping_leftovers(lead_key)) {
+                if !lead_key.is_some_and(|lead_key| self.is_kept_by_leftovers(lead_key)) {
                     self.release_shim(slot);
                 }
             }

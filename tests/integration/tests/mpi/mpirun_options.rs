@@ -137,3 +137,27 @@ fn open_mpi_is_served_by_the_libpmix_beside_it() {
     let _ = run.kill();
     test_dir.assert_no_processes();
 }
+
+/// The command in the background holds the pipe open.
+#[test]
+fn readers_of_a_ranks_pipes_finish() {
+    let test_dir = TestDir::new();
+    let script = "exec > >(tac | tee log); tail -f /dev/null & seq 20000; exit $0";
+    for status in [0, 3] {
+        let done = mpiexec(&test_dir, "-n 1 bash -c").arg(script).arg(status.to_string()).run();
+        assert_eq!(done.assert_status(status).stdout_text().lines().count(), 20000);
+        assert_eq!(std::fs::read_to_string(test_dir.path("log")).unwrap().lines().count(), 20000);
+    }
+    test_dir.assert_no_processes();
+}
+
+#[test]
+fn only_a_killed_reader_of_a_pipe_is_reported() {
+    let test_dir = TestDir::new();
+    let run =
+        |script| mpiexec(&test_dir, "-n 1 bash -c").arg(script).run_with_stdin(b"input").assert_status(0);
+    assert_eq!(run("sleep 600 <&0 &").stderr_text(), "");
+    assert_eq!(run("mkfifo up; { x=$(echo >up; sleep 600); } & read <up").stderr_text(), "");
+    run("echo lost > >(sleep 600)").assert_stderr_line(&["killed", "output may be missing"]);
+    test_dir.assert_no_processes();
+}
