@@ -49,7 +49,8 @@ const OPTION_ALIASES: &[(&str, &str)] = &[
     ("help", "--help"),
 ];
 
-const IMPLIED_OPTIONS: &[&str] = &["envall", "genvall", "nooversubscribe", "allow-run-as-root"];
+const IMPLIED_OPTIONS: &[&str] =
+    &["envall", "genvall", "nooversubscribe", "allow-run-as-root", "disable-x", "enable-auto-cleanup"];
 
 const HOSTS_HINT: &str =
     "--hostfile FILE names hosts, one a line; -w HOSTS chooses some of them, or nodes of a cluster";
@@ -67,7 +68,18 @@ const NO_EQUIVALENT_HINT: &str = "dcrun has no equivalent; leave it out";
 const UNSUPPORTED_OPTIONS: &[(&str, &[&str])] = &[
     (
         HOSTS_HINT,
-        &["host", "hosts", "hostlist", "machine", "nolocal", "localhost", "order-nodes", "skip-launch-node"],
+        &[
+            "host",
+            "hosts",
+            "hostlist",
+            "machine",
+            "machines",
+            "machinelist",
+            "nolocal",
+            "localhost",
+            "order-nodes",
+            "skip-launch-node",
+        ],
     ),
     (ENVIRONMENT_HINT, &["env", "envlist", "envnone", "envexcl", "genv", "genvlist", "genvnone", "genvexcl"]),
     (
@@ -90,12 +102,19 @@ const UNSUPPORTED_OPTIONS: &[(&str, &[&str])] = &[
             "membind",
             "use-hwthread-cpus",
             "binding",
+            "cartofile",
+            "cf",
+            "topolib",
         ],
     ),
-    (MCA_HINT, &["mca", "gmca", "am", "tune"]),
+    (MCA_HINT, &["mca", "gmca", "omca", "pmixmca", "prtemca", "am", "tune"]),
     (
         OUTPUT_FILES_HINT,
         &[
+            "output",
+            "outfile",
+            "errfile",
+            "output-from",
             "output-filename",
             "outfile-pattern",
             "errfile-pattern",
@@ -106,7 +125,11 @@ const UNSUPPORTED_OPTIONS: &[(&str, &[&str])] = &[
     (
         PLAN_HINT,
         &[
+            "display",
             "display-map",
+            "display-devel-allocation",
+            "display-diffable-map",
+            "output-proctable",
             "display-devel-map",
             "display-allocation",
             "display-topo",
@@ -117,6 +140,8 @@ const UNSUPPORTED_OPTIONS: &[(&str, &[&str])] = &[
     ("--bind verbose,core tells each rank's CPUs", &["report-bindings"]),
     ("-t TIME is the job's time limit: -t 30s", &["timeout"]),
     ("--bcast FILE gives nodes of a cluster a copy", &["preload-files", "preload-binary"]),
+    ("--gpus N gives each rank N GPUs", &["gpus-per-proc"]),
+    ("--json writes the job's events for other programs", &["xml", "xml-file", "report-events"]),
     (MPMD_HINT, &["configfile", "app"]),
     (
         NO_EQUIVALENT_HINT,
@@ -141,6 +166,41 @@ const UNSUPPORTED_OPTIONS: &[(&str, &[&str])] = &[
             "print-all-exitcodes",
             "leave-session-attached",
             "show-progress",
+            "bootstrap-exec",
+            "continuous",
+            "dac",
+            "ddd",
+            "debug",
+            "debug-daemons",
+            "debug-daemons-file",
+            "debug-devel",
+            "debugger",
+            "do-not-resolve",
+            "dvm",
+            "enable-hostname-propagation",
+            "enable-instant-on-support",
+            "enable-x",
+            "fwd-mpirun-port",
+            "get-stack-traces",
+            "hnp",
+            "index-argv-by-rank",
+            "info",
+            "max-vm-size",
+            "nameserver",
+            "noprefix",
+            "novm",
+            "ompi-server",
+            "personality",
+            "profile",
+            "report-child-jobs-separately",
+            "report-pid",
+            "report-state-on-timeout",
+            "report-uri",
+            "runtime-options",
+            "set-cwd-to-session-dir",
+            "tv",
+            "use-regexp",
+            "valgrind",
         ],
     ),
 ];
@@ -307,6 +367,10 @@ mod tests {
             let refused = translate_options(words(&format!("dcrun {line} ls"))).unwrap_err().to_string();
             let option = line.split([' ', '=']).find(|word| word.len() > 2).unwrap();
             assert!(refused.starts_with(option) && refused.contains(": "), "{refused}");
+        }
+        // The first letter of each is an option that takes a value.
+        for option in ["-enable-x", "-outfile", "-output-proctable", "-xml", "-profile", "-info", "-debug"] {
+            assert!(translate_options(words(&format!("dcrun {option} ls"))).is_err(), "{option}");
         }
         assert!(matches!(translate_options(words("dcrun -hx ls")), Err(LauncherOptionError::Unknown { .. })));
         // No option is listed twice, and none is dcrun's own.
