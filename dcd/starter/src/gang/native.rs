@@ -13,6 +13,7 @@ use crate::pmix::protocol::{JOB_WORLD_NUMBER, Member, MpiServiceReply, SpawnProg
 use crate::timers::StarterTimer;
 use dc_host::launch::{PMI_FD, ProcessLaunchPlan};
 use dc_host::process::syscalls::cpu_affinity;
+use dc_model::args::SubtaskArgEntry;
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
 use dc_model::job::NodeMpiHint;
 use dc_model::wire::{self, MpiFence, StarterHello};
@@ -84,6 +85,8 @@ pub struct NativeGang {
     pub(super) mpi_mode: NodeMpiHint,
     /// Empty unless the ranks are the tasks of an srun step.
     cpu_binding_vars: Vec<CString>,
+    /// The variables that the rank in each slot has beyond the job's, such as those of one program's `-x`.
+    pub(super) own_variables: Vec<Vec<CString>>,
     /// Set if the ranks must avoid some network interfaces of this host.
     pub(super) interfaces: Option<MpiInterfaces>,
     pub(super) worlds: BTreeMap<u32, MpiWorld>,
@@ -126,8 +129,16 @@ impl NativeGang {
         let node_count = gang.nodes.iter().max().map_or(1, |last| last + 1);
         let cpus = ranks.iter().filter_map(|launches| Some(&launches.first()?.cpus));
         let cpu_binding_vars = hello.options.mpi.is_step().then(|| compat_env::cpu_binding_vars(cpus));
+        let own_variables = |launches: &Vec<wire::AttemptLaunch>| {
+            let entries = launches.iter().take(1).flat_map(|launch| &launch.args);
+            to_cstrings(entries.filter_map(|entry| match SubtaskArgEntry::from(&entry[..]) {
+                SubtaskArgEntry::Variable(text) => Some(text),
+                _ => None,
+            }))
+        };
         Self {
             name,
+            own_variables: ranks.iter().map(own_variables).collect(),
             cpu_binding_vars: to_cstrings(cpu_binding_vars.unwrap_or_default()),
             attempt,
             node: node.unwrap_or(0),
@@ -246,6 +257,11 @@ impl Starter {
         let is_mpi = native.mpi_mode != NodeMpiHint::StepWithoutPmi;
         let transports =
             (native.node_count == 1 && !native.mpi_mode.is_step()).then_some(("UCX_TLS", "^tcp"));
+        // If one program chooses transports, the others must be able to reach it.
+        let transports = transports.filter(|(name, _)| {
+            !native.own_variables.iter().any(|own| launcher_command::is_env_var_set(own, name))
+        });
+        let of_rank = native.own_variables.get(slot).filter(|_| world == JOB_WORLD_NUMBER);
         let defaults = transports
             .into_iter()
             .chain(
@@ -256,7 +272,8 @@ impl Starter {
             )
             .chain(launcher_command::DISABLE_MPI_BINDING_VARS)
             .chain([DEFAULT_CHECKPOINT_BUDGET_VAR])
-            .filter(|(name, _)| is_mpi && !launcher_command::is_env_var_set(job.env.shared_vars(), name));
+            .filter(|(name, _)| is_mpi && !launcher_command::is_env_var_set(job.env.shared_vars(), name))
+            .filter(|(name, _)| !of_rank.is_some_and(|own| launcher_command::is_env_var_set(own, name)));
         let defaults = defaults.map(|(name, value)| format!("{name}={value}").into_bytes());
         let mut own = native.rank_variables(&native.worlds[&world], slot, gang.spec.family);
         // Open MPI names its files by the host, which several nodes may share.

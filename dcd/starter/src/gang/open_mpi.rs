@@ -28,7 +28,7 @@ const FILE_LIST_VARS: [&str; 4] = [
 pub struct OpenMpiContext<'a> {
     pub job: JobUuid,
     pub attempt: Attempt,
-    /// The job's environment.
+    /// The job's environment, then the ranks' own variables: transports that one program chooses concern all.
     pub env: &'a [CString],
     /// The gang's private directory.
     pub directory: &'a Path,

@@ -68,7 +68,7 @@ impl Starter {
         let settings = open_mpi::open_mpi_env_vars(&OpenMpiContext {
             job: job.uuid,
             attempt: native.attempt,
-            env: job.env.shared_vars(),
+            env: &[job.env.shared_vars(), &native.own_variables.concat()].concat(),
             directory: &directory,
             library: &gang.spec.launcher,
             interfaces: native.interfaces.as_ref(),

@@ -178,6 +178,14 @@ fn a_program_has_its_own_openmp_threads() {
     assert_eq!(dcmpiexec(&test_dir, line).run().assert_status(0).sorted_lines(), ["1", "3"]);
 }
 
+#[test]
+fn a_program_chooses_its_own_transports() {
+    let test_dir = prepare();
+    test_dir.write_script("transports", "echo $PMI_RANK $UCX_TLS $OMPI_MCA_pml $OMPI_MCA_btl");
+    let line = "-x UCX_TLS=tcp,self -x OMPI_MCA_pml=ucx ./transports : ./transports";
+    assert_eq!(dcmpiexec(&test_dir, line).run().assert_status(0).sorted_lines(), ["0 tcp,self ucx", "1"]);
+}
+
 /// The first host is the smaller one, so that balancing alone would move the costly rank away.
 #[test]
 fn rank_0_of_dcrun_is_on_the_first_host() {
