@@ -38,7 +38,7 @@ use control::socket::{ClientGone, ControlSocket};
 use dc_host::cgroup::group::JobCgroup;
 use dc_host::launch::ProcessLauncher;
 pub use entry::{STARTER_ROLE_ARG, main};
-pub use gang::STEP_FAILED_NOTICE;
+pub use gang::{STEP_FAILED_NOTICE, read_open_mpi_parameters};
 use job::StarterJob;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};

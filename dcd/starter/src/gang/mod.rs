@@ -38,6 +38,7 @@ use native::NativeGang;
 use nix::errno::Errno;
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::unistd::{Pid, write};
+pub use open_mpi::read_parameters as read_open_mpi_parameters;
 pub use rank_exit::STEP_FAILED_NOTICE;
 pub use requests::SPAWN_FAILED_NOTICE;
 use std::os::fd::{AsRawFd, OwnedFd};

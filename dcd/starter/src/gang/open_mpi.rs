@@ -108,7 +108,8 @@ fn parameters_in_files(context: &OpenMpiContext<'_>) -> BTreeSet<String> {
 }
 
 /// The names and values in a parameter file, whose lines are `NAME = VALUE` or `--mca NAME VALUE`.
-fn read_parameters(file: &Path) -> Vec<(String, String)> {
+#[must_use]
+pub fn read_parameters(file: &Path) -> Vec<(String, String)> {
     let bytes = file.is_file().then(|| std::fs::read(file).ok()).flatten().unwrap_or_default();
     let mut found = Vec::new();
     for line in String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.split('#').next()) {

@@ -41,6 +41,12 @@ pub fn is_this_host(name: &str) -> bool {
     matches!(name, "localhost" | "127.0.0.1") || short_name(name) == short_name(&history::local_host_name())
 }
 
+pub fn is_in_batch_job(at: &ProcessEnv) -> bool {
+    at.var(ALLOCATION_VARIABLE).is_some()
+        || slurm_job::node_count().is_some()
+        || pbs_node_file_path(at).is_some()
+}
+
 fn node_name(host: &str) -> &str {
     host.rsplit('@').next().unwrap_or(host)
 }
@@ -111,11 +117,8 @@ pub fn read_hosts(
     }
     let of_open_mpi = AGENT_VARS.iter().find_map(|name| at.var(name)?.to_str()?.split(" : ").next());
     let agent = job.agent.clone().or(of_open_mpi.filter(|_| at.var("DC_AGENT").is_none()).map(str::to_owned));
-    let is_in_batch_job = at.var(ALLOCATION_VARIABLE).is_some()
-        || slurm_job::node_count().is_some()
-        || pbs_node_file_path(at).is_some();
     let names_nodes =
-        cli.sched.is_some() || cli.detach || cli.plan.is_some() || is_in_batch_job && job.agent.is_none();
+        cli.sched.is_some() || cli.detach || cli.plan.is_some() || is_in_batch_job(at) && job.agent.is_none();
     let is_here = used.hosts.iter().all(|host| is_this_host(&host.name))
         && job.agent.is_none()
         && at.var("DC_AGENT").is_none();

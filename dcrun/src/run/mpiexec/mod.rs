@@ -5,6 +5,7 @@ mod map_by;
 mod options;
 mod programs;
 mod rank_map;
+mod settings;
 
 pub use rank_map::RankMap;
 
@@ -46,8 +47,9 @@ pub fn parse_mpiexec_args(
 ) -> Result<DcrunArgs, DcrunError> {
     let (mut cli, mut job, mut programs) = programs::parse_programs(args)?;
     set_time_limit(&mut cli, &job, at)?;
-    set_binding(&mut cli, &job)?;
     read_nodes_option(&mut cli, &mut job, &programs)?;
+    settings::apply_settings(&mut cli, &mut job, &programs, at)?;
+    set_binding(&mut cli, &job)?;
     cli.mpiexec.program_variables = programs::set_environments(&mut cli, &job, &mut programs, at)?;
     programs::set_kernel_and_counts(&mut cli, &job, &programs, at)?;
     cli.mpi.get_or_insert_with(|| "native".to_owned());
@@ -111,6 +113,11 @@ fn has_own_work(cli: &DcrunArgs) -> bool {
         || cli.kernel.is_empty()
 }
 
+/// Whether dc chooses the number of ranks or their nodes.
+fn has_own_shape(cli: &DcrunArgs) -> bool {
+    cli.ntasks.as_ref().is_some_and(|count| count.contains('-')) || cli.nodes.is_some() || has_own_work(cli)
+}
+
 /// Gives `-N` its meaning: Open MPI's ranks per node, unless another option counts ranks.
 fn read_nodes_option(
     cli: &mut DcrunArgs,
@@ -136,8 +143,7 @@ fn build_rank_map(
     at: &ProcessEnv,
     machine: &mut LocalMachine,
 ) -> Result<Option<RankMap>, DcrunError> {
-    let is_range = cli.ntasks.as_ref().is_some_and(|count| count.contains('-'));
-    let has_own_shape = is_range || cli.nodes.is_some() || has_own_work(cli);
+    let has_own_shape = has_own_shape(cli);
     let places_ranks = !has_own_shape && cli.mpi.as_deref() == Some("native");
     let listed = hosts::read_hosts(cli, job, programs, places_ranks, at)?;
     let MapBy { unit, ranks_each, per, cores, forbids_oversubscription } = job.map_by;

@@ -36,6 +36,7 @@ const OPEN_MPI_LINES: &[&str] = &[
     "--hostfile slots --oversubscribe -n 5 ./show",
     "--host b,a:2 -x A=1 -n 1 -wdir sub ./other x : -n 2 -x B=2 --host a:2 ./show y",
     "--host localhost:3 --oversubscribe --bind-to none -x A=1 -wdir sub ./other",
+    "--mca orte_default_hostfile slots --mca rmaps_base_mapping_policy node --mca mca_base_env_list A=1;B=2 ./show",
 ];
 
 const HYDRA_LINES: &[&str] = &[
@@ -195,6 +196,21 @@ fn rank_0_of_dcrun_is_on_the_first_host() {
     let ask = test_dir.dcrun("--mpi=native --oversubscribe --hostfile hosts --weights weights --agent");
     let lines = ask.arg(test_dir.path("agent")).arg("./show").run().assert_status(0).sorted_lines();
     assert!(lines[0].contains(" on z "), "{lines:?}");
+}
+
+#[test]
+fn settings_of_the_launchers_are_defaults() {
+    let test_dir = prepare();
+    std::fs::create_dir(test_dir.path(".openmpi")).unwrap();
+    test_dir.write(".openmpi/mca-params.conf", "mca_base_env_list = A=1\nhwloc_base_binding_policy = none\n");
+    test_dir.write("here", "localhost:2\n");
+    let run = |line: &str, (name, value)| {
+        let ask = dcmpiexec(&test_dir, line).env("HOME", test_dir.path("")).env(name, value);
+        ask.shell_kernel("echo $A ${OMP_PLACES:+bound}").run().assert_status(0).sorted_lines()
+    };
+    assert_eq!(run("", ("HYDRA_HOST_FILE", "here")), ["1", "1"]);
+    assert_eq!(run("--bind-to core", ("OMPI_MCA_mca_base_env_list", "A=2")), ["2 bound"]);
+    assert_eq!(run("-x A=3", ("OMPI_MCA_orte_default_hostfile", "/dev/null")), ["3"]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 pub const HOSTS_MAX: usize = 4096;
 /// Size limit of a host file.
 pub const HOSTFILE_BYTES_MAX: u64 = 4 << 20;
+pub const NO_HOSTS_ERROR: &str = "the file lists no hosts";
 const HOST_NAME_BYTES_MAX: usize = 64;
 const HOST_SLOTS_MAX: u32 = 1 << 20;
 
@@ -85,7 +86,7 @@ pub fn parse(text: &str) -> Result<ParsedHostfile, String> {
         file.lines.push((places[node], slots));
         file.has_colons |= first.contains(':');
     }
-    if file.hosts.is_empty() { Err("the file lists no hosts".to_owned()) } else { Ok(file) }
+    if file.hosts.is_empty() { Err(NO_HOSTS_ERROR.to_owned()) } else { Ok(file) }
 }
 
 fn parse_slots(text: &str) -> Result<u32, String> {
