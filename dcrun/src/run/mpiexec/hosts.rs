@@ -5,7 +5,7 @@ use super::options::JobWideOptions;
 use super::programs::Program;
 use crate::error::DcrunError;
 use crate::run::backend::cluster::hostfile::{self, HOSTS_MAX, ParsedHostfile};
-use crate::run::backend::cluster::{pbs_node_file_path, read_hostfile};
+use crate::run::backend::cluster::{has_configured_scheduler, pbs_node_file_path, read_hostfile};
 use crate::run::cli::DcrunArgs;
 use crate::run::prepare::ProcessEnv;
 use crate::run::{history, slurm_job};
@@ -117,8 +117,11 @@ pub fn read_hosts(
     }
     let of_open_mpi = AGENT_VARS.iter().find_map(|name| at.var(name)?.to_str()?.split(" : ").next());
     let agent = job.agent.clone().or(of_open_mpi.filter(|_| at.var("DC_AGENT").is_none()).map(str::to_owned));
-    let names_nodes =
-        cli.sched.is_some() || cli.detach || cli.plan.is_some() || is_in_batch_job(at) && job.agent.is_none();
+    let names_nodes = cli.sched.is_some()
+        || cli.detach
+        || cli.plan.is_some()
+        || job.agent.is_none()
+            && (is_in_batch_job(at) || !has_file && !cli.local && has_configured_scheduler(at)?);
     let is_here = used.hosts.iter().all(|host| is_this_host(&host.name))
         && job.agent.is_none()
         && at.var("DC_AGENT").is_none();

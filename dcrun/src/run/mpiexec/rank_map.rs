@@ -90,6 +90,12 @@ impl RankMap {
         for (number, (ranks, cores)) in sizes.iter_mut().enumerate() {
             if has_slots && self.has_count.get(number) == Some(&false) {
                 let slots = self.slots_of_program(number, *cores, site)?;
+                if slots.is_empty() && self.fixed_per_host().is_some() && nodes.len() != 1 {
+                    return Err(
+                        "a number of ranks for each node needs the nodes: give -n, --nodes, -w or --host"
+                            .to_owned(),
+                    );
+                }
                 *ranks =
                     if slots.is_empty() { self.fixed_per_host().unwrap_or(1) } else { sum_slots(&slots) };
             }
@@ -204,12 +210,25 @@ impl RankMap {
         hosts.into_iter().map(slots_of).collect()
     }
 
+    /// Obeys `--nooversubscribe` where the scheduler chooses the nodes, each of which has a slot for each core.
+    fn check_cluster_suffices(&self, sizes: &[ProgramSize], site: Site<'_>) -> Result<(), String> {
+        let needed: u64 = sizes.iter().map(|(ranks, cores)| u64::from(*ranks) * u64::from(*cores)).sum();
+        let cores: u64 = site.nodes.iter().map(|node| u64::from(node.cores)).sum();
+        if self.forbids_oversubscription && needed > cores {
+            return Err(format!(
+                "--nooversubscribe: the ranks need {needed} cores, and the nodes have {cores}: lower -n"
+            ));
+        }
+        Ok(())
+    }
+
     /// The index of each rank's node; empty if there are no hosts.
     fn assign_nodes(&self, sizes: &[ProgramSize], site: Site<'_>) -> Result<Vec<u32>, String> {
         let (mut node_of_rank, mut used_cores) = (Vec::new(), vec![0u32; site.nodes.len()]);
         for (number, &(ranks, cores)) in sizes.iter().enumerate() {
             let slots = self.slots_of_program(number, cores, site)?;
             if slots.is_empty() {
+                self.check_cluster_suffices(sizes, site)?;
                 let needs_hosts = self.order == RankOrder::ByNode
                     || self.per_host.is_some() && self.fixed_per_host().is_none();
                 return match needs_hosts {

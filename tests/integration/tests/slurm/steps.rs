@@ -78,6 +78,18 @@ fn dcmpiexec_follows_the_tasks_of_its_script() {
 }
 
 #[test]
+fn dcmpiexec_goes_through_the_configured_scheduler() {
+    let cluster = OneHostCluster::start();
+    let commands = "export DC_AGENT=false; dcmpiexec -H n2 printenv DC_NODELIST
+        dcmpiexec -n 5 --nooversubscribe true 2>&1; dcmpiexec -npernode 1 true 2>&1; true";
+    assert_lines(
+        &run_in_login_shell(&cluster, "", commands),
+        "n2 | dcrun: --nooversubscribe: the ranks need 5 cores, and the nodes have 4: lower -n
+         | dcrun: a number of ranks for each node needs the nodes: give -n, --nodes, -w or --host",
+    );
+}
+
+#[test]
 fn scripts_get_the_whole_environment_and_no_stale_variables() {
     let cluster = OneHostCluster::start();
     let job = r#"

@@ -26,8 +26,8 @@ pub use private_cluster::{HostfileRequest, read_hostfile};
 pub use resume::{resume_directory, resume_job};
 pub use submit::{query_cluster_offer, submit, submit_step};
 pub use target::{
-    find_scheduler, find_scheduler_for_job, find_scheduler_for_resume, mark_target_private,
-    socket_of_allocation,
+    find_scheduler, find_scheduler_for_job, find_scheduler_for_resume, has_configured_scheduler,
+    mark_target_private, socket_of_allocation,
 };
 
 use crate::error::DcrunError;

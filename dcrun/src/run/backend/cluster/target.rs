@@ -18,6 +18,13 @@ pub fn find_scheduler(
     find_scheduler_target(None, sched, at)
 }
 
+/// Whether `DC_SCHED` or dc.toml names a scheduler.
+pub fn has_configured_scheduler(at: &ProcessEnv) -> Result<bool, ClusterError> {
+    let var = |name: &str| at.var(name).map(OsStr::to_owned);
+    let named = SchedulerAddressSource::FromEnvOrConfig;
+    Ok(SchedulerTarget::find(named, &UserDirs::from_variables(var), var, &at.cwd)?.is_some())
+}
+
 /// Like [`find_scheduler`], for a new job: checks that the hosts have its files, and warns of idle cores.
 pub fn find_scheduler_for_job(
     job: &NewJobRequest,
