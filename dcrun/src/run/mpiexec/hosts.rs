@@ -23,6 +23,12 @@ pub struct HostSlots {
     pub slots: Option<u32>,
 }
 
+impl HostSlots {
+    pub fn has_name(&self, name: &str) -> bool {
+        short_name(&self.name) == short_name(name)
+    }
+}
+
 /// The hosts that the command line names.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ListedHosts {
@@ -31,6 +37,12 @@ pub struct ListedHosts {
     pub of_programs: Vec<Vec<HostSlots>>,
     /// Whether the lists are read as MPICH's Hydra does, and not as Open MPI does.
     pub is_hydras: bool,
+}
+
+impl ListedHosts {
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty() && self.of_programs.iter().all(Vec::is_empty)
+    }
 }
 
 pub fn short_name(name: &str) -> &str {
@@ -101,7 +113,7 @@ pub fn read_hosts(
     let slots = |lists: &Vec<String>| Ok::<_, DcrunError>(slots_of(&parse_lists(lists)?, is_hydras));
     let of_programs = programs.iter().map(|program| slots(&program.hosts)).collect::<Result<_, _>>()?;
     let mut used = file.unwrap_or_else(|| named.clone());
-    let all = if job.hosts.is_empty() { slots_of(&used, is_hydras) } else { slots(&job.hosts)? };
+    let mut all = if job.hosts.is_empty() { slots_of(&used, is_hydras) } else { slots(&job.hosts)? };
     let is_in = |file: &ParsedHostfile, name: &str| {
         file.hosts.iter().any(|it| node_name(&it.name) == node_name(name))
     };
@@ -125,7 +137,17 @@ pub fn read_hosts(
     let is_here = used.hosts.iter().all(|host| is_this_host(&host.name))
         && job.agent.is_none()
         && at.var("DC_AGENT").is_none();
-    if !has_file && (names_nodes || cli.local) {
+    let allocated = if names_nodes && is_in_batch_job(at) { allocated_hosts(at) } else { Vec::new() };
+    if !has_file && job.hosts.is_empty() && places_ranks && !allocated.is_empty() {
+        // A program without --host has the batch job's nodes.
+        all.clear();
+    }
+    // Slots that count cores are obeyed only by nodes that are started for them.
+    let is_of_batch_job = used.hosts.iter().all(|host| {
+        (places_ranks || host.slots.is_none()) && allocated.iter().any(|it| it.has_name(&host.name))
+    });
+    if is_of_batch_job || !has_file && (names_nodes || cli.local) {
+        cli.hosts.hostfile = None;
         if !places_ranks && cli.nodelist.is_none() {
             cli.nodelist = Some(used.hosts.iter().map(|host| &*host.name).collect::<Vec<_>>().join(","));
         }

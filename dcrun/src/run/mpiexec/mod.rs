@@ -167,7 +167,7 @@ fn build_rank_map(
         cli.ntasks = cli.ntasks.take().or(inherited);
         return Ok(None);
     }
-    if cli.ntasks.is_none() && listed.all.is_empty() && ranks_each.is_none() {
+    if cli.ntasks.is_none() && listed.is_empty() && ranks_each.is_none() {
         cli.ntasks = inherited;
     }
     let mut has_count: Vec<bool> = programs.iter().map(Program::has_count).collect();

@@ -83,7 +83,7 @@ impl RankMap {
         let others = job.other_programs.iter().map(|part| (part.ranks, part.cores));
         let first = job.ranks.unwrap_or(1) - others.clone().map(|(ranks, _)| ranks).sum::<u32>();
         let mut sizes: Vec<ProgramSize> = std::iter::once((first, job.options.cores)).chain(others).collect();
-        let has_slots = !self.listed.all.is_empty()
+        let has_slots = !self.listed.is_empty()
             || self.per_host.is_some()
             || self.fills_slots
             || sizes.len() == 1 && !self.allocated.is_empty() && (!is_local || self.allocated.len() == 1);
@@ -150,7 +150,7 @@ impl RankMap {
     /// Whether the command line itself says which rank is on which node.
     #[must_use]
     pub fn names_nodes(&self) -> bool {
-        !self.listed.all.is_empty() || self.order == RankOrder::ByNode
+        !self.listed.is_empty() || self.order == RankOrder::ByNode
     }
 
     #[must_use]
@@ -163,8 +163,11 @@ impl RankMap {
         let listed =
             self.listed.of_programs.get(number).filter(|own| !own.is_empty()).unwrap_or(&self.listed.all);
         let mut hosts: Vec<(usize, Option<u32>)> = Vec::new();
+        let is_only_host = site.is_local && self.allocated.len() == 1;
         for HostSlots { name, slots } in listed.iter().filter(|host| site.request.allows_node(&host.name)) {
-            let node = site.find(name).ok_or_else(|| match site.is_local {
+            let allocated = self.allocated.iter().find(|host| host.has_name(name));
+            let only_host = allocated.filter(|_| is_only_host).map(|_| 0);
+            let node = only_host.or(site.find(name)).ok_or_else(|| match site.is_local {
                 true => format!(
                     "--host {name}: the job runs on this machine alone; --agent ssh starts other hosts"
                 ),
@@ -172,16 +175,13 @@ impl RankMap {
                     format!("--host {name}: the job has no such node in service; dcinfo lists the nodes")
                 }
             })?;
-            hosts.push((
-                node,
-                slots.map(|slots| if self.slots_are_cores { (slots / cores).max(1) } else { slots }),
-            ));
+            let slots = slots.map(|slots| if self.slots_are_cores { (slots / cores).max(1) } else { slots });
+            hosts.push((node, slots.or(allocated.and_then(|host| host.slots).filter(|tasks| *tasks > 0))));
         }
         if hosts.is_empty() && !listed.is_empty() {
             return Err("-w or --exclude leaves a program none of its hosts: name others".to_owned());
         }
         if hosts.is_empty() {
-            let is_only_host = site.is_local && self.allocated.len() == 1;
             let find =
                 |host: &HostSlots| Some((is_only_host.then_some(0).or(site.find(&host.name))?, host.slots));
             hosts.extend(self.allocated.iter().filter_map(find).filter(|(_, slots)| *slots != Some(0)));
