@@ -49,7 +49,8 @@ pub fn parse_mpiexec_args(
     set_time_limit(&mut cli, &job, at)?;
     read_nodes_option(&mut cli, &mut job, &programs)?;
     settings::apply_settings(&mut cli, &mut job, &programs, at)?;
-    set_binding(&mut cli, &job)?;
+    let has_extra_threads = programs::has_more_threads_than_cores(&cli, &job, &programs, at);
+    set_binding(&mut cli, &job, has_extra_threads)?;
     cli.mpiexec.program_variables = programs::set_environments(&mut cli, &job, &mut programs, at)?;
     programs::set_kernel_and_counts(&mut cli, &job, &programs, at)?;
     cli.mpi.get_or_insert_with(|| "native".to_owned());
@@ -84,7 +85,12 @@ fn set_time_limit(
 }
 
 /// Sets `--bind` and `-m`. As in Open MPI, ranks that are mapped by socket or NUMA domain are also bound to it.
-fn set_binding(cli: &mut DcrunArgs, job: &JobWideOptions) -> Result<(), LauncherOptionError> {
+/// As in Hydra, which never binds unasked, the threads of a rank are not crowded onto fewer cores.
+fn set_binding(
+    cli: &mut DcrunArgs,
+    job: &JobWideOptions,
+    has_extra_threads: bool,
+) -> Result<(), LauncherOptionError> {
     if job.bind_to.is_some() && cli.bind.is_some() {
         return Err(invalid("--bind-to", "--bind is the same: give one of them"));
     }
@@ -97,7 +103,9 @@ fn set_binding(cli: &mut DcrunArgs, job: &JobWideOptions) -> Result<(), Launcher
         Some(MapUnit::Slot | MapUnit::Core) => (None, Some("block")),
         Some(MapUnit::Node) | None => (None, None),
     };
-    let implied = bind.filter(|_| !has_cores || unit == Some(MapUnit::Thread)).map(str::to_owned);
+    let is_unbound = has_extra_threads && unit.is_none() && cores.is_none() && !has_own_work(cli);
+    let implied = bind.filter(|_| !has_cores || unit == Some(MapUnit::Thread));
+    let implied = implied.or(is_unbound.then_some("none")).map(str::to_owned);
     cli.bind = cli.bind.take().or(job.bind_to.clone()).or(implied);
     cli.distribution = cli.distribution.take().or(distribution.map(str::to_owned));
     if job.reports_bindings {

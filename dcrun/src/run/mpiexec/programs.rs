@@ -3,6 +3,7 @@
 use super::options::{GivenOption, JobWideOptions, ProgramOptions, Variable};
 use super::{has_own_work, invalid};
 use crate::error::DcrunError;
+use crate::run::backend::cluster::without_pbs_threads;
 use crate::run::cli::DcrunArgs;
 use crate::run::launcher_options::{LauncherOptionError, translate_options_with};
 use crate::run::prepare::{JobSetupError, ProcessEnv, kernel};
@@ -78,6 +79,23 @@ fn parse_program(
         );
     }
     Ok((cli, program, rest))
+}
+
+/// Whether `OMP_NUM_THREADS` gives the ranks of any program more threads than they have cores.
+pub fn has_more_threads_than_cores(
+    cli: &DcrunArgs,
+    job: &JobWideOptions,
+    programs: &[Program],
+    at: &ProcessEnv,
+) -> bool {
+    let inherited = without_pbs_threads(at.clone()).vars;
+    let has_more = |program: &Program| {
+        let mut variables = inherited.iter().chain(&job.variables).chain(&program.variables);
+        let (_, threads) = variables.rfind(|(name, _)| name == "OMP_NUM_THREADS")?;
+        let threads: u32 = threads.to_str()?.split(',').next()?.trim().parse().ok()?;
+        Some(threads > program.cores.as_ref().or(cli.cores.as_ref()).map_or(Ok(1), |it| it.parse()).ok()?)
+    };
+    programs.iter().any(|program| has_more(program) == Some(true))
 }
 
 /// Gives the job the variables and the directory that all programs have in common, and returns the others.

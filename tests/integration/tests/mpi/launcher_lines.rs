@@ -180,6 +180,15 @@ fn a_program_has_its_own_openmp_threads() {
 }
 
 #[test]
+fn threads_are_not_crowded_onto_one_core() {
+    let test_dir = prepare();
+    let cpus = |ask: TestCommand| {
+        ask.args("grep Cpus_allowed: /proc/self/status").run().assert_status(0).stdout_text()
+    };
+    assert_eq!(cpus(dcmpiexec(&test_dir, "-ppn 1 -genv OMP_NUM_THREADS 2")), cpus(test_dir.command("env")));
+}
+
+#[test]
 fn a_program_chooses_its_own_transports() {
     let test_dir = prepare();
     test_dir.write_script("transports", "echo $PMI_RANK $UCX_TLS $OMPI_MCA_pml $OMPI_MCA_btl");
