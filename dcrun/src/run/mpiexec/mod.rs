@@ -13,6 +13,7 @@ use super::cli::DcrunArgs;
 use super::launcher_options::LauncherOptionError;
 use super::prepare::{LocalMachine, ProcessEnv};
 use crate::error::DcrunError;
+use crate::messages;
 use map_by::{MapBy, MapUnit};
 use options::JobWideOptions;
 use programs::Program;
@@ -55,6 +56,11 @@ pub fn parse_mpiexec_args(
     programs::set_kernel_and_counts(&mut cli, &job, &programs, at)?;
     cli.mpi.get_or_insert_with(|| "native".to_owned());
     cli.mpiexec.rank_map = build_rank_map(&mut cli, &job, &programs, at, machine)?;
+    if cli.keep_going && cli.mpi.as_deref() != Some("none") {
+        messages::print_message(
+            "-disable-auto-cleanup and --keep-going need --mpi=none: a rank that fails ends an MPI job",
+        );
+    }
     cli.restarts.get_or_insert_with(|| "0".to_owned());
     cli.oversubscribe = true;
     cli.quiet = !cli.verbose && !job.reports_bindings;

@@ -166,6 +166,12 @@ fn lines_that_cannot_be_followed_are_refused() {
 }
 
 #[test]
+fn disabled_cleanup_is_not_ignored_silently() {
+    let done = dcmpiexec(&prepare(), "-disable-auto-cleanup true").run();
+    done.assert_status(0).assert_stderr_line(&["-disable-auto-cleanup", "--mpi=none"]);
+}
+
+#[test]
 fn mpiexec_timeout_ends_the_job() {
     let test_dir = prepare();
     let ended = dcmpiexec(&test_dir, "tail -f /dev/null").env("MPIEXEC_TIMEOUT", "1").run();
