@@ -12,6 +12,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
+const PROGRAM_OPTIONS: [&str; 9] = ["n", "np", "c", "x", "env", "H", "host", "wdir", "wd"];
+
 #[derive(Debug)]
 pub struct Program {
     /// The options that dcrun has too.
@@ -48,6 +50,12 @@ pub fn parse_programs(args: Vec<OsString>) -> Result<(DcrunArgs, JobWideOptions,
     Ok((cli, job, programs))
 }
 
+/// Whether two words are `:` and an option for a program. After `--` a `:` may be an argument, as in `cut -d : -f 1`.
+fn starts_program(pair: &[OsString]) -> bool {
+    let name = pair[1].to_str().filter(|word| word.starts_with('-')).map(|word| word.trim_start_matches('-'));
+    pair[0] == ":" && name.is_some_and(|name| PROGRAM_OPTIONS.contains(&name))
+}
+
 /// Parses the words after `args[0]` up to the next `:`. Also returns the words from there on.
 fn parse_program(
     args: Vec<OsString>,
@@ -61,7 +69,11 @@ fn parse_program(
     })?;
     let mut cli = DcrunArgs::parse_args(args.clone())?;
     let mut kernel = args.split_off(args.len() - cli.kernel.len());
-    let has_programs = !cli.after_dashes && cli.mpi.as_deref() != Some("none");
+    let has_programs =
+        (!cli.after_dashes || kernel.windows(2).any(starts_program)) && cli.mpi.as_deref() != Some("none");
+    if has_programs && std::mem::take(&mut cli.after_dashes) {
+        args.pop();
+    }
     let rest = kernel.iter().position(|word| has_programs && word == ":").map(|at| kernel.split_off(at));
     let ProgramOptions { variables, directory, hosts, c_value } = own;
     let has_ntasks = cli.ntasks.is_some();

@@ -172,6 +172,14 @@ fn disabled_cleanup_is_not_ignored_silently() {
 }
 
 #[test]
+fn a_second_program_may_follow_two_dashes() {
+    let test_dir = prepare();
+    let run = |line| dcmpiexec(&test_dir, line).run().assert_status(0).sorted_lines();
+    assert_eq!(run("-n 1 -- echo a : -n 1 -- echo b : -np 1 -- echo c : d"), ["a", "b", "c : d"]);
+    assert_eq!(run("-- echo -d : -f 1"), ["-d : -f 1"]);
+}
+
+#[test]
 fn mpiexec_timeout_ends_the_job() {
     let test_dir = prepare();
     let ended = dcmpiexec(&test_dir, "tail -f /dev/null").env("MPIEXEC_TIMEOUT", "1").run();
