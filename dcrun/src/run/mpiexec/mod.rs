@@ -21,8 +21,11 @@ use rank_map::{RankOrder, RanksPerHost};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::Path;
+use std::time::Duration;
 
 const TIMEOUT_VAR: &str = "MPIEXEC_TIMEOUT";
+/// The grace period of a job with `--timeout`. That is a guard against hangs, at which mpirun kills almost at once.
+const TIMEOUT_GRACE: Duration = Duration::from_secs(2);
 
 /// What dcmpiexec's command line says, and dcrun's cannot.
 #[derive(Default, Debug)]
@@ -30,6 +33,8 @@ pub struct MpiexecArgs {
     pub rank_map: Option<RankMap>,
     /// The variables of each program's own, as `NAME=value`.
     pub program_variables: Vec<Vec<Vec<u8>>>,
+    /// The default of `DC_GRACE`.
+    pub grace: Option<Duration>,
 }
 
 pub fn is_invoked_as_mpiexec(args: &[OsString]) -> bool {
@@ -87,6 +92,7 @@ fn set_time_limit(
         .parse()
         .map_err(|_| invalid(format!("{name}={given}"), "give a whole number of seconds"))?;
     cli.time = (seconds > 0).then(|| format!("{seconds}s"));
+    cli.mpiexec.grace = (seconds > 0).then_some(TIMEOUT_GRACE);
     Ok(())
 }
 

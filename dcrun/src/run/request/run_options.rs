@@ -134,7 +134,7 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         continues_in_rerun: false,
         time_min: parse_time_min(cli.time_min.as_deref(), time_limit.flatten())?,
         subtask_time_s: parse_subtask_time(cli.subtask_time.as_deref())?,
-        grace: grace.map(parse_grace).transpose()?,
+        grace: grace.map(parse_grace).transpose()?.or(cli.mpiexec.grace),
         warning: cli.signal.as_deref().map(failure::parse_time_limit_warning).transpose()?,
         keep: cli.keep,
         fill: cli.fill.clone(),

@@ -182,7 +182,9 @@ fn a_second_program_may_follow_two_dashes() {
 #[test]
 fn mpiexec_timeout_ends_the_job() {
     let test_dir = prepare();
-    let ended = dcmpiexec(&test_dir, "tail -f /dev/null").env("MPIEXEC_TIMEOUT", "1").run();
+    let ended =
+        dcmpiexec(&test_dir, "").env("MPIEXEC_TIMEOUT", "1").shell_kernel("trap '' TERM; tail -f /dev/null");
+    let ended = ended.start().finish_within(std::time::Duration::from_secs(20));
     ended.assert_status(124).assert_stderr_line(&["time limit"]);
 }
 
