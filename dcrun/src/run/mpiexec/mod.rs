@@ -215,6 +215,7 @@ fn build_rank_map(
         per_host,
         fills_slots: unit.is_some(),
         slots_are_cores: cores.is_none(),
+        slots_may_exceed_cores: cores.is_some() && cli.oversubscribe,
         spreads_over_sockets: matches!(unit, Some(MapUnit::Socket | MapUnit::Numa)),
         forbids_oversubscription,
         places_ranks,

@@ -43,6 +43,8 @@ pub struct RankMap {
     pub(super) fills_slots: bool,
     /// Whether a rank takes a listed slot for each of its cores, as with dc's `-c`.
     pub(super) slots_are_cores: bool,
+    /// Whether a host keeps all of its slots, even if it lacks the cores of `PE` for them.
+    pub(super) slots_may_exceed_cores: bool,
     pub(super) spreads_over_sockets: bool,
     pub(super) forbids_oversubscription: bool,
     /// Whether the ranks are a gang that can span nodes. Otherwise they are only counted.
@@ -127,9 +129,7 @@ impl RankMap {
         }
         let (site, ranks) = (Site { nodes, request, is_local: false }, record.options.ranks);
         let slots = self.slots_of_program(0, record.options.cores, site)?;
-        let is_exact = self.names_nodes()
-            || ranks == sum_slots(&slots)
-            || ranks > sum_slots(&slots) && self.per_host.is_some();
+        let is_exact = self.names_nodes() || ranks >= sum_slots(&slots);
         let node_of_rank = self.assign_nodes(&sizes, site)?;
         // Cores are taken one socket after another, unless the job gets all to choose from.
         request.exclusive |= self.spreads_over_sockets && !slots.is_empty();
@@ -202,7 +202,7 @@ impl RankMap {
                         node.name
                     ));
                 }
-                None if cores == 1 => slots.unwrap_or(fitting),
+                None if cores == 1 || self.slots_may_exceed_cores => slots.unwrap_or(fitting),
                 None => slots.unwrap_or(fitting).min(fitting),
             };
             Ok((at, slots))
@@ -237,14 +237,13 @@ impl RankMap {
                     false => Ok(Vec::new()),
                 };
             }
-            // The programs before this one have not used the slots of a list of its own.
+            // As in Open MPI, a number of ranks for each host is that of each program.
+            let is_for_each = self.per_host.is_some() && self.order != RankOrder::InTurn;
             let has_own = self.listed.of_programs.get(number).is_some_and(|own| !own.is_empty());
-            let taken = |node: usize| if has_own { 0 } else { used_cores[node].div_ceil(cores) };
+            let taken = |node: usize| if is_for_each { 0 } else { used_cores[node].div_ceil(cores) };
             let free: Vec<NodeSlots> =
                 slots.iter().map(|(node, slots)| (*node, slots.saturating_sub(taken(*node)))).collect();
-            let is_limited =
-                self.forbids_oversubscription || self.per_host.is_some() && self.order != RankOrder::InTurn;
-            if is_limited && ranks > sum_slots(&free) {
+            if (self.forbids_oversubscription || is_for_each) && ranks > sum_slots(&free) {
                 return Err(format!(
                     "{ranks} ranks, and the hosts have free slots for {}: lower -n, or allow more ranks on a host",
                     sum_slots(&free)

@@ -36,6 +36,7 @@ const OPEN_MPI_LINES: &[&str] = &[
     "--hostfile slots --oversubscribe -n 5 ./show",
     "--host b,a:2 -x A=1 -n 1 -wdir sub ./other x : -n 2 -x B=2 --host a:2 ./show y",
     "--host localhost:3 --oversubscribe --bind-to none -x A=1 -wdir sub ./other",
+    "-H b:2 -n 2 ./show : -H b:3,a -n 2 ./show",
     "--mca orte_default_hostfile slots --mca rmaps_base_mapping_policy node --mca mca_base_env_list A=1;B=2 ./show",
 ];
 
@@ -64,6 +65,8 @@ const MORE_OPEN_MPI_LINES: &[&str] = &[
     "-H a:2,b:2 -npernode 2 -n 3 ./show",
     "-H a:2,b:2 -N 1 -c 2 ./show",
     "-H a:3,b:1,c:2 --map-by node ./show",
+    "--map-by node -H c:3 -n 1 ./show : -H c,b:1 -n 1 ./show",
+    "--hostfile slots -npernode 1 --oversubscribe -n 2 ./show : -n 2 ./show",
     "--map-by core ./show",
     "--oversubscribe -c 1 ./show : -c 2 show",
 ];

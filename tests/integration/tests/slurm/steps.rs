@@ -68,13 +68,13 @@ fn dcmpiexec_follows_the_tasks_of_its_script() {
     let job = r#"
         show='echo $PMI_RANK$(echo $DC_NODELIST | cut -d, -f$((DC_NODEID + 1)))'
         nodes() { dcmpiexec "$@" sh -c "$show" 2>&1 | sort | xargs; }
-        nodes; nodes -n 3 --map-by node; nodes -ppn 2; nodes --host n2:2,n1; nodes -n 5 | wc -w; nodes -H n3
+        nodes; nodes -n 3 --map-by node; nodes -ppn 2; nodes --host n2:2,n1; nodes -n 5; nodes -H n3
         nodes -n 1 -H n2 sh -c "$show" : -n 1
         printf 'n2\nn1\n' >hosts; DC_AGENT=false nodes -machinefile hosts
     "#;
     assert_lines(
         &run_in_login_shell(&cluster, job, "sbatch -Q -W -N2 -n2 -o out job; cat out"),
-        "0n1 1n2 | 0n1 1n2 2n1 | 0n1 1n1 2n2 3n2 | 0n2 1n2 2n1 | 5
+        "0n1 1n2 | 0n1 1n2 2n1 | 0n1 1n1 2n2 3n2 | 0n2 1n2 2n1 | 0n1 1n1 2n1 3n2 4n2
          | dcrun: --host n3: the job has no such node in service; dcinfo lists the nodes
          | 0n2 1n1 | 0n2 1n1",
     );

@@ -53,7 +53,7 @@ pub fn parse(text: &str) -> Result<ParsedHostfile, String> {
         check_host_name(name).map_err(at)?;
         for word in words {
             match word.split_once('=') {
-                Some(("slots", count)) => slots = Some(parse_slots(count).map_err(at)?),
+                Some(("slots" | "cpu" | "count", count)) => slots = Some(parse_slots(count).map_err(at)?),
                 Some((other, _)) => drop(file.ignored.entry(other.to_owned()).or_insert(number)),
                 None => {
                     return Err(at(format!(
@@ -133,6 +133,7 @@ mod tests {
         let text = "# the lab\r\nn1\r\n\r\n n2.lab slots=4 # big\n10.0.0.3:2\nn4\tslots = 3 max_slots = 8\n";
         let wanted = [host("n1", None), host("n2.lab", 4), host("10.0.0.3", 2), host("n4", 3)];
         assert_eq!(hosts(text), wanted);
+        assert_eq!(hosts("a cpu=3\nb count=2"), [host("a", 3), host("b", 2)]);
         assert_eq!(parse(text).unwrap().ignored, BTreeMap::from([("max_slots".to_owned(), 6)]));
     }
 
