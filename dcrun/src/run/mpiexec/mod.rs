@@ -52,6 +52,7 @@ pub fn parse_mpiexec_args(
     machine: &mut LocalMachine,
 ) -> Result<DcrunArgs, DcrunError> {
     let (mut cli, mut job, mut programs) = programs::parse_programs(args)?;
+    cli.local |= job.is_forked;
     set_time_limit(&mut cli, &job, at)?;
     read_nodes_option(&mut cli, &mut job, &programs)?;
     settings::apply_settings(&mut cli, &mut job, &programs, at)?;

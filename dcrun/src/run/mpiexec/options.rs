@@ -62,6 +62,8 @@ pub struct ProgramOptions {
     pub directory: Option<PathBuf>,
     /// The lists of `--host`.
     pub hosts: Vec<String>,
+    /// The last `-n`.
+    pub ntasks: Option<String>,
     /// `-c`: ranks for Open MPI, cores for dc.
     pub c_value: Option<String>,
 }
@@ -74,6 +76,7 @@ impl ProgramOptions {
             "x" => self.variables.extend(option.variable("", false)?),
             "wdir" | "wd" => self.directory = Some(option.value()?.into()),
             "host" | "H" => self.hosts.push(option.text_value()?),
+            "n" | "np" => self.ntasks = Some(option.text_value()?),
             "c" => self.c_value = Some(option.text_value()?),
             _ => return Ok(false),
         }
@@ -87,6 +90,10 @@ pub struct JobWideOptions {
     /// The lists of `-hosts`.
     pub hosts: Vec<String>,
     pub agent: Option<String>,
+    /// `-launcher fork`: all ranks run on this machine.
+    pub is_forked: bool,
+    /// The directory of an MPI's installation.
+    pub prefix: Option<PathBuf>,
     /// Whether an option is one that only MPICH's Hydra has.
     pub is_hydras: bool,
     /// `-N`: ranks per node for Open MPI, nodes for dc.
@@ -129,10 +136,12 @@ impl JobWideOptions {
             "agent" | "launcher-exec" => self.agent = Some(option.text_value()?),
             "launcher" => match option.text_value()?.as_str() {
                 "ssh" => {}
+                "fork" => self.is_forked = true,
                 other => {
                     return Err(invalid(format!("{text} {other}"), "--agent names another command than ssh"));
                 }
             },
+            "prefix" => self.prefix = Some(option.value()?.into()),
             "N" => self.nodes = Some(option.text_value()?),
             "ppn" | "perhost" | "npernode" | "ntasks-per-node" => {
                 map_by.set_ranks_each(text, &option.text_value()?, MapUnit::Node)?

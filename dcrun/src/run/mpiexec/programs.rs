@@ -67,6 +67,7 @@ fn parse_program(
         let option = &mut GivenOption::new(text, rest);
         Ok(own.take(option)? || job.take(option, is_first)?)
     })?;
+    args.splice(1..1, own.ntasks.iter().map(|count| format!("--ntasks={count}").into()));
     let mut cli = DcrunArgs::parse_args(args.clone())?;
     let mut kernel = args.split_off(args.len() - cli.kernel.len());
     let has_programs =
@@ -75,7 +76,7 @@ fn parse_program(
         args.pop();
     }
     let rest = kernel.iter().position(|word| has_programs && word == ":").map(|at| kernel.split_off(at));
-    let ProgramOptions { variables, directory, hosts, c_value } = own;
+    let ProgramOptions { variables, directory, hosts, c_value, .. } = own;
     let has_ntasks = cli.ntasks.is_some();
     let is_cores = has_ntasks || has_own_work(&cli) || c_value.as_deref() == Some("auto");
     let (ranks, cores) = if is_cores { (None, c_value) } else { (c_value, None) };
@@ -126,6 +127,14 @@ pub fn set_environments(
         |variable: &&Variable| programs.iter().all(|program| program.variables.contains(variable));
     let common: Vec<Variable> = programs[0].variables.iter().filter(is_common).cloned().collect();
     job.variables.iter().chain(&common).for_each(|variable| set_variable(&mut at.vars, variable.clone()));
+    for (name, directory) in [("PATH", "bin"), ("LD_LIBRARY_PATH", "lib")] {
+        let Some(prefix) = &job.prefix else { break };
+        let mut list = at.cwd.join(prefix).join(directory).into_os_string();
+        list.extend(
+            at.var(name).filter(|rest| !rest.is_empty()).into_iter().flat_map(|rest| [":".as_ref(), rest]),
+        );
+        set_variable(&mut at.vars, (name.into(), list));
+    }
     let base = cli.chdir.as_ref().map_or_else(|| at.cwd.clone(), |directory| at.cwd.join(directory));
     for directory in programs.iter_mut().filter_map(|program| program.directory.as_mut()) {
         let path = base.join(&directory);

@@ -169,6 +169,15 @@ fn lines_that_cannot_be_followed_are_refused() {
 }
 
 #[test]
+fn options_of_wrapper_scripts_are_accepted() {
+    let test_dir = prepare();
+    let ask = dcmpiexec(&test_dir, "-launcher fork --prefix /opt/mpi -n 1 -np 2")
+        .env("DC_SCHED", test_dir.path("none"));
+    let done = ask.shell_kernel("echo ${PATH%%:*} ${LD_LIBRARY_PATH%%:*}").run().assert_status(0);
+    assert_eq!(done.sorted_lines(), ["/opt/mpi/bin /opt/mpi/lib"; 2]);
+}
+
+#[test]
 fn disabled_cleanup_is_not_ignored_silently() {
     let done = dcmpiexec(&prepare(), "-disable-auto-cleanup true").run();
     done.assert_status(0).assert_stderr_line(&["-disable-auto-cleanup", "--mpi=none"]);
