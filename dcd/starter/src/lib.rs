@@ -38,7 +38,7 @@ use control::socket::{ClientGone, ControlSocket};
 use dc_host::cgroup::group::JobCgroup;
 use dc_host::launch::ProcessLauncher;
 pub use entry::{STARTER_ROLE_ARG, main};
-pub use gang::STEP_FAILED_NOTICE;
+pub use gang::{STEP_FAILED_NOTICE, read_open_mpi_parameters};
 use job::StarterJob;
 use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
@@ -53,7 +53,9 @@ use stdio::stdin_feeds::StdinFeeds;
 /// Whether a notice is shown even with `-q`, because the job may exit with status 0 without having done its work.
 #[must_use]
 pub fn is_urgent_notice(notice: &str) -> bool {
-    notice == launch::unexpected_mpi::UNEXPECTED_MPI_NOTICE || notice.starts_with(gang::SPAWN_FAILED_NOTICE)
+    notice == launch::unexpected_mpi::UNEXPECTED_MPI_NOTICE
+        || notice.starts_with(gang::SPAWN_FAILED_NOTICE)
+        || notice.contains(attempt::leftovers::KILLED_READER_NOTICE)
 }
 
 /// The starter's lease state machine and report log, exported for the cluster simulator.

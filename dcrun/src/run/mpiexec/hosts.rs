@@ -5,7 +5,7 @@ use super::options::JobWideOptions;
 use super::programs::Program;
 use crate::error::DcrunError;
 use crate::run::backend::cluster::hostfile::{self, HOSTS_MAX, ParsedHostfile};
-use crate::run::backend::cluster::{pbs_node_file_path, read_hostfile};
+use crate::run::backend::cluster::{has_configured_scheduler, pbs_node_file_path, read_hostfile};
 use crate::run::cli::DcrunArgs;
 use crate::run::prepare::ProcessEnv;
 use crate::run::{history, slurm_job};
@@ -23,6 +23,12 @@ pub struct HostSlots {
     pub slots: Option<u32>,
 }
 
+impl HostSlots {
+    pub fn has_name(&self, name: &str) -> bool {
+        short_name(&self.name) == short_name(name)
+    }
+}
+
 /// The hosts that the command line names.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ListedHosts {
@@ -33,12 +39,24 @@ pub struct ListedHosts {
     pub is_hydras: bool,
 }
 
+impl ListedHosts {
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty() && self.of_programs.iter().all(Vec::is_empty)
+    }
+}
+
 pub fn short_name(name: &str) -> &str {
     name.split('.').next().filter(|_| name.parse::<std::net::IpAddr>().is_err()).unwrap_or(name)
 }
 
 pub fn is_this_host(name: &str) -> bool {
     matches!(name, "localhost" | "127.0.0.1") || short_name(name) == short_name(&history::local_host_name())
+}
+
+pub fn is_in_batch_job(at: &ProcessEnv) -> bool {
+    at.var(ALLOCATION_VARIABLE).is_some()
+        || slurm_job::node_count().is_some()
+        || pbs_node_file_path(at).is_some()
 }
 
 fn node_name(host: &str) -> &str {
@@ -95,7 +113,7 @@ pub fn read_hosts(
     let slots = |lists: &Vec<String>| Ok::<_, DcrunError>(slots_of(&parse_lists(lists)?, is_hydras));
     let of_programs = programs.iter().map(|program| slots(&program.hosts)).collect::<Result<_, _>>()?;
     let mut used = file.unwrap_or_else(|| named.clone());
-    let all = if job.hosts.is_empty() { slots_of(&used, is_hydras) } else { slots(&job.hosts)? };
+    let mut all = if job.hosts.is_empty() { slots_of(&used, is_hydras) } else { slots(&job.hosts)? };
     let is_in = |file: &ParsedHostfile, name: &str| {
         file.hosts.iter().any(|it| node_name(&it.name) == node_name(name))
     };
@@ -111,15 +129,25 @@ pub fn read_hosts(
     }
     let of_open_mpi = AGENT_VARS.iter().find_map(|name| at.var(name)?.to_str()?.split(" : ").next());
     let agent = job.agent.clone().or(of_open_mpi.filter(|_| at.var("DC_AGENT").is_none()).map(str::to_owned));
-    let is_in_batch_job = at.var(ALLOCATION_VARIABLE).is_some()
-        || slurm_job::node_count().is_some()
-        || pbs_node_file_path(at).is_some();
-    let names_nodes =
-        cli.sched.is_some() || cli.detach || cli.plan.is_some() || is_in_batch_job && job.agent.is_none();
+    let names_nodes = cli.sched.is_some()
+        || cli.detach
+        || cli.plan.is_some()
+        || job.agent.is_none()
+            && (is_in_batch_job(at) || !has_file && !cli.local && has_configured_scheduler(at)?);
     let is_here = used.hosts.iter().all(|host| is_this_host(&host.name))
         && job.agent.is_none()
         && at.var("DC_AGENT").is_none();
-    if !has_file && (names_nodes || cli.local) {
+    let allocated = if names_nodes && is_in_batch_job(at) { allocated_hosts(at) } else { Vec::new() };
+    if !has_file && job.hosts.is_empty() && places_ranks && !allocated.is_empty() {
+        // A program without --host has the batch job's nodes.
+        all.clear();
+    }
+    // Slots that count cores are obeyed only by nodes that are started for them.
+    let is_of_batch_job = used.hosts.iter().all(|host| {
+        (places_ranks || host.slots.is_none()) && allocated.iter().any(|it| it.has_name(&host.name))
+    });
+    if is_of_batch_job || !has_file && (names_nodes || cli.local) {
+        cli.hosts.hostfile = None;
         if !places_ranks && cli.nodelist.is_none() {
             cli.nodelist = Some(used.hosts.iter().map(|host| &*host.name).collect::<Vec<_>>().join(","));
         }

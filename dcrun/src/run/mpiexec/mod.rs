@@ -5,6 +5,7 @@ mod map_by;
 mod options;
 mod programs;
 mod rank_map;
+mod settings;
 
 pub use rank_map::RankMap;
 
@@ -12,6 +13,7 @@ use super::cli::DcrunArgs;
 use super::launcher_options::LauncherOptionError;
 use super::prepare::{LocalMachine, ProcessEnv};
 use crate::error::DcrunError;
+use crate::messages;
 use map_by::{MapBy, MapUnit};
 use options::JobWideOptions;
 use programs::Program;
@@ -19,8 +21,11 @@ use rank_map::{RankOrder, RanksPerHost};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::Path;
+use std::time::Duration;
 
 const TIMEOUT_VAR: &str = "MPIEXEC_TIMEOUT";
+/// The grace period of a job with `--timeout`. That is a guard against hangs, at which mpirun kills almost at once.
+const TIMEOUT_GRACE: Duration = Duration::from_secs(2);
 
 /// What dcmpiexec's command line says, and dcrun's cannot.
 #[derive(Default, Debug)]
@@ -28,6 +33,8 @@ pub struct MpiexecArgs {
     pub rank_map: Option<RankMap>,
     /// The variables of each program's own, as `NAME=value`.
     pub program_variables: Vec<Vec<Vec<u8>>>,
+    /// The default of `DC_GRACE`.
+    pub grace: Option<Duration>,
 }
 
 pub fn is_invoked_as_mpiexec(args: &[OsString]) -> bool {
@@ -45,13 +52,21 @@ pub fn parse_mpiexec_args(
     machine: &mut LocalMachine,
 ) -> Result<DcrunArgs, DcrunError> {
     let (mut cli, mut job, mut programs) = programs::parse_programs(args)?;
+    cli.local |= job.is_forked;
     set_time_limit(&mut cli, &job, at)?;
-    set_binding(&mut cli, &job)?;
     read_nodes_option(&mut cli, &mut job, &programs)?;
+    settings::apply_settings(&mut cli, &mut job, &programs, at)?;
+    let has_extra_threads = programs::has_more_threads_than_cores(&cli, &job, &programs, at);
+    set_binding(&mut cli, &job, has_extra_threads)?;
     cli.mpiexec.program_variables = programs::set_environments(&mut cli, &job, &mut programs, at)?;
     programs::set_kernel_and_counts(&mut cli, &job, &programs, at)?;
     cli.mpi.get_or_insert_with(|| "native".to_owned());
     cli.mpiexec.rank_map = build_rank_map(&mut cli, &job, &programs, at, machine)?;
+    if cli.keep_going && cli.mpi.as_deref() != Some("none") {
+        messages::print_message(
+            "-disable-auto-cleanup and --keep-going need --mpi=none: a rank that fails ends an MPI job",
+        );
+    }
     cli.restarts.get_or_insert_with(|| "0".to_owned());
     cli.oversubscribe = true;
     cli.quiet = !cli.verbose && !job.reports_bindings;
@@ -78,11 +93,17 @@ fn set_time_limit(
         .parse()
         .map_err(|_| invalid(format!("{name}={given}"), "give a whole number of seconds"))?;
     cli.time = (seconds > 0).then(|| format!("{seconds}s"));
+    cli.mpiexec.grace = (seconds > 0).then_some(TIMEOUT_GRACE);
     Ok(())
 }
 
 /// Sets `--bind` and `-m`. As in Open MPI, ranks that are mapped by socket or NUMA domain are also bound to it.
-fn set_binding(cli: &mut DcrunArgs, job: &JobWideOptions) -> Result<(), LauncherOptionError> {
+/// As in Hydra, which never binds unasked, the threads of a rank are not crowded onto fewer cores.
+fn set_binding(
+    cli: &mut DcrunArgs,
+    job: &JobWideOptions,
+    has_extra_threads: bool,
+) -> Result<(), LauncherOptionError> {
     if job.bind_to.is_some() && cli.bind.is_some() {
         return Err(invalid("--bind-to", "--bind is the same: give one of them"));
     }
@@ -95,7 +116,9 @@ fn set_binding(cli: &mut DcrunArgs, job: &JobWideOptions) -> Result<(), Launcher
         Some(MapUnit::Slot | MapUnit::Core) => (None, Some("block")),
         Some(MapUnit::Node) | None => (None, None),
     };
-    let implied = bind.filter(|_| !has_cores || unit == Some(MapUnit::Thread)).map(str::to_owned);
+    let is_unbound = has_extra_threads && unit.is_none() && cores.is_none() && !has_own_work(cli);
+    let implied = bind.filter(|_| !has_cores || unit == Some(MapUnit::Thread));
+    let implied = implied.or(is_unbound.then_some("none")).map(str::to_owned);
     cli.bind = cli.bind.take().or(job.bind_to.clone()).or(implied);
     cli.distribution = cli.distribution.take().or(distribution.map(str::to_owned));
     if job.reports_bindings {
@@ -109,6 +132,11 @@ fn has_own_work(cli: &DcrunArgs) -> bool {
     [&cli.domain, &cli.subtasks, &cli.commands, &cli.weights, &cli.items].iter().any(|it| it.is_some())
         || cli.map_options.map.is_some()
         || cli.kernel.is_empty()
+}
+
+/// Whether dc chooses the number of ranks or their nodes.
+fn has_own_shape(cli: &DcrunArgs) -> bool {
+    cli.ntasks.as_ref().is_some_and(|count| count.contains('-')) || cli.nodes.is_some() || has_own_work(cli)
 }
 
 /// Gives `-N` its meaning: Open MPI's ranks per node, unless another option counts ranks.
@@ -136,8 +164,7 @@ fn build_rank_map(
     at: &ProcessEnv,
     machine: &mut LocalMachine,
 ) -> Result<Option<RankMap>, DcrunError> {
-    let is_range = cli.ntasks.as_ref().is_some_and(|count| count.contains('-'));
-    let has_own_shape = is_range || cli.nodes.is_some() || has_own_work(cli);
+    let has_own_shape = has_own_shape(cli);
     let places_ranks = !has_own_shape && cli.mpi.as_deref() == Some("native");
     let listed = hosts::read_hosts(cli, job, programs, places_ranks, at)?;
     let MapBy { unit, ranks_each, per, cores, forbids_oversubscription } = job.map_by;
@@ -161,7 +188,7 @@ fn build_rank_map(
         cli.ntasks = cli.ntasks.take().or(inherited);
         return Ok(None);
     }
-    if cli.ntasks.is_none() && listed.all.is_empty() && ranks_each.is_none() {
+    if cli.ntasks.is_none() && listed.is_empty() && ranks_each.is_none() {
         cli.ntasks = inherited;
     }
     let mut has_count: Vec<bool> = programs.iter().map(Program::has_count).collect();
@@ -189,6 +216,7 @@ fn build_rank_map(
         per_host,
         fills_slots: unit.is_some(),
         slots_are_cores: cores.is_none(),
+        slots_may_exceed_cores: cores.is_some() && cli.oversubscribe,
         spreads_over_sockets: matches!(unit, Some(MapUnit::Socket | MapUnit::Numa)),
         forbids_oversubscription,
         places_ranks,

@@ -3,6 +3,7 @@
 use super::options::{GivenOption, JobWideOptions, ProgramOptions, Variable};
 use super::{has_own_work, invalid};
 use crate::error::DcrunError;
+use crate::run::backend::cluster::without_pbs_threads;
 use crate::run::cli::DcrunArgs;
 use crate::run::launcher_options::{LauncherOptionError, translate_options_with};
 use crate::run::prepare::{JobSetupError, ProcessEnv, kernel};
@@ -10,6 +11,8 @@ use dc_starter::launch::DIRECTORY_VAR_PREFIX;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+
+const PROGRAM_OPTIONS: [&str; 9] = ["n", "np", "c", "x", "env", "H", "host", "wdir", "wd"];
 
 #[derive(Debug)]
 pub struct Program {
@@ -47,6 +50,12 @@ pub fn parse_programs(args: Vec<OsString>) -> Result<(DcrunArgs, JobWideOptions,
     Ok((cli, job, programs))
 }
 
+/// Whether two words are `:` and an option for a program. After `--` a `:` may be an argument, as in `cut -d : -f 1`.
+fn starts_program(pair: &[OsString]) -> bool {
+    let name = pair[1].to_str().filter(|word| word.starts_with('-')).map(|word| word.trim_start_matches('-'));
+    pair[0] == ":" && name.is_some_and(|name| PROGRAM_OPTIONS.contains(&name))
+}
+
 /// Parses the words after `args[0]` up to the next `:`. Also returns the words from there on.
 fn parse_program(
     args: Vec<OsString>,
@@ -58,11 +67,16 @@ fn parse_program(
         let option = &mut GivenOption::new(text, rest);
         Ok(own.take(option)? || job.take(option, is_first)?)
     })?;
+    args.splice(1..1, own.ntasks.iter().map(|count| format!("--ntasks={count}").into()));
     let mut cli = DcrunArgs::parse_args(args.clone())?;
     let mut kernel = args.split_off(args.len() - cli.kernel.len());
-    let has_programs = !cli.after_dashes && cli.mpi.as_deref() != Some("none");
+    let has_programs =
+        (!cli.after_dashes || kernel.windows(2).any(starts_program)) && cli.mpi.as_deref() != Some("none");
+    if has_programs && std::mem::take(&mut cli.after_dashes) {
+        args.pop();
+    }
     let rest = kernel.iter().position(|word| has_programs && word == ":").map(|at| kernel.split_off(at));
-    let ProgramOptions { variables, directory, hosts, c_value } = own;
+    let ProgramOptions { variables, directory, hosts, c_value, .. } = own;
     let has_ntasks = cli.ntasks.is_some();
     let is_cores = has_ntasks || has_own_work(&cli) || c_value.as_deref() == Some("auto");
     let (ranks, cores) = if is_cores { (None, c_value) } else { (c_value, None) };
@@ -78,6 +92,23 @@ fn parse_program(
         );
     }
     Ok((cli, program, rest))
+}
+
+/// Whether `OMP_NUM_THREADS` gives the ranks of any program more threads than they have cores.
+pub fn has_more_threads_than_cores(
+    cli: &DcrunArgs,
+    job: &JobWideOptions,
+    programs: &[Program],
+    at: &ProcessEnv,
+) -> bool {
+    let inherited = without_pbs_threads(at.clone()).vars;
+    let has_more = |program: &Program| {
+        let mut variables = inherited.iter().chain(&job.variables).chain(&program.variables);
+        let (_, threads) = variables.rfind(|(name, _)| name == "OMP_NUM_THREADS")?;
+        let threads: u32 = threads.to_str()?.split(',').next()?.trim().parse().ok()?;
+        Some(threads > program.cores.as_ref().or(cli.cores.as_ref()).map_or(Ok(1), |it| it.parse()).ok()?)
+    };
+    programs.iter().any(|program| has_more(program) == Some(true))
 }
 
 /// Gives the job the variables and the directory that all programs have in common, and returns the others.
@@ -96,6 +127,14 @@ pub fn set_environments(
         |variable: &&Variable| programs.iter().all(|program| program.variables.contains(variable));
     let common: Vec<Variable> = programs[0].variables.iter().filter(is_common).cloned().collect();
     job.variables.iter().chain(&common).for_each(|variable| set_variable(&mut at.vars, variable.clone()));
+    for (name, directory) in [("PATH", "bin"), ("LD_LIBRARY_PATH", "lib")] {
+        let Some(prefix) = &job.prefix else { break };
+        let mut list = at.cwd.join(prefix).join(directory).into_os_string();
+        list.extend(
+            at.var(name).filter(|rest| !rest.is_empty()).into_iter().flat_map(|rest| [":".as_ref(), rest]),
+        );
+        set_variable(&mut at.vars, (name.into(), list));
+    }
     let base = cli.chdir.as_ref().map_or_else(|| at.cwd.clone(), |directory| at.cwd.join(directory));
     for directory in programs.iter_mut().filter_map(|program| program.directory.as_mut()) {
         let path = base.join(&directory);

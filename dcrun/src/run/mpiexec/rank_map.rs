@@ -43,6 +43,8 @@ pub struct RankMap {
     pub(super) fills_slots: bool,
     /// Whether a rank takes a listed slot for each of its cores, as with dc's `-c`.
     pub(super) slots_are_cores: bool,
+    /// Whether a host keeps all of its slots, even if it lacks the cores of `PE` for them.
+    pub(super) slots_may_exceed_cores: bool,
     pub(super) spreads_over_sockets: bool,
     pub(super) forbids_oversubscription: bool,
     /// Whether the ranks are a gang that can span nodes. Otherwise they are only counted.
@@ -83,13 +85,19 @@ impl RankMap {
         let others = job.other_programs.iter().map(|part| (part.ranks, part.cores));
         let first = job.ranks.unwrap_or(1) - others.clone().map(|(ranks, _)| ranks).sum::<u32>();
         let mut sizes: Vec<ProgramSize> = std::iter::once((first, job.options.cores)).chain(others).collect();
-        let has_slots = !self.listed.all.is_empty()
+        let has_slots = !self.listed.is_empty()
             || self.per_host.is_some()
             || self.fills_slots
             || sizes.len() == 1 && !self.allocated.is_empty() && (!is_local || self.allocated.len() == 1);
         for (number, (ranks, cores)) in sizes.iter_mut().enumerate() {
             if has_slots && self.has_count.get(number) == Some(&false) {
                 let slots = self.slots_of_program(number, *cores, site)?;
+                if slots.is_empty() && self.fixed_per_host().is_some() && nodes.len() != 1 {
+                    return Err(
+                        "a number of ranks for each node needs the nodes: give -n, --nodes, -w or --host"
+                            .to_owned(),
+                    );
+                }
                 *ranks =
                     if slots.is_empty() { self.fixed_per_host().unwrap_or(1) } else { sum_slots(&slots) };
             }
@@ -121,9 +129,7 @@ impl RankMap {
         }
         let (site, ranks) = (Site { nodes, request, is_local: false }, record.options.ranks);
         let slots = self.slots_of_program(0, record.options.cores, site)?;
-        let is_exact = self.names_nodes()
-            || ranks == sum_slots(&slots)
-            || ranks > sum_slots(&slots) && self.per_host.is_some();
+        let is_exact = self.names_nodes() || ranks >= sum_slots(&slots);
         let node_of_rank = self.assign_nodes(&sizes, site)?;
         // Cores are taken one socket after another, unless the job gets all to choose from.
         request.exclusive |= self.spreads_over_sockets && !slots.is_empty();
@@ -144,7 +150,7 @@ impl RankMap {
     /// Whether the command line itself says which rank is on which node.
     #[must_use]
     pub fn names_nodes(&self) -> bool {
-        !self.listed.all.is_empty() || self.order == RankOrder::ByNode
+        !self.listed.is_empty() || self.order == RankOrder::ByNode
     }
 
     #[must_use]
@@ -157,8 +163,11 @@ impl RankMap {
         let listed =
             self.listed.of_programs.get(number).filter(|own| !own.is_empty()).unwrap_or(&self.listed.all);
         let mut hosts: Vec<(usize, Option<u32>)> = Vec::new();
+        let is_only_host = site.is_local && self.allocated.len() == 1;
         for HostSlots { name, slots } in listed.iter().filter(|host| site.request.allows_node(&host.name)) {
-            let node = site.find(name).ok_or_else(|| match site.is_local {
+            let allocated = self.allocated.iter().find(|host| host.has_name(name));
+            let only_host = allocated.filter(|_| is_only_host).map(|_| 0);
+            let node = only_host.or(site.find(name)).ok_or_else(|| match site.is_local {
                 true => format!(
                     "--host {name}: the job runs on this machine alone; --agent ssh starts other hosts"
                 ),
@@ -166,16 +175,13 @@ impl RankMap {
                     format!("--host {name}: the job has no such node in service; dcinfo lists the nodes")
                 }
             })?;
-            hosts.push((
-                node,
-                slots.map(|slots| if self.slots_are_cores { (slots / cores).max(1) } else { slots }),
-            ));
+            let slots = slots.map(|slots| if self.slots_are_cores { (slots / cores).max(1) } else { slots });
+            hosts.push((node, slots.or(allocated.and_then(|host| host.slots).filter(|tasks| *tasks > 0))));
         }
         if hosts.is_empty() && !listed.is_empty() {
             return Err("-w or --exclude leaves a program none of its hosts: name others".to_owned());
         }
         if hosts.is_empty() {
-            let is_only_host = site.is_local && self.allocated.len() == 1;
             let find =
                 |host: &HostSlots| Some((is_only_host.then_some(0).or(site.find(&host.name))?, host.slots));
             hosts.extend(self.allocated.iter().filter_map(find).filter(|(_, slots)| *slots != Some(0)));
@@ -196,12 +202,24 @@ impl RankMap {
                         node.name
                     ));
                 }
-                None if cores == 1 => slots.unwrap_or(fitting),
+                None if cores == 1 || self.slots_may_exceed_cores => slots.unwrap_or(fitting),
                 None => slots.unwrap_or(fitting).min(fitting),
             };
             Ok((at, slots))
         };
         hosts.into_iter().map(slots_of).collect()
+    }
+
+    /// Obeys `--nooversubscribe` where the scheduler chooses the nodes, each of which has a slot for each core.
+    fn check_cluster_suffices(&self, sizes: &[ProgramSize], site: Site<'_>) -> Result<(), String> {
+        let needed: u64 = sizes.iter().map(|(ranks, cores)| u64::from(*ranks) * u64::from(*cores)).sum();
+        let cores: u64 = site.nodes.iter().map(|node| u64::from(node.cores)).sum();
+        if self.forbids_oversubscription && needed > cores {
+            return Err(format!(
+                "--nooversubscribe: the ranks need {needed} cores, and the nodes have {cores}: lower -n"
+            ));
+        }
+        Ok(())
     }
 
     /// The index of each rank's node; empty if there are no hosts.
@@ -210,6 +228,7 @@ impl RankMap {
         for (number, &(ranks, cores)) in sizes.iter().enumerate() {
             let slots = self.slots_of_program(number, cores, site)?;
             if slots.is_empty() {
+                self.check_cluster_suffices(sizes, site)?;
                 let needs_hosts = self.order == RankOrder::ByNode
                     || self.per_host.is_some() && self.fixed_per_host().is_none();
                 return match needs_hosts {
@@ -218,14 +237,13 @@ impl RankMap {
                     false => Ok(Vec::new()),
                 };
             }
-            // The programs before this one have not used the slots of a list of its own.
+            // As in Open MPI, a number of ranks for each host is that of each program.
+            let is_for_each = self.per_host.is_some() && self.order != RankOrder::InTurn;
             let has_own = self.listed.of_programs.get(number).is_some_and(|own| !own.is_empty());
-            let taken = |node: usize| if has_own { 0 } else { used_cores[node].div_ceil(cores) };
+            let taken = |node: usize| if is_for_each { 0 } else { used_cores[node].div_ceil(cores) };
             let free: Vec<NodeSlots> =
                 slots.iter().map(|(node, slots)| (*node, slots.saturating_sub(taken(*node)))).collect();
-            let is_limited =
-                self.forbids_oversubscription || self.per_host.is_some() && self.order != RankOrder::InTurn;
-            if is_limited && ranks > sum_slots(&free) {
+            if (self.forbids_oversubscription || is_for_each) && ranks > sum_slots(&free) {
                 return Err(format!(
                     "{ranks} ranks, and the hosts have free slots for {}: lower -n, or allow more ranks on a host",
                     sum_slots(&free)

@@ -36,6 +36,8 @@ const OPEN_MPI_LINES: &[&str] = &[
     "--hostfile slots --oversubscribe -n 5 ./show",
     "--host b,a:2 -x A=1 -n 1 -wdir sub ./other x : -n 2 -x B=2 --host a:2 ./show y",
     "--host localhost:3 --oversubscribe --bind-to none -x A=1 -wdir sub ./other",
+    "-H b:2 -n 2 ./show : -H b:3,a -n 2 ./show",
+    "--mca orte_default_hostfile slots --mca rmaps_base_mapping_policy node --mca mca_base_env_list A=1;B=2 ./show",
 ];
 
 const HYDRA_LINES: &[&str] = &[
@@ -63,6 +65,8 @@ const MORE_OPEN_MPI_LINES: &[&str] = &[
     "-H a:2,b:2 -npernode 2 -n 3 ./show",
     "-H a:2,b:2 -N 1 -c 2 ./show",
     "-H a:3,b:1,c:2 --map-by node ./show",
+    "--map-by node -H c:3 -n 1 ./show : -H c,b:1 -n 1 ./show",
+    "--hostfile slots -npernode 1 --oversubscribe -n 2 ./show : -n 2 ./show",
     "--map-by core ./show",
     "--oversubscribe -c 1 ./show : -c 2 show",
 ];
@@ -165,9 +169,34 @@ fn lines_that_cannot_be_followed_are_refused() {
 }
 
 #[test]
+fn options_of_wrapper_scripts_are_accepted() {
+    let test_dir = prepare();
+    let ask = dcmpiexec(&test_dir, "-launcher fork --prefix /opt/mpi -n 1 -np 2")
+        .env("DC_SCHED", test_dir.path("none"));
+    let done = ask.shell_kernel("echo ${PATH%%:*} ${LD_LIBRARY_PATH%%:*}").run().assert_status(0);
+    assert_eq!(done.sorted_lines(), ["/opt/mpi/bin /opt/mpi/lib"; 2]);
+}
+
+#[test]
+fn disabled_cleanup_is_not_ignored_silently() {
+    let done = dcmpiexec(&prepare(), "-disable-auto-cleanup true").run();
+    done.assert_status(0).assert_stderr_line(&["-disable-auto-cleanup", "--mpi=none"]);
+}
+
+#[test]
+fn a_second_program_may_follow_two_dashes() {
+    let test_dir = prepare();
+    let run = |line| dcmpiexec(&test_dir, line).run().assert_status(0).sorted_lines();
+    assert_eq!(run("-n 1 -- echo a : -n 1 -- echo b : -np 1 -- echo c : d"), ["a", "b", "c : d"]);
+    assert_eq!(run("-- echo -d : -f 1"), ["-d : -f 1"]);
+}
+
+#[test]
 fn mpiexec_timeout_ends_the_job() {
     let test_dir = prepare();
-    let ended = dcmpiexec(&test_dir, "tail -f /dev/null").env("MPIEXEC_TIMEOUT", "1").run();
+    let ended =
+        dcmpiexec(&test_dir, "").env("MPIEXEC_TIMEOUT", "1").shell_kernel("trap '' TERM; tail -f /dev/null");
+    let ended = ended.start().finish_within(std::time::Duration::from_secs(20));
     ended.assert_status(124).assert_stderr_line(&["time limit"]);
 }
 
@@ -176,6 +205,23 @@ fn a_program_has_its_own_openmp_threads() {
     let test_dir = prepare();
     let line = "-x OMP_NUM_THREADS=3 printenv OMP_NUM_THREADS : printenv OMP_NUM_THREADS";
     assert_eq!(dcmpiexec(&test_dir, line).run().assert_status(0).sorted_lines(), ["1", "3"]);
+}
+
+#[test]
+fn threads_are_not_crowded_onto_one_core() {
+    let test_dir = prepare();
+    let cpus = |ask: TestCommand| {
+        ask.args("grep Cpus_allowed: /proc/self/status").run().assert_status(0).stdout_text()
+    };
+    assert_eq!(cpus(dcmpiexec(&test_dir, "-ppn 1 -genv OMP_NUM_THREADS 2")), cpus(test_dir.command("env")));
+}
+
+#[test]
+fn a_program_chooses_its_own_transports() {
+    let test_dir = prepare();
+    test_dir.write_script("transports", "echo $PMI_RANK $UCX_TLS $OMPI_MCA_pml $OMPI_MCA_btl");
+    let line = "-x UCX_TLS=tcp,self -x OMPI_MCA_pml=ucx ./transports : ./transports";
+    assert_eq!(dcmpiexec(&test_dir, line).run().assert_status(0).sorted_lines(), ["0 tcp,self ucx", "1"]);
 }
 
 /// The first host is the smaller one, so that balancing alone would move the costly rank away.
@@ -187,6 +233,21 @@ fn rank_0_of_dcrun_is_on_the_first_host() {
     let ask = test_dir.dcrun("--mpi=native --oversubscribe --hostfile hosts --weights weights --agent");
     let lines = ask.arg(test_dir.path("agent")).arg("./show").run().assert_status(0).sorted_lines();
     assert!(lines[0].contains(" on z "), "{lines:?}");
+}
+
+#[test]
+fn settings_of_the_launchers_are_defaults() {
+    let test_dir = prepare();
+    std::fs::create_dir(test_dir.path(".openmpi")).unwrap();
+    test_dir.write(".openmpi/mca-params.conf", "mca_base_env_list = A=1\nhwloc_base_binding_policy = none\n");
+    test_dir.write("here", "localhost:2\n");
+    let run = |line: &str, (name, value)| {
+        let ask = dcmpiexec(&test_dir, line).env("HOME", test_dir.path("")).env(name, value);
+        ask.shell_kernel("echo $A ${OMP_PLACES:+bound}").run().assert_status(0).sorted_lines()
+    };
+    assert_eq!(run("", ("HYDRA_HOST_FILE", "here")), ["1", "1"]);
+    assert_eq!(run("--bind-to core", ("OMPI_MCA_mca_base_env_list", "A=2")), ["2 bound"]);
+    assert_eq!(run("-x A=3", ("OMPI_MCA_orte_default_hostfile", "/dev/null")), ["3"]);
 }
 
 #[test]
