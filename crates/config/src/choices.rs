@@ -116,3 +116,15 @@ pub enum CpuUnit {
 impl KeywordValue for CpuUnit {
     const ALL: &'static [(&'static str, Self)] = &[("core", Self::Core), ("thread", Self::Thread)];
 }
+
+/// How results may come from the nodes to their merge.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AllowedGather {
+    Any,
+    /// Only over dc's own encrypted connections.
+    Direct,
+}
+
+impl KeywordValue for AllowedGather {
+    const ALL: &'static [(&'static str, Self)] = &[("any", Self::Any), ("direct", Self::Direct)];
+}

@@ -97,6 +97,8 @@ pub struct SchedulerSettings {
     pub min_job_age: Duration,
     /// Whether the CPUs of scripts are hardware threads, instead of cores.
     pub counts_threads: bool,
+    /// Whether results may be gathered by MPI, which does not encrypt them.
+    pub allows_mpi_gather: bool,
     /// The SMTP server for `--mail-type` and `dcsched mail`.
     pub mail_server: Option<HostPort>,
     /// The program that sends the mails of `--mail-type`, instead of an SMTP server.
@@ -309,6 +311,7 @@ fn read_scheduler_table(reader: &mut ConfigReader<'_>, base: &Path, is_system: b
         ended_jobs_keep: ms(section.value(&keys::ENDED_JOBS_KEEP)),
         min_job_age: ms(section.value(&keys::MIN_JOB_AGE)),
         counts_threads: section.value(&keys::CPU_UNIT) == crate::choices::CpuUnit::Thread,
+        allows_mpi_gather: section.value(&keys::ALLOWED_GATHER) == crate::choices::AllowedGather::Any,
         listen,
         addresses,
         socket,

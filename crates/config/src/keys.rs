@@ -206,6 +206,8 @@ pub static MIN_JOB_AGE: ConfigKey<DurationKind> = reloadable_key(
 );
 pub static CPU_UNIT: ConfigKey<KeywordKind<crate::choices::CpuUnit>> =
     reloadable_key("scheduler", "cpu", KeywordKind(PhantomData), crate::choices::CpuUnit::Core);
+pub static ALLOWED_GATHER: ConfigKey<KeywordKind<crate::choices::AllowedGather>> =
+    reloadable_key("scheduler", "gather", keyword_kind(), crate::choices::AllowedGather::Any);
 
 pub static NODE_SCHEDULER: ConfigKey<SchedulerEndpointsKind> = ConfigKey {
     table: "node",
@@ -392,6 +394,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &ENDED_JOBS_KEEP,
     &MIN_JOB_AGE,
     &CPU_UNIT,
+    &ALLOWED_GATHER,
     &failover::FAILOVER_ETCD,
     &failover::FAILOVER_CA,
     &failover::FAILOVER_CERTIFICATE,

@@ -95,6 +95,8 @@ pub struct ClusterConfig {
     pub jobs_max: usize,
     /// Number of pending jobs that are decoded before there are cores for them.
     pub decode_ahead_jobs: usize,
+    /// Whether a job may have a gather.
+    pub allows_mpi_gather: bool,
 }
 
 impl Default for ClusterConfig {
@@ -113,6 +115,7 @@ impl Default for ClusterConfig {
             ended_retention_ns: 3600 * SECOND,
             jobs_max: 1_000_000,
             decode_ahead_jobs: 64,
+            allows_mpi_gather: true,
         }
     }
 }

@@ -292,6 +292,7 @@ impl Daemon {
             accounts: self.core.accounts_of_user(uid),
             queue: self.core.default_queue(uid),
             now_ms: clock::unix_ms(),
+            refuses_mpi_gather: !self.settings.core.allows_mpi_gather,
         }
     }
 }

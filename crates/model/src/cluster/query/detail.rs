@@ -112,6 +112,8 @@ pub struct ClusterInfo {
     pub queue: Option<String>,
     /// The scheduler's date, in ms since 1970; 0 before version 7.
     pub now_ms: u64,
+    /// Whether the site has switched the gather by MPI off; false before version 7.
+    pub refuses_mpi_gather: bool,
 }
 
 type DetailText = TruncatedText<4096>;
@@ -125,5 +127,5 @@ layouts! { WireFormat;
     struct JobRecordDetail { program: DetailText, cwd: DetailText, tasks, stdin: DetailText, stdout: DetailText, stderr: DetailText }
     struct JobRunDetail { tasks, state, cause, status, signal, nodes, cores, started_ms, ended_ms, elapsed_ms, restarts, held: NotEncoded }
     struct ResourceTotals { cpus, tasks, mem_bytes, gres, billing }
-    struct ClusterInfo { name, min_job_age_ms, lease_ms, jobs_max, tasks_max, accounts, queue; now_ms }
+    struct ClusterInfo { name, min_job_age_ms, lease_ms, jobs_max, tasks_max, accounts, queue; now_ms, refuses_mpi_gather }
 }

@@ -78,7 +78,7 @@ impl SchedulerSession {
             &session.signals,
             nodes,
         )?;
-        Ok(Self { target, connection, nodes })
+        Self { target, connection, nodes }.check_gather_is_allowed(session)
     }
 
     /// Retries a request to the scheduler until it is answered, reconnecting if necessary.
@@ -97,6 +97,25 @@ impl SchedulerSession {
             ask,
         )?;
         Ok((Self { target, connection, nodes }, answer))
+    }
+
+    /// Refuses `--gather=mpi` at a site that has switched it off.
+    fn check_gather_is_allowed(mut self, session: &DcrunSession<'_>) -> Result<Self, ClusterError> {
+        if session.run_options.gathers_by_mpi != Some(true) || self.connection.version() < dc_model::VERSION_7
+        {
+            return Ok(self);
+        }
+        let ask = |it: &mut SchedulerConnection| it.cluster_setup(nix::unistd::getuid().as_raw());
+        let (scheduler, site) = self.request_with_retry(PRE_SUBMIT_RETRY_TIMEOUT, session, ask)?;
+        if site.refuses_mpi_gather {
+            let text =
+                "--gather mpi: this cluster has switched it off (gather in dc.toml): leave the option out";
+            return Err(ClusterError::Refused {
+                exit_status: dc_model::exit::DC_ERROR,
+                text: text.to_owned(),
+            });
+        }
+        Ok(scheduler)
     }
 
     /// Enrols this user's key with the cluster, if the nodes need it.

@@ -36,6 +36,9 @@ impl Cluster {
     ) -> Result<BTreeMap<NodeId, NodeCorePool>, String> {
         let merging = self.job(of).filter(|view| view.uid() == job.uid).and_then(|view| view.job());
         let merging = merging.ok_or_else(|| format!("job {of} is another user's"))?;
+        if !self.config.allows_mpi_gather {
+            return Err("this cluster has switched it off (gather in dc.toml)".to_owned());
+        }
         if self.gathers.contains_key(&of) {
             return Err(format!("job {of} has had a gather already"));
         }

@@ -157,3 +157,10 @@ fn invalid_gather_requests_are_refused() {
         cluster_with_merging_job(NodeRequest { exclusive: true, ..NodeRequest::default() });
     refused(submit_gather(&mut world, 4, job, &["a", "b"]), "node a runs an exclusive job");
 }
+
+#[test]
+fn site_can_refuse_all_gathers() {
+    let (mut world, job) = cluster_with_merging_job(NodeRequest::default());
+    world.cluster.config.allows_mpi_gather = false;
+    assert!(submit_gather(&mut world, 4, job, &["a", "b"]).unwrap_err().contains("gather in dc.toml"));
+}

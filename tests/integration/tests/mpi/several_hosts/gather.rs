@@ -159,6 +159,24 @@ fn results_of_all_sizes_are_gathered_via_a_node_or_directly() {
 }
 
 #[test]
+fn a_site_switches_the_gather_by_mpi_off() {
+    let spec = ClusterSpec { scheduler: "gather = \"direct\"".to_owned(), ..ClusterSpec::new(2, 1) };
+    let Some(cluster) = TestCluster::start("a site without the gather by MPI", spec) else { return };
+    let run = |gather: &str| {
+        let options = "--json=events --mpi=native -n 2 --result=stdout --merge concat:merged echo result";
+        cluster.command(0, "dcrun").arg(gather).args(options).env("DC_GATHER", "/bin/false").run()
+    };
+    let said = run("--gather=mpi").assert_status(125).stderr;
+    assert!(said.lines().count() == 1 && said.contains("gather in dc.toml"), "{said}");
+    let said = run("--gather=auto").assert_status(0).stderr;
+    assert!(!said.contains("gather"), "{said}");
+    let event = gathered(&cluster);
+    assert!(event["how"] == "direct" && field(&event, "why").contains("gather in dc.toml"), "{event}");
+    assert_eq!(fs::read_to_string(cluster.net.shared_dir().join("merged")).unwrap(), "result\nresult\n");
+    cluster.assert_clean_shutdown();
+}
+
+#[test]
 fn large_batch_script_results_are_gathered_by_mpi() {
     let Some((cluster, _)) = start_hosts("a gather in a batch script", 2, 1) else { return };
     let dcrun = "dcrun --json=events -N 2 -n 2 --result=stdout --merge 'exec:wc -c' head -c 128M /dev/zero";
