@@ -10,7 +10,7 @@ use std::time::Instant;
 fn main() {
     let bytes: usize =
         std::env::args().nth(1).and_then(|word| word.parse().ok()).expect("usage: transfer BYTES");
-    let universe = mpi::initialize().expect("MPI");
+    let (universe, _) = mpi::initialize_with_threading(mpi::Threading::Funneled).expect("MPI");
     let world = universe.world();
     let size = world.size() as usize;
     let (own, lengths) = (vec![7; bytes], vec![bytes as u64; size]);
@@ -24,9 +24,9 @@ fn main() {
         world.barrier();
         let began = Instant::now();
         if world.rank() == 0 {
-            transfer::receive(&world, &lengths, fill, |from, bytes| {
-                sums[from] = crc32c::crc32c_append(sums[from], bytes)
-            });
+            let sinks =
+                sums.iter_mut().map(|sum| move |bytes: &[u8]| *sum = crc32c::crc32c_append(*sum, bytes));
+            transfer::receive(&world, &lengths, fill, &mut sinks.collect::<Vec<_>>());
             assert_eq!(sums, wanted);
         } else {
             transfer::send(&world, 0, &lengths, fill);

@@ -17,6 +17,7 @@ use mpi::topology::SimpleCommunicator;
 use mpi::traits::*;
 use std::path::Path;
 use std::process::ExitCode;
+use std::sync::OnceLock;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
@@ -39,7 +40,7 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     };
     let moved = watch();
-    let Some(universe) = mpi::initialize() else {
+    let Some((universe, _)) = mpi::initialize_with_threading(mpi::Threading::Funneled) else {
         eprintln!("dcgather: MPI is initialized already");
         return ExitCode::FAILURE;
     };
@@ -99,15 +100,20 @@ fn gather(
         return Ok(0);
     }
     let results = files::open(directory, job).ok_or("the directory cannot be opened")?;
-    let mut copies: Vec<_> = shares.iter().map(|share| Copies::new(&results, share)).collect();
-    let mut failure = lost.map(|subtask| format!("no node has the result of subtask {subtask}"));
-    let take = |process: usize, bytes: &[u8]| {
-        let _ = moved.try_send(true);
-        copies[process].take(bytes, |subtask, why| {
-            failure.get_or_insert_with(|| format!("the result of subtask {subtask}: {why}"));
-        });
+    let failure = OnceLock::new();
+    lost.inspect(|subtask| _ = failure.set(format!("no node has the result of subtask {subtask}")));
+    let sink = |share| {
+        let (mut copies, failure) = (Copies::new(&results, share), &failure);
+        move |bytes: &[u8]| {
+            let _ = moved.try_send(true);
+            copies.take(bytes, |subtask, why| {
+                _ = failure.set(format!("the result of subtask {subtask}: {why}"))
+            });
+        }
     };
-    transfer::receive(world, &lengths, |buffer| source.fill(buffer), take);
+    let mut sinks: Vec<_> = shares.iter().map(Vec::as_slice).map(sink).collect();
+    transfer::receive(world, &lengths, |buffer| source.fill(buffer), &mut sinks);
+    let failure = failure.get();
     let bytes: u64 = wanted.iter().map(|one| one.meta.len).sum();
     println!("{bytes} bytes in {:.6} s", began.elapsed().as_secs_f64());
     failure.iter().for_each(|why| eprintln!("dcgather: {why}"));
