@@ -2,9 +2,10 @@
 //! results; one that can access the directory receives them, and compares length and checksum of each
 //! with the job's journal.
 //!
-//! usage: dcgather DIRECTORY JOB, as dcrun starts it. DIRECTORY/wanted lists the results, a line each: subtask,
-//! attempt, length and checksum. Status: 0 if all results have arrived, 1 if not, [`EXIT_NO_DIRECTORY`],
-//! [`EXIT_STALLED`].
+//! usage: dcgather DIRECTORY JOB [--sleep LOG], as dcrun starts it. DIRECTORY/wanted lists the results, a line each:
+//! subtask, attempt, length and checksum; it is removed when all have arrived. With `--sleep` each process starts its
+//! MPI, sleeps until it gets SIGURG, and from then on appends its messages to the file LOG if it sees that.
+//! Status: 0 if all results have arrived, 1 if not, [`UNSEEN`], [`STALLED`].
 
 mod files;
 mod transfer;
@@ -15,6 +16,7 @@ use files::{Copies, Source, Wanted};
 use mpi::collective::SystemOperation;
 use mpi::topology::SimpleCommunicator;
 use mpi::traits::*;
+use nix::sys::signal::{SigSet, Signal};
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::OnceLock;
@@ -35,16 +37,34 @@ const FIELDS: usize = 4;
 fn main() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
     let job = arguments.get(1).and_then(|job| JobUuid::parse(job.to_str()?));
-    let ([directory, _], Some(job), Some(spool)) = (&arguments[..], job, std::env::var_os("DC_SPOOL")) else {
-        eprintln!("usage: dcgather DIRECTORY JOB; it is meant to be started by dcrun");
+    let (known, log) = match &arguments[..] {
+        [known @ .., option, log] if option == "--sleep" => (known, Some(Path::new(log))),
+        all => (all, None),
+    };
+    let ([directory, _], Some(job), Some(spool)) = (known, job, std::env::var_os("DC_SPOOL")) else {
+        eprintln!("usage: dcgather DIRECTORY JOB [--sleep LOG]; it is meant to be started by dcrun");
         return ExitCode::from(2);
     };
-    let moved = watch();
+    // Before any thread is started, so that the signal stays pending in all of them.
+    let wake_signal = SigSet::from(Signal::SIGURG);
+    let _ = wake_signal.thread_block();
+    let mut moved = watch();
     let Some((universe, _)) = mpi::initialize_with_threading(mpi::Threading::Funneled) else {
         eprintln!("dcgather: MPI is initialized already");
         return ExitCode::FAILURE;
     };
     let world = universe.world();
+    if let Some(log) = log {
+        // Most MPIs connect their processes at the first message.
+        world.barrier();
+        // The sleep is outside MPI, whose calls poll while they wait, and has no timeout.
+        drop(moved);
+        let _ = wake_signal.wait();
+        moved = watch();
+        if let Ok(log) = std::fs::File::options().append(true).open(log) {
+            let _ = nix::unistd::dup2_stderr(log);
+        }
+    }
     // The spool directories of all jobs on a node have the same parent.
     let own = files::open(&Path::new(&spool).with_file_name(job.to_string()), job);
     match gather(&world, own, (Path::new(directory), job), &moved) {
@@ -116,7 +136,11 @@ fn gather(
     let failure = failure.get();
     let bytes: u64 = wanted.iter().map(|one| one.meta.len).sum();
     println!("{bytes} bytes in {:.6} s", began.elapsed().as_secs_f64());
-    failure.iter().for_each(|why| eprintln!("dcgather: {why}"));
+    match failure {
+        Some(why) => eprintln!("dcgather: {why}"),
+        // This lets the merge begin while the MPI ends. If it fails, dcrun waits for the status.
+        None => _ = std::fs::remove_file(list),
+    }
     Ok(failure.is_some().into())
 }
 

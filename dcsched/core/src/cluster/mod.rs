@@ -144,6 +144,7 @@ pub struct Cluster {
     task_allocations: jobs::task_allocations::TaskAllocations,
     /// Gather jobs, keyed by the job whose results they collect.
     gathers: BTreeMap<JobId, jobs::gather::GatherJob>,
+    early_gathers: jobs::early_gather::EarlyGathers,
     steps: jobs::step::StepTracker,
     deferred_ends: jobs::step_failure::DeferredScriptEnds,
     /// Allocation requests that are answered once their record is durable.
@@ -210,6 +211,7 @@ impl Cluster {
             allocations: BTreeMap::new(),
             task_allocations: Default::default(),
             gathers: BTreeMap::new(),
+            early_gathers: Default::default(),
             steps: jobs::step::StepTracker::default(),
             deferred_ends: Default::default(),
             unsynced_allocations: Vec::new(),

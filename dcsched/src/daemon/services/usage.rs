@@ -226,6 +226,10 @@ impl Daemon {
             view.ended_at().unwrap_or_else(clock::now),
         );
         let mut used = self.with_cpu_count(used, &view);
+        // A gather only shares cores, and mostly sleeps.
+        if self.core.is_gather(job) {
+            used.charged_ms = 0;
+        }
         if wants.own_allocation.is_some() && !self.job_cache.arrays.contains_key(&job) {
             let first = view.job().and_then(|it| it.durable().subtasks.first()).map_or(0, |it| it.node);
             used = self.with_script_nodes(used, None, first);

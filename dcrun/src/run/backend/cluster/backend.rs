@@ -2,6 +2,8 @@
 //! `handlers.rs` handles updates, `results.rs` prepares the merge, `job_directory.rs` keeps the job's files.
 
 use super::descriptors;
+use super::early_gather::EarlyGather;
+use super::gather_job::{GatherJob, GatheredJob};
 use super::job_directory::ClusterJobDirectory;
 use crate::run::backend::journal;
 use crate::run::event_loop::{
@@ -28,9 +30,13 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::mpsc::Receiver;
+use std::time::Duration;
 
 /// How often the scheduler is asked which nodes are alive, after the job's end.
 const NODE_POLL_INTERVAL_NS: u64 = 1_000_000_000;
+/// How long the end of a merged job waits for the end of its gather, which it would otherwise cancel.
+const GATHER_END_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A message from another thread to the cluster back end.
 pub enum ClusterBackendMessage {
@@ -102,6 +108,9 @@ pub struct ClusterBackend {
     pub(super) stdin_nodes: BTreeMap<SubtaskId, u32>,
 
     pub(super) merging: ClusterMergeState,
+    pub(super) early_gather: EarlyGather,
+    /// Receives the gather that has brought the results. It ends while they are merged.
+    pub(super) spent_gather: Option<Receiver<GatherJob>>,
     pub(super) nodes: SharedNodeList,
     /// Whether lost results are being, or have been, computed again.
     pub(super) has_recomputed: bool,
@@ -115,7 +124,15 @@ impl ClusterBackend {
     /// Creates the back end and starts its threads.
     pub fn new(mut reporter: Reporter, parts: ClusterBackendSetup) -> io::Result<Self> {
         let ClusterBackendSetup {
-            follower, target, reach, mailbox, id, results_dir, named_spool, home, ..
+            mut follower,
+            target,
+            reach,
+            mailbox,
+            id,
+            results_dir,
+            named_spool,
+            home,
+            ..
         } = parts;
         let ClusterBackendSetup { streams: streams_per_attempt, has_input, role, .. } = parts;
         let has_submitted = role == AttachRole::Owner;
@@ -137,6 +154,13 @@ impl ClusterBackend {
         let streams_per_attempt = OutputReaderHandle::start(Arc::clone(&reach), plan, ours, move |what| {
             event.push(ClusterBackendMessage::Streams(what))
         })?;
+        let will_fetch = !reporter.record.options.merges.is_empty() && home.is_none() && !role.is_watcher();
+        let gathered =
+            GatheredJob { uuid: job, id, target: Arc::clone(&target), directory: results_dir.clone() };
+        let early_gather = EarlyGather::new(
+            gathered,
+            will_fetch && follower.version().is_some_and(|it| it >= dc_model::VERSION_7),
+        );
         let remote = Self {
             reporter,
             follower,
@@ -160,6 +184,8 @@ impl ClusterBackend {
             stdin_nodes: BTreeMap::new(),
             early_reports: BTreeMap::new(),
             merging: ClusterMergeState::NotStarted,
+            early_gather,
+            spent_gather: None,
             nodes: SharedNodeList::default(),
             has_recomputed: false,
             finish: None,
@@ -236,6 +262,7 @@ impl Backend for ClusterBackend {
         self.handle_pending_messages();
         self.forward_stdin_to_ranks();
         self.poll_job_status();
+        self.early_gather.update(&self.reporter);
         if let Some(status) = self.reporter.detach_status {
             let farewell = self.reporter.role.detach_message(self.id);
             self.finish.get_or_insert(RunEnd::Abandoned(farewell, crate::error::map_exit_status(status)));
@@ -255,7 +282,8 @@ impl Backend for ClusterBackend {
     fn add_poll_fds<'a>(&'a self, fds: &mut Vec<PollFd<'a>>) -> Option<u64> {
         let (connection, timeout) = self.follower.poll_interest();
         fds.extend([connection, PollFd::new(self.mailbox.as_fd(), PollFlags::POLLIN)]);
-        Some(self.reporter.now_ns().saturating_add(timeout.as_nanos() as u64))
+        let due_ns = self.reporter.now_ns().saturating_add(timeout.as_nanos() as u64);
+        Some(self.early_gather.deadline_ns().map_or(due_ns, |gather_ns| gather_ns.min(due_ns)))
     }
 
     fn locate_results(&mut self, parts: &[MergePart]) -> ResultLocation {
@@ -281,6 +309,9 @@ impl Backend for ClusterBackend {
     }
 
     fn on_merged(&mut self, verdict: MergeVerdict) {
+        if let Some(mut gather) = self.spent_gather.take().and_then(|spent| spent.try_recv().ok()) {
+            gather.wait_for_end(GATHER_END_TIMEOUT);
+        }
         let is_lost = matches!(verdict, MergeVerdict::Lost(_));
         self.has_recomputed |= is_lost;
         self.merging =
@@ -303,6 +334,7 @@ impl Backend for ClusterBackend {
     }
 
     fn close(&mut self, _: u8) {
+        drop(self.early_gather.take());
         self.streams.on_job_ended();
         self.follower.limit_reconnect_time();
         (self.is_closed, self.last_poll_ns) = (true, self.reporter.now_ns());
@@ -334,6 +366,7 @@ impl Backend for ClusterBackend {
     }
 
     fn finish(&mut self, status: Option<u8>) -> RunExitSummary {
+        drop(self.early_gather.take());
         self.follower.close();
         self.keep_or_remove_files(status.map(|status| {
             if self.has_missing_output && status == exit::OK { exit::DC_ERROR } else { status }

@@ -4,6 +4,8 @@
 mod allocation;
 mod backend;
 mod descriptors;
+mod early_gather;
+mod gather_job;
 mod handlers;
 pub mod hostfile;
 mod idle_cores;

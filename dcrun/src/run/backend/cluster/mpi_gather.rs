@@ -1,45 +1,60 @@
 //! Gathers results by MPI: a helper job, with a process on each node that has results, copies them into dcrun's
-//! directory. The scheduler starts it at once or refuses it. Results still missing afterwards are fetched over dcrun's
-//! own connections.
+//! directory. That job sleeps there already (`early_gather.rs`), or the scheduler starts it at once or refuses it.
+//! Results still missing afterwards are fetched over dcrun's own connections.
 
-use crate::run::prepare::{GatherProgram, parse_mpi_timeout};
+use super::gather_job::{GatherJob, GatheredJob, gather_nodes, mpi_timeout};
+use crate::run::prepare::GatherProgram;
 use crate::run::ui::reporter::MpiGatherFailure;
+use dc_client::InterruptSource;
 use dc_client::fetch::{LocatedResult, SharedNodeList};
-use dc_client::follow::{JobSubscription, SubscriptionUpdate};
-use dc_client::{InterruptSource, PreparedSubmission, SchedulerConnection, SchedulerTarget};
-use dc_model::cluster::client::{FromClient, JobRef};
-use dc_model::cluster::{NodeRequest, NodeRow, NodeState, ResourceRequest};
-use dc_model::job::JobRecord;
-use dc_model::{JobUuid, exit};
+use dc_model::cluster::NodeState;
+use dc_model::exit;
 use dc_spool::result::ResultStore;
-use dc_sys::files::{OpenDir, TMP_PREFIX};
-use nix::poll::poll;
+use dc_sys::files::OpenDir;
 use nix::sys::signal::Signal;
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::os::fd::BorrowedFd;
-use std::path::Path;
-use std::sync::Arc;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+/// Total size of a job's results from which they are gathered by MPI. From here on, starting an MPI job takes a small
+/// part of the transfer time.
+const LARGE_BYTES_MIN: u64 = 256 << 20;
 /// The slowest network speed that the timeout of an MPI gather allows for, in bytes per second.
 const GATHER_BYTES_PER_S_MIN: u64 = 10 << 20;
-/// How long to wait for a stopped gather job to end.
-const GATHER_STOP_TIMEOUT: Duration = Duration::from_secs(5);
-const POLL_INTERVAL_MS: u8 = 100;
+/// How often dcrun looks whether all results have come. The gather job ends much later than that.
+const POLL_INTERVAL_MS: u8 = 2;
+/// How often a running gather is checked for lost nodes, and woken again: a process may have begun after the signal.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// dcgather's exit status if no node sees the results directory. The next constant is its status if the transfer has
 /// stalled.
 const EXIT_DIRECTORY_UNSEEN: u8 = 3;
 const EXIT_STALLED: u8 = 4;
 
+/// Whether results are to come by MPI, and by which.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum GatherChoice {
+    Direct,
+    KernelsMpi,
+    AnyMpi,
+}
+
+impl GatherChoice {
+    /// Chooses for results of this size on this many nodes. `asked` is the user's choice for or against MPI.
+    pub fn new(asked: Option<bool>, is_mpi_job: bool, nodes: u64, bytes: u64) -> Self {
+        match asked {
+            Some(true) if nodes > 0 => Self::AnyMpi,
+            None if nodes > 1 && bytes >= LARGE_BYTES_MIN => Self::AnyMpi,
+            None if nodes > 1 && is_mpi_job => Self::KernelsMpi,
+            _ => Self::Direct,
+        }
+    }
+}
+
 /// Copies one job's results from its nodes into dcrun's directory, by running dcgather as an MPI job.
 pub struct MpiGather<'a> {
-    pub job: &'a JobRecord,
-    /// The job id at the scheduler.
-    pub id: u64,
-    pub target: &'a Arc<SchedulerTarget>,
+    pub of: &'a GatheredJob,
     pub nodes: &'a SharedNodeList,
-    pub directory: &'a Path,
     pub is_stopped: &'a dyn Fn() -> bool,
 }
 
@@ -54,136 +69,124 @@ impl InterruptSource for MpiGather<'_> {
 }
 
 impl MpiGather<'_> {
-    /// Copies these subtask results into dcrun's results directory with dcgather. On success, all match the journal's
-    /// checksums.
+    /// Copies these subtask results into dcrun's results directory, with the gather that is `asleep` if it has their
+    /// nodes, and else with a new one. On success, all match the journal's checksums, and the gather is about to end.
     pub fn copy_results(
         &self,
-        gatherer: GatherProgram,
+        asleep: Option<GatherJob>,
+        find: impl FnOnce() -> Result<GatherProgram, String>,
         results: &[LocatedResult],
-    ) -> Result<(), MpiGatherFailure> {
-        let (list, log) = (self.directory.join("wanted"), self.directory.join(format!("{TMP_PREFIX}gather")));
+    ) -> Result<GatherJob, MpiGatherFailure> {
         let mut wanted = String::new();
         for LocatedResult { subtask, attempt, meta, .. } in results {
             let _ = writeln!(wanted, "{subtask} {attempt} {} {}", meta.len, meta.crc);
         }
-        let written = std::fs::write(&list, wanted).and_then(|()| std::fs::write(&log, ""));
-        let ran = match written {
-            Ok(()) => self.run_gather_job(gatherer, results, &log),
+        let (list, log) = (self.list(), self.of.log());
+        let gathered = match std::fs::write(&list, wanted).and_then(|()| std::fs::write(&log, "")) {
+            Ok(()) => self.run_gather_job(asleep, find, results),
             Err(error) => Err(format!("{}: {error}", list.display()).into()),
         };
-        let said = first_error_line(&std::fs::read(&log).unwrap_or_default());
         // If this fails, the files are removed with the directory.
         let _ = [list, log].map(std::fs::remove_file);
-        match ran? {
-            exit::OK => self.check_results_present(results),
-            EXIT_DIRECTORY_UNSEEN => Err(format!(
-                "no node sees {}: name a shared directory with --spool",
-                self.directory.display()
-            )
-            .into()),
-            EXIT_STALLED => Err(MpiGatherFailure {
-                why: "dcgather has stalled (DC_MPI_TIMEOUT)".to_owned(),
-                timed_out: true,
-            }),
-            status => Err(said.unwrap_or(format!("dcgather has failed with status {status}")).into()),
+        gathered
+    }
+
+    /// The list of the results to gather. dcgather removes it when all have come.
+    fn list(&self) -> PathBuf {
+        self.of.directory.join("wanted")
+    }
+
+    fn run_gather_job(
+        &self,
+        mut asleep: Option<GatherJob>,
+        find: impl FnOnce() -> Result<GatherProgram, String>,
+        results: &[LocatedResult],
+    ) -> Result<GatherJob, MpiGatherFailure> {
+        let with_results = results.iter().filter_map(|one| one.node).collect();
+        let nodes = gather_nodes(&with_results, self.nodes.get().values());
+        let is_usable = |job: &mut GatherJob| {
+            job.has_nodes(&nodes) && self.lost_node(job).is_none() && matches!(job.poll(0), Ok(None))
+        };
+        asleep.take_if(|job| !is_usable(job)).into_iter().for_each(GatherJob::stop);
+        let was_asleep = asleep.is_some();
+        let mut job = match asleep {
+            Some(job) => job,
+            None => GatherJob::submit(self.of, find()?, nodes, false, self)?,
+        };
+        let bytes: u64 = results.iter().map(|one| one.meta.len).sum();
+        match self
+            .wait_for_results(&mut job, was_asleep, bytes)
+            .and_then(|()| self.check_results_present(results))
+        {
+            Ok(()) => Ok(job),
+            Err(failure) => {
+                job.stop();
+                Err(failure)
+            }
+        }
+    }
+
+    fn lost_node(&self, job: &GatherJob) -> Option<String> {
+        let mut rows = self.nodes.get().into_values();
+        rows.find(|row| row.state == NodeState::Lost && job.nodes.contains_key(&row.number))
+            .map(|row| row.name)
+    }
+
+    fn wait_for_results(
+        &self,
+        job: &mut GatherJob,
+        was_asleep: bool,
+        bytes: u64,
+    ) -> Result<(), MpiGatherFailure> {
+        let patience = mpi_timeout()? + Duration::from_secs(bytes / GATHER_BYTES_PER_S_MIN);
+        let (list, started_at, mut next_check) = (self.list(), Instant::now(), Duration::ZERO);
+        loop {
+            let waited = started_at.elapsed();
+            if waited >= next_check {
+                next_check = waited + CHECK_INTERVAL;
+                if waited > patience {
+                    let why = format!("dcgather has not ended in {} s (DC_MPI_TIMEOUT)", patience.as_secs());
+                    return Err(MpiGatherFailure { why, timed_out: true });
+                } else if let Some(name) = self.lost_node(job) {
+                    return Err(format!("{name} is lost").into());
+                } else if (self.is_stopped)() {
+                    return Err("the job is stopped".into());
+                } else if was_asleep {
+                    job.wake();
+                }
+            }
+            match job.poll(POLL_INTERVAL_MS)? {
+                _ if matches!(list.try_exists(), Ok(false)) => return Ok(()),
+                Some(exit::OK) => return Ok(()),
+                Some(status) => return Err(self.explain_status(status)),
+                None => {}
+            }
+        }
+    }
+
+    fn explain_status(&self, status: u8) -> MpiGatherFailure {
+        match status {
+            EXIT_DIRECTORY_UNSEEN => {
+                format!("no node sees {}: name a shared directory with --spool", self.of.directory.display())
+                    .into()
+            }
+            EXIT_STALLED => {
+                MpiGatherFailure { why: "dcgather has stalled (DC_MPI_TIMEOUT)".to_owned(), timed_out: true }
+            }
+            _ => first_error_line(&std::fs::read(self.of.log()).unwrap_or_default())
+                .unwrap_or(format!("dcgather has failed with status {status}"))
+                .into(),
         }
     }
 
     /// Checks that every gathered result is visible in the results directory. A network file system may not show the
     /// copies yet.
     fn check_results_present(&self, results: &[LocatedResult]) -> Result<(), MpiGatherFailure> {
-        let present = ResultStore::open(&OpenDir::open(self.directory)?, self.job.uuid)?.list()?;
+        let present = ResultStore::open(&OpenDir::open(&self.of.directory)?, self.of.uuid)?.list()?;
         match results.iter().find(|one| present.binary_search(&(one.subtask, one.attempt)).is_err()) {
             Some(one) => Err(format!("the result of subtask {} has not come", one.subtask).into()),
             None => Ok(()),
         }
-    }
-
-    /// Runs the gather job and returns its exit status.
-    fn run_gather_job(
-        &self,
-        gatherer: GatherProgram,
-        results: &[LocatedResult],
-        log: &Path,
-    ) -> Result<u8, MpiGatherFailure> {
-        let timeout = parse_mpi_timeout(std::env::var_os("DC_MPI_TIMEOUT").as_deref())?;
-        let bytes: u64 = results.iter().map(|one| one.meta.len).sum();
-        let patience = timeout + Duration::from_secs(bytes / GATHER_BYTES_PER_S_MIN);
-        let numbers: BTreeSet<u32> = results.iter().filter_map(|one| one.node).collect();
-        let host = nix::unistd::gethostname().unwrap_or_default();
-        // This host may be the only one that sees the directory.
-        let is_here = |row: &NodeRow| row.state == NodeState::Up && host == *row.name;
-        let takes_part = |row: &NodeRow| numbers.contains(&row.number) || is_here(row);
-        let only: Vec<String> =
-            self.nodes.get().into_values().filter(takes_part).map(|row| row.name).collect();
-        let (ranks, uuid) = (only.len() as u32, self.job.uuid.to_string());
-        let (record, inputs) =
-            gatherer.build_job([self.directory.as_ref(), uuid.as_ref()], ranks, log, timeout)?;
-        let request = ResourceRequest {
-            nodes: NodeRequest { nodes_min: ranks, ranks_per_node: 1, only, ..NodeRequest::default() },
-            inputs: inputs.encode(),
-            allocation: Some(self.id),
-            ..ResourceRequest::default()
-        };
-        let (connection, _, attached) = PreparedSubmission::new(&record, request)?.send_and_attach(
-            SchedulerConnection::connect(self.target)?,
-            self.target,
-            self,
-        )?;
-        let mut follower = JobSubscription::new(connection, Arc::clone(self.target), record.uuid, attached)?;
-        let started_at = Instant::now();
-        let abort_reason = || {
-            let lost = self
-                .nodes
-                .get()
-                .into_values()
-                .find(|row| row.state == NodeState::Lost && numbers.contains(&row.number));
-            if started_at.elapsed() > patience {
-                let why = format!("dcgather has not ended in {} s (DC_MPI_TIMEOUT)", patience.as_secs());
-                return Some(MpiGatherFailure { why, timed_out: true });
-            }
-            let lost = lost.map(|row| format!("{} is lost", row.name).into());
-            lost.or_else(|| (self.is_stopped)().then(|| "the job is stopped".into()))
-        };
-        let ended = wait_for_exit_status(&mut follower, abort_reason);
-        if ended.is_err() {
-            stop_gather_job(&mut follower, record.uuid);
-        }
-        follower.close();
-        ended
-    }
-}
-
-/// Waits until the gather job ends and returns its exit status, unless `abort_reason` returns a failure first.
-fn wait_for_exit_status(
-    follower: &mut JobSubscription,
-    abort_reason: impl Fn() -> Option<MpiGatherFailure>,
-) -> Result<u8, MpiGatherFailure> {
-    loop {
-        for update in follower.pump() {
-            match update {
-                SubscriptionUpdate::Ended(status) => return Ok(status),
-                SubscriptionUpdate::Failed(error) => return Err(error.into()),
-                SubscriptionUpdate::Disconnected(why) => return Err(why.into()),
-                _ => {}
-            }
-        }
-        abort_reason().map_or(Ok(()), Err)?;
-        follower.flush();
-        // Errors such as EINTR are ignored: the next turn checks what has come.
-        let _ = poll(&mut [follower.poll_interest().0], POLL_INTERVAL_MS);
-    }
-}
-
-/// Stops the gather job, so that it writes nothing more into the results directory.
-fn stop_gather_job(follower: &mut JobSubscription, job: JobUuid) {
-    const STOP_REASON_SIGNAL: u8 = 3;
-    let (job, signal, started_at) = (JobRef::Uuid(job), Signal::SIGTERM as u8, Instant::now());
-    follower.send(|request| FromClient::Stop { request, job, reason: STOP_REASON_SIGNAL, signal });
-    if follower.is_connected() {
-        let _ = wait_for_exit_status(follower, || {
-            (started_at.elapsed() > GATHER_STOP_TIMEOUT).then(|| "it goes on".into())
-        });
     }
 }
 

@@ -4,7 +4,7 @@
 //! MPI jobs are gathered by MPI first (`mpi_gather.rs`).
 
 use super::backend::ClusterBackend;
-use super::mpi_gather::MpiGather;
+use super::mpi_gather::{GatherChoice, MpiGather};
 use crate::run::event_loop::ResultLocation;
 use crate::run::merge::{MergeFailure, MergeOutcome};
 use crate::run::prepare::GatherProgram;
@@ -18,12 +18,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Total size of a job's results from which they are gathered by MPI. From here on, starting an MPI job takes a small
-/// part of the transfer time.
-const MPI_GATHER_BYTES_MIN: u64 = 256 << 20;
-
 impl ClusterBackend {
-    pub(super) fn fetch_results(&self, parts: &[MergePart]) -> ResultLocation {
+    pub(super) fn fetch_results(&mut self, parts: &[MergePart]) -> ResultLocation {
+        let (early, (spent, spent_gather)) = (self.early_gather.take(), std::sync::mpsc::channel());
+        self.spent_gather = Some(spent_gather);
         let reporter = &self.reporter;
         // For a part that left no result, the merge itself reports the error.
         let located = |part: &MergePart| {
@@ -39,28 +37,22 @@ impl ClusterBackend {
         self.nodes.set(reporter.job.nodes());
         let (job, connector, nodes) = (reporter.record.uuid, Arc::clone(&self.reach), self.nodes.clone());
         let fetch = ResultFetcher { job, connector, nodes, has_recomputed: self.has_recomputed };
-        let (record, path, stopper) =
-            (reporter.record.clone(), self.results_dir.clone(), reporter.merge_stopper.clone());
-        let (asked, id, target, mailbox) = (
-            reporter.run_options.gathers_by_mpi,
-            self.id,
-            Arc::clone(&self.target),
-            reporter.mailbox.clone(),
-        );
+        let (record, of, stopper) =
+            (reporter.record.clone(), self.early_gather.of.clone(), reporter.merge_stopper.clone());
+        let (asked, mailbox) = (reporter.run_options.gathers_by_mpi, reporter.mailbox.clone());
         ResultLocation::Fetched(Box::new(move || {
-            let spool = open_results_dir(&path, &record).map_err(local_merge_failure)?;
+            let spool = open_results_dir(&of.directory, &record).map_err(local_merge_failure)?;
             let (started_at, is_stopped, mut gathered) =
                 (Instant::now(), || stopper.is_stopped(), initial_gather_summary(&wanted));
-            let is_large = gathered.bytes >= MPI_GATHER_BYTES_MIN;
-            let is_worthwhile = gathered.nodes > 1 && (is_large || record.options.mpi.is_some());
-            if asked.unwrap_or(is_worthwhile) && gathered.nodes > 0 {
-                let (target, nodes) = (&target, &fetch.nodes);
-                let by_mpi =
-                    MpiGather { job: &record, id, target, nodes, directory: &path, is_stopped: &is_stopped };
-                let found = GatherProgram::find(&record, asked.is_some() || is_large).map_err(Into::into);
-                gathered.by_mpi = Some(found.and_then(|gatherer| {
-                    let program = gatherer.program.clone();
-                    by_mpi.copy_results(gatherer, &wanted).map(|()| program)
+            let choice =
+                GatherChoice::new(asked, record.options.mpi.is_some(), gathered.nodes, gathered.bytes);
+            if choice != GatherChoice::Direct {
+                let by_mpi = MpiGather { of: &of, nodes: &fetch.nodes, is_stopped: &is_stopped };
+                let find = || GatherProgram::find(&record, choice == GatherChoice::AnyMpi);
+                gathered.by_mpi = Some(by_mpi.copy_results(early.into_job(), find, &wanted).map(|gather| {
+                    let program = gather.program.clone();
+                    let _ = spent.send(gather);
+                    program
                 }));
             }
             if !matches!(gathered.by_mpi, Some(Ok(_))) {

@@ -88,7 +88,7 @@ impl GatherProgram {
     /// Builds the gather job with this many ranks. `timeout` applies to their start and to each step of the transfer.
     pub fn build_job(
         mut self,
-        arguments: [&OsStr; 2],
+        arguments: &[&OsStr],
         ranks: u32,
         log: &Path,
         timeout: Duration,
@@ -105,7 +105,7 @@ impl GatherProgram {
                 [OsStr::new("LD_PRELOAD"), library.as_ref()].join("=".as_ref()),
             ]);
         }
-        argv.extend([self.program.as_os_str()].into_iter().chain(arguments).map(Into::into));
+        argv.extend([self.program.as_os_str()].into_iter().chain(arguments.iter().copied()).map(Into::into));
         let mut options = JobOptions {
             ranks,
             mpi: Some(family),

@@ -1,7 +1,6 @@
 //! Submissions, subscribers, deadlines and stops of jobs; draining of nodes.
 
 use crate::cluster::jobs::allocation::LiveAllocation;
-use crate::cluster::jobs::gather::GatherJob;
 use crate::cluster::nodes::outage::TIME_LIMIT_DEFERRAL_NS;
 use crate::cluster::state::durable::JobEntry;
 use crate::cluster::{
@@ -49,7 +48,7 @@ impl Cluster {
             _ if job.resource_request.step.is_some() || job.decoded.spec().options.is_step => {
                 self.admit_step(&mut job)
             }
-            Some(of) if self.is_merging(of) => {
+            Some(of) if self.takes_gather(of) => {
                 self.admit_gather(of, &mut job).map(|pools| gather = Some((of, pools)))
             }
             Some(id) => self
@@ -105,7 +104,9 @@ impl Cluster {
         if self.durable.create_script_allocation(id) {
             self.allocations.insert(id, LiveAllocation::default());
         }
-        self.gathers.extend(gather.map(|(of, pools)| (of, GatherJob { id, pools })));
+        if let Some((of, pools)) = gather {
+            self.add_gather(of, id, pools);
+        }
         self.append_to_journal(record, 0, out);
         self.unsynced_submissions.push_back((self.seq, request, id));
         match decoded {

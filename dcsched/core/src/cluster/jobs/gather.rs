@@ -1,6 +1,6 @@
-//! The gather of a job: an MPI job that brings its results to one node while it waits for its merge. The gather names
-//! that job as its allocation. It shares one core of each node with whatever runs there, as a direct fetch does, and so
-//! waits for no other job. docs/design/cluster-states.md has the rules.
+//! The gather of a job: an MPI job that brings its results to one node for its merge. The gather names that job as its
+//! allocation. It shares one core of each node with whatever runs there, as a direct fetch does, and so waits for no
+//! other job. `early_gather.rs` is about those that start before the merge. docs/design/cluster-states.md has the rules.
 
 use super::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::priority::policy::SECOND_NS;
@@ -12,19 +12,48 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The base time limit of a gather job, in ns. A second is added for every [`GATHER_BYTES_PER_S_MIN`] bytes of results.
 const GATHER_BASE_TIME_NS: u64 = 60 * SECOND_NS;
 const GATHER_BYTES_PER_S_MIN: u64 = 10 << 20;
+pub(super) const SWITCHED_OFF: &str = "this cluster has switched it off (gather in dc.toml)";
 
-/// The gather job that brings another job's results to one node. Stored until the merging job ends, so that each job
-/// has only one.
+/// The gather job that brings another job's results to one node. Stored until that job ends or gets another.
 #[derive(Debug)]
 pub(crate) struct GatherJob {
     pub id: JobId,
     pub pools: BTreeMap<NodeId, NodeCorePool>,
+    /// Whether it was submitted before the merge was due. Only such a gather can be followed by another.
+    is_early: bool,
 }
 
 impl Cluster {
-    /// Whether job `id` waits for its merge, so that a job submitted into it is a gather.
-    pub(crate) fn is_merging(&self, id: JobId) -> bool {
-        !self.durable.allocations.contains_key(&id) && self.job(id).is_some_and(|job| job.waits_for_merge())
+    /// Whether job `id` has a merge ahead, so that a job submitted into it is a gather.
+    pub(crate) fn takes_gather(&self, id: JobId) -> bool {
+        let Some(view) = self.job(id).filter(|_| !self.durable.allocations.contains_key(&id)) else {
+            return false;
+        };
+        view.waits_for_merge()
+            || !self.is_being_stopped(id) && view.job().is_some_and(|job| job.spec().has_merge())
+    }
+
+    /// Whether job `id` is the gather of a job that has not ended.
+    #[must_use]
+    pub fn is_gather(&self, id: JobId) -> bool {
+        self.allocation_of(id).and_then(|of| self.gathers.get(&of)).is_some_and(|gather| gather.id == id)
+    }
+
+    pub(crate) fn add_gather(&mut self, of: JobId, id: JobId, pools: BTreeMap<NodeId, NodeCorePool>) {
+        let is_early = self.job(of).is_some_and(|job| !job.waits_for_merge());
+        if is_early {
+            self.early_gathers.add(id);
+        }
+        self.gathers.insert(of, GatherJob { id, pools, is_early });
+    }
+
+    /// How long a gather may take for the results that job `of` has so far, in ns.
+    pub(super) fn gather_time_limit_ns(&self, of: JobId) -> u64 {
+        let subtasks =
+            self.job(of).and_then(|view| view.job()).into_iter().flat_map(|job| &job.durable().subtasks);
+        let bytes =
+            subtasks.filter_map(|it| it.result.as_ref()).fold(0, |sum: u64, it| sum.saturating_add(it.len));
+        GATHER_BASE_TIME_NS.saturating_add((bytes / GATHER_BYTES_PER_S_MIN).saturating_mul(SECOND_NS))
     }
 
     /// Admits the gather job that collects the results of job `of`, and sets its time limit. Returns its core pools by
@@ -37,9 +66,10 @@ impl Cluster {
         let merging = self.job(of).filter(|view| view.uid() == job.uid).and_then(|view| view.job());
         let merging = merging.ok_or_else(|| format!("job {of} is another user's"))?;
         if !self.config.allows_mpi_gather {
-            return Err("this cluster has switched it off (gather in dc.toml)".to_owned());
+            return Err(SWITCHED_OFF.to_owned());
         }
-        if self.gathers.contains_key(&of) {
+        let has_ended = |id| self.job(id).is_none_or(|job| job.ended_at().is_some());
+        if self.gathers.get(&of).is_some_and(|last| !last.is_early || !has_ended(last.id)) {
             return Err(format!("job {of} has had a gather already"));
         }
         let (spec, request) = (job.decoded.spec(), &job.resource_request);
@@ -53,10 +83,9 @@ impl Cluster {
         if !is_gather {
             return Err(format!("job {of} is no allocation: only the gather of its results runs in it"));
         }
-        let results =
-            merging.durable().subtasks.iter().filter_map(|it| Some((it.node, it.result.as_ref()?.len)));
-        let bytes = results.clone().fold(0, |sum: u64, (_, len)| sum.saturating_add(len));
-        let with_results: BTreeSet<NodeId> = results.map(|(node, _)| node).collect();
+        let is_early = self.job(of).is_some_and(|job| !job.waits_for_merge());
+        let with_results: BTreeSet<NodeId> =
+            merging.durable().subtasks.iter().filter(|it| it.result.is_some()).map(|it| it.node).collect();
         let mut pools = BTreeMap::new();
         for name in &request.nodes.only {
             let refused = |why: &str| format!("node {} {why}", name.escape_debug());
@@ -64,6 +93,9 @@ impl Cluster {
             let node = node.ok_or_else(|| refused("does not answer"))?;
             if self.is_exclusive_to_other(of, node) {
                 return Err(refused("runs an exclusive job"));
+            }
+            if is_early && !self.has_cores_on(of, node) {
+                return Err(refused("runs no rank of the job"));
             }
             let pool = self
                 .core_pool_for_job(of, node)
@@ -73,19 +105,20 @@ impl Cluster {
         }
         // One node without results is allowed: the one that receives them.
         if pools.len() < spec.needs.len()
-            || pools.keys().filter(|node| !with_results.contains(node)).count() > 1
+            || !is_early && pools.keys().filter(|node| !with_results.contains(node)).count() > 1
         {
             return Err(format!("a gather has one rank on each node with results of job {of}"));
         }
-        let most_ns =
-            GATHER_BASE_TIME_NS.saturating_add((bytes / GATHER_BYTES_PER_S_MIN).saturating_mul(SECOND_NS));
-        job.resource_request.time_limit_ns =
-            Some(job.resource_request.time_limit_ns.map_or(most_ns, |ns| ns.min(most_ns)));
+        if !is_early {
+            let (most_ns, limit_ns) =
+                (self.gather_time_limit_ns(of), &mut job.resource_request.time_limit_ns);
+            *limit_ns = Some(limit_ns.map_or(most_ns, |ns| ns.min(most_ns)));
+        }
         Ok(pools)
     }
 
     /// Whether another job, or another allocation than this job's, has the node exclusively.
-    fn is_exclusive_to_other(&self, id: JobId, node: NodeId) -> bool {
+    pub(super) fn is_exclusive_to_other(&self, id: JobId, node: NodeId) -> bool {
         let is_alone = |other: &JobId| match self.durable.allocations.get(other) {
             Some(allocation) => allocation.request.nodes.exclusive,
             None => self.is_exclusive(*other) && !self.is_inside_allocation(*other),
@@ -94,8 +127,9 @@ impl Cluster {
         self.nodes.get(&node).is_some_and(|node| node.jobs.iter().filter(is_other).any(is_alone))
     }
 
-    /// Stops the gather of a job that has ended.
+    /// Stops the gather of a job that has ended, or forgets that job if it was an early gather.
     pub(crate) fn end_gather(&mut self, now: Tick, of: JobId, out: &mut Vec<ClusterAction>) {
+        self.early_gathers.remove(of);
         let gather = self.gathers.remove(&of).map(|gather| gather.id);
         if let Some(id) = gather.filter(|id| self.job(*id).is_some_and(|job| job.ended_at().is_none())) {
             self.stop_job(now, id, STOPPED_BY_SIGTERM, format!("job {of} has ended"), out);

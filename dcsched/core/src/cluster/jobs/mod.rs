@@ -3,6 +3,7 @@
 pub(super) mod allocation;
 pub(super) mod apply;
 pub(super) mod array_lanes;
+pub(super) mod early_gather;
 pub(super) mod ended;
 pub(super) mod file_protection;
 pub(super) mod gather;

@@ -273,7 +273,7 @@ impl Cluster {
             || self.downtime.is_credited_until(id, time.start);
         let Some(view) = self.job(id).filter(|_| is_long) else { return };
         // Only a gather's time limit ends its wait for a lost node.
-        let is_gather = view.resource_request().allocation.is_some_and(|of| self.gathers.contains_key(&of));
+        let is_gather = self.is_gather(id);
         let has_survivor =
             view.job().is_some_and(|job| job.all_running().iter().any(|it| it.launch_seq <= stall.seq));
         if !is_gather && !has_survivor {

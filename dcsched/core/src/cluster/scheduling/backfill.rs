@@ -255,7 +255,7 @@ impl Cluster {
         let before = order.previous_backfill.iter().find(|it| it.job == id);
         let candidate = |(&node, live): (&NodeId, &'a LiveNode)| {
             let running = releases.on_node(node).iter().map(|it| {
-                let has_whole_node = it.is_exclusive && live.jobs.len() == 1;
+                let has_whole_node = it.is_exclusive && self.sole_job_on(node).is_some();
                 (it.end.max(order.now + 1), (!has_whole_node).then_some(&it.amount))
             });
             let reserved = order

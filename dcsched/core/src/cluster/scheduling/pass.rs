@@ -40,6 +40,7 @@ impl Cluster {
         self.needs_pass |= self.preemption.take_due_pass(now);
         if self.needs_pass && self.has_disk_space {
             self.start_due_moves(now, out);
+            self.check_early_gathers(now, out);
         }
         self.advance_preemption_victims(now, out);
         // A second pass for cores that jobs released during the first.

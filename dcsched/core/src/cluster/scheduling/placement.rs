@@ -61,12 +61,10 @@ impl Cluster {
             // Inside its allocation neither exclusivity nor reservations matter.
             return is_eligible;
         }
-        let is_shared = !request.exclusive
-            || self.nodes.get(&node).is_some_and(|node| node.jobs.iter().all(|other| *other == id));
+        let is_shared = !request.exclusive || self.jobs_sharing_node(node).all(|other| other == id);
         // An exclusive job shares its node with no other.
-        let alone =
-            self.nodes.get(&node).filter(|node| node.jobs.len() == 1).and_then(|node| node.jobs.first());
-        let is_taken_exclusively = alone.is_some_and(|other| *other != id && self.is_exclusive(*other));
+        let is_taken_exclusively =
+            self.sole_job_on(node).is_some_and(|other| other != id && self.is_exclusive(other));
         let gets_all = || {
             self.core_pool_for_job(id, node)
                 .is_some_and(|pool| pool.free_count() == self.free_cores_for(id, node))

@@ -34,11 +34,15 @@ fn start_hosts(what: &str, hosts: usize, cores: usize) -> Option<(TestCluster, [
 }
 
 fn job<'a>(cluster: &'a TestCluster, program: &Path, bytes: usize) -> HostCommand<'a> {
+    job_of(cluster, program, bytes, KERNEL)
+}
+
+fn job_of<'a>(cluster: &'a TestCluster, program: &Path, bytes: usize, kernel: &str) -> HostCommand<'a> {
     let options = "--mpi=native -n 4 -N 2 -m block --gather=mpi --result=stdout --merge concat:merged sh -c";
     cluster
         .command(0, "dcrun")
         .args(options)
-        .arg(KERNEL)
+        .arg(kernel)
         .env("DC_GATHER", program)
         .env("BYTES", bytes.to_string())
 }
@@ -158,6 +162,74 @@ fn results_of_all_sizes_are_gathered_via_a_node_or_directly() {
     cluster.assert_clean_shutdown();
 }
 
+/// Starts a job whose ranks wait for the file `go`, and waits until its gather sleeps.
+fn start_with_sleeping_gather(cluster: &TestCluster, program: &Path) -> HostProcess {
+    let _ = fs::remove_file(cluster.net.shared_dir().join("go"));
+    let kernel = format!("until [ -e go ]; do sleep 0.05; done; {KERNEL}");
+    let dcrun = job_of(cluster, program, BYTES, &kernel).start();
+    until("a sleeping gather", || (sleeping_gathers(cluster).len() == 2).then_some(()));
+    dcrun
+}
+
+/// The processes of dcgather that wait for their signal, outside MPI.
+fn sleeping_gathers(cluster: &TestCluster) -> Vec<i32> {
+    let waits = |pid: &i32| {
+        fs::read_to_string(format!("/proc/{pid}/wchan")).is_ok_and(|at| at.contains("sigtimedwait"))
+    };
+    gather_processes(cluster).into_iter().filter(waits).collect()
+}
+
+fn gather_processes(cluster: &TestCluster) -> Vec<i32> {
+    let all = cluster.net.hosts().iter().flat_map(|host| host.processes());
+    all.filter(|one| one.name.starts_with("dcgather")).map(|one| one.pid).collect()
+}
+
+fn let_ranks_end(cluster: &TestCluster) {
+    fs::write(cluster.net.shared_dir().join("go"), "").unwrap();
+}
+
+#[test]
+fn the_gather_that_sleeps_beside_the_ranks_brings_their_results() {
+    let Some((cluster, programs)) = start("an early gather") else { return };
+    for program in &programs {
+        let dcrun = start_with_sleeping_gather(&cluster, program);
+        let early = wait_for_job_state(&cluster, "dcgather", "running");
+        let_ranks_end(&cluster);
+        let said = finish(&cluster, dcrun);
+        assert!(!said.contains(FALLBACK), "{said}");
+        let newest = until("the end of the gather", || {
+            cluster
+                .jobs()?
+                .into_iter()
+                .max_by_key(|job| job["id"].as_u64())
+                .filter(|job| job["state"] != "running")
+        });
+        assert_eq!(field(&newest, "id"), early, "no other gather was started");
+    }
+    cluster.assert_clean_shutdown();
+}
+
+#[test]
+fn a_sleeping_gather_is_replaced_if_it_ends_and_goes_with_its_job() {
+    let Some((mut cluster, [program, _])) = start("an early gather that ends") else { return };
+    let dcrun = start_with_sleeping_gather(&cluster, &program);
+    let before = sleeping_gathers(&cluster);
+    cluster.restart_dcsched();
+    let others = until("another gather", || {
+        Some(sleeping_gathers(&cluster))
+            .filter(|now| now.len() == 2 && now.iter().all(|pid| !before.contains(pid)))
+    });
+    process::signal(others[0], Signal::SIGKILL);
+    let_ranks_end(&cluster);
+    finish(&cluster, dcrun);
+
+    let dcrun = start_with_sleeping_gather(&cluster, &program);
+    cluster.command(0, "dccancel").arg(wait_for_job_state(&cluster, "sh", "running")).run().assert_status(0);
+    dcrun.finish().assert_status(143);
+    until("the end of the gather", || gather_processes(&cluster).is_empty().then_some(()));
+    cluster.assert_clean_shutdown();
+}
+
 #[test]
 fn a_site_switches_the_gather_by_mpi_off() {
     let spec = ClusterSpec { scheduler: "gather = \"direct\"".to_owned(), ..ClusterSpec::new(2, 1) };
@@ -210,13 +282,14 @@ fn a_gather_that_fails_or_hangs_costs_no_result() {
     cluster.assert_clean_shutdown();
 }
 
-/// A script in front of dcgather damages a result on the sender's host.
+/// A script in front of dcgather damages a result on the sender's host, as soon as it is there.
 #[test]
 fn a_result_that_arrives_damaged_is_fetched_again() {
     let Some((cluster, [program, _])) = start("a damaged result") else { return };
     let damages = cluster.net.shared_dir().join("damages");
     let script = format!(
         r#"#!/bin/sh -e
+        until [ $(find "$(dirname $DC_SPOOL)/$2" -name '*.result' | wc -l) = 2 ]; do sleep 0.05; done
         mkdir -p copy$DC_RANK && cp -r "$(dirname $DC_SPOOL)/$2" copy$DC_RANK
         for file in $(find copy$DC_RANK -name '*.result' -size +1M); do
             [ $DC_RANK = 0 ] || printf x | dd of=$file bs=1 seek=500000 conv=notrunc status=none
@@ -236,10 +309,7 @@ fn a_result_that_arrives_damaged_is_fetched_again() {
 fn gather_completes_despite_a_killed_process() {
     let Some((cluster, programs)) = start("results that come by MPI") else { return };
     let mut random = TestRng::for_test("killed gathers");
-    let running = || -> Vec<i32> {
-        let all = cluster.net.hosts().iter().flat_map(|host| host.processes());
-        all.filter(|one| one.name.starts_with("dcgather")).map(|one| one.pid).collect()
-    };
+    let running = || gather_processes(&cluster);
     for program in &programs {
         let gathering = || {
             let dcrun = job(&cluster, program, BYTES).start();
