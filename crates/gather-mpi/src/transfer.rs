@@ -8,13 +8,15 @@ use mpi::topology::SimpleCommunicator;
 use mpi::traits::*;
 use std::time::{Duration, Instant};
 
-/// Maximum bytes that a process sends in a round: few enough to be in the cache still when they are checked.
-const SLICE_BYTES: usize = 512 << 10;
+/// Maximum bytes that a process sends in a round: few enough to be in the cache still when they are checked. On a
+/// shared core each round may wait for a time slice, so smaller ones are slower.
+const SLICE_BYTES: usize = 2 << 20;
 /// Maximum bytes that a process sends in the first round. The slices grow from there, so that the root begins early.
 const FIRST_SLICE_BYTES: usize = 32 << 10;
-/// Maximum bytes that the root receives in a round. Later processes wait for their turn, which limits the root's open
+/// How many slices the root receives in a round. Later processes wait for their turn, which limits the root's open
 /// files.
-const ROUND_BYTES: usize = 8 * SLICE_BYTES;
+const ROUND_SLICES: usize = 4;
+const ROUND_BYTES: usize = ROUND_SLICES * SLICE_BYTES;
 /// How long a process polls for a round before it sleeps between its polls. MPI's own wait never sleeps, and would keep
 /// a shared core from the process that it waits for.
 const POLL_TIME: Duration = Duration::from_micros(20);
@@ -25,7 +27,8 @@ fn rounds(lengths: &[u64], root: i32) -> impl Iterator<Item = Vec<i32>> {
     let (mut left, mut sent) = (lengths.to_vec(), 0);
     left[root as usize] = 0;
     std::iter::from_fn(move || {
-        let (slice, mut room) = (sent.clamp(FIRST_SLICE_BYTES, SLICE_BYTES), ROUND_BYTES);
+        let slice = sent.clamp(FIRST_SLICE_BYTES, SLICE_BYTES);
+        let mut room = ROUND_SLICES * slice;
         sent += slice;
         let mut take = |left: &mut u64| {
             let count = (*left).min(room.min(slice) as u64);
@@ -33,7 +36,7 @@ fn rounds(lengths: &[u64], root: i32) -> impl Iterator<Item = Vec<i32>> {
             count as i32
         };
         let counts = left.iter_mut().map(&mut take).collect();
-        (room < ROUND_BYTES).then_some(counts)
+        (room < ROUND_SLICES * slice).then_some(counts)
     })
 }
 
