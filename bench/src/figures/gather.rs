@@ -1,5 +1,6 @@
 //! dcgather beside one MPI_Gatherv in C that verifies checksums, and results by MPI beside results that come directly.
-//! Both gathers are compared twice: from files to files, and their transfers alone, from memory to memory.
+//! The first two are compared twice: from files to files, and their transfers alone, from memory to memory. The others
+//! are compared from the last result to the merged file.
 
 use super::mpi::{compile, dcrun, run_and_parse_numbers};
 use crate::daemon::BenchCluster;
@@ -19,6 +20,8 @@ use std::{fs, io};
 
 /// The result size of each of the two processes.
 const RESULT_BYTES: usize = 128 << 20;
+/// How long the ranks with large results compute, in seconds: longer than a gather needs to start.
+const COMPUTE_S: u32 = 2;
 const JOB: JobUuid = JobUuid([1; 16]);
 /// Forces MPI to use TCP, although both nodes are on this machine.
 const FORCE_TCP_ENV: [(&str, &str); 5] = [
@@ -38,9 +41,9 @@ const TWO_NODE_TARGETS: [BenchTarget; 2] = [
     BenchTarget::at_least("on two nodes in memory, of the rate of MPI_Gatherv with checksums", 0.85),
 ];
 const SMALL_RESULTS_TARGET: BenchTarget =
-    BenchTarget::at_most("10,000 small results by MPI, of the time of direct", 1.0);
+    BenchTarget::at_most("10,000 small results by MPI until merged, of the time of direct", 1.1);
 const LARGE_RESULTS_TARGET: BenchTarget =
-    BenchTarget::at_most("the least that auto calls large by MPI, of the time of direct", 1.0);
+    BenchTarget::at_most("256 MiB by MPI until merged, of the time of direct", 1.1);
 
 pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     let dir = settings.dir.join("gather");
@@ -68,8 +71,9 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
             command.env("DC_GATHER", &dcgather);
             Ok(command)
         };
-        let small = compare_mpi_and_direct(settings, 10_000, 100, SMALL_RESULTS_TARGET, with_it)?;
-        let large = compare_mpi_and_direct(settings, 2, RESULT_BYTES, LARGE_RESULTS_TARGET, with_it)?;
+        let small = compare_mpi_and_direct(settings, (10_000, 100, 0), SMALL_RESULTS_TARGET, with_it)?;
+        let large =
+            compare_mpi_and_direct(settings, (2, RESULT_BYTES, COMPUTE_S), LARGE_RESULTS_TARGET, with_it)?;
         all.insert(
             mpi.to_owned(),
             json!({ "one_node": one, "two_nodes": two, "small": small, "large": large }),
@@ -78,48 +82,64 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     Ok(Value::Object(all))
 }
 
-/// The time until all results are in dcrun's directory, the MPI's start included. The results are computed once: their
-/// merge fails, and the job is resumed for each run.
+/// The time from the end of the last subtask to the merged file, by dcrun's events. Subtasks that compute are also run
+/// with `--gather=auto`, which learns their size too late to start its gather early.
 fn compare_mpi_and_direct(
     settings: &BenchSettings,
-    results: usize,
-    bytes: usize,
+    (results, bytes, compute_s): (usize, usize, u32),
     target: BenchTarget,
     dcrun: impl Fn() -> Result<Command, BenchError>,
 ) -> Result<Value, BenchError> {
-    let events = settings.dir.join("events");
-    // Returns the job id and the `gathered` event.
-    let run = |options: &str| {
+    let (events, merged) = (settings.dir.join("events"), settings.dir.join("merged"));
+    let (write, compute) = (format!("head -c {bytes} /dev/zero"), format!("sleep {compute_s}; exec \"$@\""));
+    let wrapper = if compute_s > 0 { &["sh", "-c", &compute, "sh"][..] } else { &[] };
+    let run = |gather: &str| {
         let mut command = dcrun()?;
-        command.arg(format!("--json={}", events.display())).args(options.split(' ')).stderr(Stdio::null());
-        command.status().map_err(BenchError::io("run dcrun for", &events))?;
+        command.args(format!("-N 2 -n {results} --gather={gather} --result=stdout").split(' '));
+        command
+            .args([format!("--json={}", events.display()), format!("--merge=concat:{}", merged.display())]);
+        command
+            .args(wrapper)
+            .args(write.split(' '))
+            .status()
+            .map_err(BenchError::io("run dcrun for", &events))?;
+        fs::remove_file(&merged).map_err(BenchError::io("remove", &merged))?;
         let text = fs::read_to_string(&events).map_err(BenchError::io("read", &events))?;
         let all: Vec<Value> = text.lines().filter_map(|line| serde_json::from_str(line).ok()).collect();
-        let event = |name: &str| all.iter().find(|event| event["event"] == name).cloned().unwrap_or_default();
-        Ok::<_, BenchError>((event("job")["id"].clone(), event("gathered")))
-    };
-    let (mut id, _) = run(&format!(
-        "-N 2 -n {results} --gather=direct --result=stdout --merge=exec:false head -c {bytes} /dev/zero"
-    ))?;
-    let mut seconds = [const { Vec::new() }; 2];
-    for _ in 0..settings.repeats(5) {
-        for (how, seconds) in ["direct", "mpi"].into_iter().zip(&mut seconds) {
-            let gathered;
-            (id, gathered) = run(&format!("--resume {id} --gather={how}"))?;
-            let Some(took_ns) = gathered["took_ns"].as_f64().filter(|_| gathered["how"] == how) else {
+        let last = |name: &str| all.iter().rfind(|event| event["event"] == name).cloned().unwrap_or_default();
+        let (gathered, how) = (last("gathered"), if gather == "direct" { "direct" } else { "mpi" });
+        match (last("ended")["t_ns"].as_f64(), gathered["t_ns"].as_f64(), last("merged")["t_ns"].as_f64()) {
+            (Some(from), Some(come), Some(to)) if gathered["how"] == how => {
+                Ok([to, come].map(|at| (at - from) / 1e9))
+            }
+            _ => {
                 let (program, how) = ("dcrun".to_owned(), format!("has not gathered by {how}"));
-                return Err(BenchError::Failed { program, how, words: gathered.to_string() });
-            };
-            seconds.push(took_ns / 1e9);
+                Err(BenchError::Failed { program, how, words: gathered.to_string() })
+            }
+        }
+    };
+    let ways = if compute_s > 0 { &["direct", "mpi", "auto"][..] } else { &["direct", "mpi"] };
+    let mut runs = vec![Vec::new(); ways.len()];
+    for _ in 0..settings.repeats(if compute_s > 0 { 5 } else { 3 }) {
+        for (gather, runs) in ways.iter().zip(&mut runs) {
+            runs.push(run(gather)?);
         }
     }
-    let [direct, by_mpi] = seconds.map(SortedSample::new);
-    table::print(
-        &[&format!("{results} results of {bytes} bytes from two nodes"), "s, median (range)"],
-        &[vec!["direct".to_owned(), direct.shown(2)], vec!["by MPI".to_owned(), by_mpi.shown(2)]],
-    );
-    let targets = [target.check_and_print(by_mpi.median() / direct.median(), 2)];
-    Ok(json!({ "targets": targets, "direct_s": direct.to_json(), "mpi_s": by_mpi.to_json() }))
+    let samples =
+        |runs: &Vec<[f64; 2]>| [0, 1].map(|at| SortedSample::new(runs.iter().map(|run| run[at]).collect()));
+    let (samples, mut figures, mut rows) =
+        (runs.iter().map(samples).collect::<Vec<_>>(), Map::new(), Vec::new());
+    let of_direct = |at: usize| samples[at][0].median() / samples[0][0].median();
+    for (at, (gather, [to_merged, to_gathered])) in ways.iter().zip(&samples).enumerate() {
+        let ratio = format!("{:.2}", of_direct(at));
+        rows.push(vec![format!("--gather={gather}"), to_gathered.shown(2), to_merged.shown(2), ratio]);
+        figures.insert(format!("{gather}_s"), to_merged.to_json());
+        figures.insert(format!("{gather}_gathered_s"), to_gathered.to_json());
+    }
+    let title = format!("{results} results of {bytes} bytes from two nodes");
+    table::print(&[&title, "s until gathered", "s until merged", "of direct"], &rows);
+    figures.insert("targets".to_owned(), json!([target.check_and_print(of_direct(1), 2)]));
+    Ok(Value::Object(figures))
 }
 
 /// A node's directory with a result for each process, the list of these, and a plain file of that size.
@@ -135,7 +155,7 @@ fn make_results(dir: &Path) -> Result<(), Box<dyn Error + Send + Sync>> {
         writer.finish()?;
     }
     fs::write(dir.join("plain"), bytes)?;
-    Ok(fs::write(dir.join("wanted"), wanted)?)
+    Ok(fs::write(dir.join("list"), wanted)?)
 }
 
 /// Measures transfer rates. Each program reports its own time, excluding its launch.
@@ -156,7 +176,9 @@ fn rates(
         output
     };
     let mut rates = [const { Vec::new() }; 4];
-    for _ in 0..settings.repeats(3) {
+    for _ in 0..settings.repeats(5) {
+        // dcgather removes it.
+        fs::copy(dir.join("list"), dir.join("wanted")).map_err(BenchError::io("copy the list in", dir))?;
         let own = run(dcgather, &format!("DC_SPOOL=$DC_RANK/own exec \"$0\" . {JOB}"))?;
         let alone = run(transfer, &format!("exec \"$0\" {RESULT_BYTES}"))?;
         let peer = run(gatherv, &format!("exec \"$0\" {RESULT_BYTES} plain {}/all", layout::RESULT_DIR))?;
