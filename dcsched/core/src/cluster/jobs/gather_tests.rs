@@ -247,3 +247,12 @@ fn early_gather_leaves_with_its_preempted_job() {
     assert_eq!(world.nodes_of(urgent).len(), 2);
     assert!(is_stopped(&world, id));
 }
+
+#[test]
+fn early_gather_does_not_wait_for_lost_nodes() {
+    let (mut world, job) = cluster_with_computing_job();
+    let id = submit_gather(&mut world, 2, job, &["a", "b"]).unwrap();
+    world.wait(2 * world.cluster.config.lease_ns);
+    wait_seconds(&mut world, 1);
+    assert!(is_stopped(&world, id));
+}
