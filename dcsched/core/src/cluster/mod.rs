@@ -95,6 +95,8 @@ pub struct ClusterConfig {
     pub jobs_max: usize,
     /// Number of pending jobs that are decoded before there are cores for them.
     pub decode_ahead_jobs: usize,
+    /// Whether a job may have a gather.
+    pub allows_mpi_gather: bool,
 }
 
 impl Default for ClusterConfig {
@@ -113,6 +115,7 @@ impl Default for ClusterConfig {
             ended_retention_ns: 3600 * SECOND,
             jobs_max: 1_000_000,
             decode_ahead_jobs: 64,
+            allows_mpi_gather: true,
         }
     }
 }
@@ -141,6 +144,7 @@ pub struct Cluster {
     task_allocations: jobs::task_allocations::TaskAllocations,
     /// Gather jobs, keyed by the job whose results they collect.
     gathers: BTreeMap<JobId, jobs::gather::GatherJob>,
+    early_gathers: jobs::early_gather::EarlyGathers,
     steps: jobs::step::StepTracker,
     deferred_ends: jobs::step_failure::DeferredScriptEnds,
     /// Allocation requests that are answered once their record is durable.
@@ -207,6 +211,7 @@ impl Cluster {
             allocations: BTreeMap::new(),
             task_allocations: Default::default(),
             gathers: BTreeMap::new(),
+            early_gathers: Default::default(),
             steps: jobs::step::StepTracker::default(),
             deferred_ends: Default::default(),
             unsynced_allocations: Vec::new(),
