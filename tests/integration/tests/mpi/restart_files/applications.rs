@@ -3,8 +3,10 @@
 
 use super::{SUITE_DIR, cluster};
 use dc_integration::wait::until;
-use dc_integration::{ClusterSpec, TestCluster, workspace_root};
+use dc_integration::{TestCluster, workspace_root};
+use dc_spool::layout::parse_checkpoint_file_name;
 use nix::sys::signal::Signal;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -21,20 +23,13 @@ enum Fault {
     Move,
 }
 
-/// The step of the newest checkpoint that a host has, or has a copy of, since the run's directory was prepared.
-fn newest_step(cluster: &TestCluster, host: usize, dir: &Path) -> Option<u64> {
-    let state = ClusterSpec::node_state_dir(&cluster.net);
-    let line = format!(
-        "find {} {1} -name '*.ckpt' ! -name '.*' -newer {1}/begun -printf '%f\\n'",
-        state.display(),
-        dir.display()
-    );
-    let names = cluster.host(host).sh(&line).run().stdout;
-    names
-        .lines()
-        .filter_map(|name| dc_spool::layout::parse_checkpoint_file_name(name.as_ref()))
-        .map(|it| it.step)
-        .max()
+/// The newest step of which both ranks have a checkpoint in the job's directory.
+fn newest_step(job: &Path) -> Option<u64> {
+    let steps_of = |subtask: u32| -> BTreeSet<u64> {
+        let files = job.join(format!("ckpt/{subtask:08}")).read_dir().into_iter().flatten().flatten();
+        files.filter_map(|it| Some(parse_checkpoint_file_name(&it.file_name())?.step)).collect()
+    };
+    steps_of(0).intersection(&steps_of(1)).copied().max()
 }
 
 fn check(recipe: &str, program: &str, faults: &[Fault]) {
@@ -51,7 +46,6 @@ fn check(recipe: &str, program: &str, faults: &[Fault]) {
             cluster.command(0, &script).args(&format!("{task} {recipe} {options}")).dir(&dir).start()
         };
         let _ = start(&cluster, "prepare", "").finish().assert_status(0);
-        std::fs::write(dir.join("begun"), "").unwrap();
         let options = if fault.is_some() { "-n 2 --continue job" } else { "-n 1" };
         let mut dcrun = start(&cluster, "run", options);
         let mut stored_step = 0;
@@ -60,9 +54,7 @@ fn check(recipe: &str, program: &str, faults: &[Fault]) {
             let (first, second);
             (first, second, stored_step) = until("a checkpoint", || {
                 let hosts: Vec<_> = (1..4).filter(runs_on).collect();
-                let steps: Option<Vec<_>> =
-                    hosts.iter().map(|host| newest_step(&cluster, *host, &dir)).collect();
-                Some((*hosts.first()?, *hosts.get(1)?, steps?.into_iter().min()?))
+                Some((*hosts.first()?, *hosts.get(1)?, newest_step(&dir.join("job"))?))
             });
             let ok = |line: String| _ = cluster.command(0, "sh").arg("-c").arg(line).run().assert_status(0);
             match fault {
