@@ -12,6 +12,9 @@ A note is a pickled tuple whose first element names it:
     to a worker     reply path drop finished act                     _worker.py
 
 The second element of hello, locate, read, store, claim and steal is a number that the reply repeats.
+
+Notes for a dead process may reach its successor. So hello carries a random greeting, which the caller returns in a frame
+of its own, and the worker drops what comes before that.
 """
 
 from __future__ import annotations
@@ -58,7 +61,8 @@ def split_call(call: bytes) -> Tuple[bytes, bytes]:
 class Reader:
     """Cuts a stream into frames, and joins the pieces of notes."""
 
-    def __init__(self) -> None:
+    def __init__(self, greeting: Optional[bytes] = None) -> None:
+        self._awaited = greeting
         self._parts: List[bytes] = []
         self._missing = 0
         self._pieces: Dict[int, List[bytes]] = {}
@@ -86,6 +90,10 @@ class Reader:
 
     def note(self, worker: int, piece: bytes) -> Optional[Note]:
         """The note that this piece completes."""
+        if self._awaited is not None:
+            if piece == self._awaited:
+                self._awaited = None
+            return None
         self._pieces.setdefault(worker, []).append(piece[1:])
         if piece[0]:
             return None

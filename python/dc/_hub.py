@@ -331,7 +331,8 @@ class Hub(Backend):
 
     # Notes of workers.
 
-    def on_hello(self, worker: int, request: int, rank: int) -> None:
+    def on_hello(self, worker: int, request: int, rank: int, greeting: bytes) -> None:
+        self._output += _frames.frame(NOTE, worker, greeting)
         self._joined[worker] = rank
         # Before the reply, so that an actor is restored before the worker starts on items.
         self._actors.on_joined()

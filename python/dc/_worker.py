@@ -32,6 +32,7 @@ class Worker:
         self.link = Link()
         self.runner = _running.Runner()
         self.token = ""
+        self._greeting = os.urandom(16)
         self.is_ready = threading.Event()
         self._has_ended = threading.Event()
         self.nesting: Optional[Nesting] = None
@@ -53,7 +54,7 @@ class Worker:
 
     def _work(self) -> None:
         rank = int(os.environ.get("DC_RANK", 0))
-        self.token, sys.path[:], sys.argv[:], initializer = self.link.ask("hello", rank)
+        self.token, sys.path[:], sys.argv[:], initializer = self.link.ask("hello", rank, self._greeting)
         answer = self.runner.run(initializer, invoke=_without_result) if initializer else bytes([VALUE])
         if answer[0] != VALUE:
             self.link.flush()
@@ -114,7 +115,7 @@ class Worker:
             self.link.flush(whole_lines=True)
 
     def _read(self) -> None:
-        reader = Reader()
+        reader = Reader(self._greeting)
         notes: Dict[str, Callable[..., None]] = {
             "reply": self.link.on_reply,
             "path": _set_path,

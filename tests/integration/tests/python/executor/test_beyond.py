@@ -10,7 +10,7 @@ import threading
 from pathlib import Path
 from typing import Any, List, Tuple
 
-from dc import Actor, Executor, WorkerDied
+from dc import Actor, Executor, WorkerDied, _frames
 from support import DEADLINE, Case, die, die_once, meet, pool_of, process, until
 
 
@@ -142,6 +142,14 @@ class Actors(Case):
         pool = pool_of(1)
         counter: Actor = pool.submit(lambda: pool.actor(Counter, 0)).result(DEADLINE)
         self.assertEqual(max(pool.map(lambda x: counter.add(x).result(), range(10), timeout=DEADLINE)), 45)
+
+    def test_notes_for_a_dead_worker_do_not_reach_the_next(self) -> None:
+        whole, cut = _frames.note_frames(1, ("act",))[0], _frames.note_frames(1, (bytes(_frames.PIECE),))[0]
+        greetings = [_frames.frame(_frames.NOTE, 1, greeting) for greeting in (b"earlier", b"own")]
+        stream = b"".join([greetings[0], whole, cut, greetings[1], *_frames.note_frames(1, ("reply",))])
+        reader = _frames.Reader(b"own")
+        notes = [reader.note(0, piece) for _, _, piece in reader.frames(stream)]
+        self.assertEqual([note for note in notes if note], [("reply",)])
 
     def test_it_is_restored_when_its_worker_dies(self) -> None:
         for can_be_pickled in (True, False):
