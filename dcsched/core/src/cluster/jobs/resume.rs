@@ -48,7 +48,12 @@ impl Cluster {
     pub(crate) fn keep_files_for_resume(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
         let (Some(job_entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else { return };
         let mut entries = live.job.iter().flat_map(|job| &job.durable().subtasks);
+        // A node may have been lost before it reported the checkpoints of which it left copies.
+        let is_lost = |node| self.node(node).is_some_and(|view| !view.is_connected());
+        let may_have_copies =
+            job_entry.resource_request.continues_in_rerun && entries.clone().any(|it| is_lost(it.node));
         let has_files = live.has_checkpoints
+            || may_have_copies
             || !job_entry.resource_request.resume_state.is_empty()
             || entries.any(|entry| entry.result.is_some() || entry.checkpoints.is_some());
         let is_script_with_restart_files = job_entry.resource_request.own_allocation.is_some()
