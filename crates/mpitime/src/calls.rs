@@ -5,12 +5,20 @@
 //! pointer in every MPI, and is passed on as a machine word. So one library serves all MPIs, and is built without any.
 #![allow(unsafe_code)]
 
+use crate::large_counts::{COUNT_ERROR, narrow};
 use nix::libc::{RTLD_LAZY, RTLD_NEXT, RTLD_NOLOAD, c_void, dlopen, dlsym};
 use std::ffi::CString;
 use std::sync::OnceLock;
 
 /// The address of the real MPI function that this library overrides.
-fn hidden(name: &str) -> usize {
+pub fn hidden(name: &str) -> usize {
+    find_hidden(name).unwrap_or_else(|| {
+        eprintln!("dc: no loaded library has {name}; run without --mpi-time and --split learned");
+        std::process::exit(dc_model::exit::DC_ERROR.into())
+    })
+}
+
+fn find_hidden(name: &str) -> Option<usize> {
     let symbol = CString::new(name).unwrap_or_default();
     // SAFETY: a C string, and a handle that is `RTLD_NEXT` or comes from `dlopen`.
     let find =
@@ -28,10 +36,7 @@ fn hidden(name: &str) -> usize {
                 .and_then(find)
         })
     };
-    find(RTLD_NEXT).or_else(loaded_later).unwrap_or_else(|| {
-        eprintln!("dc: no loaded library has {name}; run without --mpi-time and --split learned");
-        std::process::exit(dc_model::exit::DC_ERROR.into())
-    })
+    find(RTLD_NEXT).or_else(loaded_later)
 }
 
 macro_rules! replace {
@@ -69,4 +74,53 @@ replace! {
     waits (a b c d e f g h i): Gatherv Scatterv Alltoallv Alltoallw Sendrecv_replace Neighbor_alltoallv
         Neighbor_alltoallw;
     waits (a b c d e f g h i j k l): Sendrecv;
+}
+
+/// Wraps the `_c` form of functions. After their arguments stand the positions of counts, and of arrays of counts.
+macro_rules! replace_large {
+    ($($arguments:tt $counts:tt $arrays:tt: $($name:ident)+;)+) => {
+        $($(
+            replace_large!(@one "MPI_", $name, $arguments $counts $arrays);
+            replace_large!(@one "PMPI_", $name, $arguments $counts $arrays);
+        )+)+
+    };
+    (@one $prefix:literal, $name:ident, ($($argument:ident)*) $counts:tt $arrays:tt) => {
+        const _: () = {
+            #[unsafe(export_name = concat!($prefix, stringify!($name), "_c"))]
+            unsafe extern "C" fn call($($argument: usize),*) -> i32 {
+                static HIDDEN: OnceLock<(usize, bool)> = OnceLock::new();
+                type Call = unsafe extern "C" fn($($argument: usize),*) -> i32;
+                let (address, is_large) = *HIDDEN.get_or_init(|| {
+                    let large = find_hidden(concat!($prefix, stringify!($name), "_c"));
+                    (large.unwrap_or_else(|| hidden(concat!($prefix, stringify!($name)))), large.is_some())
+                });
+                let mut arguments = [$($argument),*];
+                let arrays =
+                    if is_large { Some(Vec::new()) } else { narrow(stringify!($name), &mut arguments, &$counts, &$arrays) };
+                let (Some(_kept), [$($argument),*]) = (arrays, arguments) else { return COUNT_ERROR };
+                // SAFETY: the function of the same name with the caller's own arguments, or its older form with these
+                // arguments narrowed.
+                crate::waits(|| unsafe { std::mem::transmute::<usize, Call>(address)($($argument),*) })
+            }
+        };
+    };
+}
+
+replace_large! {
+    (a b c d e) [1] []: Bcast Mrecv;
+    (a b c d e) [2] []: File_read_all File_write_all;
+    (a b c d e f) [1] []: Send Ssend Rsend Win_allocate Win_allocate_shared;
+    (a b c d e f) [2] []: Allreduce Scan Exscan Reduce_scatter_block Win_create;
+    (a b c d e f) [3] []: File_read_at_all File_write_at_all;
+    (a b c d e f) [] [2]: Reduce_scatter;
+    (a b c d e f g) [1] []: Recv;
+    (a b c d e f g) [2] []: Reduce;
+    (a b c d e f g) [1, 4] []: Allgather Alltoall Neighbor_allgather Neighbor_alltoall;
+    (a b c d e f g h) [1, 4] []: Gather Scatter;
+    (a b c d e f g h) [1] [4, 5]: Allgatherv;
+    (a b c d e f g h i) [1] [4, 5]: Gatherv;
+    (a b c d e f g h i) [5] [1, 2]: Scatterv;
+    (a b c d e f g h i) [] [1, 2, 5, 6]: Alltoallv Alltoallw;
+    (a b c d e f g h i) [1] []: Sendrecv_replace;
+    (a b c d e f g h i j k l) [1, 6] []: Sendrecv;
 }

@@ -33,7 +33,8 @@ impl<B: Backend> RunLoop<B> {
         };
         if reporter.record.options.node.mpi_time && !reporter.account.is_work_known() {
             reporter.print_unless_quiet(
-                "not every rank has told its time outside MPI: it must link MPI as a shared library, and call MPI_Finalize",
+                "not every rank has told its time outside MPI: it must link MPI as a shared library, and communicate and \
+                 call MPI_Finalize in the thread of MPI_Init",
             );
         }
         let host = |node| reporter.job.node_name(node).to_owned();

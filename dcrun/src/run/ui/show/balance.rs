@@ -13,17 +13,24 @@ pub fn balance_lines(plan: &JobPlan, subtasks: u32) -> Vec<String> {
         head.push_str(&format!(" ({} without cells, never run)", format_count(u64::from(subtasks) - runs)));
     }
     let mut lines = vec![format!(
-        "{head}, {}, balance {:.3} (max/mean{}), predicted efficiency {:.1} % at {} at a time",
+        "{head}, {}, balance {:.3} (max/mean{}), predicted efficiency {:.1} % at {} at a time{}",
         count_with_noun(plan.cells_total, "cell", "cells"),
         plan.balance,
         if plan.is_by_time { " of measured times" } else { "" },
         plan.efficiency * 100.0,
         plan.slots.min(u32::try_from(runs).unwrap_or(u32::MAX)),
+        evened_out_note(plan.balance, plan.efficiency),
     )];
     if let Some(parts) = plan.better_split {
         lines.push(format!("{parts} blocks would end sooner: --split {parts}"));
     }
     lines
+}
+
+/// Explains an efficiency that subtasks of this balance could not reach side by side; else empty.
+#[must_use]
+pub fn evened_out_note(balance: f64, efficiency: f64) -> &'static str {
+    if balance * efficiency > 1.1 { ", as unequal subtasks take turns on the cores" } else { "" }
 }
 
 #[cfg(test)]
@@ -56,5 +63,9 @@ mod tests {
         plan.assignments[0] = None;
         assert!(balance_lines(&plan, 64)[0].starts_with("64 subtasks (1 without cells, never run), "));
         assert_eq!(balance_lines(&plan, 64).len(), 1);
+        (plan.balance, plan.efficiency) = (1.778, 1.0);
+        assert!(
+            balance_lines(&plan, 64)[0].ends_with("at a time, as unequal subtasks take turns on the cores")
+        );
     }
 }

@@ -98,6 +98,7 @@ fn timing_line(report: &JobRunReport) -> String {
     if report.usable < report.cores {
         line.push_str(&format!(" (of {})", report.cores));
     }
+    line.push_str(super::balance::evened_out_note(report.balance_time.unwrap_or(1.0), report.efficiency));
     line
 }
 
