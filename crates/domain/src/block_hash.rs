@@ -20,6 +20,21 @@ pub fn block_hash(domain: &Domain, block: GridBlock) -> u64 {
     hasher.digest()
 }
 
+/// XXH3-64 of a grid's size and the places of its effective cells, whatever their weights.
+#[must_use]
+pub fn effective_cells_hash(domain: &Domain) -> u64 {
+    let mut hasher = Xxh3::new();
+    let mut add = |number: u32| hasher.update(&number.to_le_bytes());
+    [domain.nx(), domain.ny()].into_iter().for_each(&mut add);
+    for y in 0..domain.ny() {
+        domain
+            .effective_runs_in_row(y, 0..domain.nx())
+            .flat_map(|run| [y, run.start, run.end])
+            .for_each(&mut add);
+    }
+    hasher.digest()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -29,7 +29,7 @@ mod weights;
 mod tests;
 
 use bits::BitMask;
-pub use block_hash::block_hash;
+pub use block_hash::{block_hash, effective_cells_hash};
 pub use conventions::packed_limits_warning;
 pub use dataset::ArrayDataset;
 use dc_model::GridBlock;

@@ -108,7 +108,7 @@ impl KernelTimingStore {
             let node = node_speed_key(&shape);
             closest_timings(&cost, unit, &[CostKey { node, arguments }, CostKey { node, arguments: old }])
         });
-        let times = SubtaskTimesFile::for_job(record, at);
+        let times = SubtaskTimesFile::for_job(record, at).map(|it| it.with_cells(record, domain));
         let copy = domain
             .filter(|it| {
                 times::job_grid_identity(record).is_some()

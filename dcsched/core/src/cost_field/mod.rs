@@ -22,6 +22,9 @@ use std::collections::BTreeMap;
 /// The largest grid that gets a cost field, in cells. Splitting by the field takes about 3 bytes per cell.
 pub const COST_FIELD_CELLS_MAX: u64 = 1 << 28;
 
+/// By how much a field must predict worse than cells to count as wrong, as a standard deviation of logarithms.
+const CONTRADICTION_MARGIN: f64 = 0.05;
+
 /// Adds a run's timings to a kernel's measurements, and refits the cost field if it does not explain them.
 pub fn learn_from_run(measurements: &mut KernelMeasurements, domain: &Domain, mut run: Vec<RankTiming>) {
     let verdict = noise::assess_run_noise(measurements, domain, &mut run);
@@ -37,6 +40,33 @@ pub fn learn_from_run(measurements: &mut KernelMeasurements, domain: &Domain, mu
         fitted = fit::fit_cost_field(domain, &measurements.runs, verdict.noise);
     }
     (measurements.cost_field, measurements.startup_ns) = (Some(fitted.field), fitted.start_ns);
+}
+
+/// Whether a run has another cost field than the earlier ones: theirs predicts it worse than its cells do, or no field
+/// explains both.
+#[must_use]
+pub fn contradicts_earlier_runs(
+    measurements: &KernelMeasurements,
+    domain: &Domain,
+    run: &[RankTiming],
+) -> bool {
+    let Some(by_field) = BlockTimeEstimator::from_last_run(measurements, domain) else { return false };
+    let by_cells = BlockTimeEstimator { domain, field: None, start_ns: 0.0, unit_ns: 1.0 };
+    let error = |estimator: &BlockTimeEstimator<'_>| noise::standard_deviation(&estimator.log_errors(run));
+    if by_field.field.is_some() && error(&by_field) > error(&by_cells) + CONTRADICTION_MARGIN {
+        return true;
+    }
+    let (mut both, mut last_two) = (measurements.clone(), KernelMeasurements::default());
+    learn_from_run(&mut both, domain, run.to_vec());
+    measurements
+        .runs
+        .last()
+        .into_iter()
+        .map(Vec::as_slice)
+        .chain([run])
+        .for_each(|it| last_two.add_run(it.to_vec()));
+    // Runs are also dropped when they have too many timings.
+    both.runs.len() == 1 && last_two.runs.len() > 1
 }
 
 /// Predicts each block's time on one core, in ns: from the last run if it had the same blocks, else from the field.
@@ -95,6 +125,11 @@ impl<'a> BlockTimeEstimator<'a> {
         let (ns, count) = (trusted().map(|timing| timing.ns as f64).sum::<f64>(), trusted().count() as f64);
         let start_ns = (measurements.startup_ns as f64).min(ns / count / 2.0);
         (cost > 0.0).then(|| Self { start_ns, unit_ns: (ns - start_ns * count) / cost, ..unit })
+    }
+
+    /// The logarithm of each measured time over its estimate.
+    fn log_errors(&self, run: &[RankTiming]) -> Vec<f64> {
+        run.iter().map(|it| (it.ns.max(1) as f64 / self.estimate_ns(&it.blocks).max(1.0)).ln()).collect()
     }
 
     /// Estimates the time in ns of a rank that computes these blocks.

@@ -29,9 +29,7 @@ pub(super) fn assess_run_noise(
 ) -> RunNoiseVerdict {
     let rate = BlockTimeEstimator::from_last_run(measurements, domain)
         .unwrap_or_else(|| BlockTimeEstimator::with_unit_rate(measurements, domain));
-    let excess = centred_on_median(
-        run.iter().map(|it| (it.ns.max(1) as f64 / rate.estimate_ns(&it.blocks).max(1.0)).ln()).collect(),
-    );
+    let excess = centred_on_median(rate.log_errors(run));
     let neighbours = adjacent_timings(domain, run);
     let last = measurements.runs.last().map_or(&[][..], Vec::as_slice);
     let repeated = noise_between_runs(last, run);
@@ -153,7 +151,7 @@ fn centred_on_median(values: Vec<f64>) -> Vec<f64> {
     values.into_iter().map(|value| value - median).collect()
 }
 
-fn standard_deviation(values: &[f64]) -> f64 {
+pub(super) fn standard_deviation(values: &[f64]) -> f64 {
     let count = values.len().max(1) as f64;
     let mean = values.iter().sum::<f64>() / count;
     (values.iter().map(|value| (value - mean).powi(2)).sum::<f64>() / count).sqrt()

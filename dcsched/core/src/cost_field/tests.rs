@@ -67,7 +67,7 @@ impl SimulatedRuns {
     }
 
     /// Block i runs on core i + `shift`, and core `slow` takes twice as long.
-    fn run_on(&mut self, shift: usize, slow: Option<usize>) {
+    fn measure(&mut self, shift: usize, slow: Option<usize>) -> Vec<RankTiming> {
         let blocks = self.next_blocks();
         let timing = |(i, block): (usize, &GridBlock)| {
             let core = (i + shift) % blocks.len();
@@ -81,7 +81,11 @@ impl SimulatedRuns {
                 may_be_slow_core: false,
             }
         };
-        let run = blocks.iter().enumerate().map(timing).collect();
+        blocks.iter().enumerate().map(timing).collect()
+    }
+
+    fn run_on(&mut self, shift: usize, slow: Option<usize>) {
+        let run = self.measure(shift, slow);
         learn_from_run(&mut self.measurements, &self.domain, run);
     }
 
@@ -189,4 +193,28 @@ fn changed_cost_distribution_is_relearned() {
     let series = SimulatedRuns { truth: |x, _| 5.0 - 4.0 * x, ..series }.after_runs(2);
     let (longest, ideal) = series.longest_and_ideal(&series.next_blocks());
     assert!(longest < 1.1 * ideal, "{longest} {ideal}");
+}
+
+#[test]
+fn only_another_cost_contradicts_earlier_runs() {
+    for (before, after, differs) in [
+        (FLAT, FLAT, false),
+        (BAND, BAND, false),
+        (HOT_SPOT, HOT_SPOT, false),
+        (FLAT, BAND, true),
+        (BAND, FLAT, true),
+        (BAND, POLES, true),
+        (GRADIENT, HOT_SPOT, true),
+    ] {
+        let mut series =
+            SimulatedRuns { noise: 0.02, ..SimulatedRuns::new(small_domain(), before, 16) }.after_runs(1);
+        series.truth = after;
+        let run = series.measure(0, None);
+        let costs = [before, after].map(|cost| [cost(0.43, 0.6), cost(0.9, 0.5), cost(0.1, 0.1)]);
+        assert_eq!(
+            contradicts_earlier_runs(&series.measurements, &series.domain, &run),
+            differs,
+            "{costs:?}"
+        );
+    }
 }

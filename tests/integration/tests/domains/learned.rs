@@ -198,3 +198,39 @@ fn the_largest_rectangle_is_shown_drawn_and_bounded() {
             .assert_stderr_line(&[words]);
     }
 }
+
+#[test]
+fn large_count_calls_are_measured_also_where_the_mpi_lacks_them() {
+    for kernel in
+        ["mpicc.openmpi", "mpicc.mpich"].into_iter().filter_map(|it| mpi_fixture("mpi_large_counts", it))
+    {
+        let test_dir = TestDir::new();
+        test_dir.write("sea.pbm", sea());
+        let balance = |arguments: &str| {
+            let dcrun = test_dir.dcrun("--oversubscribe --json=events -n 2 --domain sea.pbm --mpi-time");
+            dcrun.arg(&kernel).args(arguments).run().assert_status(0);
+            only_event(&events(&test_dir), "report")["balance_time"].as_f64()
+        };
+        assert!(balance("") > Some(1.5));
+        assert_eq!(balance("silent"), None);
+    }
+}
+
+#[test]
+fn times_belong_to_cells_and_to_arguments_that_matter() {
+    let test_dir = TestDir::new();
+    test_dir.write("sea.pbm", sea());
+    test_dir.write("next.pbm", sea().replace("P1\n", "P1\n# another month\n"));
+    test_dir.write_script("k", r#"set -- $1 $DC_BLOCK; test $3 != $1 || sleep 2"#);
+    let job =
+        |file: &str, row: &str| format!("--oversubscribe -n 4 --domain {file} --split learned ./k {row}");
+    let expensive = |file, row| in_last_quarter(&planned_blocks(&test_dir, &job(file, row)));
+    test_dir.dcrun(&job("sea.pbm", "48")).run().assert_status(0);
+    assert!(expensive("next.pbm", "48") >= 3 && expensive("next.pbm", "16") >= 3);
+    test_dir.dcrun(&job("sea.pbm", "0").replace("--split learned", "")).run().assert_status(0);
+    assert!(expensive("sea.pbm", "48") >= 3, "the first arguments keep their times");
+    let first_quarter =
+        |row| planned_blocks(&test_dir, &job("sea.pbm", row)).iter().filter(|it| it[1] < 16).count();
+    assert!(first_quarter("0") >= 3);
+    assert_eq!((first_quarter("16"), expensive("sea.pbm", "16")), (1, 1), "new arguments get equal cells");
+}

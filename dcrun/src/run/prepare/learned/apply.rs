@@ -56,7 +56,8 @@ pub fn apply_learned_times(
     if job.split_options.is_learned && times.is_none() {
         return Err(JobSetupError::Cost(too_large_message("--split learned")));
     }
-    let measurements = times.and_then(|times| times.read().ok()).unwrap_or_default();
+    let measurements =
+        times.and_then(|times| times.with_cells(record, domain).read().ok()).unwrap_or_default();
     if measurements.runs.is_empty() {
         let note =
             "--split learned: this kernel was not measured on this domain yet; the blocks have equal cells";

@@ -71,7 +71,7 @@ impl KernelTimingStore {
     ) -> TimingSaveOutcome {
         let mut outcome = TimingSaveOutcome::default();
         let Some(times) =
-            self.times.as_ref().filter(|_| save.is_some() || times::has_distinct_subtasks(record))
+            self.times.take().filter(|_| save.is_some() || times::has_distinct_subtasks(record))
         else {
             outcome.save_cost_error =
                 save.map(|_| JobSetupError::Cost(apply::too_large_message("--save-cost")));
@@ -85,12 +85,20 @@ impl KernelTimingStore {
             return outcome;
         }
         let domain = self.domain.take().or_else(|| reread_unchanged_domain(record));
+        let times = times.with_cells(record, domain.as_ref());
         let (mut measurements, is_writable) = match times.read() {
             Ok(measurements) => (measurements, true),
             Err(error) => (KernelMeasurements::default(), matches!(error, CostStoreError::Damaged(_))),
         };
         if is_significant && domain.is_some() == times::job_grid_identity(record).is_some() {
             let run = times::to_stored_timings(record, &took, host);
+            if domain.as_ref().is_some_and(|it| {
+                measurements.arguments_key != self.arguments
+                    && cost_field::contradicts_earlier_runs(&measurements, it, &run)
+            }) {
+                // A failure shows when this run's times are written.
+                let _ = times.write_apart(&std::mem::take(&mut measurements));
+            }
             match &domain {
                 Some(domain) => cost_field::learn_from_run(&mut measurements, domain, run),
                 None => measurements.add_run(run),
@@ -182,7 +190,9 @@ pub fn write_stored_cost(
     domain: Option<&Domain>,
     at: &ProcessEnv,
 ) -> Result<(), JobSetupError> {
-    let measurements = SubtaskTimesFile::for_job(record, at).map(|times| times.read()).transpose();
+    let measurements = SubtaskTimesFile::for_job(record, at)
+        .map(|times| times.with_cells(record, domain).read())
+        .transpose();
     let measurements = measurements.map_err(|error| JobSetupError::Cost(format!("--save-cost: {error}")))?;
     write_cost_file(
         file,

@@ -1,9 +1,9 @@
 //! The times of single subtasks in the last runs of a kernel on one domain or list.
 
-use super::{cost_directory, hash_job_arguments, hash_job_programs};
+use super::{CostUnit, cost_directory, hash_job_arguments, hash_job_programs};
 use crate::run::prepare::ProcessEnv;
 use dc_client::report::{AttemptLocation, SubtaskTiming};
-use dc_domain::Domain;
+use dc_domain::{Domain, effective_cells_hash};
 use dc_model::cost::{KernelMeasurements, RankTiming, TIMINGS_MAX};
 use dc_model::job::{ContentHash, DomainIdentity, JobRecord};
 use dc_model::{GridBlock, Subtask};
@@ -12,12 +12,16 @@ use dc_sys::hash::{hash64, identify_bytes};
 use dcsched_core::cost_field;
 use std::collections::BTreeMap;
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
 /// The file that stores a job's per-subtask timings.
 #[derive(Debug)]
 pub struct SubtaskTimesFile {
     dir: Option<CostDir>,
     name: ContentHash,
+    /// For a grid: the name that follows from its file, under which earlier releases have stored its times.
+    name_by_file: Option<ContentHash>,
+    arguments: u64,
 }
 
 impl SubtaskTimesFile {
@@ -49,17 +53,70 @@ impl SubtaskTimesFile {
                 );
             }
         }
-        Some(Self { dir: cost_directory(at), name: identify_bytes(&record.kernel.path, &key).hash })
+        let arguments = CostUnit::from_record(record).key(hash_job_arguments(record));
+        Some(Self { dir: cost_directory(at), name: name_of(&key), name_by_file: None, arguments })
+    }
+
+    /// Ties the times of a grid to its effective cells, so that another file with the same cells finds them.
+    #[must_use]
+    pub fn with_cells(self, record: &JobRecord, domain: Option<&Domain>) -> Self {
+        let grid = job_grid_identity(record).filter(|_| self.name_by_file.is_none());
+        let Some((grid, domain)) = grid.zip(domain) else { return self };
+        let (programs, cells) = (hash_job_programs(record).0, effective_cells_hash(domain));
+        let name = name_of(&[&programs.to_le_bytes()[..], &cells.to_le_bytes(), &[grid.kind as u8]].concat());
+        Self { name, name_by_file: Some(self.name), ..self }
+    }
+
+    fn read_named(&self, name: ContentHash) -> Result<Option<KernelMeasurements>, CostStoreError> {
+        self.dir.as_ref().map_or(Ok(None), |dir| dir.read_times(name))
+    }
+
+    fn write_named(
+        &self,
+        name: ContentHash,
+        measurements: &KernelMeasurements,
+    ) -> Result<(), CostStoreError> {
+        self.dir.as_ref().map_or(Ok(()), |dir| dir.write_times(name, measurements))
+    }
+
+    fn name_for_arguments(&self, arguments: u64) -> ContentHash {
+        name_of(&[&self.name.0.to_le_bytes()[..], &arguments.to_le_bytes()].concat())
     }
 
     /// Reads the timings; empty if nothing was measured.
     pub fn read(&self) -> Result<KernelMeasurements, CostStoreError> {
-        Ok(self.dir.as_ref().map_or(Ok(None), |dir| dir.read_times(self.name))?.unwrap_or_default())
+        let found = match (self.read_named(self.name)?, self.name_by_file) {
+            (Some(shared), _) if depends_on_arguments(&shared) => {
+                self.read_named(self.name_for_arguments(self.arguments))?
+            }
+            (None, Some(name)) => self.read_named(name)?,
+            (shared, _) => shared,
+        };
+        Ok(found.unwrap_or_default())
     }
 
     pub fn write(&self, measurements: &KernelMeasurements) -> Result<(), CostStoreError> {
-        self.dir.as_ref().map_or(Ok(()), |dir| dir.write_times(self.name, measurements))
+        match self.read_named(self.name) {
+            Ok(Some(shared)) if depends_on_arguments(&shared) => self.write_apart(measurements),
+            _ => self.write_named(self.name, measurements),
+        }
     }
+
+    /// Stores timings for their own arguments alone. All later ones are stored so too.
+    pub fn write_apart(&self, measurements: &KernelMeasurements) -> Result<(), CostStoreError> {
+        self.write_named(self.name_for_arguments(measurements.arguments_key), measurements)?;
+        let last_run_end_s = measurements.last_run_end_s.max(1);
+        self.write_named(self.name, &KernelMeasurements { last_run_end_s, ..KernelMeasurements::default() })
+    }
+}
+
+fn name_of(key: &[u8]) -> ContentHash {
+    identify_bytes(Path::new(""), key).hash
+}
+
+/// Whether the file for all arguments only says that each set of arguments has its own.
+fn depends_on_arguments(shared: &KernelMeasurements) -> bool {
+    shared.runs.is_empty() && shared.last_run_end_s > 0
 }
 
 /// Whether a later run of the job can tell its subtasks apart, to match them with stored times.
