@@ -172,11 +172,20 @@ impl FailoverSimulation {
             _ => {
                 faults.down = until;
                 self.members[nth].0.role = SimMemberRole::Down;
-                if kind == 7 {
+                // With the only disk that can follow the log, the records before that log would be lost.
+                if kind == 7
+                    && (0..self.members.len()).any(|other| other != nth && self.can_follow_log(other))
+                {
                     self.restore_from_backup(nth);
                 }
             }
         }
+    }
+
+    /// Whether the log still has all records that a member lacks.
+    fn can_follow_log(&self, nth: usize) -> bool {
+        let own = self.members[nth].0.journal_end.position.record;
+        self.etcd.entries.values().next().is_none_or(|(span, _)| span.before.record <= own)
     }
 
     /// Restores a member from a backup of the most advanced other member.
@@ -287,14 +296,9 @@ impl FailoverSimulation {
 
     /// Runs once per heartbeat: a member reports, and a leader trims the log and counts its nodes.
     fn on_heartbeat(&mut self, nth: usize, hears_nodes: bool) -> Result<(), FailoverViolation> {
-        let can_act = self.can_act(nth)?;
+        let (can_act, is_in_log) = (self.can_act(nth)?, self.can_follow_log(nth));
         let (member, etcd) = (&mut self.members[nth].0, &mut self.etcd);
         let (now, Some(head)) = (member.now(self.true_time), &etcd.head) else { return Ok(()) };
-        let is_in_log = etcd
-            .entries
-            .values()
-            .next()
-            .is_none_or(|(span, _)| span.before.record <= member.journal_end.position.record);
         if is_in_log {
             let (name, version) = (member.name.clone(), String::new());
             let report = FailoverMemberReport {
