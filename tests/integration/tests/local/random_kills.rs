@@ -65,7 +65,7 @@ fn random_kills_do_not_change_the_digest() {
         test_dir.dcrun(options).env("STEP_US", "10000").arg(linked_fixture("counter")).start()
     };
     let mut run = first();
-    let mut kills = 0;
+    let (mut kills, mut whole_runs) = (0, 1);
     while kills < KILLS {
         // Waits for the next kill: after some more steps, unless the job ends before.
         let steps = test_dir.logged("step").len() + 1 + random.below(8) as usize;
@@ -82,7 +82,11 @@ fn random_kills_do_not_change_the_digest() {
         run = match kill_one(&test_dir, run, &mut random) {
             Some(run) => run,
             None if test_dir.path("job/job").exists() => test_dir.dcrun("--resume job").start(),
-            None => first(),
+            None => {
+                // A dcrun that is killed after it has merged and removed its job leaves nothing to resume.
+                whole_runs += usize::from(fs::remove_file(test_dir.path("out")).is_ok());
+                first()
+            }
         };
     }
     let done = run.finish().assert_status(0);
@@ -96,6 +100,6 @@ fn random_kills_do_not_change_the_digest() {
     for line in test_dir.logged("step") {
         *counts.entry(line[1].clone()).or_default() += 1;
     }
-    let twice = test_dir.logged("step").len() - 20 * SUBTASKS as usize;
+    let twice = test_dir.logged("step").len() - whole_runs * 20 * SUBTASKS as usize;
     assert!(twice <= kills * 2 * 2 + 20, "{twice} steps were computed again after {kills} kills: {counts:?}");
 }
