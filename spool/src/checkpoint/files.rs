@@ -87,11 +87,12 @@ impl CheckpointStore {
         restart: Restart,
         cwd: &Path,
         files: &StoredFiles,
+        open: &dyn Fn(&str) -> io::Result<File>,
         is_unchanged: &dyn Fn() -> bool,
     ) -> Result<bool, CheckpointError> {
         let unreadable = |path: &str, error| FileError::io(FileOp::Read, path.as_ref(), error);
         let entry = |path: &String| {
-            let found = cwd.join(path).metadata().map_err(|error| unreadable(path, error))?;
+            let found = open(path).and_then(|it| it.metadata()).map_err(|error| unreadable(path, error))?;
             let modified =
                 found.modified().ok().and_then(|at| at.duration_since(SystemTime::UNIX_EPOCH).ok());
             let modified_ns = modified.unwrap_or_default().as_nanos() as u64;
@@ -106,7 +107,7 @@ impl CheckpointStore {
         checkpoint.append(&w.bytes)?;
         checkpoint.start_region(DATA_REGION_ID);
         for FileEntry { path, len, .. } in &list.entries {
-            let source = File::open(cwd.join(path)).map_err(|error| unreadable(path, error))?;
+            let source = open(path).map_err(|error| unreadable(path, error))?;
             checkpoint.append_file(&source, path, *len, FILE_ALIGNMENT)?;
         }
         let is_unchanged = is_unchanged();

@@ -36,7 +36,7 @@ pub struct MatchedFile {
     pub matched: String,
     /// The index of the pattern.
     pub pattern: usize,
-    /// The value of `%t`.
+    /// The rank in the file's name, if the pattern has `%t`.
     pub rank: Option<u32>,
     /// What the wildcards and alternatives stand for, each after a slash.
     pub variable_text: String,

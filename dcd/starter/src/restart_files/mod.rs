@@ -6,6 +6,7 @@ mod glob;
 mod grouping;
 mod held_shells;
 mod hooks;
+mod opened;
 mod restore;
 mod watcher;
 mod watches;

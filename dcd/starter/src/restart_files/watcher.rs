@@ -3,9 +3,10 @@
 //! their names, so that the checkpoint set is complete.
 
 use super::generations::{Generation, GenerationTracker};
-use super::glob::{FileGlob, FileStamp, MatchedFile};
+use super::glob::{FileGlob, MatchedFile};
 use super::grouping::GenerationRules;
 use super::held_shells::{HeldShells, ProgramState};
+use super::opened::OpenedFiles;
 use super::watches::{EXIT_AFTER_SAVE, asks_to_terminate};
 use super::{restore, writers};
 use crate::attempt::table::AttemptKey;
@@ -305,7 +306,10 @@ impl RestartFileWatcher {
                 }
                 let is_closed = self.are_closed(&message.paths);
                 if self.vote(is_closed)? {
-                    self.store(&LeaderMessage { paths: Vec::new(), ..message }, &|| true);
+                    self.store(
+                        &LeaderMessage { paths: Vec::new(), ..message },
+                        &OpenedFiles::new(&self.setup.cwd, &[]),
+                    );
                 }
             }
             if message.is_last {
@@ -330,7 +334,7 @@ impl RestartFileWatcher {
             let message = LeaderMessage { paths, ..LeaderMessage::default() };
             self.announce(&message)?;
             if self.vote(true)? {
-                self.store(&message, &|| true);
+                self.store(&message, &OpenedFiles::new(&self.setup.cwd, &[]));
             }
         }
         Some(())
@@ -389,19 +393,18 @@ impl RestartFileWatcher {
                 generation.files.iter().map(|it| it.path.clone()).collect::<Vec<_>>()
             };
             // Only the newest can be in the writing, unless the program writes ahead.
-            let closed = complete.into_iter().take(2).find(|it| self.are_closed(&paths(it)));
+            let closed = complete.into_iter().take(2).find_map(|generation| {
+                let opened = OpenedFiles::new(&self.setup.cwd, &generation.files);
+                self.are_closed(&paths(&generation)).then_some((generation, opened))
+            });
             cost = begun.elapsed();
-            if let Some(generation) = closed {
+            if let Some((generation, opened)) = closed {
                 let is_answer = self.asked_at.is_some_and(|at| at <= changed_at);
                 let (paths, names, step) = (paths(&generation), generation.names.clone(), self.step + 1);
                 let message = LeaderMessage { asks_to_save: false, is_last, paths, names, step, is_answer };
                 self.announce(&message)?;
                 if self.vote(true)? {
-                    let cwd = self.setup.cwd.clone();
-                    let is_same = |file: &MatchedFile| {
-                        cwd.join(&file.path).metadata().is_ok_and(|it| FileStamp::from(&it) == file.stamp)
-                    };
-                    if self.store(&message, &|| generation.files.iter().all(is_same)) {
+                    if self.store(&message, &opened) {
                         saved_at = Instant::now();
                         tracker.on_stored(self.started_at.elapsed(), generation);
                     } else {
@@ -428,7 +431,7 @@ impl RestartFileWatcher {
     }
 
     /// Stores a checkpoint for each subtask, the first with the message's files. Returns whether all are stored.
-    fn store(&mut self, message: &LeaderMessage, is_unchanged: &dyn Fn() -> bool) -> bool {
+    fn store(&mut self, message: &LeaderMessage, opened: &OpenedFiles) -> bool {
         let WatcherSetup { cwd, spool, job, attempt, subtasks, .. } = &self.setup;
         let at = Restart { attempt: *attempt, step: message.step };
         let mut files = StoredFiles { paths: message.paths.clone(), names: message.names.clone() };
@@ -439,9 +442,14 @@ impl RestartFileWatcher {
             .and_then(|store| {
                 subtasks.iter().try_fold(true, |is_stored, subtask| {
                     let is_stored = is_stored
-                        && store.write_files(*subtask, at, cwd, &files, &|| {
-                            files.paths.is_empty() || is_unchanged()
-                        })?;
+                        && store.write_files(
+                            *subtask,
+                            at,
+                            cwd,
+                            &files,
+                            &|path| opened.open(path),
+                            &|| files.paths.is_empty() || opened.are_unchanged(),
+                        )?;
                     files.paths.clear();
                     Ok::<_, dc_spool::checkpoint::CheckpointError>(is_stored)
                 })
@@ -450,7 +458,9 @@ impl RestartFileWatcher {
             // Inherited files are no progress.
             Ok(true) if message.step == 0 => {}
             Ok(true) => self.send(WatcherEvent::Stored { step: message.step, is_answer: message.is_answer }),
-            Err(error) if is_unchanged() && !std::mem::replace(&mut self.has_reported_error, true) => {
+            Err(error)
+                if opened.are_unchanged() && !std::mem::replace(&mut self.has_reported_error, true) =>
+            {
                 self.notify(&format!(
                     "restart files cannot be stored, so a restart would lose their work: {error}"
                 ));

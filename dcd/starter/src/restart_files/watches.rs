@@ -26,7 +26,7 @@ pub struct RestartFileWatch {
     pub has_restore_failed: bool,
     /// The values of `{checkpoint}`; empty in a run from the beginning.
     pub names: Vec<String>,
-    /// The file behind `{input}`.
+    /// The recipe's rewritten input, which `{input}` in the command names.
     pub input: Option<OwnedFd>,
     pub asked_at: Option<Instant>,
     /// When the last request to save was fulfilled.
