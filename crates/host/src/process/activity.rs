@@ -72,7 +72,10 @@ impl ProcessActivity {
         let ran = CLOCK_TICK.saturating_mul(u32::try_from(ticks).unwrap_or(u32::MAX));
         let has_run = ticks > 0 && ran >= elapsed / BUSY_CORE_DIVISOR;
         let bytes_min = BUSY_BYTES_PER_SECOND * elapsed.as_millis() / 1000;
-        self.is_busy || has_run || (written_bytes > 0 && u128::from(written_bytes) >= bytes_min)
+        // A process that only wakes now and then is found ready to run once in a while, but seldom twice in a row.
+        (self.is_busy && earlier.is_busy)
+            || has_run
+            || (written_bytes > 0 && u128::from(written_bytes) >= bytes_min)
     }
 }
 
@@ -129,7 +132,9 @@ mod tests {
             );
         }
         assert!(!work(0, 0).has_worked_since(&work(0, 0), Duration::ZERO));
-        assert!(ProcessActivity { is_busy: true, ..work(0, 0) }.has_worked_since(&work(0, 0), second));
+        let runnable = ProcessActivity { is_busy: true, ..work(0, 0) };
+        assert!(runnable.has_worked_since(&runnable, second));
+        assert!(!runnable.has_worked_since(&work(0, 0), second));
     }
 
     #[test]
