@@ -59,7 +59,7 @@ impl RestartFileOptions {
         patterns.chain(others).flatten().map(|(tag, text)| format!("{tag}{}:{text}", text.len())).collect()
     }
 
-    /// Unknown fields are skipped.
+    /// Decodes the options, skipping fields that a later release has added.
     pub(super) fn decode(mut rest: &str) -> Option<Self> {
         let mut options = Self::default();
         while !rest.is_empty() {

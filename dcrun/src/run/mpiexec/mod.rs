@@ -33,7 +33,7 @@ pub struct MpiexecArgs {
     pub rank_map: Option<RankMap>,
     /// The variables of each program's own, as `NAME=value`.
     pub program_variables: Vec<Vec<Vec<u8>>>,
-    /// The default of `DC_GRACE`.
+    /// The grace period from the launcher's settings; `DC_GRACE` overrides it.
     pub grace: Option<Duration>,
 }
 

@@ -60,9 +60,8 @@ impl<'a> GivenOption<'a> {
 pub struct ProgramOptions {
     pub variables: Vec<Variable>,
     pub directory: Option<PathBuf>,
-    /// The lists of `--host`.
+    /// Comma-separated hosts, one entry for each time that the option is given.
     pub hosts: Vec<String>,
-    /// The last `-n`.
     pub ntasks: Option<String>,
     /// `-c`: ranks for Open MPI, cores for dc.
     pub c_value: Option<String>,
@@ -87,7 +86,7 @@ impl ProgramOptions {
 #[derive(Default, Debug)]
 pub struct JobWideOptions {
     pub variables: Vec<Variable>,
-    /// The lists of `-hosts`.
+    /// Comma-separated hosts, one entry for each time that the option is given.
     pub hosts: Vec<String>,
     pub agent: Option<String>,
     /// `-launcher fork`: all ranks run on this machine.
@@ -99,7 +98,7 @@ pub struct JobWideOptions {
     /// `-N`: ranks per node for Open MPI, nodes for dc.
     pub nodes: Option<String>,
     pub map_by: MapBy,
-    /// The value for `--bind`.
+    /// The binding, spelled as dcrun's `--bind` takes it.
     pub bind_to: Option<String>,
     pub reports_bindings: bool,
     pub timeout: Option<String>,

@@ -22,7 +22,7 @@ pub struct Program {
     kernel: Vec<OsString>,
     variables: Vec<Variable>,
     directory: Option<PathBuf>,
-    /// The lists of `--host`.
+    /// Comma-separated hosts, one entry for each time that the option is given.
     pub hosts: Vec<String>,
     pub has_ntasks: bool,
     /// `-c`, where it is Open MPI's.

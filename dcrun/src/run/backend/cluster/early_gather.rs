@@ -45,7 +45,7 @@ pub struct EarlyGather {
     candidate: Option<GatherNodes>,
     next_check_ns: u64,
     /// Whether the job may have changed since the last check.
-    is_check_owed: bool,
+    is_check_deferred: bool,
 }
 
 impl EarlyGather {
@@ -57,13 +57,13 @@ impl EarlyGather {
             starts_left,
             candidate: None,
             next_check_ns: 0,
-            is_check_owed: false,
+            is_check_deferred: false,
         }
     }
 
     /// When [`EarlyGather::update`] has to be called, even if nothing happens to the job.
     pub fn deadline_ns(&self) -> Option<u64> {
-        (self.starts_left > 0 && (self.candidate.is_some() || self.is_check_owed))
+        (self.starts_left > 0 && (self.candidate.is_some() || self.is_check_deferred))
             .then_some(self.next_check_ns)
     }
 
@@ -76,8 +76,8 @@ impl EarlyGather {
     /// Follows the gather, and starts one if the job's results will need it.
     pub fn update(&mut self, reporter: &Reporter) {
         let (now_ns, subtasks) = (reporter.now_ns(), reporter.job.durable().subtasks.len() as u64);
-        self.is_check_owed = now_ns < self.next_check_ns;
-        if self.is_check_owed {
+        self.is_check_deferred = now_ns < self.next_check_ns;
+        if self.is_check_deferred {
             return;
         }
         self.next_check_ns = now_ns + CHECK_INTERVAL_NS + subtasks * CHECK_INTERVAL_PER_SUBTASK_NS;
