@@ -75,6 +75,7 @@ async function openViews(route) {
   const [layout, mask, first] = await Promise.all([planned, masked, get(`${route}/events`)]);
   const tiles = new Tiles(layout, draw);
   tiles.apply(first);
+  tiles.setLayout(layout);
   const map = new DomainMap(tiles, mask);
   const [timeline, subtasks] = [new Timeline(`${route}/timeline`, tiles), subtaskTable(tiles)];
   const output = isExport ? null : outputFiles(`${route}/output`);
@@ -100,7 +101,10 @@ async function openViews(route) {
   async function refresh(isFirst) {
     const events = isFirst ? first : await get(`${route}/events`, { after: tiles.cursor });
     const hasChanged = !isFirst && tiles.apply(events);
-    if (hasChanged) drawTiles();
+    // With --split dynamic a job gains subtasks.
+    const hasGrown = tiles.count < tiles.columns.state.length;
+    if (hasGrown) tiles.setLayout(await get(`${route}/layout`));
+    if (hasChanged || hasGrown) drawTiles();
     await Promise.all([timeline.refresh(hasChanged), output?.refresh()]);
     return events;
   }

@@ -38,6 +38,12 @@ export class Tiles {
     return whole || subtasks.id.length > 0;
   }
 
+  /** Subtasks that the layout or the events lack are not shown. @param {Row} layout */
+  setLayout(layout) {
+    this.layout = layout;
+    this.count = Math.min(layout.count, this.columns.state.length);
+  }
+
   /** @param {number} id -1 for none. */
   select(id) {
     this.selected = id;

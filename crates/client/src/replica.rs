@@ -70,7 +70,7 @@ impl JobReplica {
     /// cell, as far as that is known.
     #[must_use]
     pub fn new(spec: Arc<JobSpec>, cost: CostModel) -> Self {
-        Self {
+        let mut replica = Self {
             durable: DurableJobState::from_spec(&spec),
             is_local: false,
             stop_reason: None,
@@ -82,6 +82,15 @@ impl JobReplica {
             reported_cells: BTreeMap::new(),
             cost,
             measured_cost: CostModel::default(),
+        };
+        replica.apply_block_splits();
+        replica
+    }
+
+    fn apply_block_splits(&mut self) {
+        let splits = self.durable.splits_missing_from(self.spec.needs.len());
+        if !splits.is_empty() {
+            Arc::make_mut(&mut self.spec).apply_block_splits(splits);
         }
     }
 
@@ -146,7 +155,8 @@ impl JobReplica {
         let mut reader = ByteReader::new(state);
         let durable = DurableJobState::decode(&mut reader).map_err(|_| InconsistentRecordError)?;
         let is_consistent = durable.seq == seq
-            && durable.subtasks.len() == self.spec.needs.len()
+            && durable.first_subtask_count() == self.durable.first_subtask_count()
+            && durable.splits.starts_with(&self.durable.splits)
             && durable.gang.is_some() == self.spec.is_gang();
         if reader.expect_end().is_err() || !is_consistent {
             return Err(InconsistentRecordError);
@@ -165,7 +175,9 @@ impl JobReplica {
             )
         };
         self.running = runs.map(placed).collect();
-        Ok(std::mem::replace(&mut self.durable, durable))
+        let before = std::mem::replace(&mut self.durable, durable);
+        self.apply_block_splits();
+        Ok(before)
     }
 
     /// Applies the job's next journal record. Returns the attempt that it ends, if that was seen running.
@@ -177,6 +189,7 @@ impl JobReplica {
             self.stop_reason = Some(reason).filter(|_| !matches!(record, Record::Epoch { .. }));
         }
         self.durable.update(record).map_err(|_| InconsistentRecordError)?;
+        self.apply_block_splits();
         Ok(match record {
             Record::Launched { subtask, attempt, rank, cpus, node } => {
                 let placed = PlacedAttempt { subtask: *subtask, attempt: *attempt, rank: *rank, node: *node };

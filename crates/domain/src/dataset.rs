@@ -14,6 +14,11 @@ pub trait ArrayDataset: std::fmt::Debug {
 
     fn len_bytes(&self) -> u64;
 
+    /// The lengths of a variable's chunks on its last axes, if it is stored in chunks.
+    fn chunk_lengths(&self, _variable: usize) -> Option<Vec<u64>> {
+        None
+    }
+
     /// Fills `out` with big-endian values, starting at a position within one of the header's variables.
     ///
     /// # Errors

@@ -21,6 +21,7 @@ pub mod netcdf;
 pub mod npy;
 mod reader;
 mod selection;
+mod splits;
 mod variable;
 mod weights;
 
@@ -39,8 +40,9 @@ pub use georeference::GeoReference;
 pub use halo::{HaloBlock, HaloSpec, PeriodicAxes};
 pub use reader::DomainReader;
 pub use selection::{CellCondition, ComparisonOperator, DomainSelection, DomainSelectionError};
+pub use splits::{apply_block_splits, halo_variables};
 use std::ops::Range;
-pub use variable::level_axis;
+pub use variable::{grid_chunk, level_axis};
 use weights::WeightGrid;
 pub use weights::{RowWeights, WEIGHT_MAX};
 

@@ -1,6 +1,6 @@
 //! Finds the variable of a NetCDF file that is the domain, and where the cells of its grid are.
 
-use super::{DomainError, DomainSelection, check_grid_sides};
+use super::{ArrayDataset, DomainError, DomainSelection, check_grid_sides};
 use crate::netcdf::{NetCdfHeader, NetCdfType, NetCdfVariable};
 use dc_model::syntax::escape::escaped;
 use std::collections::BTreeSet;
@@ -125,6 +125,21 @@ pub fn level_axis<'a>(header: &'a NetCdfHeader, selection: &DomainSelection) -> 
     let variable = find_variable(header, selection.variable.as_deref()).ok()?;
     let axis = locate_grid(header, variable, selection, true).ok()?.level_axis?;
     header.dimensions.get(axis).map(|dimension| dimension.name.as_str())
+}
+
+/// The columns and rows of the chunks in which the selected grid is stored.
+#[must_use]
+pub fn grid_chunk(data: &dyn ArrayDataset, selection: &DomainSelection) -> Option<(u32, u32)> {
+    let header = data.header();
+    let variable = find_variable(header, selection.variable.as_deref()).ok()?;
+    let grid = locate_grid(header, variable, selection, true).ok()?;
+    let lengths = data.chunk_lengths(header.variables.iter().position(|it| it.name == variable.name)?)?;
+    let length = |dimension: usize, side: u32| {
+        let found =
+            variable.dimensions.iter().rev().zip(lengths.iter().rev()).find(|it| *it.0 == dimension)?;
+        Some((*found.1).clamp(1, side.into()) as u32)
+    };
+    length(grid.axes[1], grid.nx).zip(length(grid.axes[0], grid.ny))
 }
 
 /// Returns the axes that remain after the selection's indices, and the file offset of the first value.

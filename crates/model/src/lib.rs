@@ -35,7 +35,7 @@ pub use node::gres::{GresCounts, GresDevice};
 pub use node::limits::{ProcessLimits, ResourceLimit};
 pub use node::topology::{CpuCore, NumaDomain, Topology};
 pub use outcome::{LaunchStage, Outcome, ResultMeta};
-pub use record::{Adjustment, GiveUp, Record, StopReason};
+pub use record::{Adjustment, GiveUp, RebalanceReason, Record, StopReason};
 pub use subtask::{GridBlock, Subtask};
 pub use syntax::bind::{CpuBind, CpuBindOption};
 pub use syntax::distribution::RankDistribution;

@@ -1,6 +1,7 @@
 //! The decisions of the core, one record each. The journal keeps them; replaying them rebuilds the state.
 //! dc-spool encodes them (docs/formats/spool-format.md).
 
+use crate::job::BlockSplit;
 use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
 
 /// Why an attempt was abandoned without counting as a restart.
@@ -41,6 +42,15 @@ pub struct Adjustment {
     /// The memory of the largest node, which no request is raised above.
     pub mem_max_bytes: u64,
     pub time_s: u32,
+}
+
+/// Why an MPI job's subtasks are divided anew, in thousandths.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RebalanceReason {
+    /// The longest time of a rank outside MPI over the mean.
+    pub imbalance_permille: u32,
+    /// The part of the time that the new division is expected to save.
+    pub gain_permille: u32,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -121,6 +131,10 @@ pub enum Record {
     Raised { subtask: SubtaskId, mem_bytes: u64, time_s: u32 },
     /// The memory and time requests of later subtasks are adjusted to what earlier ones used.
     Adjusted(Adjustment),
+    /// A waiting subtask is cut in two.
+    Split(Box<BlockSplit>),
+    /// The gang has saved, and is stopped to divide its subtasks anew. Not used for decisions, only for the report.
+    Rebalanced(RebalanceReason),
     /// Nothing new starts for the rest of this epoch.
     Stopping { reason: StopReason },
     /// All subtasks are computed; their results are being merged.
@@ -132,6 +146,11 @@ pub enum Record {
 }
 
 impl Record {
+    #[must_use]
+    pub fn block_split(&self) -> Option<&BlockSplit> {
+        if let Self::Split(split) = self { Some(split) } else { None }
+    }
+
     /// The subtask that the record is about; `None`: it is about the whole job.
     #[must_use]
     pub fn subtask(&self) -> Option<SubtaskId> {
@@ -148,6 +167,8 @@ impl Record {
             | Self::Node { .. }
             | Self::Raised { .. }
             | Self::Adjusted(_)
+            | Self::Split(_)
+            | Self::Rebalanced(_)
             | Self::Stopping { .. }
             | Self::Merging
             | Self::Merged

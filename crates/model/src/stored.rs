@@ -13,7 +13,7 @@ use crate::codec::{
     BoundedList, BoundedText, ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, FlaggedOption,
     LengthPrefixed, ZeroIsNone,
 };
-use crate::{Adjustment, JobEndState, layout, layouts};
+use crate::{Adjustment, JobEndState, RebalanceReason, layout, layouts};
 
 /// The on-disk encoding of values, which never changes once released.
 pub struct StoredFormat;
@@ -56,6 +56,7 @@ layouts! { StoredFormat;
     }
     struct AccountUsage { at, recent_ms, total_ms }
     struct SchedulerPosition { history, run, record }
+    struct RebalanceReason { imbalance_permille, gain_permille }
     struct Adjustment { mem_permille, mem_max_bytes, time_s }
     enum JobEndState: u8, "state of a job" {
         0 => Completed, 1 => Failed, 2 => Cancelled, 3 => Timeout, 4 => OutOfMemory, 5 => NodeFailed,

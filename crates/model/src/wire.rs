@@ -21,7 +21,7 @@ mod to_starter;
 
 pub use fence::{MpiFence, MpiFenceId};
 pub use frames::{FRAME_BYTES_MAX, FrameBuffer, write_frame};
-pub use from_starter::{AttemptUsage, FileFootprint, FromStarter};
+pub use from_starter::{AttemptUsage, FileFootprint, FromStarter, RankWork};
 pub(crate) use layouts::WireFormat;
 pub use layouts::sender_version;
 pub use output::{LINE_BYTES_MAX, OutputFrame};

@@ -39,41 +39,55 @@ fn find_hidden(name: &str) -> Option<usize> {
     find(RTLD_NEXT).or_else(loaded_later)
 }
 
+/// Wraps functions. A test or probe has its argument that says whether it found something after the others.
 macro_rules! replace {
-    ($($around:ident $arguments:tt: $($name:ident)+;)+) => {
-        $($(replace!(@one "MPI_", $name, $around, $arguments); replace!(@one "PMPI_", $name, $around, $arguments);)+)+
+    ($($around:ident $arguments:tt $found:tt: $($name:ident)+;)+) => {
+        $($(
+            replace!(@one "MPI_", $name, $around, $arguments $found);
+            replace!(@one "PMPI_", $name, $around, $arguments $found);
+        )+)+
     };
-    (@one $prefix:literal, $name:ident, $around:ident, ($($argument:ident)*)) => {
+    (@one $prefix:literal, $name:ident, $around:ident, ($($argument:ident)*) [$($found:ident)?]) => {
         const _: () = {
             #[unsafe(export_name = concat!($prefix, stringify!($name)))]
             unsafe extern "C" fn call($($argument: usize),*) -> i32 {
                 static HIDDEN: OnceLock<usize> = OnceLock::new();
                 type Call = unsafe extern "C" fn($($argument: usize),*) -> i32;
                 let address = *HIDDEN.get_or_init(|| hidden(concat!($prefix, stringify!($name))));
-                // SAFETY: the function of the same name, which gets the caller's own arguments.
-                crate::$around(|| unsafe { std::mem::transmute::<usize, Call>(address)($($argument),*) })
+                crate::$around(|| {
+                    // SAFETY: the function of the same name, which gets the caller's own arguments.
+                    let status = unsafe { std::mem::transmute::<usize, Call>(address)($($argument),*) };
+                    // SAFETY: a call that has succeeded has written an int there.
+                    (status, false $(|| status == 0 && unsafe { *($found as *const i32) } == 0)?)
+                })
             }
         };
     };
 }
 
 replace! {
-    init (a b): Init;
-    init (a b c d): Init_thread;
-    finalize (): Finalize;
-    waits (a): Barrier File_close File_sync Win_complete Win_wait Win_free Win_unlock_all Win_flush_all;
-    waits (a b): Wait Comm_dup Win_fence Win_unlock Win_flush Win_lock_all Win_test;
-    waits (a b c): Waitall Test Comm_create Win_start;
-    waits (a b c d): Waitany Testall Probe Comm_split Win_lock;
-    waits (a b c d e): Bcast Waitsome Testany Testsome Iprobe Mprobe Mrecv Comm_split_type File_open File_read_all
+    init (a b) []: Init;
+    init (a b c d) []: Init_thread;
+    finalize () []: Finalize;
+    waits (a) []: Barrier File_close File_sync Win_complete Win_wait Win_free Win_unlock_all Win_flush_all;
+    waits (a b) []: Wait Comm_dup Win_fence Win_unlock Win_flush Win_lock_all;
+    waits (a b c) []: Waitall Comm_create Win_start;
+    waits (a b c d) []: Waitany Probe Comm_split Win_lock;
+    waits (a b c d e) []: Bcast Waitsome Mprobe Mrecv Comm_split_type File_open File_read_all
         File_write_all;
-    waits (a b c d e f): Send Ssend Rsend Allreduce Scan Exscan Reduce_scatter Reduce_scatter_block Improbe Cart_create
+    waits (a b c d e f) []: Send Ssend Rsend Allreduce Scan Exscan Reduce_scatter Reduce_scatter_block Cart_create
         Intercomm_create Win_create Win_allocate Win_allocate_shared File_set_view File_read_at_all File_write_at_all;
-    waits (a b c d e f g): Recv Reduce Allgather Alltoall Neighbor_allgather Neighbor_alltoall;
-    waits (a b c d e f g h): Gather Scatter Allgatherv Neighbor_allgatherv;
-    waits (a b c d e f g h i): Gatherv Scatterv Alltoallv Alltoallw Sendrecv_replace Neighbor_alltoallv
+    waits (a b c d e f g) []: Recv Reduce Allgather Alltoall Neighbor_allgather Neighbor_alltoall;
+    waits (a b c d e f g h) []: Gather Scatter Allgatherv Neighbor_allgatherv;
+    waits (a b c d e f g h i) []: Gatherv Scatterv Alltoallv Alltoallw Sendrecv_replace Neighbor_alltoallv
         Neighbor_alltoallw;
-    waits (a b c d e f g h i j k l): Sendrecv;
+    waits (a b c d e f g h i j k l) []: Sendrecv;
+    polls (a b) [b]: Win_test;
+    polls (a b c) [b]: Test;
+    polls (a b c d) [c]: Testall;
+    polls (a b c d e) [c]: Testsome;
+    polls (a b c d e) [d]: Testany Iprobe;
+    polls (a b c d e f) [d]: Improbe;
 }
 
 /// Wraps the `_c` form of functions. After their arguments stand the positions of counts, and of arrays of counts.
@@ -100,7 +114,7 @@ macro_rules! replace_large {
                 let (Some(_kept), [$($argument),*]) = (arrays, arguments) else { return COUNT_ERROR };
                 // SAFETY: the function of the same name with the caller's own arguments, or its older form with these
                 // arguments narrowed.
-                crate::waits(|| unsafe { std::mem::transmute::<usize, Call>(address)($($argument),*) })
+                crate::waits(|| (unsafe { std::mem::transmute::<usize, Call>(address)($($argument),*) }, false))
             }
         };
     };

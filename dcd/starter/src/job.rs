@@ -54,6 +54,8 @@ pub struct StarterJob {
     pub files: StreamFiles,
     /// The subtasks of a gang.
     pub gang_subtasks: Vec<SubtaskId>,
+    /// Whether the ranks' work is reported for `--rebalance`.
+    pub rebalances: bool,
     /// See [`GangCheckpointSets::awaits_copies`].
     awaits_copies: bool,
     /// Whether other nodes, or the copies on them, decide which of the gang's checkpoint sets may be pruned.
@@ -120,6 +122,7 @@ impl StarterJob {
             progress_slots: slots.ok(),
             results: try_open_results(&spool, hello.job, missing),
             gang_subtasks: Vec::new(),
+            rebalances: hello.options.rebalance,
             awaits_copies: false,
             needs_agreement: false,
             agreement: None,

@@ -40,10 +40,10 @@ pub struct DcrunArgs {
     )]
     pub domain: Option<PathBuf>,
 
-    /// Cut into M blocks of equal cost, or into tiles of W columns and H rows; learned: by measured times [default: auto]
+    /// Cut into M blocks of equal cost, or into tiles of W columns and H rows; dynamic: while the job runs; learned: by earlier runs [default: auto]
     #[arg(
         long,
-        value_name = "M|auto|WxH|learned[:M]",
+        value_name = "M|auto|WxH|dynamic|learned[:M]",
         allow_negative_numbers = true,
         requires = "domain",
         help_heading = "Work"

@@ -86,6 +86,7 @@ impl WebJobView {
         let mut view = Self { id: Some(id), step, ..Self::new(spec, record) };
         view.timeline_builder.is_partial = !resource_request.resume_state.is_empty();
         view.record_durable_nodes();
+        view.apply_block_splits();
         Ok(view)
     }
 
@@ -124,6 +125,7 @@ impl WebJobView {
         }
         self.report_builder.on_record(record);
         self.version += 1;
+        self.apply_block_splits();
         if let Some(subtask) = record.subtask() {
             self.subtask_states[subtask.index()].changed_version = self.version;
         }
@@ -167,6 +169,16 @@ impl WebJobView {
         true
     }
 
+    /// Adds the subtasks that `--split dynamic` has cut. Viewers then get all states, and see that the layout is old.
+    fn apply_block_splits(&mut self) {
+        let durable = self.replica.durable();
+        if durable.subtasks.len() > self.subtask_states.len() {
+            durable.apply_splits_to(&mut self.record);
+            self.subtask_states.resize(durable.subtasks.len(), SubtaskViewState::default());
+            self.all_changed_version = self.version;
+        }
+    }
+
     fn record_lost_attempt(&mut self, subtask: SubtaskId, kind: TimelineBarKind) {
         // An attempt that was only granted has cost nothing, so it does not count as lost.
         let was_running = self.timeline_builder.run_time_so_far(subtask, 0.0).is_some();
@@ -201,6 +213,7 @@ impl WebJobView {
         self.version += 1;
         (self.all_changed_version, self.timeline_builder.is_partial) = (self.version, true);
         self.record_durable_nodes();
+        self.apply_block_splits();
         for (subtask, attempt) in self.timeline_builder.running_attempts() {
             if self.replica.running_attempt(subtask).is_none_or(|(running, _)| running.attempt != attempt) {
                 self.timeline_builder.discard_running(subtask);

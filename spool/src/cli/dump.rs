@@ -105,6 +105,13 @@ fn format_record(record: &Record) -> String {
         Record::Merged => "merged".to_owned(),
         Record::Raised { subtask, mem_bytes: 0, time_s } => format!("subtask {subtask} gets {time_s} s"),
         Record::Raised { subtask, mem_bytes, .. } => format!("subtask {subtask} gets {mem_bytes} bytes"),
+        Record::Split(it) => {
+            format!(
+                "subtask {} keeps block {}, and a new one gets {}",
+                it.subtask, it.kept.block, it.rest.block
+            )
+        }
+        Record::Rebalanced(it) => format!("rebalanced at a balance of {}/1000", it.imbalance_permille),
         Record::Adjusted(it) => format!(
             "later subtasks get {}/1000 of their memory and {} s (0: as asked)",
             it.mem_permille, it.time_s
@@ -170,6 +177,16 @@ fn record_json(seq: u64, record: &Record) -> Value {
         Record::Raised { subtask, mem_bytes, time_s } => {
             ("raised", json!({ "subtask": subtask.0, "mem_bytes": mem_bytes, "time_s": time_s }))
         }
+        Record::Split(it) => {
+            let [kept, rest] = [it.kept, it.rest].map(|part| {
+                json!({ "block": [part.block.x0, part.block.y0, part.block.x1, part.block.y1], "cells": part.cells })
+            });
+            ("split", json!({ "subtask": it.subtask.0, "kept": kept, "rest": rest }))
+        }
+        Record::Rebalanced(it) => (
+            "rebalanced",
+            json!({ "imbalance_permille": it.imbalance_permille, "gain_permille": it.gain_permille }),
+        ),
         Record::Adjusted(it) => ("adjusted", json!({ "mem_permille": it.mem_permille, "time_s": it.time_s })),
         Record::Ended { status } => ("ended", json!({ "status": status })),
         Record::Node { host, cores, usable, predicted_ns } => {

@@ -31,7 +31,14 @@ impl InspectedSpool {
     pub fn open(path: &Path) -> Result<Self, CliError> {
         let dir = OpenDir::open(path)?;
         match job::load(&dir) {
-            Ok(record) => {
+            Ok(mut record) => {
+                if record.options.is_dynamic() {
+                    let records = journal::read_until_error(&dir, record.uuid).replay.records;
+                    dc_domain::apply_block_splits(
+                        &mut record,
+                        records.iter().filter_map(|it| it.1.block_split()),
+                    );
+                }
                 Ok(Self { dir, uuid: record.uuid, kind: InspectedSpoolKind::Job(Box::new(record)) })
             }
             Err(none @ JobRecordError::NoJob { .. }) => match standalone_job_uuid(&dir)? {

@@ -134,8 +134,14 @@ impl JournalSummary {
                 self.transition_all(SubtaskDisplayState::Merging, SubtaskDisplayState::Completed);
             }
             Record::Ended { status } => self.job = JobDisplayState::Ended(status),
+            // The record that the summary began with has its subtasks.
+            Record::Split(_) => {}
             // Only `dcrun --report` uses these.
-            Record::Node { .. } | Record::Measured { .. } | Record::Raised { .. } | Record::Adjusted(_) => {}
+            Record::Node { .. }
+            | Record::Measured { .. }
+            | Record::Raised { .. }
+            | Record::Adjusted(_)
+            | Record::Rebalanced(_) => {}
         }
     }
 

@@ -1,14 +1,14 @@
 //! The encoding of journal records. Type numbers and layouts are part of the format and never change meaning; a new
 //! kind of record gets a new number.
 
-use dc_model::codec::{ByteFormat, ByteWriter, DecodeError, EnumLayout, NotEncoded};
+use dc_model::codec::{BoxLayout, ByteFormat, ByteWriter, DecodeError, EnumLayout, NotEncoded};
 use dc_model::stored::StoredFormat;
 use dc_model::{
     Attempt, GiveUp, LaunchStage, Outcome, Record, Restart, ResultMeta, StopReason, layout, layouts,
 };
 
 /// The type numbers of records and their names, as `docs/formats/spool-format.md` lists them.
-pub const RECORD_TYPES: [(u16, &str); 18] = [
+pub const RECORD_TYPES: [(u16, &str); 20] = [
     (EPOCH_RECORD_TYPE, "Epoch"),
     (GRANTED_RECORD_TYPE, "Granted"),
     (LAUNCHED_RECORD_TYPE, "Launched"),
@@ -25,6 +25,8 @@ pub const RECORD_TYPES: [(u16, &str); 18] = [
     (MEASURED_WORK_RECORD_TYPE, "MeasuredWork"),
     (RAISED_RECORD_TYPE, "Raised"),
     (ADJUSTED_RECORD_TYPE, "Adjusted"),
+    (SPLIT_RECORD_TYPE, "Split"),
+    (REBALANCED_RECORD_TYPE, "Rebalanced"),
     (LAUNCHED_ON_RECORD_TYPE, "LaunchedOn"),
     (RESULT_LOST_RECORD_TYPE, "ResultLost"),
 ];
@@ -47,6 +49,8 @@ const MEASURED_RECORD_TYPE: u16 = 81;
 const MEASURED_WORK_RECORD_TYPE: u16 = 82;
 const RAISED_RECORD_TYPE: u16 = 96;
 const ADJUSTED_RECORD_TYPE: u16 = 97;
+const SPLIT_RECORD_TYPE: u16 = 98;
+const REBALANCED_RECORD_TYPE: u16 = 99;
 /// The type number of a `Launched` record for a node of a cluster; on one machine the type is [`LAUNCHED_RECORD_TYPE`].
 const LAUNCHED_ON_RECORD_TYPE: u16 = 128;
 const RESULT_LOST_RECORD_TYPE: u16 = 129;
@@ -75,6 +79,8 @@ layouts! { JobJournalFormat;
         MEASURED_WORK_RECORD_TYPE => Measured { subtask, attempt, ended_ns, ran_ns, kept_ns, worked_ns: NonZeroNsFormat },
         RAISED_RECORD_TYPE => Raised { subtask, mem_bytes, time_s },
         ADJUSTED_RECORD_TYPE => Adjusted(adjustment: StoredFormat),
+        SPLIT_RECORD_TYPE => Split(split: BoxLayout<StoredFormat>),
+        REBALANCED_RECORD_TYPE => Rebalanced(reason: StoredFormat),
         RESULT_LOST_RECORD_TYPE => ResultLost { subtask, attempt },
     }
     enum GiveUp: u8, "reason of giving up" { 1 => Stopped, 2 => StarterLost, 3 => RunLost, 4 => Gang, 5 => NodeLost }

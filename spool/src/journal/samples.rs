@@ -1,5 +1,7 @@
 //! For tests: records of every type, with small and large values.
 
+use dc_model::GridBlock;
+use dc_model::job::{BlockSplit, CountedBlock};
 use dc_model::{
     Attempt, CpuSet, GiveUp, LaunchStage, Outcome, Rank, Record, Restart, ResultMeta, StopReason, SubtaskId,
 };
@@ -67,5 +69,9 @@ pub fn sample_records() -> Vec<Record> {
         time_s: 9,
     }));
     records.push(Record::Measured { subtask, attempt, ended_ns: 9, ran_ns: 8, kept_ns: 0, worked_ns: 7 });
+    let part = |x0, cells| CountedBlock { block: GridBlock { x0, y0: 2, x1: x0 + 4, y1: 5 }, cells };
+    records.push(Record::Split(Box::new(BlockSplit { subtask, kept: part(1, 11), rest: part(5, 1 << 40) })));
+    records
+        .push(Record::Rebalanced(dc_model::RebalanceReason { imbalance_permille: 1800, gain_permille: 400 }));
     records
 }

@@ -106,7 +106,7 @@ pub fn report_work_time(path: &Path, rank: Rank, attempt: Attempt, ns: u64) -> i
 }
 
 /// Maps the file up to the end of a rank's slot. Returns the words and the index of the slot's first word.
-fn map(path: &Path, rank: Rank) -> io::Result<(MappedWords, usize)> {
+pub(super) fn map(path: &Path, rank: Rank) -> io::Result<(MappedWords, usize)> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let first = rank.0 as usize * PROGRESS_SLOT_WORDS;
     Ok((MappedWords::map(&file, first + PROGRESS_SLOT_WORDS)?, first))

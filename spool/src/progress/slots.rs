@@ -107,6 +107,12 @@ impl ProgressSlots {
         slot.map_or(0, |slot| slot[WORK_TIME_WORD_INDEX].load(Ordering::Acquire))
     }
 
+    /// The time outside MPI of a rank that publishes it while it runs, as of `now_ns`.
+    #[must_use]
+    pub fn worked_ns_so_far(&self, rank: Rank, attempt: Attempt, now_ns: u64) -> Option<u64> {
+        super::work_clock::read(self.slot(rank)?, attempt, now_ns)
+    }
+
     /// Requests a checkpoint from this attempt: its next poll reports one as due. A later attempt in the same slot is
     /// not affected.
     pub fn request_checkpoint(&self, rank: Rank, subtask: SubtaskId, attempt: Attempt) {

@@ -19,7 +19,10 @@ pub enum SkippedEvent {
 
 pub fn events_between(before: &DurableJobState, after: &DurableJobState) -> Vec<SkippedEvent> {
     let mut events = Vec::new();
-    for (subtask, (old, new)) in (0..).map(SubtaskId).zip(before.subtasks.iter().zip(&after.subtasks)) {
+    // A dynamic split adds subtasks.
+    let added = DurableSubtaskState::new(1);
+    let earlier = before.subtasks.iter().chain(std::iter::repeat(&added));
+    for (subtask, (old, new)) in (0..).map(SubtaskId).zip(earlier.zip(&after.subtasks)) {
         push_subtask_events(subtask, old, new, &mut events);
     }
     events

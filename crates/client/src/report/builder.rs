@@ -3,7 +3,7 @@
 use super::progress::{JobRunProgress, RunEndTracker};
 use super::slowest::{AttemptLocation, FinishedSubtaskTimes, find_slowest_subtask};
 use super::{JobRunReport, RequestResizeSummary};
-use dc_model::job::{JobRecord, JobSubtasks};
+use dc_model::job::{BlockSplit, JobRecord, JobSubtasks};
 use dc_model::{Rank, Record, SubtaskId};
 use dcsched_core::job::{DurableJobState, SubtaskPhase};
 use std::collections::BTreeMap;
@@ -13,6 +13,8 @@ use std::collections::BTreeMap;
 struct SubtaskTally {
     /// How long all the subtask's attempts ran, in ns.
     total_ns: u64,
+    /// How much of the earlier attempts' time their checkpoints have kept, in ns.
+    kept_ns: u64,
     /// How long the newest measured attempt ran, in ns.
     ran_ns: u64,
     /// The part of `ran_ns` that is saved in a checkpoint.
@@ -22,6 +24,7 @@ struct SubtaskTally {
     /// Where the newest attempt runs or ran.
     place: AttemptLocation,
     rank: u32,
+    node: u32,
     is_running: bool,
     is_measured: bool,
     /// Whether the attempt resumed from a checkpoint.
@@ -29,11 +32,13 @@ struct SubtaskTally {
     is_done: bool,
 }
 
-/// The run time of a subtask that one attempt computed from start to end.
+/// The run time of a subtask, without what failures have wasted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SubtaskTiming {
     pub subtask: SubtaskId,
     pub rank: Rank,
+    /// The node's number; 0 on one machine.
+    pub node: u32,
     pub place: AttemptLocation,
     /// The run time. In an MPI job, the subtask's share of its rank's time outside MPI.
     pub ns: u64,
@@ -49,6 +54,8 @@ pub struct JobReportBuilder {
     tallies: Vec<SubtaskTally>,
     /// Whether this is an MPI job. Its ranks wait for each other, so their run times do not show their work.
     is_gang: bool,
+    /// Whether the blocks differ in size on purpose, so that balance is that of the ranks.
+    is_dynamic: bool,
     host: String,
     cores: u32,
     usable: u32,
@@ -67,6 +74,11 @@ pub struct JobReportBuilder {
     restarts: u64,
     attempts_lost: u64,
     unmeasured: u64,
+    rebalances: u64,
+    /// Whether the running attempts are being stopped for a new division.
+    is_rebalancing: bool,
+    /// The run time of the attempts whose time outside MPI is known, and that time.
+    ran_and_worked_ns: (u128, u128),
     end_tracker: RunEndTracker,
     pub resized: RequestResizeSummary,
 }
@@ -76,7 +88,12 @@ impl JobReportBuilder {
     #[must_use]
     pub fn for_job(record: &JobRecord) -> Self {
         let expected_ns = record.options.expected_ns.clone();
-        Self { is_gang: record.options.mpi.is_some(), expected_ns, ..Self::new(&record.subtasks) }
+        Self {
+            is_gang: record.options.mpi.is_some(),
+            is_dynamic: record.options.is_dynamic(),
+            expected_ns,
+            ..Self::new(&record.subtasks)
+        }
     }
 
     fn new(subtasks: &JobSubtasks) -> Self {
@@ -86,6 +103,7 @@ impl JobReportBuilder {
             needs,
             expected_ns: Vec::new(),
             is_gang: false,
+            is_dynamic: false,
             host: String::new(),
             cores: 0,
             usable: 0,
@@ -100,6 +118,9 @@ impl JobReportBuilder {
             restarts: 0,
             attempts_lost: 0,
             unmeasured: 0,
+            rebalances: 0,
+            is_rebalancing: false,
+            ran_and_worked_ns: (0, 0),
             end_tracker: RunEndTracker::default(),
             resized: RequestResizeSummary::default(),
         }
@@ -108,6 +129,7 @@ impl JobReportBuilder {
     /// Sets the finished subtasks and the job's outcome from a state snapshot, when the records that led to it are not
     /// available.
     pub fn restore_snapshot(&mut self, state: &DurableJobState) {
+        state.splits_missing_from(self.needs.len()).iter().for_each(|split| self.on_split(split));
         for (tally, entry) in self.tallies.iter_mut().zip(&state.subtasks) {
             tally.is_done = matches!(
                 entry.phase,
@@ -115,6 +137,14 @@ impl JobReportBuilder {
             );
         }
         self.end_tracker.restore_snapshot(state);
+    }
+
+    fn on_split(&mut self, split: &BlockSplit) {
+        let Some(need) = self.needs.get_mut(split.subtask.index()) else { return };
+        need.0 = split.kept.cells;
+        let cores = need.1;
+        self.needs.push((split.rest.cells, cores));
+        self.tallies.push(SubtaskTally::default());
     }
 
     /// Adds earlier runs of the job, whose records are not available, to the count of runs.
@@ -148,14 +178,17 @@ impl JobReportBuilder {
                 }
             }
             Record::Launched { subtask, rank, cpus, node, .. } => {
+                self.is_rebalancing = false;
                 let first = cpus.iter().next();
                 let place = first
                     .map_or(AttemptLocation::Rank(rank.0), |cpu| AttemptLocation::Cpu { node: *node, cpu });
                 self.update_subtask(*subtask, |tally| {
                     *tally = SubtaskTally {
                         total_ns: tally.total_ns,
+                        kept_ns: tally.kept_ns.saturating_add(tally.checkpointed_ns),
                         place,
                         rank: rank.0,
+                        node: *node,
                         is_running: true,
                         ..SubtaskTally::default()
                     };
@@ -166,6 +199,10 @@ impl JobReportBuilder {
             }
             Record::Measured { subtask, ended_ns, ran_ns, kept_ns: checkpointed_ns, worked_ns, .. } => {
                 self.wall_ns = self.wall_ns.max(*ended_ns);
+                if *worked_ns > 0 {
+                    self.ran_and_worked_ns.0 += u128::from(*ran_ns);
+                    self.ran_and_worked_ns.1 += u128::from(*worked_ns);
+                }
                 self.core_ns = self.core_ns.saturating_add(self.core_ns_of(*subtask, *ran_ns));
                 self.update_subtask(*subtask, |tally| {
                     (tally.ran_ns, tally.checkpointed_ns, tally.is_measured) =
@@ -181,6 +218,8 @@ impl JobReportBuilder {
                 self.restarts += u64::from(*retry);
                 self.record_lost_attempt(*subtask);
             }
+            Record::Rebalanced(_) => (self.rebalances, self.is_rebalancing) = (self.rebalances + 1, true),
+            Record::Split(split) => self.on_split(split),
             Record::GivenUp { subtask, .. } => self.record_lost_attempt(*subtask),
             Record::ResultLost { subtask, .. } => {
                 // The attempt that made the result counts as lost.
@@ -227,14 +266,12 @@ impl JobReportBuilder {
         let cells = self.needs.iter().map(|(cells, _)| *cells).filter(|cells| *cells > 0);
         let done = || self.tallies.iter().filter(|tally| tally.is_done && tally.is_measured);
         let (balance_time, worked) = match (self.is_gang, self.is_work_known()) {
+            (false, _) if self.is_dynamic => (Some(max_over_mean(self.rank_busy_ns())), 1.0),
             (false, _) => (Some(max_over_mean(done().map(|tally| tally.total_ns))), 1.0),
             (true, false) => (None, 1.0),
             (true, true) => {
-                let sum = |of: fn(&SubtaskTally) -> u64| done().map(|tally| of(tally) as f64).sum::<f64>();
-                (
-                    Some(max_over_mean(self.rank_busy_ns())),
-                    sum(|tally| tally.worked_ns) / sum(|tally| tally.ran_ns),
-                )
+                let (ran_ns, worked_ns) = self.ran_and_worked_ns;
+                (Some(max_over_mean(self.rank_busy_ns())), worked_ns as f64 / ran_ns as f64)
             }
         };
         Some(JobRunReport {
@@ -248,7 +285,7 @@ impl JobReportBuilder {
             unmeasured: self.unmeasured,
             wall_ns,
             predicted_ns: self.predicted_ns,
-            balance: max_over_mean(cells),
+            balance: if self.is_dynamic { max_over_mean(self.rank_cells()) } else { max_over_mean(cells) },
             balance_time,
             cores: self.cores,
             usable: self.usable,
@@ -259,8 +296,13 @@ impl JobReportBuilder {
             },
             core_ns: self.core_ns,
             lost_ns: self.lost_ns,
+            rebalances: self.rebalances,
+            imbalance_ns: self
+                .wall_and_busiest_ns()
+                .map_or(0, |(_, busiest_ns)| busiest_ns.saturating_sub(self.mean_work_ns())),
             resized: self.resized,
-            slowest: find_slowest_subtask(&self.finished_subtask_times()),
+            slowest: find_slowest_subtask(&self.finished_subtask_times())
+                .filter(|_| !self.is_dynamic && self.rebalances == 0),
         })
     }
 
@@ -280,41 +322,51 @@ impl JobReportBuilder {
     /// Returns the subtask timings that a later run can learn from.
     #[must_use]
     pub fn subtask_timings(&self) -> Vec<SubtaskTiming> {
-        let whole = self.work_times().filter(|(_, tally, _)| !tally.is_resumed);
-        whole
-            .map(|(subtask, tally, ns)| SubtaskTiming {
-                subtask,
-                rank: Rank(tally.rank),
-                place: tally.place,
-                ns,
-            })
-            .collect()
+        // The ranks of a gang resume at the same step, so that their times keep their ratios.
+        let sum = |of: fn(&SubtaskTally) -> u64| {
+            self.work_times().map(|(_, tally, _)| of(tally) as f64).sum::<f64>()
+        };
+        let gang_factor =
+            1.0 + sum(|it| if it.is_resumed { it.kept_ns } else { 0 }) / sum(|it| it.ran_ns).max(1.0);
+        let timing = |(subtask, tally, ns): (SubtaskId, &SubtaskTally, u64)| {
+            let ns = match (self.is_gang, tally.is_resumed) {
+                (true, _) => (ns as f64 * gang_factor) as u64,
+                (false, false) => ns,
+                (false, true) => ns.saturating_add(Some(tally.kept_ns).filter(|kept_ns| *kept_ns > 0)?),
+            };
+            Some(SubtaskTiming { subtask, rank: Rank(tally.rank), node: tally.node, place: tally.place, ns })
+        };
+        self.work_times().filter_map(timing).collect()
     }
 
     /// Returns the job's wall time, and the work time of the busiest rank or core. `None` if the job was interrupted or
     /// has lost work.
     #[must_use]
     pub fn wall_and_busiest_ns(&self) -> Option<(u64, u64)> {
-        let work_ns =
-            self.work_times().map(|(subtask, _, ns)| u128::from(self.core_ns_of(subtask, ns))).sum::<u128>();
-        let mean_ns = u64::try_from(work_ns / u128::from(self.usable.max(1))).unwrap_or(u64::MAX);
         let mut on_cores: BTreeMap<AttemptLocation, u64> = BTreeMap::new();
         for (_, tally, ns) in self.work_times().filter(|_| !self.is_gang) {
             on_cores.entry(tally.place).and_modify(|sum| *sum = sum.saturating_add(ns)).or_insert(ns);
         }
         // Ranks that share a core can add up to more than the job's wall time.
         let alone = on_cores.into_values().filter(|ns| *ns <= self.wall_ns && self.usable <= self.cores);
-        let busy_ns = self.rank_busy_ns().chain(alone).chain([mean_ns]).max().unwrap_or(0);
-        (self.runs <= 1 && self.attempts_lost == 0).then_some((self.wall_ns, busy_ns))
+        let busy_ns = self.rank_busy_ns().chain(alone).chain([self.mean_work_ns()]).max().unwrap_or(0);
+        (self.runs <= 1 && self.attempts_lost + self.rebalances == 0).then_some((self.wall_ns, busy_ns))
+    }
+
+    /// The work time of a core, on average.
+    fn mean_work_ns(&self) -> u64 {
+        let work_ns =
+            self.work_times().map(|(subtask, _, ns)| u128::from(self.core_ns_of(subtask, ns))).sum::<u128>();
+        u64::try_from(work_ns / u128::from(self.usable.max(1))).unwrap_or(u64::MAX)
     }
 
     /// Returns the work time of each rank.
     fn rank_busy_ns(&self) -> impl Iterator<Item = u64> {
-        let mut ranks: BTreeMap<u32, u64> = BTreeMap::new();
-        for (_, tally, ns) in self.work_times() {
-            ranks.entry(tally.rank).and_modify(|sum| *sum = sum.saturating_add(ns)).or_insert(ns);
-        }
-        ranks.into_values()
+        sums_by_rank(self.work_times().map(|(_, tally, ns)| (tally.rank, ns)))
+    }
+
+    fn rank_cells(&self) -> impl Iterator<Item = u64> {
+        sums_by_rank(self.work_times().map(|(subtask, tally, _)| (tally.rank, self.needs[subtask.index()].0)))
     }
 
     /// Returns the finished subtasks with their work times, if those are known.
@@ -355,7 +407,7 @@ impl JobReportBuilder {
         let Some(tally) = self.tallies.get(subtask.index()).copied().filter(|tally| tally.is_running) else {
             return;
         };
-        self.attempts_lost += 1;
+        self.attempts_lost += u64::from(!self.is_rebalancing);
         self.unmeasured += u64::from(!tally.is_measured);
         let lost_ns = self.core_ns_of(subtask, tally.ran_ns.saturating_sub(tally.checkpointed_ns));
         self.lost_ns = self.lost_ns.saturating_add(lost_ns);
@@ -367,6 +419,14 @@ impl JobReportBuilder {
             change(tally);
         }
     }
+}
+
+fn sums_by_rank(values: impl Iterator<Item = (u32, u64)>) -> impl Iterator<Item = u64> {
+    let mut ranks: BTreeMap<u32, u64> = BTreeMap::new();
+    for (rank, value) in values {
+        ranks.entry(rank).and_modify(|sum| *sum = sum.saturating_add(value)).or_insert(value);
+    }
+    ranks.into_values()
 }
 
 /// Returns the largest value divided by the mean, or 1 if there are no values.

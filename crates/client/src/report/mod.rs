@@ -46,6 +46,10 @@ pub struct JobRunReport {
     pub core_ns: u64,
     /// The wasted part of `core_ns`: the time that unsuccessful attempts ran after their newest checkpoint.
     pub lost_ns: u64,
+    /// How often an MPI job's subtasks were divided anew. The attempts that this has stopped do not count as lost.
+    pub rebalances: u64,
+    /// How much longer the busiest rank has worked than the mean, in ns; 0 if that is unknown.
+    pub imbalance_ns: u64,
     pub resized: RequestResizeSummary,
     /// The subtask that took longest.
     pub slowest: Option<SlowestSubtask>,

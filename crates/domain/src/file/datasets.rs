@@ -125,6 +125,11 @@ pub(super) trait SlabSource: std::fmt::Debug {
         variable: usize,
         at: u64,
     ) -> Result<(u64, Vec<u8>), DomainError>;
+
+    /// As [`ArrayDataset::chunk_lengths`].
+    fn chunk_lengths(&self, _header: &NetCdfHeader, _variable: usize) -> Option<Vec<u64>> {
+        None
+    }
 }
 
 /// Presents a [`SlabSource`] as a classic NetCDF file.
@@ -152,6 +157,10 @@ impl<S: SlabSource> ArrayDataset for SlabDataset<S> {
 
     fn len_bytes(&self) -> u64 {
         self.len_bytes
+    }
+
+    fn chunk_lengths(&self, variable: usize) -> Option<Vec<u64>> {
+        self.slabs.chunk_lengths(&self.header, variable)
     }
 
     fn read_at(&mut self, mut at: u64, mut out: &mut [u8]) -> Result<(), DomainError> {

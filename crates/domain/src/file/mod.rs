@@ -10,7 +10,7 @@ pub use frame::mesh_origin;
 
 use super::{
     ArrayDataset, CellInterpretation, Domain, DomainError, DomainReader, DomainSelection,
-    DomainSelectionError, level_axis, packed_limits_warning,
+    DomainSelectionError, grid_chunk, level_axis, packed_limits_warning,
 };
 use crate::mesh::{MeshConnectivity, MeshGraph, MeshOrigin, PartitionedMesh};
 use datasets::OpenDataset;
@@ -41,6 +41,8 @@ pub struct DomainFile {
     pub file: FileIdentity,
     /// The selection, with the name of the variable that was read.
     pub selection: DomainSelection,
+    /// The columns and rows of the chunks in which the file stores the grid.
+    pub chunk: Option<(u32, u32)>,
     /// Notices for the user about how the file was read.
     pub notes: Vec<String>,
 }
@@ -127,7 +129,7 @@ fn read_with_identity(
         let mut reader = DomainReader::new(meaning, selection, file.metadata()?.len());
         let file = identity(hash_chunks(file, |chunk| reader.push(chunk).map_err(DomainFileError::from))?);
         let (domain, selection) = reader.finish()?;
-        return Ok(DomainFile { domain, file, selection, notes: Vec::new() });
+        return Ok(DomainFile { domain, file, selection, chunk: None, notes: Vec::new() });
     };
     let is_named = selection.variable.is_some() || !opened.is_netcdf;
     let (domain, selection) = domain_from_dataset(&mut *opened.data, meaning, selection)?;
@@ -140,7 +142,8 @@ fn read_with_identity(
     ];
     (&file).rewind()?;
     let file = identity(hash_chunks(file, |_| io::Result::Ok(()))?);
-    Ok(DomainFile { domain, file, selection, notes: notes.into_iter().flatten().collect() })
+    let chunk = grid_chunk(&*opened.data, &selection);
+    Ok(DomainFile { domain, file, selection, chunk, notes: notes.into_iter().flatten().collect() })
 }
 
 fn domain_from_dataset(

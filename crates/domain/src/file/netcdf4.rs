@@ -29,6 +29,7 @@ const NETCDF_LIBRARY: LibrarySpec = LibrarySpec {
 const NC_GLOBAL: c_int = -1;
 const NC_STRING: c_int = 12;
 const NC_ENUM: c_int = 15;
+const NC_CHUNKED: c_int = 0;
 /// The size of a buffer for a NetCDF name: `NC_MAX_NAME`, and the zero after it.
 const NAME_BUFFER_BYTES: usize = 257;
 const SLAB_BYTES: u64 = 32 << 20;
@@ -62,6 +63,7 @@ dc_sys::functions! {
         nc_inq_att: unsafe extern "C" fn(c_int, c_int, *const c_char, *mut c_int, *mut usize) -> c_int,
         nc_get_att: unsafe extern "C" fn(c_int, c_int, *const c_char, *mut c_void) -> c_int,
         nc_free_string: unsafe extern "C" fn(usize, *mut *mut c_char) -> c_int,
+        nc_inq_var_chunking: unsafe extern "C" fn(c_int, c_int, *mut c_int, *mut usize) -> c_int,
         nc_set_var_chunk_cache: unsafe extern "C" fn(c_int, c_int, usize, usize, f32) -> c_int,
         nc_get_vara: unsafe extern "C" fn(c_int, c_int, *const usize, *const usize, *mut c_void) -> c_int,
     }
@@ -271,6 +273,15 @@ impl NetCdf4File {
 }
 
 impl SlabSource for NetCdf4File {
+    fn chunk_lengths(&self, header: &NetCdfHeader, nth: usize) -> Option<Vec<u64>> {
+        let ((group, id), _lock) = (self.ids[nth], lock_library());
+        let (mut storage, mut lengths) = (0, vec![0; header.variables[nth].dimensions.len()]);
+        // SAFETY: the list has an entry for each axis.
+        let status =
+            unsafe { (self.api.nc_inq_var_chunking)(group, id, &raw mut storage, lengths.as_mut_ptr()) };
+        (status == 0 && storage == NC_CHUNKED).then(|| lengths.into_iter().map(|it| it as u64).collect())
+    }
+
     /// Reads a slab of whole rows of the variable's last two axes.
     fn read_slab(
         &mut self,

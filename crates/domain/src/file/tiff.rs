@@ -271,6 +271,10 @@ impl TiffFile {
 }
 
 impl SlabSource for TiffFile {
+    fn chunk_lengths(&self, _: &NetCdfHeader, _: usize) -> Option<Vec<u64>> {
+        Some(vec![self.shape.height, self.shape.width])
+    }
+
     /// Reads a strip, or a row of tiles, of one band.
     fn read_slab(&mut self, _: &NetCdfHeader, _: usize, at: u64) -> Result<(u64, Vec<u8>), DomainError> {
         let TiffGeometry { nx, ny, width, height, bits, interleaved, fill_value, .. } = self.shape;

@@ -32,11 +32,13 @@ impl JobRecord {
             options: JobOptions {
                 node: NodeOptions::default(),
                 expected_ns: Vec::new(),
+                tile_grids: Default::default(),
+                rebalance_neighbours: Default::default(),
                 ..self.options.clone()
             },
             limits: None,
             domain: self.domain.clone().map(|domain| DomainIdentity { blocks: None, ..domain }),
-            subtasks: JobSubtasks::uniform(self.subtasks.len(), 1, 1).unwrap_or_default(),
+            subtasks: JobSubtasks::uniform(self.subtask_count_max(), 1, 1).unwrap_or_default(),
         }
     }
 

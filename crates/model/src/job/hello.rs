@@ -46,7 +46,7 @@ impl StarterHello {
                 stdin: inputs.stdin.clone(),
                 unbuffered: options.streams.unbuffered,
                 label: options.label,
-                ranks_are_subtasks: options.ranks == record.subtasks.len(),
+                ranks_are_subtasks: options.ranks == record.subtasks.len() && !options.is_dynamic(),
                 is_first_open: false,
                 since_ns: inputs.since_ns,
                 name: record.name.as_bytes().to_vec(),
@@ -80,7 +80,7 @@ fn shared_environment(record: &JobRecord) -> Vec<Vec<u8>> {
     let mut env = record.env.clone();
     let mut set = |name: &str, value: &[u8]| env.push([name.as_bytes(), b"=", value].concat());
     set("DC_JOB_NAME", record.name.as_bytes());
-    set("DC_SUBTASKS_TOTAL", record.subtasks.len().to_string().as_bytes());
+    set("DC_SUBTASKS_TOTAL", record.subtask_count_max().to_string().as_bytes());
     if let Some(domain) = &record.domain {
         let merges_grid = record.options.merges.iter().any(|merge| merge.kind.is_grid());
         domain.env_variables(merges_grid).iter().for_each(|(name, value)| set(name, value));

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 
 const COMPAT_ENV_PREFIX: &str = "DC_COMPAT_ENV=";
 const MPI_TIME_ENV_PREFIX: &str = "DC_MPI_TIME=";
+const REBALANCE_ENV_PREFIX: &str = "DC_REBALANCE=";
 const ITEMS_ENV_PREFIX: &str = "DC_ITEMS=";
 const BROADCAST_ENV_PREFIX: &str = "DC_BCAST_FILES=";
 const RESUMED_JOB_ENV_PREFIX: &str = "DC_RESUMED_JOB=";
@@ -31,6 +32,8 @@ pub struct NodeOptions {
     pub compat_env: bool,
     /// Whether ranks are given the library that measures their time outside MPI.
     pub mpi_time: bool,
+    /// Whether that time is reported while the ranks run.
+    pub rebalance: bool,
     /// The files that each node needs (`--bcast`).
     pub broadcast: Vec<JobFile>,
     /// The number of the job that this one resumes.
@@ -117,6 +120,7 @@ impl NodeOptions {
         let Self {
             compat_env,
             mpi_time,
+            rebalance,
             broadcast,
             resumed_job,
             mpi,
@@ -131,6 +135,7 @@ impl NodeOptions {
             compat_env.then(|| format!("{COMPAT_ENV_PREFIX}1")),
             has_items.then(|| format!("{ITEMS_ENV_PREFIX}1")),
             mpi_time.then(|| format!("{MPI_TIME_ENV_PREFIX}1")),
+            rebalance.then(|| format!("{REBALANCE_ENV_PREFIX}1")),
             (!broadcast.is_empty())
                 .then(|| format!("{BROADCAST_ENV_PREFIX}{}", files::format_file_list(broadcast))),
             resumed_job.map(|job| format!("{RESUMED_JOB_ENV_PREFIX}{job}")),
@@ -155,6 +160,7 @@ impl NodeOptions {
             let value = |name: &str| std::str::from_utf8(entry.strip_prefix(name.as_bytes())?).ok();
             options.compat_env |= value(COMPAT_ENV_PREFIX) == Some("1");
             options.mpi_time |= value(MPI_TIME_ENV_PREFIX) == Some("1");
+            options.rebalance |= value(REBALANCE_ENV_PREFIX) == Some("1");
             options.has_items |= value(ITEMS_ENV_PREFIX) == Some("1");
             options.one_thread |= value(ONE_THREAD_ENV_PREFIX) == Some("1");
             options.protects_files |= value(PROTECTS_FILES_ENV_PREFIX) == Some("1");
@@ -211,6 +217,7 @@ fn is_reserved_env_entry(entry: &[u8]) -> bool {
         && [
             COMPAT_ENV_PREFIX,
             MPI_TIME_ENV_PREFIX,
+            REBALANCE_ENV_PREFIX,
             BROADCAST_ENV_PREFIX,
             RESUMED_JOB_ENV_PREFIX,
             MPI,

@@ -4,13 +4,15 @@
 //! The core gets all options. One that dcd or the starter obeys belongs in [`NodeOptions`] instead. Options without a
 //! `section` are written by `codec.rs` and `binding.rs`.
 
+use super::dynamic_split::TileGrid;
 use super::section::options;
 use super::streams::StreamOptions;
 use super::{Array, ItemOptions, NodeOptions};
-use crate::codec::{DecodeError, UnflaggedOption};
+use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, ItemsToEnd, UnflaggedOption};
 use crate::stored::StoredFormat;
-use crate::{CpuBind, GresCounts, MpiFamily, RankDistribution, RestartCauseSet, layout, layouts};
+use crate::{CpuBind, GresCounts, MpiFamily, RankDistribution, RestartCauseSet, SubtaskId, layout, layouts};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 options! {
     /// The options of a job. The defaults are those of dcrun, for one rank.
@@ -38,6 +40,10 @@ options! {
         distribution: RankDistribution = RankDistribution::Cost, section 0x32 "distribution" StoredFormat;
         /// Each subtask's predicted time in ns, from earlier runs, if it replaces cells for ordering and placement.
         expected_ns: Vec<u64> = Vec::new(), section 0x8010 "expected" StoredFormat;
+        /// With `--split dynamic`: where each of the record's blocks may be cut.
+        tile_grids: Arc<[TileGrid]> = Arc::default(), section 0x8011 "tiles" SharedListLayout;
+        /// With `--rebalance`: the pairs of subtasks that are expected to cost alike.
+        rebalance_neighbours: Arc<[(SubtaskId, SubtaskId)]> = Arc::default(), section 0x8012 "neighbours" SharedListLayout;
         /// Whether ranks may share cores.
         oversubscribe: bool = false;
         /// Whether each line of output begins with its rank.
@@ -97,6 +103,38 @@ layouts! { StoredFormat;
 layout!(StoredFormat: RestartCauseSet, 1,
     |causes, w| w.u8(causes.bits()),
     |r| RestartCauseSet::from_bits(r.u8()?).ok_or(DecodeError::Unknown("cause of a restart")));
+
+impl JobOptions {
+    /// Whether the job cuts its blocks while it runs, and so gains subtasks.
+    #[must_use]
+    pub fn is_dynamic(&self) -> bool {
+        !self.tile_grids.is_empty()
+    }
+
+    /// Whether a gang's subtasks are divided anew by measured times.
+    #[must_use]
+    pub fn rebalances(&self) -> bool {
+        !self.rebalance_neighbours.is_empty()
+    }
+}
+
+/// A long list that copies of the options share: its items, up to the section's end.
+struct SharedListLayout;
+
+impl<T> ByteLayout<Arc<[T]>> for SharedListLayout
+where
+    StoredFormat: ByteLayout<T>,
+{
+    const BYTES_MIN: usize = 0;
+
+    fn put(items: &Arc<[T]>, w: &mut ByteWriter) {
+        items.iter().for_each(|item| StoredFormat::put(item, w));
+    }
+
+    fn get(r: &mut ByteReader<'_>) -> Result<Arc<[T]>, DecodeError> {
+        <ItemsToEnd<StoredFormat> as ByteLayout<Vec<T>>>::get(r).map(Arc::from)
+    }
+}
 
 struct PositiveU32Layout;
 layout!(PositiveU32Layout: u32, 4,

@@ -50,6 +50,20 @@ impl JobSubtasks {
         true
     }
 
+    /// Replaces one subtask, if there is one of this id.
+    pub fn replace(&mut self, id: SubtaskId, subtask: Subtask) {
+        let at = self.runs.partition_point(|run| run.first + run.count <= id.0);
+        let Some(EqualSubtaskRun { first, count, subtask: old }) = self.runs.get(at).cloned() else { return };
+        let runs = [
+            (first, id.0 - first, old.clone()),
+            (id.0, 1, subtask),
+            (id.0 + 1, first + count - id.0 - 1, old),
+        ];
+        let runs = runs.into_iter().filter(|run| run.1 > 0);
+        self.runs
+            .splice(at..=at, runs.map(|(first, count, subtask)| EqualSubtaskRun { first, count, subtask }));
+    }
+
     /// Collects subtasks; `None` if there are more than [`SUBTASKS_MAX`].
     #[must_use]
     pub fn from_list(list: impl IntoIterator<Item = Subtask>) -> Option<Self> {

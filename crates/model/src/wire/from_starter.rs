@@ -49,6 +49,18 @@ impl AttemptUsage {
     }
 }
 
+/// How far a running rank of an MPI job has come.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct RankWork {
+    pub rank: Rank,
+    /// The time of the measurement, by the node's own clock.
+    pub at_ns: u64,
+    /// The rank's time outside MPI so far.
+    pub worked_ns: u64,
+    /// The progress that the rank reports, in millionths.
+    pub done_ppm: u32,
+}
+
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum FromStarter {
     Ready {
@@ -128,6 +140,11 @@ pub enum FromStarter {
     LaunchedMpi {
         subtask: SubtaskId,
         attempt: Attempt,
+    },
+    /// The work of this node's ranks, repeated while a job with `--rebalance` runs. Since version 7.
+    Work {
+        attempt: Attempt,
+        ranks: Vec<RankWork>,
     },
     /// The latest pause of the ranks, which ended `age_ns` ago or still lasts. It may precede the state.
     Paused {

@@ -3,8 +3,8 @@
 use super::{
     AttemptLaunch, AttemptUsage, EnforcedLimits, FileFootprint, FromStarter, GangLaunch, HostGpu,
     HostGpuDetails, InputContinuation, LaunchResources, MpiFence, MpiFenceId, OpenMpSetup, OutputFrame,
-    OutputPosition, OutputSink, ScriptMemory, StarterAttempt, StarterAttemptPhase, StarterConnectionKind,
-    StarterHello, StarterHost, StarterPlacement, StarterState, StreamPlan, ToStarter,
+    OutputPosition, OutputSink, RankWork, ScriptMemory, StarterAttempt, StarterAttemptPhase,
+    StarterConnectionKind, StarterHello, StarterHost, StarterPlacement, StarterState, StreamPlan, ToStarter,
 };
 use crate::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, EnumLayout, LossyText};
 use crate::job::{NodeOptions, StdinSource, take_broadcast_dir};
@@ -95,7 +95,9 @@ layouts! { WireFormat;
         0x65 => Paused { length_ns, age_ns },
         0x6b => Saved { subtask, attempt, has_checkpoint },
         0x6c => LaunchedMpi { subtask, attempt },
+        0x6d => Work { attempt, ranks },
     }
+    struct RankWork { rank, at_ns, worked_ns, done_ppm }
     enum Outcome: u8, "outcome" {
         1 => Exited(status), 2 => Signalled(signal), 3 => NotLaunched { stage, errno }, 4 => OutOfMemory,
     }

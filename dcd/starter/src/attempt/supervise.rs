@@ -22,6 +22,7 @@ use dc_model::wire::{
     AttemptLaunch, AttemptUsage, FileFootprint, FromStarter, StarterAttempt, StarterAttemptPhase,
 };
 use dc_model::{Attempt, CpuSet, LaunchStage, Outcome};
+use dc_spool::progress::monotonic_ns;
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGTERM};
 use nix::unistd::Pid;
 use std::ffi::CString;
@@ -418,7 +419,8 @@ impl Starter {
             report.outcome = Outcome::NotLaunched { stage, errno };
         }
         if let Some(slots) = job.progress_slots.as_ref().filter(|_| !job.gang_subtasks.is_empty()) {
-            report.usage.worked_ns = slots.worked_ns(rank, attempt);
+            let so_far = slots.worked_ns_so_far(rank, attempt, monotonic_ns()).filter(|_| report.stopped);
+            report.usage.worked_ns = so_far.unwrap_or_else(|| slots.worked_ns(rank, attempt));
         }
         let progress = job.progress_slots.as_ref().and_then(|slots| slots.read(rank));
         if let Some(progress) = progress.filter(|p| (p.subtask, p.attempt) == (subtask, attempt)) {
@@ -543,6 +545,7 @@ impl Starter {
                 ..AttemptEndReport::from_outcome(outcome)
             });
         }
+        self.fail_if_subtasks_ignored(key);
         let report = self.table.get(key).and_then(|entry| entry.report);
         if report.is_some_and(|report| report.outcome == Outcome::OutOfMemory) {
             self.write_to_script_stderr(

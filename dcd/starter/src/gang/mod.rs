@@ -20,6 +20,7 @@ mod shared_memory;
 mod shims;
 mod spawned;
 mod subtask_list;
+mod work_reports;
 
 use super::Starter;
 use super::timers::StarterTimer;
@@ -66,6 +67,8 @@ pub enum GangDeadline {
     Aborted,
     /// The spawn request with this number retries finding free cores.
     Spawn(u32),
+    /// The ranks' work is reported.
+    WorkReport,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -325,11 +328,31 @@ impl Starter {
 
     /// Starts each rank's kernel, once all shims are connected or none is needed.
     fn start_kernels(&mut self) {
+        self.schedule_work_report(work_reports::WORK_REPORT_INTERVAL_MIN);
         for slot in 0..self.gang.as_ref().map_or(0, |gang| gang.slots.len()) {
             if let Err(ProcessLaunchError { stage, errno }) = self.try_start_kernel(slot) {
                 self.end_unstarted_rank(slot, Outcome::NotLaunched { stage, errno }, false);
             }
         }
+    }
+
+    fn schedule_work_report(&mut self, delay: Duration) {
+        if let Some(gang) = self.gang.as_ref().filter(|_| self.job.as_ref().is_some_and(|job| job.rebalances))
+        {
+            self.timers
+                .set(Instant::now() + delay, StarterTimer::Gang(gang.serial, GangDeadline::WorkReport));
+        }
+    }
+
+    fn report_work(&mut self) {
+        let slots = self.job.as_ref().and_then(|job| job.progress_slots.as_ref());
+        let report =
+            self.gang.as_ref().zip(slots).and_then(|(gang, slots)| gang.work_report(&self.table, slots));
+        let Some((report, interval)) = report else { return };
+        if self.control.client_version() >= dc_model::versions::VERSION_7 {
+            self.control.send(&report);
+        }
+        self.schedule_work_report(interval);
     }
 
     fn try_start_kernel(&mut self, slot: usize) -> Result<(), ProcessLaunchError> {
@@ -348,6 +371,9 @@ impl Starter {
             let file = memfd_with_content(&text).map_err(gone)?;
             extra =
                 format!("DC_SUBTASK_FILE=/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()).into_bytes();
+            if self.job.as_ref().is_some_and(|job| job.rebalances) {
+                subtask_list::watch_reads(&file);
+            }
             gang.slots[slot].subtask_list = Some(file);
             // The arguments are in the list: on the command line they would seem to be for all subtasks.
             if let Some(entry) = self.table.get_mut(lead_key) {
@@ -482,6 +508,7 @@ impl Starter {
             GangDeadline::FenceRetry(id) => self.send_fence_contribution(id),
             GangDeadline::FinalizeBarrier => self.abandon_finalize_barrier(),
             GangDeadline::Aborted => self.kill_aborted_ranks(),
+            GangDeadline::WorkReport => self.report_work(),
             GangDeadline::Spawn(number) => self.post_request(number),
             GangDeadline::Assembled => {}
         }

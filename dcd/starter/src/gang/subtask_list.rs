@@ -3,6 +3,10 @@
 use crate::launch::env::RestartCheckpoint;
 use dc_model::args::SubtaskArgEntry;
 use dc_model::wire::AttemptLaunch;
+use nix::sys::stat::{fstat, futimens};
+use nix::sys::time::TimeSpec;
+use nix::sys::uio::pread;
+use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
 
 /// Formats one subtask's line of `DC_SUBTASK_FILE`: number, cells, block or `-`, checkpoint or `-`, then its arguments,
@@ -22,6 +26,18 @@ pub fn subtask_line(launch: &AttemptLaunch, origin: Option<&RestartCheckpoint>) 
     }
     subtask_line.push(b'\n');
     subtask_line
+}
+
+/// Clears the file's time of access, so that [`is_unread`] sees the next read. Not where reads do not set that time.
+pub fn watch_reads(file: &OwnedFd) {
+    let set = |accessed| _ = futimens(file, &accessed, &TimeSpec::UTIME_OMIT);
+    set(TimeSpec::new(0, 0));
+    let _ = pread(file, &mut [0], 0);
+    set(if is_unread(file) { TimeSpec::UTIME_NOW } else { TimeSpec::new(0, 0) });
+}
+
+pub fn is_unread(file: &OwnedFd) -> bool {
+    fstat(file).is_ok_and(|it| it.st_atime == 0)
 }
 
 fn append_escaped_field(text: &[u8], subtask_line: &mut Vec<u8>) {

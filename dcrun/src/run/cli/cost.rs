@@ -20,6 +20,10 @@ pub struct CostOptions {
     #[arg(long, conflicts_with_all = ["resume", "report", "list", "attach"], help_heading = "Work")]
     pub mpi_time: bool,
 
+    /// Divide an MPI job's subtasks anew among its ranks at a checkpoint, when that saves time
+    #[arg(long, conflicts_with_all = ["resume", "report", "list", "attach"], help_heading = "Work")]
+    pub rebalance: bool,
+
     /// Write the measured cost: for --domain weights:FILE.npy, or for --weights
     #[arg(long, value_name = "FILE", conflicts_with_all = ["detach", "report", "list", "attach"], help_heading = "Work")]
     pub save_cost: Option<PathBuf>,

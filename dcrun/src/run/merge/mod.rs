@@ -94,7 +94,8 @@ impl MergeFailure {
 #[must_use]
 pub fn merge_parts_of_job(record: &JobRecord, entries: &[DurableSubtaskState]) -> Vec<MergePart> {
     let all = record.subtasks.iter().zip(entries).enumerate();
-    all.filter(|(_, (subtask, _))| subtask.cells > 0)
+    let mut parts: Vec<MergePart> = all
+        .filter(|(_, (subtask, _))| subtask.cells > 0)
         .map(|(id, (subtask, entry))| {
             MergePart::new(
                 SubtaskId(id as u32),
@@ -102,7 +103,12 @@ pub fn merge_parts_of_job(record: &JobRecord, entries: &[DurableSubtaskState]) -
                 entry.result.as_deref().map(|meta| (entry.attempt, *meta)),
             )
         })
-        .collect()
+        .collect();
+    if record.options.is_dynamic() || record.options.rebalances() {
+        // As in other splits, whatever numbers the blocks have.
+        parts.sort_by_key(|part| part.block.map(|block| (block.y0, block.x0)));
+    }
+    parts
 }
 
 impl ResultMerger {

@@ -24,6 +24,7 @@ use dc_spool::layout;
 use dc_spool::spool::{Spool, SpoolError};
 use dc_sys::files::escaped;
 use dc_sys::hash;
+use dcsched_core::dynamic_split::tile_grids;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
@@ -114,6 +115,11 @@ impl JobDraft {
         let CheckedJobFiles { kernel, programs, cwd, merges, mpi, .. } = checked;
         let mut job = job.clone();
         job.options.mpi = mpi.launcher.as_ref().map(|launcher| launcher.family);
+        if job.split_options.is_dynamic && (job.options.mpi.is_some() || !job.other_programs.is_empty()) {
+            let why = "--split dynamic is for ranks that do not wait for each other, and this is an MPI job: use \
+                       --rebalance, or --mpi=none";
+            return Err(JobSetupError::Cost(why.to_owned()));
+        }
         job.options.node.mpi_time &= job.options.mpi.is_some();
         if let Some(map) = &run_options.rank_map {
             let counted = match &mut site {
@@ -133,7 +139,7 @@ impl JobDraft {
             built.notes.iter().for_each(|note| messages::print_message(note));
         }
         let (argv, environment) = (built.argv(&job), rank_environment(&job, &cwd, at));
-        let BuiltSubtasks { subtasks, ranks, domain, list, piped_domain, better_split, .. } = built;
+        let BuiltSubtasks { subtasks, ranks, domain, list, piped_domain, better_split, cut_step, .. } = built;
         let protection = match job.work {
             SubtaskSource::Commands { .. } => mpi::protection_of_commands(&job, &subtasks, at, &cwd),
             _ => mpi.protection,
@@ -166,6 +172,13 @@ impl JobDraft {
             .iter()
             .filter(|_| run_options.verbosity > Verbosity::Quiet)
             .for_each(|note| messages::print_message(note));
+        if let Some(found) = domain.as_ref().filter(|_| job.split_options.is_dynamic) {
+            let blocks: Vec<_> = record.subtasks.iter().filter_map(|subtask| subtask.block).collect();
+            record.options.tile_grids = tile_grids(&found.domain, &blocks, cut_step).into();
+        }
+        if job.options.node.rebalance {
+            super::rebalance::prepare_rebalancing(&mut record, &job)?;
+        }
         let better_split = better_split.filter(|_| !applied.has_other_blocks);
         record.domain = domain.as_ref().map(|found| {
             super::resume::edited_domain::domain_identity(found, &record.subtasks, &job, run_options)

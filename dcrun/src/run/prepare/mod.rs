@@ -9,6 +9,7 @@ pub mod learned;
 mod mpi;
 mod new;
 pub mod plan;
+mod rebalance;
 mod resources;
 mod restart_files;
 mod resume;

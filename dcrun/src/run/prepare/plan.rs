@@ -31,6 +31,8 @@ pub struct JobPlan {
     pub balance: f64,
     /// Whether the costs come from measured times, expressed in cells that each take the mean time.
     pub is_by_time: bool,
+    /// Whether the subtasks are only the first blocks of a dynamic split.
+    pub is_dynamic: bool,
     /// Predicted run time, in units of one core's time for a cell.
     pub makespan: u64,
     /// The ideal run time divided by `makespan`.
@@ -305,6 +307,9 @@ impl RunPrediction {
         let plan = is_shown.then(|| cores.predict(draft.better_split, timings));
         let all = (0..draft.record.subtasks.len()).map(SubtaskId);
         let predicted_ns = match plan.as_ref().and_then(|plan| plan.forecast.as_ref()) {
+            Some(forecast) if draft.record.options.is_dynamic() => {
+                Some(forecast.core_ns / u64::from(draft.record.subtasks.len() * draft.record.options.cores))
+            }
             Some(forecast) => Some(forecast.makespan_ns),
             None => timings.map(|timings| cores.estimate_time_left_ns(all, timings)),
         };
@@ -370,6 +375,7 @@ fn plan_in_cells(
         slots: cores.concurrent_subtasks_max().max(play.peak_ranks),
         cells_total,
         balance: if mean > 0.0 { dearest / mean } else { 1.0 },
+        is_dynamic: spec.options.is_dynamic(),
         is_by_time: spec.expected_ns(0).is_some(),
         makespan,
         efficiency: if makespan == 0 { 1.0 } else { sum / (makespan as f64 * used.max(1) as f64) },

@@ -1,5 +1,6 @@
 //! The subtasks of a new job: plain ones, a list's, or blocks of a domain.
 
+pub(super) mod chunks;
 mod mesh;
 mod metis;
 
@@ -8,10 +9,10 @@ use super::{JobSetupError, mpi};
 use crate::run::request::{COUNT_MAX, DomainSplit, NewJobRequest, SubtaskMemory, SubtaskSource};
 use crate::signals::with_signals_unblocked;
 use dc_domain::file::{DomainFile, DomainFileError};
-use dc_domain::{CellInterpretation, Domain, DomainError, DomainSelection, HaloSpec, file};
+use dc_domain::{CellInterpretation, Domain, DomainError, DomainSelection, file, halo_variables};
 use dc_lists::{SubtaskList, SubtaskListError, SubtaskListFormat, SubtaskListOptions};
-use dc_model::job::{FileIdentity, JobSubtasks};
-use dc_model::{CpuBind, GridBlock, Subtask, SubtaskArgs, Topology};
+use dc_model::job::{FileIdentity, JobOptions, JobSubtasks};
+use dc_model::{CpuBind, Subtask, Topology};
 use dc_sys::files::escaped;
 use dcsched_core::core_pool::count_units;
 use dcsched_core::partition::{DomainBlock, DomainSplitter, split_into_tiles, tile_count};
@@ -35,6 +36,8 @@ pub struct BuiltSubtasks {
     pub piped_domain: Option<Vec<u8>>,
     /// A number of domain blocks with a shorter predicted run time than the requested one.
     pub better_split: Option<u32>,
+    /// The columns and rows on whose multiples `--split dynamic` cuts.
+    pub cut_step: (u32, u32),
     /// How many words of the kernel's command line all subtasks share. The remaining words precede each subtask's own
     /// arguments.
     pub shared_words: usize,
@@ -47,7 +50,17 @@ impl BuiltSubtasks {
     fn new(job: &NewJobRequest, subtasks: JobSubtasks, ranks: u32) -> Self {
         let shared_words = job.kernel.len();
         let (domain, list, piped_domain, better_split, notes) = (None, None, None, None, Vec::new());
-        Self { subtasks, ranks, domain, list, piped_domain, better_split, shared_words, notes }
+        Self {
+            subtasks,
+            ranks,
+            domain,
+            list,
+            piped_domain,
+            better_split,
+            cut_step: (1, 1),
+            shared_words,
+            notes,
+        }
     }
 
     /// The command line shared by all ranks.
@@ -278,8 +291,19 @@ fn build_from_domain(
         let fitting = (allowed_cores(job, &topology) / job.options.cores).max(1);
         Ok::<_, JobSetupError>((job.ranks.unwrap_or(fitting), fitting))
     };
+    let slots_of =
+        |(ranks, fitting): (u32, u32)| if job.options.oversubscribe { ranks } else { ranks.min(fitting) };
+    let is_dynamic = job.split_options.is_dynamic;
+    let split = match (split, job.ranks.filter(|_| job.options.node.rebalance)) {
+        (DomainSplit::Default | DomainSplit::Auto, Some(ranks)) => {
+            DomainSplit::Blocks(ranks.saturating_mul(super::rebalance::BLOCKS_PER_RANK).min(COUNT_MAX))
+        }
+        _ => split,
+    };
     if let Some(mesh) = mesh {
-        return mesh::build_from_mesh(job, (file, selection), &mesh, split, ranks()?.0);
+        let counts = ranks()?;
+        let split = if is_dynamic { DomainSplit::Blocks(slots_of(counts)) } else { split };
+        return mesh::build_from_mesh(job, (file, selection), &mesh, split, counts.0);
     }
     let found = match &piped_domain {
         Some(bytes) => {
@@ -287,13 +311,20 @@ fn build_from_domain(
         }
         None => read_domain(file, meaning, selection.clone())?,
     };
-    let notes = found.notes.iter().map(|note| format!("{}: {note}", escaped(file))).collect();
     let (ranks, fitting) = ranks()?;
-    let slots = if job.options.oversubscribe { ranks } else { ranks.min(fitting) };
-    let (pieces, better_split) = split_domain_into_blocks(&found.domain, split, job, slots)?;
+    let slots = slots_of((ranks, fitting));
+    let chunk = is_dynamic.then(|| chunks::followed_chunk(&found, slots)).flatten();
+    let (pieces, better_split) =
+        match chunk.and_then(|it| chunks::split_along_chunks(&found.domain, it, slots)) {
+            Some(pieces) => (pieces, None),
+            None if is_dynamic => (DomainSplitter::new(&found.domain).split(slots), None),
+            None => split_domain_into_blocks(&found.domain, split, job, slots)?,
+        };
+    let reads = chunks::repeated_reads_note(&found, &pieces, is_dynamic && chunk.is_none());
+    let notes = found.notes.iter().chain(&reads).map(|note| format!("{}: {note}", escaped(file))).collect();
     let subtasks = pieces.iter().map(|piece| Subtask {
         block: Some(piece.block),
-        args: halo_variables(job.halo, piece.block, &found.domain),
+        args: halo_variables(job.halo, piece.block, (found.domain.nx(), found.domain.ny())),
         ..Subtask::unnamed(piece.cells, job.options.cores)
     });
     let subtasks = JobSubtasks::from_list(subtasks).unwrap_or_default();
@@ -301,6 +332,7 @@ fn build_from_domain(
         domain: Some(found),
         piped_domain,
         better_split,
+        cut_step: chunk.unwrap_or((1, 1)),
         notes,
         ..BuiltSubtasks::new(job, subtasks, ranks)
     })
@@ -328,11 +360,16 @@ fn split_domain_into_blocks(
         }
         _ => (splitter.choose_block_count(slots).block_count, None),
     };
-    // Ranks of an MPI job exchange halos, and those with near numbers are placed together. Merges other than
-    // grids show the order of blocks, which must stay row by row.
-    let is_nested = job.options.mpi.is_some() && job.options.merges.iter().all(|merge| merge.kind.is_grid());
-    let pieces = if is_nested { splitter.split_nested(parts) } else { splitter.split(parts) };
+    let pieces =
+        if has_nested_blocks(&job.options) { splitter.split_nested(parts) } else { splitter.split(parts) };
     Ok((pieces, better_split))
+}
+
+/// Whether neighbouring blocks get near numbers, so that they are placed together and exchange their halos nearby. Merges
+/// other than grids show the order of blocks, which stays row by row unless subtasks move between ranks.
+pub(super) fn has_nested_blocks(options: &JobOptions) -> bool {
+    options.mpi.is_some()
+        && (options.node.rebalance || options.merges.iter().all(|merge| merge.kind.is_grid()))
 }
 
 /// Returns a block count with a shorter predicted run time, if the requested count is not good.
@@ -359,18 +396,6 @@ fn domain_file_error(path: &Path) -> impl Fn(DomainFileError) -> JobSetupError {
         DomainFileError::Read(source) => JobSetupError::Read { path: path.to_owned(), source },
         DomainFileError::Format(source) => JobSetupError::Domain { path: path.to_owned(), source },
     }
-}
-
-/// The environment variables that describe a subtask's halo.
-pub(super) fn halo_variables(halo: Option<HaloSpec>, block: GridBlock, domain: &Domain) -> SubtaskArgs {
-    let both = |halo: HaloSpec| {
-        [
-            ("DC_HALO", halo.to_string()),
-            ("DC_HALO_BLOCK", halo.expand_block(block, domain.nx(), domain.ny()).to_string()),
-        ]
-    };
-    let mark = char::from(dc_model::args::VARIABLE_ENTRY_PREFIX);
-    halo.into_iter().flat_map(both).map(|(name, value)| format!("{mark}{name}={value}")).collect()
 }
 
 /// Whether a job's domain is a partitioned mesh rather than a grid.

@@ -8,14 +8,22 @@ use std::path::{Path, PathBuf};
 pub struct SplitOptions {
     /// Whether blocks are cut by measured times.
     pub is_learned: bool,
+    /// Whether blocks are cut while the job runs.
+    pub is_dynamic: bool,
     /// Limit on the cells in a block's rectangle.
     pub area_max: Option<u64>,
     /// The file that a plan draws the blocks into.
     pub picture: Option<PathBuf>,
 }
 
-/// Parses the split options. Strips `learned` from the value of `--split` and leaves the rest.
+/// Parses the split options. Strips `learned` and `dynamic` from the value of `--split` and leaves the rest.
 pub(super) fn parse_split_options(cli: &mut DcrunArgs) -> Result<SplitOptions, RequestError> {
+    let is_dynamic = cli.split.take_if(|given| given == "dynamic").is_some();
+    if is_dynamic && cli.cores.as_deref() == Some("auto") {
+        return Err(RequestError::Cost(
+            "--split dynamic sizes blocks, and -c auto cores: give one of them".to_owned(),
+        ));
+    }
     let rest = cli.split.as_deref().and_then(|given| match given.strip_prefix("learned")? {
         "" => Some(None),
         rest => Some(Some(rest.strip_prefix(':')?.to_owned())),
@@ -31,7 +39,12 @@ pub(super) fn parse_split_options(cli: &mut DcrunArgs) -> Result<SplitOptions, R
     if let (Some(file), Some(_)) = (&cli.cost.save_cost, &cli.domain) {
         check_extension("--save-cost", file, "npy")?;
     }
-    Ok(SplitOptions { is_learned, area_max: cli.cost.max_area.as_ref().map(area).transpose()?, picture })
+    Ok(SplitOptions {
+        is_learned,
+        is_dynamic,
+        area_max: cli.cost.max_area.as_ref().map(area).transpose()?,
+        picture,
+    })
 }
 
 fn check_extension(option: &str, file: &Path, ending: &str) -> Result<(), RequestError> {

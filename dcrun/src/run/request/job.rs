@@ -158,7 +158,11 @@ pub(super) fn parse_new_job_task(
     };
     items::apply_items_options(items, &mut options);
     options.node.compat_env = cli.compat_env;
-    options.node.mpi_time = cli.cost.mpi_time || split_options.is_learned || run_options.save_cost.is_some();
+    options.node.rebalance = cli.cost.rebalance;
+    options.node.mpi_time = cli.cost.mpi_time
+        || cli.cost.rebalance
+        || split_options.is_learned
+        || run_options.save_cost.is_some();
     run_options.apply_to_job(&mut options);
     let has_option =
         [&cli.restarts, &cli.restart_on, &cli.retry_mem, &cli.retry_time].iter().any(|it| it.is_some());

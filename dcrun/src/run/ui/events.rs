@@ -239,10 +239,19 @@ pub enum JsonEvent<'a> {
         unmeasured: u64,
         /// Attempts that were started again after a failure.
         restarts: u64,
+        /// How often `--rebalance` has divided the subtasks anew.
+        rebalances: u64,
         /// How requests for memory and time have changed.
         resized: Option<dc_client::report::RequestResizeSummary>,
         /// The subtask that took longest.
         slowest: Option<SlowestSubtaskJson>,
+    },
+    /// An MPI job restarts with its subtasks divided anew.
+    Rebalanced {
+        /// The longest time of a rank outside MPI over the mean.
+        balance_time: f64,
+        /// The part of the time that this is expected to save.
+        gain: f64,
     },
     /// Splitting the domain by the measured times would make the next run faster.
     Learned {

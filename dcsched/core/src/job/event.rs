@@ -89,6 +89,17 @@ pub enum JobEvent {
     NodeMemory {
         bytes: u64,
     },
+    /// How long some ranks of a gang have worked so far.
+    RankWork {
+        attempt: Attempt,
+        ranks: Vec<dc_model::wire::RankWork>,
+    },
+    /// A rank's answer to a request for a checkpoint.
+    Saved {
+        subtask: SubtaskId,
+        attempt: Attempt,
+        has_checkpoint: bool,
+    },
     /// The starter died, and with it all its attempts.
     StarterLost,
     /// Cores on a node that the job may use from now on.
@@ -227,6 +238,13 @@ pub enum JobAction {
         /// The attempt's node share; 0 on one machine.
         node_share: u32,
         signal: u8,
+    },
+    /// Ask the rank whose first subtask this is for a checkpoint. [`JobEvent::Saved`] answers, unless it is too late.
+    RequestCheckpoint {
+        subtask: SubtaskId,
+        attempt: Attempt,
+        node_share: u32,
+        within_ns: u64,
     },
     /// Tell a persistent worker that no further subtask follows, in answer to [`JobEvent::NextRequested`].
     DismissWorker {

@@ -61,6 +61,7 @@ impl Job {
     /// ended.
     pub(super) fn on_slot_vacated(&mut self, subtask: SubtaskId, attempt: Attempt) {
         if self.gang.is_none() && self.is_running(subtask, attempt) {
+            self.on_block_computed(subtask, false);
             self.live.on_vacated(subtask);
         }
     }

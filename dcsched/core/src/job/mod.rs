@@ -33,6 +33,7 @@ pub use state::subtask::{
 pub use crate::slots::NodeShareSpec;
 
 use crate::cost::CostModel;
+use crate::dynamic_split::BlockCutter;
 use dc_model::{Record, SubtaskId, Tick};
 use recovery::adopt::AdoptedAttempt;
 use runtime::live::JobRuntime;
@@ -64,6 +65,11 @@ pub struct Job {
     cost_model: CostModel,
     /// The ranks of an MPI job.
     gang: Option<gang::GangState>,
+    /// Chooses the blocks of a job with `--split dynamic`.
+    cutter: Option<Box<BlockCutter>>,
+    rebalancing: Option<Box<gang::rebalancing::GangRebalancing>>,
+    /// The time of the event that is being handled.
+    now: Tick,
     /// The number of subtasks that are waiting, granted or computing.
     unfinished_count: usize,
     /// The number of subtasks that have failed permanently.
@@ -136,11 +142,15 @@ impl Job {
         self
     }
 
-    fn from_state(spec: JobSpec, durable: DurableJobState) -> Self {
+    fn from_state(mut spec: JobSpec, durable: DurableJobState) -> Self {
+        spec.apply_block_splits(durable.splits_missing_from(spec.needs.len()));
         let live = JobRuntime::new(&spec, &durable);
         let gang = spec.is_gang().then(|| gang::GangState::new(&spec));
         let max_need = MaxSubtaskNeed::from_needs(&spec.needs);
         let mut job = Self {
+            cutter: scheduling::dynamic::block_cutter(&spec, &durable),
+            rebalancing: gang::rebalancing::GangRebalancing::for_job(&spec),
+            now: 0,
             spec: Arc::new(spec),
             max_need,
             gang,
@@ -178,13 +188,14 @@ impl Job {
         events: impl IntoIterator<Item = JobEvent>,
         out: &mut Vec<JobAction>,
     ) {
-        events.into_iter().for_each(|event| self.on_event(now, event, out));
+        self.now = now;
+        events.into_iter().for_each(|event| self.on_event(event, out));
         if self.durable.phase != JobPhase::New {
             self.propose_actions(out);
         }
     }
 
-    fn on_event(&mut self, now: Tick, event: JobEvent, out: &mut Vec<JobAction>) {
+    fn on_event(&mut self, event: JobEvent, out: &mut Vec<JobAction>) {
         match event {
             JobEvent::Begin => self.on_begin(out),
             JobEvent::Durable { seq } => self.live.on_durable(seq),
@@ -209,6 +220,7 @@ impl Job {
                 let is_accepted = self.accepts_reports_of(subtask, attempt);
                 if is_accepted && outcome.is_success() && !stopped && self.gang.is_none() {
                     self.observe_run_time(subtask, ran_ns);
+                    self.on_block_computed(subtask, false);
                     self.adapt_time_limits(ran_ns, out);
                 }
                 let end = handlers::JobAttemptEnd { outcome, stopped, checkpoint, progress_cells, result };
@@ -221,7 +233,7 @@ impl Job {
             }
             JobEvent::Measured { subtask, attempt, ran_ns, checkpointed_ns, worked_ns } => {
                 if self.accepts_reports_of(subtask, attempt) {
-                    let ended_ns = now;
+                    let ended_ns = self.now;
                     let [ran_ns, checkpointed_ns, worked_ns] = [ran_ns, checkpointed_ns, worked_ns]
                         .map(|ns| self.subtask_time_share_ns(subtask, ns.min(ran_ns)));
                     self.commit_record(
@@ -247,6 +259,10 @@ impl Job {
                 self.on_footprint(subtask, attempt, footprint)
             }
             JobEvent::NodeMemory { bytes } => self.observed_memory.node_bytes = Some(bytes),
+            JobEvent::RankWork { attempt, ranks } => self.on_rank_work(attempt, &ranks, out),
+            JobEvent::Saved { subtask, attempt, has_checkpoint } => {
+                self.on_rank_saved(subtask, attempt, has_checkpoint, out)
+            }
             JobEvent::StarterLost => self.on_starter_lost(out),
             JobEvent::Stop { reason } => self.on_stop(reason, out),
             JobEvent::MergeEnded { status } => self.on_merge_ended(status, out),
@@ -374,6 +390,11 @@ impl Job {
             }
             _ if is_new_epoch => self.recount_subtasks(),
             _ => {}
+        }
+        if let Some(cutter) = &mut self.cutter
+            && let Record::AttemptFailed { subtask, .. } | Record::GivenUp { subtask, .. } = record
+        {
+            cutter.forget(subtask);
         }
         out.push(JobAction::Append { seq: self.durable.seq, record });
     }

@@ -3,7 +3,7 @@
 use super::DurableJobState;
 use crate::core_pool::count_units;
 use dc_model::codec::{ByteReader, DecodeError};
-use dc_model::job::{JobOptions, JobRecord};
+use dc_model::job::{BlockSplit, JobOptions, JobRecord};
 use dc_model::{CpuBind, GresDevice, Subtask, Topology};
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -119,12 +119,23 @@ impl JobSpec {
         let before = DurableJobState::decode(&mut reader)?;
         reader.expect_end()?;
         let matches_job =
-            before.subtasks.len() == self.needs.len() && before.gang.is_some() == self.is_gang();
+            before.first_subtask_count() == self.needs.len() && before.gang.is_some() == self.is_gang();
         if !matches_job || before.seq > 0 {
             return Err(DecodeError::Invalid("state"));
         }
         self.resume_state = Some(Arc::new(before));
         Ok(self)
+    }
+
+    /// Applies cuts of `--split dynamic`: each adds a subtask.
+    pub fn apply_block_splits(&mut self, splits: &[BlockSplit]) {
+        for split in splits {
+            let Some(whole) = self.needs.get_mut(split.subtask.index()) else { return };
+            whole.cells = split.kept.cells;
+            let rest = SubtaskNeed { cells: split.rest.cells, ..*whole };
+            self.needs.push(rest);
+            self.requested_bytes.extend(self.requested_bytes.get(split.subtask.index()).copied());
+        }
     }
 
     /// Returns the spec with changed options.

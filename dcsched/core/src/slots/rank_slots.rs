@@ -24,7 +24,8 @@ pub(super) struct RankSlots {
 
 impl RankSlots {
     pub fn new(spec: &JobSpec) -> Self {
-        let is_one_per_subtask = spec.options.ranks as usize == spec.needs.len();
+        let is_one_per_subtask =
+            spec.options.ranks as usize == spec.needs.len() && !spec.options.is_dynamic();
         let entries = match spec.bind() {
             CpuBind::Fixed(entries) => entries.len().min(spec.options.ranks.max(1) as usize) as u32,
             _ => 0,

@@ -51,6 +51,10 @@ impl StartOrderQueue {
         self.all.first().copied()
     }
 
+    pub fn positions(&self) -> impl Iterator<Item = u32> {
+        self.all.iter().copied()
+    }
+
     /// The first position in a resource class.
     #[must_use]
     pub fn first_in_class(&self, class: u32) -> Option<u32> {

@@ -314,6 +314,7 @@ fn show(action: &JobAction, text: &mut String) {
             format!("released of part {node_share}: cores {cores:?}")
         }
         JobAction::DismissWorker { subtask, attempt, .. } => format!("dismiss {subtask}.{attempt}"),
+        JobAction::RequestCheckpoint { subtask, attempt, .. } => format!("save {subtask}.{attempt}"),
         JobAction::Sync => "sync".to_owned(),
         JobAction::StartStarter => "start a starter".to_owned(),
         JobAction::Merge => "merge".to_owned(),

@@ -199,6 +199,7 @@ impl Daemon {
                 | FromStarter::LaunchedMpi { .. }
                 | FromStarter::Paused { .. }
                 | FromStarter::Saved { .. }
+                | FromStarter::Work { .. }
         );
         if is_new && is_for_people {
             self.forward_report(node, job, frame);

@@ -85,7 +85,7 @@ impl Daemon {
         }
     }
 
-    /// Has the node fetch checkpoints before a preempted or moved subtask or MPI job is launched there. `prints_notice`: this
+    /// Has the node fetch checkpoints before a preempted, moved or rebalanced subtask or MPI job is launched there. `prints_notice`: this
     /// subtask writes the notice to a detached job's output.
     pub(crate) fn prepare_restart_after_preemption(
         &mut self,
@@ -97,7 +97,9 @@ impl Daemon {
         // After a restore too, a job's checkpoints may be on other nodes than those that it gets.
         let is_restored = id <= self.core.last_job_at_restore();
         let Some(view) = self.core.job(id).filter(|view| {
-            (is_restored || view.preemptions().count > 0 || view.move_count() > 0) && attempt > Attempt(1)
+            let rebalances = view.job().is_some_and(|job| job.spec().options.rebalances());
+            (is_restored || rebalances || view.preemptions().count > 0 || view.move_count() > 0)
+                && attempt > Attempt(1)
         }) else {
             return;
         };

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A job's decoded record, and the inputs of its run.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct DecodedJob {
     pub record: JobRecord,
     /// Inputs of the run, which say how its ranks are treated.
@@ -123,11 +123,14 @@ impl JobCache {
     }
 
     pub fn decoded_job(&mut self, core: &Cluster, job: JobId) -> Option<Arc<DecodedJob>> {
-        if let Some(decoded) = self.decoded.get(&job) {
+        if let Some(decoded) = self.decoded.get_mut(&job) {
+            let running = decoded.record.options.is_dynamic().then(|| core.job(job)?.job()).flatten();
+            running.iter().for_each(|it| it.durable().apply_splits_to(&mut Arc::make_mut(decoded).record));
             return Some(Arc::clone(decoded));
         }
         let view = core.job(job)?;
-        let record = dc_spool::job::decode(&view.record()).ok()?;
+        let mut record = dc_spool::job::decode(&view.record()).ok()?;
+        view.job().iter().for_each(|it| it.durable().apply_splits_to(&mut record));
         let inputs = RunInputs::decode(&view.resource_request().inputs).ok()?;
         let decoded = Arc::new(DecodedJob { record, inputs });
         // Ended jobs are not cached: a whole queue may be cancelled at once.
@@ -140,6 +143,16 @@ impl JobCache {
     #[must_use]
     pub fn job_size(&self, id: JobId) -> JobSize {
         self.job_sizes.get(&id).copied().unwrap_or_default()
+    }
+
+    /// The number of a job's subtasks so far: `--split dynamic` adds some.
+    #[must_use]
+    pub fn subtask_count(&self, view: &JobView<'_>) -> u32 {
+        let running = view.job().map(|job| job.durable().subtasks.len() as u32);
+        running
+            .or(view.archived().map(|past| past.subtasks))
+            .unwrap_or(0)
+            .max(self.job_size(view.id).subtasks)
     }
 
     #[must_use]
@@ -161,12 +174,17 @@ impl JobCache {
         match view.archived() {
             None => JobCompletion { cells: job_size.cells, ..JobCompletion::default() },
             // Success means that all subtasks are done.
-            Some(past) if past.status == dc_model::exit::OK => {
-                JobCompletion { done: job_size.subtasks, cells_done: job_size.cells, cells: job_size.cells }
-            }
+            Some(past) if past.status == dc_model::exit::OK => JobCompletion {
+                done: self.subtask_count(view),
+                cells_done: job_size.cells,
+                cells: job_size.cells,
+            },
             Some(past) => *self.completions.entry(id).or_insert_with(|| {
                 let (record, durable) = (dc_spool::job::decode_resource_needs(&view.record()), past.decode());
-                let (Ok(record), Ok(durable)) = (record, durable) else { return JobCompletion::default() };
+                let (Ok(mut record), Ok(durable)) = (record, durable) else {
+                    return JobCompletion::default();
+                };
+                durable.apply_splits_to(&mut record);
                 JobCompletion::from_entries(
                     record.subtasks.iter().map(|subtask| subtask.cells),
                     &durable.subtasks,

@@ -126,7 +126,7 @@ impl Daemon {
         if !self.authorize_or_refuse(connection, principal, request, Permission::List, Some(id)) {
             return;
         }
-        let all = self.job_cache.job_size(id).subtasks;
+        let all = self.core.job(id).map_or(0, |view| self.job_cache.subtask_count(&view));
         let view = self.core.job(id);
         let (has_started, has_ended) = (
             view.is_some_and(|view| view.job().is_some()),

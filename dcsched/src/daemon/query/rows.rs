@@ -131,7 +131,7 @@ impl Daemon {
             ranks: outline.ranks,
             cores,
             nodes,
-            subtasks: outline.subtasks,
+            subtasks: self.job_cache.subtask_count(&view),
             subtasks_done: tally.done,
             cells: tally.cells,
             cells_done,
@@ -165,10 +165,12 @@ impl Daemon {
     ) -> Vec<SubtaskRow> {
         let view = self.core.job(id);
         let past = view.and_then(|view| Some((view.archived()?.decode().ok()?, view.record())));
-        let Some((durable, Ok(record))) = past.map(|(state, bytes)| (state, dc_spool::job::decode(&bytes)))
+        let Some((durable, Ok(mut record))) =
+            past.map(|(state, bytes)| (state, dc_spool::job::decode(&bytes)))
         else {
             return Vec::new();
         };
+        durable.apply_splits_to(&mut record);
         let row = |subtask: SubtaskId| {
             let (entry, cells) =
                 (durable.subtasks.get(subtask.index())?, record.subtasks.get(subtask)?.cells);

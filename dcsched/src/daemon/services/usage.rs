@@ -255,7 +255,7 @@ impl Daemon {
             preemptions: view.preemptions().count,
             preempted_by: view.preemptions().by,
             limit_ms: view.time_limit_ns().unwrap_or(0) / 1_000_000,
-            subtasks: record.subtasks.len().into(),
+            subtasks: self.job_cache.subtask_count(&view).max(record.subtasks.len()).into(),
             asked_bytes: match wants.shape {
                 Some(_) => ticket.mem_bytes,
                 None => view.job().map_or(0, |job| job.max_need().mem_bytes),

@@ -235,7 +235,9 @@ impl JobSimulation {
             }
             JobAction::Interrupted { .. } | JobAction::TasksLost { .. } => {}
             JobAction::StartStarter => self.new_starter(),
-            JobAction::CoresReleased { .. } | JobAction::DismissWorker { .. } => self.checker.on_stuck(),
+            JobAction::CoresReleased { .. }
+            | JobAction::DismissWorker { .. }
+            | JobAction::RequestCheckpoint { .. } => self.checker.on_stuck(),
             JobAction::Merge => {
                 let needed: Vec<SubtaskId> = self.needed_subtasks().collect();
                 self.checker.on_merge(needed.into_iter());

@@ -263,9 +263,10 @@ impl<C: StarterChannel> NodeJob<C> {
                 actions.push(NodeJobAction::SetPart(part.clone()));
             }
             // If this message is lost, the starter repeats it.
-            FromStarter::Fence(_) | FromStarter::Paused { .. } | FromStarter::LaunchedMpi { .. } => {
-                self.send_report(0, &message, actions)
-            }
+            FromStarter::Fence(_)
+            | FromStarter::Paused { .. }
+            | FromStarter::LaunchedMpi { .. }
+            | FromStarter::Work { .. } => self.send_report(0, &message, actions),
             _ => {}
         }
     }

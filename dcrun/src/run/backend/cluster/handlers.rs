@@ -88,6 +88,7 @@ impl ClusterBackend {
         let Ok(before) = reporter.job.restore_snapshot(state, seq) else {
             return self.stop_following_job(&self.follower.inconsistency_error(seq));
         };
+        reporter.job.durable().apply_splits_to(&mut reporter.record);
         reporter.counters.recount(reporter.job.spec(), reporter.job.durable());
         reporter.account.restore_snapshot(reporter.job.durable());
         self.stop_journal("the scheduler could not be reached for too long");

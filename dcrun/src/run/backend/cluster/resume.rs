@@ -60,7 +60,7 @@ pub(super) fn prepare_resumed_job(
     }
     let state = DurableJobState::decode(&mut ByteReader::new(&attached.state))
         .map_err(|error| connection.invalid_answer(error))?;
-    if state.subtasks.len() != record.subtasks.len() as usize {
+    if state.first_subtask_count() != record.subtasks.len() as usize {
         return Err(connection.invalid_answer(DecodeError::Invalid("state")).into());
     }
     if detach && !attached.resource_request.detached {

@@ -45,6 +45,9 @@ impl LocalBackend {
             JobAction::DismissWorker { subtask, attempt, .. } => {
                 self.send_to_starter(&ToStarter::Dismiss { subtask, attempt })
             }
+            JobAction::RequestCheckpoint { subtask, attempt, within_ns, .. } => {
+                self.send_to_starter(&ToStarter::Save { subtask, attempt, within_ms: within_ns / 1_000_000 })
+            }
             JobAction::StartStarter => self.spawn_starter(),
             // On one machine, no other job can use the released cores.
             JobAction::CoresReleased { .. } | JobAction::Interrupted { .. } | JobAction::TasksLost { .. } => {

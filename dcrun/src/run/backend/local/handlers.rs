@@ -149,6 +149,12 @@ impl LocalBackend {
                 let footprint = FileFootprint::LaunchedMpi;
                 self.events.push_back(JobEvent::Footprint { subtask, attempt, footprint });
             }
+            FromStarter::Work { attempt, ranks } => {
+                self.events.push_back(JobEvent::RankWork { attempt, ranks })
+            }
+            FromStarter::Saved { subtask, attempt, has_checkpoint } => {
+                self.events.push_back(JobEvent::Saved { subtask, attempt, has_checkpoint });
+            }
             FromStarter::Notice { .. } => self.reporter.on_starter_report(0, &message),
             FromStarter::Refused { text } => self.reporter.print(text),
             // The starter connection unwraps numbered reports; the others occur only in a cluster.
@@ -156,7 +162,6 @@ impl LocalBackend {
             | FromStarter::Numbered { .. }
             | FromStarter::OutputFrom(_)
             | FromStarter::Paused { .. }
-            | FromStarter::Saved { .. }
             | FromStarter::Fence(_) => {}
         }
     }

@@ -3,10 +3,10 @@
 
 use super::times::{self, SubtaskTimesFile};
 use super::{is_significant_saving, longest_first_makespan_ns};
-use crate::run::prepare::work::halo_variables;
+use crate::run::prepare::work::has_nested_blocks;
 use crate::run::prepare::{JobSetupError, ProcessEnv};
 use crate::run::request::{DomainSplit, NewJobRequest, SubtaskSource};
-use dc_domain::{Domain, HaloSpec};
+use dc_domain::{Domain, HaloSpec, halo_variables};
 use dc_model::cost::{KernelMeasurements, TIMINGS_MAX};
 use dc_model::format::{count_with_noun, format_count};
 use dc_model::job::{JobRecord, JobSubtasks};
@@ -51,6 +51,9 @@ pub fn apply_learned_times(
     }
     if let Some((domain, area_max)) = domain.zip(job.split_options.area_max) {
         applied.has_other_blocks = limit_block_area(record, (domain, job.halo), area_max, is_tiled)?;
+    }
+    if job.split_options.is_dynamic {
+        return Ok(applied);
     }
     let times = times::has_distinct_subtasks(record).then(|| SubtaskTimesFile::for_job(record, at)).flatten();
     if job.split_options.is_learned && times.is_none() {
@@ -140,14 +143,13 @@ fn replace_blocks(
     (domain, halo): (&Domain, Option<HaloSpec>),
     mut blocks: Vec<GridBlock>,
 ) {
-    // As for the first split: neighbours have near numbers only in an MPI job whose merges do not show the order.
-    if record.options.mpi.is_none() || !record.options.merges.iter().all(|merge| merge.kind.is_grid()) {
+    if !has_nested_blocks(&record.options) {
         blocks.sort_unstable_by_key(|block| (block.y0, block.x0));
     }
     let with = |(old, block): (&Subtask, GridBlock)| Subtask {
         cells: domain.cost_in(block),
         block: Some(block),
-        args: halo_variables(halo, block, domain),
+        args: halo_variables(halo, block, (domain.nx(), domain.ny())),
         ..old.clone()
     };
     record.subtasks =

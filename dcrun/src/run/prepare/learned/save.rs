@@ -32,6 +32,7 @@ pub struct LearnedSplitOptions {
 impl LearnedSplitOptions {
     pub fn for_job(job: &NewJobRequest) -> Option<Self> {
         let split = match job.work {
+            _ if job.split_options.is_dynamic || job.options.node.rebalance => return None,
             SubtaskSource::Domain { split: DomainSplit::Default, .. } => "learned".to_owned(),
             SubtaskSource::Domain { split: DomainSplit::Auto, .. } => "learned:auto".to_owned(),
             SubtaskSource::Domain { split: DomainSplit::Blocks(blocks), .. } => format!("learned:{blocks}"),

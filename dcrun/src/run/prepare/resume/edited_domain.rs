@@ -69,6 +69,11 @@ pub(crate) fn apply_domain_edit(
             "MPI ranks depend on each other: remove the job's directory to compute all again",
         ));
     }
+    if record.options.is_dynamic() {
+        return Err(refuse(
+            "--split dynamic has cut its blocks for the old cells: remove the job's directory to compute all again",
+        ));
+    }
     if crate::run::prepare::work::have_halo(&record.subtasks) {
         return Err(refuse(
             "blocks with a halo depend on each other: remove the job's directory to compute all again",

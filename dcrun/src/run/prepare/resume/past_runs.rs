@@ -24,10 +24,11 @@ pub fn read_job_report_data(
         Err(error) if error.is_not_found() => return Err(JobSetupError::NoJobToReport { dir: path }),
         other => other.map_err(SpoolError::File)?,
     };
-    let record = job::load(&dir).map_err(SpoolError::Job)?;
+    let mut record = job::load(&dir).map_err(SpoolError::Job)?;
     let replay = journal::read_whole_journal(&dir, record.uuid)
         .map_err(|error| SpoolError::Journal { dir: dir.path().to_owned(), error })?;
     let account = report_builder_from_journal(&record, &replay);
+    dc_domain::apply_block_splits(&mut record, replay.records.iter().filter_map(|it| it.1.block_split()));
     Ok((record.subtasks, account, JobLock::is_held(&dir)))
 }
 

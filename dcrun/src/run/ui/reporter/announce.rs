@@ -381,6 +381,9 @@ impl Reporter {
             }) {
                 self.print(line);
             }
+            show::report::balancing_advice(&self.record, &report)
+                .into_iter()
+                .for_each(|line| self.print(line));
         }
         self.emit_event(|| show::report::report_event(&self.record.subtasks, &report));
     }

@@ -50,7 +50,7 @@ impl ProgressCounters {
             cells_before: cells_done,
             cells_total: needs.iter().map(|need| need.cells).sum(),
             total: needs.len() as u64,
-            one_each: needs.len() == spec.options.ranks as usize,
+            one_each: needs.len() == spec.options.ranks as usize && !spec.options.is_dynamic(),
             slots,
             ..Self::default()
         }
@@ -85,6 +85,7 @@ impl ProgressCounters {
             Record::GivenUp { subtask, .. } => {
                 self.started_ns.remove(subtask);
             }
+            Record::Split(_) => self.total += 1,
             Record::ResultLost { subtask, .. } => {
                 self.done = self.done.saturating_sub(1);
                 let cells = spec.needs.get(subtask.index()).map_or(0, |need| need.cells);

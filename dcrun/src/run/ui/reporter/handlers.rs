@@ -42,6 +42,7 @@ impl Reporter {
         record: &Record,
     ) -> Result<Option<ReplicaEndedAttempt>, InconsistentRecordError> {
         let ended = self.job.apply(record)?;
+        self.job.durable().apply_splits_to(&mut self.record);
         self.account.on_record(record);
         self.counters.on_record(record, self.job.spec());
         self.report_stopping(record);
@@ -69,6 +70,16 @@ impl Reporter {
                 });
             }
             Record::GivenUp { why, .. } => self.on_attempt_abandoned(ended, *why),
+            Record::Rebalanced(reason) => {
+                let (balance, gain) =
+                    (f64::from(reason.imbalance_permille) / 1000.0, f64::from(reason.gain_permille) / 1000.0);
+                self.print_unless_quiet(format!(
+                    "balance {balance:.2} in time: the ranks restart from their checkpoints with the subtasks divided \
+                     anew, to save about {:.0} %",
+                    gain * 100.0
+                ));
+                self.emit_event(|| JsonEvent::Rebalanced { balance_time: balance, gain });
+            }
             Record::Stopping { reason } => {
                 self.stop_reason = Some(*reason);
                 self.stop_merge_command(*reason);

@@ -127,7 +127,7 @@ impl Reporter {
     /// If the thread or a descriptor cannot be created.
     pub fn start(parts: ReporterSetup) -> std::io::Result<Self> {
         let ReporterSetup {
-            record,
+            mut record,
             job,
             run_options,
             events,
@@ -138,6 +138,7 @@ impl Reporter {
             stdin,
             predicted_ns,
         } = parts;
+        job.durable().apply_splits_to(&mut record);
         let mailbox = Mailbox::new()?;
         let (console_mailbox, read) = (mailbox.clone(), mailbox.clone());
         let has_events = !matches!(events, console::EventSink::None);

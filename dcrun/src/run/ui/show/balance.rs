@@ -7,6 +7,11 @@ use crate::run::prepare::plan::JobPlan;
 /// there is one.
 #[must_use]
 pub fn balance_lines(plan: &JobPlan, subtasks: u32) -> Vec<String> {
+    if plan.is_dynamic {
+        let [cells, blocks] = [(plan.cells_total, "cell", "cells"), (subtasks.into(), "block", "blocks")]
+            .map(|(count, one, more)| count_with_noun(count, one, more));
+        return vec![format!("{cells} in {blocks} at first, cut further while the job runs")];
+    }
     let runs = plan.assignments.iter().flatten().count() as u64;
     let mut head = count_with_noun(u64::from(subtasks), "subtask", "subtasks");
     if runs < u64::from(subtasks) {

@@ -7,8 +7,12 @@ use dc_client::report::{
     AttemptLocation, JobRunProgress, JobRunReport, JobRunState, RequestResizeSummary, SlowestSubtask,
     SlownessCause,
 };
-use dc_model::job::JobSubtasks;
+use dc_model::job::{JobRecord, JobSubtasks};
 use dc_model::syntax::size;
+
+/// The least saving for which a way to balance a job is named: in ns, and as a part of its time.
+const ADVISED_SAVING_NS_MIN: u64 = 250_000_000;
+const ADVISED_SAVING_SHARE_MIN: f64 = 0.08;
 
 /// Formats a job's report as text lines. `host` returns the name of a cluster's node.
 #[must_use]
@@ -48,6 +52,27 @@ pub fn saving_line(LearnedSplitSaving { split, predicted_ns, saved_ns }: &Learne
         share * 100.0,
         format_precise_duration(*predicted_ns)
     )
+}
+
+/// Names the option that balances a job on a domain within its run, if that would save enough.
+#[must_use]
+pub fn balancing_advice(record: &JobRecord, report: &JobRunReport) -> Option<String> {
+    let share = report.imbalance_ns as f64 / report.wall_ns.max(1) as f64;
+    let is_worth = report.imbalance_ns >= ADVISED_SAVING_NS_MIN && share >= ADVISED_SAVING_SHARE_MIN;
+    let is_whole = report.progress.state == JobRunState::Done && record.domain.is_some();
+    let saving =
+        format!("would save up to {:.0} % ({})", share * 100.0, format_precise_duration(report.imbalance_ns));
+    match (record.options.mpi.is_some(), record.options.rebalances()) {
+        _ if !is_worth || !is_whole || record.options.is_dynamic() => None,
+        (false, _) => Some(format!("the cores were unevenly loaded: --split dynamic {saving}")),
+        (true, false) => Some(format!(
+            "the ranks were unevenly loaded: --rebalance {saving}, if the kernel takes several subtasks and checkpoints"
+        )),
+        (true, true) => Some(
+            "the ranks were unevenly loaded, and not rebalanced: the kernel has not checkpointed, or the run was too short"
+                .to_owned(),
+        ),
+    }
 }
 
 /// Describes the job's state and how many subtasks are done.
@@ -112,8 +137,14 @@ fn percent_deviation(found: u64, predicted: u64) -> String {
 /// Formats the report line with the job's core time, and how much of it was wasted.
 fn core_time_line(report: &JobRunReport) -> String {
     let mut line = format!("{} core-hours", format_core_hours(report.core_ns));
+    if report.rebalances > 0 {
+        line.push_str(&format!("; rebalanced {}", count_with_noun(report.rebalances, "time", "times")));
+    }
     if report.attempts_lost == 0 {
-        line.push_str(", nothing lost");
+        line.push_str(&match report.lost_ns {
+            0 => ", nothing lost".to_owned(),
+            ns => format!(", {} of work repeated", format_precise_duration(ns)),
+        });
         return line;
     }
     line.push_str(&format!(
@@ -202,6 +233,7 @@ pub fn report_event<'a>(subtasks: &JobSubtasks, report: &'a JobRunReport) -> Jso
         attempts_lost: report.attempts_lost,
         unmeasured: report.unmeasured,
         restarts: report.restarts,
+        rebalances: report.rebalances,
         resized: Some(report.resized).filter(|resized| *resized != RequestResizeSummary::default()),
         slowest: report.slowest.map(|slowest| SlowestSubtaskJson {
             subtask: slowest.subtask.0,
@@ -238,6 +270,8 @@ mod tests {
             efficiency: 0.9712,
             core_ns: 573_000_000_000,
             lost_ns: 0,
+            rebalances: 0,
+            imbalance_ns: 0,
             resized: RequestResizeSummary::default(),
             slowest: None,
         }

@@ -153,6 +153,17 @@ impl Cluster {
                 let (Some(entry), Some(node)) = (self.durable.jobs.get(&id), node) else { return };
                 out.push(ClusterAction::DismissWorker { node, job: entry.uuid, subtask, attempt });
             }
+            JobAction::RequestCheckpoint { subtask, attempt, node_share, within_ns } => {
+                let node = self.jobs.get(&id).and_then(|live| live.node_shares.node_of(node_share));
+                let (Some(entry), Some(node)) = (self.durable.jobs.get(&id), node) else { return };
+                out.push(ClusterAction::RequestCheckpoint {
+                    node,
+                    job: entry.uuid,
+                    subtask,
+                    attempt,
+                    within_ns,
+                });
+            }
             JobAction::CoresReleased { node_share, cores } => self.release_cores(id, node_share, &cores),
             // Starters are requested with the first launch on a node.
             JobAction::StartStarter => {}

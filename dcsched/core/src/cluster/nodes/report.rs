@@ -98,7 +98,14 @@ impl Cluster {
                 }
             }
             FromStarter::Saved { subtask, attempt, has_checkpoint } => {
-                self.on_checkpoint_reply(id, subtask, attempt, has_checkpoint)
+                self.on_checkpoint_reply(id, subtask, attempt, has_checkpoint);
+                let job = self.jobs.get(&id).and_then(|live| live.job.as_ref());
+                if job.is_some_and(|job| job.spec().options.rebalances()) {
+                    self.step_job(now, id, JobEvent::Saved { subtask, attempt, has_checkpoint }, out);
+                }
+            }
+            FromStarter::Work { attempt, ranks } => {
+                self.step_job(now, id, JobEvent::RankWork { attempt, ranks }, out)
             }
             FromStarter::LaunchedMpi { subtask, attempt } => {
                 let footprint = FileFootprint::LaunchedMpi;

@@ -132,7 +132,9 @@ impl Cluster {
                 Some(state) => {
                     let spec =
                         spec(&resource_request, &record.bytes()).ok_or(DecodeError::Invalid("job record"))?;
-                    if spec.needs.len() != state.subtasks.len() || spec.is_gang() != state.gang.is_some() {
+                    if spec.needs.len() != state.first_subtask_count()
+                        || spec.is_gang() != state.gang.is_some()
+                    {
                         return Err(DecodeError::Invalid("state of a job"));
                     }
                     Some(ReplayedJobState::Unfinished(Box::new((spec, state))))

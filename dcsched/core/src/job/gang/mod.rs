@@ -6,6 +6,7 @@ pub(super) mod assignment;
 pub(super) mod balance;
 pub(super) mod node_shares;
 pub(super) mod placement;
+pub(super) mod rebalancing;
 pub(super) mod relaunch;
 
 use super::event::{GangMember, JobAction};
@@ -15,6 +16,7 @@ use super::spec::{JobSpec, SubtaskNeed};
 use super::state::durable::JobPhase;
 use super::{DurableSubtaskState, Job, RunningAttempt};
 use crate::core_pool::RankPlacement;
+use crate::rebalance::RankAssignment;
 use crate::slots::{NodeShareSpec, SlotAllocator};
 use assignment::{assign_to_ranks, needs_per_rank};
 use dc_model::{
@@ -214,9 +216,7 @@ impl Job {
         let count = gang.subtask_count();
         if count > 0 && self.live.queue().waiting_count() == count {
             while let Some(subtask) = self.live.queue().first_waiting() {
-                let attempt = self.next_attempt(subtask);
-                self.commit_record(Record::Granted { subtask, attempt }, out);
-                self.live.on_granted(subtask, self.durable.seq);
+                self.grant_subtask(subtask, out);
             }
         }
         if count > 0 && self.live.queue().ready_count() == count {
@@ -234,12 +234,13 @@ impl Job {
             }
             return;
         };
+        let nodes: Vec<u32> = slots.iter().map(|slot| slot.node).collect();
+        self.rebalancing.iter().for_each(|it| it.assign(gang, &self.spec, &nodes));
         let lists = gang.subtasks_by_rank.clone();
         while let Some(subtask) = self.live.queue().first_ready() {
             self.live.dequeue_placed(&self.spec, subtask);
         }
         let mut attempt = Attempt(0);
-        let nodes: Vec<u32> = slots.iter().map(|slot| slot.node).collect();
         let mut members: Vec<(u32, Vec<GangMember>)> = Vec::new();
         for ((rank, list), placement) in (0..).map(Rank).zip(lists).zip(&slots) {
             for subtask in &list {
@@ -270,6 +271,10 @@ impl Job {
         let gang_attempt = GangAttempt::new(attempt, slots.into_iter().map(Some).collect());
         if let Some(gang) = &mut self.gang {
             gang.current_attempt = Some(gang_attempt);
+            if let Some(rebalancing) = &mut self.rebalancing {
+                let ranks = RankAssignment { subtasks: gang.subtasks_by_rank.clone(), nodes: nodes.clone() };
+                rebalancing.on_launched(self.now, attempt, ranks);
+            }
         }
         for (_, members) in members {
             out.push(JobAction::LaunchGang { attempt, members, nodes: nodes.clone(), before });

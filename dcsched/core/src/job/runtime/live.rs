@@ -90,6 +90,26 @@ impl JobRuntime {
         self.queue.enqueue(spec, subtask);
     }
 
+    /// Queues the spec's last subtask, which is new.
+    pub fn add_last_subtask(&mut self, spec: &JobSpec) {
+        self.running.add_subtask();
+        self.queue.add_last_subtask(spec, &self.allocator);
+    }
+
+    /// About how many subtasks of so many cores could start at once, in free slots or in processes that wait for one.
+    #[must_use]
+    pub fn free_slot_count(&self, spec: &JobSpec, cores: u32) -> usize {
+        let by_cores = self.allocator.available_cores() * u64::from(spec.ranks_per_core) / u64::from(cores);
+        let free = by_cores.min(self.allocator.free_rank_count().into()) as usize;
+        free.max(self.allocator.has_free_slot().into()) + self.waiting_workers.len()
+    }
+
+    /// The number of attempts that hold a slot.
+    #[must_use]
+    pub fn running_count(&self) -> usize {
+        self.running.len()
+    }
+
     pub fn add_node_share(&mut self, node_share: &NodeShareSpec) {
         self.allocator.add_node_share(node_share);
         self.none_fits = false;

@@ -111,6 +111,17 @@ impl SubtaskQueue {
         }
     }
 
+    /// Makes room for the spec's last subtask, which is new, and queues it last.
+    pub fn add_last_subtask(&mut self, spec: &JobSpec, slots: &SlotAllocator) {
+        let subtask = SubtaskId(self.order.len() as u32);
+        self.order.push(subtask);
+        self.position_of.push(subtask.0);
+        if !self.class_of.is_empty() {
+            self.class_of.push(slots.resource_class(subtask, spec.needs[subtask.index()]));
+        }
+        self.enqueue(spec, subtask);
+    }
+
     /// Puts these subtasks into the queue, which must be empty.
     pub fn enqueue_all(&mut self, spec: &JobSpec, subtasks: impl Iterator<Item = SubtaskId>) {
         let mut positions: Vec<u32> = Vec::new();
@@ -126,7 +137,7 @@ impl SubtaskQueue {
     #[must_use]
     pub fn next_to_grant(&self) -> Option<SubtaskId> {
         let window = self.window.max(1);
-        let position = if self.unsynced_grants.len() + self.ready.len() < window as usize {
+        let position = if self.granted_count() < window as usize {
             self.waiting.first()
         } else if self.class_of.is_empty() {
             None
@@ -220,6 +231,16 @@ impl SubtaskQueue {
     #[must_use]
     pub fn waiting_count(&self) -> usize {
         self.waiting.len()
+    }
+
+    pub fn waiting(&self) -> impl Iterator<Item = SubtaskId> {
+        self.waiting.positions().map(|position| self.order[position as usize])
+    }
+
+    /// Subtasks that have a grant, durable or not.
+    #[must_use]
+    pub fn granted_count(&self) -> usize {
+        self.unsynced_grants.len() + self.ready.len()
     }
 
     #[must_use]

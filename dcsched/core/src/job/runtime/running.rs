@@ -55,6 +55,14 @@ impl RunningAttempts {
         Self { all: SlotMap::with_key(), key_by_subtask: vec![None; subtasks], by_node_share, unchained }
     }
 
+    pub fn add_subtask(&mut self) {
+        self.key_by_subtask.push(None);
+    }
+
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }

@@ -6,9 +6,9 @@ use dc_model::{StopReason, SubtaskId};
 
 impl Job {
     /// Postpones subtasks predicted to outlast the run. Applies only after a success in this run, so that a wrong
-    /// prediction cannot keep every run from starting anything.
+    /// prediction cannot keep every run from starting anything. A block that will be cut down is not too long.
     pub(crate) fn postpone_long_subtasks(&mut self) {
-        let Self { spec, cost_model, live, .. } = self;
+        let Self { spec, cost_model, live, cutter: None, .. } = self else { return };
         let Some(left_ns) = live.horizon_ns.filter(|_| live.last_done_seq > 0) else { return };
         live.postpone_too_long_subtasks(spec, |subtask: &SubtaskId| {
             let need = spec.needs[subtask.index()];

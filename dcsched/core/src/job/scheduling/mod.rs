@@ -1,5 +1,6 @@
 //! Decides what a job grants and launches next, and which cores it needs.
 
+pub(super) mod dynamic;
 pub(super) mod horizon;
 pub(super) mod node_shares;
 pub(super) mod propose;

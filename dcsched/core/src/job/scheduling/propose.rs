@@ -41,11 +41,18 @@ impl Job {
             // Grant nothing yet: the job may wait long for cores.
             return;
         }
-        while let Some(subtask) = self.live.next_to_grant() {
-            let attempt = self.next_attempt(subtask);
-            self.commit_record(Record::Granted { subtask, attempt }, out);
-            self.live.on_granted(subtask, self.durable.seq);
+        if self.cutter.is_some() {
+            return self.grant_dynamic_blocks(out);
         }
+        while let Some(subtask) = self.live.next_to_grant() {
+            self.grant_subtask(subtask, out);
+        }
+    }
+
+    pub(crate) fn grant_subtask(&mut self, subtask: SubtaskId, out: &mut Vec<JobAction>) {
+        let attempt = self.next_attempt(subtask);
+        self.commit_record(Record::Granted { subtask, attempt }, out);
+        self.live.on_granted(subtask, self.durable.seq);
     }
 
     fn launch_ready_subtasks(&mut self, out: &mut Vec<JobAction>) {
@@ -59,7 +66,7 @@ impl Job {
     /// such subtask later. Only first attempts qualify, which have no checkpoint to look for. Array tasks never do,
     /// since they are listed and accounted as running from their launch.
     fn prelaunch_next_attempts(&mut self, out: &mut Vec<JobAction>) {
-        while !self.is_yielding && self.spec.options.array.is_none() {
+        while !self.is_yielding && self.spec.options.array.is_none() && self.cutter.is_none() {
             let Self { live, spec, cost_model, durable, .. } = &mut *self;
             let is_short = |subtask: SubtaskId| {
                 let need = spec.needs[subtask.index()];
@@ -85,6 +92,9 @@ impl Job {
         let (attempt, before) = (entry.attempt, entry.restart_before());
         let placement =
             RankPlacement { time_s: self.durable.sizes.raised_time_limit_s(subtask), ..placement };
+        if let Some(cutter) = self.cutter.as_mut().filter(|_| attempt == Attempt(1)) {
+            cutter.on_launched(self.now, subtask, after.is_none());
+        }
         let cpus = placement.cpus.clone();
         let node = placement.node;
         self.commit_record(Record::Launched { subtask, attempt, rank, cpus, node }, out);

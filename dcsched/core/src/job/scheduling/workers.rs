@@ -9,6 +9,7 @@ use dc_model::{Attempt, SubtaskId};
 impl Job {
     pub(crate) fn on_next_requested(&mut self, subtask: SubtaskId, attempt: Attempt) {
         if self.is_running(subtask, attempt) {
+            self.on_block_computed(subtask, true);
             self.live.waiting_workers.insert(subtask, attempt);
         }
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 pub struct ArchivedJobState {
     pub status: u8,
     pub seq: u64,
+    pub subtasks: u32,
     bytes: Arc<[u8]>,
 }
 
@@ -19,7 +20,12 @@ impl ArchivedJobState {
         let JobPhase::Ended(status) = durable.phase else { return None };
         let w = &mut ByteWriter::new();
         durable.encode(w);
-        Some(Self { status, seq: durable.seq, bytes: std::mem::take(&mut w.bytes).into() })
+        Some(Self {
+            status,
+            seq: durable.seq,
+            subtasks: durable.subtasks.len() as u32,
+            bytes: std::mem::take(&mut w.bytes).into(),
+        })
     }
 
     /// The job's state, as [`DurableJobState::encode`] writes it.

@@ -3,7 +3,8 @@
 use super::adjustments::ResourceAdjustments;
 use super::subtask::{DurableSubtaskState, InvalidJobRecord, SubtaskPhase};
 use crate::job::spec::{JobSpec, SubtaskNeed};
-use dc_model::{Record, StopReason};
+use dc_model::job::{BlockSplit, JobRecord, SUBTASKS_MAX};
+use dc_model::{Attempt, Record, StopReason};
 use std::fmt::Write as _;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,6 +66,8 @@ pub struct DurableJobState {
     /// is in `subtasks`.
     pub gang: Option<DurableSubtaskState>,
     pub sizes: ResourceAdjustments,
+    /// The cuts of `--split dynamic`. Each has added one of the last subtasks.
+    pub splits: Vec<BlockSplit>,
 }
 
 impl DurableJobState {
@@ -78,6 +81,7 @@ impl DurableJobState {
             nodes: Vec::new(),
             gang: None,
             sizes: ResourceAdjustments::default(),
+            splits: Vec::new(),
         }
     }
 
@@ -137,6 +141,18 @@ impl DurableJobState {
                     entry.update(record)?;
                 }
             }
+            (None, Record::Split(split)) => {
+                let is_unstarted =
+                    |it: &DurableSubtaskState| it.phase == SubtaskPhase::Waiting && it.attempt == Attempt(0);
+                if !self.subtasks.get(split.subtask.index()).is_some_and(is_unstarted)
+                    || split.kept.cells.min(split.rest.cells) == 0
+                    || self.subtasks.len() >= SUBTASKS_MAX as usize
+                {
+                    return Err(InvalidJobRecord);
+                }
+                self.subtasks.push(DurableSubtaskState::new(split.rest.cells));
+                self.splits.push(**split);
+            }
             (None, _) => {}
         }
         if let Record::Launched { node, .. } = record {
@@ -149,6 +165,26 @@ impl DurableJobState {
         self.phase = phase;
         self.seq += 1;
         Ok(())
+    }
+
+    /// The number of subtasks in the job's stored record.
+    #[must_use]
+    pub fn first_subtask_count(&self) -> usize {
+        self.subtasks.len().saturating_sub(self.splits.len())
+    }
+
+    /// The cuts that a list of the job's subtasks lacks, if it has this length.
+    #[must_use]
+    pub fn splits_missing_from(&self, subtasks: usize) -> &[BlockSplit] {
+        subtasks
+            .checked_sub(self.first_subtask_count())
+            .and_then(|at| self.splits.get(at..))
+            .unwrap_or_default()
+    }
+
+    /// Brings the job's record up to date with the cuts so far.
+    pub fn apply_splits_to(&self, record: &mut JobRecord) {
+        dc_domain::apply_block_splits(record, self.splits_missing_from(record.subtasks.len() as usize));
     }
 
     /// The index of a node within the job.

@@ -6,7 +6,9 @@ use super::durable::{DurableJobState, JobPhase};
 use super::subtask::DurableSubtaskState;
 use super::subtask_codec::{SUBTASK_STATE_BYTES_MIN, get_subtask_state, put_subtask_state};
 use dc_model::StopReason;
-use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
+use dc_model::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError};
+use dc_model::job::BlockSplit;
+use dc_model::stored::StoredFormat;
 
 const JOB_STATE_VERSION: u16 = 2;
 
@@ -32,7 +34,9 @@ impl DurableJobState {
         w.u64(self.epoch);
         w.u64(self.seq);
         let has_sizes = self.sizes != ResourceAdjustments::default();
-        w.u8(u8::from(self.gang.is_some()) | u8::from(has_sizes) << 1);
+        w.u8(u8::from(self.gang.is_some())
+            | u8::from(has_sizes) << 1
+            | u8::from(!self.splits.is_empty()) << 2);
         if has_sizes {
             self.sizes.encode(w);
         }
@@ -41,6 +45,9 @@ impl DurableJobState {
         self.subtasks.iter().for_each(|entry| put_subtask_state(w, entry));
         w.u32(self.nodes.len() as u32);
         self.nodes.iter().for_each(|node| w.u32(*node));
+        if !self.splits.is_empty() {
+            StoredFormat::put(&self.splits, w);
+        }
     }
 
     /// Decodes a job's durable state.
@@ -66,14 +73,19 @@ impl DurableJobState {
             _ => return Err(DecodeError::Unknown("state of a job")),
         };
         let (epoch, seq) = (r.u64()?, r.u64()?);
-        let has = Some(r.u8()?).filter(|has| *has < 4).ok_or(DecodeError::Invalid("state of a job"))?;
+        let has = Some(r.u8()?).filter(|has| *has < 8).ok_or(DecodeError::Invalid("state of a job"))?;
         let sizes =
             if has & 2 != 0 { ResourceAdjustments::decode(r)? } else { ResourceAdjustments::default() };
         let gang = if has & 1 != 0 { Some(get_subtask_state(r)?) } else { None };
         let subtasks: Vec<DurableSubtaskState> =
             (0..r.count(SUBTASK_STATE_BYTES_MIN)?).map(|_| get_subtask_state(r)).collect::<Result<_, _>>()?;
         let nodes = (0..r.count(4)?).map(|_| r.u32()).collect::<Result<_, _>>()?;
-        Ok(Self { phase, epoch, seq, subtasks, nodes, gang, sizes })
+        let splits: Vec<BlockSplit> = if has & 4 != 0 { StoredFormat::get(r)? } else { Vec::new() };
+        let first = subtasks.len().saturating_sub(splits.len());
+        if splits.iter().zip(first..).any(|(split, count)| split.subtask.index() >= count) {
+            return Err(DecodeError::Invalid("cut of a block"));
+        }
+        Ok(Self { phase, epoch, seq, subtasks, nodes, gang, sizes, splits })
     }
 }
 
@@ -104,6 +116,7 @@ mod tests {
             nodes: vec![3],
             gang: None,
             sizes: ResourceAdjustments::default(),
+            splits: Vec::new(),
         }
     }
 

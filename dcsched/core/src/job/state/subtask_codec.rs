@@ -32,7 +32,7 @@ pub(crate) fn put_subtask_state(w: &mut ByteWriter, entry: &DurableSubtaskState)
     let phase = SubtaskPhase::ALL.iter().position(|phase| *phase == entry.phase).unwrap_or(0) as u8;
     w.u8(has.into_iter().filter(|(is, _)| *is).fold(phase, |bits, (_, bit)| bits | bit));
     if numbers != [0; 4] {
-        numbers.into_iter().for_each(|number| put_varint(w, u64::from(number)));
+        numbers.into_iter().for_each(|number| w.varint(u64::from(number)));
     }
     if let Some(last) = entry.last_outcome.filter(|_| !has_succeeded) {
         let (kind, value, errno) = match last {
@@ -46,7 +46,7 @@ pub(crate) fn put_subtask_state(w: &mut ByteWriter, entry: &DurableSubtaskState)
         w.i32(errno);
     }
     if let Some(result) = &entry.result {
-        put_varint(w, result.len);
+        w.varint(result.len);
         w.u32(result.crc);
     }
     if let Some(checkpoints) = &entry.checkpoints {
@@ -66,7 +66,7 @@ pub(crate) fn get_subtask_state(r: &mut ByteReader<'_>) -> Result<DurableSubtask
     let mut numbers = [0; 4];
     if has & ATTEMPT_NUMBERS_FLAG != 0 {
         for number in &mut numbers {
-            *number = u32::try_from(get_varint(r)?).map_err(|_| DecodeError::Invalid("number"))?;
+            *number = u32::try_from(r.varint()?).map_err(|_| DecodeError::Invalid("number"))?;
         }
     }
     let [attempt, rank, node, failures] = numbers;
@@ -78,7 +78,7 @@ pub(crate) fn get_subtask_state(r: &mut ByteReader<'_>) -> Result<DurableSubtask
     };
     let result = match has & RESULT_FLAG {
         0 => None,
-        _ => Some(Box::new(ResultMeta { len: get_varint(r)?, crc: r.u32()? })),
+        _ => Some(Box::new(ResultMeta { len: r.varint()?, crc: r.u32()? })),
     };
     let checkpoints = if has & CHECKPOINTS_FLAG == 0 { None } else { Some(Box::new(get_checkpoints(r)?)) };
     Ok(DurableSubtaskState {
@@ -98,30 +98,6 @@ pub(crate) fn get_checkpoints(r: &mut ByteReader<'_>) -> Result<CheckpointHistor
     let count = r.u32()?;
     let suspect = suspect.map(|at| (at, count));
     Ok(CheckpointHistory { restarted_from, newest, suspect, restart_before: get_restart(r)? })
-}
-
-fn put_varint(w: &mut ByteWriter, mut number: u64) {
-    while number >= 0x80 {
-        w.u8(number as u8 | 0x80);
-        number >>= 7;
-    }
-    w.u8(number as u8);
-}
-
-fn get_varint(r: &mut ByteReader<'_>) -> Result<u64, DecodeError> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = r.u8()?;
-        let bits = u64::from(byte & 0x7f);
-        if bits.leading_zeros() < shift {
-            break;
-        }
-        number |= bits << shift;
-        if byte < 0x80 {
-            return Ok(number);
-        }
-    }
-    Err(DecodeError::Invalid("number"))
 }
 
 pub(crate) fn get_outcome(r: &mut ByteReader<'_>) -> Result<Outcome, DecodeError> {
