@@ -14,6 +14,8 @@ pub const BUILT_IN_RECIPES: [(&str, &str); 3] = [
 ];
 /// The value that names the program's input.
 const INPUT_FILE_VALUE: &str = "input_file";
+/// The value that names the data from which the program begins.
+const DATA_FILE_VALUE: &str = "data_file";
 /// The rewritten input travels in the job's record.
 pub const INPUT_BYTES_MAX: usize = 256 << 10;
 const INCLUDES_MAX: usize = 100;
@@ -148,6 +150,7 @@ impl Recipe {
             patterns: patterns.map(|it| run.fill_pattern(it)).collect::<Result<_, _>>()?,
             restart_command,
             restart_input: has_input.then(|| run.edited(RuleSubject::Input)).transpose()?,
+            data_file: run.value(DATA_FILE_VALUE).ok(),
             save_by: in_shell(&self.save_by)?.as_deref().map(parse_save_method).transpose()?,
             request_file: self.request_file.as_ref().map(|it| run.fill(it, str::to_owned)).transpose()?,
             removes_request_file: self.removes_request_file,

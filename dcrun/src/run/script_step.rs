@@ -1,5 +1,6 @@
 //! A dcrun in a batch script goes on where it was stopped when the script runs again. The UUID of its job is derived
-//! from its script, its position there, its command line, its directory and its inputs, so that the next run finds it.
+//! from its script, its position there, its command line, its directory, its inputs and the variables that tell it from
+//! an earlier step of the same command, so that the next run finds it.
 
 use crate::run::prepare::{ProcessEnv, recipe_options, state_directory};
 use crate::run::request::{NewJobRequest, SubtaskSource};
@@ -28,6 +29,8 @@ pub enum EarlierStep {
     Nothing,
     /// The job with this number is the same step, and has not succeeded.
     Same(u64),
+    /// This step has succeeded, and the job with this number was interrupted after it.
+    Succeeded(u64),
     /// The job with this number was interrupted, but is another step.
     Different(u64),
 }
@@ -39,6 +42,7 @@ pub struct ScriptStep {
     script_hash: u64,
     step_hash: u64,
     attempt: u32,
+    pub has_restart_files: bool,
 }
 
 impl ScriptStep {
@@ -54,11 +58,18 @@ impl ScriptStep {
         let file = File::options().read(true).append(true).create(true).open(&log).ok()?;
         let (mut file, mut lines) = (Flock::lock(file, FlockArg::LockExclusive).ok()?, String::new());
         file.read_to_string(&mut lines).ok()?;
-        file.write_all(format!("{command}\n").as_bytes()).ok()?;
+        let (variables, prefix) = (hash_variables(at), format!("{command} with "));
+        let of_first = lines.lines().find_map(|line| line.strip_prefix(&prefix));
+        let parameters: Vec<_> =
+            variables.iter().filter(|it| of_first.is_some_and(|all| !all.contains(*it))).collect();
+        let first_line =
+            if of_first.is_none() { format!("{prefix}{}\n", variables.join(" ")) } else { String::new() };
+        file.write_all(format!("{first_line}{command}\n").as_bytes()).ok()?;
         // Steps that start side by side do so in any order.
         let position = [ENDED_LINE, &command].map(|line| lines.lines().filter(|it| *it == line).count());
-        let step = format!("{position:?} {command} {inputs:?} {:?}", recipe_options(job, at));
-        Some(Self { log, script_hash, step_hash: hash64(step.as_bytes()), attempt })
+        let step = format!("{position:?} {command} {parameters:?} {inputs:?} {:?}", recipe_options(job, at));
+        let has_restart_files = job.recipe.is_some() || !job.restart_files.checkpoint_files.is_empty();
+        Some(Self { log, script_hash, step_hash: hash64(step.as_bytes()), attempt, has_restart_files })
     }
 
     pub fn is_in_rerun(&self) -> bool {
@@ -96,13 +107,13 @@ impl ScriptStep {
             jobs.iter().filter(|it| it.uuid.0[8..] == self.script_hash.to_be_bytes()).collect();
         of_script.sort_by_key(|it| std::cmp::Reverse(it.id));
         let own: Vec<_> = (1..self.attempt).map(|attempt| self.uuid_in(attempt)).collect();
+        let interrupted = of_script.iter().find(|it| it.status > Some(exit::SIGNAL_BASE)).map(|it| it.id);
         match of_script.iter().find(|it| own.contains(&it.uuid)) {
-            Some(same) if same.status == Some(exit::OK) => EarlierStep::Nothing,
-            Some(same) => EarlierStep::Same(same.id),
-            None => {
-                let interrupted = of_script.iter().find(|it| it.status > Some(exit::SIGNAL_BASE));
-                interrupted.map_or(EarlierStep::Nothing, |it| EarlierStep::Different(it.id))
+            Some(same) if same.status == Some(exit::OK) => {
+                interrupted.filter(|id| *id > same.id).map_or(EarlierStep::Nothing, EarlierStep::Succeeded)
             }
+            Some(same) => EarlierStep::Same(same.id),
+            None => interrupted.map_or(EarlierStep::Nothing, EarlierStep::Different),
         }
     }
 }
@@ -114,6 +125,28 @@ impl Drop for ScriptStep {
             .append(true)
             .open(&self.log)
             .and_then(|mut it| it.write_all(format!("{ENDED_LINE}\n").as_bytes()));
+    }
+}
+
+/// A hash of each variable that a script may have set as a parameter of its step.
+fn hash_variables(at: &ProcessEnv) -> Vec<String> {
+    let is_parameter = |name: &OsStr| {
+        !["DC_", "SLURM_"].iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()))
+            && !["_", "OLDPWD", "SHLVL"].map(OsStr::new).contains(&name)
+    };
+    let variables = at.vars.iter().filter(|(name, _)| is_parameter(name));
+    let mut hashes: Vec<_> =
+        variables.map(|it| format!("{:016x}", hash64(format!("{it:?}").as_bytes()))).collect();
+    hashes.sort_unstable();
+    hashes
+}
+
+/// What shows a change of a regular file; `None` for anything else.
+pub fn file_fingerprint(path: &Path) -> Option<String> {
+    let found = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
+    match found.len() {
+        0..=HASHED_INPUT_BYTES_MAX => Some(identify_file(path).ok()?.hash.to_string()),
+        len => Some(format!("{len} {:?}", found.modified().ok()?)),
     }
 }
 
@@ -137,12 +170,10 @@ fn input_fingerprints(job: &NewJobRequest, cwd: &Path) -> Option<Vec<String>> {
     });
     let fingerprint = |file: PathBuf| {
         let path = if file == Path::new("-") { "/dev/stdin".into() } else { cwd.join(file) };
-        let found = path.metadata().ok()?;
-        match found.len() {
-            _ if found.file_type().is_char_device() => Some(String::new()),
-            _ if !found.is_file() => None,
-            0..=HASHED_INPUT_BYTES_MAX => Some(identify_file(&path).ok()?.hash.to_string()),
-            len => Some(format!("{len} {:?}", found.modified().ok()?)),
+        if path.metadata().ok()?.file_type().is_char_device() {
+            Some(String::new())
+        } else {
+            file_fingerprint(&path)
         }
     };
     files.into_iter().map(fingerprint).collect()

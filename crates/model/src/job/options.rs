@@ -44,6 +44,8 @@ options! {
         tile_grids: Arc<[TileGrid]> = Arc::default(), section 0x8011 "tiles" SharedListLayout;
         /// With `--rebalance`: the pairs of subtasks that are expected to cost alike.
         rebalance_neighbours: Arc<[(SubtaskId, SubtaskId)]> = Arc::default(), section 0x8012 "neighbours" SharedListLayout;
+        /// The choice of `--gather` for or against MPI.
+        gathers_by_mpi: Option<bool> = None, section 0x8013 "gather" UnflaggedOption<StoredFormat>;
         /// Whether ranks may share cores.
         oversubscribe: bool = false;
         /// Whether each line of output begins with its rank.

@@ -15,6 +15,8 @@ pub struct RestartFileOptions {
     pub restart_command: Option<String>,
     /// The program's input, as a recipe has rewritten it for a restart.
     pub restart_input: Option<String>,
+    /// The name of a file with the data that the run begins from. Once the job is made, also its fingerprint.
+    pub data_file: Option<String>,
     pub save_by: Option<SaveMethod>,
     /// A file by which the program is asked to save. One that is left over would stop the next run.
     pub request_file: Option<String>,
@@ -55,6 +57,7 @@ impl RestartFileOptions {
             self.removes_request_file.then(|| ('d', String::new())),
             self.is_saved_by_exit.then(|| ('e', String::new())),
             self.interval_s.map(|seconds| ('t', seconds.to_string())),
+            self.data_file.clone().map(|text| ('a', text)),
         ];
         patterns.chain(others).flatten().map(|(tag, text)| format!("{tag}{}:{text}", text.len())).collect()
     }
@@ -77,6 +80,7 @@ impl RestartFileOptions {
                 "d" => options.removes_request_file = true,
                 "e" => options.is_saved_by_exit = true,
                 "t" => options.interval_s = Some(text.parse().ok()?),
+                "a" => options.data_file = Some(text.to_owned()),
                 _ => {}
             }
         }
@@ -99,8 +103,9 @@ mod tests {
             removes_request_file: true,
             is_saved_by_exit: true,
             interval_s: Some(60),
+            data_file: Some("d".to_owned()),
         };
-        let text = "p3:a:*p2:ér9:x {input}i2:1\ns2:10f1:xd0:e0:t2:60";
+        let text = "p3:a:*p2:ér9:x {input}i2:1\ns2:10f1:xd0:e0:t2:60a1:d";
         assert_eq!(options.encode(), text);
         assert_eq!(RestartFileOptions::decode(&format!("{text}z1:?")), Some(options));
         for damaged in ["", "p", "p9:a", "p1:é", "é1:a", "r1:x"] {

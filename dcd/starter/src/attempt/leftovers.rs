@@ -206,9 +206,11 @@ impl Starter {
         let (is_untimed, grace) =
             (self.is_frozen || !self.spawned_pids(key).is_empty(), self.leftover_grace());
         let stop = self.table.get(key).map(|entry| entry.stop_signal).filter(|signal| *signal != 0);
+        // What is left of a gang's rank is a filter with output still to deliver, even if it waits for something.
+        let is_filter = stop.is_none() && self.is_gang_member(key);
         let Some(left) = self.table.get_mut(key).and_then(|entry| entry.leftovers.as_mut()) else { return };
-        let (is_active, workers) =
-            (work.has_changed(&left.work), work.has_worked_since(&left.work, now - left.last_checked));
+        let is_active = is_filter || work.has_changed(&left.work);
+        let workers = is_filter || work.has_worked_since(&left.work, now - left.last_checked);
         let was_saved = left.age_if_not_busy().is_some();
         (left.last_checked, left.work, left.was_busy) = (now, work, workers);
         if let Some(signal) = stop {

@@ -17,6 +17,8 @@ const FIRST_REST: Duration = Duration::from_secs(1);
 const DOUBT_TIMEOUT: Duration = Duration::from_secs(10);
 /// After a file was rewritten this often without the others of its generation, those count as constant.
 const REWRITES_FOR_CONSTANT: u32 = 2;
+/// A single file that was written anew before each of so many listings never rests. It is taken whenever it is closed.
+const REWRITES_WITHOUT_REST: u32 = 8;
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Generation {
@@ -60,6 +62,7 @@ pub struct GenerationTracker {
     files: BTreeMap<String, FileHistory>,
     last: Option<(Generation, Duration)>,
     has_missed_one: bool,
+    first_rest: Duration,
 }
 
 impl GenerationTracker {
@@ -68,7 +71,7 @@ impl GenerationTracker {
         let history =
             |it: &MatchedFile| FileHistory { stamp: it.stamp, is_inherited: true, ..FileHistory::default() };
         let files = listing.iter().map(|it| (it.path.clone(), history(it))).collect();
-        Self { rules, listing, files, last: None, has_missed_one: false }
+        Self { rules, listing, files, last: None, has_missed_one: false, first_rest: FIRST_REST }
     }
 
     /// Takes a new listing, and returns whether a file has changed.
@@ -99,6 +102,19 @@ impl GenerationTracker {
             self.find_constant_files();
         }
         has_changed
+    }
+
+    /// Notes a request to save. The program may be stopped after its first generation, so that gets longer to grow.
+    pub fn on_asked(&mut self, grace: Duration) {
+        self.first_rest = (grace / 3).clamp(FIRST_REST, DOUBT_TIMEOUT);
+    }
+
+    /// The files that are in their first write while another one is written anew again and again without a generation.
+    pub fn files_left_behind(&self) -> Vec<String> {
+        let is_stuck = self.files.values().any(|it| it.rewrites >= 2 * REWRITES_FOR_CONSTANT);
+        let behind =
+            self.files.iter().filter(|(_, it)| is_stuck && it.fresh_since.is_some() && it.rewrites == 0);
+        behind.map(|(path, _)| path.clone()).collect()
     }
 
     /// Whether a file has changed since the last generation.
@@ -230,10 +246,11 @@ impl GenerationTracker {
         };
         let rewrites = histories().map(|it| it.rewrites).max()?;
         let mut rest = match last {
+            _ if rewrites >= REWRITES_WITHOUT_REST && group.files.len() == 1 => Duration::ZERO,
             _ if rewrites >= REWRITES_FOR_CONSTANT => SHORT_REST,
             Some(last) if last.bytes() == generation.bytes() => SHORT_REST,
             None if is_newest && !has_all_ranks && !is_overwritten && group.files.iter().any(may_grow) => {
-                FIRST_REST
+                self.first_rest
             }
             _ => REST,
         };

@@ -32,6 +32,12 @@ fn stored(ranks: u32, names_checkpoint: bool, writes: &str) -> Vec<String> {
 }
 
 #[test]
+fn file_that_never_rests_is_stored() {
+    let writes: Vec<String> = (0..20).map(|at| format!("{}:state", at * 50)).collect();
+    assert_eq!(stored(1, false, &writes.join(" ")), ["400:state", "850:state", "950:state"]);
+}
+
+#[test]
 fn numbered_and_alternating_files_are_generations_of_their_own() {
     assert_eq!(stored(4, true, "500:1 900:2 1300:3"), ["500:1>1", "900:2>2", "1300:3>3"]);
     assert_eq!(stored(1, false, "500:100 900:200"), ["500:100", "900:200"]);

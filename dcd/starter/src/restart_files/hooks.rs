@@ -85,7 +85,7 @@ impl Starter {
     pub(crate) fn watch_restart_files(&mut self, keys: &[AttemptKey]) -> bool {
         let Some(setup) = self.watcher_setup(keys) else { return false };
         let ((watcher, inbox), events) = (std::sync::mpsc::channel(), self.lookups.helper_events.clone());
-        let is_leader = !setup.patterns.is_empty();
+        let (is_leader, grace) = (!setup.patterns.is_empty(), setup.grace);
         let thread = std::thread::Builder::new().name("restart files".to_owned());
         let started = thread.spawn(move || RestartFileWatcher::run(setup, inbox, events));
         if let Err(error) = &started {
@@ -95,6 +95,7 @@ impl Starter {
         self.file_watches.add(RestartFileWatch {
             keys: keys.to_vec(),
             is_leader,
+            grace,
             watcher,
             has_restore_failed,
             ..Default::default()
@@ -369,7 +370,11 @@ impl Starter {
         };
         let Some(report) = entry.report.as_mut() else { return false };
         if !watch.ends.contains_key(&key) {
-            let is_killed = report.outcome.signal().is_some() && !watch.has_ended_shells
+            // The signal has gone only to processes that catch it, and 128 plus its number is their usual status.
+            let is_own_exit = matches!(report.outcome, Outcome::Exited(_))
+                && report.outcome.signal().map(SaveMethod::Signal) == options.save_by
+                && (!report.stopped || watch.deferred_stops.contains(&key));
+            let is_killed = report.outcome.signal().is_some() && !watch.has_ended_shells && !is_own_exit
                 || report.outcome == Outcome::OutOfMemory
                 || entry.was_killed;
             let is_orderly = watch.may_exit_on_request(options) && !is_killed;

@@ -7,7 +7,7 @@ use super::glob::{FileGlob, MatchedFile};
 use super::grouping::GenerationRules;
 use super::held_shells::{HeldShells, ProgramState};
 use super::opened::OpenedFiles;
-use super::watches::{EXIT_AFTER_SAVE, asks_to_terminate};
+use super::watches::{asks_to_terminate, exit_time_after_save};
 use super::{restore, writers};
 use crate::attempt::table::AttemptKey;
 use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
@@ -17,6 +17,7 @@ use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
 use dc_spool::checkpoint::{CheckpointReader, CheckpointStore, StoredFiles};
 use dc_sys::files::{OpenDir, escaped};
 use nix::unistd::Pid;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::{Duration, Instant};
@@ -121,6 +122,7 @@ pub struct RestartFileWatcher {
     exchanged: Option<Vec<u8>>,
     /// The last process that was seen writing, and when.
     writer: Option<(Pid, Instant)>,
+    has_looked_for_open_file: bool,
     has_reported_error: bool,
 }
 
@@ -141,6 +143,7 @@ impl RestartFileWatcher {
             held_shells: Vec::new(),
             exchanged: None,
             writer: None,
+            has_looked_for_open_file: false,
             has_reported_error: false,
         };
         let names = watcher.restore();
@@ -205,7 +208,7 @@ impl RestartFileWatcher {
         };
         let reader = CheckpointReader::open_path(path, *job, subtasks[0]).map_err(|why| why.to_string())?;
         let stored = reader.restore_files(cwd).map_err(|why| why.to_string())?;
-        let (listing, paths) = (self.list(), stored.paths.iter().collect::<std::collections::BTreeSet<_>>());
+        let (listing, paths) = (self.list(), stored.paths.iter().collect::<BTreeSet<_>>());
         let restored = || listing.iter().filter(|it| paths.contains(&it.path));
         let newest = restored().map(|it| it.stamp.modified_ns).max();
         let is_unfinished = |file: &MatchedFile| {
@@ -275,9 +278,22 @@ impl RestartFileWatcher {
         self.exchange(w.bytes).map(drop)
     }
 
+    /// Tells the user of a file, such as a log, that stays open while the others are rewritten.
+    fn report_open_file(&mut self, paths: &[String]) {
+        if paths.is_empty() || std::mem::replace(&mut self.has_looked_for_open_file, true) {
+            return;
+        }
+        if let Some((_, file)) = writers::find_writer(&self.setup.cwd, paths) {
+            let file = escaped(file.strip_prefix(&self.setup.cwd).unwrap_or(&file)).to_string();
+            self.notify(&format!(
+                "no restart files are stored while the program keeps {file} open; leave it out of --checkpoint-files"
+            ));
+        }
+    }
+
     /// Whether these files were closed by living processes of this node, or by an orderly end.
     fn are_closed(&mut self, paths: &[String]) -> bool {
-        if let Some(pid) = writers::find_writer(&self.setup.cwd, paths) {
+        if let Some((pid, _)) = writers::find_writer(&self.setup.cwd, paths) {
             self.writer = Some((pid, Instant::now()));
             return false;
         }
@@ -345,7 +361,9 @@ impl RestartFileWatcher {
     fn release_shells(&mut self, states: Vec<ProgramState>, changed_at: Instant, saved_at: Instant) {
         let Some(asked_at) = self.asked_at else { return };
         let is_terminated = asks_to_terminate(&self.setup.options);
-        let goes_on = !is_terminated && saved_at > asked_at && saved_at.elapsed() > EXIT_AFTER_SAVE;
+        let goes_on = !is_terminated
+            && saved_at > asked_at
+            && saved_at.elapsed() > exit_time_after_save(self.setup.grace);
         for (held, state) in std::mem::take(&mut self.held_shells).into_iter().zip(states) {
             match state {
                 ProgramState::Running
@@ -363,6 +381,7 @@ impl RestartFileWatcher {
 
     fn lead(&mut self, mut tracker: GenerationTracker) -> Option<()> {
         let (mut changed_at, mut saved_at, mut cost) = (Instant::now(), Instant::now(), Duration::ZERO);
+        let first_step = self.step;
         loop {
             let quiet = changed_at.max(self.asked_at.unwrap_or(changed_at)).elapsed();
             self.receive(
@@ -371,6 +390,7 @@ impl RestartFileWatcher {
             if self.is_abandoned {
                 return None;
             }
+            self.asked_at.iter().for_each(|_| tracker.on_asked(self.setup.grace));
             let (begun, is_last) = (Instant::now(), self.ended_at.is_some());
             let states: Vec<_> = self.held_shells.iter().map(HeldShells::program_state).collect();
             let has_exited = is_last || states.contains(&ProgramState::Exited);
@@ -398,6 +418,7 @@ impl RestartFileWatcher {
                 self.are_closed(&paths(&generation)).then_some((generation, opened))
             });
             cost = begun.elapsed();
+            self.report_open_file(&tracker.files_left_behind());
             if let Some((generation, opened)) = closed {
                 let is_answer = self.asked_at.is_some_and(|at| at <= changed_at);
                 let (paths, names, step) = (paths(&generation), generation.names.clone(), self.step + 1);
@@ -422,7 +443,10 @@ impl RestartFileWatcher {
             if is_last {
                 return Some(());
             }
-            if self.setup.save_interval.is_some_and(|interval| saved_at.elapsed() > interval) {
+            // A second request would hide that the program is exiting because of the first.
+            let is_first_answer = self.asked_at.is_some() && self.step == first_step + 1;
+            let pause = if is_first_answer { exit_time_after_save(self.setup.grace) } else { Duration::ZERO };
+            if self.setup.save_interval.is_some_and(|interval| saved_at.elapsed() > interval.max(pause)) {
                 saved_at = Instant::now();
                 self.announce(&LeaderMessage { asks_to_save: true, ..LeaderMessage::default() })?;
                 self.send(WatcherEvent::SaveIsDue);

@@ -13,14 +13,20 @@ use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
+/// A program that has saved on request is not asked again for so long, and gets at least so long to exit.
+const JUST_SAVED: Duration = Duration::from_secs(2);
+
 /// A program that exits within this time of saving on request has stopped because of the request.
-pub const EXIT_AFTER_SAVE: Duration = Duration::from_secs(2);
+pub fn exit_time_after_save(grace: Duration) -> Duration {
+    JUST_SAVED.max(grace / 2)
+}
 
 /// One attempt, or the ranks of a gang on this node.
 #[derive(Default, Debug)]
 pub struct RestartFileWatch {
     pub keys: Vec<AttemptKey>,
     pub is_leader: bool,
+    pub grace: Duration,
     /// `None` once the thread has finished.
     pub watcher: Option<Sender<ToWatcher>>,
     pub has_restore_failed: bool,
@@ -57,7 +63,7 @@ impl RestartFileWatch {
     }
 
     pub fn has_just_saved(&self) -> bool {
-        self.answered_at.is_some_and(|at| at.elapsed() < EXIT_AFTER_SAVE)
+        self.answered_at.is_some_and(|at| at.elapsed() < JUST_SAVED)
     }
 
     pub fn on_asked(&mut self) {
@@ -74,7 +80,8 @@ impl RestartFileWatch {
 
     /// Whether the program is not known to go on after saving.
     pub fn may_exit_after_saving(&mut self, options: &RestartFileOptions) -> bool {
-        self.outlives_requests |= self.answered_at.is_some() && !self.has_just_saved();
+        self.outlives_requests |=
+            self.answered_at.is_some_and(|at| at.elapsed() >= exit_time_after_save(self.grace));
         !self.outlives_requests || asks_to_terminate(options) || options.is_saved_by_exit
     }
 

@@ -7,30 +7,33 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// A process that has one of these files open or mapped for writing. All visible processes are searched, because the
+/// A process that has one of these files open or mapped for writing, and that file. All visible processes are searched, because the
 /// steps of a script are not its descendants.
-pub fn find_writer(cwd: &Path, paths: &[String]) -> Option<Pid> {
+pub fn find_writer(cwd: &Path, paths: &[String]) -> Option<(Pid, PathBuf)> {
     let real: BTreeSet<PathBuf> =
         paths.iter().filter_map(|path| cwd.join(path).canonicalize().ok()).collect();
-    all_pids().ok()?.into_iter().find(|pid| has_open(*pid, &real) || has_mapped(*pid, &real))
+    all_pids()
+        .ok()?
+        .into_iter()
+        .find_map(|pid| Some((pid, find_open(pid, &real).or_else(|| find_mapped(pid, &real))?)))
 }
 
-fn has_open(pid: Pid, files: &BTreeSet<PathBuf>) -> bool {
+fn find_open(pid: Pid, files: &BTreeSet<PathBuf>) -> Option<PathBuf> {
     // The mode of such a link is that of the descriptor.
     let is_for_writing =
         |link: &Path| link.symlink_metadata().is_ok_and(|it| it.permissions().mode() & 0o200 != 0);
     let mut links =
         fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten().map(|it| it.path());
-    links.any(|link| link.read_link().is_ok_and(|file| files.contains(&file)) && is_for_writing(&link))
+    links.find_map(|link| link.read_link().ok().filter(|file| files.contains(file) && is_for_writing(&link)))
 }
 
-fn has_mapped(pid: Pid, files: &BTreeSet<PathBuf>) -> bool {
+fn find_mapped(pid: Pid, files: &BTreeSet<PathBuf>) -> Option<PathBuf> {
     let maps = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
-    let is_written = |line: &str| {
+    let written = |line: &str| {
         let file = line.split_once(" rw-s ").and_then(|(_, rest)| Some(&rest[rest.find('/')?..]));
-        file.is_some_and(|file| files.contains(Path::new(file)))
+        files.get(Path::new(file?)).cloned()
     };
-    String::from_utf8_lossy(&maps).lines().any(is_written)
+    String::from_utf8_lossy(&maps).lines().find_map(written)
 }
 
 /// A field of `/proc/PID/stat`, counted from the state.

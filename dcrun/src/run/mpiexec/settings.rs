@@ -14,6 +14,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 const MAPPING_SETTING: &str = "rmaps_base_mapping_policy";
+/// The settings that give a number of ranks for each of a resource.
+const PER_RESOURCE_SETTINGS: [(&str, &str); 2] =
+    [("rmaps_ppr_n_pernode", "node"), ("rmaps_ppr_n_persocket", "socket")];
 
 /// Open MPI's parameters: those of `--mca`, else of variables, else of the user's files.
 fn open_mpi_settings(job: &JobWideOptions, at: &ProcessEnv) -> BTreeMap<String, String> {
@@ -26,6 +29,8 @@ fn open_mpi_settings(job: &JobWideOptions, at: &ProcessEnv) -> BTreeMap<String, 
         Some(list) => list.rsplit([':', ',']).map(PathBuf::from).collect(),
         None => at.var("HOME").iter().map(|home| Path::new(home).join(".openmpi/mca-params.conf")).collect(),
     };
+    let tuning = given.get("mca_base_envar_file_prefix").into_iter().flat_map(|list| list.rsplit([':', ',']));
+    let files: Vec<PathBuf> = files.into_iter().chain(tuning.map(PathBuf::from)).collect();
     let in_files = files.iter().flat_map(|file| dc_starter::read_open_mpi_parameters(file));
     let mut settings: BTreeMap<String, String> = in_files.chain(given).collect();
     settings.retain(|_, value| !value.is_empty());
@@ -49,13 +54,19 @@ pub fn apply_settings(
         let pairs = pairs.filter_map(|pair| pair.split_once('=')).filter(|(name, _)| !name.is_empty());
         job.variables.splice(..0, pairs.map(|(name, value)| (name.into(), value.into())));
     }
+    let exported =
+        settings.iter().filter_map(|(name, value)| Some((name.strip_prefix("-x ")?.trim(), value)));
+    job.variables.splice(..0, exported.map(|(name, value)| (name.into(), value.into())));
     if job.bind_to.is_none() && cli.bind.is_none() {
         job.bind_to = setting("hwloc_base_binding_policy").map(translate_bind_to);
     }
     let is_mapped =
         job.map_by.unit.is_some() || job.map_by.ranks_each.is_some() || cli.distribution.is_some();
     let may_map = !is_mapped && !has_own_shape(cli) && cli.mpi.as_deref().is_none_or(|it| it == "native");
-    if let Some(given) = setting(MAPPING_SETTING).filter(|_| may_map) {
+    let each = PER_RESOURCE_SETTINGS
+        .iter()
+        .find_map(|(name, unit)| Some(format!("ppr:{}:{unit}", setting(name).filter(|it| *it != "0")?)));
+    if let Some(given) = setting(MAPPING_SETTING).or(each.as_deref()).filter(|_| may_map) {
         let mut default = MapBy::default();
         default.parse(given).map_err(|error| invalid(MAPPING_SETTING, error.to_string()))?;
         job.map_by = MapBy {
@@ -69,6 +80,10 @@ pub fn apply_settings(
         || !job.hosts.is_empty()
         || programs.iter().all(|program| !program.hosts.is_empty());
     if !has_hosts && cli.sched.is_none() && !cli.local && !cli.detach && cli.plan.is_none() {
+        if let Some(list) = setting("orte_default_dash_host").filter(|_| !is_in_batch_job(at)) {
+            job.hosts.push(list.to_owned());
+            return Ok(());
+        }
         // Open MPI is installed with a default file that has only comments.
         let is_empty =
             |path: &str| read_hostfile(path.as_ref()).is_err_and(|why| why.ends_with(NO_HOSTS_ERROR));

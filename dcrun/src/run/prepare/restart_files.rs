@@ -5,6 +5,7 @@ use crate::messages;
 use crate::run::cli::restart_files::check_files_are_apart;
 use crate::run::recipe::{BUILT_IN_RECIPES, INPUT_BYTES_MAX, Recipe, RecipeSubjects};
 use crate::run::request::NewJobRequest;
+use crate::run::script_step::file_fingerprint;
 use dc_config::UserDirs;
 use dc_model::job::RestartFileOptions;
 use dc_sys::files::escaped;
@@ -68,9 +69,12 @@ fn apply_recipe(
             .collect(),
         has_patterns: !job.restart_files.checkpoint_files.is_empty(),
     };
-    recipe.apply(&subjects, &|file| {
+    let (mut options, warnings) = recipe.apply(&subjects, &|file| {
         read_text(&cwd.join(file)).map_err(|why| format!("{}: {why}", escaped(file)))
-    })
+    })?;
+    let with_fingerprint = |name: String| Some(format!("{name} ({})", file_fingerprint(&cwd.join(&name))?));
+    options.data_file = options.data_file.and_then(with_fingerprint);
+    Ok((options, warnings))
 }
 
 /// Reads a regular file, up to just beyond the limit. A pipe would lose what the program needs.

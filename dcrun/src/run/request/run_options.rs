@@ -87,6 +87,7 @@ impl RunOptions {
         self.label |= options.label;
         self.unbuffered |= options.streams.unbuffered;
         self.keep |= options.keep;
+        self.gathers_by_mpi = self.gathers_by_mpi.or(options.gathers_by_mpi);
         self.warning = self.warning.or(options.failure.warning);
         self.subtask_time_s = self.subtask_time_s.or(options.failure.subtask_time_s);
         if !self.lifts_time_limit {
@@ -100,6 +101,7 @@ impl RunOptions {
         options.label = self.label;
         options.streams.unbuffered = self.unbuffered;
         options.keep = self.keep;
+        options.gathers_by_mpi = self.gathers_by_mpi;
         options.time_limit_ms = self.time_limit.map(|limit| limit.as_millis() as u64);
         options.grace_ms = self.grace().as_millis() as u64;
         options.failure.warning = self.warning;

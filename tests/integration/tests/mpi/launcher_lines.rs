@@ -247,6 +247,10 @@ fn settings_of_the_launchers_are_defaults() {
     };
     assert_eq!(run("", ("HYDRA_HOST_FILE", "here")), ["1", "1"]);
     assert_eq!(run("--bind-to core", ("OMPI_MCA_mca_base_env_list", "A=2")), ["2 bound"]);
+    assert_eq!(run("", ("OMPI_MCA_orte_default_dash_host", "localhost:2")), ["1", "1"]);
+    test_dir.write("tuned", "-x B=4\n");
+    let tuned = dcmpiexec(&test_dir, "-n 1 --mca mca_base_envar_file_prefix tuned");
+    assert_eq!(tuned.shell_kernel("echo $B").run().assert_status(0).sorted_lines(), ["4"]);
     assert_eq!(run("-x A=3", ("OMPI_MCA_orte_default_hostfile", "/dev/null")), ["3"]);
 }
 

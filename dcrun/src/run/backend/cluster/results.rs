@@ -40,13 +40,16 @@ impl ClusterBackend {
         let (record, of, stopper) =
             (reporter.record.clone(), self.early_gather.of.clone(), reporter.merge_stopper.clone());
         let (asked, mailbox) = (reporter.run_options.gathers_by_mpi, reporter.mailbox.clone());
+        let has_ended = reporter.job.end_state().is_some();
         ResultLocation::Fetched(Box::new(move || {
             let spool = open_results_dir(&of.directory, &record).map_err(local_merge_failure)?;
             let (started_at, is_stopped, mut gathered) =
                 (Instant::now(), || stopper.is_stopped(), initial_gather_summary(&wanted));
             let choice =
                 GatherChoice::new(asked, record.options.mpi.is_some(), gathered.nodes, gathered.bytes);
-            if choice != GatherChoice::Direct {
+            if choice != GatherChoice::Direct && has_ended {
+                gathered.by_mpi = Some(Err("the job has ended".into()));
+            } else if choice != GatherChoice::Direct {
                 let by_mpi = MpiGather { of: &of, nodes: &fetch.nodes, is_stopped: &is_stopped };
                 let find = || GatherProgram::find(&record, choice == GatherChoice::AnyMpi);
                 gathered.by_mpi = Some(by_mpi.copy_results(early.into_job(), find, &wanted).map(|gather| {

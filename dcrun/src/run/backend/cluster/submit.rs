@@ -158,7 +158,10 @@ fn resume_interrupted_step(
         .list_jobs(Vec::new(), true, &session.signals)
         .map(|jobs| step.find_earlier(&jobs));
     let why = match earlier {
-        Ok(EarlierStep::Nothing) => return None,
+        Ok(EarlierStep::Succeeded(id)) if step.has_restart_files => format!(
+            "it had succeeded, and may find the restart files of the later job {id}; let the script skip finished steps"
+        ),
+        Ok(EarlierStep::Nothing | EarlierStep::Succeeded(_)) => return None,
         Ok(EarlierStep::Same(id)) => {
             let (changes, own_options) =
                 (ResumeOverrides { force: false, merges: &[], files: &[] }, session.run_options.clone());
@@ -178,7 +181,7 @@ fn resume_interrupted_step(
             }
         }
         Ok(EarlierStep::Different(id)) => format!(
-            "the interrupted job {id} had another position in the script, command, directory or input"
+            "the interrupted job {id} had another position in the script, command, directory, variable or input"
         ),
         Err(error) => error.to_string(),
     };
@@ -308,6 +311,10 @@ fn send_submission(
     let saturating_ns = |time: std::time::Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
     if record.options.failure.has_restart_files && !is_version_7 {
         let text = RESTART_FILES_NEED_UPGRADE.to_owned();
+        return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
+    }
+    if (record.options.is_dynamic() || record.options.rebalances()) && !is_version_7 {
+        let text = "the scheduler must be upgraded for --split dynamic and --rebalance".to_owned();
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
     }
     let (nodes, rank_layout) = map_ranks(job, run_options, &scheduler.nodes, is_version_7)?;

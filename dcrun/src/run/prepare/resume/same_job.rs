@@ -155,8 +155,14 @@ fn recipe_input_difference(
     typed: &NewJobRequest,
     at: &ProcessEnv,
 ) -> Option<JobDifference> {
-    let stored = record.options.node.restart_files.as_ref()?.restart_input.as_ref()?;
-    let given = recipe_options(typed, at)?.ok().and_then(|it| it.restart_input).unwrap_or_default();
+    let (stored, given) =
+        (record.options.node.restart_files.as_ref()?, recipe_options(typed, at)?.unwrap_or_default());
+    // The data may have been removed since: a restart does not read it.
+    if let Some((old, new)) = stored.data_file.as_ref().zip(given.data_file).filter(|(old, new)| *old != new)
+    {
+        return Some(("another input", quoted(old), quoted(&new)));
+    }
+    let (stored, given) = (stored.restart_input.as_ref()?, given.restart_input.unwrap_or_default());
     let line = |text: &str, at| text.lines().nth(at).map_or("its end".to_owned(), |it: &str| quoted(it));
     let at = stored.lines().zip(given.lines()).take_while(|(old, new)| old == new).count();
     (*stored != given).then(|| ("another input", line(stored, at), line(&given, at)))

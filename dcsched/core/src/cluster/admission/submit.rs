@@ -163,7 +163,11 @@ impl Cluster {
         if self.jobs.get(&id).and_then(|live| live.time_limit_deadline).is_some_and(|due| due <= now) {
             let later = self.is_run_time_uncertain(now, id).then_some(now + TIME_LIMIT_DEFERRAL_NS);
             self.update_job_deadline(id, |live| live.time_limit_deadline = later);
-            if later.is_none() && !self.continues_after_gap(id) {
+            // A job that only waits for its user to come and merge holds no cores.
+            let is_unwatched = self.jobs.get(&id).is_some_and(|live| live.subscriber_count == 0);
+            let awaits_merge = is_unwatched
+                && self.job(id).is_some_and(|view| view.phase() == crate::job::JobPhase::Merging);
+            if later.is_none() && !awaits_merge && !self.continues_after_gap(id) {
                 self.stop_job(now, id, StopReason::TimeLimit, String::new(), out);
             }
         }

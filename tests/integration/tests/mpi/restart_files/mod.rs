@@ -295,3 +295,27 @@ fn a_failure_that_recurs_after_each_save_ends_the_job() {
     let dcrun = test_dir.dcrun("--restarts 3 --checkpoint-files state --save-by USR1 ./program");
     let _ = dcrun.env("DC_CHECKPOINT_INTERVAL", "0.1").run().assert_status(3);
 }
+
+#[test]
+fn an_exit_with_the_number_of_the_request_is_orderly() {
+    let test_dir = test_dir();
+    test_dir.write_script(
+        "program",
+        "[ ! -e state ] || { cat state; exit; }; trap 'echo saved >state; exit 138' USR1; while :; do sleep 0.05; done",
+    );
+    let dcrun = test_dir.dcrun("--restarts 0 --checkpoint-files state --save-by USR1 ./program");
+    assert_eq!(dcrun.env("DC_CHECKPOINT_INTERVAL", "0.5").run().assert_status(0).stdout_text(), "saved\n");
+}
+
+#[test]
+fn an_open_log_among_the_restart_files_is_named() {
+    let test_dir = test_dir();
+    test_dir.write_script(
+        "program",
+        "mkdir ck; exec 3>ck/log; until [ -e end ]; do echo 1 >new; mv new ck/state; sleep 0.1; done",
+    );
+    let running = test_dir.dcrun("--checkpoint-files ck ./program").start();
+    running.wait_for_stderr("keeps ck/log open");
+    test_dir.write("end", "");
+    let _ = running.finish().assert_status(0);
+}
