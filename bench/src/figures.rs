@@ -1,9 +1,11 @@
 //! The figures, one file each: measure, print a table and the targets, return the values for the JSON object.
 
+pub mod balance;
 pub mod books;
 pub mod cluster;
 pub mod commands;
 pub mod decide;
+pub mod dynamic;
 pub mod enforce;
 pub mod executor;
 pub mod failover;

@@ -1,6 +1,7 @@
 //! dc-bench: dc's figures, each beside a floor or a peer measured in the same run. `make bench` builds and runs it.
 //! The kernels it needs are in the same program.
 
+mod balance;
 mod clock;
 mod coast;
 mod daemon;
@@ -130,6 +131,14 @@ pub enum BenchFigure {
     Split,
     /// The first and third run of a learned split beside the true weights, for plain ranks and an MPI job
     Learned,
+    /// Dynamic and learned splits and rebalancing on 100 seeded cost shapes, simulated
+    Balance,
+    /// --split dynamic on 64 ranks that sleep for their cost
+    Dynamic,
+    /// --split dynamic on two ranks that compute, beside xargs and Dask
+    Computing,
+    /// --rebalance on 64 MPI ranks that sleep for their cost
+    Rebalance,
     /// A mask of 933 million cells in 4,096 blocks: time and memory
     Mask,
     /// 64 lanes, 512 tiles of the mask, beside file order
@@ -240,6 +249,10 @@ fn run(cli: BenchArgs) -> Result<(), BenchError> {
             BenchFigure::Keep => ("keep", figures::keep::measure(&settings)?),
             BenchFigure::Split => ("split", figures::split::measure(&settings)?),
             BenchFigure::Learned => ("learned", figures::learned::measure(&settings)?),
+            BenchFigure::Balance => ("balance", figures::balance::measure(&settings)?),
+            BenchFigure::Dynamic => ("dynamic", figures::dynamic::measure_dynamic(&settings)?),
+            BenchFigure::Computing => ("computing", figures::dynamic::measure_computing(&settings)?),
+            BenchFigure::Rebalance => ("rebalance", figures::dynamic::measure_rebalance(&settings)?),
             BenchFigure::Mask => ("mask", figures::mask::measure(&settings)?),
             BenchFigure::Tiles => ("tiles", figures::tiles::measure(&settings)?),
             BenchFigure::Next => ("next", figures::next::measure(&settings)?),

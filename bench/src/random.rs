@@ -10,6 +10,15 @@ impl XorShiftRng {
         Self(seed | 1)
     }
 
+    /// A generator whose numbers differ from the start for neighbouring seeds.
+    pub fn scrambled(seed: u64) -> Self {
+        Self::new(dc_sys::hash::hash64(&seed.to_le_bytes()))
+    }
+
+    pub fn between(&mut self, low: f64, high: f64) -> f64 {
+        low + (high - low) * self.below(1 << 53) as f64 / (1u64 << 53) as f64
+    }
+
     /// A seed from the clock.
     pub fn fresh_seed() -> u64 {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos() as u64 | 1
