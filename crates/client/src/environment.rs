@@ -68,6 +68,7 @@ const OUTER_RANK_VARIABLES: &[&str] = &[
     "DC_ONE_THREAD",
     "DC_PIDS",
     "DC_MPI_TIME",
+    "DC_REBALANCE",
     "DC_ITEMS",
     "DC_ALLOCATION",
     "DC_VOUCH",

@@ -2,6 +2,7 @@
 //! first.
 
 use crate::report::{JobRunProgress, JobRunState};
+pub use dc_spool::cost::state_directory;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -10,16 +11,6 @@ use std::path::{Path, PathBuf};
 
 /// The job log's file name in the state directory.
 pub const JOB_LOG_FILE: &str = "jobs";
-
-/// Returns the directory for dc's persistent files, if the environment defines one.
-#[must_use]
-pub fn state_directory(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
-    // As the XDG specification says, relative paths are ignored.
-    let absolute = |name: &str| var(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    let state =
-        absolute("XDG_STATE_HOME").or_else(|| absolute("HOME").map(|home| home.join(".local/state")))?;
-    Some(state.join("dc"))
-}
 
 /// A path in the job log: text if it is valid UTF-8, otherwise bytes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]

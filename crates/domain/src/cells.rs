@@ -48,6 +48,14 @@ impl WeightCollector {
         if self.condition.is_some_and(|condition| value.is_missing() || !condition.matches(number)) {
             return Ok(true);
         }
+        // Heights below sea level that meet a condition count as depths.
+        let (value, number) = match value {
+            CellValue::Integer(it) if self.condition.is_some() => {
+                (CellValue::Integer(it.abs()), number.abs())
+            }
+            CellValue::Float(it) if self.condition.is_some() => (CellValue::Float(it.abs()), number.abs()),
+            _ => (value, number),
+        };
         let is_amount = matches!(value, CellValue::Float(_)) && !value.is_missing() && number > 0.0;
         match value.weight() {
             Some(0) => return Ok(true),

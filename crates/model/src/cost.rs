@@ -90,7 +90,7 @@ impl CostSums {
 /// The time that one rank took for its work.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RankTiming {
-    /// A key that identifies the same subtask in different runs, if it has no block.
+    /// Identifies the subtask in different runs. With blocks it identifies the node, or is 0.
     pub key: u64,
     /// The subtask's block, or the blocks of an MPI rank; empty without a domain.
     pub blocks: Vec<GridBlock>,
@@ -113,6 +113,8 @@ pub struct KernelMeasurements {
     pub runs: Vec<Vec<RankTiming>>,
     /// The measured cost of a cell across the grid; `None` if the domain's own weights explain the times.
     pub cost_field: Option<CostField>,
+    /// Whether the field before the last run predicted it hardly better than equal cells did.
+    pub has_failed_prediction: bool,
     /// The standard deviation of a measured time, in thousandths of that time.
     pub noise_permille: u32,
     /// The time that a rank takes even without any cells to compute.

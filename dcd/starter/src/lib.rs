@@ -112,6 +112,7 @@ struct Starter {
     timers: StarterTimers,
     lookups: CheckpointLookups,
     file_watches: restart_files::RestartFileWatches,
+    block_times: attempt::block_times::BlockTimeLog,
     orphans: OrphanTracker,
     /// Set while attempts of a job that protects its files run.
     write_watch: Option<footprint::FileWriteWatch>,
@@ -195,6 +196,7 @@ impl Starter {
             timers: StarterTimers::default(),
             lookups: CheckpointLookups::new()?,
             file_watches: restart_files::RestartFileWatches::default(),
+            block_times: attempt::block_times::BlockTimeLog::default(),
             orphans: OrphanTracker::new(),
             write_watch: None,
             scripts: attempt::script::BatchScriptState::default(),

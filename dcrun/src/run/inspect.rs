@@ -95,7 +95,7 @@ pub fn print_job_report(
         Some(spool) => spool.to_owned(),
         None => history::latest_job(at, "report", history::latest_reportable_job)?.spool,
     };
-    let (subtasks, account, is_running) = prepare::read_job_report_data(&spool, at)?;
+    let (record, account, is_running) = prepare::read_job_report_data(&spool, at)?;
     let Some(mut report) = account.report() else {
         let error = if account.is_from_unmeasured_run() {
             JobSetupError::NoTimes { dir: spool }
@@ -106,11 +106,12 @@ pub fn print_job_report(
     };
     report.progress = account.progress(is_running);
     let out = if run_options.json.is_some() {
-        events::encode_json_line(&show::report::report_event(&subtasks, &report), None)
+        events::encode_json_line(&show::report::report_event(&record.subtasks, &report), None)
     } else {
         let mut lines = vec![show::report::job_status_line(&report.progress)];
         lines.extend(super::items::answer_log_summary(&at.cwd.join(&spool)));
-        lines.extend(show::report::report_lines(&subtasks, &report, &|node| format!("node {node}")));
+        lines.extend(show::report::report_lines(&record.subtasks, &report, &|node| format!("node {node}")));
+        lines.extend(show::report::balancing_advice(&record, &report));
         (lines.join("\n") + "\n").into_bytes()
     };
     write_output(&out, run_options, at)

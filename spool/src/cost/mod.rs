@@ -2,11 +2,13 @@
 //! kernel, and one for each of its domains and lists. Only a hint: it is never synced, a damaged file counts as none, and nothing depends on it.
 
 mod codec;
+mod detached;
 mod store;
 mod times;
 
 pub use codec::{COST_BYTES_MAX, ENTRIES_MAX, decode, encode};
-pub use store::{CostDir, STORED_KERNELS_MAX};
+pub use detached::{BlockTime, DetachedJobTimes};
+pub use store::{CostDir, STORED_KERNELS_MAX, state_directory};
 pub use times::{decode_times, encode_times};
 
 use dc_model::CostSums;

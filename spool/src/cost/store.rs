@@ -29,6 +29,16 @@ const TIMES_SUFFIX: &str = ".times";
 const LOCK_TRIES: u32 = 25;
 const LOCK_PAUSE: Duration = Duration::from_millis(2);
 
+/// Returns the directory for dc's persistent files, if the environment defines one.
+#[must_use]
+pub fn state_directory(var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+    // As the XDG specification says, relative paths are ignored.
+    let absolute = |name: &str| var(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let state =
+        absolute("XDG_STATE_HOME").or_else(|| absolute("HOME").map(|home| home.join(".local/state")))?;
+    Some(state.join("dc"))
+}
+
 /// The directory of cost files. It is neither read nor created before it is needed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CostDir {
@@ -40,6 +50,12 @@ impl CostDir {
     #[must_use]
     pub fn new(path: PathBuf) -> Self {
         Self { path }
+    }
+
+    /// The cost directory of the user with these environment variables.
+    #[must_use]
+    pub fn of_user(var: impl Fn(&str) -> Option<OsString>) -> Option<Self> {
+        Some(Self::new(state_directory(var)?.join("cost")))
     }
 
     #[must_use]

@@ -18,7 +18,7 @@ impl ByteFormat for TimesFile {}
 type Runs = BoundedList<BoundedList<TimesFile, TIMINGS_MAX>, RUNS_MAX>;
 
 layouts! { TimesFile;
-    struct KernelMeasurements { node_key, arguments_key, last_run_end_s, startup_ns, extra_ns, noise_permille, cost_field, runs: Runs }
+    struct KernelMeasurements { node_key, arguments_key, last_run_end_s, startup_ns, extra_ns, noise_permille, cost_field, runs: Runs; has_failed_prediction }
     struct CostField if has_tiles else "tile" { tile_size, columns, values }
     struct RankTiming { key, ns, core_key, may_be_slow_core, blocks }
     struct GridBlock if has_cells else "block" { x0, y0, x1, y1 }
@@ -70,6 +70,7 @@ mod tests {
                 may_be_slow_core: true,
             }]],
             cost_field: Some(CostField { tile_size: (16, 17), columns: 1, values: vec![18] }),
+            has_failed_prediction: false,
             noise_permille: 6,
             startup_ns: 4,
             extra_ns: 5,
@@ -84,6 +85,8 @@ mod tests {
         let field = [vec![1], short(&[16, 17, 1, 1]), vec![18, 0]];
         let runs = [short(&[1, 1]), long(&[12, 13, 14]), vec![1], short(&[1, 8, 9, 10, 11])];
         assert_eq!(bytes[..bytes.len() - 4], [head.concat(), field.concat(), runs.concat()].concat());
+        let failed = KernelMeasurements { has_failed_prediction: true, ..times.clone() };
+        assert_eq!(decode_times(&encode_times(&failed)), Ok(failed));
         assert_eq!(decode_times(&bytes), Ok(times));
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();

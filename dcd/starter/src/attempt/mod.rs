@@ -1,6 +1,7 @@
 //! The life of an attempt: admission, supervision, stopping, and the processes it leaves behind.
 
 pub(super) mod admission;
+pub(super) mod block_times;
 pub(super) mod leftovers;
 pub(super) mod orphans;
 pub(super) mod pipe_readers;

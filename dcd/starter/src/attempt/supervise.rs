@@ -463,6 +463,9 @@ impl Starter {
         self.unblock_successor(key);
         let Some(mut entry) = self.table.remove(key) else { return };
         self.file_watches.remove(key);
+        if let Some((hello, job)) = self.hello.as_ref().zip(self.job.as_ref()) {
+            self.block_times.on_attempt_ended(hello, &entry, !job.gang_subtasks.is_empty());
+        }
         if entry.process.is_none() && self.protects_files() {
             entry.footprint.get_or_insert(FileFootprint::NoFiles);
         }

@@ -3,7 +3,7 @@
 
 use super::{Backend, RunLoop};
 use crate::run::prepare::JobSetupError;
-use crate::run::prepare::learned::{LearnedSplitSaving, TimingSaveOutcome};
+use crate::run::prepare::learned::{LearnedSplitSaving, SlowNode, TimingSaveOutcome};
 use crate::run::ui::events::JsonEvent;
 use crate::run::ui::reporter::Reporter;
 use crate::run::ui::show;
@@ -46,6 +46,12 @@ impl<B: Backend> RunLoop<B> {
 
 pub(super) fn report_saved_times(reporter: &Reporter, saved: &TimingSaveOutcome) {
     saved.store_error.iter().for_each(|error| report_save_error(reporter, error));
+    for SlowNode { name, slowdown } in &saved.slow_nodes {
+        reporter.print_unless_quiet(format!(
+            "node {name} is slow: it took {slowdown:.2} times as long as others for the same work"
+        ));
+        reporter.emit_event(|| JsonEvent::SlowNode { node: name, slowdown: *slowdown });
+    }
     if let Some(saving @ LearnedSplitSaving { split, predicted_ns, saved_ns }) = &saved.saving {
         reporter.print_unless_quiet(show::report::saving_line(saving));
         reporter.emit_event(|| JsonEvent::Learned {

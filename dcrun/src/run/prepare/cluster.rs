@@ -77,6 +77,14 @@ pub fn prepare_new_cluster_job(
     let input = (stdin::relay_for_cluster(source)?, kept_bytes);
     let has_home = run_options.continues || job.options.items.as_ref().is_some_and(|items| items.is_logged);
     let home = has_home.then(|| draft.create_directory(directory, &files, at)).transpose()?;
+    // Else the merge would find that out, after all the work.
+    let results =
+        directory.filter(|_| !has_home && !draft.record.options.merges.is_empty()).map(|it| at.cwd.join(it));
+    if let Some(taken) =
+        results.filter(|path| path.read_dir().is_ok_and(|mut entries| entries.next().is_some()))
+    {
+        return Err(dc_spool::SpoolError::NotEmpty(taken).into());
+    }
     if home.is_none() && draft.piped_domain.is_some() {
         let OwnedJobDirectory { spool, .. } = draft.create_directory(directory, &[], at)?;
         let path = spool.path().join(layout::DOMAIN_FILE);
@@ -93,6 +101,9 @@ pub fn prepare_new_cluster_job(
         run_options,
         at,
     );
+    if job.nodes.detach {
+        prediction.learning.iter().for_each(|learning| learning.expect_detached_times(&draft.record));
+    }
     let mut prepared = draft.into_prepared(input, prediction, run_options);
     let streams = StarterHello::from_record(&prepared.record, Path::new(""), &prepared.inputs).streams;
     prepared.inputs.since_ns = truncate_shared_outputs(&streams, &prepared.record.cwd);

@@ -2,16 +2,17 @@
 //! the job runs whatever is wrong with them.
 
 mod apply;
+mod detached;
 mod save;
 mod times;
 
 pub use apply::apply_learned_times;
 pub use save::{
-    LearnedSplitOptions, LearnedSplitSaving, TimingSaveOutcome, check_save_cost_target, write_stored_cost,
+    LearnedSplitOptions, LearnedSplitSaving, SlowNode, TimingSaveOutcome, check_save_cost_target,
+    write_stored_cost,
 };
 
 use super::ProcessEnv;
-use super::files::directories::state_directory;
 use dc_domain::Domain;
 use dc_model::job::{ContentHash, JobRecord};
 use dc_model::{CostSums, Topology};
@@ -30,8 +31,8 @@ const PRIOR_OBSERVATIONS_MAX: u64 = 16;
 /// The most cells of a domain that is kept in memory for saving timings at the end of the run. A larger domain is read
 /// again.
 const COPIED_DOMAIN_CELLS_MAX: u64 = 1 << 24;
-/// Name of the directory that stores kernel timings, beside the job directories.
-const COST_DIR_NAME: &str = "cost";
+/// The mean subtask run time below which timings are not stored, because they show mostly launch overhead.
+const MEAN_SUBTASK_NS_MIN: u64 = 10_000_000;
 
 /// Which earlier runs a prediction is based on.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -136,7 +137,7 @@ impl KernelTimingStore {
     /// that are less like this one.
     fn load_subtask_times(&mut self, record: &JobRecord, domain: Option<&Domain>) {
         let found = match self.times.as_ref().map(SubtaskTimesFile::read) {
-            Some(Ok(found)) => found,
+            Some(Ok(found)) if !found.has_failed_prediction => found,
             Some(Err(error)) if self.timings.is_none() => return self.error = Some(error),
             _ => return,
         };
@@ -186,8 +187,7 @@ impl KernelTimingStore {
 }
 
 fn cost_directory(at: &ProcessEnv) -> Option<CostDir> {
-    state_directory(|name| at.var(name).map(std::ffi::OsStr::to_owned))
-        .map(|state| CostDir::new(state.join(COST_DIR_NAME)))
+    CostDir::of_user(|name| at.var(name).map(std::ffi::OsStr::to_owned))
 }
 
 fn now_unix_s() -> u64 {

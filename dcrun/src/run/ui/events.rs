@@ -253,6 +253,11 @@ pub enum JsonEvent<'a> {
         /// The part of the time that this is expected to save.
         gain: f64,
     },
+    /// A node took `slowdown` times as long as the median node for the same work.
+    SlowNode {
+        node: &'a str,
+        slowdown: f64,
+    },
     /// Splitting the domain by the measured times would make the next run faster.
     Learned {
         split: &'a str,

@@ -1,14 +1,15 @@
 //! Chooses the blocks of the next run. Blocks that were measured are preferred, and then blocks near those: the
 //! field's errors count only where a cell changes its block.
 
-use super::weighted_domain;
+use super::{node_slowdowns, weighted_domain};
 use crate::cost::makespan;
 use crate::partition::{DomainBlock, DomainSplitter, sort_by_cut_order};
 use dc_domain::Domain;
 use dc_model::GridBlock;
-use dc_model::cost::KernelMeasurements;
+use dc_model::cost::{KernelMeasurements, RankTiming};
 use std::cell::LazyCell;
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 /// Constraints on how a domain is split into blocks, besides their number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,10 +29,10 @@ const KEEP_PLAIN_SPLIT_PERMILLE: u128 = 1030;
 const KEEP_ADJUSTED_SPLIT_PERMILLE: u128 = 1050;
 /// The last run's split is not adjusted if it is slower than a new one by more than this ratio, in thousandths: its
 /// cuts would move too far and distort the blocks.
-const ADJUSTABLE_SPLIT_PERMILLE: u128 = 1600;
+const ADJUSTABLE_SPLIT_PERMILLE: u128 = 2200;
 
 /// Splits the domain by the cost field into blocks of equal predicted time, as many as the equal-cell split `plain`
-/// has, in the order of their cuts. Returns `None` if `plain` is as good.
+/// has, in the order of their cuts. Returns `None` if `plain` is as good, or the field has failed.
 #[must_use]
 pub fn split_by_cost_field(
     measurements: &KernelMeasurements,
@@ -39,7 +40,8 @@ pub fn split_by_cost_field(
     plain: &[GridBlock],
     constraints: SplitConstraints,
 ) -> Option<Vec<GridBlock>> {
-    let weighted = weighted_domain(domain, Some(measurements.cost_field.as_ref()?))?;
+    let field = measurements.cost_field.as_ref().filter(|_| !measurements.has_failed_prediction)?;
+    let weighted = weighted_domain(domain, Some(field))?;
     let time = |blocks: &[GridBlock]| {
         let mut costs: Vec<u64> = blocks.iter().map(|block| weighted.cost_in(*block)).collect();
         costs.sort_unstable_by_key(|cost| Reverse(*cost));
@@ -68,7 +70,29 @@ pub fn split_by_cost_field(
         moved.filter(|moved| is_within(moved, KEEP_ADJUSTED_SPLIT_PERMILLE)).or_else(|| (*fresh).clone())?;
     let best = time(&next);
     let next = last.filter(|last| time(last) * 1000 <= best * KEEP_LAST_SPLIT_PERMILLE).unwrap_or(next);
+    let plain_time = plain_time_beside_slow_node(measurements, (domain, &weighted), plain)
+        .filter(|_| plain.len() <= constraints.slots as usize)
+        .unwrap_or(plain_time);
     (plain_time * 1000 > best * KEEP_PLAIN_SPLIT_PERMILLE).then_some(next)
+}
+
+/// The cost that the slowest node finishes in the time of `plain`, if a run shows which of its blocks that node gets.
+/// With luck those are cheap, while of equal blocks it gets its full share.
+fn plain_time_beside_slow_node(
+    measurements: &KernelMeasurements,
+    (domain, weighted): (&Domain, &Domain),
+    plain: &[GridBlock],
+) -> Option<u128> {
+    let slowdowns = node_slowdowns(measurements, domain);
+    let slowest = slowdowns.values().copied().reduce(f64::max)?.max(1.0);
+    let plain: BTreeSet<&GridBlock> = plain.iter().collect();
+    let is_plain =
+        |run: &&Vec<RankTiming>| run.iter().flat_map(|it| &it.blocks).collect::<BTreeSet<_>>() == plain;
+    let time = |timing: &RankTiming| {
+        let cost: u64 = timing.blocks.iter().map(|block| weighted.cost_in(*block)).sum();
+        (cost as f64 * slowdowns.get(&timing.key).unwrap_or(&1.0) / slowest) as u128
+    };
+    measurements.runs.iter().rfind(is_plain)?.iter().map(time).max()
 }
 
 /// The blocks of the last run in the order of their cuts, if it has a time for all of them.

@@ -6,7 +6,9 @@
 //! as integers, so all decisions based on it are exact.
 
 mod cut;
+mod explanations;
 mod fit;
+mod nodes;
 mod noise;
 mod solve;
 
@@ -17,6 +19,7 @@ pub use cut::{SplitConstraints, split_by_cost_field};
 use dc_domain::Domain;
 use dc_model::GridBlock;
 use dc_model::cost::{CostField, KernelMeasurements, RankTiming};
+pub use nodes::node_slowdowns;
 use std::collections::BTreeMap;
 
 /// The largest grid that gets a cost field, in cells. Splitting by the field takes about 3 bytes per cell.
@@ -25,21 +28,72 @@ pub const COST_FIELD_CELLS_MAX: u64 = 1 << 28;
 /// By how much a field must predict worse than cells to count as wrong, as a standard deviation of logarithms.
 const CONTRADICTION_MARGIN: f64 = 0.05;
 
-/// Adds a run's timings to a kernel's measurements, and refits the cost field if it does not explain them.
-pub fn learn_from_run(measurements: &mut KernelMeasurements, domain: &Domain, mut run: Vec<RankTiming>) {
+/// The part of the worst error of equal cells that a field may make and stay in use, and the part below which it is
+/// used again.
+const TRUSTED_ERROR_SHARE: f64 = 0.55;
+const REGAINED_TRUST_ERROR_SHARE: f64 = 0.2;
+
+/// Adds a run's timings to a kernel's measurements, and refits the cost field if it does not explain them. `numbers`
+/// reads the values of the domain's file, such as depths, as weights.
+pub fn learn_from_run(
+    measurements: &mut KernelMeasurements,
+    domain: &Domain,
+    numbers: &dyn Fn() -> Option<Domain>,
+    mut run: Vec<RankTiming>,
+) {
     let verdict = noise::assess_run_noise(measurements, domain, &mut run);
+    measurements.has_failed_prediction =
+        !verdict.is_explained && has_prediction_failed(measurements, domain, &run);
+    if !verdict.is_explained && predicts_worse_than_cells(measurements, domain, &run) {
+        measurements.has_failed_prediction = true;
+        measurements.runs.clear();
+    }
     measurements.add_run(run);
     measurements.noise_permille = (verdict.noise * 1000.0).round() as u32;
     if verdict.is_explained || domain.full_block().area() > COST_FIELD_CELLS_MAX {
         return;
     }
-    let mut fitted = fit::fit_cost_field(domain, &measurements.runs, verdict.noise);
+    let numbers = numbers().filter(|it| it.full_block() == domain.full_block());
+    let fit =
+        |runs: &[_]| fit::fit_cost_field(domain, numbers.as_ref().unwrap_or(domain), runs, verdict.noise);
+    let mut fitted = fit(&measurements.runs);
     if fitted.is_contradictory && measurements.runs.len() > 1 {
         // The cost distribution has changed, for example with other arguments.
         measurements.runs.drain(..measurements.runs.len() - 1);
-        fitted = fit::fit_cost_field(domain, &measurements.runs, verdict.noise);
+        fitted = fit(&measurements.runs);
     }
     (measurements.cost_field, measurements.startup_ns) = (Some(fitted.field), fitted.start_ns);
+}
+
+/// Whether the field has underestimated a block nearly as much as equal cells do.
+fn has_prediction_failed(measurements: &KernelMeasurements, domain: &Domain, run: &[RankTiming]) -> bool {
+    let worst = |errors: &[f64]| {
+        let inverse = run.iter().zip(errors).map(|(it, error)| it.ns as f64 / error.exp()).sum::<f64>();
+        let mean = (run.iter().map(|it| it.ns as f64).sum::<f64>() / inverse).ln();
+        errors.iter().map(|error| error - mean).fold(0.0, f64::max)
+    };
+    let share =
+        if measurements.has_failed_prediction { REGAINED_TRUST_ERROR_SHARE } else { TRUSTED_ERROR_SHARE };
+    errors_by_field_and_cells(measurements, domain, run).is_some_and(|[by_field, by_cells]| {
+        worst(&by_field) > share * worst(&by_cells) + CONTRADICTION_MARGIN
+    })
+}
+
+fn predicts_worse_than_cells(measurements: &KernelMeasurements, domain: &Domain, run: &[RankTiming]) -> bool {
+    let errors = errors_by_field_and_cells(measurements, domain, run);
+    errors
+        .map(|both| both.map(|it| noise::standard_deviation(&it)))
+        .is_some_and(|[by_field, by_cells]| by_field > by_cells + CONTRADICTION_MARGIN)
+}
+
+fn errors_by_field_and_cells(
+    measurements: &KernelMeasurements,
+    domain: &Domain,
+    run: &[RankTiming],
+) -> Option<[Vec<f64>; 2]> {
+    let by_field = BlockTimeEstimator::from_last_run(measurements, domain).filter(|it| it.field.is_some())?;
+    let by_cells = BlockTimeEstimator { domain, field: None, start_ns: 0.0, unit_ns: 1.0 };
+    Some([by_field, by_cells].map(|estimator| estimator.log_errors_on_equal_nodes(run)))
 }
 
 /// Whether a run has another cost field than the earlier ones: theirs predicts it worse than its cells do, or no field
@@ -50,14 +104,11 @@ pub fn contradicts_earlier_runs(
     domain: &Domain,
     run: &[RankTiming],
 ) -> bool {
-    let Some(by_field) = BlockTimeEstimator::from_last_run(measurements, domain) else { return false };
-    let by_cells = BlockTimeEstimator { domain, field: None, start_ns: 0.0, unit_ns: 1.0 };
-    let error = |estimator: &BlockTimeEstimator<'_>| noise::standard_deviation(&estimator.log_errors(run));
-    if by_field.field.is_some() && error(&by_field) > error(&by_cells) + CONTRADICTION_MARGIN {
-        return true;
+    if measurements.runs.is_empty() || predicts_worse_than_cells(measurements, domain, run) {
+        return !measurements.runs.is_empty();
     }
     let (mut both, mut last_two) = (measurements.clone(), KernelMeasurements::default());
-    learn_from_run(&mut both, domain, run.to_vec());
+    learn_from_run(&mut both, domain, &|| None, run.to_vec());
     measurements
         .runs
         .last()
@@ -69,8 +120,8 @@ pub fn contradicts_earlier_runs(
     both.runs.len() == 1 && last_two.runs.len() > 1
 }
 
-/// Predicts each block's time on one core, in ns: from the last run if it had the same blocks, else from the field.
-/// Returns `None` before the first run.
+/// Predicts each block's time on one core, in ns: from the last run if it had the same blocks, else from the field and
+/// for a usual node. Returns `None` before the first run.
 #[must_use]
 pub fn predict_block_times(
     measurements: &KernelMeasurements,
@@ -82,8 +133,16 @@ pub fn predict_block_times(
     let measured: BTreeMap<GridBlock, u64> = singles.map(|timing| (timing.blocks[0], timing.ns)).collect();
     let same: Option<Vec<u64>> = blocks.iter().map(|block| measured.get(block).copied()).collect();
     same.or_else(|| {
-        let rate = BlockTimeEstimator::from_last_run(measurements, domain)?;
-        Some(blocks.iter().map(|block| rate.estimate_ns(std::slice::from_ref(block)) as u64).collect())
+        let (rate, slowdowns) =
+            (BlockTimeEstimator::from_last_run(measurements, domain)?, node_slowdowns(measurements, domain));
+        let mean_slowdown =
+            last.iter().map(|it| slowdowns.get(&it.key).unwrap_or(&1.0)).sum::<f64>() / last.len() as f64;
+        Some(
+            blocks
+                .iter()
+                .map(|block| (rate.estimate_ns(std::slice::from_ref(block)) / mean_slowdown) as u64)
+                .collect(),
+        )
     })
 }
 
@@ -130,6 +189,15 @@ impl<'a> BlockTimeEstimator<'a> {
     /// The logarithm of each measured time over its estimate.
     fn log_errors(&self, run: &[RankTiming]) -> Vec<f64> {
         run.iter().map(|it| (it.ns.max(1) as f64 / self.estimate_ns(&it.blocks).max(1.0)).ln()).collect()
+    }
+
+    fn log_errors_on_equal_nodes(&self, run: &[RankTiming]) -> Vec<f64> {
+        let errors = self.log_errors(run);
+        let slowdowns = nodes::slowdowns_from_errors(run, &errors);
+        run.iter()
+            .zip(errors)
+            .map(|(it, error)| error - slowdowns.get(&it.key).map_or(0.0, |by| by.ln()))
+            .collect()
     }
 
     /// Estimates the time in ns of a rank that computes these blocks.

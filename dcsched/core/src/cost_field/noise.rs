@@ -11,6 +11,8 @@ const NOISE_BOUNDS: (f64, f64) = (0.01, 0.2);
 /// With fewer timings than this, noise cannot be estimated and [`NOISE_ASSUMED`] is used.
 const NOISE_SAMPLES_MIN: usize = 16;
 const NOISE_ASSUMED: f64 = 0.04;
+/// The noise that may excuse the errors of a field on blocks that it has not seen.
+const GUESS_NOISE_MAX: f64 = 0.015;
 /// A slowdown by this factor or more is never attributed to a slow core.
 const CORE_SLOWDOWN_MAX: f64 = 3.5;
 
@@ -29,7 +31,7 @@ pub(super) fn assess_run_noise(
 ) -> RunNoiseVerdict {
     let rate = BlockTimeEstimator::from_last_run(measurements, domain)
         .unwrap_or_else(|| BlockTimeEstimator::with_unit_rate(measurements, domain));
-    let excess = centred_on_median(rate.log_errors(run));
+    let excess = centred_on_median(rate.log_errors_on_equal_nodes(run));
     let neighbours = adjacent_timings(domain, run);
     let last = measurements.runs.last().map_or(&[][..], Vec::as_slice);
     let repeated = noise_between_runs(last, run);
@@ -46,7 +48,11 @@ pub(super) fn assess_run_noise(
         (noise, usual) = (noise.min(earlier).min(most / 2.0), usual.min(most));
     }
     let [noise, usual] = [noise, usual].map(|it| it.clamp(NOISE_BOUNDS.0, NOISE_BOUNDS.1));
-    let tolerance = if is_guess { 1.2 * noise } else { usual * (1.0 + 5.0 / (run.len() as f64).sqrt()) };
+    let tolerance = if is_guess {
+        1.2 * noise.min(GUESS_NOISE_MAX)
+    } else {
+        usual * (1.0 + 5.0 / (run.len() as f64).sqrt())
+    };
 
     let mut spikes = slow_core_timings(run, &excess, 2.0 * tolerance);
     if !is_guess {
@@ -141,12 +147,12 @@ fn adjacent_timings(domain: &Domain, run: &[RankTiming]) -> Vec<BTreeSet<usize>>
 }
 
 /// The quantile at 1 / `of`; 2 yields the median.
-fn quantile(values: &mut [f64], of: usize) -> f64 {
+pub(super) fn quantile(values: &mut [f64], of: usize) -> f64 {
     values.sort_unstable_by(f64::total_cmp);
     values.get(values.len().saturating_sub(1) / of).copied().unwrap_or(0.0)
 }
 
-fn centred_on_median(values: Vec<f64>) -> Vec<f64> {
+pub(super) fn centred_on_median(values: Vec<f64>) -> Vec<f64> {
     let median = quantile(&mut values.clone(), 2);
     values.into_iter().map(|value| value - median).collect()
 }

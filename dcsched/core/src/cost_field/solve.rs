@@ -1,164 +1,270 @@
-//! The numerical part of a fit: the logarithms of the tiles' costs that explain measured times and vary least.
+//! The numerical part of a fit: the logarithms of the factors that explain measured times and vary least.
 //!
-//! Uses Gauss-Newton steps solved by conjugate gradients. Between steps, the coupling of two tiles is weakened where
-//! the field is already steep (iteratively reweighted least squares), so that edges become sharp and gentle slopes stay
-//! gentle.
+//! Uses Gauss-Newton steps solved by conjugate gradients. Between steps, the coupling of two classes is weakened where
+//! their factors already differ much (iteratively reweighted least squares), so that edges become sharp and gentle
+//! slopes stay gentle. In the same way a node is either as fast as the others, or clearly not.
 
-/// The most that one solver step may change the logarithm of a cost.
+use super::explanations::{CostClasses, CostExplanations, EXPLANATIONS, SINGLE_AXES, surrounding};
+use std::ops::Range;
+
+/// Steps to a first, smooth solution, and steps in all.
+const SMOOTH_STEPS: u32 = 4;
+const STEPS: u32 = 16;
+/// Iterations of conjugate gradients in a step.
+const ITERATIONS: u32 = 50;
+/// The most that one step may change a logarithm.
 const LOG_STEP_MAX: f64 = 0.7;
 /// Damps changes of the start-up cost, which has no neighbour to constrain it.
 const STARTUP_DAMPING: f64 = 10.0;
+const NOISE_MIN: f64 = 0.01;
+/// A solution consists of bands if so many edges have this part of its changes.
+const BAND_EDGES_MAX: usize = 6;
+const EDGE_SHARE_FOR_BANDS: f64 = 0.7;
+/// A smooth solution with a larger residual is not worth sharpening.
+const SMOOTHING_ERROR_MAX: f64 = 0.1;
+/// The most that the penalty of an unused explanation is multiplied by.
+const UNUSED_STIFFNESS_MAX: f64 = 30.0;
+/// The weight of the penalty on a node's factor, which fades beyond the usual difference between equal nodes.
+const NODE_STIFFNESS: f64 = 100.0;
+const USUAL_NODE_DIFFERENCE: f64 = 0.05;
 
-/// The expected shape of a cost field, and the solver effort spent on it.
-pub(super) struct CostFieldPrior {
-    /// The weight of the smoothness penalty relative to the residuals of the times.
-    pub stiffness: f64,
-    /// A slope of the cost field counts as steep if, over the whole grid, it would change the logarithm of the cost by
-    /// this much or more.
-    pub steep: f64,
-    /// The exponent with which a steep slope of the cost field is penalised; 2 gives a smooth field.
-    pub power: f64,
-    pub rounds: u32,
-    /// Iterations of conjugate gradients in a round.
-    pub steps: u32,
-}
-
-impl CostFieldPrior {
-    /// The prior for a first, smooth solution.
-    pub fn smooth_prior(&self) -> Self {
-        Self { power: 2.0, rounds: 4, ..*self }
-    }
-}
-
-/// One equation of the cost field fit: a measured time equals the sum of some unknown costs, times a factor of its run.
+/// One equation of the cost field fit: a measured time, and the tiles that it was spent on.
 pub(super) struct TimingEquation {
     pub run: usize,
-    /// Indices of unknowns, each with its coefficient. The last is the start-up cost.
-    pub costs: Vec<(usize, f64)>,
+    pub node: Option<usize>,
+    /// Indices of tiles, each with the weight of the cells in it.
+    pub tiles: Vec<(usize, f64)>,
     pub log_ns: f64,
 }
 
-pub(super) struct CostFitProblem {
-    pub columns: usize,
-    /// The unknowns, as logarithms: the tiles' costs row by row, then a rank's start-up cost.
-    pub log_costs: Vec<f64>,
-    pub rows: Vec<TimingEquation>,
-    pub runs: usize,
+pub(super) struct CostFitProblem<'a> {
+    explanations: &'a CostExplanations,
+    pub equations: Vec<TimingEquation>,
+    /// The unknowns, as logarithms of factors: of the classes, of the start-up cost, then of the nodes.
+    logs: Vec<f64>,
+    start_at: usize,
+    first_start_cost: f64,
+    /// The explanations that the fit may use.
+    used: Range<usize>,
 }
 
-/// The smoothness weights between each tile and the next one in its row, and in its column.
-struct SmoothnessWeights {
-    columns: usize,
-    right: Vec<f64>,
-    down: Vec<f64>,
+/// The penalty on the unknowns of a fit, as weights of squares.
+struct FitPenalty {
+    /// On the difference of two unknowns.
+    ties: Vec<(usize, usize, f64)>,
+    /// On each unknown itself.
+    own: Vec<f64>,
 }
 
-impl SmoothnessWeights {
-    /// Sets `out` to the gradient of the smoothness penalty at `values`.
-    fn penalty_gradient(&self, values: &[f64], out: &mut [f64]) {
-        out.fill(0.0);
-        for (ties, step) in [(&self.right, 1), (&self.down, self.columns)] {
-            for (i, tie) in ties.iter().enumerate() {
-                let force = tie * (values[i] - values[i + step]);
-                out[i] += force;
-                out[i + step] -= force;
-            }
+impl FitPenalty {
+    fn gradient(&self, values: &[f64]) -> Vec<f64> {
+        let mut gradient: Vec<f64> = values.iter().zip(&self.own).map(|(value, own)| value * own).collect();
+        for &(a, b, weight) in &self.ties {
+            let force = weight * (values[a] - values[b]);
+            gradient[a] += force;
+            gradient[b] -= force;
         }
+        gradient
     }
 }
 
-impl CostFitProblem {
-    /// Fits the tiles' costs to the measured times, starting from the current `log_costs`. Returns the root mean square
-    /// of the logarithms of measured over fitted times.
-    pub fn solve(&mut self, prior: &CostFieldPrior, noise: f64) -> f64 {
-        for _ in 0..prior.rounds {
-            let step = self.gauss_newton_step(prior, noise);
-            // A common factor of all costs has no meaning.
-            let mean = step.iter().sum::<f64>() / step.len() as f64;
-            for (log, step) in self.log_costs.iter_mut().zip(step) {
-                *log += (step - mean).clamp(-LOG_STEP_MAX, LOG_STEP_MAX);
-            }
+impl<'a> CostFitProblem<'a> {
+    pub fn new(
+        explanations: &'a CostExplanations,
+        equations: Vec<TimingEquation>,
+        nodes: usize,
+        start_cost: f64,
+    ) -> Self {
+        let start_at = explanations.class_count();
+        Self {
+            explanations,
+            equations,
+            logs: vec![0.0; start_at + 1 + nodes],
+            start_at,
+            first_start_cost: start_cost,
+            used: 0..EXPLANATIONS,
         }
-        let (_, residuals) = self.linearised_equations();
-        (dot_product(&residuals, &residuals) / residuals.len().max(1) as f64).sqrt()
     }
 
-    /// Linearises the fit at the current costs. Returns for each equation the share of each unknown in its time, and
-    /// its residual.
+    /// Returns the root mean square of the logarithms of measured over fitted times. Bands of rows or of columns are
+    /// tried first: they are common, and a fit of all explanations would blur their edges.
+    pub fn solve(&mut self, noise_max: f64) -> f64 {
+        for axis in SINGLE_AXES {
+            let residual = self.solve_with(axis..axis + 1, noise_max);
+            if residual < 2.0 * noise_max && self.edge_share(axis) > EDGE_SHARE_FOR_BANDS {
+                return residual;
+            }
+        }
+        self.solve_with(0..EXPLANATIONS, noise_max)
+    }
+
+    /// The part of all changes along an axis that its few largest ones have.
+    fn edge_share(&self, axis: usize) -> f64 {
+        let CostClasses { first, count, .. } = self.explanations.classes[axis];
+        let mut changes: Vec<f64> =
+            self.logs[first..][..count].windows(2).map(|it| (it[1] - it[0]).abs()).collect();
+        changes.sort_unstable_by(|a, b| b.total_cmp(a));
+        changes.iter().take(BAND_EDGES_MAX).sum::<f64>() / changes.iter().sum::<f64>()
+    }
+
+    /// The noise that is assumed sinks from `noise_max` to what the steps leave unexplained.
+    fn solve_with(&mut self, explanations: Range<usize>, noise_max: f64) -> f64 {
+        self.used = explanations;
+        self.logs.fill(0.0);
+        let size =
+            |residuals: &[f64]| (dot_product(residuals, residuals) / residuals.len().max(1) as f64).sqrt();
+        for step in 0..STEPS {
+            let (shares, residuals) = self.linearised_equations();
+            if step == SMOOTH_STEPS
+                && self.used.len() == 1
+                && size(&residuals) > 2.0 * noise_max + SMOOTHING_ERROR_MAX
+            {
+                break;
+            }
+            let noise = (1.5 * size(&residuals)).max(NOISE_MIN).min(noise_max);
+            let penalty = self.penalty(step >= SMOOTH_STEPS, noise);
+            let change = self.gauss_newton_step(&shares, &residuals, &penalty, noise);
+            for (log, change) in self.logs.iter_mut().zip(change) {
+                *log += change.clamp(-LOG_STEP_MAX, LOG_STEP_MAX);
+            }
+        }
+        size(&self.linearised_equations().1)
+    }
+
+    /// The cost of a cell of weight 1 in each tile.
+    pub fn tile_costs(&self) -> Vec<f64> {
+        let factors: Vec<f64> = self.logs.iter().map(|log| log.exp()).collect();
+        self.explanations
+            .tiles
+            .iter()
+            .map(|classes| classes.iter().map(|at| factors[*at as usize]).product())
+            .collect()
+    }
+
+    pub fn start_cost(&self) -> f64 {
+        self.first_start_cost * self.logs[self.start_at].exp()
+    }
+
+    pub fn cost_of(&self, equation: &TimingEquation, tile_costs: &[f64]) -> f64 {
+        self.start_cost() + equation.tiles.iter().map(|(at, weight)| weight * tile_costs[*at]).sum::<f64>()
+    }
+
+    /// Returns for each equation the share of each unknown in its time, and its residual.
     fn linearised_equations(&self) -> (Vec<Vec<(usize, f64)>>, Vec<f64>) {
-        let costs: Vec<f64> = self.log_costs.iter().map(|log| log.exp()).collect();
-        let of_row = |row: &TimingEquation| {
-            let sum: f64 = row.costs.iter().map(|(at, count)| count * costs[*at]).sum();
-            let shares = row.costs.iter().map(|(at, count)| (*at, count * costs[*at] / sum));
-            (shares.collect::<Vec<_>>(), row.log_ns - sum.ln())
+        let (costs, mut sums) = (self.tile_costs(), vec![0.0; self.logs.len()]);
+        let linearise = |equation: &TimingEquation| {
+            let (cost, mut shares) = (self.cost_of(equation, &costs), Vec::new());
+            for &(tile, weight) in &equation.tiles {
+                for &class in &self.explanations.tiles[tile][self.used.clone()] {
+                    if sums[class as usize] == 0.0 {
+                        shares.push((class as usize, 0.0));
+                    }
+                    sums[class as usize] += weight * costs[tile];
+                }
+            }
+            shares.iter_mut().for_each(|(at, share)| *share = std::mem::take(&mut sums[*at]) / cost);
+            let node = equation.node.map(|node| self.start_at + 1 + node);
+            shares.push((self.start_at, self.start_cost() / cost));
+            shares.extend(node.map(|at| (at, 1.0)));
+            (shares, equation.log_ns - cost.ln() - node.map_or(0.0, |at| self.logs[at]))
         };
-        let (shares, mut residuals): (_, Vec<f64>) = self.rows.iter().map(of_row).unzip();
+        let (shares, mut residuals): (_, Vec<f64>) = self.equations.iter().map(linearise).unzip();
         self.subtract_run_means(&mut residuals);
         (shares, residuals)
     }
 
     /// Subtracts from each equation's value the mean of its run, because runs may differ by any factor.
-    fn subtract_run_means(&self, values: &mut [f64]) {
-        let mut sums = vec![(0.0, 0.0); self.runs];
-        for (row, value) in self.rows.iter().zip(&*values) {
-            sums[row.run] = (sums[row.run].0 + value, sums[row.run].1 + 1.0);
+    fn subtract_run_means(&self, mut values: &mut [f64]) {
+        for run in self.equations.chunk_by(|a, b| a.run == b.run) {
+            let (own, rest) = values.split_at_mut(run.len());
+            let mean = own.iter().sum::<f64>() / own.len() as f64;
+            own.iter_mut().for_each(|value| *value -= mean);
+            values = rest;
         }
-        self.rows.iter().zip(values).for_each(|(row, value)| *value -= sums[row.run].0 / sums[row.run].1);
     }
 
-    fn smoothness_weights(&self, prior: &CostFieldPrior, noise: f64) -> SmoothnessWeights {
-        let (columns, tiles, logs) = (self.columns, self.log_costs.len() - 1, &self.log_costs);
-        let has_right = |i: usize| !(i + 1).is_multiple_of(columns);
-        let squared =
-            |i: usize, next: usize, is_there| if is_there { (logs[next] - logs[i]).powi(2) } else { 0.0 };
-        let mut slopes: Vec<f64> = (0..tiles)
-            .map(|i| squared(i, i + 1, has_right(i)) + squared(i, i + columns, i + columns < tiles))
-            .collect();
-        let is_profile = columns == 1 || columns == tiles;
-        if !is_profile {
-            slopes = box_blur(&slopes, columns);
+    fn penalty(&self, keeps_edges: bool, noise: f64) -> FitPenalty {
+        let used = &self.explanations.classes[self.used.clone()];
+        let mut ties: Vec<_> = used.iter().map(|it| self.ties_between(*it, keeps_edges, noise)).collect();
+        // An explanation that is hardly used is used still less.
+        let size = |&(a, b, weight): &(usize, usize, f64)| weight * (self.logs[a] - self.logs[b]).powi(2);
+        let uses: Vec<f64> =
+            ties.iter().map(|ties| ties.iter().map(size).sum::<f64>() + f64::EPSILON).collect();
+        let most = uses.iter().copied().fold(0.0, f64::max);
+        for (ties, used) in ties.iter_mut().zip(uses) {
+            let factor = (most / used).sqrt().min(UNUSED_STIFFNESS_MAX);
+            ties.iter_mut().for_each(|tie| tie.2 *= factor);
         }
+        let mut own = vec![0.0; self.start_at + 1];
+        let of_node =
+            |log: &f64| NODE_STIFFNESS * noise * noise / (1.0 + (log / USUAL_NODE_DIFFERENCE).powi(2));
+        own.extend(self.logs[self.start_at + 1..].iter().map(of_node));
+        FitPenalty { ties: ties.concat(), own }
+    }
+
+    /// Ties each class to the next one in its row, and in its column.
+    fn ties_between(&self, classes: CostClasses, keeps_edges: bool, noise: f64) -> Vec<(usize, usize, f64)> {
+        let CostClasses { first, count, columns, stiffness, steep } = classes;
+        let logs = &self.logs[first..][..count];
+        let next = |at: usize| {
+            [
+                (!(at + 1).is_multiple_of(columns)).then_some(at + 1),
+                (at + columns < count).then_some(at + columns),
+            ]
+            .into_iter()
+            .flatten()
+        };
+        let slopes: Vec<f64> =
+            (0..count).map(|at| next(at).map(|other| (logs[other] - logs[at]).powi(2)).sum()).collect();
+        let is_profile = columns == 1 || columns == count;
         let (length, factor) =
-            if is_profile { (tiles as f64, tiles as f64) } else { ((tiles as f64).sqrt(), 1.0) };
-        let (full, steep) = (prior.stiffness * factor * noise * noise, (prior.steep / length).powi(2));
-        let all: Vec<f64> =
-            slopes.iter().map(|it| full * (1.0 + it / steep).powf(prior.power / 2.0 - 1.0)).collect();
-        let right = (0..tiles - 1).map(|i| if has_right(i) { all[i] } else { 0.0 }).collect();
-        SmoothnessWeights { columns, right, down: all[..tiles - columns].to_vec() }
+            if is_profile { (count as f64, count as f64) } else { ((count as f64).sqrt(), 1.0) };
+        let slope = |at: usize| match (keeps_edges, is_profile) {
+            (false, _) => 0.0,
+            (true, true) => slopes[at],
+            (true, false) => surrounding(at, columns, count).map(|other| slopes[other]).sum::<f64>() / 9.0,
+        };
+        let (full, steep) = (stiffness * factor * noise * noise, (steep / length).powi(2));
+        let tie = |at: usize| {
+            let weight = full / (1.0 + slope(at) / steep);
+            next(at).map(move |other| (first + at, first + other, weight))
+        };
+        (0..count).flat_map(tie).collect()
     }
 
-    /// The change of `log_costs` that approximately minimises the linearised problem.
-    fn gauss_newton_step(&self, prior: &CostFieldPrior, noise: f64) -> Vec<f64> {
-        let (ties, (shares, residuals)) =
-            (self.smoothness_weights(prior, noise), self.linearised_equations());
-        let (count, damping) = (self.log_costs.len(), STARTUP_DAMPING * noise * noise);
+    /// The change of the unknowns that approximately minimises the linearised problem.
+    fn gauss_newton_step(
+        &self,
+        shares: &[Vec<(usize, f64)>],
+        residuals: &[f64],
+        penalty: &FitPenalty,
+        noise: f64,
+    ) -> Vec<f64> {
+        let (count, damping) = (self.logs.len(), STARTUP_DAMPING * noise * noise);
         let spread = |values: &[f64], out: &mut [f64]| {
             for (shares, value) in shares.iter().zip(values) {
                 shares.iter().for_each(|(at, share)| out[*at] += share * value);
             }
         };
-        let mut diagonal = vec![f64::EPSILON; count];
-        for (ties, step) in [(&ties.right, 1), (&ties.down, self.columns)] {
-            ties.iter()
-                .enumerate()
-                .for_each(|(i, tie)| [i, i + step].into_iter().for_each(|at| diagonal[at] += tie));
+        let mut diagonal: Vec<f64> = penalty.own.iter().map(|own| own + f64::EPSILON).collect();
+        for &(a, b, weight) in &penalty.ties {
+            diagonal[a] += weight;
+            diagonal[b] += weight;
         }
         shares.iter().flatten().for_each(|(at, share)| diagonal[*at] += share * share);
-        diagonal[count - 1] += damping;
+        diagonal[self.start_at] += damping;
 
-        let [mut rest, mut step, mut direction, mut effect] = [(); 4].map(|()| vec![0.0; count]);
-        ties.penalty_gradient(&self.log_costs, &mut rest);
-        rest.iter_mut().for_each(|rest| *rest = -*rest);
-        spread(&residuals, &mut rest);
-        let mut size_before = 1.0;
-        for _ in 0..prior.steps {
+        let mut rest: Vec<f64> = penalty.gradient(&self.logs).iter().map(|it| -it).collect();
+        spread(residuals, &mut rest);
+        let (mut step, mut direction, mut size_before) = (vec![0.0; count], vec![0.0; count], 1.0);
+        for _ in 0..ITERATIONS {
             let scaled: Vec<f64> =
                 rest.iter().zip(&diagonal).map(|(rest, diagonal)| rest / diagonal).collect();
             let size = dot_product(&rest, &scaled);
             direction.iter_mut().zip(scaled).for_each(|(old, new)| *old = new + size / size_before * *old);
             size_before = size;
-            ties.penalty_gradient(&direction, &mut effect);
-            effect[count - 1] += damping * direction[count - 1];
+            let mut effect = penalty.gradient(&direction);
+            effect[self.start_at] += damping * direction[self.start_at];
             let change =
                 |shares: &Vec<(usize, f64)>| shares.iter().map(|(at, share)| share * direction[*at]).sum();
             let mut changes: Vec<f64> = shares.iter().map(change).collect();
@@ -175,17 +281,6 @@ impl CostFitProblem {
         }
         step
     }
-}
-
-/// Blurs a grid of values: each becomes the mean of itself and the eight around it.
-fn box_blur(values: &[f64], columns: usize) -> Vec<f64> {
-    let around = |at: usize, end: usize| at.saturating_sub(1)..end.min(at + 2);
-    let mean = |i: usize| {
-        let (xs, ys) = (around(i % columns, columns), around(i / columns, values.len() / columns));
-        let count = (xs.len() * ys.len()) as f64;
-        ys.map(|y| values[y * columns..][xs.clone()].iter().sum::<f64>()).sum::<f64>() / count
-    };
-    (0..values.len()).map(mean).collect()
 }
 
 fn dot_product(a: &[f64], b: &[f64]) -> f64 {

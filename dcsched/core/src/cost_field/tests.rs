@@ -28,12 +28,22 @@ struct SimulatedRuns {
     /// The relative standard deviation of each time.
     noise: f64,
     seed: u64,
+    /// Whether the cores are on nodes of eight, of which the second takes 1.5 times as long.
+    has_slow_node: bool,
 }
 
 impl SimulatedRuns {
     fn new(domain: Domain, truth: TrueCostFn, ranks: u32) -> Self {
         let plain = split(&domain, ranks).iter().map(|piece| piece.block).collect();
-        Self { domain, truth, plain, measurements: KernelMeasurements::default(), noise: 0.0, seed: 1 }
+        Self {
+            domain,
+            truth,
+            plain,
+            measurements: KernelMeasurements::default(),
+            noise: 0.0,
+            seed: 1,
+            has_slow_node: false,
+        }
     }
 
     fn next_blocks(&self) -> Vec<GridBlock> {
@@ -72,9 +82,10 @@ impl SimulatedRuns {
         let timing = |(i, block): (usize, &GridBlock)| {
             let core = (i + shift) % blocks.len();
             let factor = if slow == Some(core) { 2.0 } else { 1.0 } * (self.noise * self.random()).exp();
-            let ns = (self.true_ns(*block) * factor) as u64;
+            let node = if self.has_slow_node { core as u64 / 8 + 1 } else { 0 };
+            let ns = (self.true_ns(*block) * factor * if node == 2 { 1.5 } else { 1.0 }) as u64;
             RankTiming {
-                key: 0,
+                key: node,
                 blocks: vec![*block],
                 ns,
                 core_key: core as u64 + 1,
@@ -86,7 +97,7 @@ impl SimulatedRuns {
 
     fn run_on(&mut self, shift: usize, slow: Option<usize>) {
         let run = self.measure(shift, slow);
-        learn_from_run(&mut self.measurements, &self.domain, run);
+        learn_from_run(&mut self.measurements, &self.domain, &|| None, run);
     }
 
     fn after_runs(mut self, runs: u32) -> Self {
@@ -216,5 +227,54 @@ fn only_another_cost_contradicts_earlier_runs() {
             differs,
             "{costs:?}"
         );
+    }
+}
+
+#[test]
+fn slow_node_is_told_from_the_map() {
+    let flat =
+        SimulatedRuns { has_slow_node: true, noise: 0.01, ..SimulatedRuns::new(small_domain(), FLAT, 32) }
+            .after_runs(2);
+    assert_eq!(flat.next_blocks(), flat.plain);
+    let sloped =
+        SimulatedRuns { has_slow_node: true, ..SimulatedRuns::new(sea_domain(), GRADIENT, 32) }.after_runs(2);
+    let (longest, ideal) = sloped.longest_and_ideal(&sloped.next_blocks());
+    assert!(longest < 1.08 * ideal, "{longest} {ideal}");
+    for series in [flat, sloped] {
+        let slow: Vec<_> = node_slowdowns(&series.measurements, &series.domain).into_iter().collect();
+        assert!(matches!(slow[..], [(2, factor)] if (factor - 1.5).abs() < 0.08), "{slow:?}");
+    }
+}
+
+#[test]
+fn costs_in_turn_fall_back_to_equal_cells_until_one_stays() {
+    let mut series = SimulatedRuns::new(small_domain(), BAND, 16).after_runs(1);
+    for truth in [GRADIENT, BAND, GRADIENT] {
+        series = SimulatedRuns { truth, ..series }.after_runs(1);
+        assert_eq!(series.next_blocks(), series.plain);
+    }
+    let series = series.after_runs(1);
+    assert_ne!(series.next_blocks(), series.plain);
+}
+
+#[test]
+fn coast_and_depth_explain_the_first_run() {
+    const NEAR_LAKES: TrueCostFn = |x, y| if is_near_lake(x * 128.0, y * 128.0, 5.0) { 6.0 } else { 1.0 };
+    const DEPTH: TrueCostFn =
+        |x, y| 1.0 + 3.0 * ((x * x * 40.0).sin() * (y * y * 23.0).sin()).abs() * (x * 7.0).sin().abs();
+    fn is_near_lake(x: f64, y: f64, radius: f64) -> bool {
+        (1..14)
+            .any(|i| (x - f64::from(i * i * 7 % 128)).abs().max((y - f64::from(i * 37 % 128)).abs()) < radius)
+    }
+    let at = |cell: u32| (f64::from(cell % 128) + 0.5, f64::from(cell / 128) + 0.5);
+    let domain = Domain::from_mask(128, 128, |x, y| !is_near_lake(at(x).0, at(y).0, 2.0)).unwrap();
+    let depths = (0..128 * 128).map(at).map(|(x, y)| (100.0 * DEPTH(x / 128.0, y / 128.0)) as u16).collect();
+    for (truth, numbers) in [(NEAR_LAKES, None), (DEPTH, Domain::from_weights(128, 128, depths).ok())] {
+        let mut series = SimulatedRuns::new(domain.clone(), truth, 64);
+        let run = series.measure(0, None);
+        learn_from_run(&mut series.measurements, &domain, &|| numbers.clone(), run);
+        let [(first, ideal), (second, _)] =
+            [&series.plain, &series.next_blocks()].map(|it| series.longest_and_ideal(it));
+        assert!(second - ideal < (first - ideal) / 3.0, "{first} {second} {ideal}");
     }
 }

@@ -39,6 +39,7 @@ const GROWTH_MAX: f64 = 2.0;
 const GROWTH_STARTS_MIN: f64 = 20.0;
 /// A start that takes at most this long is not worth a wait for a sample, in ns.
 const CHEAP_START_NS: f64 = 50e6;
+const REGIONS_PER_BLOCK_AHEAD: usize = 3;
 /// A block of less than this part of the one that it is cut from takes two cuts, so that it is no sliver.
 const ONE_CUT_SHARE_MIN: f64 = 0.2;
 
@@ -177,6 +178,15 @@ impl BlockCutter {
         }
         self.estimates.add_running(subtask, region, self.blocks[subtask.index()].counted, now);
         NextBlock { subtask, splits }
+    }
+
+    /// How many blocks are cut before a core is free for them, so that no core waits for the journal. None while a block
+    /// may be a large part of the run.
+    #[must_use]
+    pub fn blocks_ahead(&self) -> usize {
+        let is_cheap =
+            self.estimates.start_ns() <= CHEAP_START_NS && self.estimates.time_count() > self.grids.len();
+        if is_cheap { self.grids.len().div_ceil(REGIONS_PER_BLOCK_AHEAD) } else { 0 }
     }
 
     /// How many blocks may still be cut.

@@ -148,7 +148,9 @@ impl NodeShareSimulation {
             }
             JobAction::Finish { status } => self.finished = Some(status),
             JobAction::Sync => {}
-            JobAction::DismissWorker { .. } | JobAction::RequestCheckpoint { .. } => panic!("no process has asked"),
+            JobAction::DismissWorker { .. } | JobAction::RequestCheckpoint { .. } => {
+                panic!("no process has asked")
+            }
             JobAction::StartStarter => panic!("there is none to start"),
         }
     }

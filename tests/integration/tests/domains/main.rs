@@ -1,5 +1,6 @@
 //! Domains, splits, plans and merged results.
 
+mod balancing;
 mod cost;
 mod edited_domain;
 mod fields;

@@ -113,6 +113,18 @@ fn grid_merge_handles_more_blocks_than_ranks() {
     check_indices(&npy::read(&test_dir.path("out.npy")), f64::is_nan);
 }
 
+#[test]
+fn grid_of_a_dynamic_split_is_the_same() {
+    let test_dir = test_dir_with_mask();
+    let merged = |options: &str| {
+        let ask = test_dir.dcrun(&format!("-n 3 {options} --domain mask.pbm --merge grid:out.npy"));
+        ask.arg(linked_fixture("index")).run().assert_status(0);
+        fs::read(test_dir.path("out.npy")).unwrap()
+    };
+    assert_eq!(merged("--split dynamic"), merged(""));
+    assert!(test_dir.logged("start").len() > 6);
+}
+
 /// In a field of weights, each cell appears once in the result, whatever its weight.
 #[test]
 fn weighted_domain_merges_each_cell_once() {

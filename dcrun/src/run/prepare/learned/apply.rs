@@ -1,6 +1,7 @@
 //! Adjusts a new job to the times measured in earlier runs: the order of its subtasks and, with `--split learned`, its
 //! blocks.
 
+use super::detached::learn_from_detached_jobs;
 use super::times::{self, SubtaskTimesFile};
 use super::{is_significant_saving, longest_first_makespan_ns};
 use crate::run::prepare::work::has_nested_blocks;
@@ -59,8 +60,16 @@ pub fn apply_learned_times(
     if job.split_options.is_learned && times.is_none() {
         return Err(JobSetupError::Cost(too_large_message("--split learned")));
     }
-    let measurements =
-        times.and_then(|times| times.with_cells(record, domain).read().ok()).unwrap_or_default();
+    let times = times.map(|times| times.with_cells(record, domain));
+    if let Some((times, domain)) = times.as_ref().zip(domain) {
+        learn_from_detached_jobs(times, record, domain);
+    }
+    let measurements = times.and_then(|times| times.read().ok()).unwrap_or_default();
+    if measurements.has_failed_prediction {
+        let note = "--split learned: the last run was not as predicted; the blocks have equal cells";
+        applied.note = job.split_options.is_learned.then(|| note.to_owned());
+        return Ok(applied);
+    }
     if measurements.runs.is_empty() {
         let note =
             "--split learned: this kernel was not measured on this domain yet; the blocks have equal cells";

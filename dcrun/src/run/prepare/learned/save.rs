@@ -2,7 +2,8 @@
 
 use super::times::{self, SubtaskTimesFile};
 use super::{
-    KernelTimingStore, apply, is_significant_saving, longest_first_makespan_ns, node_speed_key, now_unix_s,
+    KernelTimingStore, MEAN_SUBTASK_NS_MIN, apply, is_significant_saving, longest_first_makespan_ns,
+    node_speed_key, now_unix_s,
 };
 use crate::run::prepare::{JobSetupError, ProcessEnv, work};
 use crate::run::request::{DomainSplit, NewJobRequest, SubtaskSource};
@@ -16,11 +17,9 @@ use dc_spool::cost::CostStoreError;
 use dc_sys::files::{AtomicFile, escaped};
 use dcsched_core::cost_field;
 use dcsched_core::cost_field::SplitConstraints;
+use std::collections::BTreeSet;
 use std::io::{BufWriter, Write};
 use std::path::Path;
-
-/// The mean subtask run time below which timings are not stored, because they show mostly launch overhead.
-const MEAN_SUBTASK_NS_MIN: u64 = 10_000_000;
 
 /// The options with which the user could have this job's domain split by measured times (`--split learned`).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -51,10 +50,18 @@ pub struct LearnedSplitSaving {
     pub saved_ns: u64,
 }
 
+#[derive(Clone, PartialEq, Debug)]
+pub struct SlowNode {
+    pub name: String,
+    /// Its time for the same work, over that of the median node.
+    pub slowdown: f64,
+}
+
 /// The outcome of saving a run's timings.
 #[derive(Default, Debug)]
 pub struct TimingSaveOutcome {
     pub saving: Option<LearnedSplitSaving>,
+    pub slow_nodes: Vec<SlowNode>,
     /// Why the timings could not be stored.
     pub store_error: Option<CostStoreError>,
     /// Why the file of `--save-cost` was not written.
@@ -80,8 +87,9 @@ impl KernelTimingStore {
         };
         let took = account.subtask_timings();
         let sum_ns = took.iter().fold(0, |sum, it| it.ns.saturating_add(sum));
-        let is_significant =
-            !took.is_empty() && (save.is_some() || sum_ns / took.len() as u64 >= MEAN_SUBTASK_NS_MIN);
+        let is_significant = !took.is_empty()
+            && (save.is_some()
+                || sum_ns / took.len() as u64 >= MEAN_SUBTASK_NS_MIN && !times::balances_itself(record));
         if !is_significant && save.is_none() {
             return outcome;
         }
@@ -93,15 +101,13 @@ impl KernelTimingStore {
         };
         if is_significant && domain.is_some() == times::job_grid_identity(record).is_some() {
             let run = times::to_stored_timings(record, &took, host);
-            if domain.as_ref().is_some_and(|it| {
-                measurements.arguments_key != self.arguments
-                    && cost_field::contradicts_earlier_runs(&measurements, it, &run)
-            }) {
-                // A failure shows when this run's times are written.
-                let _ = times.write_apart(&std::mem::take(&mut measurements));
-            }
+            let numbers = || reread_domain(record, CellInterpretation::Weights);
             match &domain {
-                Some(domain) => cost_field::learn_from_run(&mut measurements, domain, run),
+                Some(domain) => {
+                    times.add_grid_run(&mut measurements, domain, &numbers, run);
+                    outcome.slow_nodes =
+                        slow_nodes(&measurements, domain, took.iter().map(|it| it.node), host);
+                }
                 None => measurements.add_run(run),
             }
             (measurements.node_key, measurements.arguments_key, measurements.last_run_end_s) =
@@ -137,6 +143,8 @@ impl KernelTimingStore {
             &cost_field::predict_block_times(measurements, domain, &blocks)?,
             slots,
         );
+        let slowdown = cost_field::node_slowdowns(measurements, domain).into_values().fold(1.0, f64::max);
+        let longest_ns = (longest_ns as f64 * slowdown) as u64;
         let predicted_ns =
             (longest_ns / u64::from(record.options.cores.max(1))).saturating_add(measurements.extra_ns);
         is_significant_saving(wall_ns, predicted_ns).then(|| LearnedSplitSaving {
@@ -147,11 +155,29 @@ impl KernelTimingStore {
     }
 }
 
-/// Rereads the job's domain; `None` unless its file is unchanged.
+fn slow_nodes(
+    measurements: &KernelMeasurements,
+    domain: &Domain,
+    nodes: impl Iterator<Item = u32>,
+    host: &dyn Fn(u32) -> String,
+) -> Vec<SlowNode> {
+    let nodes: BTreeSet<u32> = nodes.collect();
+    if nodes.len() < 2 {
+        return Vec::new();
+    }
+    let slowdowns = cost_field::node_slowdowns(measurements, domain);
+    let slow = |name: String| Some(SlowNode { slowdown: *slowdowns.get(&times::node_key(&name))?, name });
+    nodes.into_iter().map(host).filter_map(slow).filter(|it| it.slowdown > 1.0).collect()
+}
+
 fn reread_unchanged_domain(record: &JobRecord) -> Option<Domain> {
+    let is_mask = times::job_grid_identity(record)?.kind == DomainKind::Mask;
+    reread_domain(record, if is_mask { CellInterpretation::Mask } else { CellInterpretation::Weights })
+}
+
+/// Rereads the job's domain; `None` unless its file is unchanged.
+pub(super) fn reread_domain(record: &JobRecord, meaning: CellInterpretation) -> Option<Domain> {
     let grid = times::job_grid_identity(record).filter(|grid| grid.file.path.is_file())?;
-    let meaning =
-        if grid.kind == DomainKind::Mask { CellInterpretation::Mask } else { CellInterpretation::Weights };
     let selection = if grid.selection.is_empty() {
         DomainSelection::default()
     } else {

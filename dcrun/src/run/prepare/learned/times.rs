@@ -15,13 +15,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
 /// The file that stores a job's per-subtask timings.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SubtaskTimesFile {
-    dir: Option<CostDir>,
-    name: ContentHash,
+    pub(super) dir: Option<CostDir>,
+    pub(super) name: ContentHash,
     /// For a grid: the name that follows from its file, under which earlier releases have stored its times.
-    name_by_file: Option<ContentHash>,
-    arguments: u64,
+    pub(super) name_by_file: Option<ContentHash>,
+    pub(super) arguments: u64,
 }
 
 impl SubtaskTimesFile {
@@ -102,8 +102,26 @@ impl SubtaskTimesFile {
         }
     }
 
+    /// Adds a run with this file's arguments. If it shows that they matter, the earlier runs are stored apart.
+    pub fn add_grid_run(
+        &self,
+        measurements: &mut KernelMeasurements,
+        domain: &Domain,
+        numbers: &dyn Fn() -> Option<Domain>,
+        run: Vec<RankTiming>,
+    ) {
+        if measurements.arguments_key != self.arguments
+            && cost_field::contradicts_earlier_runs(measurements, domain, &run)
+        {
+            // A failure shows when this run's times are written.
+            let _ = self.write_apart(&std::mem::take(measurements));
+        }
+        cost_field::learn_from_run(measurements, domain, numbers, run);
+        measurements.arguments_key = self.arguments;
+    }
+
     /// Stores timings for their own arguments alone. All later ones are stored so too.
-    pub fn write_apart(&self, measurements: &KernelMeasurements) -> Result<(), CostStoreError> {
+    fn write_apart(&self, measurements: &KernelMeasurements) -> Result<(), CostStoreError> {
         self.write_named(self.name_for_arguments(measurements.arguments_key), measurements)?;
         let last_run_end_s = measurements.last_run_end_s.max(1);
         self.write_named(self.name, &KernelMeasurements { last_run_end_s, ..KernelMeasurements::default() })
@@ -185,6 +203,20 @@ fn predict_list(measurements: &KernelMeasurements, record: &JobRecord) -> Option
     (2 * found().count() >= all.iter().filter(|it| it.1 > 0).count()).then(|| times.collect())
 }
 
+/// Whether the job's blocks or their ranks change while it runs.
+pub fn balances_itself(record: &JobRecord) -> bool {
+    record.options.is_dynamic() || record.options.rebalances()
+}
+
+pub fn node_key(node: &str) -> u64 {
+    hash64(node.as_bytes())
+}
+
+pub fn empty_block_timing(node: &str, cpu: Option<u32>) -> RankTiming {
+    let core_key = cpu.map_or(0, |cpu| hash64(format!("{node} {cpu}").as_bytes()));
+    RankTiming { key: node_key(node), blocks: Vec::new(), ns: 0, core_key, may_be_slow_core: false }
+}
+
 /// Converts a run's times to their stored form. The blocks of one MPI rank share one time.
 pub fn to_stored_timings(
     record: &JobRecord,
@@ -194,19 +226,15 @@ pub fn to_stored_timings(
     let has_blocks = job_grid_identity(record).is_some();
     let mut all: BTreeMap<u32, RankTiming> = BTreeMap::new();
     for (one, subtask) in took.iter().filter_map(|it| Some((it, record.subtasks.get(it.subtask)?))) {
-        let core_key = match one.place {
-            AttemptLocation::Cpu { node, cpu } => hash64(format!("{} {cpu}", host(node)).as_bytes()),
-            AttemptLocation::Rank(_) => 0,
+        let cpu = match one.place {
+            AttemptLocation::Cpu { cpu, .. } => Some(cpu),
+            AttemptLocation::Rank(_) => None,
         };
-        let key = if has_blocks { 0 } else { subtask_timing_key(record, one.subtask.index(), subtask) };
         let group = if has_blocks && record.options.mpi.is_some() { one.rank.0 } else { one.subtask.0 };
-        let timing = all.entry(group).or_insert(RankTiming {
-            key,
-            blocks: Vec::new(),
-            ns: 0,
-            core_key,
-            may_be_slow_core: false,
-        });
+        let timing = all.entry(group).or_insert_with(|| empty_block_timing(&host(one.node), cpu));
+        if !has_blocks {
+            timing.key = subtask_timing_key(record, one.subtask.index(), subtask);
+        }
         timing.blocks.extend(subtask.block.filter(|_| has_blocks));
         timing.ns = timing.ns.saturating_add(one.ns.saturating_mul(subtask.cores.max(1).into()));
     }

@@ -2,7 +2,7 @@
 
 use crate::run::prepare::{JobSetupError, ProcessEnv};
 use dc_client::report::JobReportBuilder;
-use dc_model::job::{JobRecord, JobSubtasks};
+use dc_model::job::JobRecord;
 use dc_spool::job::{self};
 use dc_spool::journal::{self, JobJournalReplay};
 use dc_spool::lock::JobLock;
@@ -18,7 +18,7 @@ use std::path::Path;
 pub fn read_job_report_data(
     directory: &Path,
     at: &ProcessEnv,
-) -> Result<(JobSubtasks, JobReportBuilder, bool), JobSetupError> {
+) -> Result<(JobRecord, JobReportBuilder, bool), JobSetupError> {
     let path = at.cwd.join(directory);
     let dir = match OpenDir::open(&path) {
         Err(error) if error.is_not_found() => return Err(JobSetupError::NoJobToReport { dir: path }),
@@ -29,7 +29,7 @@ pub fn read_job_report_data(
         .map_err(|error| SpoolError::Journal { dir: dir.path().to_owned(), error })?;
     let account = report_builder_from_journal(&record, &replay);
     dc_domain::apply_block_splits(&mut record, replay.records.iter().filter_map(|it| it.1.block_split()));
-    Ok((record.subtasks, account, JobLock::is_held(&dir)))
+    Ok((record, account, JobLock::is_held(&dir)))
 }
 
 pub(crate) fn report_builder_from_journal(record: &JobRecord, replay: &JobJournalReplay) -> JobReportBuilder {

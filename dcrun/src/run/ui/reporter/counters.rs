@@ -103,6 +103,13 @@ impl ProgressCounters {
         for running in &running {
             reached.insert(running.subtask, reported_cells(job, running).unwrap_or(0));
         }
+        if job.spec().options.rebalances() {
+            // A rank shows one of its subtasks at a time, and all advance together.
+            let cells_of = |subtask: &SubtaskId| job.spec().needs[subtask.index()].cells as f64;
+            let part =
+                reached.iter().map(|(subtask, cells)| *cells as f64 / cells_of(subtask)).fold(0.0, f64::max);
+            reached.iter_mut().for_each(|(subtask, cells)| *cells = (part * cells_of(subtask)) as u64);
+        }
         let cells_done = self.cells_done + reached.values().sum::<u64>();
         JobProgress {
             has_one_subtask_per_rank: self.one_each,

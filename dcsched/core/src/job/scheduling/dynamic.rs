@@ -1,4 +1,4 @@
-//! Grants for `--split dynamic`. A block is cut and granted only when a core is free, so that it is sized by the
+//! Grants for `--split dynamic`. A block is cut and granted when a core is free or soon will be, so that it is sized by the
 //! newest times.
 
 use crate::dynamic_split::BlockCutter;
@@ -24,7 +24,8 @@ pub(crate) fn block_cutter(spec: &JobSpec, durable: &DurableJobState) -> Option<
 impl Job {
     pub(crate) fn grant_dynamic_blocks(&mut self, out: &mut Vec<JobAction>) {
         let free = self.live.free_slot_count(&self.spec, self.max_need.cores);
-        while self.live.queue().granted_count() < free {
+        let ahead = self.cutter.as_ref().map_or(0, |cutter| cutter.blocks_ahead());
+        while self.live.queue().granted_count() < free + ahead {
             let Some(subtask) = self.next_retry().or_else(|| self.cut_next_block(free, out)) else { return };
             self.grant_subtask(subtask, out);
         }

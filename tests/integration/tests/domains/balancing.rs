@@ -1,0 +1,98 @@
+//! dc-cost(7): `--split dynamic`, `--rebalance`, and what detached jobs teach.
+
+use dc_integration::events::parse_events;
+use dc_integration::{ClusterSpec, TestCluster, TestDir, mpi_fixture};
+use std::fs;
+
+const CELLS: u64 = 32 * 32;
+
+fn sea() -> String {
+    format!("P1\n32 32\n{}", "1".repeat(CELLS as usize))
+}
+
+/// Checks that lines that begin with a block have every cell once, and returns the blocks.
+fn blocks_that_cover_the_sea(text: &str) -> Vec<Vec<u64>> {
+    let blocks: Vec<Vec<u64>> =
+        text.lines().map(|line| line.split(' ').map(|it| it.parse().unwrap()).collect()).collect();
+    let cells_of = |it: &Vec<u64>| {
+        (it[1]..it[3]).flat_map(|y| (it[0]..it[2]).map(move |x| y * 32 + x)).collect::<Vec<_>>()
+    };
+    let mut cells: Vec<u64> = blocks.iter().flat_map(cells_of).collect();
+    cells.sort_unstable();
+    assert_eq!(cells, (0..CELLS).collect::<Vec<_>>(), "{text}");
+    blocks
+}
+
+#[test]
+fn dynamic_split_survives_a_kill_and_a_resume() {
+    let test_dir = TestDir::new();
+    test_dir.write("sea.pbm", sea());
+    test_dir.write_script(
+        "k",
+        "[ $DC_SUBTASK.$DC_ATTEMPT != 2.1 ] || kill -9 $$; [ $DC_SUBTASK != 3 ] || [ -e mended ] || exit 3
+        echo $DC_BLOCK $DC_HALO_BLOCK",
+    );
+    let line =
+        "-n 2 --oversubscribe --domain sea.pbm --split dynamic --halo 1 --result stdout --merge concat:out";
+    test_dir.dcrun(&format!("{line} --keep-going --spool job ./k")).run().assert_status(3);
+    test_dir.dcspool("verify job").run().assert_status(0);
+    test_dir.write("mended", "");
+    test_dir.dcrun("--resume job").run().assert_status(0);
+    let blocks = blocks_that_cover_the_sea(&fs::read_to_string(test_dir.path("out")).unwrap());
+    assert!(blocks.len() > 3 && blocks.is_sorted_by_key(|it| (it[1], it[0])), "{blocks:?}");
+    for it in blocks {
+        assert_eq!(it[4..], [it[0].max(1) - 1, it[1].max(1) - 1, it[2].min(31) + 1, it[3].min(31) + 1]);
+    }
+}
+
+#[test]
+fn balancing_options_are_refused_where_they_cannot_work() {
+    let test_dir = TestDir::new();
+    test_dir.write("sea.pbm", sea());
+    for (options, advice) in
+        [("--mpi=native --split dynamic", "--rebalance"), ("--rebalance", "--split dynamic")]
+    {
+        let ask = test_dir.dcrun(&format!("-n 2 --oversubscribe --domain sea.pbm {options} true"));
+        ask.run().assert_status(125).assert_stderr_line(&[advice]);
+    }
+}
+
+#[test]
+fn cluster_splits_dynamically_rebalances_and_learns_from_detached_jobs() {
+    let Some(mut cluster) = TestCluster::start("balancing", ClusterSpec::new(2, 1).lease_ms(20_000)) else {
+        return;
+    };
+    let shared = cluster.net.shared_dir().to_owned();
+    fs::write(shared.join("sea.pbm"), sea()).unwrap();
+    let dcrun = |cluster: &TestCluster, line: &str, script: &str| {
+        let command = cluster.command(0, "dcrun").env("XDG_STATE_HOME", shared.join("state"));
+        command.args(&format!("-n 2 --domain sea.pbm {line} sh -c")).arg(script).run().assert_status(0)
+    };
+
+    let waits =
+        "echo $DC_BLOCK; [ $DC_SUBTASK != 3 ] || { touch waiting; until [ -e go ]; do sleep 0.02; done; }";
+    let id = dcrun(&cluster, "--detach --split dynamic --result stdout --merge concat:out", waits).stdout;
+    dc_integration::until("the fourth block", || shared.join("waiting").exists().then_some(()));
+    cluster.restart_dcsched();
+    fs::write(shared.join("go"), "").unwrap();
+    cluster.command(0, "dcrun").args(&format!("--attach {}", id.trim())).run().assert_status(0);
+    blocks_that_cover_the_sea(&fs::read_to_string(shared.join("out")).unwrap());
+
+    let uneven = "[ $DC_SUBTASK != 1 ] || sleep 1";
+    let id = dcrun(&cluster, "--detach", uneven).stdout;
+    cluster.command(0, "dcrun").args(&format!("--attach {}", id.trim())).run().assert_status(0);
+    let plan = dcrun(&cluster, "--plan --split learned", uneven);
+    assert!(plan.stderr.contains("cut by the times of 1 run"), "{}", plan.stderr);
+
+    if let Some(kernel) = mpi_fixture("mpi_stepping", "mpicc.mpich") {
+        let command =
+            cluster.command(0, "dcrun").args("-n 2 --domain sea.pbm --rebalance --restarts 0 --json=events");
+        let done = command.arg(&kernel).run().assert_status(0);
+        let blocks = blocks_that_cover_the_sea(&done.stdout);
+        let of_first = blocks.iter().filter(|it| it[4] == 0).count();
+        assert!(blocks.len() == 32 && of_first < 14, "{blocks:?}");
+        let events = parse_events(&fs::read_to_string(shared.join("events")).unwrap());
+        assert!(events.iter().any(|event| event["event"] == "rebalanced"));
+    }
+    cluster.assert_clean_shutdown();
+}
