@@ -33,9 +33,14 @@ impl<'a> SimulatedRun<'a> {
         }
     }
 
-    pub fn with_noise(&mut self, ns: f64) -> f64 {
+    fn with_noise(&mut self, ns: f64) -> f64 {
         let normal = (0..3).map(|_| self.rng.between(-1.0, 1.0)).sum::<f64>();
         ns * (1.0 + self.shape.noise * normal)
+    }
+
+    /// The time of a start. Processes that start together delay each other.
+    pub fn start_ns(&mut self, usual_ns: f64) -> f64 {
+        usual_ns * self.rng.between(1.0, 1.15)
     }
 
     pub fn block_ns(&mut self, block: GridBlock, rank: u32) -> f64 {

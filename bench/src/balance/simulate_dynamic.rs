@@ -38,7 +38,7 @@ pub fn dynamic_split_ns(
                 blocks.push(split.rest.block);
             }
             cutter.on_launched(now, next.subtask, is_new);
-            let start_ns = if is_new { run.with_noise(start.ns) } else { 0.0 };
+            let start_ns = if is_new { run.start_ns(start.ns) } else { 0.0 };
             let ns = DISPATCH_NS + start_ns + run.block_ns(blocks[next.subtask.index()], rank);
             ends.insert((now + ns as u64, rank, next.subtask));
         }
@@ -51,8 +51,7 @@ pub fn dynamic_split_ns(
 
 /// The wall time in ns of one block for each rank.
 pub fn static_split_ns(run: &mut SimulatedRun<'_>, blocks: &[GridBlock], start: KernelStart) -> f64 {
-    let time = |(rank, block): (u32, &GridBlock)| {
-        DISPATCH_NS + run.with_noise(start.ns) + run.block_ns(*block, rank)
-    };
+    let time =
+        |(rank, block): (u32, &GridBlock)| DISPATCH_NS + run.start_ns(start.ns) + run.block_ns(*block, rank);
     (0..).zip(blocks).map(time).fold(0.0, f64::max)
 }

@@ -56,6 +56,7 @@ pub struct JobReportBuilder {
     is_gang: bool,
     /// Whether the blocks differ in size on purpose, so that balance is that of the ranks.
     is_dynamic: bool,
+    has_mpi_time: bool,
     host: String,
     cores: u32,
     usable: u32,
@@ -91,6 +92,7 @@ impl JobReportBuilder {
         Self {
             is_gang: record.options.mpi.is_some(),
             is_dynamic: record.options.is_dynamic(),
+            has_mpi_time: record.options.node.mpi_time,
             expected_ns,
             ..Self::new(&record.subtasks)
         }
@@ -104,6 +106,7 @@ impl JobReportBuilder {
             expected_ns: Vec::new(),
             is_gang: false,
             is_dynamic: false,
+            has_mpi_time: false,
             host: String::new(),
             cores: 0,
             usable: 0,
@@ -249,6 +252,11 @@ impl JobReportBuilder {
         is_any && !self.is_measured()
     }
 
+    /// Whether the records began in the middle of a run, as after `--attach`.
+    fn has_missed_start(&self) -> bool {
+        self.usable == 0
+    }
+
     /// Whether the job's records include run times. An epoch that records them starts with a `Node` record.
     fn is_measured(&self) -> bool {
         self.usable > 0 || self.tallies.iter().any(|tally| tally.is_measured)
@@ -286,7 +294,7 @@ impl JobReportBuilder {
             wall_ns,
             predicted_ns: self.predicted_ns,
             balance: if self.is_dynamic { max_over_mean(self.rank_cells()) } else { max_over_mean(cells) },
-            balance_time,
+            balance_time: balance_time.filter(|_| !self.has_missed_start()),
             cores: self.cores,
             usable: self.usable,
             efficiency: if capacity_ns == 0 {
@@ -297,6 +305,7 @@ impl JobReportBuilder {
             core_ns: self.core_ns,
             lost_ns: self.lost_ns,
             rebalances: self.rebalances,
+            has_mpi_time: self.has_mpi_time,
             imbalance_ns: self
                 .wall_and_busiest_ns()
                 .map_or(0, |(_, busiest_ns)| busiest_ns.saturating_sub(self.mean_work_ns())),
@@ -350,7 +359,8 @@ impl JobReportBuilder {
         // Ranks that share a core can add up to more than the job's wall time.
         let alone = on_cores.into_values().filter(|ns| *ns <= self.wall_ns && self.usable <= self.cores);
         let busy_ns = self.rank_busy_ns().chain(alone).chain([self.mean_work_ns()]).max().unwrap_or(0);
-        (self.runs <= 1 && self.attempts_lost + self.rebalances == 0).then_some((self.wall_ns, busy_ns))
+        (self.runs <= 1 && self.attempts_lost + self.rebalances == 0 && !self.has_missed_start())
+            .then_some((self.wall_ns, busy_ns))
     }
 
     /// The work time of a core, on average.

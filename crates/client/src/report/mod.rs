@@ -48,6 +48,8 @@ pub struct JobRunReport {
     pub lost_ns: u64,
     /// How often an MPI job's subtasks were divided anew. The attempts that this has stopped do not count as lost.
     pub rebalances: u64,
+    /// Whether the job has `--mpi-time`.
+    pub has_mpi_time: bool,
     /// How much longer the busiest rank has worked than the mean, in ns; 0 if that is unknown.
     pub imbalance_ns: u64,
     pub resized: RequestResizeSummary,

@@ -27,11 +27,10 @@ impl LocalGang {
             .filter(|slot| !slot.is_over && !slot.subtask_list.as_ref().is_some_and(subtask_list::is_unread));
         let work = running.filter_map(|slot| {
             let (rank, at_ns) = (launch_of(slot.keys.first()?)?.rank, monotonic_ns());
-            let done = slots.read(rank).filter(|it| it.attempt == attempt).and_then(|progress| {
-                let launch =
-                    slot.keys.iter().filter_map(launch_of).find(|it| it.subtask == progress.subtask)?;
-                Some(progress.cells.min(launch.cells) as f64 / launch.cells as f64)
-            });
+            // Until a rank could save it is still starting, and a restart would take that time again.
+            let progress = slots.read(rank).filter(|it| it.attempt == attempt && it.uses_checkpoints())?;
+            let launch = slot.keys.iter().filter_map(launch_of).find(|it| it.subtask == progress.subtask);
+            let done = launch.map(|it| progress.cells.min(it.cells) as f64 / it.cells as f64);
             let done_ppm = (done.unwrap_or(0.0) * 1e6) as u32;
             Some(RankWork { rank, at_ns, worked_ns: slots.worked_ns_so_far(rank, attempt, at_ns)?, done_ppm })
         });

@@ -110,7 +110,9 @@ fn describe_missing_subtask(reporter: &Reporter, id: SubtaskId) -> String {
     };
     let subtask = reporter.record.subtasks.get(id);
     let name = subtask.and_then(|subtask| subtask.name.as_deref());
-    let name = name.map(|name| format!(" {name}")).unwrap_or_default();
+    let block = subtask.and_then(|it| it.block).filter(|_| reporter.record.options.is_dynamic());
+    let name =
+        name.map(|name| format!(" {name}")).or(block.map(|it| format!(", block {it}"))).unwrap_or_default();
     let args = subtask.iter().flat_map(|subtask| subtask.args.iter());
     let args = args.filter(|entry| matches!(SubtaskArgEntry::from(*entry), SubtaskArgEntry::Argument(_)));
     let args: String = args.map(|arg| format!(" {}", quoted(OsStr::from_bytes(arg)))).collect();

@@ -11,11 +11,22 @@ use std::borrow::Cow;
 /// Prefix of the environment variables that hold parameters.
 const PARAM_VARIABLE_PREFIX: &[u8] = b"DC_PARAM_";
 
-/// Builds the rows for the job's `table:` merge, in the order of its subtasks; `None` if the job has no such merge.
+/// Builds the rows for the job's `table:` merge, in the order of its results; `None` if the job has no such merge.
 #[must_use]
 pub fn table_for_job(record: &JobRecord, entries: &[DurableSubtaskState]) -> Option<TableMergeInput> {
     let has_table = record.options.merges.iter().any(|merge| merge.kind == MergeKind::Table);
-    has_table.then(|| build_table(&record.subtasks, entries))
+    let mut table = has_table.then(|| build_table(&record.subtasks, entries))?;
+    if record.options.is_dynamic() || record.options.rebalances() {
+        table.rows.sort_by_key(|row| row.part.block.map(|block| (block.y0, block.x0)));
+    }
+    if record.options.is_dynamic() {
+        table.columns.push(b"block".to_vec());
+        for row in &mut table.rows {
+            let block = row.part.block.map(|block| block.to_string().into_bytes());
+            row.values = row.values.to_vec().into_iter().chain(block).collect();
+        }
+    }
+    Some(table)
 }
 
 fn build_table(subtasks: &JobSubtasks, entries: &[DurableSubtaskState]) -> TableMergeInput {

@@ -19,7 +19,9 @@ use dc_domain::file::DomainFile;
 use dc_model::JobUuid;
 use dc_model::cluster::NodeRow;
 use dc_model::format::count_with_noun;
-use dc_model::job::{FileIdentity, JobOptions, JobRecord, MergeTarget, StdinSource, StreamOptions};
+use dc_model::job::{
+    FileIdentity, JobOptions, JobRecord, MergeKind, MergeTarget, StdinSource, StreamOptions,
+};
 use dc_spool::layout;
 use dc_spool::spool::{Spool, SpoolError};
 use dc_sys::files::escaped;
@@ -115,6 +117,10 @@ impl JobDraft {
         let CheckedJobFiles { kernel, programs, cwd, merges, mpi, .. } = checked;
         let mut job = job.clone();
         job.options.mpi = mpi.launcher.as_ref().map(|launcher| launcher.family);
+        if job.split_options.is_dynamic && job.options.merges.iter().any(|it| it.kind == MergeKind::Mean) {
+            let why = "--split dynamic makes unequal blocks, whose mean has no meaning: merge sums and counts by sum";
+            return Err(JobSetupError::Cost(why.to_owned()));
+        }
         if job.split_options.is_dynamic && (job.options.mpi.is_some() || !job.other_programs.is_empty()) {
             let why = "--split dynamic is for ranks that do not wait for each other, and this is an MPI job: use \
                        --rebalance, or --mpi=none";

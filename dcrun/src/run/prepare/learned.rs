@@ -137,17 +137,21 @@ impl KernelTimingStore {
     /// that are less like this one.
     fn load_subtask_times(&mut self, record: &JobRecord, domain: Option<&Domain>) {
         let found = match self.times.as_ref().map(SubtaskTimesFile::read) {
-            Some(Ok(found)) if !found.has_failed_prediction => found,
+            Some(Ok(found)) if found.has_failed_prediction => return self.timings = None,
+            Some(Ok(found)) => found,
             Some(Err(error)) if self.timings.is_none() => return self.error = Some(error),
             _ => return,
         };
         let Some(subtask_ns) = times::predict_subtask_times(&found, record, domain) else { return };
-        let source =
-            match (found.node_key == node_speed_key(&self.shape), found.arguments_key == self.arguments) {
-                (true, true) => PredictionSource::Same,
-                (true, false) => PredictionSource::OtherArguments,
-                (false, _) => PredictionSource::OtherNode,
-            };
+        // Detached jobs give no key.
+        let source = match (
+            [0, node_speed_key(&self.shape)].contains(&found.node_key),
+            found.arguments_key == self.arguments,
+        ) {
+            (true, true) => PredictionSource::Same,
+            (true, false) => PredictionSource::OtherArguments,
+            (false, _) => PredictionSource::OtherNode,
+        };
         if self.timings.as_ref().is_none_or(|timings| source <= timings.source) {
             let model =
                 self.timings.take().filter(|timings| timings.source == source).map(|timings| timings.model);

@@ -246,6 +246,13 @@ pub enum JsonEvent<'a> {
         /// The subtask that took longest.
         slowest: Option<SlowestSubtaskJson>,
     },
+    /// A waiting subtask is cut down to `block`, and the new subtask `rest` gets its other cells.
+    Split {
+        subtask: u32,
+        block: [u32; 4],
+        rest: u32,
+        rest_block: [u32; 4],
+    },
     /// An MPI job restarts with its subtasks divided anew.
     Rebalanced {
         /// The longest time of a rank outside MPI over the mean.

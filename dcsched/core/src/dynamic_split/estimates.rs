@@ -211,10 +211,15 @@ impl TimeEstimates {
         (self.by_time.1 + running) as f64 + self.mean_ns(self.by_cells.1 as u64)
     }
 
-    /// The waiting block with the longest estimated time, and that time. Blocks of regions without times come last.
-    pub fn costliest_waiting(&self) -> Option<(SubtaskId, f64)> {
-        let by_cells = || self.by_cells.0.last().map(|(cells, subtask)| (*subtask, self.mean_ns(*cells)));
-        self.by_time.0.last().map(|(ns, subtask)| (*subtask, *ns as f64)).or_else(by_cells)
+    /// The waiting block with the longest estimated time, and that time. With `awaits_samples`, blocks of regions without
+    /// times come last.
+    pub fn costliest_waiting(&self, awaits_samples: bool) -> Option<(SubtaskId, f64)> {
+        let by_time = self.by_time.0.last().map(|(ns, subtask)| (*subtask, *ns as f64));
+        let by_cells = self.by_cells.0.last().map(|(cells, subtask)| (*subtask, self.mean_ns(*cells)));
+        match by_time.zip(by_cells) {
+            Some((timed, untimed)) if !awaits_samples && untimed.1 > timed.1 => Some(untimed),
+            _ => by_time.or(by_cells),
+        }
     }
 }
 

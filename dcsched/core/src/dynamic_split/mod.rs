@@ -30,6 +30,8 @@ const DIVISOR_MIN: f64 = 2.0;
 const DIVISOR_MAX: f64 = 10.0;
 /// The least divisor, however dear a start is, once cells are seen to differ much in cost.
 const UNEVEN_DIVISOR: f64 = 3.0;
+/// The error of an estimate from a sample, whose time is mostly that of a start.
+const ESTIMATE_MARGIN: f64 = 1.25;
 /// No block is cut to less than so many starts, or this share of the run.
 const STARTS_PER_BLOCK_MIN: f64 = 2.0;
 const RUN_SHARE_MIN: f64 = 0.004;
@@ -74,6 +76,8 @@ pub struct BlockCutter {
     estimates: TimeEstimates,
     /// How often a kernel that stays was given a single tile, whose time shows what a further block costs it.
     single_tiles: usize,
+    /// Started blocks that have given no time.
+    lost_attempts: usize,
 }
 
 impl BlockCutter {
@@ -94,6 +98,7 @@ impl BlockCutter {
                 grids.iter().flat_map(|it| &it.cells).map(|it| *it as f64).sum(),
             ),
             single_tiles: 0,
+            lost_attempts: 0,
             grids,
         };
         splits.iter().for_each(|split| cutter.apply(split));
@@ -117,10 +122,10 @@ impl BlockCutter {
         if let Some(subtask) = self.uncut_regions.pop_first() {
             return Some(self.take(now, subtask, &[0]));
         }
-        let (subtask, block_ns) = self.estimates.costliest_waiting()?;
-        let is_unmeasured = self.estimates.measured_cells(self.blocks[subtask.index()].region) == 0;
         let is_sample_running =
             self.started.first_key_value().is_some_and(|(id, _)| id.index() < self.grids.len());
+        let (subtask, block_ns) = self.estimates.costliest_waiting(is_sample_running)?;
+        let is_unmeasured = self.estimates.measured_cells(self.blocks[subtask.index()].region) == 0;
         let has_few_times = self.estimates.time_count() <= 1 + self.grids.len() / 4;
         if is_unmeasured && is_sample_running && has_few_times && self.estimates.start_ns() > CHEAP_START_NS {
             return None;
@@ -130,6 +135,8 @@ impl BlockCutter {
         let is_probe = self.estimates.kernel_stays && self.single_tiles < HANDOVER_PROBES;
         self.single_tiles += usize::from(is_probe);
         let steps = match share {
+            // A kernel that keeps failing would be started for every tile.
+            _ if self.lost_attempts > self.grids.len() + self.estimates.time_count() => vec![],
             _ if is_probe => vec![0.0; 2],
             _ if share >= 1.0 => vec![],
             _ if share >= ONE_CUT_SHARE_MIN => vec![share],
@@ -148,7 +155,7 @@ impl BlockCutter {
         let affordable = (START_SHARE_FOR_WHOLE_BLOCKS * run_ns.max(RUN_NS_MIN) / start_ns).sqrt();
         let mut divisor =
             if affordable < DIVISOR_MIN { 1.0 } else { affordable }.clamp(for_uneven_cost, DIVISOR_MAX);
-        if block_ns > left_ns + STARTS_PER_BLOCK_MIN * start_ns {
+        if block_ns > left_ns * ESTIMATE_MARGIN + STARTS_PER_BLOCK_MIN * start_ns {
             divisor = divisor.max(UNEVEN_DIVISOR);
         }
         let least_ns = (STARTS_PER_BLOCK_MIN * start_ns).max(RUN_SHARE_MIN * run_ns);
@@ -156,7 +163,8 @@ impl BlockCutter {
         // A cheap block may hide dear cells.
         let careful_ns =
             if divisor > 2.0 { block_ns.max(self.estimates.mean_ns(counted.cells)) } else { block_ns };
-        let share = if careful_ns <= wanted_ns + least_ns { 1.0 } else { wanted_ns / careful_ns };
+        let share =
+            if divisor == 1.0 || careful_ns <= wanted_ns + least_ns { 1.0 } else { wanted_ns / careful_ns };
         let share_max = (GROWTH_MAX * measured).max(self.estimates.mean_cells(GROWTH_STARTS_MIN * start_ns))
             / counted.cells as f64;
         if divisor > UNEVEN_DIVISOR { share.min(share_max) } else { share }
@@ -216,7 +224,7 @@ impl BlockCutter {
 
     /// Forgets a block whose attempt has given no time, or that will not start.
     pub fn forget(&mut self, subtask: SubtaskId) {
-        self.started.remove(&subtask);
+        self.lost_attempts += usize::from(self.started.remove(&subtask).is_some());
         self.uncut_regions.remove(&subtask);
         self.estimates.remove_waiting(subtask);
         self.estimates.remove_running(subtask);

@@ -111,3 +111,15 @@ fn resumed_cutter_hands_out_only_unstarted_cells() {
     }
     assert_eq!(cells, splits.iter().map(|it| it.rest.cells).sum::<u64>());
 }
+
+#[test]
+fn failing_kernel_is_not_started_for_every_tile() {
+    let mut cutter = BlockCutter::new(SimulatedJob::new((1, 1)).grids, &[], |_| true);
+    let mut starts = 0;
+    while let Some(NextBlock { subtask, .. }) = cutter.next_block(0, RANKS) {
+        cutter.on_launched(0, subtask, true);
+        cutter.forget(subtask);
+        starts += 1;
+    }
+    assert!(starts <= 3 * RANKS, "{starts}");
+}

@@ -46,12 +46,39 @@ fn dynamic_split_survives_a_kill_and_a_resume() {
 }
 
 #[test]
+fn events_and_tables_name_the_dynamic_blocks() {
+    let test_dir = TestDir::new();
+    test_dir.write("sea.pbm", sea());
+    let line = "-n 2 --oversubscribe --domain sea.pbm --split dynamic --json=events --result stdout --merge table:t.csv";
+    test_dir.dcrun(line).shell_kernel("echo $DC_BLOCK").run().assert_status(0);
+    let mut told = std::collections::BTreeMap::new();
+    for event in parse_events(&fs::read_to_string(test_dir.path("events")).unwrap()) {
+        for (id, block) in [("id", "block"), ("subtask", "block"), ("rest", "rest_block")] {
+            let text = |block: &Vec<serde_json::Value>| {
+                block.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+            };
+            told.extend(event[id].as_u64().zip(event[block].as_array().map(text)));
+        }
+    }
+    let table = fs::read_to_string(test_dir.path("t.csv")).unwrap();
+    let rows: Vec<Vec<&str>> = table.lines().skip(1).map(|row| row.split(',').collect()).collect();
+    assert!(
+        rows.iter().all(|row| row[2] == told[&row[0].parse().unwrap()] && row[3..].contains(&row[2])),
+        "{table}"
+    );
+    let blocks = blocks_that_cover_the_sea(&rows.iter().map(|row| row[2]).collect::<Vec<_>>().join("\n"));
+    assert!(blocks.is_sorted_by_key(|it| (it[1], it[0])), "{table}");
+}
+
+#[test]
 fn balancing_options_are_refused_where_they_cannot_work() {
     let test_dir = TestDir::new();
     test_dir.write("sea.pbm", sea());
-    for (options, advice) in
-        [("--mpi=native --split dynamic", "--rebalance"), ("--rebalance", "--split dynamic")]
-    {
+    for (options, advice) in [
+        ("--mpi=native --split dynamic", "--rebalance"),
+        ("--rebalance", "--split dynamic"),
+        ("--split dynamic --merge mean:out", "sum"),
+    ] {
         let ask = test_dir.dcrun(&format!("-n 2 --oversubscribe --domain sea.pbm {options} true"));
         ask.run().assert_status(125).assert_stderr_line(&[advice]);
     }

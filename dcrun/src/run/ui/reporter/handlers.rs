@@ -70,6 +70,12 @@ impl Reporter {
                 });
             }
             Record::GivenUp { why, .. } => self.on_attempt_abandoned(ended, *why),
+            Record::Split(split) => self.emit_event(|| JsonEvent::Split {
+                subtask: split.subtask.0,
+                block: crate::run::ui::events::block_to_json(split.kept.block),
+                rest: self.record.subtasks.len() - 1,
+                rest_block: crate::run::ui::events::block_to_json(split.rest.block),
+            }),
             Record::Rebalanced(reason) => {
                 let (balance, gain) =
                     (f64::from(reason.imbalance_permille) / 1000.0, f64::from(reason.gain_permille) / 1000.0);

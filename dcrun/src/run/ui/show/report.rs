@@ -7,7 +7,7 @@ use dc_client::report::{
     AttemptLocation, JobRunProgress, JobRunReport, JobRunState, RequestResizeSummary, SlowestSubtask,
     SlownessCause,
 };
-use dc_model::job::{JobRecord, JobSubtasks};
+use dc_model::job::{JobRecord, JobSubtasks, MergeKind};
 use dc_model::syntax::size;
 
 /// The least saving for which a way to balance a job is named: in ns, and as a part of its time.
@@ -64,6 +64,7 @@ pub fn balancing_advice(record: &JobRecord, report: &JobRunReport) -> Option<Str
         format!("would save up to {:.0} % ({})", share * 100.0, format_precise_duration(report.imbalance_ns));
     match (record.options.mpi.is_some(), record.options.rebalances()) {
         _ if !is_worth || !is_whole || record.options.is_dynamic() => None,
+        (false, _) if record.options.merges.iter().any(|it| it.kind == MergeKind::Mean) => None,
         (false, _) => Some(format!("the cores were unevenly loaded: --split dynamic {saving}")),
         (true, false) => Some(format!(
             "the ranks were unevenly loaded: --rebalance {saving}, if the kernel takes several subtasks and checkpoints"
@@ -115,8 +116,15 @@ fn timing_line(report: &JobRunReport) -> String {
         None => ", nothing was predicted".to_owned(),
     });
     line.push_str(&format!("; balance {:.3} in cells, ", report.balance));
+    if report.usable == 0 {
+        return line + "unknown in time: it was followed only in part";
+    }
+    let since = if report.rebalances > 0 { " since the last rebalancing" } else { "" };
     line.push_str(&match report.balance_time {
-        Some(balance) => format!("{balance:.3} in time; efficiency {:.1} % of ", report.efficiency * 100.0),
+        Some(balance) => {
+            format!("{balance:.3} in time{since}; efficiency {:.1} % of ", report.efficiency * 100.0)
+        }
+        None if report.has_mpi_time => "unknown in time; ".to_owned(),
         None => "unknown in time (--mpi-time measures it); ".to_owned(),
     });
     line.push_str(&format!("{} {}", report.usable, plural(u64::from(report.usable), "core", "cores")));
@@ -271,6 +279,7 @@ mod tests {
             core_ns: 573_000_000_000,
             lost_ns: 0,
             rebalances: 0,
+            has_mpi_time: false,
             imbalance_ns: 0,
             resized: RequestResizeSummary::default(),
             slowest: None,

@@ -266,6 +266,11 @@ impl Cluster {
         node.subtasks_done += 1;
         let Some(job) = &live.job else { return };
         let Some(need) = job.spec().needs.get(subtask.index()) else { return };
+        // A node's few blocks may just be costly ones.
+        let (options, subtasks) = (&job.spec().options, job.spec().needs.len());
+        if need.cells > 1 && (options.is_dynamic() || subtasks < 4 * options.ranks as usize) {
+            return;
+        }
         let cells = need.cells / u64::from(need.cores.max(1));
         if let Some(usual_ns) = job.cost_model().predict_ns(cells) {
             node.add_speed_sample(ran_ns, usual_ns);

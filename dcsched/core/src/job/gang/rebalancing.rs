@@ -2,7 +2,7 @@
 //! attempt gets the new assignment. docs/design/job-states.md has the table.
 
 use super::assignment::needs_per_rank;
-use super::{GangState, SIGTERM};
+use super::{GangState, SIGKILL, SIGTERM};
 use crate::job::{Job, JobAction, JobPhase, JobSpec};
 use crate::rebalance::{RankAssignment, Rebalancer};
 use dc_model::wire::RankWork;
@@ -12,6 +12,8 @@ use std::sync::Arc;
 
 /// The ranks get at least this long for a checkpoint, in ns, and at most as long as they have run.
 const CHECKPOINT_WAIT_NS_MIN: u64 = 10_000_000_000;
+/// Ranks that have saved and still work so long after the stop signal are killed, in ns.
+const STOP_WAIT_NS: u64 = 2_000_000_000;
 
 #[derive(Clone, Debug)]
 struct AwaitedCheckpoint {
@@ -28,6 +30,8 @@ pub(crate) struct GangRebalancing {
     /// The attempt that is measured, and since when.
     measured: Option<(Attempt, Tick)>,
     awaited: Option<AwaitedCheckpoint>,
+    /// The attempt that is being stopped, and when it is killed.
+    kill_at: Option<(Attempt, Tick)>,
 }
 
 impl GangRebalancing {
@@ -37,7 +41,7 @@ impl GangRebalancing {
         (spec.options.rebalances() && spec.is_gang() && are_known).then(|| {
             let costs = spec.weighted_needs();
             let rebalancer = Rebalancer::new(costs.iter().map(|need| need.cells), Arc::clone(neighbours));
-            Box::new(Self { rebalancer, measured: None, awaited: None })
+            Box::new(Self { rebalancer, measured: None, awaited: None, kill_at: None })
         })
     }
 
@@ -75,6 +79,12 @@ impl Job {
     }
 
     pub(crate) fn on_rank_work(&mut self, attempt: Attempt, reports: &[RankWork], out: &mut Vec<JobAction>) {
+        let is_overdue = |it: &mut (Attempt, Tick)| it.0 == attempt && self.now >= it.1 && !self.is_paused;
+        if self.rebalancing.as_mut().and_then(|state| state.kill_at.take_if(is_overdue)).is_some()
+            && self.gang_attempt().is_some_and(|it| it.attempt == attempt)
+        {
+            return self.stop_gang(SIGKILL, out);
+        }
         let nodes = self.may_rebalance(attempt).then(|| self.nodes_of_ranks()).flatten();
         let (Some(state), Some(gang), Some(nodes)) = (&mut self.rebalancing, &self.gang, nodes) else {
             return;
@@ -119,6 +129,7 @@ impl Job {
         let Some(AwaitedCheckpoint { reason, .. }) = state.awaited.take_if(|it| it.unsaved.is_empty()) else {
             return;
         };
+        state.kill_at = Some((attempt, self.now.saturating_add(STOP_WAIT_NS)));
         self.commit_record(Record::Rebalanced(reason), out);
         let running = self.gang.as_mut().and_then(|gang| gang.current_attempt.as_mut());
         running.into_iter().for_each(|it| it.abandoned = Some(GiveUp::Stopped));
