@@ -40,7 +40,7 @@ impl<'a> SimulatedRun<'a> {
 
     /// The time of a start. Processes that start together delay each other.
     pub fn start_ns(&mut self, usual_ns: f64) -> f64 {
-        usual_ns * self.rng.between(1.0, 1.15)
+        usual_ns * self.rng.between(1.0, 1.3)
     }
 
     pub fn block_ns(&mut self, block: GridBlock, rank: u32) -> f64 {

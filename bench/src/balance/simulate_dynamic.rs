@@ -15,6 +15,8 @@ const DISPATCH_NS: f64 = 3e6;
 pub struct KernelStart {
     pub ns: f64,
     pub stays: bool,
+    /// The time that each block takes besides its cells.
+    pub block_ns: f64,
 }
 
 /// The wall time in ns of a job that begins with these blocks, one for each rank.
@@ -39,7 +41,10 @@ pub fn dynamic_split_ns(
             }
             cutter.on_launched(now, next.subtask, is_new);
             let start_ns = if is_new { run.start_ns(start.ns) } else { 0.0 };
-            let ns = DISPATCH_NS + start_ns + run.block_ns(blocks[next.subtask.index()], rank);
+            let ns = DISPATCH_NS
+                + start_ns
+                + run.start_ns(start.block_ns)
+                + run.block_ns(blocks[next.subtask.index()], rank);
             ends.insert((now + ns as u64, rank, next.subtask));
         }
         let Some((end, rank, subtask)) = ends.pop_first() else { return now as f64 };
@@ -51,7 +56,8 @@ pub fn dynamic_split_ns(
 
 /// The wall time in ns of one block for each rank.
 pub fn static_split_ns(run: &mut SimulatedRun<'_>, blocks: &[GridBlock], start: KernelStart) -> f64 {
-    let time =
-        |(rank, block): (u32, &GridBlock)| DISPATCH_NS + run.start_ns(start.ns) + run.block_ns(*block, rank);
+    let time = |(rank, block): (u32, &GridBlock)| {
+        DISPATCH_NS + run.start_ns(start.ns + start.block_ns) + run.block_ns(*block, rank)
+    };
     (0..).zip(blocks).map(time).fold(0.0, f64::max)
 }

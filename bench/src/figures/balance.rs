@@ -103,12 +103,17 @@ impl Sea {
             let grids = tile_grids(&self.domain, &self.plain, (1, 1)).into();
             (static_split_ns(run, &self.plain, start), dynamic_split_ns(run, &self.plain, grids, start))
         };
-        let (plain_ns, dynamic_ns) = times(KernelStart { ns: 0.0, stays: true });
+        let (plain_ns, dynamic_ns) = times(KernelStart { ns: 0.0, stays: true, block_ns: 0.0 });
         results.add("default split", plain_ns / IDEAL_NS);
         results.add(STAYS, dynamic_ns / IDEAL_NS);
-        results.add("dynamic, 10 ms to start", times(KernelStart { ns: 1e7, stays: false }).1 / IDEAL_NS);
-        let (plain_ns, dynamic_ns) = times(KernelStart { ns: 1e9, stays: false });
+        results.add(
+            "dynamic, 10 ms to start",
+            times(KernelStart { ns: 1e7, stays: false, block_ns: 0.0 }).1 / IDEAL_NS,
+        );
+        let (plain_ns, dynamic_ns) = times(KernelStart { ns: 1e9, stays: false, block_ns: 0.0 });
         results.add(SLOW_START, dynamic_ns / plain_ns);
+        let (plain_ns, dynamic_ns) = times(KernelStart { ns: 0.0, stays: true, block_ns: 1e9 });
+        results.add("dynamic, stays, 1 s for each block, of the default split", dynamic_ns / plain_ns);
     }
 
     /// The times of five runs, each over the ideal and over equal cells. `shape_of` gives a run's shape and its time.

@@ -83,7 +83,7 @@ replace! {
         Neighbor_alltoallw;
     waits (a b c d e f g h i j k l) []: Sendrecv;
     polls (a b) [b]: Win_test;
-    polls (a b c) [b]: Test;
+    polls (a b c) [b]: Test Request_get_status;
     polls (a b c d) [c]: Testall;
     polls (a b c d e) [c]: Testsome;
     polls (a b c d e) [d]: Testany Iprobe;

@@ -6,10 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// The assumed cost of handing a block to a process, in ns: a sync of the journal and two messages.
 const DISPATCH_NS: f64 = 2e6;
-/// How many times show the overhead of a block in a kernel that stays. One alone may be of dear cells.
-pub(super) const HANDOVER_PROBES: usize = 8;
 /// A start may take this multiple of the quickest one without showing dear cells.
-const START_TIME_SPREAD: f64 = 1.2;
+const START_TIME_SPREAD: f64 = 1.35;
 /// A block is estimated from so many of the newest times in its region.
 const TIMES_PER_REGION_MAX: usize = 32;
 
@@ -43,12 +41,13 @@ struct OverheadFit {
     cells: f64,
     ns: f64,
     quickest: Option<BlockTime>,
+    smallest: Option<BlockTime>,
     overhead_ns: f64,
 }
 
 impl OverheadFit {
-    /// Adds a time, and returns whether the overhead has changed.
-    fn add(&mut self, time: BlockTime) -> bool {
+    /// Adds a time, and returns whether the overhead has changed. No cell takes longer than `cell_ns_max` on average.
+    fn add(&mut self, time: BlockTime, cell_ns_max: f64) -> bool {
         (self.count, self.cells, self.ns) =
             (self.count + 1.0, self.cells + time.counted.cells as f64, self.ns + time.ns);
         let quickest = self.quickest.filter(|it| it.ns <= time.ns).unwrap_or(time);
@@ -61,7 +60,11 @@ impl OverheadFit {
             false if self.count > 1.0 => quickest.ns / 2.0,
             false => quickest.ns / 10.0,
         };
-        let fitted = (quickest.ns - work_ns).max(0.0);
+        // Starts of unequal length may look like a slope. No cells explain the time of a very small block.
+        let smallest = self.smallest.filter(|it| it.counted.cells <= time.counted.cells).unwrap_or(time);
+        self.smallest = Some(smallest);
+        let unexplained_ns = quickest.ns - cell_ns_max * smallest.counted.cells as f64;
+        let fitted = (quickest.ns - work_ns).max(unexplained_ns).max(0.0);
         let has_changed = (fitted - self.overhead_ns).abs() > (self.overhead_ns / 50.0).max(DISPATCH_NS);
         self.overhead_ns = if has_changed { fitted } else { self.overhead_ns };
         has_changed
@@ -120,6 +123,10 @@ impl TimeEstimates {
         self.ends.1 += u128::from(end);
     }
 
+    pub fn is_running(&self, subtask: SubtaskId) -> bool {
+        self.ends.0.contains_key(&subtask)
+    }
+
     pub fn remove_running(&mut self, subtask: SubtaskId) {
         self.ends.1 -= self.ends.0.remove(&subtask).map_or(0, u128::from);
     }
@@ -127,8 +134,10 @@ impl TimeEstimates {
     pub fn add_time(&mut self, subtask: SubtaskId, region: usize, time: BlockTime, stays: bool) {
         self.remove_running(subtask);
         self.kernel_stays = stays;
+        let (new, same) = (self.in_new_process, self.in_same_process);
+        let cell_ns_max = (new.ns + same.ns + time.ns) / (new.cells + same.cells + time.counted.cells as f64);
         let fit = if time.has_process_start { &mut self.in_new_process } else { &mut self.in_same_process };
-        let has_moved = fit.add(time);
+        let has_moved = fit.add(time, cell_ns_max);
         // The first time is mostly that of a start, and says little about its region.
         if self.time_count() > 1 {
             let region_times = &mut self.regions[region];
@@ -169,7 +178,14 @@ impl TimeEstimates {
         let (mut ns, mut cells) = (0.0, 0.0);
         for time in &self.regions[region].times {
             let weight = squared_distance(time.counted.block, counted.block).max(1.0).powi(-2);
-            ns += weight * (time.ns - self.overhead_ns(time)).max(0.0);
+            // Until cells are seen to differ, what the spread of starts explains is not believed.
+            let spread = (START_TIME_SPREAD - 1.0) * (1.0 - self.excess_max).max(0.0);
+            let (work_ns, jitter_ns) = (time.ns - self.overhead_ns(time), self.overhead_ns(time) * spread);
+            ns += weight
+                * self
+                    .mean_ns(time.counted.cells)
+                    .clamp(work_ns - jitter_ns, work_ns + jitter_ns / 2.0)
+                    .max(0.0);
             cells += weight * time.counted.cells as f64;
         }
         (cells > 0.0).then(|| ns / cells * counted.cells as f64)
@@ -195,11 +211,15 @@ impl TimeEstimates {
         Some(self.mean_ns(self.total_cells as u64)).filter(|ns| *ns > 0.0)
     }
 
+    /// Whether no block has been timed in a process that has stayed.
+    pub fn is_handover_unknown(&self) -> bool {
+        self.in_same_process.count == 0.0
+    }
+
     /// The time that one more block costs.
     pub fn start_ns(&self) -> f64 {
         DISPATCH_NS
             + match self.kernel_stays {
-                true if self.in_same_process.count < HANDOVER_PROBES as f64 => 0.0,
                 true => self.in_same_process.overhead_ns,
                 false => self.in_new_process.overhead_ns,
             }

@@ -17,12 +17,12 @@ pub use tiles::tile_grids;
 
 use dc_model::job::{BlockSplit, CountedBlock, TileGrid};
 use dc_model::{SubtaskId, Tick};
-use estimates::{BlockTime, HANDOVER_PROBES, TimeEstimates};
+use estimates::{BlockTime, TimeEstimates};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A block gets the time left divided by the square root of this over a start's share of the run.
-const START_SHARE_FOR_WHOLE_BLOCKS: f64 = 0.02;
+const START_SHARE_FOR_WHOLE_BLOCKS: f64 = 0.04;
 /// A run counts as at least this long there. The first times come from its cheapest cells.
 const RUN_NS_MIN: f64 = 30e9;
 /// Below the first, a smaller block would not make up for its start.
@@ -41,6 +41,10 @@ const GROWTH_MAX: f64 = 2.0;
 const GROWTH_STARTS_MIN: f64 = 20.0;
 /// A start that takes at most this long is not worth a wait for a sample, in ns.
 const CHEAP_START_NS: f64 = 50e6;
+/// How many single tiles show the overhead of a block in a kernel that stays. One alone may be of dear cells.
+const HANDOVER_PROBES: usize = 8;
+/// With cheap starts, the most that is cut from a region before its first time.
+const UNMEASURED_SHARE_MAX: f64 = 0.02;
 const REGIONS_PER_BLOCK_AHEAD: usize = 3;
 /// A block of less than this part of the one that it is cut from takes two cuts, so that it is no sliver.
 const ONE_CUT_SHARE_MIN: f64 = 0.2;
@@ -74,8 +78,8 @@ pub struct BlockCutter {
     uncut_regions: BTreeSet<SubtaskId>,
     started: BTreeMap<SubtaskId, StartedBlock>,
     estimates: TimeEstimates,
-    /// How often a kernel that stays was given a single tile, whose time shows what a further block costs it.
-    single_tiles: usize,
+    /// Single tiles for a kernel that stays, whose times show what a further block costs it.
+    probes: Vec<SubtaskId>,
     /// Started blocks that have given no time.
     lost_attempts: usize,
 }
@@ -97,7 +101,7 @@ impl BlockCutter {
                 grids.len(),
                 grids.iter().flat_map(|it| &it.cells).map(|it| *it as f64).sum(),
             ),
-            single_tiles: 0,
+            probes: Vec::new(),
             lost_attempts: 0,
             grids,
         };
@@ -130,10 +134,16 @@ impl BlockCutter {
         if is_unmeasured && is_sample_running && has_few_times && self.estimates.start_ns() > CHEAP_START_NS {
             return None;
         }
+        if self.probes.len() == HANDOVER_PROBES
+            && self.estimates.is_handover_unknown()
+            && self.probes.iter().any(|it| self.estimates.is_running(*it))
+        {
+            return None;
+        }
         let cells = self.blocks[subtask.index()].counted.cells as f64;
         let share = self.share_to_cut(now, subtask, block_ns, f64::from(slots).max(self.grids.len() as f64));
-        let is_probe = self.estimates.kernel_stays && self.single_tiles < HANDOVER_PROBES;
-        self.single_tiles += usize::from(is_probe);
+        let is_probe = self.estimates.kernel_stays && self.probes.len() < HANDOVER_PROBES;
+        self.probes.extend(is_probe.then_some(subtask));
         let steps = match share {
             // A kernel that keeps failing would be started for every tile.
             _ if self.lost_attempts > self.grids.len() + self.estimates.time_count() => vec![],
@@ -167,7 +177,11 @@ impl BlockCutter {
             if divisor == 1.0 || careful_ns <= wanted_ns + least_ns { 1.0 } else { wanted_ns / careful_ns };
         let share_max = (GROWTH_MAX * measured).max(self.estimates.mean_cells(GROWTH_STARTS_MIN * start_ns))
             / counted.cells as f64;
-        if divisor > UNEVEN_DIVISOR { share.min(share_max) } else { share }
+        match measured == 0.0 && start_ns <= CHEAP_START_NS {
+            true => share.min(UNMEASURED_SHARE_MAX),
+            false if divisor > UNEVEN_DIVISOR => share.min(share_max),
+            false => share,
+        }
     }
 
     /// Cuts a waiting block down to each of these numbers of cells in turn, and counts it as started.

@@ -49,6 +49,7 @@ impl SimulatedJob {
                 }
                 self.splits.extend(splits);
                 cutter.on_launched(now, subtask, true);
+                let start_ns = start_ns * (1.0 + f64::from(subtask.0 * 7919 % 300) / 1000.0);
                 ends.insert((now + (start_ns + unit_ns * sum(blocks[subtask.index()])) as u64, subtask));
             }
             let Some((end, subtask)) = ends.pop_first() else { return (now as f64 / IDEAL_NS, computed) };
@@ -77,7 +78,7 @@ fn dear_starts_get_few_blocks() {
     let ((_, cheap), (time, dear)) =
         (SimulatedJob::new((1, 1)).run(EVEN, 3e6), SimulatedJob::new((1, 1)).run(EVEN, 1e9));
     assert!(
-        time < 1.05 * 31.0 / 30.0 && 4 * dear.len() < cheap.len(),
+        time < 1.05 * 31.3 / 30.0 && 4 * dear.len() < cheap.len(),
         "{time} {} {}",
         dear.len(),
         cheap.len()

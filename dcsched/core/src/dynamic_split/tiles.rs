@@ -9,7 +9,7 @@ use std::ops::Range;
 const TILES_PER_BLOCK_MAX: u64 = 1024;
 const TILES_MAX: u64 = 1 << 18;
 /// A block's first line of tiles is its sample, and has at least its cells divided by this.
-const SAMPLE_DIVISOR: u64 = 80;
+const SAMPLE_DIVISOR: u64 = 56;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Axis {
