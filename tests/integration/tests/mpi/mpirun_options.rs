@@ -158,6 +158,7 @@ fn only_a_killed_reader_of_a_pipe_is_reported() {
         |script| mpiexec(&test_dir, "-n 1 bash -c").arg(script).run_with_stdin(b"input").assert_status(0);
     assert_eq!(run("sleep 600 <&0 &").stderr_text(), "");
     assert_eq!(run("mkfifo up; { x=$(echo >up; sleep 600); } & read <up").stderr_text(), "");
-    run("echo lost > >(sleep 600)").assert_stderr_line(&["killed", "output may be missing"]);
+    let stuck = mpiexec(&test_dir, "-n 1 bash -c").arg("echo lost > >(sleep 600)").env("DC_GRACE", "1");
+    stuck.run().assert_status(125).assert_stderr_line(&["killed", "sleep"]);
     test_dir.assert_no_processes();
 }
