@@ -259,20 +259,33 @@ fn large_batch_script_results_are_gathered_by_mpi() {
     cluster.assert_clean_shutdown();
 }
 
+/// A gather that never ends. It creates the file NAME.awake when the merge starts or wakes it.
+const HANGING_GATHER: &str = r#"#!/bin/sh
+    trap '' TERM
+    trap ': >"$0.awake"' URG
+    [ "$3" = --sleep ] || : >"$0.awake"
+    sleep 1000 &
+    until wait; do :; done"#;
+
+fn write_script(cluster: &TestCluster, name: &str, text: &str) -> PathBuf {
+    let path = cluster.net.shared_dir().join(name);
+    fs::write(&path, text).unwrap();
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    path
+}
+
 #[test]
 fn a_gather_that_fails_or_hangs_costs_no_result() {
     let Some((mut cluster, _)) = start("a gather that fails") else { return };
     let said = finish(&cluster, job(&cluster, Path::new("/bin/false"), BYTES).start());
     assert!(said.contains(FALLBACK), "{said}");
-    let hangs = cluster.net.shared_dir().join("hangs");
-    fs::write(&hangs, "#!/bin/sh\ntrap '' TERM\nsleep 1000\n").unwrap();
-    fs::set_permissions(&hangs, fs::Permissions::from_mode(0o755)).unwrap();
+    let hangs = write_script(&cluster, "hangs", HANGING_GATHER);
     let said = finish(&cluster, job(&cluster, &hangs, BYTES).env("DC_MPI_TIMEOUT", "1").start());
     assert!(said.contains(FALLBACK) && said.contains("DC_MPI_TIMEOUT"), "{said}");
+    let hangs = write_script(&cluster, "hangs-again", HANGING_GATHER);
     let dcrun = job(&cluster, &hangs, BYTES).start();
-    until("the gather", || {
-        cluster.net.hosts().iter().all(|host| !host.processes_named("sleep").is_empty()).then_some(())
-    });
+    // A gather that the restart finds asleep would be followed by another.
+    until("a gather that the merge waits for", || hangs.with_extension("awake").exists().then_some(()));
     cluster.restart_dcsched();
     let said = finish(&cluster, dcrun);
     assert!(said.contains(FALLBACK) && !said.contains("DC_MPI_TIMEOUT"), "{said}");
@@ -286,7 +299,6 @@ fn a_gather_that_fails_or_hangs_costs_no_result() {
 #[test]
 fn a_result_that_arrives_damaged_is_fetched_again() {
     let Some((cluster, [program, _])) = start("a damaged result") else { return };
-    let damages = cluster.net.shared_dir().join("damages");
     let script = format!(
         r#"#!/bin/sh -e
         until [ $(find "$(dirname $DC_SPOOL)/$2" -name '*.result' | wc -l) = 2 ]; do sleep 0.05; done
@@ -297,8 +309,7 @@ fn a_result_that_arrives_damaged_is_fetched_again() {
         DC_SPOOL=copy$DC_RANK/own exec {} "$@""#,
         program.display()
     );
-    fs::write(&damages, script).unwrap();
-    fs::set_permissions(&damages, fs::Permissions::from_mode(0o755)).unwrap();
+    let damages = write_script(&cluster, "damages", &script);
     let said = finish(&cluster, job(&cluster, &damages, BYTES).start());
     assert!(said.contains(FALLBACK) && said.contains("wrong checksum"), "{said}");
     cluster.assert_clean_shutdown();
