@@ -5,9 +5,10 @@ use dc_model::wire::RankWork;
 use dc_model::{GridBlock, Rank, SubtaskId};
 use dcsched_core::rebalance::{RankAssignment, Rebalancer, find_neighbours};
 
-const REPORT_INTERVAL_NS: f64 = 250e6;
+/// The time of a step if all ranks end it together.
+const IDEAL_STEP_NS: f64 = 400e6;
 
-/// An MPI job whose ranks wait for each other after each of many short steps.
+/// An MPI job whose ranks wait for each other after each step, and poll for a checkpoint before that.
 pub struct SteppingJob<'a> {
     pub shape: &'a CostShape,
     pub blocks: &'a [(GridBlock, u64)],
@@ -36,36 +37,29 @@ impl SteppingJob<'_> {
         let subtasks = ids.chunks(ids.len() / nodes.len()).map(<[_]>::to_vec).collect();
         let mut ranks = RankAssignment { subtasks, nodes: nodes.clone() };
         let speed: f64 = (0..self.ranks).map(|rank| 1.0 / self.shape.slowdown(rank)).sum();
-        let start_ns = self.restart_ns / 1.5;
-        let (mut now, mut done, mut worked) = (start_ns, 0.0, vec![0.0; nodes.len()]);
+        let (start_ns, steps) = (self.restart_ns / 1.5, (self.ideal_ns / IDEAL_STEP_NS) as u32);
+        let (mut now, mut worked, mut is_saving) = (start_ns, vec![0.0; nodes.len()], false);
         rebalancer.on_launched(0, ranks.clone());
-        while done < 1.0 {
-            let report = |(rank, ns): (u32, &f64)| RankWork {
-                rank: Rank(rank),
-                at_ns: now as u64,
-                worked_ns: *ns as u64,
-                done_ppm: (done * 1e6) as u32,
+        for step in 0..steps {
+            let done = f64::from(step) / f64::from(steps);
+            let costs = self.rank_costs(&ranks, done);
+            let unit_ns = IDEAL_STEP_NS * speed / costs.iter().sum::<f64>();
+            let times: Vec<f64> =
+                (0..).zip(&costs).map(|(rank, cost)| cost * self.shape.slowdown(rank) * unit_ns).collect();
+            let report = |((rank, ns), worked): ((u32, &f64), &mut f64)| {
+                *worked += ns;
+                let (at_ns, worked_ns, done_ppm) = ((now + ns) as u64, *worked as u64, (done * 1e6) as u32);
+                RankWork { rank: Rank(rank), at_ns, worked_ns, done_ppm }
             };
-            if rebalances
-                && rebalancer
-                    .on_work(now as u64, &(0..).zip(&worked).map(report).collect::<Vec<_>>())
-                    .is_some()
-            {
+            let reports: Vec<RankWork> = (0..).zip(&times).zip(&mut worked).map(report).collect();
+            now += times.iter().copied().fold(0.0, f64::max);
+            if std::mem::take(&mut is_saving) {
                 ranks = rebalancer.assignment(&nodes).unwrap_or(ranks);
                 now += self.restart_ns;
                 rebalancer.on_launched((now - start_ns) as u64, ranks.clone());
-                continue;
+            } else {
+                is_saving = rebalances && rebalancer.on_work(now as u64, &reports).is_some();
             }
-            let costs = self.rank_costs(&ranks, done);
-            let times: Vec<f64> =
-                (0..).zip(&costs).map(|(rank, cost)| cost * self.shape.slowdown(rank)).collect();
-            let longest = times.iter().copied().fold(0.0, f64::max);
-            worked
-                .iter_mut()
-                .zip(&times)
-                .for_each(|(worked, time)| *worked += REPORT_INTERVAL_NS * time / longest);
-            done += REPORT_INTERVAL_NS / self.ideal_ns * costs.iter().sum::<f64>() / speed / longest;
-            now += REPORT_INTERVAL_NS;
         }
         now - start_ns
     }

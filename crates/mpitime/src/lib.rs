@@ -31,7 +31,7 @@ thread_local! {
     static HAS_SEEN_WAIT: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Set with `--rebalance`.
+/// The clock that the starter reads while the rank runs. Only a job with `--rebalance` has one.
 static WORK_CLOCK: OnceLock<WorkClock> = OnceLock::new();
 
 /// A call of the real function. It returns its status, and whether it is a test that has found nothing.

@@ -3,8 +3,8 @@
 //!
 //! The words of a slot: 0 the tag (subtask in the low half, attempt in the high half; 0: nobody yet), 1 cells done,
 //! 2 step of the newest checkpoint, 3 number of checkpoints, 4 the rank's time outside MPI in ns and 5 the attempt that
-//! it is of (both written by libdcmpitime; see `work_clock.rs`), 6 is 1 once the kernel has asked whether a checkpoint is
-//! due, 7 the tag of the attempt that is asked for a checkpoint now.
+//! it is of (both written by libdcmpitime; see `work_clock.rs`), 6 not 0 once the kernel has asked whether a checkpoint
+//! is due, 7 the tag of the attempt that is asked for a checkpoint now.
 
 pub mod map;
 mod reader;
@@ -15,7 +15,7 @@ mod work_clock;
 pub use reader::ProgressFileReader;
 pub use slot::{ProgressSlot, report_work_time};
 pub use slots::{ProgressSlots, SlotProgress};
-pub use work_clock::{WorkClock, monotonic_ns};
+pub use work_clock::{WorkClock, WorkSample, monotonic_ns};
 
 use dc_model::{Attempt, SubtaskId};
 

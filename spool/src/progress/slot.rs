@@ -1,6 +1,7 @@
 //! The kernel's side of the progress file: its own slot.
 
 use super::map::MappedWords;
+use super::work_clock::poll_stamp;
 use super::{
     CELLS_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, CHECKPOINT_REQUEST_WORD_INDEX, POLLING_WORD_INDEX,
     PROGRESS_SLOT_WORDS, STEP_WORD_INDEX, TAG_WORD_INDEX, WORK_TIME_ATTEMPT_WORD_INDEX, WORK_TIME_WORD_INDEX,
@@ -80,7 +81,8 @@ impl ProgressSlot {
 
     /// Reports that the kernel polls whether a checkpoint is due.
     pub fn report_polling(&self) {
-        self.word(POLLING_WORD_INDEX).store(1, Ordering::Relaxed);
+        let stamp = poll_stamp(&self.words.words()[self.first..], Attempt((self.tag >> 32) as u32));
+        self.word(POLLING_WORD_INDEX).store(stamp, Ordering::Relaxed);
     }
 
     /// Clears a checkpoint request for this attempt.

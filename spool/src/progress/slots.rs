@@ -1,6 +1,7 @@
 //! The progress file as the starter and dcrun see it, with the slots of all ranks.
 
 use super::map::MappedWords;
+use super::work_clock::{WorkSample, last_sample, sample_now};
 use super::{
     CELLS_WORD_INDEX, CHECKPOINT_COUNT_WORD_INDEX, CHECKPOINT_REQUEST_WORD_INDEX, POLLING_WORD_INDEX,
     PROGRESS_SLOT_BYTES, PROGRESS_SLOT_WORDS, STEP_WORD_INDEX, TAG_WORD_INDEX, WORK_TIME_ATTEMPT_WORD_INDEX,
@@ -107,10 +108,16 @@ impl ProgressSlots {
         slot.map_or(0, |slot| slot[WORK_TIME_WORD_INDEX].load(Ordering::Acquire))
     }
 
-    /// The time outside MPI of a rank that publishes it while it runs, as of `now_ns`.
+    /// The time outside MPI of a rank that publishes it while it runs, in ns.
     #[must_use]
-    pub fn worked_ns_so_far(&self, rank: Rank, attempt: Attempt, now_ns: u64) -> Option<u64> {
-        super::work_clock::read(self.slot(rank)?, attempt, now_ns)
+    pub fn worked_ns_so_far(&self, rank: Rank, attempt: Attempt) -> Option<u64> {
+        sample_now(self.slot(rank)?, attempt).map(|now| now.worked_ns)
+    }
+
+    /// Such a rank's time outside MPI at its last poll for a checkpoint.
+    #[must_use]
+    pub fn work_sample(&self, rank: Rank, attempt: Attempt) -> Option<WorkSample> {
+        last_sample(self.slot(rank)?, attempt)
     }
 
     /// Requests a checkpoint from this attempt: its next poll reports one as due. A later attempt in the same slot is

@@ -124,3 +124,22 @@ fn unmapped_reader_sees_reported_progress() {
     let (pipe, _end) = nix::unistd::pipe().unwrap();
     assert!(ProgressFileReader::new(pipe).is_err());
 }
+
+#[test]
+fn work_is_sampled_at_the_last_poll() {
+    let (slots, rank, attempt) = (ProgressSlots::create(1).unwrap(), Rank(0), Attempt(1));
+    let slot = ProgressSlot::open(&path(&slots), rank, SubtaskId(0), attempt).unwrap();
+    let clock = WorkClock::open(&path(&slots), rank, attempt).unwrap();
+    // The first time does not fit into a stamp.
+    for worked_ns in [1 << 50, 1 << 30] {
+        clock.stop(worked_ns);
+        let before_ns = monotonic_ns();
+        slot.report_polling();
+        let after_ns = monotonic_ns();
+        clock.stop(worked_ns + 3_000_000_000);
+        let sample = slots.work_sample(rank, attempt).unwrap();
+        assert_eq!(sample.worked_ns, worked_ns);
+        assert!((before_ns - 100_000..=after_ns).contains(&sample.at_ns));
+        assert_eq!(slots.worked_ns_so_far(rank, attempt), Some(worked_ns + 3_000_000_000));
+    }
+}

@@ -22,7 +22,6 @@ use dc_model::wire::{
     AttemptLaunch, AttemptUsage, FileFootprint, FromStarter, StarterAttempt, StarterAttemptPhase,
 };
 use dc_model::{Attempt, CpuSet, LaunchStage, Outcome};
-use dc_spool::progress::monotonic_ns;
 use nix::libc::{SIGCONT, SIGINT, SIGKILL, SIGTERM};
 use nix::unistd::Pid;
 use std::ffi::CString;
@@ -419,7 +418,7 @@ impl Starter {
             report.outcome = Outcome::NotLaunched { stage, errno };
         }
         if let Some(slots) = job.progress_slots.as_ref().filter(|_| !job.gang_subtasks.is_empty()) {
-            let so_far = slots.worked_ns_so_far(rank, attempt, monotonic_ns()).filter(|_| report.stopped);
+            let so_far = slots.worked_ns_so_far(rank, attempt).filter(|_| report.stopped);
             report.usage.worked_ns = so_far.unwrap_or_else(|| slots.worked_ns(rank, attempt));
         }
         let progress = job.progress_slots.as_ref().and_then(|slots| slots.read(rank));

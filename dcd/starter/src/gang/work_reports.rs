@@ -5,7 +5,7 @@ use crate::Starter;
 use crate::attempt::table::{AttemptKey, AttemptTable};
 use dc_model::wire::{FromStarter, RankWork};
 use dc_model::{Outcome, exit};
-use dc_spool::progress::{ProgressSlots, monotonic_ns};
+use dc_spool::progress::{ProgressSlots, WorkSample};
 use std::time::Duration;
 
 /// The least time between two reports. It grows to the gang's age divided by the number after it.
@@ -26,13 +26,14 @@ impl LocalGang {
             .iter()
             .filter(|slot| !slot.is_over && !slot.subtask_list.as_ref().is_some_and(subtask_list::is_unread));
         let work = running.filter_map(|slot| {
-            let (rank, at_ns) = (launch_of(slot.keys.first()?)?.rank, monotonic_ns());
+            let rank = launch_of(slot.keys.first()?)?.rank;
             // Until a rank could save it is still starting, and a restart would take that time again.
             let progress = slots.read(rank).filter(|it| it.attempt == attempt && it.uses_checkpoints())?;
             let launch = slot.keys.iter().filter_map(launch_of).find(|it| it.subtask == progress.subtask);
             let done = launch.map(|it| progress.cells.min(it.cells) as f64 / it.cells as f64);
             let done_ppm = (done.unwrap_or(0.0) * 1e6) as u32;
-            Some(RankWork { rank, at_ns, worked_ns: slots.worked_ns_so_far(rank, attempt, at_ns)?, done_ppm })
+            let WorkSample { at_ns, worked_ns } = slots.work_sample(rank, attempt)?;
+            Some(RankWork { rank, at_ns, worked_ns, done_ppm })
         });
         let interval =
             (self.started_at.elapsed().unwrap_or_default() / AGE_PER_INTERVAL).max(WORK_REPORT_INTERVAL_MIN);
