@@ -1,11 +1,10 @@
 //! The figures, one file each: measure, print a table and the targets, return the values for the JSON object.
 
-pub mod balance;
 pub mod books;
 pub mod cluster;
 pub mod commands;
 pub mod decide;
-pub mod dynamic;
+pub mod domains;
 pub mod enforce;
 pub mod executor;
 pub mod failover;
@@ -18,17 +17,13 @@ pub mod items;
 pub mod keep;
 pub mod kills;
 pub mod launch;
-pub mod learned;
 pub mod many;
-pub mod mask;
 pub mod mpi;
 pub mod next;
 pub mod order;
 pub mod restart;
 pub mod shapes;
 pub mod slurm;
-pub mod split;
 pub mod start;
 pub mod submit;
-pub mod tiles;
 pub mod web;

@@ -5,7 +5,6 @@ use dc_domain::Domain;
 use dc_model::GridBlock;
 use std::f64::consts::TAU;
 
-/// Ranks of one node.
 pub const RANKS_PER_NODE: u32 = 8;
 
 /// A factor on the cost of cells. Lengths are parts of the grid's width.

@@ -118,6 +118,12 @@ impl JobOptions {
     pub fn rebalances(&self) -> bool {
         !self.rebalance_neighbours.is_empty()
     }
+
+    /// Whether the job's blocks or their ranks change while it runs.
+    #[must_use]
+    pub fn balances_itself(&self) -> bool {
+        self.is_dynamic() || self.rebalances()
+    }
 }
 
 /// A long list that copies of the options share: its items, up to the section's end.

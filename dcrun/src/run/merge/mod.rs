@@ -104,7 +104,7 @@ pub fn merge_parts_of_job(record: &JobRecord, entries: &[DurableSubtaskState]) -
             )
         })
         .collect();
-    if record.options.is_dynamic() || record.options.rebalances() {
+    if record.options.balances_itself() {
         // As in other splits, whatever numbers the blocks have.
         parts.sort_by_key(|part| part.block.map(|block| (block.y0, block.x0)));
     }

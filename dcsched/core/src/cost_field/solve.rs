@@ -50,9 +50,9 @@ pub(super) struct CostFitProblem<'a> {
 
 /// The penalty on the unknowns of a fit, as weights of squares.
 struct FitPenalty {
-    /// On the difference of two unknowns.
+    /// Pairs of unknowns, each with the weight of their difference.
     ties: Vec<(usize, usize, f64)>,
-    /// On each unknown itself.
+    /// The weight of each unknown's own value.
     own: Vec<f64>,
 }
 

@@ -313,7 +313,7 @@ fn send_submission(
         let text = RESTART_FILES_NEED_UPGRADE.to_owned();
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
     }
-    if (record.options.is_dynamic() || record.options.rebalances()) && !is_version_7 {
+    if record.options.balances_itself() && !is_version_7 {
         let text = "the scheduler must be upgraded for --split dynamic and --rebalance".to_owned();
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
     }

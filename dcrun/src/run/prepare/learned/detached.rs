@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 impl KernelTimingStore {
     /// Lets the starters of a job on a grid write down its times.
     pub fn expect_detached_times(&self, record: &JobRecord) {
-        let is_static = times::job_grid_identity(record).is_some() && !times::balances_itself(record);
+        let is_static = times::job_grid_identity(record).is_some() && !record.options.balances_itself();
         if let Some((dir, times)) = self.dir.as_ref().zip(self.times.as_ref()).filter(|_| is_static) {
             let _ = dir.expect_detached_job(
                 record.uuid,

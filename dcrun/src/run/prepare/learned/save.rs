@@ -89,7 +89,7 @@ impl KernelTimingStore {
         let sum_ns = took.iter().fold(0, |sum, it| it.ns.saturating_add(sum));
         let is_significant = !took.is_empty()
             && (save.is_some()
-                || sum_ns / took.len() as u64 >= MEAN_SUBTASK_NS_MIN && !times::balances_itself(record));
+                || sum_ns / took.len() as u64 >= MEAN_SUBTASK_NS_MIN && !record.options.balances_itself());
         if !is_significant && save.is_none() {
             return outcome;
         }

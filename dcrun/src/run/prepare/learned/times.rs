@@ -203,11 +203,6 @@ fn predict_list(measurements: &KernelMeasurements, record: &JobRecord) -> Option
     (2 * found().count() >= all.iter().filter(|it| it.1 > 0).count()).then(|| times.collect())
 }
 
-/// Whether the job's blocks or their ranks change while it runs.
-pub fn balances_itself(record: &JobRecord) -> bool {
-    record.options.is_dynamic() || record.options.rebalances()
-}
-
 pub fn node_key(node: &str) -> u64 {
     hash64(node.as_bytes())
 }

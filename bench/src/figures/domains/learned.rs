@@ -1,10 +1,10 @@
 //! The first and the third run with `--split learned`, beside a run on the true weights, for a kernel whose polar cells
 //! are five times as expensive; and what `--mpi-time` adds to a call.
 
-use super::mpi::{DEADLINE, compile, dcrun, run_and_parse_numbers};
 use super::split::read_mask;
-use super::start::find;
 use crate::error::BenchError;
+use crate::figures::mpi::{DEADLINE, compile, dcrun, run_and_parse_numbers};
+use crate::figures::start::find;
 use crate::target::BenchTarget;
 use crate::{BenchSettings, runner, table};
 use serde_json::{Value, json};

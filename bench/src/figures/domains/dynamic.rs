@@ -1,11 +1,11 @@
 //! Real runs with `--split dynamic` and `--rebalance` on seeded cost shapes, beside the default split.
 
 use super::balance::{DRIFT_MAPS, FIRST_SEED, IDEAL_NS, JOB_DRIFT, NODES, RANKS};
-use super::mpi::compile;
 use super::split::read_mask;
-use super::start::find;
 use crate::balance::shape::{CostMap, CostShape, coast_distances};
 use crate::error::BenchError;
+use crate::figures::mpi::compile;
+use crate::figures::start::find;
 use crate::statistics::SortedSample;
 use crate::target::BenchTarget;
 use crate::{BenchSettings, runner, table};
@@ -98,7 +98,7 @@ pub fn measure_computing(settings: &BenchSettings) -> Result<Value, BenchError> 
     let kernel = ShapedKernel::new(settings, &CostShape::new(FIRST_SEED, NODES), 1, IDEAL_NS)?;
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut command = Command::new("python3");
-    command.arg(root.join("bench/src/figures/computing.py")).arg(&kernel.maps).arg("compare");
+    command.arg(root.join("bench/src/figures/domains/computing.py")).arg(&kernel.maps).arg("compare");
     command.args([&settings.dcrun()?, &settings.mask]).env("XDG_STATE_HOME", &settings.dir);
     let status = command.env("DC_LIB", settings.bin.join("libdcspool.so")).status();
     match status.map_err(BenchError::io("start", Path::new("python3")))?.success() {

@@ -31,7 +31,7 @@ const RESTART_NS: f64 = 2e9;
 
 const STAYS: &str = "dynamic, a kernel that stays";
 const SLOW_START: &str = "dynamic, 1 s to start, of the default split";
-const LEARNED: &str = "learned, third run";
+const LEARNED: &str = "learned, third run, equal nodes";
 const BEHIND: &str = "learned, runs 2 to 5, of equal cells";
 
 /// Results by the name of their row, in the order of their first appearance.
@@ -71,7 +71,7 @@ pub fn measure(settings: &BenchSettings) -> Result<Value, BenchError> {
     for seed in FIRST_SEED..FIRST_SEED + shapes {
         sea.simulate_dynamic(seed, &mut results);
         sea.simulate_learned(seed, &mut results);
-        // These take longest.
+        // MPI jobs take longest to simulate.
         if seed % 5 == 0 {
             sea.simulate_rebalance(seed, &mut results);
         }
@@ -133,9 +133,9 @@ impl Sea {
     fn simulate_learned(&self, seed: u64, results: &mut BalanceResults) {
         let shape = |seed| CostShape::new(seed, NODES);
         let steady = self.learned_series(|_| (shape(seed), 0.0));
-        results.add(LEARNED, steady[2].0);
+        results.add("learned, third run", steady[2].0);
         if shape(seed).slow_node.is_none() {
-            results.add("learned, third run, equal nodes", steady[2].0);
+            results.add(LEARNED, steady[2].0);
         }
         steady[1..].iter().for_each(|run| results.add(BEHIND, run.1));
         let (row, series) = match seed % 2 {

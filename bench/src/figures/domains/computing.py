@@ -70,7 +70,7 @@ def main(maps: str, way: str, *words: str) -> None:
         tasks = [dask.delayed(compute)(maps, tile) for tile in equal_tiles(maps, int(words[0]))]
         dask.compute(*tasks, scheduler="processes", num_workers=2, chunksize=1)
     else:
-        sys.path.insert(0, str(Path(__file__).parents[3] / "python"))
+        sys.path.insert(0, str(Path(__file__).parents[4] / "python"))
         dcspool = importlib.import_module("dcspool")
         while dcspool.next():
             compute(maps, dcspool.block())
