@@ -118,6 +118,9 @@ pub fn measure_rebalance(settings: &BenchSettings) -> Result<Value, BenchError> 
     }
     let (program, mut targets) = (compile_shaped(settings, MPICC, "-DMPI")?, Vec::new());
     println!("{RANKS} MPI ranks that sleep for their cost, with --rebalance: wall time over the ideal");
+    let even = ShapedKernel::new(settings, &CostShape::even(), 1, MPI_IDEAL_NS)?;
+    let floor_ns = even.wall_ns(&program, &[], ("STEPS", MPI_STEPS))?;
+    println!("  the floor, an even cost without the option: {:.3}", floor_ns / MPI_IDEAL_NS);
     let shapes = [
         ("a moving hot spot", CostShape::moving_spot(FIRST_SEED, &read_mask(settings)?), DRIFT_MAPS),
         ("a slow node", CostShape::with_slow_node(FIRST_SEED, NODES), 1),
@@ -127,5 +130,5 @@ pub fn measure_rebalance(settings: &BenchSettings) -> Result<Value, BenchError> 
         let ns = kernel.wall_ns(&program, &["--rebalance"], ("STEPS", MPI_STEPS))?;
         targets.push(BenchTarget::at_most(name, 1.15).check_and_print(ns / MPI_IDEAL_NS, 3));
     }
-    Ok(json!({ "targets": targets }))
+    Ok(json!({ "targets": targets, "floor": floor_ns / MPI_IDEAL_NS }))
 }
