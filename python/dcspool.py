@@ -30,20 +30,21 @@ import array
 import builtins
 import ctypes
 import ctypes.util
+import functools
 import importlib
 import itertools
 import json
 import os
 import sys
 import threading
-from typing import Any, Dict, Iterable, List, Mapping, NamedTuple, Optional, Set, Tuple, Type, Union
+from typing import Any, Dict, Iterable, List, Mapping, NamedTuple, Optional, Sequence, Set, Tuple, Type, Union
 
 __all__ = [
     "Block", "Grid", "Halo",
     "Error", "InvalidError", "EnvError", "IoError", "CorruptError", "MismatchError", "DomainError", "LibraryError",
     "restore", "checkpoint_due", "checkpoint", "progress", "result",
     "subtasks", "select", "subtask", "rank", "attempt", "cells", "block", "grid", "domain", "mask", "effective",
-    "indices", "halo", "cut",
+    "indices", "halo", "halo_indices", "cut",
 ]
 
 
@@ -149,6 +150,12 @@ _OF_THE_SOURCE = (
     "scale_factor", "add_offset", "missing_value", "actual_range", "coordinates", "grid_mapping", "bounds",
     "cell_measures", "ancillary_variables",
 )
+# Labels are equal if they differ by less than this part of the distance between neighbours.
+_LABEL_TOLERANCE = 0.05
+_DIRECTIONS = {
+    "x": ("x", "projection_x_coordinate", "grid_longitude", "lon", "longitude", "degrees_east", "degree_east"),
+    "y": ("y", "projection_y_coordinate", "grid_latitude", "lat", "latitude", "degrees_north", "degree_north"),
+}
 _NAMES = ("libdcspool.so.0", "libdcspool.so")
 
 
@@ -215,8 +222,12 @@ def _load() -> ctypes.CDLL:
             ("dc_mask", ctypes.c_int64, (pointer, ctypes.c_size_t)),
             ("dc_indices", ctypes.c_int64, (pointer, ctypes.c_size_t)),
             ("dc_halo", ctypes.c_int, (pointer, pointer, ctypes.c_size_t)),
+            ("dc_halo_indices", ctypes.c_int64, (pointer, ctypes.c_size_t)),
+            ("dc_axes", ctypes.c_int64, (pointer, ctypes.c_size_t)),
             ("dc_error", ctypes.c_char_p, ()),
         ):
+            if not hasattr(lib, name):
+                raise LibraryError(f"{place} is older than this module, and lacks {name}: set DC_LIB to a newer one")
             function = getattr(lib, name)
             function.restype, function.argtypes = returned, list(arguments)
         return lib
@@ -361,101 +372,384 @@ def _filled(values: Any) -> Tuple[Any, Optional[int]]:
     return numpy.ascontiguousarray(values, dtype=values.dtype.newbyteorder("=")), missing
 
 
-def _attributes(of: Any) -> Dict[str, Any]:
-    """The attributes that still hold for the merged variable: texts and numbers."""
+def _attributes(of: Any, dropped: List[str]) -> Dict[str, Any]:
+    """The attributes that still hold for the merged variable: texts and numbers. Adds the others to `dropped`."""
     kept: Dict[str, Any] = {}
     for name, value in getattr(of, "attrs", {}).items():
         if not isinstance(name, str) or name.startswith(("_", "valid_")) or name in _OF_THE_SOURCE:
             continue
+        numbers = None if isinstance(value, (str, list, tuple)) else _numpy().asarray(value)
+        if isinstance(value, (list, tuple)) and all(isinstance(it, (int, float)) for it in value):
+            numbers = _numpy().asarray(value)
         if isinstance(value, str):
             kept[name] = value
-        elif isinstance(value, (int, float)) or getattr(getattr(value, "dtype", None), "kind", "") in tuple("iuf"):
-            numbers = _numpy().asarray(value, dtype="f8").ravel()
-            if _numpy().isfinite(numbers).all():
-                kept[name] = numbers.tolist()
+        elif numbers is not None and numbers.dtype.kind in "biuf" and _numpy().isfinite(numbers).all():
+            kept[name] = numbers.astype("f8").ravel().tolist()
+        else:
+            dropped.append(f"the attribute {name}")
     return kept
 
 
-def _axis(of: Any, name: str, length: int) -> Dict[str, Any]:
-    """An axis besides those of the cells, with the coordinates that an xarray object has for it."""
-    axis = {"name": name, "length": length}
-    if not _is_xarray(of) or name not in getattr(of, "coords", {}):
-        return axis
-    values, attributes = of.coords[name].values, _attributes(of.coords[name])
-    if values.dtype.kind == "M" or hasattr(values.flat[0], "calendar"):
-        encode = importlib.import_module("xarray.coding.times").encode_cf_datetime
-        values, attributes["units"], attributes["calendar"] = encode(values)
-    elif values.dtype.kind == "m":
-        values, attributes["units"] = values / _numpy().timedelta64(1, "s"), "seconds"
-    if values.dtype.kind not in "iuf" or not _numpy().isfinite(values).all():
-        return axis
-    return {**axis, "values": values.astype("f8").tolist(), "attributes": attributes}
+def _is_missing(value: Any) -> bool:
+    return value is None or value != value
 
 
-def _by_cell(name: str, values: Any, dims: List[str]) -> Tuple[Any, List[str], str]:
-    """The values with one first axis for the cells, the names of their other axes, and the layout of the cells."""
+def _encoded(values: Any) -> Tuple[Any, Dict[str, str]]:
+    """Numbers or texts for values of any kind, and the attributes that decode them. All subtasks encode alike."""
+    numpy, kind = _numpy(), values.dtype.kind
+    if kind in "Mm":
+        numbers = numpy.ma.masked_array(values.astype(f"{kind}8[us]").view("i8"), numpy.isnat(values))
+        of_dates = {"units": "microseconds since 1970-01-01", "calendar": "proleptic_gregorian"}
+        return numbers, of_dates if kind == "M" else {"units": "microseconds", "dtype": str(values.dtype)}
+    if kind not in "OSUT":
+        return values, {}
+    objects = values.astype(object).ravel().tolist()
+    present = [it for it in objects if not _is_missing(it)]
+    if present and hasattr(present[0], "calendar"):
+        units, cftime = "seconds since 1970-01-01", importlib.import_module("cftime")
+        numbers = [numpy.nan if _is_missing(it) else cftime.date2num(it, units, it.calendar) for it in objects]
+        return numpy.reshape(numbers, values.shape).astype("f8"), {"units": units, "calendar": present[0].calendar}
+    if not all(isinstance(it, (str, bytes)) for it in present):
+        raise InvalidError(f"values of the type {type(present[0]).__name__} are neither numbers, dates nor text")
+    texts = [b"" if _is_missing(it) else it if isinstance(it, bytes) else it.encode() for it in objects]
+    return numpy.reshape(numpy.array(texts, dtype="S"), values.shape), {}
+
+
+class _Axis(NamedTuple):
+    """An axis of the domain or of a field."""
+
+    name: str
+    length: int
+    direction: Optional[str] = None
+    is_degrees: bool = False
+    labels: Any = None
+
+
+# What cut() has taken for the axes of the cells: the names of a field's axes.
+_cut_names: List[List[str]] = []
+
+
+@functools.lru_cache(maxsize=None)
+def _domain_axes() -> List[_Axis]:
+    """Rows and columns, or the one axis of a mesh or a row."""
+    whole = grid()
+    text = ctypes.create_string_buffer(_checked(_lib().dc_axes(None, 0)))
+    _checked(_lib().dc_axes(text, len(text)))
+    assert whole is not None
+    found, lengths = json.loads(text.raw), [whole.ny, whole.nx]
+    axes = [_Axis("", length) for length in lengths]
+    for at, it in zip((1, 0), reversed(found)):
+        labels = None if not it["labels"] or None in it["labels"] else _numpy().array(it["labels"])
+        axes[at] = _Axis(it["name"], lengths[at], it["direction"], it["degrees"], labels)
+    return axes[1:] if whole.ny == 1 and len(found) < 2 else axes
+
+
+def _field_axes(field: Any) -> List[_Axis]:
+    """The axes of an object of xarray or a variable of netCDF4; of other arrays only their lengths."""
+    if _is_xarray(field):
+        sizes = {str(name): length for name, length in field.sizes.items()}
+        coordinates = {name: field[name] for name in sizes if name in getattr(field, "coords", {})}
+    elif hasattr(field, "dimensions") and hasattr(field, "group"):
+        sizes, variables = dict(zip(field.dimensions, field.shape)), field.group().variables
+        coordinates = {name: variables[name] for name in sizes if name in variables and variables[name].ndim == 1}
+    else:
+        return [_Axis("", length) for length in field.shape]
+    axes = []
+    for name, length in sizes.items():
+        of = coordinates.get(name)
+        hints = [str(getattr(of, key, "")).lower() for key in ("units", "standard_name", "axis")] + [name.lower()]
+        way, hint = builtins.next(((way, it) for it in hints for way in "xy" if it in _DIRECTIONS[way]), (None, ""))
+        is_degrees = way is not None and hint in _DIRECTIONS[way][3:]
+        axes.append(_Axis(name, length, way, is_degrees, None if of is None else _numpy().asarray(of[:])))
+    return axes
+
+
+def _pair_axes(wanted: Sequence[_Axis], own: Sequence[_Axis]) -> Optional[List[int]]:
+    """Which of a field's axes is each of the domain's, by names or else by directions; None if they do not tell."""
+    names = [axis.name for axis in own]
+    paired = []
+    for axis in wanted:
+        along = [at for at, it in enumerate(own) if axis.direction and it.direction == axis.direction]
+        if not (axis.name and axis.name in names) and len(along) != 1:
+            return None
+        paired.append(names.index(axis.name) if axis.name and axis.name in names else along[0])
+    return paired if len(set(paired)) == len(paired) else None
+
+
+def _locate(wanted: _Axis, own: _Axis) -> Any:
+    """The index in `own` of each label of `wanted`, or -1. Axes without labels must be equally long."""
+    numpy = _numpy()
+    kinds = {"" if it.labels is None else "n" if it.labels.dtype.kind in "iuf" else it.labels.dtype.kind for it in (wanted, own)}
+    if kinds == {"n"} and not numpy.array_equal(wanted.labels, own.labels):
+        return _locate_numbers(wanted, own)
+    if kinds <= set("OSUT"):
+        wanted_texts, texts = ([it.decode() if isinstance(it, bytes) else it for it in of.labels.tolist()] for of in (wanted, own))
+        index_of = {text: at for at, text in enumerate(texts)}
+        if wanted_texts != texts:
+            return numpy.array([index_of.get(text, -1) for text in wanted_texts])
+    if wanted.length != own.length:
+        raise InvalidError(f"{own.name} has {own.length} cells and the domain {wanted.length}, and no coordinates align them")
+    return numpy.arange(own.length)
+
+
+def _locate_numbers(wanted: _Axis, own: _Axis) -> Any:
+    numpy = _numpy()
+    labels, order = wanted.labels.astype("f8"), numpy.argsort(own.labels, kind="stable")
+    rising = own.labels[order].astype("f8")
+    steps = numpy.concatenate([numpy.diff(numpy.unique(it)) for it in (labels, rising)])
+    tolerance = _LABEL_TOLERANCE * steps.min() if len(steps) else 1e-6 * abs(labels).max()
+    is_longitude = any(it.direction == "x" and it.is_degrees for it in (wanted, own))
+    found = numpy.full(len(labels), -1)
+    for turn in (0, -360, 360, -720, 720) if is_longitude else (0,):
+        at = numpy.searchsorted(rising, labels + turn - tolerance).clip(max=len(rising) - 1)
+        found = numpy.where((found < 0) & (abs(rising[at] - labels - turn) <= tolerance), order[at], found)
+    return found
+
+
+def _mismatch(wanted: _Axis, own: _Axis, advice: str) -> InvalidError:
+    own_text, text = (f"{it.length} from {it.labels[0]} to {it.labels[-1]}" for it in (own, wanted))
+    return InvalidError(f"the coordinates of {own.name}, {own_text}, do not match the domain's, {text}: {advice}")
+
+
+def _align(wanted: _Axis, own: _Axis, is_list: bool) -> Any:
+    """As _locate. A field may cover another area than the domain, but must be on its grid."""
+    numpy, found = _numpy(), _locate(wanted, own)
+    lacking = found < 0
+    is_other_grid = lacking.all()
+    if lacking.any() and own.labels.dtype.kind in "iuf" and own.length > 1 and not is_list:
+        # The field has no label at all where it ends, and one nearby where it is only coarser.
+        rising, labels = numpy.unique(own.labels), wanted.labels[lacking]
+        if any(it.direction == "x" and it.is_degrees for it in (wanted, own)):
+            labels = (labels - rising[0]) % 360 + rising[0]
+        after = numpy.searchsorted(rising, labels).clip(1, len(rising) - 1)
+        away = numpy.minimum(abs(labels - rising[after - 1]), abs(labels - rising[after]))
+        is_other_grid |= ((away < 0.9 * numpy.median(numpy.diff(rising))) & (rising[0] < labels) & (labels < rising[-1])).any()
+    if is_other_grid:
+        raise _mismatch(wanted, own, "regrid the data, as interp_like() does")
+    return found
+
+
+def _positions(with_halo: bool) -> List[Any]:
+    """This subtask's indices on each axis of the domain."""
+    numpy, axes = _numpy(), _domain_axes()
+    if len(axes) == 1:
+        return [numpy.array(indices() + halo_indices() if with_halo else indices())]
+    own = halo() if with_halo else block()
+    assert own is not None
+    return [numpy.arange(own.y0, own.y1) % axes[0].length, numpy.arange(own.x0, own.x1) % axes[1].length]
+
+
+def _as_key(positions: Any) -> Any:
+    """A slice where there is one, because files are read much faster by slices."""
+    first, last = int(positions[0]), int(positions[-1])
+    step = 1 if last >= first else -1
+    if len(positions) == abs(last - first) + 1 and (_numpy().diff(positions) == step).all():
+        return slice(first, last + step if last + step >= 0 else None, step)
+    return positions
+
+
+def _take(field: Any, paired: Sequence[int], positions: Sequence[Any]) -> Any:
+    """These positions on these axes, which become the last ones. -1 gives a missing value."""
+    numpy = _numpy()
+    keys = [_as_key(numpy.where(it < 0, it.max(initial=0), it)) for it in positions]
+    if _is_xarray(field):
+        names = [list(field.sizes)[at] for at in paired]
+        part = field.isel(dict(zip(names, keys)))
+        for name, found in zip(names, positions):
+            if (found < 0).any():
+                present = importlib.import_module("xarray").DataArray(found >= 0, dims=[name])
+                has_axis = [key for key, it in getattr(part, "data_vars", {}).items() if name in it.dims]
+                part = part.assign(part[has_axis].where(present)) if hasattr(part, "data_vars") else part.where(present)
+        return part.transpose(..., *names)
+    # numpy would pair two lists, so only the last is used at once.
+    part, on_axis = field, dict(zip(paired, keys))
+    lists = [at for at in paired if not isinstance(on_axis[at], slice)]
+    for now in ([at for at in paired if at not in lists[1:]], lists[1:]):
+        part = part[tuple(on_axis[at] if at in now else slice(None) for at in range(len(field.shape)))]
+    part = numpy.moveaxis(part, paired, range(-len(paired), 0))
+    lacking = functools.reduce(numpy.logical_or.outer, [it < 0 for it in positions])
+    return numpy.ma.masked_where(numpy.broadcast_to(lacking, part.shape), part) if lacking.any() else part
+
+
+def _cut_by_labels(field: Any) -> Any:
+    """None if the field's labels do not tell where its cells are."""
+    wanted, own = _domain_axes(), _field_axes(field)
+    paired = _pair_axes(wanted, own)
+    if paired is None:
+        return None
+    positions = _positions(with_halo=True)
+    found = [_align(axis, own[at], len(wanted) == 1)[it] for axis, at, it in zip(wanted, paired, positions)]
+    part = _take(field, paired, found)
+    for axis, at, here in zip(wanted, paired, positions):
+        name = own[at].name
+        if _is_xarray(field) and axis.labels is not None and own[at].labels is not None:
+            # With the domain's labels, all fields that were cut align with each other.
+            if not _numpy().array_equal(part[name].values, axis.labels[here]):
+                part = part.assign_coords({name: (name, axis.labels[here], part[name].attrs)})
+    return part
+
+
+def _result_by_labels(field: Any) -> Any:
+    """An object of xarray with the block's cells on its last axes; None if its labels do not tell where they are."""
+    numpy, wanted, own = _numpy(), _domain_axes(), _field_axes(field)
+    paired = _pair_axes(wanted, own)
+    if paired is None or all(wanted[nth].labels is None or own[at].labels is None for nth, at in enumerate(paired)):
+        names = [axis.name for axis in own]
+        known = [it for it in _cut_names if set(it) <= set(names)] if paired is None else [[names[at] for at in paired]]
+        return field.transpose(..., *known[-1]) if known else None
+    found = []
+    for axis, at, here, wide in zip(wanted, paired, _positions(with_halo=False), _positions(with_halo=True)):
+        if axis.labels is None or own[at].labels is None:
+            if own[at].length not in (len(here), len(wide)):
+                raise InvalidError(f"{own[at].name} has {own[at].length} cells and no coordinates, the block has {len(here)}")
+        elif not numpy.array_equal(axis.labels[wide], own[at].labels) and not numpy.array_equal(axis.labels[here], own[at].labels):
+            if (_locate(own[at], axis) < 0).any():
+                raise _mismatch(axis, own[at], "keep the coordinates that dcspool.cut() gives")
+            found.append(_locate(axis, own[at])[here])
+            continue
+        inner, outer = block(), halo()
+        assert inner is not None
+        before = inner.x0 - outer.x0 if axis is wanted[-1] else inner.y0 - outer.y0
+        found.append(numpy.arange(len(here)) + (before if own[at].length > len(here) else 0))
+    return _take(field, paired, found)
+
+
+def _by_cell(name: str, field: Any) -> Tuple[Any, List[str]]:
+    """The values with a first axis for the effective cells, and the names of their other axes."""
     numpy, own, wide = _numpy(), block(), halo()
     assert own is not None
-    if len(dims) > 1 and dims[-2].lower() in ("x", "lon", "longitude") and dims[-1].lower() in ("y", "lat", "latitude"):
+    aligned = _result_by_labels(field) if _is_xarray(field) else None
+    field = field if aligned is None else aligned
+    values = numpy.asanyarray(field.values if _is_xarray(field) else field)
+    dims = [str(dim) for dim in field.dims] if _is_xarray(field) else [""] * values.ndim
+    if aligned is None and len(dims) > 1 and dims[-2].lower() in _DIRECTIONS["x"] and dims[-1].lower() in _DIRECTIONS["y"]:
         values = values.swapaxes(-1, -2)
     if values.shape[-2:] == (wide.height, wide.width):
         top, left = own.y0 - wide.y0, own.x0 - wide.x0
         values = values[..., top:top + own.height, left:left + own.width]
-    if values.shape[-2:] == (own.height, own.width):
-        return numpy.moveaxis(values.reshape(*values.shape[:-2], -1), -1, 0), dims[:-2], "block"
+    if values.shape[-2:] == (own.height, own.width) and (aligned is None or len(_domain_axes()) == 2):
+        cells = numpy.moveaxis(values.reshape(*values.shape[:-2], -1), -1, 0)
+        return cells[numpy.frombuffer(mask(), dtype=bool)], dims[:-2]
     count = effective()
-    fitting = [at for at, length in enumerate(values.shape) if length == count]
-    if not fitting or len(dims) > 1 and own.height > 1 and fitting[-1] != len(dims) - 1:
+    fitting = [at for at, length in enumerate(values.shape) if length in (count, count + len(halo_indices()))]
+    if not fitting or len(dims) > 1 and (own.height > 1 or aligned is not None) and fitting[-1] != len(dims) - 1:
         raise InvalidError(
             f"{name} has the shape {values.shape}: its last axes must be the block's rows and columns, "
             f"{(own.height, own.width)}, or its {count} effective cells; dcspool.cut(a) gives that part of a whole field"
         )
-    named = [at for at in fitting if any(word in dims[at].lower() for word in ("cell", "face", "node"))]
+    named = [at for at in fitting if aligned is None and any(word in dims[at].lower() for word in ("cell", "face", "node"))]
     at = (named or fitting)[-1]
-    return numpy.moveaxis(values, at, 0), dims[:at] + dims[at + 1:], "effective"
+    return numpy.moveaxis(values, at, 0)[:count], dims[:at] + dims[at + 1:]
 
 
-def _described(fields: Mapping[Optional[str], Any], units: Units) -> bytes:
+class _Description:
     """Variables with their description, as docs/formats/spool-format.md has it."""
-    numpy = _numpy()
-    unknown = set(units) - set(fields) if isinstance(units, Mapping) else set()
+
+    def __init__(self) -> None:
+        self.variables: List[Dict[str, Any]] = []
+        self.axes: Dict[str, Dict[str, Any]] = {}
+        self.constants: Dict[str, Dict[str, Any]] = {}
+        self.dropped: List[str] = []
+        self.columns: List[Any] = []
+        self.cell_names: Set[str] = set()
+
+    def add_variable(self, name: Optional[str], field: Any, stem: str, unit: Optional[str]) -> None:
+        values, dims = _by_cell(name or "the result", field)
+        values, attributes = _encoded(values)
+        values, missing = _filled(values)
+        dims = [dim or (f"{stem}_{at + 1}" if at else stem) for at, dim in enumerate(dims)]
+        self._add_axes(field, dims, values.shape[1:])
+        attributes = {**_attributes(field, self.dropped), **attributes, **({} if unit is None else {"units": unit})}
+        if _is_xarray(field):
+            self.cell_names.update({str(dim) for dim in field.dims} - set(dims))
+            kept = [key for key, it in getattr(field, "coords", {}).items() if key not in dims and self.add_constant(str(key), it)]
+            attributes.update({"coordinates": " ".join(map(str, kept))} if kept else {})
+        values = values.reshape(len(values), -1)
+        kind = {"type": "u1", "text_bytes": values.itemsize} if values.dtype.kind == "S" else {"type": _dtype_of(memoryview(values))}
+        self.variables.append({"name": name, **kind, "axes": dims, "missing": missing, "attributes": attributes})
+        self.columns.append(values.view("u1"))
+
+    def _add_axes(self, of: Any, dims: Sequence[str], lengths: Sequence[int]) -> None:
+        for dim, length in zip(dims, lengths):
+            is_new, axis = dim not in self.axes, self.axes.setdefault(dim, {"name": dim, "length": length})
+            if axis["length"] != length:
+                raise InvalidError(f"the axis {dim} has two lengths")
+            if is_new and dim in getattr(of, "coords", {}) and self.add_constant(dim, of.coords[dim]):
+                if None not in self.constants[dim].get("values", [None]):
+                    axis.update(self.constants.pop(dim))
+
+    def add_constant(self, name: str, of: Any) -> bool:
+        """Adds a variable that is the same for all cells. Of others the file has what the domain has."""
+        numpy, dims = _numpy(), [str(dim) for dim in of.dims]
+        has_labels = any(axis.name for axis in _domain_axes())
+        if self.cell_names & set(dims) or {"crs_wkt", "spatial_ref", "grid_mapping_name"} & set(of.attrs):
+            self.dropped.extend([] if has_labels and dims in ([], [name]) else [name])
+            return False
+        try:
+            values, attributes = _encoded(of.values)
+        except InvalidError:
+            self.dropped.append(name)
+            return False
+        if dims == [name] and (of.dtype.kind == "M" or "calendar" in attributes) and not of.isnull().any():
+            # Days or hours where they do, as other programs expect of a time axis.
+            encode = importlib.import_module("xarray.coding.times").encode_cf_datetime
+            values, attributes["units"], attributes["calendar"] = encode(of.values)
+        self._add_axes(of, dims, values.shape)
+        if values.dtype.kind == "S":
+            content = {"texts": [it.decode(errors="replace") for it in values.ravel().tolist()]}
+        else:
+            content = {"values": numpy.ma.masked_invalid(values.astype("f8").ravel()).tolist()}
+        attributes = {**_attributes(of, self.dropped), **attributes}
+        self.constants[name] = {"name": name, "axes": dims, **content, "attributes": attributes}
+        return True
+
+    def encode(self, attributes: Dict[str, Any]) -> bytes:
+        parts = {"variables": self.variables, "axes": list(self.axes.values()), "constants": list(self.constants.values())}
+        text = json.dumps({"layout": "effective", **parts, "attributes": attributes, "dropped": sorted(set(self.dropped))})
+        columns = _numpy().hstack(self.columns) if self.columns else b""
+        return b"".join((_DESCRIBED, len(text).to_bytes(4, "little"), text.encode(), columns))
+
+
+def _described(fields: Mapping[Any, Any], units: Units) -> bytes:
+    named = {None if name is None else str(name): field for name, field in fields.items()}
+    unknown = set(units) - set(named) if isinstance(units, Mapping) else set()
     if unknown:
         raise InvalidError(f"there are units for {', '.join(sorted(unknown))}, and no such variable")
-    variables, columns = [], []
-    axes: Dict[str, Dict[str, Any]] = {}
-    for name, field in fields.items():
-        values, missing = _filled(numpy.asanyarray(field.values if _is_xarray(field) else field))
-        dims = [str(dim) for dim in field.dims] if _is_xarray(field) else [""] * values.ndim
-        values, dims, layout = _by_cell(name or "the result", values, dims)
-        if layout == "block":
-            values = values[numpy.frombuffer(mask(), dtype=bool)]
-        stem = f"{name}_value" if len(fields) > 1 else "value"
-        dims = [dim or (f"{stem}_{at + 1}" if at else stem) for at, dim in enumerate(dims)]
-        for dim, length in zip(dims, values.shape[1:]):
-            if axes.setdefault(dim, _axis(field, dim, length))["length"] != length:
-                raise InvalidError(f"the axis {dim} has two lengths")
-        values = numpy.ascontiguousarray(values).reshape(len(values), -1)
-        attributes = _attributes(field)
+    description, later = _Description(), {}
+    for name, field in named.items():
         unit = units.get(name or "") if isinstance(units, Mapping) else units
-        attributes.update({} if unit is None else {"units": unit})
-        kind = _dtype_of(memoryview(values))
-        variables.append({"name": name, "type": kind, "axes": dims, "missing": missing, "attributes": attributes})
-        columns.append(values.view("u1"))
-    text = json.dumps({"layout": "effective", "variables": variables, "axes": list(axes.values())}).encode()
-    return b"".join((_DESCRIBED, len(text).to_bytes(4, "little"), text, numpy.hstack(columns) if columns else b""))
+        # Variables of xarray that lack the cells' axes are known once another has shown which those are.
+        if _is_xarray(field) and len(named) > 1 and not _has_cells(field, named.values()):
+            later[name or ""] = field
+        else:
+            description.add_variable(name, field, f"{name}_value" if len(named) > 1 else "value", unit)
+    for key, field in later.items():
+        description.add_constant(key, field)
+    return description.encode(_attributes(fields, description.dropped))
 
 
-def _fields(data: Any, layout: Optional[str], values_per_cell: int, units: Units) -> Optional[Mapping[Optional[str], Any]]:
+def _has_cells(field: Any, others: Iterable[Any]) -> bool:
+    """Whether a variable of xarray is a field. Where names do not tell, any with an axis is."""
+    wanted = _domain_axes()
+
+    def is_named(it: Any) -> bool:
+        return _pair_axes(wanted, _field_axes(it)) is not None or any(set(names) <= set(it.dims) for names in _cut_names)
+
+    if is_named(field) or not field.ndim:
+        return bool(field.ndim)
+    return not any(_is_xarray(it) and is_named(it) for it in others) or len(wanted) == 2 and field.shape[-1] == effective()
+
+
+def _fields(data: Any, layout: Optional[str], values_per_cell: int, units: Units) -> Optional[Mapping[Any, Any]]:
     """The variables of a result that needs a description."""
     if isinstance(data, Mapping):
         if block() is None:
             raise InvalidError("variables with names are for a job with --domain and --merge grid:FILE.nc")
-        # A scalar of xarray's, such as a reference system, is no field.
-        return {str(name): field for name, field in data.items() if not _is_xarray(field) or field.ndim}
-    says_more = units is not None or _is_xarray(data) and layout is None and values_per_cell == 1
-    if says_more and os.environ.get("DC_MERGE") == "grid":
-        name = getattr(data, "name", None)
-        return {None if name is None else str(name): data}
+        return data
+    is_plain = layout is None and values_per_cell == 1
+    has_no_buffer = getattr(getattr(data, "dtype", None), "kind", "") in tuple("MmOSUT")
+    if (units is not None or is_plain and (_is_xarray(data) or has_no_buffer)) and os.environ.get("DC_MERGE") == "grid":
+        return {getattr(data, "name", None): data}
     return None
 
 
@@ -492,8 +786,14 @@ def result(
         if dtype is not None or layout is not None or values_per_cell != 1:
             raise InvalidError("variables with names or units have their own types and shapes: give no other argument")
         return result(_described(fields, units))
+    if _is_xarray(data) and layout == "block" and values_per_cell == 1 and block() is not None:
+        aligned = _result_by_labels(data)
+        data = data if aligned is None else aligned
     data = data.values if _is_xarray(data) else data
     if isinstance(data, getattr(sys.modules.get("numpy"), "ndarray", ())):
+        if data.ndim and os.environ.get("DC_DOMAIN_SELECTION") == "dc_cost" and layout != "bytes":
+            count, around = effective(), len(halo_indices())
+            data = data[:count] if around and len(data) == count + around else data
         filled, missing = _filled(data)
         if missing is not None:
             return result(_masked_integers(data, layout, values_per_cell))
@@ -623,6 +923,7 @@ def domain(path: Union[str, "os.PathLike[str]"]) -> None:
     if b"\0" in encoded:
         raise InvalidError("the path contains a NUL byte")
     _checked(_lib().dc_domain(encoded))
+    _domain_axes.cache_clear()
 
 
 def mask(out: Any = None) -> Any:
@@ -661,23 +962,56 @@ def halo() -> Halo:
     return Halo(*corners)
 
 
+def halo_indices() -> "array.array[int]":
+    """The numbers of the cells of --halo around this subtask's part of a mesh, the nearest ring first."""
+    out = array.array("q", bytes(8 * _checked(_lib().dc_halo_indices(None, 0))))
+    _checked(_lib().dc_halo_indices(out.buffer_info()[0], len(out)))
+    return out
+
+
 def cut(field: Any) -> Any:
     """This subtask's part of a field on the whole domain, with its halo: of numpy, netCDF4 or xarray.
 
-    Of a grid rows and columns are the last axes. Of a mesh the effective cells are taken on the axis that has all cells.
+    Names and coordinates decide where the cells are, and those become the last axes. Without them rows and columns are the
+    last axes, and of a mesh the effective cells and then the halo's are taken on the axis that has all cells.
     """
-    wide, whole, shape = halo(), grid(), tuple(field.shape)
+    wide, whole = halo(), grid()
     assert whole is not None
+    if _is_xarray(field) or hasattr(field, "dimensions"):
+        part = _cut_by_labels(field)
+        if part is not None:
+            return part
+    if hasattr(field, "data_vars"):
+        sizes = [whole.ny, whole.nx] if whole.ny > 1 else [whole.nx]
+        fitting = [it for it in field.data_vars.values() if list(it.shape[-len(sizes):]) == sizes]
+        if not fitting:
+            raise InvalidError(f"no variable is on the domain, of {whole.ny} rows and {whole.nx} columns")
+        names = fitting[0].dims[-len(sizes):]
+        _remember_cut(names)
+        return _take(field, [list(field.sizes).index(name) for name in names], _positions(with_halo=True)[-len(sizes):])
+    shape = tuple(field.shape)
     if shape[-2:] == (whole.ny, whole.nx) and whole.ny > 1:
+        _remember_cut(getattr(field, "dims", ())[-2:])
         rows, columns = _wrapped(wide.y0, wide.y1, whole.ny), _wrapped(wide.x0, wide.x1, whole.nx)
         # numpy would pair two lists.
         if isinstance(rows, slice) or isinstance(columns, slice):
             return field[..., rows, columns]
         return field[..., rows, :][..., columns]
     if whole.ny == 1 and whole.nx in shape:
-        before = (slice(None),) * (len(shape) - 1 - shape[::-1].index(whole.nx))
-        return field[(*before, indices().tolist())]
+        at = len(shape) - 1 - shape[::-1].index(whole.nx)
+        _remember_cut(getattr(field, "dims", ())[at:at + 1])
+        return field[(*(slice(None),) * at, (indices() + halo_indices()).tolist())]
+    by_direction = _pair_axes([_Axis("", 0, "y"), _Axis("", 0, "x")], _field_axes(field))
+    if by_direction is not None and [shape[at] for at in by_direction] == [whole.ny, whole.nx]:
+        _remember_cut([field.dims[at] for at in by_direction] if _is_xarray(field) else ())
+        return _take(field, by_direction, _positions(with_halo=True))
     raise InvalidError(f"a field of the shape {shape} is not on the domain, of {whole.ny} rows and {whole.nx} columns")
+
+
+def _remember_cut(dims: Sequence[Any]) -> None:
+    """Lets result() take the same axes for those of the cells."""
+    names = [str(dim) for dim in dims]
+    _cut_names.extend([names] if names and names not in _cut_names else [])
 
 
 def _wrapped(begin: int, end: int, length: int) -> Union[slice, List[int]]:

@@ -137,6 +137,8 @@ pub enum BenchFigure {
     Dynamic,
     /// --split dynamic on two ranks that compute, beside xargs and Dask
     Computing,
+    /// dc.map_blocks beside xarray.map_blocks on Dask, for a model of the land
+    MapBlocks,
     /// --rebalance on 64 MPI ranks that sleep for their cost
     Rebalance,
     /// A mask of 933 million cells in 4,096 blocks: time and memory
@@ -252,6 +254,9 @@ fn run(cli: BenchArgs) -> Result<(), BenchError> {
             BenchFigure::Balance => ("balance", figures::domains::balance::measure(&settings)?),
             BenchFigure::Dynamic => ("dynamic", figures::domains::dynamic::measure_dynamic(&settings)?),
             BenchFigure::Computing => ("computing", figures::domains::dynamic::measure_computing(&settings)?),
+            BenchFigure::MapBlocks => {
+                ("map_blocks", figures::domains::python::measure_map_blocks(&settings)?)
+            }
             BenchFigure::Rebalance => ("rebalance", figures::domains::dynamic::measure_rebalance(&settings)?),
             BenchFigure::Mask => ("mask", figures::domains::mask::measure(&settings)?),
             BenchFigure::Tiles => ("tiles", figures::domains::tiles::measure(&settings)?),

@@ -10,15 +10,23 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+# `import *` leaves map_blocks out, which needs xarray.
 __all__ = ["Actor", "Executor", "WorkerDied"]
 
 if TYPE_CHECKING:
+    from ._blocks import map_blocks
     from ._calls import WorkerDied
     from ._executor import Actor, Executor
+
+    __all__ += ["map_blocks"]
 else:
 
     def __getattr__(name: str) -> object:
         # Imported on first use: a worker starts in half the time without the caller's modules.
+        if name == "map_blocks":
+            from . import _blocks
+
+            return _blocks.map_blocks
         if name not in __all__:
             raise AttributeError(f"module 'dc' has no attribute {name!r}")
         from . import _calls, _executor

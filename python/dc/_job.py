@@ -10,7 +10,7 @@ from typing import List, Optional, Sequence
 _WORKER = "import sys; sys.path[:] = sys.argv[1:]; from dc._worker import main; main()"
 
 
-def _dcrun() -> str:
+def find_dcrun() -> str:
     """The wheel's dcrun, else the installation's, else the one in PATH."""
     package = os.path.dirname(os.path.realpath(__file__))
     prefix, _, rest = package.rpartition("/lib/dc/python/")
@@ -25,7 +25,7 @@ def search_path() -> List[str]:
 
 
 def start(workers: Optional[int], options: Sequence[str]) -> subprocess.Popen[bytes]:
-    command = [_dcrun(), "--items", "-", "--frames", "--unordered", "--quiet", "--die-with-parent"]
+    command = [find_dcrun(), "--items", "-", "--frames", "--unordered", "--quiet", "--die-with-parent"]
     if workers is not None:
         command += ["-n", str(workers)]
     command += [*options, "--", sys.executable, "-c", _WORKER, *search_path()]

@@ -148,7 +148,7 @@ impl CellCollector {
     pub(super) fn finish(self, nx: u32, ny: u32) -> Result<Domain, DomainError> {
         match self {
             Self::Mask(bits) | Self::Conditional(bits, _) => Domain::from_bit_mask(nx, ny, bits),
-            Self::Field(field) => Domain::from_bit_mask(nx, ny, field.into_mask()?),
+            Self::Field(field) => field.into_domain(nx, ny),
             Self::Weights(WeightCollector { mut weights, fractional_values, .. }) => {
                 weights.try_set_scaled(&fractional_values)?;
                 Domain::from_weight_grid(nx, ny, weights)
@@ -203,14 +203,17 @@ impl FieldMaskCollector {
         self.has_negative |= value < 0.0;
     }
 
-    fn into_mask(self) -> Result<BitMask, DomainError> {
+    fn into_domain(self, nx: u32, ny: u32) -> Result<Domain, DomainError> {
         if self.has_missing && self.has_non_binary {
-            return Ok(self.present);
+            return Domain::from_bit_mask(nx, ny, self.present);
         }
         if self.needs_condition && self.has_positive && self.has_negative {
             return Err(DomainError::MixedSigns);
         }
-        Ok(self.not_zero)
+        let mut domain = Domain::from_bit_mask(nx, ny, self.not_zero)?;
+        let has_zeros = domain.effective_cells() < domain.full_block().area();
+        domain.has_ineffective_zeros = self.needs_condition && self.has_non_binary && has_zeros;
+        Ok(domain)
     }
 }
 

@@ -68,10 +68,6 @@ fn coordinates_are_copied_with_the_grid() {
         frame.add_field(NetCdfVariable::new("u", NetCdfType::Float, vec![axis], Vec::new()), vec![0; 4]);
     let field = &frame.header.variables[nth];
     assert_eq!(frame.header.shape(field).collect::<Vec<_>>(), [("basin_2", 5), ("y", 4), ("x", 3)]);
-    let expected = [
-        NetCdfAttribute { name: "_FillValue".to_owned(), kind: NetCdfType::Float, bytes: vec![0; 4] },
-        text("coordinates", "lon basin"),
-        text("grid_mapping", "crs: x y"),
-    ];
+    let expected = [text("coordinates", "lon basin"), text("grid_mapping", "crs: x y")];
     assert_eq!(field.attributes, expected);
 }

@@ -2,6 +2,7 @@
 //! Reads a PBM, PGM, `.npy`, NetCDF or ESRI ASCII file at once ([`Domain::read`]) or piece by piece
 //! ([`DomainReader`]), and stores it packed: a cell of a mask takes 1 bit, a weight 2 or 4 bytes.
 
+mod axes;
 mod bits;
 mod block_hash;
 mod cells;
@@ -14,6 +15,7 @@ pub mod file;
 mod formats;
 mod frame;
 mod georeference;
+pub mod geotiff;
 mod halo;
 mod levels;
 pub mod mesh;
@@ -29,6 +31,7 @@ mod weights;
 #[path = "domain_tests.rs"]
 mod tests;
 
+pub use axes::{DomainAxis, GridOrientation, MapDirection};
 use bits::BitMask;
 pub use block_hash::{block_hash, effective_cells_hash};
 pub use conventions::packed_limits_warning;
@@ -36,7 +39,7 @@ pub use dataset::ArrayDataset;
 use dc_model::GridBlock;
 pub use error::DomainError;
 pub use frame::{NetCdfOutputLayout, OutputVariableSource};
-pub use georeference::GeoReference;
+pub use georeference::{ControlPoint, GeoReference};
 pub use halo::{HaloBlock, HaloSpec, PeriodicAxes};
 pub use reader::DomainReader;
 pub use selection::{CellCondition, ComparisonOperator, DomainSelection, DomainSelectionError};
@@ -61,8 +64,9 @@ pub struct Domain {
     cells: DomainCells,
     effective_cells: u64,
     cost: u64,
-    /// For a mesh, stored as one row with each part's cells together: each cell's number in the mesh.
-    mesh_order: Option<Vec<u32>>,
+    /// A mesh is stored as one row.
+    mesh: Option<Box<mesh::MeshParts>>,
+    has_ineffective_zeros: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -146,7 +150,7 @@ impl Domain {
         if effective_cells == 0 {
             return Err(DomainError::Empty { nx, ny });
         }
-        Ok(Self { nx, ny, cells: DomainCells::Weights(weights), effective_cells, cost, mesh_order: None })
+        Ok(Self::new(nx, ny, DomainCells::Weights(weights), effective_cells, cost))
     }
 
     fn from_bit_mask(nx: u32, ny: u32, bits: BitMask) -> Result<Self, DomainError> {
@@ -154,20 +158,37 @@ impl Domain {
         if effective_cells == 0 {
             return Err(DomainError::Empty { nx, ny });
         }
-        Ok(Self {
-            nx,
-            ny,
-            cells: DomainCells::Mask(bits),
-            effective_cells,
-            cost: effective_cells,
-            mesh_order: None,
-        })
+        Ok(Self::new(nx, ny, DomainCells::Mask(bits), effective_cells, effective_cells))
+    }
+
+    fn new(nx: u32, ny: u32, cells: DomainCells, effective_cells: u64, cost: u64) -> Self {
+        Self { nx, ny, cells, effective_cells, cost, mesh: None, has_ineffective_zeros: false }
+    }
+
+    /// Whether a field that is more than 0 and 1 was taken for a mask, and its zeros are not effective.
+    #[must_use]
+    pub fn has_ineffective_zeros(&self) -> bool {
+        self.has_ineffective_zeros
+    }
+
+    /// The numbers of the cells in the halo of a part of a mesh: ring by ring, each in rising order.
+    #[must_use]
+    pub fn mesh_halo_cells(&self, block: GridBlock) -> Vec<u32> {
+        let own =
+            self.effective_runs_in_row(0, block.x0..block.x1).flatten().map(|x| self.cell_index(x, 0) as u32);
+        self.mesh.as_ref().and_then(|mesh| Some(mesh.halo.as_ref()?.around(own))).unwrap_or_default()
+    }
+
+    /// The user's file of a partitioned mesh, unless that was a pipe.
+    #[must_use]
+    pub fn mesh_origin(&self) -> Option<&mesh::MeshOrigin> {
+        self.mesh.as_ref()?.origin.as_ref()
     }
 
     /// For a partitioned mesh: the mesh number of each cell in the single row.
     #[must_use]
     pub fn mesh_order(&self) -> Option<&[u32]> {
-        self.mesh_order.as_deref()
+        self.mesh.as_ref().map(|mesh| &mesh.order[..])
     }
 
     /// A cell's index in the user's data: row-major in a grid, the cell's number in a mesh.

@@ -111,6 +111,13 @@ pub fn dictionary_bytes(prefix: &[u8]) -> Result<usize, NpyHeaderError> {
 }
 
 impl NpyHeader {
+    /// The header at the start of a file, if these bytes hold all of it.
+    #[must_use]
+    pub fn from_file_start(bytes: &[u8]) -> Option<Self> {
+        let (prefix, rest) = bytes.split_at_checked(prefix_bytes(bytes.first_chunk()?).ok()?)?;
+        Self::parse(rest.get(..dictionary_bytes(prefix).ok()?)?).ok()
+    }
+
     pub fn parse(dictionary: &[u8]) -> Result<Self, NpyHeaderError> {
         NpyDictParser { rest: dictionary }.parse_header()
     }

@@ -38,10 +38,9 @@ pub(super) fn find_variable<'a>(
     name: Option<&str>,
 ) -> Result<&'a NetCdfVariable, DomainError> {
     let numbers = || header.variables.iter().filter(|variable| variable.kind != NetCdfType::Char);
-    let of_others = names_in_attributes(header);
-    let fields: Vec<&NetCdfVariable> = numbers()
-        .filter(|v| v.dimensions.len() > 1 && !is_coordinate(v) && !of_others.contains(&v.name))
-        .collect();
+    let fields = Some(data_variables(header, 2))
+        .filter(|it| !it.is_empty())
+        .unwrap_or_else(|| data_variables(header, 1));
     let refused = |what: String, variables: &[&NetCdfVariable]| {
         let more = variables.len().saturating_sub(LISTED_NAMES_MAX);
         let mut names: Vec<String> = variables
@@ -68,6 +67,15 @@ pub(super) fn find_variable<'a>(
         [] => Err(refused("has no variable of rows and columns alone".to_owned(), &fields)),
         _ => Err(refused("has several variables of rows and columns".to_owned(), &flat)),
     }
+}
+
+/// The variables of numbers that have at least so many axes, and are no coordinates.
+pub(super) fn data_variables(header: &NetCdfHeader, axes_min: usize) -> Vec<&NetCdfVariable> {
+    let of_others = names_in_attributes(header);
+    let is_axis = |it: &NetCdfVariable| header.shape(it).map(|(name, _)| name).eq([it.name.as_str()]);
+    let all =
+        header.variables.iter().filter(|it| it.kind != NetCdfType::Char && it.dimensions.len() >= axes_min);
+    all.filter(|it| !is_coordinate(it) && !is_axis(it) && !of_others.contains(&it.name)).collect()
 }
 
 /// Names of variables that attributes refer to: coordinates, bounds and cell sizes, which are not fields.

@@ -3,7 +3,8 @@
 use crate::{Layout, MergeError, MergePart};
 use dc_domain::Domain;
 use dc_model::GridBlock;
-use dc_spool::result::{ResultDescription, ResultReader, ResultVariable};
+use dc_model::syntax::escape::escaped;
+use dc_spool::result::{ResultDescription, ResultReader, ResultStore, ResultVariable};
 use std::io;
 
 #[derive(Clone, Debug)]
@@ -13,6 +14,8 @@ pub(crate) struct ResultContent {
     pub description: ResultDescription,
     /// The size in bytes of the result's values, without its description.
     values_bytes: u64,
+    /// Whether an integer marks missing values.
+    pub may_have_missing: bool,
 }
 
 impl ResultContent {
@@ -26,8 +29,62 @@ impl ResultContent {
         Ok(Self {
             subtask_label: part.label(),
             values_bytes: reader.meta().len - description.len_bytes,
+            may_have_missing: description.variables.iter().any(|it| it.missing.is_some()),
             description,
         })
+    }
+
+    /// The description of the merged grid: texts are as long as the longest, and what the results do not agree on is
+    /// dropped.
+    ///
+    /// # Errors
+    /// When a result cannot be read, or has other coordinates on an axis.
+    pub(crate) fn combined_with(
+        mut self,
+        others: &[MergePart],
+        results: &ResultStore,
+    ) -> Result<Self, MergeError> {
+        for part in others {
+            let (other, own) = (Self::try_new(part, &part.open_result(results)?)?, &mut self.description);
+            self.may_have_missing |= other.may_have_missing;
+            for (own, other) in own.variables.iter_mut().zip(other.variables()) {
+                own.text_bytes = own.text_bytes.map(|bytes| bytes.max(other.text_bytes.unwrap_or(0)));
+            }
+            let theirs = &other.description;
+            let differs = |name: &str| {
+                let labels = |of: &'_ ResultDescription| {
+                    let axis = of
+                        .axes
+                        .iter()
+                        .find(|it| it.name == name)
+                        .map(|it| (it.values.clone(), it.attributes.clone()));
+                    (
+                        axis,
+                        of.constants
+                            .iter()
+                            .find(|it| it.name == name)
+                            .map(|it| format!("{:?}", (&it.numbers, &it.texts, &it.attributes))),
+                    )
+                };
+                labels(own) != labels(theirs)
+            };
+            let mut shared = own.axes.iter().filter(|axis| {
+                theirs.axes.iter().any(|it| (&it.name, it.length) == (&axis.name, axis.length))
+            });
+            if let Some(axis) = shared.find(|axis| differs(&axis.name)) {
+                let axis = escaped(&axis.name).to_string();
+                return Err(MergeError::AxisMismatch {
+                    subtask: other.subtask_label,
+                    first: self.subtask_label,
+                    axis,
+                });
+            }
+            let unequal: Vec<String> =
+                own.constants.iter().map(|it| it.name.clone()).filter(|it| differs(it)).collect();
+            own.constants.retain(|it| !unequal.contains(&it.name));
+            own.dropped.extend(unequal.iter().map(|name| format!("{name}, which differs between subtasks")));
+        }
+        Ok(self)
     }
 
     pub(crate) fn variables(&self) -> &[ResultVariable] {
@@ -37,14 +94,14 @@ impl ResultContent {
     /// Iterates over the values of one cell, yielding each value's byte offset in the cell and its variable.
     pub(crate) fn value_offsets(&self) -> impl Iterator<Item = (usize, &ResultVariable)> {
         let each = self.variables().iter().flat_map(|it| std::iter::repeat_n(it, it.values as usize));
-        each.scan(0, |at, it| Some((std::mem::replace(at, *at + it.dtype.bytes()), it)))
+        each.scan(0, |at, it| Some((std::mem::replace(at, *at + it.value_bytes()), it)))
     }
 
     /// Describes the result's variables as text. Results with the same description can be merged.
     pub(crate) fn variables_signature(&self) -> String {
         let one = |it: &ResultVariable| {
             let name = it.name.as_deref().filter(|_| self.variables().len() > 1).unwrap_or_default();
-            format!("{name} ({} of {})", it.values, it.dtype)
+            format!("{name} ({} of {})", it.values, it.text_bytes.map_or(it.dtype.code(), |_| "text"))
         };
         self.variables().iter().map(one).collect::<Vec<_>>().join(", ").trim().to_owned()
     }

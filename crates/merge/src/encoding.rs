@@ -1,8 +1,8 @@
-//! The file formats of a grid: numpy's array, raw values, a PGM image or NetCDF; and how each encodes values.
+//! The file formats of a grid: numpy's array, raw values, a PGM image, NetCDF or GeoTIFF; and how each encodes values.
 
 use crate::content::ResultContent;
 use crate::fill::{FillValue, encode_fill_value};
-use crate::{Dtype, FillValueError, NetCdfOutput, npy, value};
+use crate::{Dtype, FillValueError, GeoTiffOutput, NetCdfOutput, npy, value};
 
 /// The file format of a grid.
 #[derive(Clone, Copy, Debug)]
@@ -15,6 +15,7 @@ pub enum GridFormat<'a> {
     Pgm,
     /// Variables of NetCDF's classic formats, with coordinates.
     NetCdf(&'a NetCdfOutput),
+    GeoTiff(&'a GeoTiffOutput),
 }
 
 /// The range of result values that a PGM image maps onto its gray levels.

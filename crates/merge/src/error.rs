@@ -94,13 +94,21 @@ pub enum MergeError {
         "the result of {subtask} has the variables {own}, that of {first} has {its}; a grid needs the same in all"
     )]
     VariableMismatch { subtask: String, own: String, first: String, its: String },
+    #[error(
+        "the results of {subtask} and of {first} have other coordinates on the axis {axis}; a grid needs the same in all"
+    )]
+    AxisMismatch { subtask: String, first: String, axis: String },
+    #[error("the results have text, and this format only numbers; merge into grid:FILE.nc")]
+    Text,
+    #[error("a cell has {values} values, and a GeoTIFF file at most 65,535 bands; merge into grid:FILE.nc")]
+    Bands { values: usize },
     #[error("the results have the variables {variables}, and an array has one type; merge into grid:FILE.nc")]
     SeveralTypes { variables: String },
     #[error(
         "{count} names are given, and a cell of the results has {variables}: give a name for each, or none"
     )]
     Names { count: usize, variables: String },
-    #[error("no memory for the {bytes} bytes of the merged mesh; merge into concat:FILE")]
+    #[error("no memory for the {bytes} bytes of the merged file; merge into concat:FILE")]
     Memory { bytes: u64 },
     /// A table would have too many columns.
     #[error(

@@ -1,14 +1,17 @@
-//! Merges results onto the grid their blocks were cut from, as an array, raw values, an image or NetCDF variables.
+//! Merges results onto the grid their blocks were cut from, as an array, raw values, an image, a GeoTIFF file or
+//! NetCDF variables.
 //! Only one row of a block is held in memory, unless the grid is a mesh; each row is written at its place.
 
 use crate::content::ResultContent;
 use crate::encoding::{GridEncoding, GridFormat, ImageScale};
 use crate::fill::FillValue;
+use crate::geotiff::BandType;
 use crate::grid_file::GridFileWriter;
 use crate::walk::{CellRun, ResultRowReader};
 use crate::{Dtype, MergeError, MergePart, value};
-use dc_domain::Domain;
+use dc_domain::{Domain, GridOrientation};
 use dc_model::GridBlock;
+use dc_model::syntax::escape::escape_controls;
 use dc_spool::result::ResultStore;
 use dc_sys::files::AtomicFile;
 use std::path::Path;
@@ -23,8 +26,8 @@ pub struct GridMergeReport {
     pub effective: u64,
     /// The range of values that an image shows, if they were scaled.
     pub scale: Option<ImageScale>,
-    /// Variables renamed because a coordinate has their name: the old and the new name.
-    pub renamed: Vec<(String, String)>,
+    /// What was renamed or dropped, for the user.
+    pub notes: Vec<String>,
 }
 
 /// Merges the subtasks' results into one grid in the file `target`. `parts` must be a partition of the domain's
@@ -71,14 +74,37 @@ pub fn merge_grid_into(
     let first = parts.first().ok_or(MergeError::NoResults)?;
     let first = ResultContent::try_new(first, &first.open_result(results)?)?;
     first.check_compatible(checked_block(&parts[0], domain)?, domain, &first)?;
+    // Of plain integers, only a result with masked ones has a description.
+    let needs_all = first.description.len_bytes > 0 || matches!(format, GridFormat::GeoTiff(_));
+    let first = if needs_all { first.combined_with(&parts[1..], results)? } else { first };
     let inputs = GridInputs { domain, results, parts: &parts, first: &first };
+    if !matches!(format, GridFormat::NetCdf(_)) && first.variables().iter().any(|it| it.text_bytes.is_some())
+    {
+        return Err(MergeError::Text);
+    }
     let (dtype, values) = (first.variables()[0].dtype, first.value_offsets().count() as u32);
-    let (mut scale, mut renamed) = (None, Vec::new());
+    let (mut scale, mut notes) = (None, Vec::new());
     let (out, found) = if let GridFormat::NetCdf(netcdf) = format {
-        let (mut out, mut planes) =
+        let (mut out, mut planes);
+        (out, planes, notes) =
             netcdf.write_skeleton(file, domain, &first, (fill, inputs.integers_fit_f64()?))?;
         let found = inputs.for_each_row(|_, content, row| planes.write_row(&mut out, content, row))?;
-        renamed = planes.renamed;
+        (out, found)
+    } else if let GridFormat::GeoTiff(tiff) = format {
+        let has_gaps =
+            !is_whole || domain.effective_cells() < domain.full_block().area() || first.may_have_missing;
+        let range = (has_gaps && !dtype.is_float()).then(|| inputs.value_range()).transpose()?;
+        let bands = BandType::choose(
+            first.variables(),
+            fill,
+            (has_gaps, range.map_or((0.0, 0.0), |it| (it.min, it.max))),
+        )?;
+        let (mut out, mut planes) = tiff.write_skeleton(file, domain, &first, bands)?;
+        let found = inputs.for_each_row(|_, content, row| planes.write_row(&mut out, content, row))?;
+        let labelled =
+            first.description.axes.iter().filter(|axis| !axis.values.is_empty()).map(|axis| &axis.name);
+        let names = labelled.chain(first.description.constants.iter().map(|it| &it.name));
+        notes.extend(dropped_note(&tiff.map.dropped.iter().chain(names).cloned().collect::<Vec<_>>()));
         (out, found)
     } else {
         if first.variables().iter().any(|variable| variable.dtype != dtype) {
@@ -90,8 +116,10 @@ pub fn merge_grid_into(
         let form = choose_grid_encoding(domain, format, (dtype, values), fill, scale)?;
         let data_bytes = domain.full_block().area().checked_mul(form.cell_bytes as u64);
         let file_bytes = data_bytes.and_then(|bytes| bytes.checked_add(form.header.len() as u64));
-        let (mut out, mut encoded) =
-            (GridFileWriter::try_new(file, domain, file_bytes, form.cell_bytes)?, Vec::new());
+        let (mut out, mut encoded) = (
+            GridFileWriter::try_new(file, (domain, GridOrientation::default()), file_bytes, form.cell_bytes)?,
+            Vec::new(),
+        );
         out.append(&form.header)?;
         out.fill_to_end(&form.fill, data_bytes.unwrap_or(0))?;
         let found = inputs.for_each_row(|part, content, row| {
@@ -104,7 +132,11 @@ pub fn merge_grid_into(
     }
     out.commit()?;
     let (nx, ny) = (domain.nx(), domain.ny());
-    Ok(GridMergeReport { dtype, nx, ny, values_per_cell: values, effective: found, scale, renamed })
+    Ok(GridMergeReport { dtype, nx, ny, values_per_cell: values, effective: found, scale, notes })
+}
+
+pub(crate) fn dropped_note(dropped: &[String]) -> Option<String> {
+    (!dropped.is_empty()).then(|| format!("it lacks {}", escape_controls(&dropped.join(", "))))
 }
 
 /// One row of a subtask's block: its y coordinate, its runs of effective cells, and the bytes that hold their values.

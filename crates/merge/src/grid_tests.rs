@@ -62,7 +62,7 @@ fn npy_grid_matches_golden_bytes() {
             values_per_cell: 1,
             effective: 4,
             scale: None,
-            renamed: Vec::new()
+            notes: Vec::new()
         }
     );
     let mut want = b"\x93NUMPY\x01\x00\x76\x00".to_vec();

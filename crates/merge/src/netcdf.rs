@@ -4,16 +4,15 @@
 use crate::content::ResultContent;
 use crate::fill::{FillValue, encode_fill_value};
 use crate::grid_file::GridFileWriter;
-use crate::walk::CellRun;
-use crate::{Dtype, MergeError, value};
-use dc_domain::netcdf::{NetCdfAttribute, NetCdfType};
-use dc_domain::{ArrayDataset, Domain, NetCdfOutputLayout, OutputVariableSource, netcdf};
-use dc_spool::result::ResultVariable;
+use crate::planes::PlaneWriter;
+use crate::{Dtype, MergeError};
+use dc_domain::netcdf::{NetCdfAttribute, NetCdfType, NetCdfVariable, pad_texts};
+use dc_domain::{ArrayDataset, Domain, GridOrientation, NetCdfOutputLayout, OutputVariableSource};
+use dc_spool::result::{ResultDescription, ResultVariable};
 use dc_sys::files::AtomicFile;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-const COPY_CHUNK_BYTES: u64 = 1 << 20;
 /// The name of a NetCDF output variable that neither the user nor the kernel names.
 const DEFAULT_VARIABLE_NAME: &str = "result";
 /// The name of the NetCDF axis along a cell's several values, if the kernel names none.
@@ -29,22 +28,6 @@ pub struct NetCdfOutput {
     /// The domain's file, from which the values of the variables in `frame` are copied.
     source: RefCell<Option<Box<dyn ArrayDataset>>>,
     names: Vec<NameAndUnits>,
-}
-
-/// Writes each value of a cell into its own plane of the NetCDF file.
-pub(crate) struct NetCdfPlaneWriter {
-    planes: Vec<NetCdfPlane>,
-    /// Variables renamed because a coordinate has their name: the old and the new name.
-    pub renamed: Vec<(String, String)>,
-    /// A row of a block, encoded for the file.
-    row: Vec<u8>,
-}
-
-struct NetCdfPlane {
-    offset: u64,
-    stored_type: Dtype,
-    /// The fill value, big-endian.
-    fill: Vec<u8>,
 }
 
 impl NetCdfOutput {
@@ -107,151 +90,140 @@ impl NetCdfOutput {
     }
 
     /// Writes the whole NetCDF file with fill values in place of the results. `are_exact` says whether doubles hold all
-    /// the results' integers exactly.
+    /// the results' integers exactly. Also returns notes on what was renamed or dropped.
     pub(crate) fn write_skeleton<'a>(
         &self,
         file: AtomicFile,
         domain: &'a Domain,
         content: &ResultContent,
         (fill, are_exact): (Option<&FillValue>, bool),
-    ) -> Result<(GridFileWriter<'a>, NetCdfPlaneWriter), MergeError> {
-        let (mut frame, mut fields, mut renamed) = (self.frame.clone(), Vec::new(), Vec::new());
-        let axes = content.description.axes.iter();
-        let axes: Vec<usize> = axes
-            .map(|it| frame.add_axis(&it.name, it.length.into(), &it.values, it.attributes.clone()))
-            .collect();
-        let mut unnamed = BTreeMap::new();
+    ) -> Result<(GridFileWriter<'a>, PlaneWriter, Vec<String>), MergeError> {
+        let (mut frame, mut fields, mut notes) = (self.frame.clone(), Vec::new(), Vec::new());
+        let (axes, mut unnamed) = (add_described(&mut frame, &content.description), BTreeMap::new());
         for variable in self.named_variables(content)? {
-            let own =
-                match variable.values {
-                    values if values > 1 && variable.axes.is_empty() => {
-                        vec![*unnamed.entry(values).or_insert_with(|| {
-                            frame.add_axis(DEFAULT_AXIS_NAME, values.into(), &[], Vec::new())
-                        })]
-                    }
-                    _ => variable.axes.iter().map(|axis| axes[*axis]).collect(),
-                };
-            let stored = netcdf_storage_type(variable.dtype, are_exact);
-            let default =
-                stored.netcdf_type().default_fill_value().map(|fill| fill.to_string().parse()).transpose()?;
-            let mut fill = encode_fill_value(fill.or(default.as_ref()), stored)?;
-            fill.reverse();
+            let mut own = match variable.values {
+                values if values > 1 && variable.axes.is_empty() => {
+                    let add = || frame.add_axis(DEFAULT_AXIS_NAME, values.into(), &[], Vec::new());
+                    vec![*unnamed.entry(values).or_insert_with(add)]
+                }
+                _ => variable.axes.iter().map(|axis| axes[*axis]).collect(),
+            };
+            // NetCDF has no fill value for bytes.
+            let dtype =
+                if variable.dtype == Dtype::I1 && fill.is_none() { Dtype::I2 } else { variable.dtype };
+            let stored = netcdf_storage_type(dtype, are_exact);
+            let (kind, fill, attribute) = match variable.text_bytes {
+                Some(width) => {
+                    own.push(add_text_axis(&mut frame, width.into()));
+                    (NetCdfType::Char, vec![0; width as usize], NetCdfAttribute::text_encoding())
+                }
+                None => {
+                    let kind = stored.netcdf_type();
+                    let default =
+                        kind.default_fill_value().map(|fill| fill.to_string().parse()).transpose()?;
+                    let mut bytes = encode_fill_value(fill.or(default.as_ref()), stored)?;
+                    bytes.reverse();
+                    (kind, bytes.clone(), NetCdfAttribute { name: "_FillValue".to_owned(), kind, bytes })
+                }
+            };
             let name = variable.name.as_deref().unwrap_or(DEFAULT_VARIABLE_NAME);
-            let field = netcdf::NetCdfVariable::new(name, stored.netcdf_type(), own, variable.attributes);
-            let nth = frame.add_field(field, fill.clone());
+            let attributes = [vec![attribute], variable.attributes].concat();
+            let nth = frame.add_field(NetCdfVariable::new(name, kind, own, attributes), fill.clone());
             let given = &frame.header.variables[nth].name;
-            renamed.extend((given != name).then(|| (name.to_owned(), given.clone())));
+            notes.extend((given != name).then(|| format!("its variable is {given}: {name} is a coordinate")));
             fields.push((nth, variable.values, stored, fill));
         }
-        let file_bytes = frame.header.choose_version_and_offsets();
-        let mut out = GridFileWriter::try_new(
-            file,
-            domain,
-            Some(file_bytes),
-            content.description.cell_bytes() as usize,
-        )?;
-        self.write_header_and_variables(&frame, &mut out)?;
-        let mut planes = Vec::new();
+        let (file_bytes, cell_bytes) =
+            (frame.header.choose_version_and_offsets(), content.description.cell_bytes());
+        let grid = (domain, GridOrientation::default());
+        let mut out = GridFileWriter::try_new(file, grid, Some(file_bytes), cell_bytes as usize)?;
+        let mut written = Ok(());
+        self.write_all(&frame, &mut |bytes| {
+            written = std::mem::replace(&mut written, Ok(())).and_then(|()| out.append(bytes))
+        })?;
+        written?;
+        let mut planes = PlaneWriter::default();
         for (nth, values, stored, fill) in fields {
-            let (begin, bytes) =
-                (frame.header.variables[nth].begin, domain.full_block().area() * stored.bytes() as u64);
-            planes.extend((0..values.into()).map(|k: u64| NetCdfPlane {
-                offset: begin + k * bytes,
-                stored_type: stored,
-                fill: fill.clone(),
-            }));
+            planes.add(
+                frame.header.variables[nth].begin,
+                (values, domain.full_block().area()),
+                stored,
+                &fill,
+            );
         }
-        Ok((out, NetCdfPlaneWriter { planes, renamed, row: Vec::new() }))
+        notes.extend(crate::grid::dropped_note(&frame.dropped));
+        Ok((out, planes, notes))
+    }
+
+    /// A whole file with one variable of doubles that has no missing values. Also returns a note on what was dropped.
+    ///
+    /// # Errors
+    /// When the coordinates cannot be read.
+    pub fn encode_field(
+        &self,
+        (name, attributes): (&str, Vec<NetCdfAttribute>),
+        values: impl Iterator<Item = f64>,
+    ) -> Result<(Vec<u8>, Option<String>), MergeError> {
+        let (mut frame, mut file) = (self.frame.clone(), Vec::new());
+        let variable = NetCdfVariable::new(name, NetCdfType::Double, Vec::new(), attributes);
+        frame.add_field(variable, values.flat_map(f64::to_be_bytes).collect());
+        frame.header.choose_version_and_offsets();
+        self.write_all(&frame, &mut |bytes| file.extend(bytes))?;
+        Ok((file, crate::grid::dropped_note(&frame.dropped)))
     }
 
     /// Appends the header, and the values of all variables, each padded to 4 bytes.
-    fn write_header_and_variables(
-        &self,
-        frame: &NetCdfOutputLayout,
-        out: &mut GridFileWriter<'_>,
-    ) -> Result<(), MergeError> {
-        out.append(&frame.header.encode())?;
-        for (variable, source) in frame.header.variables.iter().zip(&frame.sources) {
-            let bytes = frame.header.value_bytes(variable);
-            match *source {
-                OutputVariableSource::Values(ref values) => out.append_repeated(values, bytes)?,
-                OutputVariableSource::InDomainFile { kind, begin, chunk_bytes, chunks, distance } => {
-                    for begin in (0..chunks).map(|nth| begin.saturating_add(nth.saturating_mul(distance))) {
-                        self.copy_from_source(
-                            begin,
-                            chunk_bytes,
-                            (kind != variable.kind).then_some(kind),
-                            out,
-                        )?;
-                    }
-                }
-            }
-            out.append(&[0; 4][..(bytes.wrapping_neg() % 4) as usize])?;
-        }
-        Ok(())
-    }
-
-    /// Appends `bytes` bytes of the domain's file, from offset `begin`, to the output. If `converted` names their type,
-    /// the values are converted to doubles.
-    fn copy_from_source(
-        &self,
-        begin: u64,
-        bytes: u64,
-        converted: Option<NetCdfType>,
-        out: &mut GridFileWriter<'_>,
-    ) -> Result<(), MergeError> {
-        let mut source = self.source.borrow_mut();
-        for at in (0..bytes).step_by(COPY_CHUNK_BYTES as usize) {
-            let mut piece = vec![0; (bytes - at).min(COPY_CHUNK_BYTES) as usize];
-            let read = source.iter_mut().try_for_each(|it| it.read_at(begin.saturating_add(at), &mut piece));
-            read.map_err(MergeError::Coordinates)?;
-            if let Some(kind) = converted {
-                piece = piece
-                    .chunks_exact(kind.bytes().into())
-                    .flat_map(|it| kind.decode_number(it).to_be_bytes())
-                    .collect();
-            }
-            out.append(&piece)?;
+    fn write_all(&self, frame: &NetCdfOutputLayout, append: &mut dyn FnMut(&[u8])) -> Result<(), MergeError> {
+        append(&frame.header.encode());
+        for (nth, variable) in frame.header.variables.iter().enumerate() {
+            frame
+                .for_each_chunk(nth, &mut self.source.borrow_mut(), append)
+                .map_err(MergeError::Coordinates)?;
+            append(&[0; 4][..(frame.header.value_bytes(variable).wrapping_neg() % 4) as usize]);
         }
         Ok(())
     }
 }
 
-impl NetCdfPlaneWriter {
-    /// Writes a row of a block, from its first effective cell to its last.
-    pub(crate) fn write_row(
-        &mut self,
-        out: &mut GridFileWriter<'_>,
-        content: &ResultContent,
-        (y, runs, bytes): (u32, &[CellRun], &[u8]),
-    ) -> Result<(), MergeError> {
-        let Some(first) = runs.first().map(|(run, _)| run.start) else { return Ok(()) };
-        let (row, cell_bytes) = (&mut self.row, content.description.cell_bytes() as usize);
-        for (plane, (at, variable)) in self.planes.iter().zip(content.value_offsets()) {
-            let (dtype, mut x) = (variable.dtype, first);
-            row.clear();
-            for (run, cells) in runs {
-                (x..run.start).for_each(|_| row.extend_from_slice(&plane.fill));
-                for value in
-                    bytes[cells.clone()].chunks_exact(cell_bytes).map(|cell| &cell[at..at + dtype.bytes()])
-                {
-                    let real = value::to_f64(dtype, value);
-                    match plane.stored_type {
-                        _ if real.is_nan() || variable.missing.as_deref() == Some(value) => {
-                            row.extend_from_slice(&plane.fill)
-                        }
-                        stored_type if stored_type == dtype => row.extend(value.iter().rev()),
-                        Dtype::I2 => row.extend((real as i16).to_be_bytes()),
-                        Dtype::I4 => row.extend((real as i32).to_be_bytes()),
-                        _ => row.extend(real.to_be_bytes()),
-                    }
-                }
-                x = run.end;
+/// Adds the further axes of the results, and what they have beside their cells. Returns the axes' dimensions.
+fn add_described(frame: &mut NetCdfOutputLayout, description: &ResultDescription) -> Vec<usize> {
+    let dropped = description.dropped.iter().filter(|name| frame.header.variable(name).is_none());
+    frame.dropped.extend(dropped.cloned().collect::<Vec<_>>());
+    let is_new = |it: &&NetCdfAttribute| frame.header.attributes.iter().all(|own| own.name != it.name);
+    frame.header.attributes.extend(description.attributes.iter().filter(is_new).cloned().collect::<Vec<_>>());
+    let axes = description.axes.iter();
+    let axes: Vec<usize> = axes
+        .map(|it| frame.add_axis(&it.name, it.length.into(), &it.values, it.attributes.clone()))
+        .collect();
+    for constant in &description.constants {
+        let (mut dimensions, mut attributes): (Vec<usize>, _) =
+            (constant.axes.iter().map(|axis| axes[*axis]).collect(), constant.attributes.clone());
+        let name = match constant.axes[..] {
+            [axis] if description.axes[axis].name == constant.name => {
+                frame.header.dimensions[axes[axis]].name.clone()
             }
-            out.write_cells(plane.offset, (first, y), plane.stored_type.bytes(), row)?;
-        }
-        Ok(())
+            _ if frame.unused_name(&constant.name) == constant.name => constant.name.clone(),
+            _ => continue,
+        };
+        let (kind, bytes) = if constant.texts.is_empty() {
+            (NetCdfType::Double, constant.numbers.iter().flat_map(|it| it.to_be_bytes()).collect())
+        } else {
+            let (bytes, width) = pad_texts(&constant.texts);
+            dimensions.push(add_text_axis(frame, width));
+            attributes.push(NetCdfAttribute::text_encoding());
+            (NetCdfType::Char, bytes)
+        };
+        frame.add_variable(
+            NetCdfVariable::new(&name, kind, dimensions, attributes),
+            OutputVariableSource::Values(bytes),
+        );
     }
+    axes
+}
+
+/// Adds the dimension that counts the bytes of a text.
+fn add_text_axis(frame: &mut NetCdfOutputLayout, width: u64) -> usize {
+    frame.add_axis(&format!("string{width}"), width, &[], Vec::new())
 }
 
 /// The type in which values of `dtype` are stored in the file.

@@ -473,6 +473,16 @@ pub enum PlanFormat {
     Metis,
     /// A mask table
     Mom,
+    /// A data.exch2 with the blank tiles
+    Mitgcm,
+    /// The cost of each cell, in NetCDF
+    Cice,
+    /// A manual decomposition
+    Openfoam,
+    /// A partition.prop
+    Schism,
+    /// A partmesh.txt
+    Adcirc,
     /// A rankfile of Open MPI
     Rankfile,
     /// A list for srun's --cpu-bind

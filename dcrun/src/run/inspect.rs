@@ -28,7 +28,7 @@ pub fn print_job_plan(
     let offer = offer.map(|(offer, _)| offer);
     let planned = prepare::plan_without_running(job, offer.as_ref(), run_options, at, machine)?;
     if let Some(format) = format {
-        return exit_status_of_write(export::export_plan(format, job, &planned)?);
+        return exit_status_of_write(export::export_plan(format, job, &planned, at)?);
     }
     let prepare::PlannedJob { record, plan, machine: found, .. } = planned;
     if run_options.json.is_some() {

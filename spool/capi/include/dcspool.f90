@@ -23,7 +23,7 @@ module dcspool
     public :: int32, int64, real32, real64
     public :: dc_memory, dc_region, dc_restore, dc_checkpoint_due, dc_checkpoint, dc_progress, dc_result
     public :: dc_next, dc_subtasks, dc_select, dc_subtask, dc_rank, dc_attempt, dc_cells
-    public :: dc_block, dc_grid, dc_domain, dc_mask, dc_indices, dc_halo, dc_error
+    public :: dc_block, dc_grid, dc_domain, dc_mask, dc_indices, dc_halo, dc_halo_indices, dc_axes, dc_error
 
     ! Errors: what a function returns that could not do its work.
     integer, parameter, public :: dc_einval = -1, dc_eenv = -2, dc_eio = -3, dc_ecorrupt = -4
@@ -121,6 +121,16 @@ module dcspool
             integer(c_int64_t), intent(out) :: indices(*)
             integer(c_size_t), value :: n
         end function
+        integer(c_int64_t) function c_halo_indices(indices, n) bind(c, name='dc_halo_indices')
+            import
+            integer(c_int64_t), intent(out) :: indices(*)
+            integer(c_size_t), value :: n
+        end function
+        integer(c_int64_t) function c_axes(json, n) bind(c, name='dc_axes')
+            import
+            character(kind=c_char), intent(out) :: json(*)
+            integer(c_size_t), value :: n
+        end function
         integer(c_int) function c_halo(block, mask, n) bind(c, name='dc_halo')
             import
             integer(c_int64_t), intent(out) :: block(4)
@@ -185,6 +195,24 @@ contains
     integer(int64) function dc_indices(indices) result(cells)
         integer(int64), intent(out) :: indices(:)
         cells = c_indices(indices, size(indices, kind=c_size_t))
+    end function
+
+    ! Allocates indices, and fills it with the numbers of the cells in the halo of a part of a mesh, from 0 as in C.
+    integer(int64) function dc_halo_indices(indices) result(cells)
+        integer(int64), allocatable, intent(out) :: indices(:)
+        integer(int64) :: none(1)
+        cells = c_halo_indices(none, 0_c_size_t)
+        allocate(indices(max(cells, 0_int64)))
+        if (cells > 0) cells = c_halo_indices(indices, size(indices, kind=c_size_t))
+    end function
+
+    ! Allocates json, and fills it with the names and coordinates of the domain's axes.
+    integer(int64) function dc_axes(json) result(length)
+        character(len=:), allocatable, intent(out) :: json
+        character(kind=c_char) :: none(1)
+        length = c_axes(none, 0_c_size_t)
+        allocate(character(len=max(length, 0_int64)) :: json)
+        if (length > 0) length = c_axes(json, len(json, kind=c_size_t))
     end function
 
     ! The block with its halo, from 0 as in C; fills mask(column, row) for those cells.

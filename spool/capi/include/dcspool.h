@@ -195,6 +195,13 @@ int64_t dc_indices(uint64_t *indices, size_t n);
  * Fills mask, of `n` bytes, for those cells as dc_mask() does. Either pointer may be null. Returns 0. */
 int dc_halo(int64_t block[4], unsigned char *mask, size_t n);
 
+/* Fills indices with the numbers of the cells in the halo of a part of a mesh, as dc_indices() does with its own. */
+int64_t dc_halo_indices(uint64_t *indices, size_t n);
+
+/* Fills json with the names and coordinates of the domain's axes, without a final zero. `n` must be the length, which is
+ * returned; with a null pointer it only counts. */
+int64_t dc_axes(char *json, size_t n);
+
 /* What the last error of this thread was, as one line. Never null; valid until this thread's next call. */
 const char *dc_error(void);
 

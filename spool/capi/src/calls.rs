@@ -122,6 +122,30 @@ pub fn fill_cell_indices(out: &mut [u64]) -> Result<u64, CApiError> {
     Ok(count)
 }
 
+/// Returns the number of cells in the halo of a part of a mesh, and fills `out` unless it is empty.
+pub fn fill_halo_indices(out: &mut [u64]) -> Result<u64, CApiError> {
+    copy_if_wanted(&with_kernel(Kernel::halo_indices)?, out)
+}
+
+/// Returns the length of the axes' description, and fills `out` unless it is empty.
+pub fn fill_axes(out: &mut [u8]) -> Result<u64, CApiError> {
+    copy_if_wanted(with_kernel(Kernel::axes_json)?.as_bytes(), out)
+}
+
+fn copy_if_wanted<T: Copy>(all: &[T], out: &mut [T]) -> Result<u64, CApiError> {
+    match out.len() {
+        0 => {}
+        room if room == all.len() => out.copy_from_slice(all),
+        room => {
+            return Err(CApiError::invalid(format!(
+                "there is room for {room} values, not for {}",
+                all.len()
+            )));
+        }
+    }
+    Ok(all.len() as u64)
+}
+
 pub fn block_with_halo(mask: Option<&mut [u8]>) -> Result<[i64; 4], CApiError> {
     with_kernel(|kernel| kernel.halo(mask).map(|it| [it.x0, it.y0, it.x1, it.y1]))
 }

@@ -326,6 +326,30 @@ pub unsafe extern "C" fn dc_indices(indices: *mut u64, n: usize) -> i64 {
     catch_errors(call).map_or_else(|kind| i64::from(kind as c_int), u64::cast_signed)
 }
 
+/// Lists the cells in the halo of a part of a mesh; see `dcspool.h`.
+///
+/// # Safety
+/// `indices` points to `n` numbers, or is null.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dc_halo_indices(indices: *mut u64, n: usize) -> i64 {
+    // SAFETY: not null, and valid by the caller's contract.
+    let out = if indices.is_null() { &mut [] } else { unsafe { std::slice::from_raw_parts_mut(indices, n) } };
+    catch_errors(|| calls::fill_halo_indices(out))
+        .map_or_else(|kind| i64::from(kind as c_int), u64::cast_signed)
+}
+
+/// Describes the domain's axes; see `dcspool.h`.
+///
+/// # Safety
+/// `json` points to `n` bytes, or is null.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dc_axes(json: *mut c_char, n: usize) -> i64 {
+    // SAFETY: not null, and valid by the caller's contract.
+    let out =
+        if json.is_null() { &mut [] } else { unsafe { std::slice::from_raw_parts_mut(json.cast(), n) } };
+    catch_errors(|| calls::fill_axes(out)).map_or_else(|kind| i64::from(kind as c_int), u64::cast_signed)
+}
+
 /// Writes the bounds and the mask of the subtask's block with its halo; see `dcspool.h`.
 ///
 /// # Safety

@@ -42,7 +42,11 @@ enum DcspoolCommand {
     /// Say how many cells are done
     Progress(progress::SpoolProgressArgs),
     /// Print the place of each of this subtask's cells in the domain, from 0
-    Indices,
+    Indices {
+        /// Print the cells in the halo of a part of a mesh instead
+        #[arg(long)]
+        halo: bool,
+    },
     /// Commit this subtask's result from standard input
     Result(result::SpoolResultArgs),
     /// List what a job's directory holds
@@ -71,7 +75,7 @@ pub fn run(cli: DcspoolCli) -> ExitCode {
         DcspoolCommand::Save(args) => save::run(&args),
         DcspoolCommand::Restore(args) => restore::run(&args),
         DcspoolCommand::Progress(args) => progress::run(&args),
-        DcspoolCommand::Indices => indices::run(&mut out),
+        DcspoolCommand::Indices { halo } => indices::run(halo, &mut out),
         DcspoolCommand::Result(args) => result::run(&args),
         DcspoolCommand::Ls(args) => ls::run(&args, &mut out),
         DcspoolCommand::Verify(args) => verify::run(&args, &mut out),

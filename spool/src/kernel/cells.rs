@@ -21,6 +21,12 @@ impl Kernel {
         Ok((block.y0..block.y1).flat_map(row))
     }
 
+    /// The numbers of the cells in the halo of a part of a mesh, the nearest ring first.
+    pub fn halo_indices(&mut self) -> Result<Vec<u64>, KernelError> {
+        let (domain, block) = self.domain()?;
+        Ok(domain.mesh_halo_cells(block).into_iter().map(u64::from).collect())
+    }
+
     /// Returns the subtask's block widened by the job's halo, if it has one. Fills `mask` with a byte for each cell of
     /// the widened block, as [`Kernel::mask`] does.
     pub fn halo(&mut self, mask: Option<&mut [u8]>) -> Result<HaloBlock, KernelError> {

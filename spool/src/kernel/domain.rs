@@ -2,9 +2,10 @@
 
 use super::error::KernelDomainError;
 use super::{Kernel, KernelError};
-use dc_domain::file::DomainFileError;
-use dc_domain::{CellInterpretation, Domain, DomainSelection, file};
+use dc_domain::file::{DomainCoordinates, DomainFileError};
+use dc_domain::{CellInterpretation, Domain, DomainAxis, DomainSelection, MapDirection, file};
 use dc_model::GridBlock;
+use serde_json::{Value, json};
 use std::path::Path;
 
 impl Kernel {
@@ -16,8 +17,9 @@ impl Kernel {
             let why = |why| KernelError::Domain { path: path.to_owned(), why };
             let (file, selection) = file::split_path_and_selection(path)
                 .map_err(|error| why(KernelDomainError::Read(error.to_string())))?;
-            self.domain = Some(read_domain_file(&file, CellInterpretation::Auto, selection).map_err(why)?);
-            self.env.domain = Some(file);
+            self.domain =
+                Some(read_domain_file(&file, CellInterpretation::Auto, selection.clone()).map_err(why)?);
+            (self.env.domain, self.env.domain_selection) = (Some(file), selection);
         }
         Ok(())
     }
@@ -44,6 +46,32 @@ impl Kernel {
             return refused(KernelDomainError::Block(block));
         }
         Ok((domain, block))
+    }
+
+    /// The domain's axes with their coordinates, as the JSON array that dcspool(3) describes.
+    ///
+    /// # Errors
+    /// When there is no domain, or its file cannot be read.
+    pub fn axes_json(&mut self) -> Result<String, KernelError> {
+        let (path, selection) =
+            (self.env.domain.clone().unwrap_or_default(), self.env.domain_selection.clone());
+        let (domain, _) = self.domain()?;
+        let axes = match DomainCoordinates::read(&path, &selection, domain, false)
+            .and_then(|mut it| Ok(it.axes()?))
+        {
+            // A node need not see the file of a mesh.
+            Err(DomainFileError::Read(_)) if domain.mesh_order().is_some() => Vec::new(),
+            read => read.map_err(|error| KernelError::Domain {
+                path,
+                why: KernelDomainError::Read(error.to_string()),
+            })?,
+        };
+        let axis = |DomainAxis { name, direction, is_geographic, numbers, texts }| {
+            let direction = direction.map(|it| if it == MapDirection::X { "x" } else { "y" });
+            let labels = if texts.is_empty() { json!(numbers) } else { json!(texts) };
+            json!({ "name": name, "direction": direction, "degrees": is_geographic, "labels": labels })
+        };
+        Ok(Value::from_iter(axes.into_iter().map(axis)).to_string())
     }
 
     /// Loads the domain, if there is one, to supply a value that the environment lacks.

@@ -17,6 +17,11 @@ pub struct ResultDescription {
     /// Each cell holds the values of these variables, in order.
     pub variables: Vec<ResultVariable>,
     pub axes: Vec<ResultAxis>,
+    pub constants: Vec<ResultConstant>,
+    /// Attributes of the whole file.
+    pub attributes: Vec<NetCdfAttribute>,
+    /// What the kernel's data had and the description cannot hold, for a message.
+    pub dropped: Vec<String>,
     /// The description's encoded length, which is the offset of the values.
     pub len_bytes: u64,
 }
@@ -25,6 +30,8 @@ pub struct ResultDescription {
 pub struct ResultVariable {
     pub name: Option<String>,
     pub dtype: Dtype,
+    /// For text: the length of each value, which is UTF-8 padded with zeros.
+    pub text_bytes: Option<u32>,
     /// How many values of this variable each cell holds.
     pub values: u32,
     /// The variable's extra axes, as indices into [`ResultDescription::axes`].
@@ -43,6 +50,25 @@ pub struct ResultAxis {
     pub attributes: Vec<NetCdfAttribute>,
 }
 
+/// A variable that is the same for all cells, such as the bounds of times or the text labels of an axis.
+#[derive(Clone, PartialEq, Debug)]
+pub struct ResultConstant {
+    pub name: String,
+    /// Indices into [`ResultDescription::axes`].
+    pub axes: Vec<usize>,
+    /// The values are in one of these two.
+    pub numbers: Vec<f64>,
+    pub texts: Vec<String>,
+    pub attributes: Vec<NetCdfAttribute>,
+}
+
+impl ResultVariable {
+    #[must_use]
+    pub fn value_bytes(&self) -> usize {
+        self.text_bytes.map_or(self.dtype.bytes(), |bytes| bytes as usize)
+    }
+}
+
 impl ResultDescription {
     /// Describes a typed result that has no description of its own: one unnamed variable.
     #[must_use]
@@ -51,12 +77,22 @@ impl ResultDescription {
         let variable = ResultVariable {
             name: None,
             dtype,
+            text_bytes: None,
             values,
             axes: Vec::new(),
             missing: None,
             attributes: Vec::new(),
         };
-        Self { layout: format.layout, variables: vec![variable], axes: Vec::new(), len_bytes: 0 }
+        let (axes, constants, attributes, dropped) = Default::default();
+        Self {
+            layout: format.layout,
+            variables: vec![variable],
+            axes,
+            constants,
+            attributes,
+            dropped,
+            len_bytes: 0,
+        }
     }
 
     /// Reads the description at the beginning of a result's bytes; `None` if they have none.
@@ -86,18 +122,55 @@ impl ResultDescription {
             return Err("there are no variables".to_owned());
         }
         let len_bytes = DESCRIPTION_MAGIC.len() as u64 + 4 + u64::from(len);
-        Ok(Some(Self { layout: layout.ok_or("the layout is missing")?, variables, axes, len_bytes }))
+        if variables.iter().map(|it| u128::from(it.values) * it.value_bytes() as u128).sum::<u128>()
+            > u32::MAX.into()
+        {
+            return Err("a cell has more than 4 GiB".to_owned());
+        }
+        Ok(Some(Self {
+            layout: layout.ok_or("the layout is missing")?,
+            variables,
+            constants: json_items(&all["constants"])
+                .map(|it| parse_constant(it, &axes))
+                .collect::<Result<_, _>>()?,
+            axes,
+            attributes: parse_attributes(&all)?,
+            dropped: json_texts(&all["dropped"]),
+            len_bytes,
+        }))
     }
 
     /// Returns the size in bytes of one cell's values of all variables; at least 1.
     #[must_use]
     pub fn cell_bytes(&self) -> u64 {
-        self.variables.iter().map(|it| u64::from(it.values) * it.dtype.bytes() as u64).sum()
+        self.variables.iter().map(|it| u64::from(it.values) * it.value_bytes() as u64).sum()
     }
 }
 
 fn json_items(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
+}
+
+fn json_texts(value: &Value) -> Vec<String> {
+    json_items(value).filter_map(Value::as_str).map(str::to_owned).collect()
+}
+
+/// The indices of a variable's axes, and the product of their lengths.
+fn find_axes(of: &Value, all: &[ResultAxis]) -> Result<(Vec<usize>, u32), String> {
+    let axes = json_items(&of["axes"]).map(|name| all.iter().position(|axis| *name == axis.name));
+    let axes: Vec<usize> = axes.collect::<Option<_>>().ok_or("a variable has an unknown axis")?;
+    let values = axes.iter().try_fold(1u32, |values, axis| values.checked_mul(all[*axis].length));
+    Ok((axes, values.ok_or("a variable has too many values in a cell")?))
+}
+
+fn parse_constant(of: &Value, all: &[ResultAxis]) -> Result<ResultConstant, String> {
+    let (name, (axes, values)) = (name(of["name"].as_str().unwrap_or_default())?, find_axes(of, all)?);
+    let numbers: Vec<f64> = json_items(&of["values"]).map(|it| it.as_f64().unwrap_or(f64::NAN)).collect();
+    let texts = json_texts(&of["texts"]);
+    if numbers.len().max(texts.len()) != values as usize || numbers.len().min(texts.len()) > 0 {
+        return Err(format!("the values of {name} do not fit its axes"));
+    }
+    Ok(ResultConstant { name, axes, numbers, texts, attributes: parse_attributes(of)? })
 }
 
 fn parse_axis(of: &Value) -> Result<ResultAxis, String> {
@@ -112,14 +185,14 @@ fn parse_axis(of: &Value) -> Result<ResultAxis, String> {
 
 fn parse_variable(of: &Value, all: &[ResultAxis]) -> Result<ResultVariable, String> {
     let dtype = of["type"].as_str().and_then(Dtype::parse).ok_or("a variable has no type")?;
-    let axes = json_items(&of["axes"]).map(|name| all.iter().position(|axis| *name == axis.name));
-    let axes: Vec<usize> = axes.collect::<Option<_>>().ok_or("a variable has an unknown axis")?;
-    let values = axes.iter().try_fold(1u32, |values, axis| values.checked_mul(all[*axis].length));
+    let (axes, values) = find_axes(of, all)?;
+    let text_bytes = of["text_bytes"].as_u64().and_then(|bytes| u32::try_from(bytes).ok());
     let missing = of["missing"].as_u64().or(of["missing"].as_i64().map(i64::cast_unsigned));
     Ok(ResultVariable {
         name: of["name"].as_str().map(name).transpose()?,
         dtype,
-        values: values.ok_or("a variable has too many values in a cell")?,
+        text_bytes: text_bytes.filter(|bytes| *bytes > 0 && dtype == Dtype::U1),
+        values,
         axes,
         missing: missing.filter(|_| !dtype.is_float()).map(|it| it.to_le_bytes()[..dtype.bytes()].to_vec()),
         attributes: parse_attributes(of)?,

@@ -1,6 +1,6 @@
 """A kernel that computes as long as its block costs, on two cores: by dcrun, and on equal tiles by xargs and Dask.
 
-usage: computing.py MAPS compare DCRUN MASK. MAPS is as for bench/mpi/shaped.c.
+usage: computing.py MAPS compare MASK. MAPS is as for bench/mpi/shaped.c.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import mmap
 import subprocess
 import sys
 import time
-from pathlib import Path
 from typing import Sequence
 
 ITERATIONS = 600_000_000
@@ -47,8 +46,8 @@ def timed(name: str, command: list[str], text: str = "") -> None:
     print(f"{name:32} {time.monotonic() - begun:6.2f} s", flush=True)
 
 
-def compare(maps: str, dcrun: str, mask: str) -> None:
-    kernel, start = [sys.executable, __file__, maps], [dcrun, "-q", "--local", "-n", "2", "--domain", mask]
+def compare(maps: str, mask: str) -> None:
+    kernel, start = [sys.executable, __file__, maps], ["dcrun", "-q", "--local", "-n", "2", "--domain", mask]
     timed("dcrun", [*start, *kernel, "stay"])
     timed("dcrun --split dynamic", [*start, "--split", "dynamic", *kernel, "stay"])
     for across in TILES_ACROSS:
@@ -70,7 +69,6 @@ def main(maps: str, way: str, *words: str) -> None:
         tasks = [dask.delayed(compute)(maps, tile) for tile in equal_tiles(maps, int(words[0]))]
         dask.compute(*tasks, scheduler="processes", num_workers=2, chunksize=1)
     else:
-        sys.path.insert(0, str(Path(__file__).parents[4] / "python"))
         dcspool = importlib.import_module("dcspool")
         while dcspool.next():
             compute(maps, dcspool.block())

@@ -1,6 +1,7 @@
 //! Real runs with `--split dynamic` and `--rebalance` on seeded cost shapes, beside the default split.
 
 use super::balance::{DRIFT_MAPS, FIRST_SEED, IDEAL_NS, JOB_DRIFT, NODES, RANKS};
+use super::python::run_script;
 use super::split::read_mask;
 use crate::balance::shape::{CostMap, CostShape, coast_distances};
 use crate::error::BenchError;
@@ -96,19 +97,7 @@ pub fn measure_dynamic(settings: &BenchSettings) -> Result<Value, BenchError> {
 /// Two ranks that compute, beside `xargs -P` and Dask on equal tiles.
 pub fn measure_computing(settings: &BenchSettings) -> Result<Value, BenchError> {
     let kernel = ShapedKernel::new(settings, &CostShape::new(FIRST_SEED, NODES), 1, IDEAL_NS)?;
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let mut command = Command::new("python3");
-    command.arg(root.join("bench/src/figures/domains/computing.py")).arg(&kernel.maps).arg("compare");
-    command.args([&settings.dcrun()?, &settings.mask]).env("XDG_STATE_HOME", &settings.dir);
-    let status = command.env("DC_LIB", settings.bin.join("libdcspool.so")).status();
-    match status.map_err(BenchError::io("start", Path::new("python3")))?.success() {
-        true => Ok(Value::Null),
-        false => Err(BenchError::Failed {
-            program: "computing.py".to_owned(),
-            how: "has failed".to_owned(),
-            words: String::new(),
-        }),
-    }
+    run_script(settings, "computing.py", &[kernel.maps.as_ref(), "compare".as_ref()])
 }
 
 pub fn measure_rebalance(settings: &BenchSettings) -> Result<Value, BenchError> {

@@ -4,5 +4,6 @@ pub mod balance;
 pub mod dynamic;
 pub mod learned;
 pub mod mask;
+pub mod python;
 pub mod split;
 pub mod tiles;

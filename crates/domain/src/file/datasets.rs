@@ -36,8 +36,8 @@ pub(super) fn open(
         prefix if prefix.starts_with(NETCDF_MAGIC) => netcdf(Box::new(ClassicNetCdfFile::open(own()?)?)),
         [0x89, b'H', b'D', b'F', ..] => netcdf(Box::new(netcdf4::open(file, path)?)),
         [b'I', b'I', b'*' | b'+', 0, ..] | [b'M', b'M', 0, b'*' | b'+', ..] => {
-            let (data, map) = tiff::open(own()?, selection.indices.first().copied().unwrap_or(0))?;
-            Ok(Some(OpenDataset { data: Box::new(data), is_netcdf: false, map: Some(map) }))
+            let (data, map) = tiff::open(file, path, selection.indices.first().copied().unwrap_or(0))?;
+            Ok(Some(OpenDataset { data, is_netcdf: false, map: Some(map) }))
         }
         _ => Ok(None),
     }

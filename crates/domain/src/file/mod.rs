@@ -1,19 +1,24 @@
 //! Reads a domain file of any format, and computes the identity that a resume compares.
 
+mod coordinates;
 mod datasets;
-mod frame;
+mod gdal;
+mod meshes;
 mod netcdf4;
+mod openfoam;
 mod raw;
 mod tiff;
 
-pub use frame::mesh_origin;
+pub use coordinates::{DomainCoordinates, mesh_origin};
+pub use meshes::{read_mesh, read_mesh_positions};
+pub use openfoam::find_openfoam_mesh;
 
 use super::{
     ArrayDataset, CellInterpretation, Domain, DomainError, DomainReader, DomainSelection,
     DomainSelectionError, grid_chunk, level_axis, packed_limits_warning,
 };
-use crate::mesh::{MeshConnectivity, MeshGraph, MeshOrigin, PartitionedMesh};
-use datasets::OpenDataset;
+use crate::mesh::{MeshOrigin, PartitionedMesh};
+use dc_model::format::format_count;
 use dc_model::job::{DomainIdentity, DomainKind, FileIdentity};
 use dc_model::syntax::escape::escaped;
 use dc_sys::hash::hash_chunks;
@@ -129,7 +134,8 @@ fn read_with_identity(
         let mut reader = DomainReader::new(meaning, selection, file.metadata()?.len());
         let file = identity(hash_chunks(file, |chunk| reader.push(chunk).map_err(DomainFileError::from))?);
         let (domain, selection) = reader.finish()?;
-        return Ok(DomainFile { domain, file, selection, chunk: None, notes: Vec::new() });
+        let notes = ineffective_zeros_note(&domain).into_iter().collect();
+        return Ok(DomainFile { domain, file, selection, chunk: None, notes });
     };
     let is_named = selection.variable.is_some() || !opened.is_netcdf;
     let (domain, selection) = domain_from_dataset(&mut *opened.data, meaning, selection)?;
@@ -139,11 +145,23 @@ fn read_with_identity(
         level_axis(header, &selection)
             .map(|axis| format!("a cell costs the number of its effective levels along {}", escaped(axis))),
         header.variable(name).and_then(packed_limits_warning),
+        ineffective_zeros_note(&domain),
     ];
     (&file).rewind()?;
     let file = identity(hash_chunks(file, |_| io::Result::Ok(()))?);
     let chunk = grid_chunk(&*opened.data, &selection);
     Ok(DomainFile { domain, file, selection, chunk, notes: notes.into_iter().flatten().collect() })
+}
+
+fn ineffective_zeros_note(domain: &Domain) -> Option<String> {
+    let (effective, all) = (domain.effective_cells(), domain.full_block().area());
+    domain.has_ineffective_zeros().then(|| {
+        let ([effective_text, all_text], percent) = ([effective, all].map(format_count), 1000 * u128::from(effective) / u128::from(all));
+        format!(
+            "cells of value 0 are left out, and {effective_text} of {all_text} ({:.1} %) are effective; the condition :valid keeps them",
+            percent as f64 / 10.0
+        )
+    })
 }
 
 fn domain_from_dataset(
@@ -153,7 +171,7 @@ fn domain_from_dataset(
 ) -> Result<(Domain, DomainSelection), DomainError> {
     let (mut domain, selection) = Domain::from_dataset(data, meaning, selection)?;
     if selection == PartitionedMesh::selection() {
-        PartitionedMesh::load_cell_order(data, &mut domain)?;
+        PartitionedMesh::load_parts(data, &mut domain)?;
     }
     Ok((domain, selection))
 }
@@ -176,8 +194,8 @@ pub fn read_domain(
 ) -> Result<Domain, DomainFileError> {
     let file = File::open(path)?;
     let mut opened = datasets::open(&file, Some(path), &selection)?;
-    if let Some(mesh) = read_mesh_from(&file, opened.as_mut(), meaning, &selection)? {
-        let parts = PartitionedMesh::new(&mesh, &vec![0; mesh.weights.len()], &MeshOrigin::default());
+    if let Some(mesh) = meshes::read_mesh_from((&file, path), opened.as_mut(), meaning, &selection)? {
+        let parts = PartitionedMesh::new(&mesh, &vec![0; mesh.weights.len()], &MeshOrigin::default(), 0);
         return Ok(
             from_bytes(path, &parts.file, CellInterpretation::Weights, PartitionedMesh::selection())?.domain
         );
@@ -186,41 +204,6 @@ pub fn read_domain(
         Some(mut opened) => Ok(domain_from_dataset(&mut *opened.data, meaning, selection)?.0),
         None => Ok(read_with_identity(file, path, Some(path), meaning, selection)?.domain),
     }
-}
-
-/// Reads the selected mesh, or returns `None` if the file holds none. `piped`: the content, if the file is not a
-/// regular one.
-///
-/// # Errors
-/// As [`read`].
-pub fn read_mesh(
-    path: &Path,
-    piped: Option<&[u8]>,
-    meaning: CellInterpretation,
-    selection: &DomainSelection,
-) -> Result<Option<MeshGraph>, DomainFileError> {
-    let file = piped.map_or_else(|| File::open(path), memfd_with)?;
-    let mut opened = datasets::open(&file, piped.is_none().then_some(path), selection)?;
-    Ok(read_mesh_from(&file, opened.as_mut(), meaning, selection)?)
-}
-
-fn read_mesh_from(
-    file: &File,
-    opened: Option<&mut OpenDataset>,
-    meaning: CellInterpretation,
-    selection: &DomainSelection,
-) -> Result<Option<MeshGraph>, DomainError> {
-    if let Some(OpenDataset { data, .. }) = opened {
-        let cells = MeshConnectivity::find(data.header(), selection);
-        return cells.map(|cells| cells.read(&mut **data, meaning, selection)).transpose();
-    }
-    if !MeshGraph::looks_like_metis_graph(&datasets::read_prefix(file)?) {
-        return Ok(None);
-    }
-    if !selection.is_default() {
-        return Err(DomainError::FormatHasNoVariables { given: selection.to_string() });
-    }
-    MeshGraph::from_metis_graph(&datasets::read_first_bytes(file, u64::MAX)?, meaning).map(Some)
 }
 
 impl From<dc_sys::library::LibraryError> for DomainError {

@@ -7,7 +7,7 @@ use super::datasets::{
     SlabDataset, SlabSource, read_first_bytes, to_big_endian, try_alloc_buffer, unreadable,
 };
 use crate::DomainError;
-use crate::netcdf::{NetCdfAttribute, NetCdfDimension, NetCdfHeader, NetCdfType, NetCdfVariable};
+use crate::netcdf::{NetCdfAttribute, NetCdfDimension, NetCdfHeader, NetCdfType, NetCdfVariable, pad_texts};
 use dc_sys::library::LibrarySpec;
 use nix::libc::{c_char, c_int, c_void};
 use std::collections::BTreeMap;
@@ -32,6 +32,8 @@ const NC_ENUM: c_int = 15;
 const NC_CHUNKED: c_int = 0;
 /// The size of a buffer for a NetCDF name: `NC_MAX_NAME`, and the zero after it.
 const NAME_BUFFER_BYTES: usize = 257;
+/// A variable of more strings than this is left out.
+const LABELS_MAX: u64 = 1 << 20;
 const SLAB_BYTES: u64 = 32 << 20;
 /// The size of libnetcdf's chunk cache, which holds the compressed chunks that successive slabs share.
 const CHUNK_CACHE_BYTES: usize = 256 << 20;
@@ -77,6 +79,8 @@ pub(super) struct NetCdf4File {
     memory: Vec<u8>,
     /// Group and number of each variable of the header.
     ids: Vec<(c_int, c_int)>,
+    /// The values of the variables of strings, by their index in the header, padded to one length.
+    strings: BTreeMap<usize, Vec<u8>>,
     /// The variable that was read last.
     cached: Option<usize>,
 }
@@ -87,6 +91,7 @@ pub(super) fn open(file: &File, path: Option<&Path>) -> Result<SlabDataset<NetCd
         root: None,
         memory: Vec::new(),
         ids: Vec::new(),
+        strings: BTreeMap::new(),
         cached: None,
     };
     // Declared after `it`, so that an error releases the lock before `drop` takes it.
@@ -187,7 +192,10 @@ impl NetCdf4File {
                     null_mut(),
                 )
             })?;
-            let Some(kind) = self.value_type(group, kind) else { continue };
+            let is_label = kind == NC_STRING && count <= 1;
+            let Some(kind) = self.value_type(group, kind).or(is_label.then_some(NetCdfType::Char)) else {
+                continue;
+            };
             let mut axes = vec![0; count.max(0) as usize];
             // SAFETY: there is room for as many as it has counted.
             self.check_status(unsafe {
@@ -207,7 +215,17 @@ impl NetCdf4File {
                     header.dimensions.len() - 1
                 }));
             }
-            if header.shape(&variable).all(|(_, length)| length > 0) {
+            let length = header.shape(&variable).fold(1, |all: u64, (_, length)| all.saturating_mul(length));
+            if length > 0 && (!is_label || length <= LABELS_MAX) {
+                if is_label {
+                    let Ok(texts) = self.read_strings((group, id), length as usize) else { continue };
+                    let (bytes, width) = pad_texts(&texts);
+                    variable.dimensions.push(header.dimensions.len());
+                    variable.attributes.retain(|it| !it.name.starts_with('_'));
+                    variable.attributes.push(NetCdfAttribute::text_encoding());
+                    header.dimensions.push(NetCdfDimension { name: format!("string{width}"), length: width });
+                    self.strings.insert(header.variables.len(), bytes);
+                }
                 header.variables.push(variable);
                 self.ids.push((group, id));
             }
@@ -220,6 +238,29 @@ impl NetCdf4File {
             }
         }
         Ok(())
+    }
+
+    fn read_strings(&self, (group, id): (c_int, c_int), length: usize) -> Result<Vec<String>, DomainError> {
+        // SAFETY: the variable has at most one axis, and there is room for its length.
+        self.take_strings(length, |to| {
+            self.check_status(unsafe { (self.api.nc_get_vara)(group, id, &0, &length, to) })
+        })
+    }
+
+    /// Copies and frees the `count` strings to which `get` writes pointers.
+    fn take_strings(
+        &self,
+        count: usize,
+        get: impl FnOnce(*mut c_void) -> Result<(), DomainError>,
+    ) -> Result<Vec<String>, DomainError> {
+        let mut strings: Vec<*mut c_char> = vec![null_mut(); count];
+        get(strings.as_mut_ptr().cast())?;
+        // SAFETY: the library has made C strings.
+        let read = |string: *mut c_char| unsafe { CStr::from_ptr(string) }.to_string_lossy().into_owned();
+        let texts = strings.iter().map(|it| if it.is_null() { String::new() } else { read(*it) }).collect();
+        // SAFETY: they are the library's, and not used again.
+        unsafe { (self.api.nc_free_string)(count, strings.as_mut_ptr()) };
+        Ok(texts)
     }
 
     /// Maps a NetCDF type id to a numeric or character type; an enumeration maps to its base type.
@@ -251,15 +292,7 @@ impl NetCdf4File {
                 self.check_status(unsafe { (api.nc_get_att)(group, id, name.as_ptr().cast(), to) })
             };
             if kind == NC_STRING {
-                let mut strings: Vec<*mut c_char> = vec![null_mut(); len];
-                get(strings.as_mut_ptr().cast())?;
-                // SAFETY: the library has made C strings.
-                let read =
-                    |string: &*mut c_char| unsafe { CStr::from_ptr(*string) }.to_string_lossy().into_owned();
-                let texts: Vec<String> =
-                    strings.iter().filter(|string| !string.is_null()).map(read).collect();
-                // SAFETY: they are the library's, and not used again.
-                unsafe { (api.nc_free_string)(len, strings.as_mut_ptr()) };
+                let texts = self.take_strings(len, get)?;
                 all.push(NetCdfAttribute::from_text(&text(&name), &texts.join(" ")));
             } else if let Some(kind) = self.value_type(group, kind) {
                 let mut bytes = try_alloc_buffer((len as u64).saturating_mul(kind.bytes().into()))?;
@@ -289,6 +322,9 @@ impl SlabSource for NetCdf4File {
         nth: usize,
         at: u64,
     ) -> Result<(u64, Vec<u8>), DomainError> {
+        if let Some(bytes) = self.strings.get(&nth) {
+            return Ok((0, bytes.clone()));
+        }
         let (variable, (group, id)) = (&header.variables[nth], self.ids[nth]);
         let _lock = lock_library();
         if self.cached.replace(nth) != Some(nth) {

@@ -58,7 +58,7 @@ impl GeoReference {
         let west = number("xllcenter").or(number("xllcorner").map(|x| x + dx / 2.0))?;
         let south = number("yllcenter").or(number("yllcorner").map(|y| y + dy / 2.0))?;
         let north = south + f64::from(ny.saturating_sub(1)) * dy;
-        Some(Self { first_centre: [west, north], step: [dx, -dy], ..Self::default() })
+        Some(Self::from_centres([west, north], [dx, -dy]))
     }
 }
 

@@ -74,7 +74,8 @@ impl NpyDecoder {
         let NpyHeader { descr_text, fortran_order, shape } =
             NpyHeader::parse(self.head.get(prefix..).unwrap_or_default())?;
         let descr = NpyDtype::parse(&descr_text).ok_or(NpyHeaderError::UnsupportedType(descr_text))?;
-        let [rows, columns] = grid_sides(&shape)[..] else {
+        let sides = if let [cells] = shape[..] { vec![1, cells] } else { grid_sides(&shape) };
+        let [rows, columns] = sides[..] else {
             return Err(DomainError::NotTwoDimensional { axes: shape.len() });
         };
         check_grid_sides(columns, rows)?;

@@ -1,8 +1,8 @@
 //! Chooses the variables to copy from a domain's NetCDF file into a result file: by the CF and UGRID conventions, and
 //! by the names that WRF, NEMO, ROMS and MPAS use.
 
-use super::{GRID_MAPPING_ATTRIBUTE, NetCdfOutputLayout, OutputVariableSource};
-use crate::mesh::MeshConnectivity;
+use super::{COORDINATES_ATTRIBUTE, GRID_MAPPING_ATTRIBUTE, NetCdfOutputLayout, OutputVariableSource};
+use crate::mesh::{MPAS_COORDINATES, MeshConnectivity, NetCdfCells};
 use crate::netcdf::{NetCdfAttribute, NetCdfHeader, NetCdfType, NetCdfVariable};
 use crate::variable::{find_variable, is_coordinate, locate_grid, variable_axes};
 use crate::{DomainError, DomainSelection};
@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Attributes of a coordinate that name variables with the edges of its cells.
 const BOUNDS_ATTRIBUTES: [&str; 2] = ["bounds", "climatology"];
-const COORDINATES_ATTRIBUTE: &str = "coordinates";
+/// A variable with one of these attributes has a reference system.
+const SYSTEM_ATTRIBUTES: [&str; 6] =
+    ["grid_mapping_name", "crs_wkt", "spatial_ref", "GeoTransform", "epsg", "proj4"];
 /// Longitudes and latitudes in degrees that files often do not declare.
 const KNOWN_LON_LAT_NAMES: [[&str; 2]; 10] = [
     ["XLONG", "XLAT"],
@@ -38,8 +40,6 @@ const WRF_PROJECTION_ATTRIBUTES: [&str; 11] = [
     "POLE_LAT",
     "POLE_LON",
 ];
-/// The variables that hold MPAS's cell positions.
-const MPAS_COORDINATES: [&str; 2] = ["lonCell", "latCell"];
 
 /// The variables to copy into a result file, by their number in the domain's file, each with the indices on its first
 /// axes.
@@ -55,30 +55,47 @@ impl NetCdfOutputLayout {
         selection: &DomainSelection,
     ) -> Result<Self, DomainError> {
         let field = find_variable(header, selection.variable.as_deref())?;
-        let grid = locate_grid(header, field, selection, true)?.axes;
+        Ok(Self::for_field(header, field, &locate_grid(header, field, selection, true)?.axes, selection))
+    }
+
+    /// Builds the layout of a NetCDF result file for a mesh or a list of cells.
+    #[must_use]
+    pub fn for_cells(header: &NetCdfHeader, cells: &NetCdfCells, selection: &DomainSelection) -> Self {
+        match (&cells.mesh, &cells.field) {
+            (None, Some(field)) => Self::for_field(header, field, &[cells.axis], selection),
+            (mesh, field) => Self::for_mesh(header, cells.axis, mesh.as_ref(), field.as_ref()),
+        }
+    }
+
+    /// `grid` has the dimensions of the cells.
+    fn for_field(
+        header: &NetCdfHeader,
+        field: &NetCdfVariable,
+        grid: &[usize],
+        selection: &DomainSelection,
+    ) -> Self {
         let lies_on = |dimensions: &[usize]| dimensions.iter().all(|dimension| grid.contains(dimension));
         // A coordinate of each cell may have further axes, such as time: it is taken at the field's step.
-        let indices = |variable: &NetCdfVariable| match variable.dimensions.strip_suffix(&grid) {
+        let indices = |variable: &NetCdfVariable| match value_dimensions(variable).strip_suffix(grid) {
             Some(before) => {
                 let of_field =
                     |axis| selection.indices.get(field.dimensions.iter().position(|it| it == axis)?);
                 Some(before.iter().map(|axis| of_field(axis).copied().unwrap_or(0)).collect())
             }
-            None => (!variable.dimensions.is_empty() && lies_on(&variable.dimensions)).then(Vec::new),
+            None => Some(value_dimensions(variable))
+                .filter(|it| !it.is_empty() && lies_on(it))
+                .map(|_| Vec::new()),
         };
         let is_axis = |variable: &NetCdfVariable| {
             let mut names = header.shape(variable).map(|(name, _)| name);
-            variable.dimensions.len() == 1 && names.next() == Some(base_name(&variable.name))
+            value_dimensions(variable).len() == 1 && names.next() == Some(base_name(&variable.name))
         };
         let has_values = |variable: &NetCdfVariable| header.shape(variable).all(|(_, length)| length > 0);
         let placed: Vec<(usize, &NetCdfVariable, Vec<u64>)> = (0..)
             .zip(&header.variables)
             .filter_map(|(nth, it)| Some((nth, it, indices(it).filter(|_| has_values(it))?)))
             .collect();
-        let (listed, mappings) = (
-            names_in_attribute(field, COORDINATES_ATTRIBUTE),
-            names_in_attribute(field, GRID_MAPPING_ATTRIBUTE),
-        );
+        let listed = names_in_attribute(field, COORDINATES_ATTRIBUTE);
         let is_there = |name: &&str| placed.iter().any(|(_, it, _)| base_name(&it.name) == *name);
         let is_declared = placed.iter().filter(|(_, it, _)| is_coordinate(it)).count() >= 2;
         let known = KNOWN_LON_LAT_NAMES.into_iter().find(|pair| !is_declared && pair.iter().all(is_there));
@@ -99,47 +116,66 @@ impl NetCdfOutputLayout {
                     && it.dimensions.split_last().is_some_and(|(_, of)| lies_on(of))
             }));
         }
-        let mappings = select_whole_variables(header, |it| {
-            mappings.contains(base_name(&it.name)) && it.dimensions.is_empty()
-        });
-        let mut attributes = Vec::new();
-        attributes.extend(
-            (!further.is_empty())
-                .then(|| NetCdfAttribute::from_text(COORDINATES_ATTRIBUTE, &further.join(" "))),
-        );
-        attributes.extend(field.attribute(GRID_MAPPING_ATTRIBUTE).filter(|_| !mappings.is_empty()).cloned());
+        // A list of cells may be gathered from the axes that its coordinate names.
+        let of_list = taken.keys().flat_map(|nth| names_in_attribute(&header.variables[*nth], "compress"));
+        let of_list: BTreeSet<String> = of_list.collect();
+        taken.extend(select_whole_variables(header, |it| {
+            of_list.contains(&it.name) && it.dimensions.len() == 1
+        }));
+        let (mappings, mapping_attribute) = select_grid_mappings(header, Some(field));
+        let mapping_names = mappings.keys().map(|nth| base_name(&header.variables[*nth].name));
+        further.extend(mapping_names.filter(|name| listed.contains(*name)));
+        let coordinates = (!further.is_empty())
+            .then(|| NetCdfAttribute::from_text(COORDINATES_ATTRIBUTE, &further.join(" ")));
+        let is_mapping_lost = mappings.is_empty() && field.attribute(GRID_MAPPING_ATTRIBUTE).is_some();
         taken.extend(mappings);
-        let mut frame = Self::with_variables(header, &taken, &grid, attributes);
+        let mut frame = Self::with_variables(
+            header,
+            &taken,
+            grid,
+            coordinates.into_iter().chain(mapping_attribute).collect(),
+        );
+        frame
+            .dropped
+            .extend(is_mapping_lost.then(|| "the grid mapping, which its file names and lacks".to_owned()));
         frame.set_lon_lat_units(known);
         if header.attributes.iter().any(|it| it.name == WRF_PROJECTION_ATTRIBUTES[0]) {
             let projection =
                 header.attributes.iter().filter(|it| WRF_PROJECTION_ATTRIBUTES.contains(&it.name.as_str()));
             frame.header.attributes.extend(projection.map(to_classic_attribute));
         }
-        Ok(frame)
+        frame
     }
 
-    /// Builds the layout of a NetCDF result file for a mesh: with the whole UGRID topology, or MPAS's cell positions.
-    #[must_use]
-    pub fn for_mesh(header: &NetCdfHeader, cells: &MeshConnectivity) -> Self {
+    /// The layout has the whole UGRID topology, or MPAS's cell positions.
+    fn for_mesh(
+        header: &NetCdfHeader,
+        axis: usize,
+        mesh: Option<&MeshConnectivity>,
+        field: Option<&NetCdfVariable>,
+    ) -> Self {
         let text = NetCdfAttribute::from_text;
-        let Some((topology, location)) = &cells.topology else {
+        let Some((topology, location)) = mesh.and_then(|it| it.topology.as_ref()) else {
             let taken = select_whole_variables(header, |it| {
-                MPAS_COORDINATES.contains(&it.name.as_str()) && it.dimensions == [cells.axis]
+                MPAS_COORDINATES.contains(&it.name.as_str()) && it.dimensions == [axis]
             });
             let attributes = (taken.len() == MPAS_COORDINATES.len())
                 .then(|| text(COORDINATES_ATTRIBUTE, &MPAS_COORDINATES.join(" ")));
-            return Self::with_variables(header, &taken, &[cells.axis], attributes.into_iter().collect());
+            return Self::with_variables(header, &taken, &[axis], attributes.into_iter().collect());
         };
         let pointers = topology.attributes.iter().map(|attribute| attribute.name.as_str());
         let pointers =
             pointers.filter(|name| name.ends_with("_coordinates") || name.ends_with("_connectivity"));
         let names: BTreeSet<String> = pointers.flat_map(|name| names_in_attribute(topology, name)).collect();
-        let taken = select_whole_variables(header, |it| it.name == topology.name || names.contains(&it.name));
+        let (mut taken, mapping_attribute) = select_grid_mappings(header, field);
+        taken.extend(select_whole_variables(header, |it| {
+            it.name == topology.name || names.contains(&it.name)
+        }));
         let mut attributes = vec![text("mesh", &topology.name), text("location", location)];
+        attributes.extend(mapping_attribute);
         let places = topology.attribute_text(&format!("{location}_coordinates"));
         attributes.extend((!places.is_empty()).then(|| text(COORDINATES_ATTRIBUTE, &places)));
-        let mut frame = Self::with_variables(header, &taken, &[cells.axis], attributes);
+        let mut frame = Self::with_variables(header, &taken, &[axis], attributes);
         frame.header.attributes = vec![text("Conventions", "CF-1.8 UGRID-1.0")];
         frame
     }
@@ -226,6 +262,42 @@ fn select_whole_variables(
     wanted.map(|(nth, _)| (nth, Vec::new())).collect()
 }
 
+pub(super) fn is_grid_mapping(variable: &NetCdfVariable) -> bool {
+    value_dimensions(variable).len() <= 1
+        && SYSTEM_ATTRIBUTES.iter().any(|name| variable.attribute(name).is_some())
+}
+
+/// Selects the grid mappings that the field names, else the file's only one, as scalars. Also returns the attribute by
+/// which fields name them.
+fn select_grid_mappings(
+    header: &NetCdfHeader,
+    field: Option<&NetCdfVariable>,
+) -> (CopiedVariables, Option<NetCdfAttribute>) {
+    let lengths = |it: &NetCdfVariable| header.shape(it).map(|(_, length)| length).collect::<Vec<_>>();
+    let is_single =
+        |it: &NetCdfVariable| lengths(it)[..value_dimensions(it).len()].iter().all(|length| *length == 1);
+    let named = field.map(|field| names_in_attribute(field, GRID_MAPPING_ATTRIBUTE)).unwrap_or_default();
+    let mut found = select_whole_variables(header, |it| is_single(it) && named.contains(base_name(&it.name)));
+    let mut attribute =
+        field.and_then(|it| it.attribute(GRID_MAPPING_ATTRIBUTE)).filter(|_| !found.is_empty()).cloned();
+    let all = select_whole_variables(header, |it| is_single(it) && is_grid_mapping(it));
+    if let (true, [only]) = (found.is_empty(), &all.keys().collect::<Vec<_>>()[..]) {
+        attribute = Some(NetCdfAttribute::from_text(
+            GRID_MAPPING_ATTRIBUTE,
+            base_name(&header.variables[**only].name),
+        ));
+        found = all;
+    }
+    found.iter_mut().for_each(|(nth, at)| *at = vec![0; header.variables[*nth].dimensions.len()]);
+    (found, attribute)
+}
+
+/// A variable's dimensions, without the one that counts the bytes of text.
+fn value_dimensions(variable: &NetCdfVariable) -> &[usize] {
+    let all = &variable.dimensions[..];
+    if variable.kind == NetCdfType::Char { &all[..all.len().saturating_sub(1)] } else { all }
+}
+
 /// The variable names listed in an attribute.
 fn names_in_attribute(variable: &NetCdfVariable, attribute: &str) -> BTreeSet<String> {
     let text = variable.attribute_text(attribute);
@@ -241,8 +313,10 @@ fn base_name(name: &str) -> &str {
 }
 
 fn to_classic_attribute(attribute: &NetCdfAttribute) -> NetCdfAttribute {
+    let fits = attribute.numbers().all(|number| number.abs() <= f64::from(i32::MAX));
+    let kind = if fits { NetCdfType::Int } else { NetCdfType::Double };
     match attribute.kind.is_classic() {
         true => attribute.clone(),
-        false => NetCdfAttribute::from_numbers(&attribute.name, attribute.numbers()),
+        false => NetCdfAttribute::from_typed_numbers(&attribute.name, kind, attribute.numbers()),
     }
 }

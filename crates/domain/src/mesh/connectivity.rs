@@ -1,17 +1,16 @@
-//! Meshes in NetCDF files: MPAS's `cellsOnCell`, or a UGRID topology. A variable with a value for each cell makes a
-//! mask or weights, as on a grid.
+//! Meshes in NetCDF files: MPAS's `cellsOnCell`, or a UGRID topology.
 
-use super::{MeshGraph, check_mesh_size};
+use super::{cells_that_share_sides, polygon_sides};
+use crate::DomainError;
 use crate::dataset::{ArrayDataset, for_each_chunk};
-use crate::formats::netcdf::NetCdfGridReader;
 use crate::netcdf::{NetCdfHeader, NetCdfVariable};
-use crate::variable::{GridLocation, apply_indices};
-use crate::{CellInterpretation, DomainError, DomainSelection};
 use dc_model::syntax::escape::escaped;
 
 const MPAS_NEIGHBOURS_VARIABLE: &str = "cellsOnCell";
 /// MPAS's variable with the number of valid neighbours of each cell.
 const MPAS_NEIGHBOUR_COUNTS_VARIABLE: &str = "nEdgesOnCell";
+/// The variables that hold MPAS's cell positions.
+pub const MPAS_COORDINATES: [&str; 2] = ["lonCell", "latCell"];
 const FACE_LOCATION: &str = "face";
 const NODE_LOCATION: &str = "node";
 
@@ -26,94 +25,65 @@ pub struct MeshConnectivity {
     table: NetCdfVariable,
     /// The dimension of the table's rows.
     rows: usize,
-    /// The variable of the mask or weights.
-    field: Option<NetCdfVariable>,
 }
 
 impl MeshConnectivity {
-    /// Finds the mesh for a selection: the file's first mesh, the one that the selection names, or the one whose cells
-    /// are the selected variable's only axis.
-    #[must_use]
-    pub fn find(header: &NetCdfHeader, selection: &DomainSelection) -> Option<Self> {
-        let mut all = find_mpas_mesh(header).into_iter().chain(find_ugrid_meshes(header));
-        let Some(name) = &selection.variable else { return all.next() };
-        let variable = header.variable(name)?;
-        let (axes, _) = apply_indices(header, variable, selection).ok()?;
-        let long: Vec<usize> =
-            axes.iter().filter(|axis| axis.length != 1).map(|axis| axis.dimension).collect();
-        all.find_map(|cells| match &cells.topology {
-            Some((topology, _)) if topology == variable => Some(cells),
-            _ => (long == [cells.axis]).then(|| Self { field: Some(variable.clone()), ..cells }),
-        })
+    pub(super) fn find_all(header: &NetCdfHeader) -> Vec<Self> {
+        find_mpas_mesh(header).into_iter().chain(find_ugrid_meshes(header)).collect()
     }
 
-    /// # Errors
-    /// When the file cannot be read, or names a cell that it does not have.
-    pub fn read(
+    /// The pairs of adjacent cells, of which the mesh has `cells`.
+    pub(super) fn read_adjacent_cells(
         &self,
         data: &mut dyn ArrayDataset,
-        meaning: CellInterpretation,
-        selection: &DomainSelection,
-    ) -> Result<MeshGraph, DomainError> {
-        if self.field.is_none() && (meaning == CellInterpretation::Weights || selection.condition.is_some()) {
-            let what =
-                "weights and conditions of a mesh need a variable with a value for each cell: FILE:VARIABLE";
-            return Err(DomainError::Mesh(what.to_owned()));
+        cells: u32,
+    ) -> Result<Vec<(u32, u32)>, DomainError> {
+        let (rows, location) = (self.read_rows(data)?, self.topology.as_ref().map(|(_, location)| *location));
+        if location == Some(FACE_LOCATION) {
+            return Ok(cells_that_share_sides(&rows));
         }
-        let rows = self.read_rows(data)?;
-        let cells = check_mesh_size(dimension_length(data.header(), self.axis))?;
-        // Limits what is allocated by what the file holds.
-        if cells == 0 || u64::from(cells) > data.len_bytes() {
-            return Err(DomainError::Mesh(format!(
-                "the mesh has {cells} cells, which the file does not hold"
-            )));
-        }
-        let location = self.topology.as_ref().map(|(_, location)| *location);
-        let beyond =
-            rows.iter().flatten().find(|entry| **entry >= cells).filter(|_| location != Some(FACE_LOCATION));
-        if let Some(entry) = beyond {
+        if let Some(entry) = rows.iter().flatten().find(|entry| **entry >= cells) {
             let name = escaped(&self.table.name);
             return Err(DomainError::Mesh(format!(
                 "{name} names cell {entry} (from 0), and the mesh has {cells}"
             )));
         }
-        let rows = || (0..).zip(&rows);
-        let sides = |row: &[u32]| -> Vec<(u32, u32)> {
-            row.iter().copied().zip(row.iter().copied().cycle().skip(1)).filter(|(a, b)| a != b).collect()
-        };
-        let pairs = match location {
-            None => rows().flat_map(|(cell, row)| row.iter().map(move |other| (cell, *other))).collect(),
-            Some(NODE_LOCATION) => rows().flat_map(|(_, row)| sides(row)).collect(),
-            Some(_) => {
-                let of_face = |(face, row): (u32, &Vec<u32>)| {
-                    sides(row).into_iter().map(move |(a, b)| (a.min(b), a.max(b), face))
-                };
-                let mut all: Vec<_> = rows().flat_map(of_face).collect();
-                all.sort_unstable();
-                let shared = all.windows(2).filter(|two| (two[0].0, two[0].1) == (two[1].0, two[1].1));
-                shared.map(|two| (two[0].2, two[1].2)).collect()
+        Ok(match location {
+            None => {
+                (0..).zip(&rows).flat_map(|(cell, row)| row.iter().map(move |other| (cell, *other))).collect()
             }
-        };
-        let mut mesh = MeshGraph::from_edge_pairs(cells, pairs)?;
-        if let Some(field) = &self.field {
-            let (axes, begin) = apply_indices(data.header(), field, selection)?;
-            let cell_bytes =
-                axes.iter().find(|axis| axis.dimension == self.axis).map_or(0, |axis| axis.stride_bytes);
-            let place = GridLocation {
-                nx: cells,
-                ny: 1,
-                axes: [self.axis; 2],
-                begin,
-                row_bytes: 0,
-                cell_bytes,
-                level_axis: None,
-                levels: 1,
-                level_bytes: 0,
-            };
-            let row = NetCdfGridReader::at(place, field, data.len_bytes(), meaning, selection)?.read(data)?;
-            mesh.weights = (0..cells).map(|x| row.weight(x, 0)).collect();
+            Some(_) => rows.iter().flat_map(|row| polygon_sides(row)).collect(),
+        })
+    }
+
+    /// x and y of the cells. A face lies at the mean of its nodes, without those beyond the date line.
+    ///
+    /// # Errors
+    /// When the file cannot be read.
+    pub fn read_positions(&self, data: &mut dyn ArrayDataset) -> Result<Option<[Vec<f64>; 2]>, DomainError> {
+        let names = self
+            .topology
+            .as_ref()
+            .map_or(MPAS_COORDINATES.join(" "), |it| it.0.attribute_text("node_coordinates"));
+        let variables: Vec<_> =
+            names.split(' ').filter_map(|name| data.header().variable(name).cloned()).collect();
+        let [x, y, ..] = &variables[..] else { return Ok(None) };
+        let nodes = [read_all_values(data, x, |it| it)?, read_all_values(data, y, |it| it)?];
+        if self.topology.as_ref().is_none_or(|it| it.1 != FACE_LOCATION) {
+            return Ok(Some(nodes));
         }
-        Ok(mesh)
+        let faces = self.read_rows(data)?;
+        Ok(Some(nodes.map(|of| {
+            let span =
+                of.iter().copied().fold(f64::MIN, f64::max) - of.iter().copied().fold(f64::MAX, f64::min);
+            let centre = |face: &Vec<u32>| {
+                let all: Vec<f64> = face.iter().filter_map(|node| of.get(*node as usize).copied()).collect();
+                let near: Vec<f64> =
+                    all.iter().copied().filter(|it| (it - all[0]).abs() < 0.75 * span).collect();
+                near.iter().sum::<f64>() / near.len() as f64
+            };
+            faces.iter().map(centre).collect()
+        })))
     }
 
     /// Reads the rows of the connectivity table as 0-based indices, without padding.
@@ -162,7 +132,7 @@ pub(super) fn read_all_values<T>(
     Ok(all)
 }
 
-fn dimension_length(header: &NetCdfHeader, dimension: usize) -> u64 {
+pub(super) fn dimension_length(header: &NetCdfHeader, dimension: usize) -> u64 {
     let stated = header.dimensions.get(dimension).map_or(0, |it| it.length);
     if stated == 0 { header.records.unwrap_or(0) } else { stated }
 }
@@ -170,7 +140,7 @@ fn dimension_length(header: &NetCdfHeader, dimension: usize) -> u64 {
 fn find_mpas_mesh(header: &NetCdfHeader) -> Option<MeshConnectivity> {
     let table = header.variable(MPAS_NEIGHBOURS_VARIABLE)?;
     let [axis, _] = table.dimensions[..] else { return None };
-    Some(MeshConnectivity { axis, topology: None, table: table.clone(), rows: axis, field: None })
+    Some(MeshConnectivity { axis, topology: None, table: table.clone(), rows: axis })
 }
 
 /// Finds the face mesh and the node mesh of each UGRID topology; face meshes come first.
@@ -193,7 +163,7 @@ fn find_ugrid_meshes(header: &NetCdfHeader) -> Vec<MeshConnectivity> {
             [(FACE_LOCATION, (of == FACE_LOCATION).then_some(rows)), (NODE_LOCATION, nodes)]
         {
             let (topology, table) = (Some((topology.clone(), location)), table.clone());
-            all.extend(axis.map(|axis| MeshConnectivity { axis, topology, table, rows, field: None }));
+            all.extend(axis.map(|axis| MeshConnectivity { axis, topology, table, rows }));
         }
     }
     all.sort_by_key(|cells| cells.axis != cells.rows);

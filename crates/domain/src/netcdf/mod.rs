@@ -176,6 +176,32 @@ impl NetCdfType {
             Self::Char | Self::UByte | Self::UShort | Self::UInt | Self::UInt64 => bits as f64,
         }
     }
+
+    /// Appends a number as this type. One beyond an integer type's range becomes the nearest that it has.
+    pub fn encode_number(self, number: f64, out: &mut Vec<u8>) {
+        match self {
+            Self::Byte => out.push(number as i8 as u8),
+            Self::Char | Self::UByte => out.push(number as u8),
+            Self::Short => out.extend((number as i16).to_be_bytes()),
+            Self::UShort => out.extend((number as u16).to_be_bytes()),
+            Self::Int => out.extend((number as i32).to_be_bytes()),
+            Self::UInt => out.extend((number as u32).to_be_bytes()),
+            Self::Int64 => out.extend((number as i64).to_be_bytes()),
+            Self::UInt64 => out.extend((number as u64).to_be_bytes()),
+            Self::Float => out.extend((number as f32).to_be_bytes()),
+            Self::Double => out.extend(number.to_be_bytes()),
+        }
+    }
+}
+
+/// Pads texts with zeros to one length, as NetCDF stores them. Also returns that length.
+#[must_use]
+pub fn pad_texts(texts: &[String]) -> (Vec<u8>, u64) {
+    let width = texts.iter().map(String::len).fold(1, usize::max);
+    (
+        texts.iter().flat_map(|text| text.bytes().chain(std::iter::repeat(0)).take(width)).collect(),
+        width as u64,
+    )
 }
 
 impl NetCdfAttribute {
@@ -186,8 +212,20 @@ impl NetCdfAttribute {
 
     #[must_use]
     pub fn from_numbers(name: &str, numbers: impl IntoIterator<Item = f64>) -> Self {
-        let bytes = numbers.into_iter().flat_map(f64::to_be_bytes).collect();
-        Self { name: name.to_owned(), kind: NetCdfType::Double, bytes }
+        Self::from_typed_numbers(name, NetCdfType::Double, numbers)
+    }
+
+    #[must_use]
+    pub fn from_typed_numbers(name: &str, kind: NetCdfType, numbers: impl IntoIterator<Item = f64>) -> Self {
+        let mut bytes = Vec::new();
+        numbers.into_iter().for_each(|number| kind.encode_number(number, &mut bytes));
+        Self { name: name.to_owned(), kind, bytes }
+    }
+
+    /// The attribute by which xarray and netCDF4 read characters as text.
+    #[must_use]
+    pub fn text_encoding() -> Self {
+        Self::from_text("_Encoding", "utf-8")
     }
 
     /// The attribute's values as numbers; none if it holds text.

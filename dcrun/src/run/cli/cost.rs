@@ -16,6 +16,14 @@ pub struct CostOptions {
     )]
     pub max_area: Option<String>,
 
+    /// Make each part of a mesh one connected piece
+    #[arg(long, requires = "domain", conflicts_with = "resume", help_heading = "Work")]
+    pub contiguous: bool,
+
+    /// The facets of the grid for --plan=mitgcm
+    #[arg(long, value_name = "WxH,...", requires_all = ["plan", "domain"], help_heading = "Placement")]
+    pub facets: Option<String>,
+
     /// Measure each rank's time outside MPI, for the true balance
     #[arg(long, conflicts_with_all = ["resume", "report", "list", "attach"], help_heading = "Work")]
     pub mpi_time: bool,
@@ -24,7 +32,7 @@ pub struct CostOptions {
     #[arg(long, conflicts_with_all = ["resume", "report", "list", "attach"], help_heading = "Work")]
     pub rebalance: bool,
 
-    /// Write the measured cost: for --domain weights:FILE.npy, or for --weights
+    /// Write the measured cost: for --domain weights:FILE, or for --weights
     #[arg(long, value_name = "FILE", conflicts_with_all = ["detach", "report", "list", "attach"], help_heading = "Work")]
     pub save_cost: Option<PathBuf>,
 

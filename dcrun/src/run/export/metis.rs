@@ -3,17 +3,25 @@
 //! a list.
 
 use super::{PlanExport, PlanExportError};
+use crate::run::prepare::work::mesh::block_of_each_cell;
 use dc_domain::Domain;
 use dc_model::{GridBlock, SubtaskId};
 use std::io::Write;
 
 pub fn write_partition(export: &PlanExport<'_>, out: &mut impl Write) -> Result<(), PlanExportError> {
+    let ranks = match export.domain {
+        Some(domain) if domain.mesh_order().is_some() => mesh_ranks(export, "metis")?,
+        Some(domain) => {
+            return subtask_ranks(export, "metis").and_then(|_| write_cell_ranks(export, domain, out));
+        }
+        None => subtask_ranks(export, "metis")?,
+    };
+    Ok(ranks.iter().try_for_each(|rank| writeln!(out, "{rank}"))?)
+}
+
+/// The rank of each subtask, if each has a rank and each rank a subtask.
+fn subtask_ranks(export: &PlanExport<'_>, format: &'static str) -> Result<Vec<u32>, PlanExportError> {
     let assignments = &export.plan.assignments;
-    let order = export.domain.and_then(Domain::mesh_order);
-    // A rank for each part: the file is for another machine, whatever cores this one has.
-    if let Some(order) = order.filter(|_| export.record.options.ranks == export.record.subtasks.len()) {
-        return write_mesh_ranks(export, order, 0.., out);
-    }
     if let Some(id) = assignments.iter().position(Option::is_none).map(|at| SubtaskId(at as u32)) {
         let name =
             export.record.subtasks.get(id).map_or_else(|| id.to_string(), |subtask| subtask.display_name(id));
@@ -22,38 +30,24 @@ pub fn write_partition(export: &PlanExport<'_>, out: &mut impl Write) -> Result<
     let ranks = export.record.options.ranks;
     let mut is_used = vec![false; ranks as usize];
     assignments.iter().flatten().for_each(|(rank, _)| is_used[*rank as usize] = true);
-    if let Some(rank) = (0..).zip(&is_used).find_map(|(rank, used)| (!used).then_some(rank)) {
-        return Err(PlanExportError::IdleRank { format: "metis", rank, ranks });
-    }
-    match (export.domain, order) {
-        (_, Some(order)) => {
-            write_mesh_ranks(export, order, assignments.iter().flatten().map(|(rank, _)| *rank), out)
-        }
-        (Some(domain), None) => write_cell_ranks(export, domain, out),
-        (None, None) => Ok(assignments.iter().flatten().try_for_each(|(rank, _)| writeln!(out, "{rank}"))?),
+    match (0..).zip(&is_used).find_map(|(rank, used)| (!used).then_some(rank)) {
+        Some(rank) => Err(PlanExportError::IdleRank { format, rank, ranks }),
+        None => Ok(assignments.iter().flatten().map(|(rank, _)| *rank).collect()),
     }
 }
 
-/// Writes the rank of each mesh cell. Cells that are not effective get the rank of their block.
-fn write_mesh_ranks(
-    export: &PlanExport<'_>,
-    order: &[u32],
-    ranks: impl Iterator<Item = u32>,
-    out: &mut impl Write,
-) -> Result<(), PlanExportError> {
-    let blocks = export
-        .record
-        .subtasks
-        .iter()
-        .take(export.record.first_program_subtask_count())
-        .filter_map(|it| it.block);
-    let begins: Vec<(u32, u32)> = blocks.map(|block| block.x0).zip(ranks).collect();
-    let mut rank_of = vec![0; order.len()];
-    for (x, cell) in (0..).zip(order) {
-        let part = begins.partition_point(|(begin, _)| *begin <= x).saturating_sub(1);
-        rank_of[*cell as usize] = begins.get(part).map_or(0, |(_, rank)| *rank);
+/// The rank of each cell of a mesh, effective or not.
+pub(super) fn mesh_ranks(export: &PlanExport<'_>, format: &'static str) -> Result<Vec<u32>, PlanExportError> {
+    let no_mesh =
+        || PlanExportError::Refused { format, why: "the domain must be the model's mesh".to_owned() };
+    let blocks =
+        block_of_each_cell(export.record, export.domain.and_then(Domain::mesh_order).ok_or_else(no_mesh)?);
+    // A rank for each part: the file is for another machine, whatever cores this one has.
+    if export.record.options.ranks == export.record.subtasks.len() {
+        return Ok(blocks);
     }
-    Ok(rank_of.iter().try_for_each(|rank| writeln!(out, "{rank}"))?)
+    let ranks = subtask_ranks(export, format)?;
+    Ok(blocks.iter().map(|block| ranks[*block as usize]).collect())
 }
 
 fn write_cell_ranks(

@@ -1,21 +1,24 @@
-//! A plan in the formats of other programs: METIS, MOM, Open MPI and Slurm. A plan that the format cannot express is
+//! A plan in the formats of other programs: models, METIS, Open MPI and Slurm. A plan that the format cannot express is
 //! refused, never changed.
 
 mod binding;
+mod mesh_partition;
 mod metis;
+mod mitgcm;
 mod mom_layout;
 mod mom_mask_table;
 
 use super::cli::PlanFormat;
-use super::prepare::PlannedJob;
+use super::prepare::learned::CellCosts;
 use super::prepare::plan::JobPlan;
+use super::prepare::{PlannedJob, ProcessEnv};
 use super::request::NewJobRequest;
 use super::ui::console;
 use dc_domain::Domain;
 use dc_model::Topology;
 use dc_model::job::{FileIdentity, JobRecord};
 use dc_sys::files::escaped;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use thiserror::Error;
 
 /// Why a job's plan cannot be exported in the format that `--plan=FORMAT` asks for.
@@ -91,6 +94,10 @@ pub enum PlanExportError {
         mom_layout::GRID_CELLS_MAX
     )]
     TooLarge,
+    #[error("--plan={format}: the model divides the {cells} of its grid: give --domain FILE:{cells}")]
+    OtherCells { format: &'static str, cells: &'static str },
+    #[error("--plan={format}: {why}")]
+    Refused { format: &'static str, why: String },
     #[error(transparent)]
     Write(#[from] io::Error),
 }
@@ -114,6 +121,7 @@ pub fn export_plan(
     format: PlanFormat,
     job: &NewJobRequest,
     planned: &PlannedJob,
+    at: &ProcessEnv,
 ) -> Result<io::Result<()>, PlanExportError> {
     let export = PlanExport {
         record: &planned.record,
@@ -127,6 +135,11 @@ pub fn export_plan(
     let written = match format {
         PlanFormat::Metis => metis::write_partition(&export, &mut out),
         PlanFormat::Mom => mom_mask_table::write_mask_table(&export, &mut out),
+        PlanFormat::Mitgcm => mitgcm::write_blank_list(&export, &mut out),
+        PlanFormat::Cice => write_cice_weights(&export, at, &mut out),
+        PlanFormat::Openfoam => mesh_partition::write_openfoam(&export, &mut out),
+        PlanFormat::Schism => mesh_partition::write_schism(&export, &mut out),
+        PlanFormat::Adcirc => mesh_partition::write_adcirc(&export, &mut out),
         PlanFormat::Rankfile => binding::write_rankfile(&export, &mut out),
         PlanFormat::MapCpu => binding::write_map_cpu(&export, &mut out),
     };
@@ -136,7 +149,27 @@ pub fn export_plan(
     }
 }
 
+/// CICE's `distribution_wght_file`: the cost of each cell.
+fn write_cice_weights(
+    export: &PlanExport<'_>,
+    at: &ProcessEnv,
+    out: &mut impl Write,
+) -> Result<(), PlanExportError> {
+    let refused = |why: String| PlanExportError::Refused { format: "cice", why };
+    let found = export.grid().zip(export.record.domain.as_ref());
+    let (domain, identity) =
+        found.ok_or_else(|| refused("the cost needs a grid: give --domain FILE".to_owned()))?;
+    if io::stdout().is_terminal() {
+        return Err(refused("the output is a NetCDF file: add >FILE.nc".to_owned()));
+    }
+    Ok(out.write_all(&CellCosts::load(export.record, domain, at).to_netcdf(identity).map_err(refused)?)?)
+}
+
 impl PlanExport<'_> {
+    fn grid(&self) -> Option<&Domain> {
+        self.domain.filter(|domain| domain.mesh_order().is_none())
+    }
+
     /// Returns a comment line with the path and hash of the file that the subtasks come from, so that a stale export is
     /// noticed.
     fn source_comment(&self) -> String {

@@ -8,8 +8,7 @@ use std::io::Write;
 /// Writes the plan as a MOM mask table: the number of masked tiles, the layout, then each masked tile's column and row.
 /// Those count from 1, in the order of the domain's file. MOM skips comments from the third line on.
 pub fn write_mask_table(export: &PlanExport<'_>, out: &mut impl Write) -> Result<(), PlanExportError> {
-    let domain =
-        export.domain.filter(|domain| domain.mesh_order().is_none()).ok_or(PlanExportError::NoDomain)?;
+    let domain = export.grid().ok_or(PlanExportError::NoDomain)?;
     let sea = SeaCellTable::from_domain(domain)?;
     let SubtaskSource::Domain { split, .. } = &export.job.work else { return Err(PlanExportError::NoDomain) };
     let (layout, ranks) = match *split {

@@ -1,8 +1,9 @@
 //! Merges results onto the domain's grid, in the target's format.
 
 use super::{MergeFailure, MergedTarget, NPY_FORMAT_NOTE, ResultMerger, has_extension};
-use dc_domain::file::DomainFile;
-use dc_merge::{FillValue, GridFormat, GridMergeReport, MergePart, NetCdfOutput};
+use crate::run::request::GEOTIFF_EXTENSIONS;
+use dc_domain::file::{DomainCoordinates, DomainFileError};
+use dc_merge::{FillValue, GeoTiffOutput, GridFormat, GridMergeReport, MergePart, NetCdfOutput};
 use dc_model::exit;
 use dc_model::job::{MergeKind, MergeTarget};
 use dc_spool::result::ResultStore;
@@ -22,12 +23,24 @@ impl ResultMerger {
             self.domain.as_ref().ok_or_else(|| grid_failure("a grid needs the job's domain"))?;
         let fill = target.fill.as_deref().map(str::parse::<FillValue>).transpose();
         let fill = fill.map_err(grid_failure)?;
-        let netcdf = match target.kind {
-            MergeKind::GridNetCdf => Some(netcdf_output_metadata(domain_file, target.variable.as_deref())?),
-            _ => None,
-        };
-        let format = match (target.kind, &netcdf) {
-            (_, Some(netcdf)) => GridFormat::NetCdf(netcdf),
+        let failed =
+            |error: DomainFileError| grid_failure(format!("{}: {error}", escaped(&domain_file.file.path)));
+        let coordinates =
+            || DomainCoordinates::for_output(&domain_file.file, &domain_file.selection, &domain_file.domain);
+        let (netcdf, tiff);
+        let format = match (target.kind, is_geotiff(target)) {
+            (MergeKind::GridNetCdf, _) => {
+                let DomainCoordinates { layout, source, .. } = coordinates().map_err(failed)?;
+                let names = target.variable.as_deref().and_then(NetCdfOutput::parse_variable_names);
+                netcdf = NetCdfOutput::new(layout, source, names.unwrap_or_default());
+                GridFormat::NetCdf(&netcdf)
+            }
+            (_, true) => {
+                let (map, orientation) =
+                    coordinates().and_then(|it| Ok(it.for_geotiff()?)).map_err(failed)?;
+                tiff = GeoTiffOutput { map, orientation };
+                GridFormat::GeoTiff(&tiff)
+            }
             (MergeKind::GridRaw, _) => GridFormat::Raw,
             (MergeKind::GridPgm, _) => GridFormat::Pgm,
             _ => GridFormat::Npy,
@@ -43,11 +56,8 @@ impl ResultMerger {
         );
         let report = report.map_err(MergeFailure::from_merge_error)?;
         let note = match format {
-            GridFormat::NetCdf(_) => {
-                let renamed = report.renamed.iter();
-                let notes = renamed
-                    .map(|(wanted, given)| format!("its variable is {given}: {wanted} is a coordinate"));
-                notes.reduce(|all, note| format!("{all}; {note}"))
+            GridFormat::NetCdf(_) | GridFormat::GeoTiff(_) => {
+                Some(report.notes.join("; ")).filter(|it| !it.is_empty())
             }
             GridFormat::Npy => (!has_extension(&target.path, "npy")).then(|| NPY_FORMAT_NOTE.to_owned()),
             GridFormat::Raw | GridFormat::Pgm => grid_layout_note(format, &report),
@@ -60,19 +70,8 @@ fn grid_failure(why: impl std::fmt::Display) -> MergeFailure {
     MergeFailure::caused_by_job(exit::DC_ERROR, why.to_string())
 }
 
-/// Builds the NetCDF metadata of a merged grid file from the domain's file.
-fn netcdf_output_metadata(
-    domain_file: &DomainFile,
-    names: Option<&str>,
-) -> Result<NetCdfOutput, MergeFailure> {
-    let (frame, source) = domain_file
-        .netcdf_output_layout()
-        .map_err(|error| grid_failure(format!("{}: {error}", escaped(&domain_file.file.path))))?;
-    Ok(NetCdfOutput::new(
-        frame,
-        source,
-        names.and_then(NetCdfOutput::parse_variable_names).unwrap_or_default(),
-    ))
+pub fn is_geotiff(target: &MergeTarget) -> bool {
+    target.kind == MergeKind::Grid && GEOTIFF_EXTENSIONS.iter().any(|it| has_extension(&target.path, it))
 }
 
 /// Returns a note for the user on the layout or scale of a merged grid, if its file format does not record them.

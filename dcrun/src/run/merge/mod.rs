@@ -5,6 +5,8 @@ mod grid;
 mod stream;
 mod table;
 
+pub use grid::is_geotiff;
+
 use dc_domain::file::DomainFile;
 use dc_merge::{MergeError, MergePart, ReductionOp, ReductionReport, ResultStreamError, TableMergeInput};
 use dc_model::job::{JobRecord, MergeKind, MergeTarget};

@@ -137,6 +137,7 @@ impl JobDraft {
             };
             counted.map_err(JobSetupError::RankMap)?;
         }
+        job.split_options.cost_directory = learned::cost_directory(at).map(|dir| dir.path().to_owned());
         let built = match &mut site {
             ExecutionSite::Local(machine) => build_local_subtasks(&mut job, &at.cwd, machine)?,
             ExecutionSite::Cluster(offer) => offer.build_subtasks(&mut job, &at.cwd)?,

@@ -2,11 +2,15 @@
 //! the job runs whatever is wrong with them.
 
 mod apply;
+mod cell_costs;
 mod detached;
+mod mesh;
 mod save;
 mod times;
 
 pub use apply::apply_learned_times;
+pub use cell_costs::CellCosts;
+pub use mesh::{MeshCostFile, scaled_costs};
 pub use save::{
     LearnedSplitOptions, LearnedSplitSaving, SlowNode, TimingSaveOutcome, check_save_cost_target,
     write_stored_cost,
@@ -86,6 +90,7 @@ pub struct KernelTimingStore {
     pub error: Option<CostStoreError>,
     times: Option<SubtaskTimesFile>,
     domain: Option<Domain>,
+    mesh: Option<Domain>,
     /// The options for splitting the domain by measured times, and how many of the job's blocks run at once.
     pub learnable: Option<(LearnedSplitOptions, u32)>,
 }
@@ -125,6 +130,7 @@ impl KernelTimingStore {
             error: read_error,
             times,
             domain: copy,
+            mesh: domain.filter(|it| it.mesh_origin().is_some()).cloned(),
             learnable: None,
         };
         if times::has_distinct_subtasks(record) {
@@ -190,7 +196,7 @@ impl KernelTimingStore {
     }
 }
 
-fn cost_directory(at: &ProcessEnv) -> Option<CostDir> {
+pub fn cost_directory(at: &ProcessEnv) -> Option<CostDir> {
     CostDir::of_user(|name| at.var(name).map(std::ffi::OsStr::to_owned))
 }
 

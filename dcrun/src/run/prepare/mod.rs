@@ -8,13 +8,14 @@ pub mod kernel;
 pub mod learned;
 mod mpi;
 mod new;
+mod picture;
 pub mod plan;
 mod rebalance;
 mod resources;
 mod restart_files;
 mod resume;
 pub mod step;
-mod work;
+pub mod work;
 
 pub use error::JobSetupError;
 pub use files::directories::{cache_directory, default_job_directory, state_directory};

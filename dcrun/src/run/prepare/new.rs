@@ -13,7 +13,6 @@ use super::resources::{claim, fit};
 use super::{ClusterOffer, JobSetupError, ProcessEnv, ReadyLocalJob, RunPrediction, mpi};
 use crate::messages;
 use crate::run::request::{NewJobRequest, RunOptions, SubtaskSource, Verbosity};
-use crate::run::ui::show::picture;
 use dc_client::environment::InheritedEnvironment;
 use dc_domain::Domain;
 use dc_host::topology::DiscoveredTopology;
@@ -22,7 +21,6 @@ use dc_model::format::{count_with_noun, format_count, percent};
 use dc_model::job::{FileIdentity, JobRecord};
 use dc_model::wire::StarterHello;
 use dc_model::{JobUuid, SubtaskId};
-use dc_sys::files::AtomicFile;
 use dcsched_core::job::{Job, JobSpec};
 use std::path::Path;
 
@@ -169,24 +167,14 @@ pub fn plan_without_running(
     if let Some(error) = learning.and_then(|learning| learning.error) {
         messages::print_message(&format!("no time is predicted: {error}"));
     }
+    if let Some((file, found)) = job.split_options.picture.as_ref().zip(domain.as_ref()) {
+        super::picture::write_plan_picture(&at.cwd.join(file), &record, found, at)?;
+    }
     let (domain, identity) = domain.map(|found| (found.domain, found.file)).unzip();
     if let Some(file) = &run_options.save_cost {
         learned::write_stored_cost(&at.cwd.join(file), &record, domain.as_ref(), at)?;
     }
-    if let Some((file, domain)) = job.split_options.picture.as_ref().zip(domain.as_ref()) {
-        draw_plan_picture(&at.cwd.join(file), &record, domain)?;
-    }
     Ok(PlannedJob { record, plan, machine: found, domain, source: identity.or(list) })
-}
-
-fn draw_plan_picture(file: &Path, record: &JobRecord, domain: &Domain) -> Result<(), JobSetupError> {
-    let blocks: Vec<_> =
-        record.subtasks.iter().take(record.first_program_subtask_count()).filter_map(|it| it.block).collect();
-    let mut bytes = Vec::new();
-    picture::write_png(domain, &blocks, &mut bytes).map_err(JobSetupError::system("draw the plan"))?;
-    let written = AtomicFile::for_target(file)
-        .and_then(|mut new| new.append(&bytes).and_then(|()| new.commit_target()));
-    written.map_err(|error| JobSetupError::Cost(format!("--picture: {error}")))
 }
 
 fn spec_for_plan(

@@ -1,7 +1,7 @@
 //! The subtasks of a new job: plain ones, a list's, or blocks of a domain.
 
 pub(super) mod chunks;
-mod mesh;
+pub mod mesh;
 mod metis;
 
 use super::resources::auto_cores;

@@ -6,9 +6,10 @@ use super::{
     check_merges, cost, failure, items, nodes, parse_count, parse_digits, parse_merge_targets, placement,
     streams,
 };
-use crate::run::cli::DcrunArgs;
 use crate::run::cli::restart_files::RestartFileArgs;
+use crate::run::cli::{DcrunArgs, PlanFormat};
 use dc_domain::HaloSpec;
+use dc_domain::mesh::NODES_VARIABLE;
 use dc_model::job::{FailurePolicy, JobOptions};
 use dc_model::{MpiFamily, RestartCauseSet};
 use std::ffi::OsString;
@@ -115,7 +116,10 @@ pub(super) fn parse_new_job_task(
     let work = match (cli.domain, cli.subtasks) {
         _ if cli.commands.is_some() => SubtaskSource::Commands { file: cli.commands.unwrap_or_default() },
         (Some(given), _) => {
-            let (meaning, file, selection) = parse_domain_arg(given)?;
+            let (meaning, file, mut selection) = parse_domain_arg(given)?;
+            if cli.plan == Some(Some(PlanFormat::Adcirc)) {
+                selection.variable.get_or_insert_with(|| NODES_VARIABLE.to_owned());
+            }
             SubtaskSource::Domain {
                 file,
                 meaning,

@@ -6,13 +6,16 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-/// File extensions of array formats that `--merge` cannot write. Any other extension except .nc, .raw and .pgm means
+/// File extensions of array formats that `--merge` cannot write. Any other extension except .raw and a grid's means
 /// NumPy's format.
 const UNSUPPORTED_ARRAY_EXTENSIONS: [&str; 32] = [
     "asc", "bmp", "cdf", "csv", "fits", "geotiff", "gif", "grb", "grb2", "grib", "grib2", "gz", "h5", "hdf",
     "hdf5", "jpeg", "jpg", "json", "mat", "nc", "nc4", "npz", "parquet", "pbm", "png", "pnm", "ppm", "tif",
     "tiff", "tsv", "txt", "zarr",
 ];
+
+/// A target of the kind `Grid` with one of these extensions is a GeoTIFF file.
+pub const GEOTIFF_EXTENSIONS: [&str; 2] = ["tif", "tiff"];
 
 /// Extensions of binary table formats, which dc cannot write.
 const UNSUPPORTED_TABLE_EXTENSIONS: [&str; 7] = ["feather", "gz", "json", "ods", "parquet", "xls", "xlsx"];
@@ -45,8 +48,10 @@ pub(super) fn parse_merge_target(given: &OsStr) -> Result<MergeTarget, RequestEr
     };
     let ending = ending.as_deref().unwrap_or_default();
     let other = match kind {
-        MergeKind::Grid if UNSUPPORTED_ARRAY_EXTENSIONS.contains(&ending) => {
-            Some(("a grid", ".npy (numpy), .nc (NetCDF), .raw or .pgm"))
+        MergeKind::Grid
+            if !GEOTIFF_EXTENSIONS.contains(&ending) && UNSUPPORTED_ARRAY_EXTENSIONS.contains(&ending) =>
+        {
+            Some(("a grid", ".npy (numpy), .nc (NetCDF), .tif (GeoTIFF), .raw or .pgm"))
         }
         kind if kind.is_reduction()
             && (ending == "pgm" || UNSUPPORTED_ARRAY_EXTENSIONS.contains(&ending)) =>

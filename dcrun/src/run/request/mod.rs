@@ -17,6 +17,7 @@ mod work;
 pub use error::RequestError;
 pub use failure::{check_time_limit_warning, parse_time_limit_warning};
 pub use job::{MpiLaunchMode, NewJobRequest};
+pub use merge::GEOTIFF_EXTENSIONS;
 pub use merge::check_merges;
 pub use mpmd::{MpmdProgram, split_mpmd_programs};
 pub use nodes::{ClusterOptions, SchedulerChoice, adapt_to_single_machine};

@@ -79,7 +79,7 @@ pub(super) fn parse_domain_arg(
     };
     let (file, selection) = file::split_path_and_selection(Path::new(OsStr::from_bytes(file)))
         .map_err(|why| RequestError::Selection { given: given.clone(), why })?;
-    Ok((meaning, file, selection))
+    Ok((meaning, file::find_openfoam_mesh(&file).unwrap_or(file), selection))
 }
 
 pub(super) fn parse_split_option(given: Option<&str>) -> Result<DomainSplit, RequestError> {
@@ -93,9 +93,14 @@ pub(super) fn parse_split_option(given: Option<&str>) -> Result<DomainSplit, Req
 }
 
 fn parse_tiles(given: &str) -> Result<DomainSplit, RequestError> {
-    let side = |text: &str| parse_digits(text).filter(|n| (1..=u64::from(GRID_SIDE_MAX)).contains(n));
-    let sides = given.split_once('x').and_then(|(width, height)| Some((side(width)?, side(height)?)));
-    let (width, height) = sides.ok_or_else(|| RequestError::InvalidTiles { given: given.to_owned() })?;
-    // At most SIDE_MAX.
-    Ok(DomainSplit::Tiles { width: width as u32, height: height as u32 })
+    let (width, height) =
+        parse_sides(given).ok_or_else(|| RequestError::InvalidTiles { given: given.to_owned() })?;
+    Ok(DomainSplit::Tiles { width, height })
+}
+
+/// Parses `WIDTHxHEIGHT`.
+pub(super) fn parse_sides(given: &str) -> Option<(u32, u32)> {
+    let side =
+        |text: &str| u32::try_from(parse_digits(text)?).ok().filter(|n| (1..=GRID_SIDE_MAX).contains(n));
+    given.split_once('x').and_then(|(width, height)| side(width).zip(side(height)))
 }

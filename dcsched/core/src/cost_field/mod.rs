@@ -8,6 +8,7 @@
 mod cut;
 mod explanations;
 mod fit;
+mod mesh;
 mod nodes;
 mod noise;
 mod solve;
@@ -19,6 +20,7 @@ pub use cut::{SplitConstraints, split_by_cost_field};
 use dc_domain::Domain;
 use dc_model::GridBlock;
 use dc_model::cost::{CostField, KernelMeasurements, RankTiming};
+pub use mesh::{PartTime, fit_mesh_factors};
 pub use nodes::node_slowdowns;
 use std::collections::BTreeMap;
 

@@ -1,8 +1,9 @@
 //! The files that scientists have: NetCDF-4, GeoTIFF, raw values, meshes and tables; and results that xarray and GDAL
-//! open. The tests that need those two are in science/test_science.py.
+//! open. The tests that need those two are in science/.
 
 use dc_domain::{CellInterpretation, DomainSelection};
 use dc_integration::installation::{Installation, man_page_blocks};
+use dc_integration::random::count_from_env;
 use dc_integration::{ClusterSpec, TestCluster, TestCommand, TestDir, built_path, workspace_root};
 use std::time::Duration;
 
@@ -20,25 +21,54 @@ fn with_wheels(ask: TestCommand) -> Option<TestCommand> {
     Some(ask.env("PYTHONPYCACHEPREFIX", workspace_root().join("target/wheels/compiled")))
 }
 
-#[test]
-fn files_interoperate_with_xarray_and_gdal() {
-    if dc_test_support::skip::lacks_programs(&["ncgen", "gpmetis", "tiffcp"]) {
+fn run_python_tests(file: &str, arguments: &str) {
+    if dc_test_support::skip::lacks_programs(&["ncgen", "gpmetis", "tiffcp", "gdalinfo"]) {
         return;
     }
-    let test_dir = TestDir::new();
+    let (test_dir, cases) = (TestDir::new(), count_from_env("DC_MAP_CASES", 4));
     let Some(python) = with_wheels(test_dir.command("python3")) else { return };
-    let tests = python.arg(workspace_root().join("tests/integration/tests/domains/science/test_science.py"));
-    tests.start().finish_within(Duration::from_secs(400)).assert_status(0);
+    let tests = python.arg(workspace_root().join("tests/integration/tests/domains/science").join(file));
+    let tests = tests.args(arguments).env("DC_MAP_CASES", cases.to_string());
+    tests.start().finish_within(Duration::from_secs(400 + 20 * cases)).assert_status(0);
     test_dir.assert_no_processes();
+}
+
+#[test]
+fn files_interoperate_with_xarray_and_gdal() {
+    run_python_tests("test_science.py", "-v");
+}
+
+#[test]
+fn labels_and_georeferences_survive_a_kernel() {
+    run_python_tests("test_maps.py", "-v");
+}
+
+#[test]
+fn map_blocks_gives_what_xarray_gives() {
+    run_python_tests("test_map_blocks.py", "-v");
+}
+
+#[test]
+fn plans_follow_the_formats_of_models() {
+    run_python_tests("test_models.py", "Plans");
+}
+
+#[test]
+#[ignore = "needs Debian's openfoam; a part of tools/trust"]
+fn openfoam_runs_a_decomposed_case() {
+    if !dc_test_support::skip::lacks_programs(&["icoFoam", "mpirun.openmpi"]) {
+        run_python_tests("test_models.py", "OpenFoam");
+    }
 }
 
 #[test]
 fn the_tutorial_makes_a_map() {
     const CHECK: &str = r#"python3 -c '
-import rasterio
-with rasterio.open("steps.tif") as file:
-    steps = file.read(1, masked=True)
-    assert (tuple(file.bounds), file.units) == ((0, -90, 360, 90), ("m",))
+import rasterio, xarray
+with rasterio.open("sea.tif") as file:
+    steps = file.read(2, masked=True)
+    assert (tuple(file.bounds), file.units) == ((0, -90, 360, 90), ("m", "m"))
+assert ((xarray.load_dataset("land.nc").warm > 0) <= steps.mask[::-1]).all()
 assert steps.mask.any() and steps[:, 0].max() < 2 * steps[:, 1].max() < 1000'"#;
     let (at, mut script) = (Installation::new(), vec!["set -e".to_owned()]);
     for block in man_page_blocks("dc-tutorial.7", Some("FROM NETCDF TO A MAP")) {
@@ -118,7 +148,7 @@ fn meshes_and_halos_combine_with_other_options() {
     test_dir.write("go", "");
     jobs.iter().for_each(|job| drop(run(&format!("--continue {job}")).assert_status(0)));
 
-    run("--domain pair --split learned").assert_status(125).assert_stderr_line(&["for grids", "mesh"]);
+    run("--domain pair --max-area 1").assert_status(125).assert_stderr_line(&["for grids", "mesh"]);
     let bounded = test_dir.dcrun("-q --oversubscribe -n 2 --domain sea.pbm --halo 1 --max-area 4");
     let blocks = bounded.shell_kernel("echo $DC_BLOCK in $DC_HALO_BLOCK").run().assert_status(0);
     assert_eq!(blocks.sorted_lines(), ["0 0 4 1 in 0 0 5 1", "9 0 12 1 in 8 0 12 1"]);

@@ -43,17 +43,15 @@ pub fn apply_learned_times(
             "--split learned and --max-area are for a job of one program".to_owned(),
         ));
     }
-    let needs_grid = job.split_options.is_learned
-        || job.split_options.area_max.is_some()
-        || job.split_options.picture.is_some();
-    if needs_grid && domain.is_some_and(|domain| domain.mesh_order().is_some()) {
-        let why = "--split learned, --max-area and --picture are for grids, and this domain is a mesh";
-        return Err(JobSetupError::Cost(why.to_owned()));
+    let is_mesh = domain.is_some_and(|domain| domain.mesh_order().is_some());
+    if is_mesh && job.split_options.area_max.is_some() {
+        return Err(JobSetupError::Cost("--max-area is for grids, and this domain is a mesh".to_owned()));
     }
     if let Some((domain, area_max)) = domain.zip(job.split_options.area_max) {
         applied.has_other_blocks = limit_block_area(record, (domain, job.halo), area_max, is_tiled)?;
     }
-    if job.split_options.is_dynamic {
+    // A mesh was partitioned by its times already.
+    if job.split_options.is_dynamic || is_mesh && job.split_options.is_learned {
         return Ok(applied);
     }
     let times = times::has_distinct_subtasks(record).then(|| SubtaskTimesFile::for_job(record, at)).flatten();

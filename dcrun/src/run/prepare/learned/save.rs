@@ -2,15 +2,13 @@
 
 use super::times::{self, SubtaskTimesFile};
 use super::{
-    KernelTimingStore, MEAN_SUBTASK_NS_MIN, apply, is_significant_saving, longest_first_makespan_ns,
-    node_speed_key, now_unix_s,
+    CellCosts, KernelTimingStore, MEAN_SUBTASK_NS_MIN, MeshCostFile, apply, is_significant_saving,
+    longest_first_makespan_ns, node_speed_key, now_unix_s,
 };
 use crate::run::prepare::{JobSetupError, ProcessEnv, work};
 use crate::run::request::{DomainSplit, NewJobRequest, SubtaskSource};
 use dc_client::report::JobReportBuilder;
 use dc_domain::{CellInterpretation, Domain, DomainSelection};
-use dc_merge::Dtype;
-use dc_merge::npy::{self, NpyArrayHeader};
 use dc_model::cost::KernelMeasurements;
 use dc_model::job::{DomainKind, JobRecord};
 use dc_spool::cost::CostStoreError;
@@ -78,6 +76,16 @@ impl KernelTimingStore {
         save: Option<&Path>,
     ) -> TimingSaveOutcome {
         let mut outcome = TimingSaveOutcome::default();
+        let is_wanted =
+            |mesh: &mut Domain| save.is_some() || mesh.mesh_origin().is_some_and(|it| it.learns_cost);
+        if let Some(mesh) = self.mesh.take_if(is_wanted) {
+            let file = self.dir.as_ref().and_then(|dir| MeshCostFile::for_job(dir, record, &mesh));
+            outcome.store_error =
+                file.and_then(|it| it.add_run(record, &mesh, &account.subtask_timings()).err());
+            let costs = || CellCosts::of_mesh(record, &mesh, self.dir.as_ref());
+            outcome.save_cost_error = save.and_then(|file| write_cell_costs(file, record, &costs()).err());
+            return outcome;
+        }
         let Some(times) =
             self.times.take().filter(|_| save.is_some() || times::has_distinct_subtasks(record))
         else {
@@ -217,6 +225,9 @@ pub fn write_stored_cost(
     domain: Option<&Domain>,
     at: &ProcessEnv,
 ) -> Result<(), JobSetupError> {
+    if let Some(mesh) = domain.filter(|it| it.mesh_origin().is_some()) {
+        return write_cell_costs(file, record, &CellCosts::load(record, mesh, at));
+    }
     let measurements = SubtaskTimesFile::for_job(record, at)
         .map(|times| times.with_cells(record, domain).read())
         .transpose();
@@ -235,30 +246,44 @@ fn write_cost_file(
     record: &JobRecord,
     domain: Option<&Domain>,
 ) -> Result<(), JobSetupError> {
-    let failed = |why: &dyn std::fmt::Display| JobSetupError::Cost(format!("--save-cost: {why}"));
-    let unmeasured =
-        || failed(&"no times of this job are known; it must run to its end once, an MPI job with --mpi-time");
     let seconds = times::predict_subtask_times(measurements, record, domain).ok_or_else(unmeasured)?;
+    if let Some(domain) = domain {
+        return write_cell_costs(file, record, &CellCosts::of_grid(domain, measurements.cost_field.as_ref()));
+    }
+    write_file(file, |out| {
+        let mut all = seconds.iter().zip(record.subtasks.iter());
+        all.try_for_each(|(ns, subtask)| writeln!(out, "{:.6}", *ns as f64 * f64::from(subtask.cores) / 1e9))
+    })
+}
+
+fn write_cell_costs(file: &Path, record: &JobRecord, costs: &CellCosts<'_>) -> Result<(), JobSetupError> {
+    let is_netcdf = file.extension().is_some_and(|it| it.eq_ignore_ascii_case("nc"));
+    match record.domain.as_ref().filter(|_| is_netcdf) {
+        _ if !costs.are_measured => Err(unmeasured()),
+        Some(identity) => {
+            let bytes = costs.to_netcdf(identity).map_err(|why| failed(&why))?;
+            write_file(file, |out| out.write_all(&bytes))
+        }
+        None => write_file(file, |out| costs.write_npy(out)),
+    }
+}
+
+fn write_file(
+    file: &Path,
+    write: impl FnOnce(&mut BufWriter<&mut AtomicFile>) -> std::io::Result<()>,
+) -> Result<(), JobSetupError> {
     let mut new = AtomicFile::for_target(file).map_err(|error| failed(&error))?;
     let mut out = BufWriter::new(&mut new);
-    let written = match domain
-        .and_then(|domain| cost_field::weighted_domain(domain, measurements.cost_field.as_ref()))
-    {
-        Some(weights) => write_npy(&weights, &mut out),
-        None => seconds.iter().zip(record.subtasks.iter()).try_for_each(|(ns, subtask)| {
-            writeln!(out, "{:.6}", *ns as f64 * f64::from(subtask.cores) / 1e9)
-        }),
-    };
-    written
-        .and_then(|()| out.flush())
-        .map_err(|error| failed(&format!("cannot write {}: {error}", escaped(file))))?;
+    let written = write(&mut out).and_then(|()| out.flush());
+    written.map_err(|error| failed(&format!("cannot write {}: {error}", escaped(file))))?;
     drop(out);
     new.commit_target().map_err(|error| failed(&error))
 }
 
-fn write_npy(weights: &Domain, out: &mut impl Write) -> std::io::Result<()> {
-    let header = NpyArrayHeader { dtype: Dtype::U2, shape: vec![weights.ny().into(), weights.nx().into()] };
-    out.write_all(&npy::encode(&header).map_err(std::io::Error::other)?)?;
-    let mut cells = (0..weights.ny()).flat_map(|y| (0..weights.nx()).map(move |x| (x, y)));
-    cells.try_for_each(|(x, y)| out.write_all(&(weights.weight(x, y) as u16).to_le_bytes()))
+fn failed(why: &dyn std::fmt::Display) -> JobSetupError {
+    JobSetupError::Cost(format!("--save-cost: {why}"))
+}
+
+fn unmeasured() -> JobSetupError {
+    failed(&"no times of this job are known; it must run to its end once, an MPI job with --mpi-time")
 }

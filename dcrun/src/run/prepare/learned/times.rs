@@ -128,7 +128,7 @@ impl SubtaskTimesFile {
     }
 }
 
-fn name_of(key: &[u8]) -> ContentHash {
+pub(super) fn name_of(key: &[u8]) -> ContentHash {
     identify_bytes(Path::new(""), key).hash
 }
 

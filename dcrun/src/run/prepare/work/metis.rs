@@ -26,6 +26,8 @@ const METIS_LIBRARY: LibrarySpec = LibrarySpec {
 };
 const METIS_OK: c_int = 1;
 const METIS_OPTION_COUNT: usize = 40;
+/// The option for contiguous parts is the first of these in METIS 5.1, and the second in 5.2. The other does no harm.
+const CONTIGUOUS_OPTIONS: [usize; 2] = [11, 12];
 /// The largest sum of weights passed to METIS, which adds them in its own integer type.
 const WEIGHT_SUM_MAX: u64 = 1 << 29;
 
@@ -41,7 +43,7 @@ dc_sys::functions! {
 
 /// Partitions a mesh with METIS and returns each cell's part number, counted from 0. `parts` is at most the number of
 /// effective cells, and each part gets at least one.
-pub fn partition_mesh(mesh: &MeshGraph, parts: u32) -> Result<Vec<u32>, DomainError> {
+pub fn partition_mesh(mesh: &MeshGraph, parts: u32, is_contiguous: bool) -> Result<Vec<u32>, DomainError> {
     if parts == 1 {
         return Ok(vec![0; mesh.weights.len()]);
     }
@@ -50,14 +52,20 @@ pub fn partition_mesh(mesh: &MeshGraph, parts: u32) -> Result<Vec<u32>, DomainEr
     let mut options = [0i64; METIS_OPTION_COUNT];
     // SAFETY: there is room for the options in either width.
     unsafe { (api.METIS_SetDefaultOptions)(options.as_mut_ptr().cast()) };
+    let joined = is_contiguous.then(|| mesh.with_regions_joined()).flatten();
+    let graph = joined.as_ref().unwrap_or(mesh);
     let found = if options[METIS_OPTION_COUNT - 1] == 0 {
-        partition_kway::<u32>(&api, mesh, parts)
+        partition_kway::<u32>(&api, graph, parts, is_contiguous)
     } else {
-        partition_kway::<u64>(&api, mesh, parts)
+        partition_kway::<u64>(&api, graph, parts, is_contiguous)
     };
     let failed =
         || DomainError::Mesh(format!("METIS could not make {parts} parts of the mesh: it may lack memory"));
-    found.map(|part_of| fill_empty_parts(mesh, part_of, parts)).ok_or_else(failed)
+    let mut part_of = fill_empty_parts(mesh, found.ok_or_else(failed)?, parts);
+    if is_contiguous {
+        mesh.join_stray_pieces(&mut part_of);
+    }
+    Ok(part_of)
 }
 
 /// Calls `METIS_PartGraphKway` and returns each cell's part. `T` must have the width of the library's integers.
@@ -65,6 +73,7 @@ fn partition_kway<T: From<u32> + Into<u64>>(
     api: &MetisApi,
     mesh: &MeshGraph,
     parts: u32,
+    is_contiguous: bool,
 ) -> Option<Vec<u32>> {
     let of = |numbers: &[u32]| numbers.iter().copied().map(T::from).collect::<Vec<T>>();
     let mut lists = [
@@ -80,11 +89,15 @@ fn partition_kway<T: From<u32> + Into<u64>>(
     ];
     let [cells, kinds, begins, neighbours, weights, edges, count, cut, part_of] =
         lists.each_mut().map(|list| if list.is_empty() { null_mut() } else { list.as_mut_ptr().cast() });
-    let none = null_mut();
+    let (none, mut options) = (null_mut(), of(&[0; METIS_OPTION_COUNT]));
+    // SAFETY: there is room for the options.
+    unsafe { (api.METIS_SetDefaultOptions)(options.as_mut_ptr().cast()) };
+    CONTIGUOUS_OPTIONS.into_iter().filter(|_| is_contiguous).for_each(|at| options[at] = 1.into());
+    let options = options.as_mut_ptr().cast();
     // SAFETY: the lists have the lengths that METIS documents, and are a graph with each edge at both its ends.
     let status = with_stdout_discarded(|| unsafe {
         (api.METIS_PartGraphKway)(
-            cells, kinds, begins, neighbours, weights, none, edges, count, none, none, none, cut, part_of,
+            cells, kinds, begins, neighbours, weights, none, edges, count, none, none, options, cut, part_of,
         )
     });
     let [.., part_of] = lists;
@@ -112,7 +125,7 @@ fn with_stdout_discarded<T>(call: impl FnOnce() -> T) -> T {
 }
 
 /// Fills the parts that METIS leaves empty when cells are few: each gets a cell from a part that has several.
-fn fill_empty_parts(mesh: &MeshGraph, mut part_of: Vec<u32>, parts: u32) -> Vec<u32> {
+pub(super) fn fill_empty_parts(mesh: &MeshGraph, mut part_of: Vec<u32>, parts: u32) -> Vec<u32> {
     let mut counts = vec![0u32; parts as usize];
     let mut cells: Vec<usize> = (0..part_of.len()).filter(|cell| mesh.weights[*cell] > 0).collect();
     cells.iter().for_each(|cell| counts[part_of[*cell] as usize] += 1);

@@ -41,4 +41,25 @@ def on_mesh() -> None:
     dcspool.result({"h": dcspool.cut(cells), "t": dcspool.cut(cells[:, None] * [1, 2, 3])}, units={"h": "m"})
 
 
+def unchanged() -> None:
+    """Returns each block of a file, with its axes turned and reversed."""
+    import rioxarray
+    import xarray
+
+    name = sys.argv[2]
+    data = rioxarray.open_rasterio(name).rename("v") if name.endswith(".tif") else xarray.open_dataset(name)
+    while dcspool.next():
+        own = dcspool.cut(data)
+        reversed_axes = {dim: slice(None, None, -1) for dim in list(own.indexes)[-2:] if dim in sys.argv[3:]}
+        dcspool.result(own.isel(reversed_axes).transpose(*list(own.dims)[::-1]) if sys.argv[3:] else own)
+
+
+def neighbour_sums() -> None:
+    """On a mesh: the sum of each cell's neighbours' numbers, from its part and its halo alone."""
+    table, known = numpy.load("neighbours.npy"), numpy.zeros(EVERY_CELL.size + 1)
+    own = dcspool.cut(EVERY_CELL[0])
+    known[own] = own
+    dcspool.result(known[table[own]].sum(axis=1))
+
+
 globals()[sys.argv[1]]()

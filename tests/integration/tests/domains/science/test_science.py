@@ -261,7 +261,9 @@ class Meshes(unittest.TestCase):
         assert_array_equal(numpy.sort(self.parts("graph.info", NY * NX)), INDEX.ravel())
         assert_array_equal(merged("graph.info", target="out.npy"), INDEX.ravel())
         self.assertIn("install it", refused("graph.info", "-n", "2", DC_METIS_LIBRARY="/none.so"))
-        self.assertIn("--halo is for grids", refused("graph.info", "--halo", "1"))
+        numpy.save("neighbours.npy", self.neighbours)
+        sums = merged("graph.info", [*KERNEL, "neighbour_sums"], "out.npy", "--halo", "1")
+        assert_array_equal(sums, self.neighbours.clip(0).sum(axis=1))
 
     def test_a_resume_needs_neither_metis_nor_the_mesh(self) -> None:
         self.write_graph()
@@ -301,7 +303,7 @@ class Meshes(unittest.TestCase):
         result = merged("ugrid.nc")
         assert_array_equal(result.result, INDEX.ravel())
         assert_array_equal(result.faces.fillna(-9), table)
-        self.assertEqual(result.result.location, "face")
+        self.assertEqual((result.result.location, result.faces.encoding["dtype"]), ("face", "i4"))
         result = merged("ugrid.nc:depth:>=5").result
         assert_array_equal(result, numpy.where(node >= 5, node, numpy.nan).ravel())
         self.assertEqual(result.attrs, {"mesh": "mesh", "location": "node"})

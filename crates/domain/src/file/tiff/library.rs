@@ -1,17 +1,19 @@
-//! Reads the first image of a TIFF file through libtiff, with GDAL's missing value and scale, and GeoTIFF's
-//! georeferencing.
+//! The tags and the values of one image of a TIFF file, by libtiff.
 //!
 //! Unsafe because it calls a C library by pointers.
 #![allow(unsafe_code)]
 
-use super::datasets::{SlabDataset, SlabSource, to_big_endian, try_alloc_buffer};
+use super::tiff_error;
+use crate::DomainError;
 use crate::dtype::Dtype;
-use crate::netcdf::{NetCdfAttribute, NetCdfHeader, NetCdfVariable};
-use crate::{DomainError, GeoReference};
+use crate::file::datasets::{SlabSource, to_big_endian, try_alloc_buffer, unreadable};
+use crate::geotiff::{DOUBLE_TAGS, GEO_KEYS_TAG, GEO_TEXT_TAG, TiffTag, TiffTagValues};
+use crate::netcdf::NetCdfHeader;
 use dc_sys::library::LibrarySpec;
 use nix::libc::{c_char, c_int, c_void};
 use std::ffi::CStr;
 use std::fs::File;
+use std::io::Seek;
 use std::os::fd::{AsRawFd, IntoRawFd};
 use std::ptr::null;
 use std::sync::{Mutex, PoisonError};
@@ -24,8 +26,8 @@ const TIFF_LIBRARY: LibrarySpec = LibrarySpec {
     dependency: None,
     install: "apt install libtiff-tools, dnf install libtiff, conda install libtiff",
 };
-const TIFF_VARIABLE_NAME: &str = "values";
 
+const SUBFILE_TYPE_TAG: u32 = 254;
 const WIDTH_TAG: u32 = 256;
 const HEIGHT_TAG: u32 = 257;
 const BITS_PER_SAMPLE_TAG: u32 = 258;
@@ -36,13 +38,15 @@ const PLANAR_CONFIG_TAG: u32 = 284;
 const TILE_WIDTH_TAG: u32 = 322;
 const TILE_HEIGHT_TAG: u32 = 323;
 const SAMPLE_FORMAT_TAG: u32 = 339;
-/// Tags whose values libtiff returns as lists, each with TIFF's number for the values' type.
-const PIXEL_SCALE_TAG: (u32, c_int) = (33550, 12);
-const TIE_POINTS_TAG: (u32, c_int) = (33922, 12);
-const TRANSFORMATION_TAG: (u32, c_int) = (34264, 12);
-const GEO_KEYS_TAG: (u32, c_int) = (34735, 3);
-const GDAL_METADATA_TAG: (u32, c_int) = (42112, 2);
-const GDAL_NODATA_TAG: (u32, c_int) = (42113, 2);
+const EXTRA_SAMPLES_TAG: u16 = 338;
+/// TIFF's numbers for the types of a tag's values.
+const TEXT_TYPE: c_int = 2;
+const SHORT_TYPE: c_int = 3;
+const DOUBLE_TYPE: c_int = 12;
+/// The subfile type of a mask of full size.
+const MASK_SUBFILE: u32 = 4;
+/// How many images are searched for a mask. GDAL writes it before or after the overviews.
+const IMAGES_SEARCHED_MAX: usize = 64;
 const PHOTOMETRIC_YCBCR: u16 = 6;
 /// The read count by which libtiff says that a field's length is passed in 32 bits, not in 16.
 const READ_COUNT_32_BIT: c_int = -3;
@@ -57,6 +61,7 @@ dc_sys::functions! {
     struct TiffApi {
         TIFFFdOpen: unsafe extern "C" fn(c_int, *const c_char, *const c_char) -> TiffHandle,
         TIFFClose: unsafe extern "C" fn(TiffHandle),
+        TIFFReadDirectory: unsafe extern "C" fn(TiffHandle) -> c_int,
         TIFFSetWarningHandler: SetHandler,
         TIFFSetErrorHandler: SetHandler,
         TIFFGetField: GetFieldFn,
@@ -116,70 +121,6 @@ impl Drop for TiffFile {
     }
 }
 
-fn tiff_error(why: &str) -> DomainError {
-    DomainError::Unreadable(format!("this TIFF file {why}"))
-}
-
-/// Opens a TIFF file as a dataset, with its georeference. `band` is the band whose scale applies.
-pub(super) fn open(file: File, band: u64) -> Result<(SlabDataset<TiffFile>, GeoReference), DomainError> {
-    let api = TiffApi::load(&TIFF_LIBRARY)?;
-    // SAFETY: an open file, and C strings. Without "m" a file that shrinks would end the process.
-    let handle = api.with_messages_silenced(|| unsafe {
-        (api.TIFFFdOpen)(file.as_raw_fd(), c"domain".as_ptr(), c"rm".as_ptr())
-    });
-    if handle.is_null() {
-        return Err(tiff_error("is damaged or truncated: copy or download it again"));
-    }
-    // The library closes it.
-    let _ = file.into_raw_fd();
-    let mut it = TiffFile { api, handle, shape: TiffGeometry::default() };
-    let long = |tag| it.number::<u32>(tag).map(u64::from);
-    let short = |tag| it.number::<u16>(tag).map_or(1, u64::from);
-    let (nx, ny, bands, bits) = (
-        long(WIDTH_TAG).unwrap_or(0),
-        long(HEIGHT_TAG).unwrap_or(0),
-        short(SAMPLES_PER_PIXEL_TAG),
-        short(BITS_PER_SAMPLE_TAG),
-    );
-    let letter = ["", "u", "i", "f"].get(short(SAMPLE_FORMAT_TAG) as usize).copied().unwrap_or_default();
-    let dtype = Dtype::parse(&format!("{letter}{}", bits.div_ceil(8)));
-    let is_plain = bits.is_power_of_two()
-        && (bits >= 8 || letter == "u")
-        && it.number(PHOTOMETRIC_TAG) != Some(PHOTOMETRIC_YCBCR);
-    let dtype = dtype.filter(|_| is_plain).ok_or_else(|| {
-        tiff_error("has values of a rare type; gdal_translate -ot Float32 FILE OUT.tif converts them")
-    })?;
-    let (width, height) = match (long(TILE_WIDTH_TAG), long(TILE_HEIGHT_TAG)) {
-        (Some(width), Some(height)) => (width, height),
-        _ => (nx, long(ROWS_PER_STRIP_TAG).unwrap_or(ny).min(ny)),
-    };
-    if [nx, ny, bands, width, height].contains(&0) {
-        return Err(tiff_error("has no cells"));
-    }
-    let nodata = it.text(GDAL_NODATA_TAG).trim().parse().ok();
-    let (is_tiled, interleaved) =
-        (long(TILE_WIDTH_TAG).is_some(), if short(PLANAR_CONFIG_TAG) == 2 { 1 } else { bands });
-    let fill_value = to_native_bytes(dtype, nodata.unwrap_or(0.0));
-    it.shape = TiffGeometry { nx, ny, width, height, is_tiled, bits, interleaved, fill_value };
-    // Without a declared value none is missing, whatever NetCDF's default is.
-    let mut attributes = vec![NetCdfAttribute::from_numbers("_FillValue", [nodata.unwrap_or(f64::NAN)])];
-    let metadata = it.text(GDAL_METADATA_TAG);
-    for (role, name) in [("scale", "scale_factor"), ("offset", "add_offset")] {
-        let item = metadata.split_once(&format!("sample=\"{band}\" role=\"{role}\">"));
-        let number = item.and_then(|(_, rest)| rest.split('<').next()?.parse().ok());
-        attributes.extend(number.map(|number| NetCdfAttribute::from_numbers(name, [number])));
-    }
-    let mut header = NetCdfHeader::new([("band", bands), ("y", ny), ("x", nx)]);
-    header.variables.push(NetCdfVariable::new(
-        TIFF_VARIABLE_NAME,
-        dtype.netcdf_type(),
-        vec![0, 1, 2],
-        attributes,
-    ));
-    let map = it.map().unwrap_or_else(|| GeoReference::for_plain_image(ny as u32));
-    Ok((SlabDataset::new(header, it), map))
-}
-
 /// Encodes a number as `dtype` in native byte order, in the leading bytes.
 fn to_native_bytes(dtype: Dtype, number: f64) -> [u8; 8] {
     let bits = match dtype {
@@ -191,6 +132,113 @@ fn to_native_bytes(dtype: Dtype, number: f64) -> [u8; 8] {
 }
 
 impl TiffFile {
+    /// Opens the first image.
+    pub fn open(file: &File) -> Result<Self, DomainError> {
+        let (api, mut file) = (TiffApi::load(&TIFF_LIBRARY)?, file.try_clone().map_err(unreadable)?);
+        file.rewind().map_err(unreadable)?;
+        // SAFETY: an open file, and C strings. Without "m" a file that shrinks would end the process.
+        let handle = api.with_messages_silenced(|| unsafe {
+            (api.TIFFFdOpen)(file.as_raw_fd(), c"domain".as_ptr(), c"rm".as_ptr())
+        });
+        if handle.is_null() {
+            return Err(tiff_error("is damaged or truncated: copy or download it again"));
+        }
+        // The library closes it.
+        let _ = file.into_raw_fd();
+        Ok(Self { api, handle, shape: TiffGeometry::default() })
+    }
+
+    /// Goes on to the image that is the first one's mask, if there is one.
+    pub fn into_internal_mask(self) -> Option<Self> {
+        // SAFETY: the file is open.
+        let has_next =
+            || self.api.with_messages_silenced(|| unsafe { (self.api.TIFFReadDirectory)(self.handle) } == 1);
+        let mut types =
+            (0..IMAGES_SEARCHED_MAX).map_while(|_| has_next().then(|| self.long(SUBFILE_TYPE_TAG)));
+        // A further page has a mask of its own.
+        let found = types.find(|kind| kind.is_none_or(|kind| kind & 1 == 0))?;
+        (found == Some(MASK_SUBFILE.into())).then_some(self)
+    }
+
+    /// The band that GDAL takes for a mask.
+    pub fn alpha_band(&self) -> Option<u64> {
+        let bands = self.short(SAMPLES_PER_PIXEL_TAG);
+        let is_alpha = matches!(self.list::<u16>(EXTRA_SAMPLES_TAG, SHORT_TYPE).last(), Some(1 | 2));
+        (is_alpha && matches!(bands, 2 | 4) && matches!(self.dtype(), Some(Dtype::U1 | Dtype::U2)))
+            .then(|| bands - 1)
+    }
+
+    /// The type of the values; `None` for a rare one.
+    pub fn dtype(&self) -> Option<Dtype> {
+        let (bits, format) = (self.short(BITS_PER_SAMPLE_TAG), self.short(SAMPLE_FORMAT_TAG));
+        let letter = ["", "u", "i", "f"].get(format as usize).copied().unwrap_or_default();
+        let is_plain = bits.is_power_of_two()
+            && (bits >= 8 || letter == "u")
+            && self.number(PHOTOMETRIC_TAG) != Some(PHOTOMETRIC_YCBCR);
+        Dtype::parse(&format!("{letter}{}", bits.div_ceil(8))).filter(|_| is_plain)
+    }
+
+    /// The numbers of bands, rows and columns.
+    pub fn shape(&self) -> Result<[u64; 3], DomainError> {
+        let [ny, nx] = [HEIGHT_TAG, WIDTH_TAG].map(|tag| self.long(tag).unwrap_or(0));
+        Some([self.short(SAMPLES_PER_PIXEL_TAG), ny, nx])
+            .filter(|it| !it.contains(&0))
+            .ok_or_else(|| tiff_error("has no cells"))
+    }
+
+    /// Prepares to read the values. Tiles that the file leaves out hold `nodata`.
+    pub fn into_slabs(mut self, dtype: Dtype, nodata: Option<f64>) -> Result<Self, DomainError> {
+        let ([bands, ny, nx], tile) =
+            (self.shape()?, self.long(TILE_WIDTH_TAG).zip(self.long(TILE_HEIGHT_TAG)));
+        let (width, height) =
+            tile.unwrap_or_else(|| (nx, self.long(ROWS_PER_STRIP_TAG).unwrap_or(ny).min(ny)));
+        if width == 0 || height == 0 {
+            return Err(tiff_error("has no cells"));
+        }
+        self.shape = TiffGeometry {
+            nx,
+            ny,
+            width,
+            height,
+            is_tiled: tile.is_some(),
+            bits: self.short(BITS_PER_SAMPLE_TAG),
+            interleaved: if self.short(PLANAR_CONFIG_TAG) == 2 { 1 } else { bands },
+            fill_value: to_native_bytes(dtype, nodata.unwrap_or(0.0)),
+        };
+        Ok(self)
+    }
+
+    pub fn georeferencing_tags(&self) -> Vec<TiffTag> {
+        let tag = |number, is_empty: bool, values| (!is_empty).then_some(TiffTag { number, values });
+        let doubles = DOUBLE_TAGS.map(|number| {
+            let all = self.list(number, DOUBLE_TYPE);
+            tag(number, all.is_empty(), TiffTagValues::Doubles(all))
+        });
+        // Keys point into the text by byte, so its length must stay.
+        let text = self.list::<u8>(GEO_TEXT_TAG, TEXT_TYPE);
+        let text = String::from_utf8(text).unwrap_or_else(|error| {
+            error
+                .as_bytes()
+                .iter()
+                .map(|byte| if byte.is_ascii() { char::from(*byte) } else { '?' })
+                .collect()
+        });
+        let keys = self.list(GEO_KEYS_TAG, SHORT_TYPE);
+        let keys = tag(GEO_KEYS_TAG, keys.is_empty(), TiffTagValues::Shorts(keys));
+        let text =
+            tag(GEO_TEXT_TAG, text.is_empty(), TiffTagValues::Text(text.trim_end_matches('\0').to_owned()));
+        doubles.into_iter().chain([keys, text]).flatten().collect()
+    }
+
+    fn long(&self, tag: u32) -> Option<u64> {
+        self.number::<u32>(tag).map(u64::from)
+    }
+
+    /// Reads a tag of 16 bits whose default is 1.
+    fn short(&self, tag: u32) -> u64 {
+        self.number::<u16>(tag).map_or(1, u64::from)
+    }
+
     /// Reads a scalar tag. `T` must be libtiff's type for the tag.
     fn number<T: Default>(&self, tag: u32) -> Option<T> {
         let mut value = T::default();
@@ -198,8 +246,9 @@ impl TiffFile {
         (unsafe { (self.api.TIFFGetField)(self.handle, tag, &raw mut value) } == 1).then_some(value)
     }
 
-    /// Reads a list tag, empty if absent. `T` must be the tag's type.
-    fn list<T: Copy>(&self, (tag, kind): (u32, c_int)) -> Vec<T> {
+    /// Reads a list tag, empty if absent. `T` must be the type `kind`.
+    fn list<T: Copy>(&self, tag: u16, kind: c_int) -> Vec<T> {
+        let tag = u32::from(tag);
         let (api, mut values, mut long, mut short) = (&self.api, null::<T>(), 0u32, 0u16);
         // SAFETY: a field is found only if it has this type, and says how its length is passed.
         unsafe {
@@ -224,32 +273,8 @@ impl TiffFile {
         }
     }
 
-    fn text(&self, tag: (u32, c_int)) -> String {
-        String::from_utf8_lossy(&self.list::<u8>(tag)).trim_end_matches('\0').to_owned()
-    }
-
-    /// The georeferencing; `None` if there is none, or if rows do not run along x.
-    fn map(&self) -> Option<GeoReference> {
-        let keys = self.list::<u16>(GEO_KEYS_TAG);
-        let key = |id| keys.chunks_exact(4).skip(1).find(|key| key[0] == id && key[1] == 0).map(|key| key[3]);
-        let [scale, ties, matrix] =
-            [PIXEL_SCALE_TAG, TIE_POINTS_TAG, TRANSFORMATION_TAG].map(|tag| self.list::<f64>(tag));
-        let ([x, y], step) = match (&scale[..], &ties[..], &matrix[..]) {
-            (&[dx, dy, ..], &[i, j, _, x, y, ..], _) => ([x - i * dx, y + j * dy], [dx, -dy]),
-            (_, _, &[dx, 0.0, _, x, 0.0, dy, _, y, ..]) => ([x, y], [dx, dy]),
-            _ => return None,
-        };
-        // Keys: 1024 the kind of system, 1025 whether points are the cells' centres, 2048 and 3072 the system.
-        let half = if key(1025) == Some(2) { 0.0 } else { 0.5 };
-        let is_geographic = key(1024) == Some(2);
-        let epsg = key(if is_geographic { 2048 } else { 3072 }).filter(|code| (1..32767).contains(code));
-        Some(GeoReference {
-            first_centre: [x + half * step[0], y + half * step[1]],
-            step,
-            is_geographic,
-            wkt: None,
-            epsg,
-        })
+    pub fn text(&self, tag: u16) -> String {
+        String::from_utf8_lossy(&self.list::<u8>(tag, TEXT_TYPE)).trim_end_matches('\0').to_owned()
     }
 
     /// Decodes a tile or strip; `false` if the file leaves it out.

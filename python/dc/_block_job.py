@@ -1,0 +1,114 @@
+"""Runs the dcrun of `map_blocks`, and passes on its output, its progress and the function's exception."""
+
+from __future__ import annotations
+
+import codecs
+import json
+import os
+import pickle
+import selectors
+import subprocess
+import sys
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Callable, Dict, List
+
+from . import _job
+
+_WORKER = (
+    "import json, sys; sys.path[:] = json.load(open(sys.argv[1] + '/path')); from dc._block_worker import main; main()"
+)
+# In a log, progress gets a line this often.
+_LOG_SECONDS = 30
+
+
+class RemoteTraceback(Exception):
+    """The traceback of an exception in a worker."""
+
+
+class _ProgressLine:
+    def __init__(self) -> None:
+        self._is_live = sys.stderr.isatty() or "ipykernel" in sys.modules
+        self._shown_at, self._shown, self._unread = time.monotonic(), "", ""
+
+    def on_events(self, text: str) -> None:
+        *lines, self._unread = (self._unread + text).split("\n")
+        for event in (json.loads(line) for line in lines if '"progress"' in line):
+            if event["event"] == "progress" and (self._is_live or time.monotonic() > self._shown_at + _LOG_SECONDS):
+                left = "" if event["left_ns"] is None else f", about {event['left_ns'] / 1e9:,.0f} s left"
+                share = event["cells_done"] / event["cells_total"]
+                self._show(f"map_blocks: {share:.0%} of {event['cells_total']:,} cells{left}")
+
+    def _show(self, text: str) -> None:
+        print(f"\r{text:{len(self._shown)}}" if self._is_live else f"{text}\n", end="", file=sys.stderr, flush=True)
+        self._shown_at, self._shown = time.monotonic(), text
+
+    def clear(self) -> None:
+        if self._is_live and self._shown:
+            self._show("")
+            print("\r", end="", file=sys.stderr, flush=True)
+
+
+def run(directory: Path, options: List[str], shows_progress: bool) -> None:
+    """Starts or resumes the job, which writes the file `results`."""
+    with suppress(FileNotFoundError):
+        (directory / "error").unlink()
+    events, theirs = os.pipe()
+    command = [_job.find_dcrun(), "--quiet", "--die-with-parent", "--mpi=none", f"--json=/dev/fd/{theirs}"]
+    command += ["--continue", str(directory / "job"), "--domain", str(directory / "mask.npy"), "--split", "dynamic"]
+    command += ["--merge", f"concat:{directory / 'results'}", *options, "--", sys.executable, "-c", _WORKER, str(directory)]
+    pipe, line = subprocess.PIPE, _ProgressLine()
+    said: List[str] = []
+    with open(events, "rb", 0) as event_file:
+        with open(theirs, "wb", 0):
+            # In a session of its own, so that Ctrl-C reaches the caller alone.
+            process = subprocess.Popen(
+                command, 0, stdin=subprocess.DEVNULL, stdout=pipe, stderr=pipe, pass_fds=[theirs], start_new_session=True
+            )
+
+        def on_error_text(text: str) -> None:
+            # dcrun's messages about a failure become the exception.
+            for part in text.splitlines(keepends=True):
+                (said.append if part.startswith("dcrun: ") else sys.stderr.write)(part)
+
+        handlers: Dict[Any, Callable[[str], object]] = {process.stdout: sys.stdout.write, process.stderr: on_error_text}
+        with process:
+            try:
+                _relay({**handlers, event_file: line.on_events if shows_progress else len}, process.stderr)
+            except BaseException:
+                process.terminate()
+                process.communicate()
+                raise
+            finally:
+                line.clear()
+    if process.returncode != 0:
+        raise _failure(directory, said, process.returncode)
+    sys.stderr.writelines(said)
+
+
+def _relay(handlers: Dict[Any, Callable[[str], object]], last: Any) -> None:
+    """Passes the text of each pipe to its handler, until `last` has ended and the others are empty."""
+    with selectors.DefaultSelector() as selector:
+        for file in handlers:
+            selector.register(file, selectors.EVENT_READ, codecs.getincrementaldecoder("utf-8")("replace"))
+        timeout = None
+        while selector.get_map() and (ready := selector.select(timeout)):
+            for key, _ in ready:
+                data = os.read(key.fd, 1 << 16)
+                handlers[key.fileobj](key.data.decode(data, not data))
+                if not data:
+                    selector.unregister(key.fileobj)
+                    timeout = 0 if key.fileobj is last else timeout
+
+
+def _failure(directory: Path, said: List[str], status: int) -> BaseException:
+    if not (directory / "error").exists():
+        return RuntimeError("".join(said).strip() or f"dcrun has ended with status {status}")
+    pickled, text = pickle.loads((directory / "error").read_bytes())
+    try:
+        error: BaseException = pickle.loads(pickled)
+    except Exception:
+        error = RuntimeError(text.strip().splitlines()[-1])
+    error.__cause__ = RemoteTraceback(f"\n{text}")
+    return error

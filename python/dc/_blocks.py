@@ -1,0 +1,155 @@
+"""`map_blocks`: prepares a job with `--split dynamic` in a directory, runs it, and assembles its results."""
+
+from __future__ import annotations
+
+import importlib
+import json
+import os
+import pickle
+import shlex
+import shutil
+import tempfile
+from pathlib import Path
+from typing import Any, Callable, Dict, Iterator, List, Mapping, Optional, Sequence, Tuple, Union
+
+from . import _block_job, _job
+from ._block_worker import BlockResult, BlockTask, check_same_constants, numpy, write_task, xarray
+from ._keep import _Digest
+
+dcspool: Any = importlib.import_module("dcspool")
+
+
+def map_blocks(
+    function: Callable[..., Any],
+    dataset: Any,
+    args: Sequence[Any] = (),
+    kwargs: Optional[Mapping[str, Any]] = None,
+    *,
+    mask: Any = None,
+    workers: Optional[int] = None,
+    options: Union[str, Sequence[str]] = (),
+    keep: Union[None, str, os.PathLike[str]] = None,
+    progress: bool = True,
+) -> Any:
+    """Applies `function(block, *args, **kwargs)` to blocks of a Dataset or DataArray, on all cores. See dc-python(3).
+
+    Only blocks with cells of `mask` are computed, and the result is missing elsewhere. `options` are those of dcrun. With
+    the directory `keep`, a later call computes only what this one has not.
+    """
+    if not isinstance(dataset, (xarray.Dataset, xarray.DataArray)):
+        raise TypeError(f"map_blocks takes a Dataset or a DataArray of xarray, not {type(dataset).__name__}")
+    dims, cells = _effective_cells(dataset, mask)
+    task = BlockTask(function, dataset, tuple(args), dict(kwargs or {}), dims)
+    directory = _temporary_directory() if keep is None else _kept_directory(Path(keep).absolute(), task, cells)
+    try:
+        if not (directory / "results").exists():
+            write_task(directory, task, cells)
+            (directory / "path").write_text(json.dumps(_job.search_path()))
+            words = shlex.split(options) if isinstance(options, str) else list(options)
+            _block_job.run(directory, [*([] if workers is None else ["-n", str(workers)]), *words], progress)
+        return _assemble(list(_read_results(directory / "results")), task, cells)
+    finally:
+        if keep is None:
+            shutil.rmtree(directory, ignore_errors=True)
+
+
+def _effective_cells(dataset: Any, mask: Any) -> Tuple[Tuple[str, ...], Any]:
+    """The axes that are cut, and the mask on the dataset's coordinates, with two axes."""
+    own = dcspool._field_axes(dataset)
+    mask = dataset[mask] if isinstance(mask, str) else mask
+    if isinstance(mask, xarray.DataArray):
+        mask = mask.squeeze([dim for dim in mask.dims if mask.sizes[dim] == 1][:max(0, mask.ndim - 2)])
+        paired = dcspool._pair_axes(dcspool._field_axes(mask), own)
+        if mask.ndim not in (1, 2) or paired is None:
+            raise ValueError(f"the mask must lie on one or two axes of the data, {tuple(dataset.sizes)}, not on {mask.dims}")
+        found = [dcspool._align(own[at], axis, mask.ndim == 1) for at, axis in zip(paired, dcspool._field_axes(mask))]
+        dims, values = tuple(own[at].name for at in paired), dcspool._take(mask, range(mask.ndim), found).values
+    else:
+        fields = list(dataset.data_vars.values()) if isinstance(dataset, xarray.Dataset) else [dataset]
+        widest = max((it.dims for it in fields), key=len, default=())
+        paired = dcspool._pair_axes([dcspool._Axis("", 0, way) for way in "yx"], own)
+        dims = widest[-2:] if paired is None else tuple(dim for dim in widest if dim in [own[at].name for at in paired])
+        dims = dims if mask is None or numpy.ndim(mask) == len(dims) else widest[-numpy.ndim(mask):]
+        shape = tuple(dataset.sizes[dim] for dim in dims)
+        values = numpy.ones(shape, bool) if mask is None else numpy.ma.filled(mask, 0)
+        if values.shape != shape or len(dims) not in (1, 2):
+            raise ValueError(f"a mask without labels must have the shape of the data's axes {dims}, {shape}, not {values.shape}")
+    cells = numpy.atleast_2d((values != 0) & (values == values))
+    if not cells.any():
+        raise ValueError("the mask selects no cell")
+    return dims, numpy.ascontiguousarray(cells)
+
+
+def _temporary_directory() -> Path:
+    """In the working directory if possible, because other nodes see that."""
+    return Path(tempfile.mkdtemp(prefix=".dc-blocks-", dir=os.getcwd() if os.access(".", os.W_OK) else None))
+
+
+def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Path:
+    """Makes the directory, or checks that it is of the same call."""
+    digest = _Digest({}).of([task.function, [*map(_identity, (task.dataset, *task.args))], task.kwargs, task.dims, cells]).hex()
+    directory.mkdir(parents=True, exist_ok=True)
+    file = directory / "call"
+    if not file.exists() and any(directory.iterdir()):
+        raise FileExistsError(f"keep={directory} has other files: name a new directory")
+    if not file.exists() or not file.read_text():
+        file.write_text(digest)
+    if file.read_text() != digest:
+        raise ValueError(f"keep={directory} has blocks of another function, data or mask: remove it, or name another")
+    return directory
+
+
+def _identity(value: Any) -> Any:
+    """What tells data from other data, without reading a whole file."""
+    if isinstance(value, xarray.DataArray):
+        value = value.to_dataset(name="" if value.name is None else f"{value.name} ")
+    if not isinstance(value, xarray.Dataset):
+        return value
+
+    def of_variable(it: Any) -> Any:
+        source = it.encoding.get("source") or value.encoding.get("source")
+        if it._in_memory or not source or not os.path.exists(source):
+            return it.data.name if it.chunks else numpy.ascontiguousarray(it.values)
+        # The first and last values show which part of the file is selected.
+        ends = [it[(at,) * it.ndim].values.tobytes() for at in (0, -1) if it.size]
+        return [source, os.path.getsize(source), os.path.getmtime(source), it.shape, ends, it.chunks and it.data.name]
+
+    return [[str(name), it.dims, of_variable(it)] for name, it in value.variables.items()]
+
+
+def _read_results(path: Path) -> Iterator[BlockResult]:
+    with open(path, "rb") as file:
+        while file.peek(1):
+            yield pickle.load(file)
+
+
+def _assemble(results: List[BlockResult], task: BlockTask, cells: Any) -> Any:
+    """The whole result, missing outside the mask as after xarray's `where`."""
+    first, source, fields = results[0], task.as_dataset(), {}
+    for result in results[1:]:
+        check_same_constants(first, result)
+    shape = cells.shape[-len(task.dims):]
+    for name, empty in first.empty_fields.items():
+        pieces = [(index, values[name]) for result in results for index, values in result.pieces]
+        dtype, missing = _type_with_missing(numpy.result_type(*{it.dtype for _, it in pieces}), not cells.all())
+        whole = numpy.empty((*pieces[0][1].shape[:-1], cells.size), dtype)
+        if not cells.all():
+            whole[...] = missing
+        for index, values in pieces:
+            whole[..., index] = values
+        dims = (*(dim for dim in empty.dims if dim not in task.dims), *task.dims)
+        fields[name] = xarray.Variable(dims, whole.reshape(*whole.shape[:-1], *shape), empty.attrs).transpose(*empty.dims)
+        fields[name].encoding.update({key: it for key, it in empty.encoding.items() if key == "grid_mapping"})
+    variables: Dict[Any, Any] = {**fields, **first.constants, **{name: source.variables[name] for name in first.unchanged}}
+    coordinates = {name: variables.pop(name) for name in first.coordinate_names}
+    on_cells = {dim: source.variables[dim] for dim in task.dims if dim in source.variables}
+    whole = xarray.Dataset(variables, {**on_cells, **coordinates}, first.attributes)
+    return whole if first.array_name is None else whole[BlockResult.ARRAY].rename(*first.array_name)
+
+
+def _type_with_missing(dtype: Any, has_gaps: bool) -> Tuple[Any, Any]:
+    if not has_gaps or dtype.kind in "fc":
+        return dtype, numpy.nan
+    if dtype.kind in "mM":
+        return dtype, "NaT"
+    return ("f4" if dtype.itemsize <= 2 else "f8") if dtype.kind in "iu" else object, numpy.nan
