@@ -28,10 +28,13 @@ from __future__ import annotations
 
 import array
 import builtins
+import contextlib
 import ctypes
 import ctypes.util
 import functools
+import gc
 import importlib
+import io
 import itertools
 import json
 import os
@@ -326,7 +329,21 @@ def checkpoint(step: int, regions: Regions) -> None:
     """
     keep: List[Any] = []
     table, count = _regions(regions, False, keep)
+    _flush_output(step)
     _checked(_lib().dc_checkpoint(_count(step, "step"), table, count))
+
+
+@functools.lru_cache(maxsize=1)
+def _flush_output(step: int) -> None:
+    """Once for each step: a restart from its checkpoint will not write the output so far again."""
+    files = [sys.stdout, sys.stderr]
+    if "DC_REBALANCE" in os.environ:
+        # This restarts a healthy program, which is worth a search for all files. Text goes first, into their buffers.
+        found = [it for it in gc.get_objects() if type(it) in (io.TextIOWrapper, io.BufferedWriter, io.BufferedRandom)]
+        files += sorted(found, key=lambda it: type(it) is not io.TextIOWrapper)
+    for file in files:
+        with contextlib.suppress(AttributeError, OSError, ValueError):
+            file.flush()
 
 
 def progress(cells: int) -> None:
@@ -737,7 +754,9 @@ def _has_cells(field: Any, others: Iterable[Any]) -> bool:
 
     if is_named(field) or not field.ndim:
         return bool(field.ndim)
-    return not any(_is_xarray(it) and is_named(it) for it in others) or len(wanted) == 2 and field.shape[-1] == effective()
+    named = {dim for it in others if _is_xarray(it) and is_named(it) for dim in it.dims}
+    may_list_cells = field.dims[-1] not in named and (field.ndim == 1 or "cell" in str(field.dims[-1]).lower())
+    return not named or may_list_cells and field.shape[-1] == effective()
 
 
 def _fields(data: Any, layout: Optional[str], values_per_cell: int, units: Units) -> Optional[Mapping[Any, Any]]:

@@ -49,7 +49,7 @@ impl SteppingJob<'_> {
             let report = |((rank, ns), worked): ((u32, &f64), &mut f64)| {
                 *worked += ns;
                 let (at_ns, worked_ns, done_ppm) = ((now + ns) as u64, *worked as u64, (done * 1e6) as u32);
-                RankWork { rank: Rank(rank), at_ns, worked_ns, done_ppm }
+                RankWork { rank: Rank(rank), at_ns, worked_ns, done_ppm, saved_step: None }
             };
             let reports: Vec<RankWork> = (0..).zip(&times).zip(&mut worked).map(report).collect();
             now += times.iter().copied().fold(0.0, f64::max);

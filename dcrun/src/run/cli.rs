@@ -162,7 +162,7 @@ pub struct DcrunArgs {
     /// Print split, placement and prediction, or the plan for METIS, MOM, mpirun or srun, and run nothing
     #[arg(
         long,
-        value_name = "metis|mom|rankfile|map_cpu",
+        value_name = "FORMAT",
         num_args = 0..=1,
         require_equals = true,
         hide_possible_values = true,

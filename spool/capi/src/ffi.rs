@@ -132,9 +132,7 @@ pub unsafe extern "C" fn dc_checkpoint(step: u64, regions: *const DcRegion, n: u
             let data = unsafe { slice_from_c_pointer(region.data, region.bytes) }?;
             all.push(Region { id: region.id, data });
         }
-        // A restart from this checkpoint will not print the output so far again.
-        // SAFETY: a null pointer means all streams. Errors stay with their streams, as at the program's exit.
-        unsafe { nix::libc::fflush(std::ptr::null_mut()) };
+        crate::flush::flush_output();
         calls::write_checkpoint(step, &all).map(|()| 0)
     })
 }

@@ -7,4 +7,5 @@
 mod calls;
 mod error;
 mod ffi;
+mod flush;
 mod next;

@@ -43,6 +43,8 @@ impl CheckpointStore {
                     Ok(checkpoint) => {
                         files.push(ValidCheckpoint { restart, path: checkpoint.path().to_owned() })
                     }
+                    // An older set that was pruned meanwhile.
+                    Err(error) if error.is_not_found() && !choice.sets.is_empty() => break,
                     Err(error) => {
                         choice.skipped.push(format!("subtask {subtask}: skipped {restart}: {error}"));
                         break;

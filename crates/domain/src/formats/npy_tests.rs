@@ -125,9 +125,9 @@ fn npy_errors_name_their_cell_or_position() {
             "the .npy file holds values of type '<c16', which are no plain numbers",
         ),
         (
-            npy_file(1, "|u1", false, "(4,)", &[1; 4]),
+            npy_file(1, "|u1", false, "(2, 2, 2)", &[1; 8]),
             CellInterpretation::Auto,
-            "the array of the .npy file has 1 as its number of axes; a grid has 2, rows and columns",
+            "the array of the .npy file has 3 as its number of axes; a grid has 2, rows and columns",
         ),
         (npy_file(1, "|u1", false, "(0, 4)", &[]), CellInterpretation::Auto, "a grid of 4 × 0 has no cells"),
         (

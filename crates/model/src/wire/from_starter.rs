@@ -59,6 +59,8 @@ pub struct RankWork {
     pub worked_ns: u64,
     /// The progress that the rank reports, in millionths.
     pub done_ppm: u32,
+    /// The step of the rank's newest checkpoints, if each of its subtasks has that one.
+    pub saved_step: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -97,7 +97,7 @@ layouts! { WireFormat;
         0x6c => LaunchedMpi { subtask, attempt },
         0x6d => Work { attempt, ranks },
     }
-    struct RankWork { rank, at_ns, worked_ns, done_ppm }
+    struct RankWork { rank, at_ns, worked_ns, done_ppm, saved_step }
     enum Outcome: u8, "outcome" {
         1 => Exited(status), 2 => Signalled(signal), 3 => NotLaunched { stage, errno }, 4 => OutOfMemory,
     }

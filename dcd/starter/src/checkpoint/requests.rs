@@ -44,7 +44,8 @@ impl Starter {
         if let Some(slots) = self.job.as_ref().and_then(|job| job.progress_slots.as_ref()) {
             slots.request_checkpoint(entry.launch.rank, subtask, attempt);
         }
-        let checkpoints = progress.checkpoints.saturating_add(count);
+        // A rank that is saving already answers with the end of that.
+        let checkpoints = (progress.checkpoints / count).saturating_add(1).saturating_mul(count);
         self.poll_checkpoint_request(PendingCheckpointRequest { key, checkpoints, until }, Instant::now());
     }
 
@@ -52,6 +53,7 @@ impl Starter {
         let Some(entry) = self.table.get(request.key) else { return };
         let AttemptLaunch { subtask, attempt, .. } = *entry.launch;
         if self.read_progress(request.key).is_some_and(|it| it.checkpoints >= request.checkpoints) {
+            self.send_work_report();
             self.control.send(&FromStarter::Saved { subtask, attempt, has_checkpoint: true });
         } else if now < request.until {
             self.timers.set(now + CHECKPOINT_POLL_INTERVAL, StarterTimer::CheckCheckpoint(request));

@@ -345,14 +345,9 @@ impl Starter {
     }
 
     fn report_work(&mut self) {
-        let slots = self.job.as_ref().and_then(|job| job.progress_slots.as_ref());
-        let report =
-            self.gang.as_ref().zip(slots).and_then(|(gang, slots)| gang.work_report(&self.table, slots));
-        let Some((report, interval)) = report else { return };
-        if self.control.client_version() >= dc_model::versions::VERSION_7 {
-            self.control.send(&report);
+        if let Some(interval) = self.send_work_report() {
+            self.schedule_work_report(interval);
         }
-        self.schedule_work_report(interval);
     }
 
     fn try_start_kernel(&mut self, slot: usize) -> Result<(), ProcessLaunchError> {

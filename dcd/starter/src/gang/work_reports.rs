@@ -14,11 +14,7 @@ const AGE_PER_INTERVAL: u32 = 64;
 
 impl LocalGang {
     /// The report on the ranks that run their list of subtasks, and the time until the next one.
-    pub(super) fn work_report(
-        &self,
-        table: &AttemptTable,
-        slots: &ProgressSlots,
-    ) -> Option<(FromStarter, Duration)> {
+    fn work_report(&self, table: &AttemptTable, slots: &ProgressSlots) -> Option<(FromStarter, Duration)> {
         let launch_of = |key: &AttemptKey| Some(&table.get(*key)?.launch);
         let attempt = launch_of(self.slots.first()?.keys.first()?)?.attempt;
         let running = self
@@ -33,7 +29,9 @@ impl LocalGang {
             let done = launch.map(|it| progress.cells.min(it.cells) as f64 / it.cells as f64);
             let done_ppm = (done.unwrap_or(0.0) * 1e6) as u32;
             let WorkSample { at_ns, worked_ns } = slots.work_sample(rank, attempt)?;
-            Some(RankWork { rank, at_ns, worked_ns, done_ppm })
+            let is_whole =
+                progress.checkpoints > 0 && progress.checkpoints.is_multiple_of(slot.keys.len() as u64);
+            Some(RankWork { rank, at_ns, worked_ns, done_ppm, saved_step: is_whole.then_some(progress.step) })
         });
         let interval =
             (self.started_at.elapsed().unwrap_or_default() / AGE_PER_INTERVAL).max(WORK_REPORT_INTERVAL_MIN);
@@ -42,6 +40,16 @@ impl LocalGang {
 }
 
 impl Starter {
+    /// Sends the report of a job with `--rebalance`, and returns the time until the next one.
+    pub(crate) fn send_work_report(&mut self) -> Option<Duration> {
+        let slots = self.job.as_ref().filter(|job| job.rebalances)?.progress_slots.as_ref()?;
+        let (report, interval) = self.gang.as_ref()?.work_report(&self.table, slots)?;
+        if self.control.client_version() >= dc_model::versions::VERSION_7 {
+            self.control.send(&report);
+        }
+        Some(interval)
+    }
+
     /// Fails a rank that has several subtasks and has ended without looking at their list. `--rebalance` gives ranks
     /// several by default, which their kernel may not expect.
     pub(crate) fn fail_if_subtasks_ignored(&mut self, lead_key: AttemptKey) {

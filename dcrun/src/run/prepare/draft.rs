@@ -117,9 +117,8 @@ impl JobDraft {
         let CheckedJobFiles { kernel, programs, cwd, merges, mpi, .. } = checked;
         let mut job = job.clone();
         job.options.mpi = mpi.launcher.as_ref().map(|launcher| launcher.family);
-        if job.split_options.is_dynamic && job.options.merges.iter().any(|it| it.kind == MergeKind::Mean) {
-            let why = "--split dynamic makes unequal blocks, whose mean has no meaning: merge sums and counts by sum";
-            return Err(JobSetupError::Cost(why.to_owned()));
+        if job.split_options.is_dynamic {
+            check_merges_of_dynamic_split(&job.options.merges)?;
         }
         if job.split_options.is_dynamic && (job.options.mpi.is_some() || !job.other_programs.is_empty()) {
             let why = "--split dynamic is for ranks that do not wait for each other, and this is an MPI job: use \
@@ -265,6 +264,15 @@ impl JobDraft {
 
 pub(super) fn generate_job_uuid() -> Result<JobUuid, JobSetupError> {
     dc_client::new_uuid().map_err(JobSetupError::system("generate a job id"))
+}
+
+pub(super) fn check_merges_of_dynamic_split(merges: &[MergeTarget]) -> Result<(), JobSetupError> {
+    let why = "--split dynamic makes unequal blocks, whose mean has no meaning: merge sums and counts by sum";
+    if merges.iter().any(|it| it.kind == MergeKind::Mean) {
+        Err(JobSetupError::Cost(why.to_owned()))
+    } else {
+        Ok(())
+    }
 }
 
 /// Builds the subtasks for this machine. By default a gang has as many ranks as fit at once, with one block each.

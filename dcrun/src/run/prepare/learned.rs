@@ -100,7 +100,7 @@ impl KernelTimingStore {
     #[must_use]
     pub fn load(record: &JobRecord, domain: Option<&Domain>, topology: &Topology, at: &ProcessEnv) -> Self {
         let dir = cost_directory(at);
-        let kernel = hash_job_programs(record);
+        let kernel = hash_programs_and_scale(record, domain);
         let unit = CostUnit::from_record(record);
         let (shape, old) = (describe_node_hardware(topology), hash_job_arguments(record));
         let arguments = unit.key(old);
@@ -298,6 +298,17 @@ fn hash_job_programs(record: &JobRecord) -> ContentHash {
     let files = std::iter::once(&record.kernel).chain(&record.programs);
     let hashes: Vec<u8> = files.flat_map(|file| file.hash.0.to_le_bytes()).collect();
     dc_sys::hash::identify_bytes(&record.kernel.path, &hashes).hash
+}
+
+/// Large weights, as of a saved cost, have a scale of their own: times for a unit of them hold for no other file.
+fn hash_programs_and_scale(record: &JobRecord, domain: Option<&Domain>) -> ContentHash {
+    const MEAN_WEIGHT_MAX: u64 = 256;
+    let (programs, is_scaled) =
+        (hash_job_programs(record), |it: &Domain| it.cost() / it.effective_cells() > MEAN_WEIGHT_MAX);
+    match record.domain.as_ref().filter(|_| domain.is_some_and(is_scaled)) {
+        Some(grid) => times::name_of(&[programs, grid.file.hash].map(|hash| hash.0.to_le_bytes()).concat()),
+        None => programs,
+    }
 }
 
 /// Hashes the arguments that all subtasks share, and the cores per subtask.

@@ -15,6 +15,8 @@ pub(super) fn prepare_rebalancing(record: &mut JobRecord, job: &NewJobRequest) -
         "is for MPI jobs; ranks that do not wait for each other are balanced by --split dynamic"
     } else if !job.other_programs.is_empty() {
         "is for a job of one program"
+    } else if options.streams.result_stdout {
+        "gives a rank several subtasks, and each needs its own result: commit them with dc_result, not by --result stdout"
     } else if options.failure.has_restart_files {
         "needs a checkpoint for each subtask, which a program's own restart files are not"
     } else if subtasks().any(|it| it.mem_bytes > 0 || it.cores != options.cores) {

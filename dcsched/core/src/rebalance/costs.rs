@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 /// How often a correction is smoothed over neighbours and fitted to the times again.
 const SMOOTHING_ROUNDS: usize = 25;
 /// The part of the earlier estimate's detail that is kept. The rest may be outdated.
-const DETAIL_KEPT: f64 = 0.85;
+const DETAIL_KEPT: f64 = 0.9;
 /// A node's speed is changed only for a step of this size at its border, as a logarithm.
 const SPEED_STEP_MIN: f64 = 0.08;
 
@@ -59,15 +59,17 @@ impl SubtaskCosts {
         let kept: Vec<f64> = self.log_rates.iter().map(|rate| DETAIL_KEPT * rate).collect();
         for round in 0..=SMOOTHING_ROUNDS {
             if round > 0 {
-                let mut sums: Vec<(f64, f64)> =
-                    self.log_rates.iter().zip(&kept).map(|(rate, kept)| (rate - kept, 1.0)).collect();
+                // Not logarithms: beside nearly free subtasks those would make costly ones seem cheap.
+                let ratios: Vec<f64> =
+                    self.log_rates.iter().zip(&kept).map(|(rate, kept)| (rate - kept).exp()).collect();
+                let mut sums: Vec<(f64, f64)> = ratios.iter().map(|ratio| (*ratio, 1.0)).collect();
                 for (a, b) in
                     neighbours.iter().flat_map(|(a, b)| [(a.index(), b.index()), (b.index(), a.index())])
                 {
-                    sums[a] = (sums[a].0 + self.log_rates[b] - kept[b], sums[a].1 + 1.0);
+                    sums[a] = (sums[a].0 + ratios[b], sums[a].1 + 1.0);
                 }
                 self.log_rates =
-                    sums.iter().zip(&kept).map(|((sum, count), kept)| kept + sum / count).collect();
+                    sums.iter().zip(&kept).map(|((sum, count), kept)| kept + (sum / count).ln()).collect();
             }
             for (list, error) in ranks.subtasks.iter().zip(self.log_errors(ranks, times)) {
                 list.iter().for_each(|id| self.log_rates[id.index()] += error);

@@ -29,6 +29,9 @@ const ERROR_PER_GAIN: f64 = 0.25;
 /// A gain is counted for at most this multiple of the job's time so far, or of a restart's time if that is more.
 const HORIZON_PER_AGE: f64 = 2.0;
 const HORIZON_PER_RESTART: f64 = 15.0;
+/// After a restart that brought less than this part of its expected gain, the next must promise so many times as much.
+const GAIN_KEPT_MIN: f64 = 0.25;
+const CAUTION_PER_FAILURE: f64 = 3.0;
 
 /// The measurements of one attempt of the gang.
 #[derive(Clone, Debug)]
@@ -51,9 +54,15 @@ pub struct Rebalancer {
     first_launch_at: Option<Tick>,
     /// When the restart that is under way was decided.
     decided_at: Option<Tick>,
-    restart_ns: Option<f64>,
+    /// The time of the last restart, or else of the start, up to the ranks' first polls; and how many intervals between
+    /// polls it includes, in which the ranks have worked.
+    restart: Option<(f64, f64)>,
     /// How long the last assignment has lasted, if drift has ended it.
     drift_period_ns: Option<f64>,
+    /// The imbalance above which the last restart has failed, until the new attempt is measured.
+    imbalance_allowed: Option<f64>,
+    /// The multiple of a restart's time that the next one must save.
+    caution: f64,
 }
 
 impl Rebalancer {
@@ -68,8 +77,10 @@ impl Rebalancer {
             attempt: None,
             first_launch_at: None,
             decided_at: None,
-            restart_ns: None,
+            restart: None,
             drift_period_ns: None,
+            imbalance_allowed: None,
+            caution: 1.0,
         }
     }
 
@@ -94,7 +105,7 @@ impl Rebalancer {
 
     /// Notes that the restart that was decided does not take place.
     pub fn cancel_restart(&mut self) {
-        self.decided_at = None;
+        (self.decided_at, self.imbalance_allowed) = (None, None);
     }
 
     /// Takes reports of the current attempt. Returns a reason to restart, if that gains more time than it takes.
@@ -105,7 +116,8 @@ impl Rebalancer {
         if attempt.windows.has_begun() && !had_begun {
             let by_start = RESTART_PER_START * now.saturating_sub(attempt.launched_at) as f64;
             let measured = self.decided_at.take().map(|at| now.saturating_sub(at) as f64);
-            self.restart_ns = measured.or(self.restart_ns).or(Some(by_start));
+            self.restart =
+                measured.map(|ns| (ns, 2.0)).or(self.restart).or(Some((by_start, RESTART_PER_START)));
         }
         let reason = self.weigh_restart(now, &shares.filter(|_| self.decided_at.is_none())?)?;
         self.decided_at = Some(now);
@@ -113,9 +125,18 @@ impl Rebalancer {
     }
 
     fn weigh_restart(&mut self, now: Tick, shares: &WorkShares) -> Option<RebalanceReason> {
-        let (attempt, restart_ns) = (self.attempt.as_mut()?, self.restart_ns?.max(RESTART_NS_MIN));
+        let (attempt, (until_polls_ns, intervals)) = (self.attempt.as_mut()?, self.restart?);
+        let restart_ns =
+            (until_polls_ns - intervals * attempt.windows.poll_interval_ns() as f64).max(RESTART_NS_MIN);
         let (longest, imbalance) = longest_and_imbalance(&shares.by_rank);
         attempt.least_imbalance = attempt.least_imbalance.min(imbalance);
+        if let Some(allowed) = self.imbalance_allowed.take() {
+            self.caution = if imbalance > allowed {
+                self.caution * CAUTION_PER_FAILURE
+            } else {
+                (self.caution / 2.0).max(1.0)
+            };
+        }
         let age_ns = |since: Tick| now.saturating_sub(since) as f64;
         let job_ns = HORIZON_PER_AGE * age_ns(self.first_launch_at?);
         let lasting_ns =
@@ -131,7 +152,7 @@ impl Rebalancer {
             let gain = imbalance - expected;
             let saved_ns =
                 ((gain - drift).max(0.0) * lasting_ns + drift.min(gain) * drifting_ns) * longest / imbalance;
-            gain / imbalance > GAIN_MIN && saved_ns > restart_ns
+            gain / imbalance > GAIN_MIN && saved_ns > restart_ns * self.caution
         };
         // The fit takes long, and no assignment is better than an even one.
         is_worth(1.0).then_some(())?;
@@ -146,6 +167,7 @@ impl Rebalancer {
         let expected = predicted + ERROR_PER_GAIN * (imbalance - predicted);
         is_worth(expected).then_some(())?;
         (self.costs, self.is_fitted) = (costs, true);
+        self.imbalance_allowed = Some(imbalance - GAIN_KEPT_MIN * (imbalance - expected));
         if drift > (imbalance - expected) / 2.0 {
             self.drift_period_ns = Some(attempt_ns);
         }

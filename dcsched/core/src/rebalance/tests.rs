@@ -25,6 +25,7 @@ fn run(cost: fn(u32, u32) -> f64, ideal_s: f64, restart_s: f64) -> (f64, Vec<Ran
             at_ns: now as u64,
             worked_ns: ns as u64,
             done_ppm: (done * 1e6) as u32,
+            saved_step: None,
         };
         if rebalancer.on_work(now as u64, &(0..).zip(worked).map(report).collect::<Vec<_>>()).is_some() {
             all.push(rebalancer.assignment(&nodes).unwrap());
@@ -68,4 +69,10 @@ fn slow_node_gets_fewer_subtasks() {
 fn no_restart_unless_it_gains_more_than_it_takes() {
     assert_eq!(run(|_, _| 1.0, 300.0, 1.0).1.len(), 1);
     assert_eq!(run(HOT_BAND, 20.0, 30.0).1.len(), 1);
+}
+
+#[test]
+fn ranks_that_hardly_work_get_more() {
+    let (time, assignments) = run(|subtask, _| if subtask < 32 { 1.0 } else { 0.0001 }, 300.0, 1.0);
+    assert!(time < 1.35 && assignments.len() < 12, "{time} after {} assignments", assignments.len());
 }

@@ -9,7 +9,7 @@ const WINDOW_NS_MIN: u64 = 400_000_000;
 const AGE_PER_WINDOW_MAX: u64 = 16;
 /// Two windows agree if the ranks' shares differ by at most this part of the highest, as a root mean square.
 const DISAGREEMENT_MAX: f64 = 0.04;
-/// A rank that has worked for less than this share has waited throughout: the window is shorter than a step.
+/// A smaller share of work counts as this one.
 const WORK_SHARE_MIN: f64 = 0.002;
 
 /// The measurements of two windows that agree.
@@ -26,11 +26,23 @@ pub(super) struct WorkWindows {
     /// The reports at the start of the last window and of the current one.
     starts: Vec<Vec<RankWork>>,
     length_ns: u64,
+    /// The shortest time between two different measurements of a rank.
+    shortest_gap_ns: u64,
 }
 
 impl WorkWindows {
     pub fn new(ranks: usize) -> Self {
-        Self { latest: vec![None; ranks], starts: Vec::new(), length_ns: WINDOW_NS_MIN }
+        Self {
+            latest: vec![None; ranks],
+            starts: Vec::new(),
+            length_ns: WINDOW_NS_MIN,
+            shortest_gap_ns: u64::MAX,
+        }
+    }
+
+    /// How long the ranks work between two polls for a checkpoint, as far as that is longer than between two reports.
+    pub fn poll_interval_ns(&self) -> u64 {
+        self.shortest_gap_ns.saturating_sub(WINDOW_NS_MIN)
     }
 
     /// Whether all ranks have reported.
@@ -40,10 +52,10 @@ impl WorkWindows {
 
     pub fn on_reports(&mut self, reports: &[RankWork], age_ns: u64) -> Option<WorkShares> {
         for report in reports {
-            self.latest
-                .get_mut(report.rank.0 as usize)
-                .into_iter()
-                .for_each(|latest| *latest = Some(*report));
+            let before =
+                self.latest.get_mut(report.rank.0 as usize).and_then(|latest| latest.replace(*report));
+            let gap_ns = before.map(|it| report.at_ns.saturating_sub(it.at_ns)).filter(|ns| *ns > 0);
+            self.shortest_gap_ns = self.shortest_gap_ns.min(gap_ns.unwrap_or(u64::MAX));
         }
         let is_ready = |(rank, latest): (usize, &Option<RankWork>)| {
             let due_ns =
@@ -57,9 +69,10 @@ impl WorkWindows {
         let squares: f64 = earlier.iter().zip(&later).map(|(a, b)| (a - b).powi(2)).sum();
         let agree = (squares / later.len() as f64).sqrt()
             <= DISAGREEMENT_MAX * later.iter().copied().fold(0.0, f64::max)
-            && earlier.iter().chain(&later).all(|share| *share > WORK_SHARE_MIN);
-        let found =
-            agree.then(|| WorkShares { by_rank: shares(start, end), left_ns: time_left_ns(start, end) });
+            // A rank that has waited throughout shows that the window is shorter than a step.
+            && earlier.iter().chain(&later).all(|share| *share > 0.0);
+        let by_rank = || shares(start, end).iter().map(|share| share.max(WORK_SHARE_MIN)).collect();
+        let found = agree.then(|| WorkShares { by_rank: by_rank(), left_ns: time_left_ns(start, end) });
         self.length_ns = if agree {
             self.length_ns - self.length_ns / 8
         } else {

@@ -27,8 +27,9 @@ fn tutorial_runs_as_written() {
         at.write(name, &man_page_blocks(page, Some("EXAMPLES"))[0].text);
     }
     let mut all = man_page_blocks("dc-tutorial.7", None);
-    // science.rs types the last section.
-    all.truncate(all.len() - man_page_blocks("dc-tutorial.7", Some("FROM NETCDF TO A MAP")).len());
+    // science.rs types this section.
+    let scientific = man_page_blocks("dc-tutorial.7", Some("FROM NETCDF TO A MAP"));
+    all.retain(|block| scientific.iter().all(|it| it.text != block.text));
     let is_cron = |text: &str| text.starts_with(|c: char| c.is_ascii_digit()) && text.contains("* * *");
     for block in all.iter().filter(|block| block.commands().is_empty() && !is_cron(&block.text)) {
         at.write(&block.file, &block.text);

@@ -223,5 +223,5 @@ fn plan_without_format_prints_the_default_plan() {
     }
     assert_refused(&test_dir, "--plan=metis --json", &["--json", "--plan=FORMAT"]);
     let unknown = test_dir.dcrun("--plan=gpmetis").run().assert_status(125);
-    unknown.assert_stderr_line(&["gpmetis", "metis, mom, rankfile, map_cpu"]);
+    unknown.assert_stderr_line(&["gpmetis", "metis, mom, mitgcm"]);
 }

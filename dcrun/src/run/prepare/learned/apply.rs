@@ -62,7 +62,13 @@ pub fn apply_learned_times(
     if let Some((times, domain)) = times.as_ref().zip(domain) {
         learn_from_detached_jobs(times, record, domain);
     }
-    let measurements = times.and_then(|times| times.read().ok()).unwrap_or_default();
+    let measurements = match times.map(|times| times.read()).transpose() {
+        Err(error) if job.split_options.is_learned => {
+            applied.note = Some(format!("--split learned: {error}; the blocks have equal cells"));
+            return Ok(applied);
+        }
+        read => read.ok().flatten().unwrap_or_default(),
+    };
     if measurements.has_failed_prediction {
         let note = "--split learned: the last run was not as predicted; the blocks have equal cells";
         applied.note = job.split_options.is_learned.then(|| note.to_owned());

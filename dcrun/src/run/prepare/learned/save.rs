@@ -124,7 +124,8 @@ impl KernelTimingStore {
             measurements.extra_ns =
                 spans.map_or(measurements.extra_ns, |(wall_ns, busy_ns)| wall_ns.saturating_sub(busy_ns));
             outcome.store_error = is_writable.then(|| times.write(&measurements).err()).flatten();
-            outcome.saving = domain.as_ref().zip(spans).and_then(|(it, spans)| {
+            let is_stored = is_writable && outcome.store_error.is_none() && self.dir.is_some();
+            outcome.saving = domain.as_ref().zip(spans).filter(|_| is_stored).and_then(|(it, spans)| {
                 self.predict_learned_split_saving(&measurements, record, it, spans.0)
             });
         }

@@ -230,6 +230,9 @@ fn new_merge_targets(
     if record.options.streams.result_stdout && merges.iter().any(|merge| merge.kind.is_grid()) {
         return Err(JobSetupError::Request(RequestError::ResultWithGridMerge));
     }
+    if record.options.is_dynamic() {
+        super::draft::check_merges_of_dynamic_split(merges)?;
+    }
     let used = merge_target::files_of_resumed_job(record, run_options, &at.cwd);
     merge_target::resolve_and_check_targets(merges, run_options.fill.as_ref(), &at.cwd, &used)
 }

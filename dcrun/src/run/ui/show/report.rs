@@ -13,6 +13,8 @@ use dc_model::syntax::size;
 /// The least saving for which a way to balance a job is named: in ns, and as a part of its time.
 const ADVISED_SAVING_NS_MIN: u64 = 250_000_000;
 const ADVISED_SAVING_SHARE_MIN: f64 = 0.08;
+/// In a shorter MPI job, waiting may be that of its start.
+const ADVISED_WAITING_JOB_NS_MIN: u64 = 5_000_000_000;
 
 /// Formats a job's report as text lines. `host` returns the name of a cluster's node.
 #[must_use]
@@ -63,17 +65,26 @@ pub fn balancing_advice(record: &JobRecord, report: &JobRunReport) -> Option<Str
     let saving =
         format!("would save up to {:.0} % ({})", share * 100.0, format_precise_duration(report.imbalance_ns));
     match (record.options.mpi.is_some(), record.options.rebalances()) {
-        _ if !is_worth || !is_whole || record.options.is_dynamic() => None,
+        _ if !is_whole || record.options.is_dynamic() => None,
+        (true, false) if !is_worth && waits_in_mpi(report) && report.wall_ns >= ADVISED_WAITING_JOB_NS_MIN => Some(
+            "the ranks worked equally long, yet waited much: if their load moves, --rebalance follows it".to_owned(),
+        ),
+        _ if !is_worth => None,
         (false, _) if record.options.merges.iter().any(|it| it.kind == MergeKind::Mean) => None,
         (false, _) => Some(format!("the cores were unevenly loaded: --split dynamic {saving}")),
         (true, false) => Some(format!(
             "the ranks were unevenly loaded: --rebalance {saving}, if the kernel takes several subtasks and checkpoints"
         )),
         (true, true) => Some(
-            "the ranks were unevenly loaded, and not rebalanced: the kernel has not checkpointed, or the run was too short"
+            "the ranks were unevenly loaded, and not rebalanced: the kernel has not checkpointed, or a restart would not have paid"
                 .to_owned(),
         ),
     }
+}
+
+/// Whether an MPI job's efficiency is much lower than its balance explains.
+fn waits_in_mpi(report: &JobRunReport) -> bool {
+    report.has_mpi_time && report.balance_time.is_some_and(|balance| balance * report.efficiency < 0.8)
 }
 
 /// Describes the job's state and how many subtasks are done.
@@ -132,6 +143,11 @@ fn timing_line(report: &JobRunReport) -> String {
         line.push_str(&format!(" (of {})", report.cores));
     }
     line.push_str(super::balance::evened_out_note(report.balance_time.unwrap_or(1.0), report.efficiency));
+    line.push_str(if waits_in_mpi(report) && report.rebalances == 0 {
+        ", as the ranks waited in MPI"
+    } else {
+        ""
+    });
     line
 }
 

@@ -20,7 +20,15 @@ struct AwaitedCheckpoint {
     reason: RebalanceReason,
     /// The first subtask of each rank that has not saved.
     unsaved: BTreeSet<SubtaskId>,
+    /// The step that each rank has saved last. Ranks that were saving when they were asked answer with an earlier one.
+    steps: Vec<Option<u64>>,
     until: Tick,
+}
+
+impl AwaitedCheckpoint {
+    fn is_complete(&self) -> bool {
+        self.unsaved.is_empty() && self.steps.iter().all(|step| step.is_some() && *step == self.steps[0])
+    }
 }
 
 /// The rebalancing of one job.
@@ -100,7 +108,13 @@ impl Job {
         if state.awaited.as_ref().is_some_and(|it| self.now >= it.until) {
             state.stop_waiting();
         }
-        let Some(reason) = state.rebalancer.on_work(self.now, reports) else { return };
+        for report in reports {
+            let step = state.awaited.as_mut().and_then(|it| it.steps.get_mut(report.rank.0 as usize));
+            step.into_iter().for_each(|step| *step = report.saved_step);
+        }
+        let Some(reason) = state.rebalancer.on_work(self.now, reports) else {
+            return self.restart_if_saved(attempt, out);
+        };
         let within_ns = self.now.saturating_sub(since).max(CHECKPOINT_WAIT_NS_MIN);
         let unsaved: BTreeSet<SubtaskId> =
             gang.subtasks_by_rank.iter().filter_map(|list| list.first().copied()).collect();
@@ -108,8 +122,9 @@ impl Job {
             let (subtask, node_share) = (running.subtask, running.placement.node_share);
             out.push(JobAction::RequestCheckpoint { subtask, attempt, node_share, within_ns });
         }
+        let steps = vec![None; unsaved.len()];
         state.awaited =
-            Some(AwaitedCheckpoint { reason, unsaved, until: self.now.saturating_add(within_ns) });
+            Some(AwaitedCheckpoint { reason, unsaved, steps, until: self.now.saturating_add(within_ns) });
     }
 
     pub(crate) fn on_rank_saved(
@@ -126,7 +141,12 @@ impl Job {
             return state.stop_waiting();
         }
         awaited.unsaved.remove(&subtask);
-        let Some(AwaitedCheckpoint { reason, .. }) = state.awaited.take_if(|it| it.unsaved.is_empty()) else {
+        self.restart_if_saved(attempt, out);
+    }
+
+    fn restart_if_saved(&mut self, attempt: Attempt, out: &mut Vec<JobAction>) {
+        let Some(state) = &mut self.rebalancing else { return };
+        let Some(AwaitedCheckpoint { reason, .. }) = state.awaited.take_if(|it| it.is_complete()) else {
             return;
         };
         state.kill_at = Some((attempt, self.now.saturating_add(STOP_WAIT_NS)));
