@@ -104,7 +104,8 @@ def _relay(handlers: Dict[Any, Callable[[str], object]], last: Any) -> None:
 
 def _failure(directory: Path, said: List[str], status: int) -> BaseException:
     if not (directory / "error").exists():
-        return RuntimeError("".join(said).strip() or f"dcrun has ended with status {status}")
+        # The way to resume is the same call with `keep`.
+        return RuntimeError("".join(it for it in said if not it.startswith("dcrun: resume with")).strip() or f"dcrun has ended with status {status}")
     pickled, text = pickle.loads((directory / "error").read_bytes())
     try:
         error: BaseException = pickle.loads(pickled)

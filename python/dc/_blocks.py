@@ -87,7 +87,7 @@ def _temporary_directory() -> Path:
 
 def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Path:
     """Makes the directory, or checks that it is of the same call."""
-    digest = _Digest({}).of([task.function, [*map(_identity, (task.dataset, *task.args))], task.kwargs, task.dims, cells]).hex()
+    digest = _DataDigest({}).of([*task, cells]).hex()
     directory.mkdir(parents=True, exist_ok=True)
     file = directory / "call"
     if not file.exists() and any(directory.iterdir()):
@@ -99,12 +99,17 @@ def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Path:
     return directory
 
 
+class _DataDigest(_Digest):
+    """The pickle of an open file differs from run to run."""
+
+    def persistent_id(self, obj: Any) -> Any:
+        return _identity(obj) if isinstance(obj, (xarray.Dataset, xarray.DataArray)) else super().persistent_id(obj)
+
+
 def _identity(value: Any) -> Any:
     """What tells data from other data, without reading a whole file."""
     if isinstance(value, xarray.DataArray):
         value = value.to_dataset(name="" if value.name is None else f"{value.name} ")
-    if not isinstance(value, xarray.Dataset):
-        return value
 
     def of_variable(it: Any) -> Any:
         source = it.encoding.get("source") or value.encoding.get("source")

@@ -47,7 +47,7 @@ class _Digest(pickle.Pickler):
             self._hash.update(b"%d:%s" % (len(obj), obj.encode(errors="surrogatepass")))
             return 0
         if kind in (set, frozenset):
-            return sorted(_Digest(self._seen).of(member) for member in obj)
+            return sorted(type(self)(self._seen).of(member) for member in obj)
         if isinstance(obj, Future):
             return [obj.result()]
         if kind is types.ModuleType:
@@ -73,7 +73,7 @@ class _Digest(pickle.Pickler):
     def _lenient(self, value: Any) -> bytes:
         """What cannot be pickled does not reach the workers either."""
         try:
-            return _Digest(self._seen).of(value)
+            return type(self)(self._seen).of(value)
         except Exception:
             return b""
 

@@ -10,6 +10,8 @@ const SMOOTHING_ROUNDS: usize = 25;
 const DETAIL_KEPT: f64 = 0.9;
 /// A node's speed is changed only for a step of this size at its border, as a logarithm.
 const SPEED_STEP_MIN: f64 = 0.08;
+/// No node is taken to be slower than this. A larger step is one of cost that happens to follow the node's border.
+const SLOWDOWN_MAX: f64 = 4.0;
 
 /// The subtasks of each rank, and its node.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -98,8 +100,9 @@ impl SubtaskCosts {
         }
         for (node, [mut border, mut inside]) in steps {
             let [low, middle] = [0.25, 0.5].map(|part| quantile(&mut border, part));
-            if low > SPEED_STEP_MIN.max(2.0 * quantile(&mut inside, 0.5)) {
-                *self.slowdowns.entry(node).or_insert(1.0) *= middle.exp();
+            let slowdown = self.slowdown(node) * middle.exp();
+            if low > SPEED_STEP_MIN.max(2.0 * quantile(&mut inside, 0.5)) && slowdown <= SLOWDOWN_MAX {
+                self.slowdowns.insert(node, slowdown);
             }
         }
         // A node that has become faster again seems to make its neighbours slow.

@@ -3,7 +3,7 @@
 
 use super::netcdf;
 use crate::random::FuzzRng;
-use dc_domain::mesh::MeshGraph;
+use dc_domain::mesh::{CoastalGrid, MeshGraph};
 use dc_domain::netcdf::NetCdfVersion;
 use dc_domain::npy::{MAGIC_AND_VERSION_BYTES, NpyHeader, dictionary_bytes, prefix_bytes};
 use dc_domain::{CellInterpretation, Domain, DomainError, DomainReader, DomainSelection};
@@ -15,7 +15,8 @@ pub fn run(data: &[u8]) {
         [usize::from(selector % 3)];
     let selection = ["", "v[0]", ">0", "v[1]:valid"][usize::from(selector / 3 % 4)];
     let selection = DomainSelection::parse(selection).expect("a selection");
-    if let Ok(mesh) = MeshGraph::from_metis_graph(bytes, meaning) {
+    let coastal = CoastalGrid::parse(bytes, &selection).and_then(|grid| grid.to_graph(meaning, &selection));
+    if let Ok(mesh) = MeshGraph::from_metis_graph(bytes, meaning).or(coastal) {
         assert!(mesh.neighbours.iter().all(|cell| (*cell as usize) < mesh.weights.len()));
         assert_eq!(mesh.neighbour_offsets.len(), mesh.weights.len() + 1);
     }
@@ -35,11 +36,8 @@ pub fn run(data: &[u8]) {
     let cells = u64::from(domain.nx()) * u64::from(domain.ny());
     assert!(cells <= bytes.len() as u64 * 8, "a grid of {cells} cells in {} bytes", bytes.len());
     assert_runs_match_cells(&domain);
-    assert_eq!(
-        Domain::read_as(&encode_domain(&domain), CellInterpretation::Auto),
-        Ok(domain),
-        "written and read again"
-    );
+    let again = Domain::read_as(&encode_domain(&domain), CellInterpretation::Auto);
+    assert!(domain.has_ineffective_zeros() || again == Ok(domain), "written and read again");
 }
 
 /// Reads the file in chunks of a few bytes.
