@@ -15,7 +15,7 @@ from typing import Any, Callable
 
 numpy: Any = importlib.import_module("numpy")
 xarray: Any = importlib.import_module("xarray")
-CORES, DAYS, YEARS = 2, 365, 12
+CORES, DAYS, YEARS = 2, 365, 36
 CHUNKS = {"lat": 23, "lon": 45}
 
 
