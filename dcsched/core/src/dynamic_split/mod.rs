@@ -39,6 +39,10 @@ const RUN_SHARE_MIN: f64 = 0.004;
 /// so many starts.
 const GROWTH_MAX: f64 = 2.0;
 const GROWTH_STARTS_MIN: f64 = 20.0;
+/// Nor has it more cells than would take this share of the run at the mean cost, or else so many starts: any may be in a
+/// hot spot that no sample has touched.
+const RUN_SHARE_MAX: f64 = 0.02;
+const LARGE_BLOCK_STARTS_MIN: f64 = 100.0;
 /// A start that takes at most this long is not worth a wait for a sample, in ns.
 const CHEAP_START_NS: f64 = 50e6;
 /// How many single tiles show the overhead of a block in a kernel that stays. One alone may be of dear cells.
@@ -175,8 +179,9 @@ impl BlockCutter {
             if divisor > 2.0 { block_ns.max(self.estimates.mean_ns(counted.cells)) } else { block_ns };
         let share =
             if divisor == 1.0 || careful_ns <= wanted_ns + least_ns { 1.0 } else { wanted_ns / careful_ns };
-        let share_max = (GROWTH_MAX * measured).max(self.estimates.mean_cells(GROWTH_STARTS_MIN * start_ns))
-            / counted.cells as f64;
+        let cells_max = self.estimates.mean_cells((RUN_SHARE_MAX * run_ns).max(LARGE_BLOCK_STARTS_MIN * start_ns));
+        let grown = (GROWTH_MAX * measured).max(self.estimates.mean_cells(GROWTH_STARTS_MIN * start_ns));
+        let share_max = grown.min(cells_max) / counted.cells as f64;
         match measured == 0.0 && start_ns <= CHEAP_START_NS {
             true => share.min(UNMEASURED_SHARE_MAX),
             false if divisor > UNEVEN_DIVISOR => share.min(share_max),
