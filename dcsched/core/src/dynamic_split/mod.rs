@@ -179,7 +179,8 @@ impl BlockCutter {
             if divisor > 2.0 { block_ns.max(self.estimates.mean_ns(counted.cells)) } else { block_ns };
         let share =
             if divisor == 1.0 || careful_ns <= wanted_ns + least_ns { 1.0 } else { wanted_ns / careful_ns };
-        let cells_max = self.estimates.mean_cells((RUN_SHARE_MAX * run_ns).max(LARGE_BLOCK_STARTS_MIN * start_ns));
+        let cells_max =
+            self.estimates.mean_cells((RUN_SHARE_MAX * run_ns).max(LARGE_BLOCK_STARTS_MIN * start_ns));
         let grown = (GROWTH_MAX * measured).max(self.estimates.mean_cells(GROWTH_STARTS_MIN * start_ns));
         let share_max = grown.min(cells_max) / counted.cells as f64;
         match measured == 0.0 && start_ns <= CHEAP_START_NS {
