@@ -71,7 +71,9 @@ fn options_in_help(name: &str, args: &[&str]) -> WordSet {
     let output = run(name, &[args, &["--help"]].concat());
     assert!(output.status.success(), "{name} {args:?} --help: {}", output.status);
     let text = String::from_utf8(output.stdout).unwrap();
-    let heads = text.lines().map(str::trim_start).filter(|line| line.starts_with('-'));
+    // A wrapped description is indented further, and may begin with the name of an option.
+    let lines = text.lines().filter(|line| !line.starts_with("        "));
+    let heads = lines.map(str::trim_start).filter(|line| line.starts_with('-'));
     heads
         .flat_map(|line| line.split("  ").next().unwrap_or_default().split([',', ' ', '[', '=', '<']))
         .filter(|word| word.len() > 1 && word.starts_with('-'))
