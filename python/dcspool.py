@@ -440,6 +440,8 @@ class _Axis(NamedTuple):
     direction: Optional[str] = None
     is_degrees: bool = False
     labels: Any = None
+    # For the domain's numbers that are times: their units and calendar.
+    time_encoding: Optional[Tuple[str, str]] = None
 
 
 # What cut() has taken for the axes of the cells: the names of a field's axes.
@@ -457,7 +459,8 @@ def _domain_axes() -> List[_Axis]:
     axes = [_Axis("", length) for length in lengths]
     for at, it in zip((1, 0), reversed(found)):
         labels = None if not it["labels"] or None in it["labels"] else _numpy().array(it["labels"])
-        axes[at] = _Axis(it["name"], lengths[at], it["direction"], it["degrees"], labels)
+        encoding = (it["units"], it["calendar"] or "standard") if " since " in it["units"] else None
+        axes[at] = _Axis(it["name"], lengths[at], it["direction"], it["degrees"], labels, encoding)
     return axes[1:] if whole.ny == 1 and len(found) < 2 else axes
 
 
@@ -496,26 +499,38 @@ def _pair_axes(wanted: Sequence[_Axis], own: Sequence[_Axis]) -> Optional[List[i
 def _locate(wanted: _Axis, own: _Axis) -> Any:
     """The index in `own` of each label of `wanted`, or -1. Axes without labels must be equally long."""
     numpy = _numpy()
-    kinds = {"" if it.labels is None else "n" if it.labels.dtype.kind in "iuf" else it.labels.dtype.kind for it in (wanted, own)}
-    if kinds == {"n"} and not numpy.array_equal(wanted.labels, own.labels):
-        return _locate_numbers(wanted, own)
-    if kinds <= set("OSUT"):
-        wanted_texts, texts = ([it.decode() if isinstance(it, bytes) else it for it in of.labels.tolist()] for of in (wanted, own))
-        index_of = {text: at for at, text in enumerate(texts)}
-        if wanted_texts != texts:
-            return numpy.array([index_of.get(text, -1) for text in wanted_texts])
+    if wanted.labels is not None and own.labels is not None:
+        ours, theirs = _comparable(wanted, own), _comparable(own, wanted)
+        kinds = {ours.dtype.kind, theirs.dtype.kind}
+        is_longitude = any(it.direction == "x" and it.is_degrees for it in (wanted, own))
+        if kinds <= set("iuf") and (is_longitude or "f" in kinds):
+            if not numpy.array_equal(ours, theirs):
+                return _locate_numbers(wanted, own, is_longitude)
+        elif any(kinds <= set(alike) for alike in ("iu", "OSUT", "M", "m")):
+            common = numpy.result_type(ours, theirs) if kinds <= set("Mm") else object
+            keys, known = ([it.decode() if isinstance(it, bytes) else it for it in of.astype(common).tolist()] for of in (ours, theirs))
+            index_of = {key: at for at, key in enumerate(known)}
+            if keys != known:
+                return numpy.array([index_of.get(key, -1) for key in keys])
     if wanted.length != own.length:
         raise InvalidError(f"{own.name} has {own.length} cells and the domain {wanted.length}, and no coordinates align them")
     return numpy.arange(own.length)
 
 
-def _locate_numbers(wanted: _Axis, own: _Axis) -> Any:
+def _comparable(axis: _Axis, other: _Axis) -> Any:
+    """The labels, as dates if the other axis has dates."""
+    if axis.time_encoding is None or other.labels.dtype.kind not in "MO":
+        return axis.labels
+    decode = importlib.import_module("xarray.coding.times").decode_cf_datetime
+    return decode(axis.labels, *axis.time_encoding, use_cftime=other.labels.dtype.kind == "O")
+
+
+def _locate_numbers(wanted: _Axis, own: _Axis, is_longitude: bool) -> Any:
     numpy = _numpy()
     labels, order = wanted.labels.astype("f8"), numpy.argsort(own.labels, kind="stable")
     rising = own.labels[order].astype("f8")
     steps = numpy.concatenate([numpy.diff(numpy.unique(it)) for it in (labels, rising)])
     tolerance = _LABEL_TOLERANCE * steps.min() if len(steps) else 1e-6 * abs(labels).max()
-    is_longitude = any(it.direction == "x" and it.is_degrees for it in (wanted, own))
     found = numpy.full(len(labels), -1)
     for turn in (0, -360, 360, -720, 720) if is_longitude else (0,):
         at = numpy.searchsorted(rising, labels + turn - tolerance).clip(max=len(rising) - 1)
@@ -601,8 +616,9 @@ def _cut_by_labels(field: Any) -> Any:
         name = own[at].name
         if _is_xarray(field) and axis.labels is not None and own[at].labels is not None:
             # With the domain's labels, all fields that were cut align with each other.
-            if not _numpy().array_equal(part[name].values, axis.labels[here]):
-                part = part.assign_coords({name: (name, axis.labels[here], part[name].attrs)})
+            labels = _comparable(axis, own[at])[here]
+            if not _numpy().array_equal(part[name].values, labels):
+                part = part.assign_coords({name: (name, labels, part[name].attrs)})
     return part
 
 
@@ -619,7 +635,7 @@ def _result_by_labels(field: Any) -> Any:
         if axis.labels is None or own[at].labels is None:
             if own[at].length not in (len(here), len(wide)):
                 raise InvalidError(f"{own[at].name} has {own[at].length} cells and no coordinates, the block has {len(here)}")
-        elif not numpy.array_equal(axis.labels[wide], own[at].labels) and not numpy.array_equal(axis.labels[here], own[at].labels):
+        elif not any(numpy.array_equal(_comparable(axis, own[at])[it], own[at].labels) for it in (wide, here)):
             if (_locate(own[at], axis) < 0).any():
                 raise _mismatch(axis, own[at], "keep the coordinates that dcspool.cut() gives")
             found.append(_locate(axis, own[at])[here])
@@ -673,7 +689,7 @@ class _Description:
     def add_variable(self, name: Optional[str], field: Any, stem: str, unit: Optional[str]) -> None:
         values, dims = _by_cell(name or "the result", field)
         values, attributes = _encoded(values)
-        values, missing = _filled(values)
+        values, missing = _filled(self._still_packed(field, values, attributes))
         dims = [dim or (f"{stem}_{at + 1}" if at else stem) for at, dim in enumerate(dims)]
         self._add_axes(field, dims, values.shape[1:])
         attributes = {**_attributes(field, self.dropped), **attributes, **({} if unit is None else {"units": unit})}
@@ -685,6 +701,21 @@ class _Description:
         kind = {"type": "u1", "text_bytes": values.itemsize} if values.dtype.kind == "S" else {"type": _dtype_of(memoryview(values))}
         self.variables.append({"name": name, **kind, "axes": dims, "missing": missing, "attributes": attributes})
         self.columns.append(values.view("u1"))
+
+    def _still_packed(self, field: Any, values: Any, attributes: Dict[str, Any]) -> Any:
+        """Masks the missing values of data that xarray has not decoded, and keeps the scale of integers."""
+        numpy, given = _numpy(), getattr(field, "attrs", {})
+        for name, neutral in (("scale_factor", 1), ("add_offset", 0)):
+            if numpy.any(given.get(name, neutral) != neutral):
+                if values.dtype.kind in "iu":
+                    attributes[name] = [float(numpy.ravel(given[name])[0])]
+                else:
+                    self.dropped.append(f"the attribute {name} of floats")
+        markers = [it for name in ("_FillValue", "missing_value") for it in numpy.ravel(given.get(name, []))]
+        if not markers or values.dtype.kind not in "iuf":
+            return values
+        typed = numpy.array(markers).astype(values.dtype) if values.dtype.kind == "f" else markers
+        return numpy.ma.masked_where(numpy.isin(values, typed), values)
 
     def _add_axes(self, of: Any, dims: Sequence[str], lengths: Sequence[int]) -> None:
         for dim, length in zip(dims, lengths):
@@ -698,9 +729,10 @@ class _Description:
     def add_constant(self, name: str, of: Any) -> bool:
         """Adds a variable that is the same for all cells. Of others the file has what the domain has."""
         numpy, dims = _numpy(), [str(dim) for dim in of.dims]
-        has_labels = any(axis.name for axis in _domain_axes())
+        has_labels = all(axis.labels is not None for axis in _domain_axes())
         if self.cell_names & set(dims) or {"crs_wkt", "spatial_ref", "grid_mapping_name"} & set(of.attrs):
-            self.dropped.extend([] if has_labels and dims in ([], [name]) else [name])
+            is_domains = has_labels and dims == [name] or not dims and any(axis.name for axis in _domain_axes())
+            self.dropped.extend([] if is_domains else [name])
             return False
         try:
             values, attributes = _encoded(of.values)
@@ -712,6 +744,12 @@ class _Description:
             encode = importlib.import_module("xarray.coding.times").encode_cf_datetime
             values, attributes["units"], attributes["calendar"] = encode(of.values)
         self._add_axes(of, dims, values.shape)
+        axis = self.axes[dims[0]].get("attributes", {}) if dims else {}
+        if len(dims) == 2 and dims[0] in of.coords and of.coords[dims[0]].attrs.get("bounds") == name and axis:
+            axis["bounds"] = name
+            if "calendar" in axis:
+                encode = importlib.import_module("xarray.coding.times").encode_cf_datetime
+                values, attributes["units"], attributes["calendar"] = encode(of.values, axis["units"], axis["calendar"])
         if values.dtype.kind == "S":
             content = {"texts": [it.decode(errors="replace") for it in values.ravel().tolist()]}
         else:

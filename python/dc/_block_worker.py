@@ -6,9 +6,11 @@ import importlib
 import mmap
 import os
 import pickle
+import struct
 import sys
 import time
 import traceback
+import zlib
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Callable, Dict, Iterator, List, NamedTuple, Optional, Tuple
@@ -24,6 +26,8 @@ _CALLS_PER_DIVISION = 4
 # The first calls are on at most so many cells, until the time of a cell is known.
 _FIRST_CELLS = 64
 _ALIGNMENT = 64
+# Before each pickled result: its length and checksum.
+RESULT_HEAD = struct.Struct("<QI")
 Rectangle = Tuple[slice, slice]
 
 
@@ -55,24 +59,23 @@ class BlockResult:
         self.array_name: Optional[Tuple[Any]] = (returned.name,) if isinstance(returned, xarray.DataArray) else None
         returned, given = _as_dataset(returned), _as_dataset(given)
         self.attributes, self.coordinate_names = returned.attrs, list(returned.coords)
-        # Variables on the cells, without cells; those that are the same for all; and those that the input has whole.
+        # Variables on the cells, without cells; those that are the same for all; and the attributes of those that the
+        # input has whole.
         self.empty_fields: Dict[Any, Any] = {}
         self.constants: Dict[Any, Any] = {}
-        self.unchanged: List[Any] = []
-        # The indices of some effective cells, and each field's values with those as the last axis.
-        self.pieces: List[Tuple[Any, Dict[Any, Any]]] = []
+        self.unchanged: Dict[Any, Any] = {}
+        # For each call and field: the indices of its cells, and its values with those as the last axis.
+        self.pieces: List[Dict[Any, Tuple[Any, Any]]] = []
         for name, variable in returned.variables.items():
             shared = [dim for dim in dims if dim in variable.dims]
             may_be_input = name in given.variables and (name in returned.coords or len(shared) < len(dims))
             if not shared:
                 self.constants[name] = variable.load()
             elif name in dims and name in given.variables or may_be_input and variable.equals(given.variables[name]):
-                self.unchanged.append(name)
-            elif len(shared) == len(dims):
-                self.empty_fields[name] = variable.isel({dim: slice(0) for dim in dims}).compute()
+                self.unchanged[name] = variable.attrs
             else:
-                raise ValueError(f"{name} lies on {shared[0]} alone, so it depends on how the blocks are cut: keep all of {dims}")
-        if not self.empty_fields:
+                self.empty_fields[name] = variable.isel({dim: slice(0) for dim in shared}).compute()
+        if not any(set(dims) <= set(it.dims) for it in self.empty_fields.values()):
             raise ValueError(f"the function must return a variable on the block's axes {dims}")
 
 
@@ -88,7 +91,11 @@ def check_same_constants(first: BlockResult, other: BlockResult) -> None:
 def write_task(directory: Path, task: BlockTask, cells: Any) -> None:
     """Arrays in memory are written beside the pickle, so that a worker maps them and reads only its blocks."""
     buffers: List[pickle.PickleBuffer] = []
-    pickled = importlib.import_module("cloudpickle").dumps(task, 5, buffer_callback=buffers.append)
+    cloudpickle = importlib.import_module("cloudpickle")
+    try:
+        pickled = cloudpickle.dumps(task, 5, buffer_callback=buffers.append)
+    except Exception as error:
+        raise TypeError(f"function and data cannot be sent to workers ({error}): load() data that no file name opens") from error
     spans = []
     with open(directory / "arrays", "wb") as file:
         for buffer in buffers:
@@ -178,10 +185,13 @@ def _compute(task: BlockTask, mask: Any, block: Any, times: _CallTimes, report: 
         own = BlockResult(returned, given[0], dims)
         result = result or own
         check_same_constants(result, own)
-        variables, taken = _as_dataset(returned).variables, here if len(dims) == 2 else here[0]
-        values = {name: variables[name].transpose(..., *dims).values[..., taken] for name in own.empty_fields}
-        index = numpy.add.outer(numpy.arange(block.y0, block.y1)[rows] * mask.shape[1], numpy.arange(block.x0, block.x1)[columns])
-        result.pieces.append((index[here], values))
+        lines = numpy.arange(block.y0, block.y1)[rows], numpy.arange(block.x0, block.x1)[columns]
+        index, variables, piece = numpy.add.outer(lines[0] * mask.shape[1], lines[1])[here], _as_dataset(returned).variables, {}
+        for name in own.empty_fields:
+            shared = [dim for dim in dims if dim in variables[name].dims]
+            values = variables[name].transpose(..., *shared).values
+            piece[name] = (index, values[..., here]) if len(shared) == 2 else (lines[-len(dims):][dims.index(shared[0])], values)
+        result.pieces.append(piece)
         done += int(here.sum())
         report(done)
         times.add(here.size, seconds, time.perf_counter() - begun - seconds)
@@ -206,7 +216,8 @@ def main() -> None:
     try:
         task, mask, times = _read_task(directory), numpy.load(directory / "mask.npy", mmap_mode="r"), _CallTimes()
         while dcspool.next():
-            dcspool.result(pickle.dumps(_compute(task, numpy.asarray(mask), dcspool.block(), times, dcspool.progress), 5))
+            pickled = pickle.dumps(_compute(task, numpy.asarray(mask), dcspool.block(), times, dcspool.progress), 5)
+            dcspool.result(RESULT_HEAD.pack(len(pickled), zlib.crc32(pickled)) + pickled)
     except Exception as error:
         text, pickled = traceback.format_exc(), b""
         with suppress(Exception):

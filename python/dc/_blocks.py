@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import importlib
 import json
 import os
@@ -9,14 +10,17 @@ import pickle
 import shlex
 import shutil
 import tempfile
+import zlib
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, Callable, Dict, Iterator, List, Mapping, Optional, Sequence, Tuple, Union
 
 from . import _block_job, _job
-from ._block_worker import BlockResult, BlockTask, check_same_constants, numpy, write_task, xarray
+from ._block_worker import RESULT_HEAD, BlockResult, BlockTask, check_same_constants, numpy, write_task, xarray
 from ._keep import _Digest
 
 dcspool: Any = importlib.import_module("dcspool")
+_HASHED_VALUES = 1 << 24
 
 
 def map_blocks(
@@ -40,6 +44,7 @@ def map_blocks(
         raise TypeError(f"map_blocks takes a Dataset or a DataArray of xarray, not {type(dataset).__name__}")
     dims, cells = _effective_cells(dataset, mask)
     task = BlockTask(function, dataset, tuple(args), dict(kwargs or {}), dims)
+    _check_files_are_in_place(task.as_dataset())
     directory = _temporary_directory() if keep is None else _kept_directory(Path(keep).absolute(), task, cells)
     try:
         if not (directory / "results").exists():
@@ -47,7 +52,7 @@ def map_blocks(
             (directory / "path").write_text(json.dumps(_job.search_path()))
             words = shlex.split(options) if isinstance(options, str) else list(options)
             _block_job.run(directory, [*([] if workers is None else ["-n", str(workers)]), *words], progress)
-        return _assemble(list(_read_results(directory / "results")), task, cells)
+        return _assemble(list(_read_results(directory / "results")), task)
     finally:
         if keep is None:
             shutil.rmtree(directory, ignore_errors=True)
@@ -87,7 +92,7 @@ def _temporary_directory() -> Path:
 
 def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Path:
     """Makes the directory, or checks that it is of the same call."""
-    digest = _DataDigest({}).of([*task, cells]).hex()
+    digest = _DataDigest({}).of([*task, getattr(task.function, "__dict__", None), cells]).hex()
     directory.mkdir(parents=True, exist_ok=True)
     file = directory / "call"
     if not file.exists() and any(directory.iterdir()):
@@ -107,45 +112,72 @@ class _DataDigest(_Digest):
 
 
 def _identity(value: Any) -> Any:
-    """What tells data from other data, without reading a whole file."""
+    """The names, attributes and a hash of the values, which are read in pieces."""
     if isinstance(value, xarray.DataArray):
         value = value.to_dataset(name="" if value.name is None else f"{value.name} ")
 
-    def of_variable(it: Any) -> Any:
-        source = it.encoding.get("source") or value.encoding.get("source")
-        if it._in_memory or not source or not os.path.exists(source):
-            return it.data.name if it.chunks else numpy.ascontiguousarray(it.values)
-        # The first and last values show which part of the file is selected.
-        ends = [it[(at,) * it.ndim].values.tobytes() for at in (0, -1) if it.size]
-        return [source, os.path.getsize(source), os.path.getmtime(source), it.shape, ends, it.chunks and it.data.name]
+    def hashed(it: Any) -> bytes:
+        digest, step = hashlib.sha256(), max(1, _HASHED_VALUES * len(it) // max(1, it.size)) if it.ndim else 1
+        for piece in (it[at:at + step].values for at in range(0, len(it), step)) if it.ndim else [it.values]:
+            digest.update(repr(piece.tolist()).encode() if piece.dtype.hasobject else piece.tobytes())
+        return digest.digest()
 
-    return [[str(name), it.dims, of_variable(it)] for name, it in value.variables.items()]
+    def attributes(of: Any) -> List[str]:
+        return [repr((name, numpy.asarray(it).tolist())) for name, it in of.attrs.items()]
+
+    variables = [[str(name), it.dims, it.shape, str(it.dtype), attributes(it), hashed(it)] for name, it in value.variables.items()]
+    return [attributes(value), variables]
+
+
+def _check_files_are_in_place(data: Any) -> None:
+    """Workers open a file by its name, which may be another's by now."""
+    links = set()
+    for link in Path("/proc/self/fd").iterdir():
+        with suppress(OSError):
+            links.add(os.readlink(link))
+    for source in {it.encoding.get("source") for it in data.variables.values() if not it._in_memory} - {None}:
+        if f"{os.path.realpath(source)} (deleted)" in links:
+            raise ValueError(f"{source} was replaced or removed since it was opened: open it again, or load() the data")
 
 
 def _read_results(path: Path) -> Iterator[BlockResult]:
     with open(path, "rb") as file:
-        while file.peek(1):
-            yield pickle.load(file)
+        while head := file.read(RESULT_HEAD.size):
+            length, checksum = RESULT_HEAD.unpack(head.ljust(RESULT_HEAD.size))
+            pickled = file.read(min(length, path.stat().st_size))
+            if zlib.crc32(pickled) != checksum:
+                raise OSError(f"{path} is damaged: remove it to compute the blocks again")
+            yield pickle.loads(pickled)
 
 
-def _assemble(results: List[BlockResult], task: BlockTask, cells: Any) -> Any:
+def _assemble(results: List[BlockResult], task: BlockTask) -> Any:
     """The whole result, missing outside the mask as after xarray's `where`."""
     first, source, fields = results[0], task.as_dataset(), {}
     for result in results[1:]:
         check_same_constants(first, result)
-    shape = cells.shape[-len(task.dims):]
     for name, empty in first.empty_fields.items():
-        pieces = [(index, values[name]) for result in results for index, values in result.pieces]
-        dtype, missing = _type_with_missing(numpy.result_type(*{it.dtype for _, it in pieces}), not cells.all())
-        whole = numpy.empty((*pieces[0][1].shape[:-1], cells.size), dtype)
-        if not cells.all():
+        own_dims = [dim for dim in task.dims if dim in empty.dims]
+        shape = [source.sizes[dim] for dim in own_dims]
+        pieces = [values[name] for result in results for values in result.pieces]
+        is_set = numpy.zeros(numpy.prod(shape), bool)
+        for index, _ in pieces:
+            is_set[index] = True
+        dtype, missing = _type_with_missing(numpy.result_type(*{it.dtype for _, it in pieces}), not is_set.all())
+        whole = numpy.empty((*pieces[0][1].shape[:-1], is_set.size), dtype)
+        if not is_set.all():
             whole[...] = missing
         for index, values in pieces:
             whole[..., index] = values
-        dims = (*(dim for dim in empty.dims if dim not in task.dims), *task.dims)
+        dims = (*(dim for dim in empty.dims if dim not in task.dims), *own_dims)
+        is_shared = len(own_dims) < len(task.dims)
+        if is_shared and not all(xarray.DataArray(whole[..., at]).equals(xarray.DataArray(it)) for at, it in pieces):
+            raise ValueError(f"{name} lies on {own_dims[0]} alone, and differs between blocks: keep all of {task.dims}")
         fields[name] = xarray.Variable(dims, whole.reshape(*whole.shape[:-1], *shape), empty.attrs).transpose(*empty.dims)
         fields[name].encoding.update({key: it for key, it in empty.encoding.items() if key == "grid_mapping"})
-    variables: Dict[Any, Any] = {**fields, **first.constants, **{name: source.variables[name] for name in first.unchanged}}
+    variables: Dict[Any, Any] = {**fields, **first.constants}
+    for name, attributes in first.unchanged.items():
+        variables[name] = source.variables[name].copy(deep=False)
+        variables[name].attrs = attributes
     coordinates = {name: variables.pop(name) for name in first.coordinate_names}
     on_cells = {dim: source.variables[dim] for dim in task.dims if dim in source.variables}
     whole = xarray.Dataset(variables, {**on_cells, **coordinates}, first.attributes)

@@ -16,6 +16,10 @@ pub struct DomainAxis {
     /// The coordinates are in one of these two, if there are any.
     pub numbers: Vec<f64>,
     pub texts: Vec<String>,
+    /// The numbers without rounding, if they are integers.
+    pub integers: Vec<i128>,
+    pub units: String,
+    pub calendar: String,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,13 +43,24 @@ impl DomainAxis {
                 _ => return None,
             })
         });
-        let (direction, is_geographic) = meaning.unzip();
+        let (name, (direction, is_geographic)) = (name.to_owned(), meaning.unzip());
+        let [units, calendar] =
+            ["units", "calendar"].map(|it| variable.map(|of| of.attribute_text(it)).unwrap_or_default());
         Self {
-            name: name.to_owned(),
+            name,
             direction,
             is_geographic: is_geographic == Some(true),
+            units,
+            calendar,
             ..Self::default()
         }
+    }
+
+    /// Whether the coordinates are in the units that reference systems usually have.
+    #[must_use]
+    pub fn has_map_units(&self) -> bool {
+        ["", "m"].contains(&self.units.as_str())
+            || ["met", "deg"].iter().any(|it| self.units.to_lowercase().starts_with(it))
     }
 
     /// The first coordinate and the step to the next; `None` unless they are evenly spaced.

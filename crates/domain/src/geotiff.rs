@@ -18,6 +18,7 @@ pub const GDAL_NODATA_TAG: u16 = 42113;
 
 const MODEL_KEY: u16 = 1024;
 const RASTER_TYPE_KEY: u16 = 1025;
+const CITATION_KEY: u16 = 1026;
 const GEOGRAPHIC_SYSTEM_KEY: u16 = 2048;
 const PROJECTED_SYSTEM_KEY: u16 = 3072;
 const PROJECTED_CITATION_KEY: u16 = 3073;
@@ -84,8 +85,9 @@ impl GeoReference {
     /// Whether the tags have a reference system, with or without a code.
     #[must_use]
     pub fn has_tiff_system(&self) -> bool {
-        let names_system =
-            |key: &[u16]| [MODEL_KEY, GEOGRAPHIC_SYSTEM_KEY, PROJECTED_SYSTEM_KEY].contains(&key[0]);
+        let names_system = |key: &[u16]| {
+            [MODEL_KEY, CITATION_KEY, GEOGRAPHIC_SYSTEM_KEY, PROJECTED_SYSTEM_KEY].contains(&key[0])
+        };
         self.tiff_tags.iter().any(|tag| match &tag.values {
             TiffTagValues::Shorts(keys) => keys.chunks_exact(4).skip(1).any(names_system),
             _ => false,

@@ -48,6 +48,16 @@ impl ResultContent {
             let (other, own) = (Self::try_new(part, &part.open_result(results)?)?, &mut self.description);
             self.may_have_missing |= other.may_have_missing;
             for (own, other) in own.variables.iter_mut().zip(other.variables()) {
+                let units = |of: &ResultVariable| of.attributes.iter().find(|it| it.name == "units")?.text();
+                if let Some((own, its)) = units(other).zip(units(own)).filter(|(a, b)| a != b) {
+                    let [own, its] = [own, its].map(|units| format!("in {}", escaped(&units)));
+                    return Err(MergeError::VariableMismatch {
+                        subtask: part.label(),
+                        own,
+                        first: self.subtask_label,
+                        its,
+                    });
+                }
                 own.text_bytes = own.text_bytes.map(|bytes| bytes.max(other.text_bytes.unwrap_or(0)));
             }
             let theirs = &other.description;

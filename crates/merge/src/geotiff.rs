@@ -125,7 +125,7 @@ fn image_tags([width, height]: [u64; 2], bands: u16, dtype: Dtype) -> Vec<TiffTa
         .collect()
 }
 
-/// GDAL's XML with the names and units of the bands; `None` if they have neither.
+/// GDAL's XML with the names, units and scales of the bands; `None` if they have none.
 fn band_metadata(variables: &[ResultVariable]) -> Option<String> {
     // GDAL unescapes twice.
     let escape = |text: &str| text.replace('&', "&amp;amp;").replace('<', "&amp;lt;").replace('\0', "");
@@ -137,9 +137,15 @@ fn band_metadata(variables: &[ResultVariable]) -> Option<String> {
             .as_ref()
             .map(|it| if variable.values > 1 { format!("{it}[{at}]") } else { it.clone() });
         let units = variable.attributes.iter().find(|it| it.name == "units").and_then(|it| it.text());
-        for (role, text) in
-            [("description", name), ("unittype", units)].iter().filter_map(|it| Some((it.0, it.1.as_ref()?)))
-        {
+        let number =
+            |name| Some(variable.attributes.iter().find(|it| it.name == name)?.numbers().next()?.to_string());
+        let all = [
+            ("description", name),
+            ("unittype", units),
+            ("scale", number("scale_factor")),
+            ("offset", number("add_offset")),
+        ];
+        for (role, text) in all.iter().filter_map(|it| Some((it.0, it.1.as_ref()?))) {
             let (name, text) = (role.to_uppercase(), escape(text));
             let _ = write!(items, r#"<Item name="{name}" sample="{band}" role="{role}">{text}</Item>"#);
         }

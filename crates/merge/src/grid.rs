@@ -89,8 +89,12 @@ pub fn merge_grid_into(
         (out, planes, notes) =
             netcdf.write_skeleton(file, domain, &first, (fill, inputs.integers_fit_f64()?))?;
         let found = inputs.for_each_row(|_, content, row| planes.write_row(&mut out, content, row))?;
+        notes.extend(planes.fill_note());
         (out, found)
     } else if let GridFormat::GeoTiff(tiff) = format {
+        if first.variables().iter().any(|it| it.dtype != dtype) && !inputs.integers_fit_f64()? {
+            return Err(MergeError::SeveralTypes { variables: first.variables_signature() });
+        }
         let has_gaps =
             !is_whole || domain.effective_cells() < domain.full_block().area() || first.may_have_missing;
         let range = (has_gaps && !dtype.is_float()).then(|| inputs.value_range()).transpose()?;
@@ -101,6 +105,7 @@ pub fn merge_grid_into(
         )?;
         let (mut out, mut planes) = tiff.write_skeleton(file, domain, &first, bands)?;
         let found = inputs.for_each_row(|_, content, row| planes.write_row(&mut out, content, row))?;
+        notes.extend(planes.fill_note().filter(|_| fill.is_some()));
         let labelled =
             first.description.axes.iter().filter(|axis| !axis.values.is_empty()).map(|axis| &axis.name);
         let names = labelled.chain(first.description.constants.iter().map(|it| &it.name));

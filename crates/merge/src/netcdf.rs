@@ -6,9 +6,9 @@ use crate::fill::{FillValue, encode_fill_value};
 use crate::grid_file::GridFileWriter;
 use crate::planes::PlaneWriter;
 use crate::{Dtype, MergeError};
-use dc_domain::netcdf::{NetCdfAttribute, NetCdfType, NetCdfVariable, pad_texts};
+use dc_domain::netcdf::{NetCdfAttribute, NetCdfDimension, NetCdfType, NetCdfVariable, pad_texts};
 use dc_domain::{ArrayDataset, Domain, GridOrientation, NetCdfOutputLayout, OutputVariableSource};
-use dc_spool::result::{ResultDescription, ResultVariable};
+use dc_spool::result::{ResultAxis, ResultDescription, ResultVariable};
 use dc_sys::files::AtomicFile;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -191,14 +191,20 @@ fn add_described(frame: &mut NetCdfOutputLayout, description: &ResultDescription
     frame.dropped.extend(dropped.cloned().collect::<Vec<_>>());
     let is_new = |it: &&NetCdfAttribute| frame.header.attributes.iter().all(|own| own.name != it.name);
     frame.header.attributes.extend(description.attributes.iter().filter(is_new).cloned().collect::<Vec<_>>());
-    let axes = description.axes.iter();
-    let axes: Vec<usize> = axes
-        .map(|it| frame.add_axis(&it.name, it.length.into(), &it.values, it.attributes.clone()))
-        .collect();
+    let add = |axis: &ResultAxis| {
+        // Such as the nodes of a mesh, or the corners of cells.
+        let same = NetCdfDimension { name: axis.name.clone(), length: axis.length.into() };
+        let known = frame.header.dimensions.iter().position(|it| *it == same);
+        let known = known.filter(|at| axis.values.is_empty() && !frame.axes.contains(at));
+        known
+            .unwrap_or_else(|| frame.add_axis(&axis.name, same.length, &axis.values, axis.attributes.clone()))
+    };
+    let axes: Vec<usize> = description.axes.iter().map(add).collect();
     for constant in &description.constants {
         let (mut dimensions, mut attributes): (Vec<usize>, _) =
             (constant.axes.iter().map(|axis| axes[*axis]).collect(), constant.attributes.clone());
         let name = match constant.axes[..] {
+            _ if frame.header.variable(&constant.name).is_some() => continue,
             [axis] if description.axes[axis].name == constant.name => {
                 frame.header.dimensions[axes[axis]].name.clone()
             }

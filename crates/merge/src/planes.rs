@@ -10,6 +10,8 @@ pub(crate) struct PlaneWriter {
     planes: Vec<Plane>,
     /// A row of a block, encoded for the file.
     row: Vec<u8>,
+    /// How many results are equal to the fill value.
+    fill_count: u64,
 }
 
 struct Plane {
@@ -28,6 +30,13 @@ impl PlaneWriter {
             fill: fill.to_vec(),
         };
         self.planes.extend((0..count.into()).map(plane));
+    }
+
+    pub(crate) fn fill_note(&self) -> Option<String> {
+        let count = self.fill_count;
+        (count > 0).then(|| {
+            format!("{count} of its values equal the fill value, and read as missing; --fill sets another")
+        })
     }
 
     /// Writes a row of a block, from its first effective cell to its last.
@@ -52,11 +61,13 @@ impl PlaneWriter {
                     let real = value::to_f64(dtype, value);
                     match plane.stored_type {
                         _ if real.is_nan() || variable.missing.as_deref() == Some(value) => {
-                            row.extend_from_slice(&plane.fill)
+                            row.extend_from_slice(&plane.fill);
+                            continue;
                         }
                         stored_type if stored_type == dtype => row.extend(value.iter().rev()),
                         stored_type => stored_type.netcdf_type().encode_number(real, row),
                     }
+                    self.fill_count += u64::from(row.ends_with(&plane.fill));
                 }
                 x = run.end;
             }

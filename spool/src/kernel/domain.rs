@@ -66,10 +66,26 @@ impl Kernel {
                 why: KernelDomainError::Read(error.to_string()),
             })?,
         };
-        let axis = |DomainAxis { name, direction, is_geographic, numbers, texts }| {
+        let axis = |DomainAxis {
+                        name,
+                        direction,
+                        is_geographic,
+                        numbers,
+                        texts,
+                        integers,
+                        units,
+                        calendar,
+                    }| {
             let direction = direction.map(|it| if it == MapDirection::X { "x" } else { "y" });
-            let labels = if texts.is_empty() { json!(numbers) } else { json!(texts) };
-            json!({ "name": name, "direction": direction, "degrees": is_geographic, "labels": labels })
+            let labels = match (texts.is_empty(), integers.is_empty()) {
+                (false, _) => json!(texts),
+                (_, false) => json!(integers),
+                _ => json!(numbers),
+            };
+            json!({
+                "name": name, "direction": direction, "degrees": is_geographic, "labels": labels, "units": units,
+                "calendar": calendar,
+            })
         };
         Ok(Value::from_iter(axes.into_iter().map(axis)).to_string())
     }

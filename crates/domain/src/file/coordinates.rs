@@ -166,6 +166,9 @@ impl DomainCoordinates {
             }
             Some((at, kind, 1)) if kind != NetCdfType::Char => {
                 axis.numbers = self.layout.read_numbers(at, &mut self.source)?;
+                if let Some(source) = &mut self.source {
+                    axis.integers = self.layout.read_integers(at, &mut **source)?;
+                }
             }
             _ => {}
         }
@@ -272,7 +275,19 @@ impl DomainCoordinates {
             }
         };
         let wkt = ["crs_wkt", "spatial_ref"].map(text).into_iter().find(|wkt| wkt.contains('['));
-        let is_geographic = axes.iter().all(|axis| axis.is_geographic);
+        let is_geographic = axes.iter().all(|axis| axis.is_geographic)
+            && ["", "latitude_longitude"].contains(&text("grid_mapping_name").as_str());
+        if mapping.is_some() && !axes.iter().all(DomainAxis::has_map_units) {
+            // GDAL converts kilometres and a satellite's angles, for a grid that it turns as dc does.
+            let is_turned_alike = !orientation.is_transposed && !orientation.flips_columns;
+            let found = is_turned_alike.then(|| GdalRaster::open(&name, c"netCDF").ok()).flatten();
+            let found = found
+                .map(|raster| raster.georeference())
+                .filter(|it| it.transform.is_some() && it.wkt.is_some());
+            map.dropped
+                .push("the reference system, since only GDAL converts its coordinates' units".to_owned());
+            return Ok((found.unwrap_or(map), orientation));
+        }
         let code = text("epsg_code").strip_prefix("EPSG:").and_then(|code| code.parse().ok());
         match wkt {
             Some(wkt) => map.set_wkt(&wkt),

@@ -62,7 +62,15 @@ impl NetCdfOutputLayout {
     #[must_use]
     pub fn for_cells(header: &NetCdfHeader, cells: &NetCdfCells, selection: &DomainSelection) -> Self {
         match (&cells.mesh, &cells.field) {
-            (None, Some(field)) => Self::for_field(header, field, &[cells.axis], selection),
+            (None, Some(field)) => {
+                let mut frame = Self::for_field(header, field, &[cells.axis], selection);
+                frame.dropped.extend(
+                    field
+                        .attribute("mesh")
+                        .map(|_| "the mesh, whose faces and nodes are not the cells".to_owned()),
+                );
+                frame
+            }
             (mesh, field) => Self::for_mesh(header, cells.axis, mesh.as_ref(), field.as_ref()),
         }
     }

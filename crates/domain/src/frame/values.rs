@@ -80,6 +80,39 @@ impl NetCdfOutputLayout {
         Ok(all)
     }
 
+    /// The values of a variable of the domain's file that has plain integers; none for other variables.
+    ///
+    /// # Errors
+    /// When that file cannot be read.
+    pub fn read_integers(
+        &mut self,
+        nth: usize,
+        source: &mut dyn ArrayDataset,
+    ) -> Result<Vec<i128>, DomainError> {
+        let (OutputVariableSource::InDomainFile { kind, .. }, mut all) =
+            (self.sources[nth].clone(), Vec::new())
+        else {
+            return Ok(Vec::new());
+        };
+        let is_packed = ["scale_factor", "add_offset"]
+            .iter()
+            .any(|it| self.header.variables[nth].attribute(it).is_some());
+        if is_packed || matches!(kind, NetCdfType::Float | NetCdfType::Double) {
+            return Ok(all);
+        }
+        let decode = |value: &[u8]| match (kind, value.try_into()) {
+            (NetCdfType::Int64, Ok(bytes)) => i64::from_be_bytes(bytes).into(),
+            (_, Ok(bytes)) => u64::from_be_bytes(bytes).into(),
+            _ => kind.decode_number(value) as i128,
+        };
+        let new_kind = std::mem::replace(&mut self.header.variables[nth].kind, kind);
+        let read = self.copy_chunks(nth, source, &mut |chunk| {
+            all.extend(chunk.chunks_exact(kind.bytes().into()).map(decode))
+        });
+        self.header.variables[nth].kind = new_kind;
+        read.map(|()| all)
+    }
+
     /// Copied integers of a type that CDF-1 lacks are doubles at first. This gives them 32 bits where they fit, because
     /// indices must be integers, and their own type where doubles would round them.
     ///

@@ -29,8 +29,12 @@ impl CoastalGrid {
         let [title, counts, node] = begin.split(|byte| *byte == b'\n').take(3).collect::<Vec<_>>()[..] else {
             return false;
         };
-        let is_image =
-            matches!(title, [b'P', b'1'..=b'7'] | [b'P', b'1'..=b'7', b' ' | b'\t' | b'\r' | b'#', ..]);
+        let is_image = match title {
+            [b'P', b'1'..=b'7', rest @ ..] => {
+                rest.trim_ascii().first().is_none_or(|it| it.is_ascii_digit() || *it == b'#')
+            }
+            _ => false,
+        };
         let is_graph = !node.contains(&b'.') && MeshGraph::looks_like_metis_graph(begin);
         let has_numbers = leading_numbers(counts).len() >= 2 && leading_numbers(node).len() >= 4;
         has_numbers && !is_image && !is_graph && !title.contains(&0)

@@ -282,13 +282,13 @@ impl TiffFile {
         let (api, number) = (&self.api, u32::try_from(number).unwrap_or(u32::MAX));
         let decode = if self.shape.is_tiled { api.TIFFReadEncodedTile } else { api.TIFFReadEncodedStrip };
         api.with_messages_silenced(|| {
-            // SAFETY: the library writes no more than the length.
-            if unsafe { decode(self.handle, number, to.as_mut_ptr().cast(), to.len() as isize) } > 0 {
-                return Ok(true);
-            }
             // SAFETY: the number is below that of all tiles. For one of no bytes the library returns an error.
             if matches!(unsafe { (api.TIFFRawStripSize64)(self.handle, number) }, 0 | u64::MAX) {
                 return Ok(false);
+            }
+            // SAFETY: the library writes no more than the length.
+            if unsafe { decode(self.handle, number, to.as_mut_ptr().cast(), to.len() as isize) } > 0 {
+                return Ok(true);
             }
             Err(tiff_error("is damaged or truncated, or this libtiff lacks its compression: try gdal_translate FILE OUT.tif"))
         })

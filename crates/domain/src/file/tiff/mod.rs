@@ -26,22 +26,27 @@ pub(super) fn open(
 ) -> Result<(Box<dyn ArrayDataset>, GeoReference), DomainError> {
     let image = TiffFile::open(file)?;
     let map = GeoReference::from_tiff_tags(image.georeferencing_tags());
-    let Some(dtype) = image.dtype() else {
+    let metadata = image.text(GDAL_METADATA_TAG);
+    let Some(dtype) = image.dtype().filter(|_| !metadata.contains("\"NODATA_VALUES\"")) else {
         let name = path.map_or_else(|| format!("/proc/self/fd/{}", file.as_raw_fd()).into(), Path::to_owned);
-        let raster =
-            open_with_gdal(&name).map_err(|why| tiff_error(&format!("has values of a rare type; {why}")))?;
+        let raster = open_with_gdal(&name)
+            .map_err(|why| tiff_error(&format!("has a rare type of values or of mask; {why}")))?;
         return Ok((Box::new(raster.into_dataset()), map));
     };
     let auxiliary = path.map(auxiliary_xml).unwrap_or_default();
+    let of_band = auxiliary.split(&format!("<PAMRasterBand band=\"{}\"", band.saturating_add(1))).nth(1);
+    let auxiliary = of_band.and_then(|rest| rest.split("</PAMRasterBand").next()).unwrap_or_default();
     let in_auxiliary = auxiliary.split("<NoDataValue").nth(1).and_then(|rest| number_after(rest, ">"));
     let nodata = in_auxiliary.or_else(|| image.text(GDAL_NODATA_TAG).trim().parse().ok());
     let mask = find_mask(file, path, &image, nodata.is_none().then_some(band))?;
-    let (metadata, shape) = (image.text(GDAL_METADATA_TAG), image.shape()?);
+    let shape = image.shape()?;
     // Without a declared value none is missing, whatever NetCDF's default is. A mask replaces the value.
     let missing = nodata.filter(|_| mask.is_none()).unwrap_or(f64::NAN);
     let mut header = raster_header(shape, dtype.netcdf_type(), missing);
-    for (role, name) in [("scale", "scale_factor"), ("offset", "add_offset")] {
-        let number = number_after(&metadata, &format!("sample=\"{band}\" role=\"{role}\">"));
+    for (element, role, name) in [("<Scale>", "scale", "scale_factor"), ("<Offset>", "offset", "add_offset")]
+    {
+        let in_tag = || number_after(&metadata, &format!("sample=\"{band}\" role=\"{role}\">"));
+        let number = number_after(auxiliary, element).or_else(in_tag);
         header.variables[0]
             .attributes
             .extend(number.map(|number| NetCdfAttribute::from_numbers(name, [number])));

@@ -70,9 +70,10 @@ class MapBlocks(unittest.TestCase):
         assert_identical(dc.map_blocks(count_cells, field, mask=LAND, keep="kept"), (field + 1).where(LAND))
         self.assertTrue(before < computed == os.path.getsize("cells"))
         with self.assertRaisesRegex(ValueError, "another function, data or mask"):
-            dc.map_blocks(count_cells, field * 2, mask=LAND, keep="kept")
+            dc.map_blocks(count_cells, field.assign_attrs(units="m"), mask=LAND, keep="kept")
 
-    def test_results_that_depend_on_the_blocks_are_refused(self) -> None:
+    def test_only_results_that_depend_on_the_blocks_are_refused(self) -> None:
+        assert_identical(dc.map_blocks(lambda it: it * 2 + 1, DATA, workers=1), DATA * 2 + 1)
         with self.assertRaisesRegex(ValueError, "total differs between blocks"):
             dc.map_blocks(lambda it: it.assign(total=it.rain.sum()), DATA, workers=1)
 

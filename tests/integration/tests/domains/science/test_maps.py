@@ -55,7 +55,7 @@ def random_dataset(random: Any) -> Any:
     coordinates = {
         "lat": ("lat", numpy.linspace(-61.3, 70.1, ny), {"units": "degrees_north"}),
         "lon": ("lon", numpy.arange(nx) * 360 / nx + 0.1, {"units": "degrees_east"}),
-        "time": dates, "season": seasons, "height": 2.0, "month": ("time", ["Jan", "Feb"]),
+        "time": dates, "season": seasons, "height": random.random(), "month": ("time", ["Jan", "Feb"]),
     }
     return xarray.Dataset(fields, coordinates, {"title": "a test"})
 
@@ -101,7 +101,7 @@ class Labels(unittest.TestCase):
             self.assertIn("the coordinates of lat", return_input("mask.nc", "data.nc", "out.nc", status=1))
 
     def test_lists_of_cells(self) -> None:
-        for labels in [numpy.arange(40) * 3 + (1 << 40), numpy.array([f"gauge {at}" for at in range(40)])]:
+        for labels in [numpy.arange(40) * 3 + (1 << 60), xarray.date_range("2001", periods=40), numpy.array([f"gauge {at}" for at in range(40)])]:
             coordinates = {"land": labels, "lat": ("land", numpy.arange(40.0), {"units": "degrees_north"})}
             data = xarray.DataArray(numpy.arange(80.0).reshape(40, 2), coordinates, ("land", "depth"), "v")
             (data[:, 0] % 3).rename("active").to_netcdf("mask.nc")
@@ -162,12 +162,23 @@ class Georeferences(unittest.TestCase):
             (numpy.stack([gray, gray, gray, alpha]).astype("u2"), {"photometric": "rgb", "alpha": "yes", "interleave": "band"}),
             (numpy.stack([gray, alpha]), {"alpha": "yes", "nodata": 2}),
             (numpy.stack([gray * 99] * 3), {"photometric": "ycbcr", "compress": "jpeg", "nodata": 99}),
+            ((INDEX // NX < 16).astype("u1"), {"nodata": 0, "sparse_ok": True, "tiled": True, "blockxsize": 16, "blockysize": 16}),
             (LEVELS.astype("u2"), {"nbits": 12, "nodata": 3}),
         ]:
             write_tiff(values, **options)
             is_rare = "nbits" in options or "compress" in options
             assert_array_equal(costs("a.tif:[0]:valid", **({} if is_rare else NO_GDAL)), rasterio.open("a.tif").read_masks(1) > 0)
         self.assertIn("needs libgdal", dcrun("--plan", "--domain", "a.tif", status=125, **NO_GDAL)[1])
+
+    def test_packed_values_stay_packed(self) -> None:
+        write_tiff((LEVELS * 100 - 100).astype("i2"), nodata=0)
+        with rasterio.open("a.tif", "r+") as file:
+            file.scales, file.offsets = (0.25,), (3,)
+        numpy.save("all.npy", INDEX >= 0)
+        return_input("all.npy", "a.tif", "out.nc", "out.tif")
+        expected = rioxarray.open_rasterio("a.tif", mask_and_scale=True)
+        assert_array_equal(rioxarray.open_rasterio("out.tif", mask_and_scale=True), expected)
+        assert_array_equal(xarray.load_dataset("out.nc").v, expected)
 
     def test_what_is_left_out_is_named(self) -> None:
         def merge(domain: str, target: str, **how: Any) -> str:

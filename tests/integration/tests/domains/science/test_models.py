@@ -57,7 +57,7 @@ class Plans(unittest.TestCase):
     def test_schism_and_adcirc(self) -> None:
         node = numpy.arange((NY + 1) * (NX + 1)).reshape(NY + 1, -1)
         corners = numpy.stack([node[:-1, :-1], node[:-1, 1:], node[1:, 1:], node[1:, :-1]]).reshape(4, -1).T + 1
-        lines = ["", f"{len(corners)}, {node.size} ! elements, nodes"]
+        lines = ["P1 grid", f"{len(corners)}, {node.size} ! elements, nodes"]
         lines += [f"{at + 1} {at % (NX + 1)}.0 {at // (NX + 1)}.0 {1 + at // (NX + 1)}D0" for at in node.ravel()]
         lines += [f"{at + 1} 4 {' '.join(map(str, row))}" for at, row in enumerate(corners)]
         Path("fort.14").write_text("\r\n".join([*lines, "0 = open", "0", "1", "2", "1 24", f"1 {node.size} 1.0 1.0 1.0"]))
