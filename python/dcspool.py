@@ -754,6 +754,7 @@ class _Description:
             content = {"texts": [it.decode(errors="replace") for it in values.ravel().tolist()]}
         else:
             content = {"values": numpy.ma.masked_invalid(values.astype("f8").ravel()).tolist()}
+            self.dropped.extend([f"the infinite values of {name}"] if numpy.isinf(values).any() else [])
         attributes = {**_attributes(of, self.dropped), **attributes}
         self.constants[name] = {"name": name, "axes": dims, **content, "attributes": attributes}
         return True

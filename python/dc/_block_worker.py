@@ -71,21 +71,28 @@ class BlockResult:
             may_be_input = name in given.variables and (name in returned.coords or len(shared) < len(dims))
             if not shared:
                 self.constants[name] = variable.load()
-            elif name in dims and name in given.variables or may_be_input and variable.equals(given.variables[name]):
+                continue
+            if name in dims and name in given.variables or may_be_input and variable.equals(given.variables[name]):
                 self.unchanged[name] = variable.attrs
-            else:
+            # A data variable may equal the input in one block by chance, as twice zero does.
+            if name not in self.unchanged or name not in returned.coords:
                 self.empty_fields[name] = variable.isel({dim: slice(0) for dim in shared}).compute()
         if not any(set(dims) <= set(it.dims) for it in self.empty_fields.values()):
             raise ValueError(f"the function must return a variable on the block's axes {dims}")
 
+    def compare_with(self, other: BlockResult) -> None:
+        """Checks that both have the same variables and constants. Only what neither has changed stays unchanged."""
+        shapes = [{name: dict(it.sizes) for name, it in result.empty_fields.items()} for result in (self, other)]
+        if shapes[0] != shapes[1] or self.constants.keys() != other.constants.keys():
+            raise ValueError(f"the function must return the same variables for all blocks, not {shapes[0]} and {shapes[1]}")
+        for name, variable in self.constants.items():
+            if not variable.equals(other.constants[name]):
+                raise ValueError(f"{name} differs between blocks, and does not lie on their cells")
+        self.unchanged = {name: it for name, it in self.unchanged.items() if name in other.unchanged}
 
-def check_same_constants(first: BlockResult, other: BlockResult) -> None:
-    shapes = [{name: dict(it.sizes) for name, it in result.empty_fields.items()} for result in (first, other)]
-    if shapes[0] != shapes[1] or first.constants.keys() != other.constants.keys():
-        raise ValueError(f"the function must return the same variables for all blocks, not {shapes[0]} and {shapes[1]}")
-    for name, variable in first.constants.items():
-        if not variable.equals(other.constants[name]):
-            raise ValueError(f"{name} differs between blocks, and does not lie on their cells")
+
+def _unsendable(error: Exception) -> TypeError:
+    return TypeError(f"function and data cannot be sent to workers ({error}): load() data that no file name opens")
 
 
 def write_task(directory: Path, task: BlockTask, cells: Any) -> None:
@@ -95,7 +102,7 @@ def write_task(directory: Path, task: BlockTask, cells: Any) -> None:
     try:
         pickled = cloudpickle.dumps(task, 5, buffer_callback=buffers.append)
     except Exception as error:
-        raise TypeError(f"function and data cannot be sent to workers ({error}): load() data that no file name opens") from error
+        raise _unsendable(error) from error
     spans = []
     with open(directory / "arrays", "wb") as file:
         for buffer in buffers:
@@ -110,7 +117,10 @@ def _read_task(directory: Path) -> BlockTask:
     pickled, spans = pickle.loads((directory / "task").read_bytes())
     with open(directory / "arrays", "rb") as file:
         arrays = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_COPY))
-    task: BlockTask = pickle.loads(pickled, buffers=[arrays[at:at + length] for at, length in spans])
+    try:
+        task: BlockTask = pickle.loads(pickled, buffers=[arrays[at:at + length] for at, length in spans])
+    except AttributeError as error:
+        raise _unsendable(error) from error
     return task
 
 
@@ -184,7 +194,7 @@ def _compute(task: BlockTask, mask: Any, block: Any, times: _CallTimes, report: 
             returned = _aligned(returned, given[0], dims)
         own = BlockResult(returned, given[0], dims)
         result = result or own
-        check_same_constants(result, own)
+        result.compare_with(own)
         lines = numpy.arange(block.y0, block.y1)[rows], numpy.arange(block.x0, block.x1)[columns]
         index, variables, piece = numpy.add.outer(lines[0] * mask.shape[1], lines[1])[here], _as_dataset(returned).variables, {}
         for name in own.empty_fields:

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Callable, Dict, Iterator, List, Mapping, Optional, Sequence, Tuple, Union
 
 from . import _block_job, _job
-from ._block_worker import RESULT_HEAD, BlockResult, BlockTask, check_same_constants, numpy, write_task, xarray
+from ._block_worker import RESULT_HEAD, BlockResult, BlockTask, numpy, write_task, xarray
 from ._keep import _Digest
 
 dcspool: Any = importlib.import_module("dcspool")
@@ -154,8 +154,10 @@ def _assemble(results: List[BlockResult], task: BlockTask) -> Any:
     """The whole result, missing outside the mask as after xarray's `where`."""
     first, source, fields = results[0], task.as_dataset(), {}
     for result in results[1:]:
-        check_same_constants(first, result)
+        first.compare_with(result)
     for name, empty in first.empty_fields.items():
+        if name in first.unchanged:
+            continue
         own_dims = [dim for dim in task.dims if dim in empty.dims]
         shape = [source.sizes[dim] for dim in own_dims]
         pieces = [values[name] for result in results for values in result.pieces]

@@ -73,7 +73,7 @@ class MapBlocks(unittest.TestCase):
             dc.map_blocks(count_cells, field.assign_attrs(units="m"), mask=LAND, keep="kept")
 
     def test_only_results_that_depend_on_the_blocks_are_refused(self) -> None:
-        assert_identical(dc.map_blocks(lambda it: it * 2 + 1, DATA, workers=1), DATA * 2 + 1)
+        assert_identical(dc.map_blocks(lambda it: it * 2, DATA, workers=1), DATA * 2)
         with self.assertRaisesRegex(ValueError, "total differs between blocks"):
             dc.map_blocks(lambda it: it.assign(total=it.rain.sum()), DATA, workers=1)
 
