@@ -7,6 +7,7 @@ use nix::sys::signal::Signal;
 use std::time::Duration;
 
 const SUBTASKS: u32 = 12;
+const STEPS: u64 = 100;
 
 /// The subtasks of all attempts that have computed to the end.
 fn completed_subtasks(ledger: &Ledger) -> Vec<u32> {
@@ -29,21 +30,21 @@ fn cluster_job_continues_from_its_directory() {
         return;
     };
     let ledger = Ledger::new(cluster.net.shared_dir().join("ledger"));
-    let job = LedgerJob::new("ocean", SUBTASKS, 100);
+    let job = LedgerJob::new("ocean", SUBTASKS, STEPS);
     let directory = cluster.net.shared_dir().join("ocean.job");
     let start = |options: &str| -> HostProcess {
         job.start(&cluster, 0, &format!("-n 4 {options} --continue {}", directory.display()))
     };
 
     let first = start("");
-    wait_for_progress(&ledger);
+    until("a rank's second subtask", || (ledger.entries().len() > 4).then_some(()));
     let second = start("").finish().assert_status(75);
     assert!(second.stderr.contains("in use"), "{second:?}");
     first.signal(Signal::SIGTERM);
     let first = first.finish().assert_status(143);
     assert!(first.stderr.contains("ocean.job"), "{first:?}");
 
-    let kept = completed_subtasks(&ledger);
+    let (kept, stopped_ns) = (completed_subtasks(&ledger), Ledger::now_ns());
 
     // dcrun is killed: the scheduler has the job until it is cancelled.
     let killed = start("");
@@ -67,8 +68,10 @@ fn cluster_job_continues_from_its_directory() {
     job.assert_completes(&cluster, start(""));
     assert!(!directory.exists());
     ledger.assert_consistent();
-    let all = completed_subtasks(&ledger);
-    let is_once = |subtask: &u32| all.iter().filter(|other| *other == subtask).count() == 1;
-    assert!(kept.iter().all(is_once), "{kept:?} are computed again: {all:?}");
+    // A kernel that is stopped between its last step and its exit starts again, from its last checkpoint.
+    let mut again = ledger.entries();
+    again.retain(|entry| entry.start_ns > stopped_ns && kept.contains(&entry.subtask));
+    assert!(again.iter().all(|entry| entry.restart_step == STEPS), "computed again: {again:?}");
+    assert!(kept.iter().any(|subtask| again.iter().all(|entry| entry.subtask != *subtask)), "{again:?}");
     cluster.assert_clean_shutdown();
 }
