@@ -40,6 +40,8 @@ import json
 import os
 import sys
 import threading
+import warnings
+import zlib
 from typing import Any, Dict, Iterable, List, Mapping, NamedTuple, Optional, Sequence, Set, Tuple, Type, Union
 
 __all__ = [
@@ -155,6 +157,10 @@ _OF_THE_SOURCE = (
 )
 # Labels are equal if they differ by less than this part of the distance between neighbours.
 _LABEL_TOLERANCE = 0.05
+# Points are equal if they differ by less than this part of the largest coordinate, since files round them to 32 bits.
+_POINT_TOLERANCE = 3e-7
+# Words in the name of a mesh's axis that tell what it counts.
+_MESH_LOCATIONS = {"face": "faces", "cell": "faces", "ele": "faces", "node": "nodes", "vert": "nodes", "edge": "edges"}
 _DIRECTIONS = {
     "x": ("x", "projection_x_coordinate", "grid_longitude", "lon", "longitude", "degrees_east", "degree_east"),
     "y": ("y", "projection_y_coordinate", "grid_latitude", "lat", "latitude", "degrees_north", "degree_north"),
@@ -227,6 +233,7 @@ def _load() -> ctypes.CDLL:
             ("dc_halo", ctypes.c_int, (pointer, pointer, ctypes.c_size_t)),
             ("dc_halo_indices", ctypes.c_int64, (pointer, ctypes.c_size_t)),
             ("dc_axes", ctypes.c_int64, (pointer, ctypes.c_size_t)),
+            ("dc_coordinates", ctypes.c_int64, (pointer, ctypes.c_size_t)),
             ("dc_error", ctypes.c_char_p, ()),
         ):
             if not hasattr(lib, name):
@@ -477,11 +484,15 @@ def _field_axes(field: Any) -> List[_Axis]:
     axes = []
     for name, length in sizes.items():
         of = coordinates.get(name)
-        hints = [str(getattr(of, key, "")).lower() for key in ("units", "standard_name", "axis")] + [name.lower()]
-        way, hint = builtins.next(((way, it) for it in hints for way in "xy" if it in _DIRECTIONS[way]), (None, ""))
-        is_degrees = way is not None and hint in _DIRECTIONS[way][3:]
-        axes.append(_Axis(name, length, way, is_degrees, None if of is None else _numpy().asarray(of[:])))
+        axes.append(_Axis(name, length, *_direction(name, of), None if of is None else _numpy().asarray(of[:])))
     return axes
+
+
+def _direction(name: str, coordinate: Any) -> Tuple[Optional[str], bool]:
+    """Whether a coordinate is x or y, and whether it is in degrees."""
+    hints = [str(getattr(coordinate, key, "")).lower() for key in ("units", "standard_name", "axis")] + [name.lower()]
+    way, hint = builtins.next(((way, it) for it in hints for way in "xy" if it in _DIRECTIONS[way]), (None, ""))
+    return way, way is not None and hint in _DIRECTIONS[way][3:]
 
 
 def _pair_axes(wanted: Sequence[_Axis], own: Sequence[_Axis]) -> Optional[List[int]]:
@@ -603,8 +614,156 @@ def _take(field: Any, paired: Sequence[int], positions: Sequence[Any]) -> Any:
     return numpy.ma.masked_where(numpy.broadcast_to(lacking, part.shape), part) if lacking.any() else part
 
 
+@functools.lru_cache(maxsize=None)
+def _domain_points() -> Any:
+    """x + iy of each cell, on the domain's axes; None if its file lacks them."""
+    xy = _numpy().empty((2, _checked(_lib().dc_coordinates(None, 0)) // 2))
+    _checked(_lib().dc_coordinates(xy.ctypes.data if xy.size else None, xy.size))
+    return (xy[0] + 1j * xy[1]).reshape([axis.length for axis in _domain_axes()]) if xy.size else None
+
+
+class _FieldPoints:
+    """The coordinates x + iy of a field's cells, where they are not those of its axes: as of a curvilinear grid."""
+
+    def __init__(self, x: Any, y: Any, is_degrees: bool) -> None:
+        self.dims, self._is_degrees = [str(dim) for dim in x.dims], is_degrees
+        self._x, self._y = x.values, y.values if y.dims == x.dims else y.values.T
+
+    @classmethod
+    def of(cls, field: Any) -> Optional[_FieldPoints]:
+        """None unless field and domain have points, and no labels that pair their axes."""
+        wanted, own = _domain_axes(), _field_axes(field)
+        paired = _pair_axes(wanted, own)
+        if paired and any(axis.labels is not None and own[at].labels is not None for axis, at in zip(wanted, paired)):
+            return None
+        others = {str(name): it for name, it in getattr(field, "coords", {}).items() if name not in it.dims}
+        for (x_name, x), (y_name, y) in itertools.permutations(others.items(), 2):
+            (x_way, is_degrees), (y_way, _) = _direction(x_name, x), _direction(y_name, y)
+            is_pair = (x_way, y_way) == ("x", "y") and set(x.dims) == set(y.dims) and x.dtype.kind in "iuf"
+            if is_pair and x.ndim == len(wanted) and not _counts_other_cells(x.dims[0]) and _domain_points() is not None:
+                return cls(x, y, is_degrees)
+        return None
+
+    def _wrapped(self, points: Any) -> Any:
+        return (points.real + 180) % 360 - 180 + 1j * points.imag if self._is_degrees else points
+
+    def distance(self, points: Any, keys: Sequence[Any]) -> Any:
+        """From `points` to the field's points at these indices."""
+        return abs(self._wrapped(self._x[tuple(keys)] + 1j * self._y[tuple(keys)] - points))
+
+    def _search(self, points: Any, tolerance: float) -> Any:
+        """The flat index of each point in the field; -1 if it lacks it, and -2 if a list has it twice."""
+        numpy = _numpy()
+        # Along an oblique line few points coincide. The shift keeps usual longitudes away from where they wrap.
+        def along(of: Any) -> Any:
+            return (self._wrapped(of + 0.0137) * (0.6180339887 + 0.7861513778j)).real
+
+        own = along(self._x + 1j * self._y).ravel()
+        order = numpy.argsort(own)
+        first, end = (numpy.searchsorted(own[order], along(points) + side * tolerance) for side in (-1.001, 1.001))
+        found, nearest = numpy.full(len(points), -1), numpy.full(len(points), tolerance)
+        # Models give all cells of left-out blocks one point.
+        for nth in range(min(int((end - first).max()), 64)):
+            at = order[(first + nth).clip(max=len(own) - 1)]
+            away = numpy.where(first + nth < end, self.distance(points, numpy.unravel_index(at, self._x.shape)), numpy.inf)
+            is_twice = (away == nearest) & (found != -1) & (len(self.dims) == 1)
+            found, nearest = numpy.where(is_twice, -2, numpy.where(away < nearest, at, found)), numpy.fmin(away, nearest)
+        return found
+
+    def locate(self, points: Any, dims: Sequence[str]) -> Optional[Tuple[List[str], List[Any]]]:
+        """For each axis of `points`: the field's axis, and the indices on it. None if position decides, on the axes `dims`."""
+        numpy = _numpy()
+        sample = numpy.ix_(*(numpy.unique(numpy.linspace(0, n - 1, 32 if points.ndim == 2 else n).astype(int)) for n in points.shape))
+        known = points[sample]
+        tolerance = _POINT_TOLERANCE * (360 if self._is_degrees else float(abs(known[abs(known) < 1e15]).max(initial=1)))
+
+        def distances(names: Sequence[str], indices: Sequence[Any]) -> Any:
+            keys = numpy.broadcast_arrays(*(indices[names.index(dim)][sample[names.index(dim)]] for dim in self.dims))
+            return self.distance(known, keys)[(numpy.min(keys, axis=0) >= 0) & (abs(known) < 1e15)]
+
+        sizes, away = dict(zip(self.dims, self._x.shape)), numpy.zeros(0)
+        if tuple(sizes.get(dim) for dim in dims) == points.shape:
+            away = distances(dims, [numpy.arange(n) for n in points.shape])
+            if not (away > tolerance).any():
+                return None
+        located = self._locate_list(points, tolerance) if points.ndim == 1 else self._locate_grid(points, sample, tolerance)
+        if located is not None and (distances(*located) <= tolerance).mean() > 0.5:
+            if not len(away) or (distances(*located) <= tolerance).sum() > (away <= tolerance).sum() or points.ndim == 1:
+                return located
+        steps = [abs(self._wrapped(numpy.diff(points, axis=at))) for at in range(2 if points.ndim == 2 else 0) if points.shape[at] > 1]
+        if len(away) and numpy.nanmedian(away) > max([tolerance, *map(numpy.nanmedian, steps)]):
+            warnings.warn(f"the field's points on {', '.join(self.dims)} are not the domain's: cells are paired by position")
+        return None
+
+    def _locate_list(self, points: Any, tolerance: float) -> Optional[Tuple[List[str], List[Any]]]:
+        found = self._search(points, tolerance)
+        if (found == -2).any():
+            raise InvalidError(f"{self.dims[0]} has another order than the domain, and a point twice: give both files labels")
+        # A few points in common are chance.
+        return (self.dims, [found]) if 2 * (found >= 0).sum() > min(len(found), self._x.size) else None
+
+    def _locate_grid(self, points: Any, sample: Any, tolerance: float) -> Optional[Tuple[List[str], List[Any]]]:
+        """Each row is where most of some of its points are, and so is each column."""
+        numpy, lines = _numpy(), [points[:, sample[1].ravel()], points[sample[0].ravel()].T]
+        flat = numpy.split(self._search(numpy.concatenate([it.ravel() for it in lines]), tolerance), [lines[0].size])
+        best, most = None, 0
+        for order in ((0, 1), (1, 0)):
+            indices, votes = [], 0
+            for axis, found, of in zip(order, flat, lines):
+                at = numpy.where(found < 0, -1, numpy.unravel_index(found.clip(0), self._x.shape)[axis]).reshape(of.shape)
+                counts = ((at[:, :, None] == at[:, None, :]) & (at[:, None, :] >= 0)).sum(axis=2)
+                indices.append(at[numpy.arange(len(at)), counts.argmax(axis=1)])
+                votes += counts.max(axis=1).sum()
+            if votes > most:
+                best, most = ([self.dims[axis] for axis in order], indices), votes
+        return best
+
+    def locate_domain(self, dims: Sequence[str]) -> Optional[Tuple[List[str], List[Any]]]:
+        """Locates all cells of the domain, once for the fields of one grid."""
+        key = (*dims, *self.dims, self._x.shape, *(zlib.crc32(_numpy().ascontiguousarray(it)) for it in (self._x, self._y)))
+        if key not in _located_grids:
+            _located_grids[key] = self.locate(_domain_points(), dims)
+        return _located_grids[key]
+
+
+_located_grids: Dict[Any, Optional[Tuple[List[str], List[Any]]]] = {}
+
+
+def _take_by_points(field: Any, with_halo: bool) -> Any:
+    """This subtask's cells of a field on the domain, or without halo of a result; None if points do not decide."""
+    points = _FieldPoints.of(field)
+    if points is None:
+        return None
+    names, here = [str(dim) for dim in field.sizes], _positions(with_halo)
+    paired = _pair_axes(_domain_axes(), _field_axes(field))
+    dims = [names[at] for at in paired] if paired else [dim for dim in field.dims if dim in points.dims]
+    if with_halo:
+        located = points.locate_domain(dims)
+    else:
+        wide = _positions(with_halo=True)
+        has_halo = sorted(field.sizes[dim] for dim in points.dims) == sorted(map(len, wide))
+        located = points.locate(_domain_points()[_numpy().ix_(*(wide if has_halo else here))], dims)
+        # On a periodic axis the halo may repeat cells.
+        before = [0] if len(here) == 1 else [int(it[0]) - at for it, at in zip(here, (halo().y0, halo().x0))]
+        here = [_numpy().arange(len(it)) + has_halo * at for it, at in zip(here, before)]
+    if located is None:
+        return None
+    _remember_cut(located[0])
+    return _take(field, [names.index(dim) for dim in located[0]], [found[it] for found, it in zip(located[1], here)])
+
+
+def _counts_other_cells(dim: Any) -> bool:
+    """Whether an axis counts the nodes of a mesh, for example, and the domain its faces."""
+    axes = _domain_axes()
+    ours, theirs = ({to for word, to in _MESH_LOCATIONS.items() if word in str(it).lower()} for it in (axes[-1].name, dim))
+    return len(axes) == 1 and bool(ours and theirs) and not ours & theirs
+
+
 def _cut_by_labels(field: Any) -> Any:
     """None if the field's labels do not tell where its cells are."""
+    by_points = _take_by_points(field, with_halo=True)
+    if by_points is not None:
+        return by_points
     wanted, own = _domain_axes(), _field_axes(field)
     paired = _pair_axes(wanted, own)
     if paired is None:
@@ -624,6 +783,9 @@ def _cut_by_labels(field: Any) -> Any:
 
 def _result_by_labels(field: Any) -> Any:
     """An object of xarray with the block's cells on its last axes; None if its labels do not tell where they are."""
+    by_points = _take_by_points(field, with_halo=False)
+    if by_points is not None:
+        return by_points
     numpy, wanted, own = _numpy(), _domain_axes(), _field_axes(field)
     paired = _pair_axes(wanted, own)
     if paired is None or all(wanted[nth].labels is None or own[at].labels is None for nth, at in enumerate(paired)):
@@ -665,6 +827,7 @@ def _by_cell(name: str, field: Any) -> Tuple[Any, List[str]]:
         return cells[numpy.frombuffer(mask(), dtype=bool)], dims[:-2]
     count = effective()
     fitting = [at for at, length in enumerate(values.shape) if length in (count, count + len(halo_indices()))]
+    fitting = [at for at in fitting if not _counts_other_cells(dims[at])]
     if not fitting or len(dims) > 1 and (own.height > 1 or aligned is not None) and fitting[-1] != len(dims) - 1:
         raise InvalidError(
             f"{name} has the shape {values.shape}: its last axes must be the block's rows and columns, "
@@ -795,7 +958,7 @@ def _has_cells(field: Any, others: Iterable[Any]) -> bool:
         return bool(field.ndim)
     named = {dim for it in others if _is_xarray(it) and is_named(it) for dim in it.dims}
     may_list_cells = field.dims[-1] not in named and (field.ndim == 1 or "cell" in str(field.dims[-1]).lower())
-    return not named or may_list_cells and field.shape[-1] == effective()
+    return not _counts_other_cells(field.dims[-1]) and (not named or may_list_cells and field.shape[-1] == effective())
 
 
 def _fields(data: Any, layout: Optional[str], values_per_cell: int, units: Units) -> Optional[Mapping[Any, Any]]:
@@ -982,6 +1145,8 @@ def domain(path: Union[str, "os.PathLike[str]"]) -> None:
         raise InvalidError("the path contains a NUL byte")
     _checked(_lib().dc_domain(encoded))
     _domain_axes.cache_clear()
+    _domain_points.cache_clear()
+    _located_grids.clear()
 
 
 def mask(out: Any = None) -> Any:
@@ -1042,6 +1207,7 @@ def cut(field: Any) -> Any:
     if hasattr(field, "data_vars"):
         sizes = [whole.ny, whole.nx] if whole.ny > 1 else [whole.nx]
         fitting = [it for it in field.data_vars.values() if list(it.shape[-len(sizes):]) == sizes]
+        fitting = [it for it in fitting if not _counts_other_cells(it.dims[-1])]
         if not fitting:
             raise InvalidError(f"no variable is on the domain, of {whole.ny} rows and {whole.nx} columns")
         names = fitting[0].dims[-len(sizes):]
@@ -1057,7 +1223,10 @@ def cut(field: Any) -> Any:
         return field[..., rows, :][..., columns]
     if whole.ny == 1 and whole.nx in shape:
         at = len(shape) - 1 - shape[::-1].index(whole.nx)
-        _remember_cut(getattr(field, "dims", ())[at:at + 1])
+        dims = getattr(field, "dims", getattr(field, "dimensions", ()))[at:at + 1]
+        if any(map(_counts_other_cells, dims)):
+            raise InvalidError(f"the field lies on {dims[0]}, and the domain on {_domain_axes()[0].name}")
+        _remember_cut(dims)
         return field[(*(slice(None),) * at, (indices() + halo_indices()).tolist())]
     by_direction = _pair_axes([_Axis("", 0, "y"), _Axis("", 0, "x")], _field_axes(field))
     if by_direction is not None and [shape[at] for at in by_direction] == [whole.ny, whole.nx]:

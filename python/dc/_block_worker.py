@@ -98,9 +98,8 @@ def _unsendable(error: Exception) -> TypeError:
 def write_task(directory: Path, task: BlockTask, cells: Any) -> None:
     """Arrays in memory are written beside the pickle, so that a worker maps them and reads only its blocks."""
     buffers: List[pickle.PickleBuffer] = []
-    cloudpickle = importlib.import_module("cloudpickle")
     try:
-        pickled = cloudpickle.dumps(task, 5, buffer_callback=buffers.append)
+        pickled = importlib.import_module("dc._pack").dumps_by_value(task, buffers.append)
     except Exception as error:
         raise _unsendable(error) from error
     spans = []

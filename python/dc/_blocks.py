@@ -9,9 +9,12 @@ import os
 import pickle
 import shlex
 import shutil
+import signal
+import sys
 import tempfile
+import threading
 import zlib
-from contextlib import suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Any, Callable, Dict, Iterator, List, Mapping, Optional, Sequence, Tuple, Union
 
@@ -45,17 +48,13 @@ def map_blocks(
     dims, cells = _effective_cells(dataset, mask)
     task = BlockTask(function, dataset, tuple(args), dict(kwargs or {}), dims)
     _check_files_are_in_place(task.as_dataset())
-    directory = _temporary_directory() if keep is None else _kept_directory(Path(keep).absolute(), task, cells)
-    try:
+    with _temporary_directory() if keep is None else nullcontext(_kept_directory(Path(keep).absolute(), task, cells)) as directory:
         if not (directory / "results").exists():
             write_task(directory, task, cells)
             (directory / "path").write_text(json.dumps(_job.search_path()))
             words = shlex.split(options) if isinstance(options, str) else list(options)
             _block_job.run(directory, [*([] if workers is None else ["-n", str(workers)]), *words], progress)
         return _assemble(list(_read_results(directory / "results")), task)
-    finally:
-        if keep is None:
-            shutil.rmtree(directory, ignore_errors=True)
 
 
 def _effective_cells(dataset: Any, mask: Any) -> Tuple[Tuple[str, ...], Any]:
@@ -85,9 +84,29 @@ def _effective_cells(dataset: Any, mask: Any) -> Tuple[Tuple[str, ...], Any]:
     return dims, numpy.ascontiguousarray(cells)
 
 
-def _temporary_directory() -> Path:
-    """In the working directory if possible, because other nodes see that."""
-    return Path(tempfile.mkdtemp(prefix=".dc-blocks-", dir=os.getcwd() if os.access(".", os.W_OK) else None))
+class _Terminated(BaseException):
+    """SIGTERM, which would end Python at once."""
+
+
+def _raise_terminated(*_: Any) -> None:
+    raise _Terminated
+
+
+@contextmanager
+def _temporary_directory() -> Iterator[Path]:
+    """In the working directory if possible, because other nodes see that. SIGTERM waits for its removal."""
+    directory = tempfile.mkdtemp(prefix=".dc-blocks-", dir=os.getcwd() if os.access(".", os.W_OK) else None)
+    catches = threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGTERM) == signal.SIG_DFL
+    try:
+        if catches:
+            signal.signal(signal.SIGTERM, _raise_terminated)
+        yield Path(directory)
+    finally:
+        if catches:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        shutil.rmtree(directory, ignore_errors=True)
+        if sys.exc_info()[0] is _Terminated:
+            signal.raise_signal(signal.SIGTERM)
 
 
 def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Path:

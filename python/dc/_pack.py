@@ -78,7 +78,25 @@ def _submodules(values: Iterable[Any], names: Iterable[str]) -> List[str]:
     return found[packages:]
 
 
-class _Pickler(cloudpickle.CloudPickler):  # type: ignore[misc]
+class _ScriptPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
+    """cloudpickle would refer to a script's `lru_cache` by name."""
+
+    def reducer_override(self, obj: Any) -> Any:
+        cached: Any = obj
+        if isinstance(obj, LRU_CACHE) and cached.__module__ == "__main__":
+            typed = sys.version_info >= (3, 9) and cached.cache_parameters()["typed"]
+            return _unpack.cached_function, (cached.__wrapped__, cached.cache_info().maxsize, typed)
+        return super().reducer_override(obj)
+
+
+def dumps_by_value(value: Any, buffer: Callable[[pickle.PickleBuffer], None]) -> bytes:
+    """A plain pickle that has what it needs of the script."""
+    file = io.BytesIO()
+    _ScriptPickler(file, protocol=5, buffer_callback=buffer).dump(value)
+    return file.getvalue()
+
+
+class _Pickler(_ScriptPickler):
     """Adds the globals of `__main__` that the pickle needs to `names`."""
 
     def __init__(self, file: io.BytesIO, packer: _Packer, buffer: Callable[[Any], bool], by_value: bool) -> None:
@@ -97,9 +115,6 @@ class _Pickler(cloudpickle.CloudPickler):  # type: ignore[misc]
                     return NotImplemented
             if isinstance(obj, types.FunctionType) and obj.__globals__ is main:
                 return self._main_function(obj)
-            if isinstance(obj, LRU_CACHE) and definition.__module__ == "__main__":
-                typed = sys.version_info >= (3, 9) and definition.cache_parameters()["typed"]
-                return _unpack.cached_function, (definition.__wrapped__, definition.cache_info().maxsize, typed)
         elif isinstance(obj, types.ModuleType):
             is_imported = sys.modules.get(obj.__name__) is obj and obj.__spec__ is not None
             if is_imported and not cloudpickle.list_registry_pickle_by_value():

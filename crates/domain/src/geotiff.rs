@@ -129,7 +129,14 @@ impl GeoReference {
             }
             (None, None) => return Vec::new(),
         };
-        let keys = [[1, 1, 0, 3], [MODEL_KEY, 0, 1, model], [RASTER_TYPE_KEY, 0, 1, PIXEL_IS_AREA], system];
+        // GDAL reads the heights of a compound system only in GeoTIFF 1.1.
+        let minor_version = self.wkt.as_ref().is_some_and(|wkt| wkt.starts_with("COMP")).into();
+        let keys = [
+            [1, 1, minor_version, 3],
+            [MODEL_KEY, 0, 1, model],
+            [RASTER_TYPE_KEY, 0, 1, PIXEL_IS_AREA],
+            system,
+        ];
         let text = citation.map(|text| (GEO_TEXT_TAG, TiffTagValues::Text(text)));
         [(GEO_KEYS_TAG, TiffTagValues::Shorts(keys.concat()))].into_iter().chain(text).collect()
     }

@@ -23,7 +23,7 @@ module dcspool
     public :: int32, int64, real32, real64
     public :: dc_memory, dc_region, dc_restore, dc_checkpoint_due, dc_checkpoint, dc_progress, dc_result
     public :: dc_next, dc_subtasks, dc_select, dc_subtask, dc_rank, dc_attempt, dc_cells
-    public :: dc_block, dc_grid, dc_domain, dc_mask, dc_indices, dc_halo, dc_halo_indices, dc_axes, dc_error
+    public :: dc_block, dc_grid, dc_domain, dc_mask, dc_indices, dc_halo, dc_halo_indices, dc_axes, dc_coordinates, dc_error
 
     ! Errors: what a function returns that could not do its work.
     integer, parameter, public :: dc_einval = -1, dc_eenv = -2, dc_eio = -3, dc_ecorrupt = -4
@@ -126,6 +126,11 @@ module dcspool
             integer(c_int64_t), intent(out) :: indices(*)
             integer(c_size_t), value :: n
         end function
+        integer(c_int64_t) function c_coordinates(xy, n) bind(c, name='dc_coordinates')
+            import
+            real(c_double), intent(out) :: xy(*)
+            integer(c_size_t), value :: n
+        end function
         integer(c_int64_t) function c_axes(json, n) bind(c, name='dc_axes')
             import
             character(kind=c_char), intent(out) :: json(*)
@@ -213,6 +218,15 @@ contains
         length = c_axes(none, 0_c_size_t)
         allocate(character(len=max(length, 0_int64)) :: json)
         if (length > 0) length = c_axes(json, len(json, kind=c_size_t))
+    end function
+
+    ! Allocates xy(cell, 2), and fills it with the coordinates of the domain's cells.
+    integer(int64) function dc_coordinates(xy) result(count)
+        real(real64), allocatable, intent(out) :: xy(:, :)
+        real(real64) :: none(1)
+        count = c_coordinates(none, 0_c_size_t)
+        allocate(xy(max(count, 0_int64) / 2, 2))
+        if (count > 0) count = c_coordinates(xy, size(xy, kind=c_size_t))
     end function
 
     ! The block with its halo, from 0 as in C; fills mask(column, row) for those cells.

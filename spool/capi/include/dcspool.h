@@ -202,6 +202,10 @@ int64_t dc_halo_indices(uint64_t *indices, size_t n);
  * returned; with a null pointer it only counts. */
 int64_t dc_axes(char *json, size_t n);
 
+/* Fills xy with the longitude or x of every cell of a curvilinear grid, a mesh or a list, and then the latitude or y. `n`
+ * must be their number, which is returned: 0 if the file has none. With a null pointer it only counts. */
+int64_t dc_coordinates(double *xy, size_t n);
+
 /* What the last error of this thread was, as one line. Never null; valid until this thread's next call. */
 const char *dc_error(void);
 

@@ -132,6 +132,11 @@ pub fn fill_axes(out: &mut [u8]) -> Result<u64, CApiError> {
     copy_if_wanted(with_kernel(Kernel::axes_json)?.as_bytes(), out)
 }
 
+/// Returns the number of the cells' coordinates, and fills `out` unless it is empty.
+pub fn fill_coordinates(out: &mut [f64]) -> Result<u64, CApiError> {
+    copy_if_wanted(&with_kernel(Kernel::cell_coordinates)?, out)
+}
+
 fn copy_if_wanted<T: Copy>(all: &[T], out: &mut [T]) -> Result<u64, CApiError> {
     match out.len() {
         0 => {}

@@ -348,6 +348,18 @@ pub unsafe extern "C" fn dc_axes(json: *mut c_char, n: usize) -> i64 {
     catch_errors(|| calls::fill_axes(out)).map_or_else(|kind| i64::from(kind as c_int), u64::cast_signed)
 }
 
+/// Gives the coordinates of the domain's cells; see `dcspool.h`.
+///
+/// # Safety
+/// `xy` points to `n` numbers, or is null.
+#[unsafe(no_mangle)]
+pub unsafe extern "C" fn dc_coordinates(xy: *mut f64, n: usize) -> i64 {
+    // SAFETY: not null, and valid by the caller's contract.
+    let out = if xy.is_null() { &mut [] } else { unsafe { std::slice::from_raw_parts_mut(xy, n) } };
+    catch_errors(|| calls::fill_coordinates(out))
+        .map_or_else(|kind| i64::from(kind as c_int), u64::cast_signed)
+}
+
 /// Writes the bounds and the mask of the subtask's block with its halo; see `dcspool.h`.
 ///
 /// # Safety

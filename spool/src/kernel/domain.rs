@@ -3,7 +3,7 @@
 use super::error::KernelDomainError;
 use super::{Kernel, KernelError};
 use dc_domain::file::{DomainCoordinates, DomainFileError};
-use dc_domain::{CellInterpretation, Domain, DomainAxis, DomainSelection, MapDirection, file};
+use dc_domain::{CellInterpretation, Domain, DomainAxis, DomainError, DomainSelection, MapDirection, file};
 use dc_model::GridBlock;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -53,19 +53,7 @@ impl Kernel {
     /// # Errors
     /// When there is no domain, or its file cannot be read.
     pub fn axes_json(&mut self) -> Result<String, KernelError> {
-        let (path, selection) =
-            (self.env.domain.clone().unwrap_or_default(), self.env.domain_selection.clone());
-        let (domain, _) = self.domain()?;
-        let axes = match DomainCoordinates::read(&path, &selection, domain, false)
-            .and_then(|mut it| Ok(it.axes()?))
-        {
-            // A node need not see the file of a mesh.
-            Err(DomainFileError::Read(_)) if domain.mesh_order().is_some() => Vec::new(),
-            read => read.map_err(|error| KernelError::Domain {
-                path,
-                why: KernelDomainError::Read(error.to_string()),
-            })?,
-        };
+        let axes = self.read_coordinates(DomainCoordinates::axes)?;
         let axis = |DomainAxis {
                         name,
                         direction,
@@ -88,6 +76,32 @@ impl Kernel {
             })
         };
         Ok(Value::from_iter(axes.into_iter().map(axis)).to_string())
+    }
+
+    /// The longitude or x of every cell of the domain, and then the latitude or y; none if its file lacks them.
+    ///
+    /// # Errors
+    /// When there is no domain, or its file cannot be read.
+    pub fn cell_coordinates(&mut self) -> Result<Vec<f64>, KernelError> {
+        Ok(self.read_coordinates(DomainCoordinates::cell_positions)?.unwrap_or_default().concat())
+    }
+
+    fn read_coordinates<T: Default>(
+        &mut self,
+        read: impl FnOnce(&mut DomainCoordinates) -> Result<T, DomainError>,
+    ) -> Result<T, KernelError> {
+        let (path, selection) =
+            (self.env.domain.clone().unwrap_or_default(), self.env.domain_selection.clone());
+        let (domain, _) = self.domain()?;
+        match DomainCoordinates::read(&path, &selection, domain, false).and_then(|mut it| Ok(read(&mut it)?))
+        {
+            // A node need not see the file of a mesh.
+            Err(DomainFileError::Read(_)) if domain.mesh_order().is_some() => Ok(T::default()),
+            read => read.map_err(|error| KernelError::Domain {
+                path,
+                why: KernelDomainError::Read(error.to_string()),
+            }),
+        }
     }
 
     /// Loads the domain, if there is one, to supply a value that the environment lacks.

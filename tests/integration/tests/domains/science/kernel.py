@@ -50,7 +50,7 @@ def unchanged() -> None:
     data = rioxarray.open_rasterio(name).rename("v") if name.endswith(".tif") else xarray.open_dataset(name)
     while dcspool.next():
         own = dcspool.cut(data)
-        reversed_axes = {dim: slice(None, None, -1) for dim in list(own.indexes)[-2:] if dim in sys.argv[3:]}
+        reversed_axes = {dim: slice(None, None, -1) for dim in own.dims if dim in sys.argv[3:]}
         dcspool.result(own.isel(reversed_axes).transpose(*list(own.dims)[::-1]) if sys.argv[3:] else own)
 
 

@@ -3,6 +3,8 @@
 import contextlib
 import io
 import os
+import subprocess
+import sys
 import time
 import unittest
 from typing import Any
@@ -71,6 +73,15 @@ class MapBlocks(unittest.TestCase):
         self.assertTrue(before < computed == os.path.getsize("cells"))
         with self.assertRaisesRegex(ValueError, "another function, data or mask"):
             dc.map_blocks(count_cells, field.assign_attrs(units="m"), mask=LAND, keep="kept")
+
+    def test_cached_helper_runs_and_sigterm_leaves_nothing(self) -> None:
+        script = """if True:
+            import dc, functools, os, time, xarray
+            @functools.lru_cache
+            def caller(pid=os.getpid()): return pid
+            dc.map_blocks(lambda it: os.kill(caller(), 15) or time.sleep(300), xarray.DataArray([1]), workers=1)"""
+        self.assertEqual(subprocess.run([sys.executable, "-c", script]).returncode, -15)
+        self.assertEqual([it for it in os.listdir() if it.startswith(".")], [])
 
     def test_only_results_that_depend_on_the_blocks_are_refused(self) -> None:
         assert_identical(dc.map_blocks(lambda it: it * 2, DATA, workers=1), DATA * 2)

@@ -109,6 +109,40 @@ class Labels(unittest.TestCase):
             return_input("mask.nc", "data.nc", "out.nc", turned=["land"], DC_METIS_LIBRARY="/none.so")
             xarray.testing.assert_identical(xarray.load_dataset("out.nc").v, data.where(data[:, 0] % 3 > 0).T)
 
+    def test_cells_without_labels_are_paired_by_their_points(self) -> None:
+        for seed in SEEDS:
+            with self.subTest(seed=seed):
+                self.check_points(numpy.random.default_rng(seed), is_list=seed % 4 == 3)
+
+    def check_points(self, random: Any, is_list: bool) -> None:
+        dims, shape = (["station"], (90,)) if is_list else (["j", "i"], tuple(random.choice([9, 40], 2)))
+        row, column = random.uniform(0, 40, (2, 90)) if is_list else numpy.indices(shape)
+        lon, lat = (column * 7 + row + 100.0) % 360, row * 2 + numpy.sin(column) - 40
+        points = {"nav_lon": (dims, lon, {"units": "degrees_east"}), "nav_lat": (dims, lat, {"units": "degrees_north"})}
+        data = xarray.DataArray(random.random(shape), points, dims, "v")
+        (data > 0.2).astype("i1").rename("mask").to_netcdf("mask.nc", encoding={name: {"dtype": "f4"} for name in points})
+        orders = [random.permutation(90)] if is_list else [numpy.roll(numpy.arange(n)[::random.choice([1, -1])], random.integers(2)) for n in shape]
+        stored = data.isel(dict(zip(dims, orders))).transpose(*random.permutation(dims).tolist())
+        stored = stored.assign_coords(nav_lon=stored.nav_lon.copy(data=(stored.nav_lon + 180) % 360 - 180))
+        stored.to_netcdf("data.nc")
+        halo = ["--halo", "1", "--periodic", "xy"] if random.integers(2) and not is_list else []
+        return_input("mask.nc:mask", "data.nc", "out.nc", turned=dims[:random.integers(3)], more=halo)
+        assert_array_equal(xarray.load_dataset("out.nc").v, data.where(data > 0.2))
+
+    def test_staggered_points_stay_in_place(self) -> None:
+        row, column = numpy.indices((NY, NX))
+        data = xarray.DataArray(INDEX + 1.0, {"lon": (("j", "i"), column + row / 9), "lat": (("j", "i"), row + 0.0)}, ("j", "i"), "v")
+        data.to_netcdf("mask.nc")
+        for shift in [0.5, 70.25]:
+            data.assign_coords(lon=data.lon + shift).to_netcdf("data.nc")
+            self.assertEqual("paired by position" in return_input("mask.nc:v", "data.nc", "out.nc"), shift > 1)
+            assert_array_equal(xarray.load_dataset("out.nc").v, data)
+
+    def test_nodes_are_not_taken_for_as_many_faces(self) -> None:
+        xarray.Dataset({"active": ("n_face", [1, 1, 1, 1, 1, 1])}).to_netcdf("mask.nc")
+        xarray.Dataset({"depth": ("n_node", numpy.arange(6.0))}).to_netcdf("data.nc")
+        self.assertIn("no variable is on the domain", return_input("mask.nc", "data.nc", "out.nc", status=1))
+
 
 class Georeferences(unittest.TestCase):
     def test_any_system_and_placement(self) -> None:
@@ -196,6 +230,12 @@ class Georeferences(unittest.TestCase):
         xarray.DataArray(SEA * 1, {"lat": numpy.arange(NY) ** 2, "lon": range(NX)}, name="sea").to_netcdf("a.nc")
         self.assertIn("not evenly spaced", merge("a.nc", "out.tif"))
         assert_array_equal(rasterio.open("out.tif").read(1), ON_SEA)
+
+    def test_compound_system_keeps_its_heights(self) -> None:
+        sea = xarray.DataArray(SEA * 1, {"y": numpy.arange(NY) * -5.0, "x": numpy.arange(NX) * 5.0}, name="sea")
+        sea.rio.write_crs("EPSG:7415").to_netcdf("a.nc")
+        dcrun("--split", "2", "--domain", "a.nc:sea", "--merge", "grid:out.tif", *BY_SHELL)
+        self.assertEqual(rasterio.open("out.tif").crs, "EPSG:7415")
 
     def test_grid_mapping_of_one_element(self) -> None:
         with netCDF4.Dataset("a.nc", "w") as file:
