@@ -159,6 +159,11 @@ _OF_THE_SOURCE = (
 _LABEL_TOLERANCE = 0.05
 # Points are equal if they differ by less than this part of the largest coordinate, since files round them to 32 bits.
 _POINT_TOLERANCE = 3e-7
+# Longitudes and latitudes that NEMO, WRF and ROMS do not declare.
+_POINT_NAMES = {
+    **dict.fromkeys(("nav_lon", "glamt", "XLONG", "XLONG_M", "lon_rho"), "x"),
+    **dict.fromkeys(("nav_lat", "gphit", "XLAT", "XLAT_M", "lat_rho"), "y"),
+}
 # Words in the name of a mesh's axis that tell what it counts.
 _MESH_LOCATIONS = {"face": "faces", "cell": "faces", "ele": "faces", "node": "nodes", "vert": "nodes", "edge": "edges"}
 _DIRECTIONS = {
@@ -475,7 +480,9 @@ def _field_axes(field: Any) -> List[_Axis]:
     """The axes of an object of xarray or a variable of netCDF4; of other arrays only their lengths."""
     if _is_xarray(field):
         sizes = {str(name): length for name, length in field.sizes.items()}
-        coordinates = {name: field[name] for name in sizes if name in getattr(field, "coords", {})}
+        known = getattr(field, "coords", {})
+        coordinates = {str(it.dims[0]): it for it in known.values() if it.ndim == 1 and it.attrs.get("cf_role", "").endswith("_id")}
+        coordinates.update({name: field[name] for name in sizes if name in known})
     elif hasattr(field, "dimensions") and hasattr(field, "group"):
         sizes, variables = dict(zip(field.dimensions, field.shape)), field.group().variables
         coordinates = {name: variables[name] for name in sizes if name in variables and variables[name].ndim == 1}
@@ -617,32 +624,54 @@ def _take(field: Any, paired: Sequence[int], positions: Sequence[Any]) -> Any:
 @functools.lru_cache(maxsize=None)
 def _domain_points() -> Any:
     """x + iy of each cell, on the domain's axes; None if its file lacks them."""
-    xy = _numpy().empty((2, _checked(_lib().dc_coordinates(None, 0)) // 2))
+    numpy, axes = _numpy(), _domain_axes()
+    xy = numpy.empty((2, _checked(_lib().dc_coordinates(None, 0)) // 2))
     _checked(_lib().dc_coordinates(xy.ctypes.data if xy.size else None, xy.size))
-    return (xy[0] + 1j * xy[1]).reshape([axis.length for axis in _domain_axes()]) if xy.size else None
+    if not xy.size and {it.direction for it in axes if it.is_degrees and it.labels is not None} == set("xy"):
+        return numpy.add.outer(*(it.labels * (1 if it.direction == "x" else 1j) for it in axes))
+    return (xy[0] + 1j * xy[1]).reshape([axis.length for axis in axes]) if xy.size else None
+
+
+def _have_labels_in_common(wanted: Sequence[_Axis], own: Sequence[_Axis]) -> bool:
+    pairs = [(axis.labels, own[at].labels) for axis, at in zip(wanted, _pair_axes(wanted, own) or ())]
+    kinds = [{it.dtype.kind for it in pair} for pair in pairs if pair[0] is not None and pair[1] is not None]
+    return any(not (it & set("iuf") and it & set("SUT")) for it in kinds)
 
 
 class _FieldPoints:
-    """The coordinates x + iy of a field's cells, where they are not those of its axes: as of a curvilinear grid."""
+    """The coordinates x + iy of each cell of an object of xarray."""
 
     def __init__(self, x: Any, y: Any, is_degrees: bool) -> None:
         self.dims, self._is_degrees = [str(dim) for dim in x.dims], is_degrees
-        self._x, self._y = x.values, y.values if y.dims == x.dims else y.values.T
+        self._x, self._y = x.values, y.transpose(*x.dims).values
+
+    @classmethod
+    def find(cls, field: Any, axes: int) -> Optional[_FieldPoints]:
+        """The first pair on so many axes. Further axes, such as WRF's time, come before those."""
+        coordinates = getattr(field, "coords", {})
+        found: Dict[str, List[Tuple[Any, bool]]] = {"x": [], "y": []}
+        for name in [*sorted(coordinates, key=lambda it: it in field.dims), *getattr(field, "data_vars", ())]:
+            variable = field[name].variable
+            way, is_degrees = _direction(str(name), field[name])
+            way, is_degrees = (_POINT_NAMES[name], True) if name in _POINT_NAMES else (way, is_degrees)
+            if way and variable.dtype.kind in "iuf" and (is_degrees or name in coordinates and name not in field.dims):
+                extra = variable.dims[:-axes] if axes > 1 else [dim for dim in variable.dims if _is_time(field, dim)]
+                found[way].append((variable.isel(dict.fromkeys(extra, 0)), is_degrees))
+        for (x, is_degrees), (y, _) in itertools.product(found["x"], found["y"]):
+            sizes = {**y.sizes, **x.sizes}
+            if len(sizes) == axes and x.ndim == y.ndim and (x.ndim == axes or is_degrees):
+                return cls(x.set_dims(sizes), y.set_dims(sizes), is_degrees)
+        return None
 
     @classmethod
     def of(cls, field: Any) -> Optional[_FieldPoints]:
         """None unless field and domain have points, and no labels that pair their axes."""
-        wanted, own = _domain_axes(), _field_axes(field)
-        paired = _pair_axes(wanted, own)
-        if paired and any(axis.labels is not None and own[at].labels is not None for axis, at in zip(wanted, paired)):
-            return None
-        others = {str(name): it for name, it in getattr(field, "coords", {}).items() if name not in it.dims}
-        for (x_name, x), (y_name, y) in itertools.permutations(others.items(), 2):
-            (x_way, is_degrees), (y_way, _) = _direction(x_name, x), _direction(y_name, y)
-            is_pair = (x_way, y_way) == ("x", "y") and set(x.dims) == set(y.dims) and x.dtype.kind in "iuf"
-            if is_pair and x.ndim == len(wanted) and not _counts_other_cells(x.dims[0]) and _domain_points() is not None:
-                return cls(x, y, is_degrees)
-        return None
+        wanted = _domain_axes()
+        found = None if _have_labels_in_common(wanted, _field_axes(field)) else cls.find(field, len(wanted))
+        return None if found is None or _counts_other_cells(found.dims[0]) or _domain_points() is None else found
+
+    def values(self) -> Any:
+        return self._x + 1j * self._y
 
     def _wrapped(self, points: Any) -> Any:
         return (points.real + 180) % 360 - 180 + 1j * points.imag if self._is_degrees else points
@@ -663,7 +692,7 @@ class _FieldPoints:
         first, end = (numpy.searchsorted(own[order], along(points) + side * tolerance) for side in (-1.001, 1.001))
         found, nearest = numpy.full(len(points), -1), numpy.full(len(points), tolerance)
         # Models give all cells of left-out blocks one point.
-        for nth in range(min(int((end - first).max()), 64)):
+        for nth in range(min(int((end - first).max()), 256)):
             at = order[(first + nth).clip(max=len(own) - 1)]
             away = numpy.where(first + nth < end, self.distance(points, numpy.unravel_index(at, self._x.shape)), numpy.inf)
             is_twice = (away == nearest) & (found != -1) & (len(self.dims) == 1)
@@ -686,12 +715,26 @@ class _FieldPoints:
             away = distances(dims, [numpy.arange(n) for n in points.shape])
             if not (away > tolerance).any():
                 return None
-        located = self._locate_list(points, tolerance) if points.ndim == 1 else self._locate_grid(points, sample, tolerance)
-        if located is not None and (distances(*located) <= tolerance).mean() > 0.5:
-            if not len(away) or (distances(*located) <= tolerance).sum() > (away <= tolerance).sum() or points.ndim == 1:
-                return located
-        steps = [abs(self._wrapped(numpy.diff(points, axis=at))) for at in range(2 if points.ndim == 2 else 0) if points.shape[at] > 1]
-        if len(away) and numpy.nanmedian(away) > max([tolerance, *map(numpy.nanmedian, steps)]):
+        if points.ndim == 1:
+            steps = [numpy.nanmedian(abs(self._wrapped(known - known[len(known) // 2]))) / len(known) ** 0.5]
+        else:
+            steps = [numpy.nanmedian(abs(self._wrapped(numpy.diff(points, axis=at)))) for at in (0, 1) if points.shape[at] > 1]
+        is_near = len(away) and numpy.nanmedian(away) <= max([tolerance, *steps]) * (1 if points.ndim == 2 else _LABEL_TOLERANCE)
+        best, most = None, 0
+        # The second try is for rounded coordinates, of which some may be exact.
+        for within in [tolerance, _LABEL_TOLERANCE * min(steps, default=0)][:1 if is_near else 2]:
+            located = self._locate_list(points, within) if points.ndim == 1 else self._locate_grid(points, sample, within)
+            matches = numpy.zeros(0, bool) if located is None else distances(*located) <= within
+            # Rounded points in their places may have a few exact ones.
+            if is_near and 2 * matches.sum() < known.size:
+                break
+            if 2 * matches.sum() > len(matches) and matches.sum() > max(most, (away <= within).sum() * (points.ndim - 1)):
+                best, most = located, matches.sum()
+            if best is not None and (points.ndim == 1 or most == known.size):
+                break
+        if best is not None:
+            return best
+        if len(away) and not is_near:
             warnings.warn(f"the field's points on {', '.join(self.dims)} are not the domain's: cells are paired by position")
         return None
 
@@ -715,8 +758,21 @@ class _FieldPoints:
                 indices.append(at[numpy.arange(len(at)), counts.argmax(axis=1)])
                 votes += counts.max(axis=1).sum()
             if votes > most:
-                best, most = ([self.dims[axis] for axis in order], indices), votes
-        return best
+                best, most = (order, indices), votes
+        if best is None:
+            return None
+        # An ocean grid repeats columns and rows at its edges, with other values. The one in line with the rest is meant.
+        order, indices = best
+        for at, (own, of) in enumerate(zip(indices, lines)):
+            across, known = indices[1 - at][sample[1 - at].ravel()], numpy.flatnonzero(own >= 0)
+            step = -1 if len(known) > 1 and numpy.median(numpy.diff(own[known])) < 0 else 1
+            offsets, counts = numpy.unique(own[known] - step * known, return_counts=True)
+            in_line = offsets[counts.argmax()] + step * numpy.arange(len(own)) if len(known) else own
+            in_line = numpy.where((in_line >= 0) & (in_line < self._x.shape[order[at]]), in_line, own)
+            keys = [[it[:, None], across][::1 if order[at] == 0 else -1] for it in (in_line, own)]
+            matches, present = ((self.distance(of, it) <= tolerance).sum(axis=1) for it in keys)
+            indices[at] = numpy.where((matches >= present) & (matches > 0), in_line, own)
+        return [self.dims[axis] for axis in order], indices
 
     def locate_domain(self, dims: Sequence[str]) -> Optional[Tuple[List[str], List[Any]]]:
         """Locates all cells of the domain, once for the fields of one grid."""
@@ -752,6 +808,10 @@ def _take_by_points(field: Any, with_halo: bool) -> Any:
     return _take(field, [names.index(dim) for dim in located[0]], [found[it] for found, it in zip(located[1], here)])
 
 
+def _is_time(field: Any, dim: Any) -> bool:
+    return "time" in str(dim).lower() or dim in field.coords and (field[dim].dtype.kind == "M" or hasattr(field[dim].values.flat[0], "calendar"))
+
+
 def _counts_other_cells(dim: Any) -> bool:
     """Whether an axis counts the nodes of a mesh, for example, and the domain its faces."""
     axes = _domain_axes()
@@ -773,7 +833,7 @@ def _cut_by_labels(field: Any) -> Any:
     part = _take(field, paired, found)
     for axis, at, here in zip(wanted, paired, positions):
         name = own[at].name
-        if _is_xarray(field) and axis.labels is not None and own[at].labels is not None:
+        if name in getattr(field, "coords", {}) and axis.labels is not None:
             # With the domain's labels, all fields that were cut align with each other.
             labels = _comparable(axis, own[at])[here]
             if not _numpy().array_equal(part[name].values, labels):

@@ -63,16 +63,15 @@ def _effective_cells(dataset: Any, mask: Any) -> Tuple[Tuple[str, ...], Any]:
     mask = dataset[mask] if isinstance(mask, str) else mask
     if isinstance(mask, xarray.DataArray):
         mask = mask.squeeze([dim for dim in mask.dims if mask.sizes[dim] == 1][:max(0, mask.ndim - 2)])
-        paired = dcspool._pair_axes(dcspool._field_axes(mask), own)
-        if mask.ndim not in (1, 2) or paired is None:
-            raise ValueError(f"the mask must lie on one or two axes of the data, {tuple(dataset.sizes)}, not on {mask.dims}")
-        found = [dcspool._align(own[at], axis, mask.ndim == 1) for at, axis in zip(paired, dcspool._field_axes(mask))]
-        dims, values = tuple(own[at].name for at in paired), dcspool._take(mask, range(mask.ndim), found).values
+        dims, values = _aligned_mask(dataset, mask)
     else:
         fields = list(dataset.data_vars.values()) if isinstance(dataset, xarray.Dataset) else [dataset]
         widest = max((it.dims for it in fields), key=len, default=())
         paired = dcspool._pair_axes([dcspool._Axis("", 0, way) for way in "yx"], own)
-        dims = widest[-2:] if paired is None else tuple(dim for dim in widest if dim in [own[at].name for at in paired])
+        points = dcspool._FieldPoints.find(dataset, 2) or dcspool._FieldPoints.find(dataset, 1)
+        names = [own[at].name for at in paired] if paired else points.dims if points else ()
+        dims = tuple(dim for dim in widest if dim in names)
+        dims = dims or tuple(dim for dim in widest if not dcspool._is_time(dataset, dim))[-2:] or widest[-2:]
         dims = dims if mask is None or numpy.ndim(mask) == len(dims) else widest[-numpy.ndim(mask):]
         shape = tuple(dataset.sizes[dim] for dim in dims)
         values = numpy.ones(shape, bool) if mask is None else numpy.ma.filled(mask, 0)
@@ -82,6 +81,20 @@ def _effective_cells(dataset: Any, mask: Any) -> Tuple[Tuple[str, ...], Any]:
     if not cells.any():
         raise ValueError("the mask selects no cell")
     return dims, numpy.ascontiguousarray(cells)
+
+
+def _aligned_mask(dataset: Any, mask: Any) -> Tuple[Tuple[str, ...], Any]:
+    own, axes = dcspool._field_axes(dataset), dcspool._field_axes(mask)
+    paired = dcspool._pair_axes(axes, own)
+    if mask.ndim in (1, 2) and not dcspool._have_labels_in_common(axes, own):
+        theirs, ours = (dcspool._FieldPoints.find(it, mask.ndim) for it in (mask, dataset))
+        located = theirs and ours and theirs.locate(ours.values(), ours.dims if set(ours.dims) == set(mask.dims) else theirs.dims)
+        if located:
+            return tuple(ours.dims), dcspool._take(mask, [mask.dims.index(dim) for dim in located[0]], located[1]).values
+    if mask.ndim not in (1, 2) or paired is None:
+        raise ValueError(f"the mask must lie on one or two axes of the data, {tuple(dataset.sizes)}, not on {mask.dims}")
+    found = [dcspool._align(own[at], axis, mask.ndim == 1) for at, axis in zip(paired, axes)]
+    return tuple(own[at].name for at in paired), dcspool._take(mask, range(mask.ndim), found).values
 
 
 class _Terminated(BaseException):

@@ -109,6 +109,7 @@ pub fn merge_grid_into(
         let labelled =
             first.description.axes.iter().filter(|axis| !axis.values.is_empty()).map(|axis| &axis.name);
         let names = labelled.chain(first.description.constants.iter().map(|it| &it.name));
+        let names = names.chain(first.description.dropped.iter().filter(|it| it.ends_with("of floats")));
         notes.extend(dropped_note(&tiff.map.dropped.iter().chain(names).cloned().collect::<Vec<_>>()));
         (out, found)
     } else {

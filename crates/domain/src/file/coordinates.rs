@@ -4,7 +4,7 @@ use super::datasets::{self, OpenDataset};
 use super::gdal::GdalRaster;
 use super::{DomainFileError, tiff};
 use crate::mesh::{MeshOrigin, NetCdfCells};
-use crate::netcdf::NetCdfType;
+use crate::netcdf::{NetCdfType, NetCdfVariable};
 use crate::{
     ArrayDataset, Domain, DomainAxis, DomainError, DomainSelection, GeoReference, GridOrientation,
     MapDirection, NetCdfOutputLayout,
@@ -152,10 +152,11 @@ impl DomainCoordinates {
     fn axis(&mut self, dimension: usize) -> Result<DomainAxis, DomainError> {
         let header = &self.layout.header;
         let (name, length) = (&header.dimensions[dimension].name, header.dimensions[dimension].length);
-        let at = header
-            .variables
-            .iter()
-            .position(|it| it.name == *name && it.dimensions.first() == Some(&dimension));
+        let find = |is_label: &dyn Fn(&NetCdfVariable) -> bool| {
+            header.variables.iter().position(|it| it.dimensions.first() == Some(&dimension) && is_label(it))
+        };
+        let at = find(&|it| it.name == *name)
+            .or_else(|| find(&|it| it.attribute_text("cf_role").ends_with("_id")));
         let mut axis = DomainAxis::named(name, at.map(|at| &header.variables[at]));
         match at.map(|at| (at, header.variables[at].kind, header.variables[at].dimensions.len())) {
             Some((at, NetCdfType::Char, 2)) => {

@@ -12,7 +12,7 @@ use std::path::Path;
 /// regular one.
 ///
 /// # Errors
-/// As [`super::read`].
+/// When the file cannot be read, or is damaged.
 pub fn read_mesh(
     path: &Path,
     piped: Option<&[u8]>,
@@ -61,7 +61,7 @@ pub(super) fn read_mesh_from(
 /// x and y of each of a mesh's `cells`; `None` if its file has none.
 ///
 /// # Errors
-/// As [`super::read`].
+/// When the file cannot be read, or is damaged.
 pub fn read_mesh_positions(
     origin: &MeshOrigin,
     cells: usize,

@@ -175,13 +175,24 @@ impl NetCdfOutputLayout {
         let pointers =
             pointers.filter(|name| name.ends_with("_coordinates") || name.ends_with("_connectivity"));
         let names: BTreeSet<String> = pointers.flat_map(|name| names_in_attribute(topology, name)).collect();
+        let listed = field.map(|it| names_in_attribute(it, COORDINATES_ATTRIBUTE)).unwrap_or_default();
+        let is_listed = |it: &NetCdfVariable| listed.contains(&it.name) && it.dimensions == [axis];
         let (mut taken, mapping_attribute) = select_grid_mappings(header, field);
         taken.extend(select_whole_variables(header, |it| {
-            it.name == topology.name || names.contains(&it.name)
+            it.name == topology.name || names.contains(&it.name) || is_listed(it)
         }));
         let mut attributes = vec![text("mesh", &topology.name), text("location", location)];
         attributes.extend(mapping_attribute);
-        let places = topology.attribute_text(&format!("{location}_coordinates"));
+        let mut places = topology.attribute_text(&format!("{location}_coordinates"));
+        if places.is_empty() {
+            places = header
+                .variables
+                .iter()
+                .filter(|it| is_listed(it))
+                .map(|it| &*it.name)
+                .collect::<Vec<_>>()
+                .join(" ");
+        }
         attributes.extend((!places.is_empty()).then(|| text(COORDINATES_ATTRIBUTE, &places)));
         let mut frame = Self::with_variables(header, &taken, &[axis], attributes);
         frame.header.attributes = vec![text("Conventions", "CF-1.8 UGRID-1.0")];

@@ -14,7 +14,8 @@ use super::prepare::plan::JobPlan;
 use super::prepare::{PlannedJob, ProcessEnv};
 use super::request::NewJobRequest;
 use super::ui::console;
-use dc_domain::Domain;
+use dc_domain::file::DomainCoordinates;
+use dc_domain::{Domain, DomainSelection, MapDirection};
 use dc_model::Topology;
 use dc_model::job::{FileIdentity, JobRecord};
 use dc_sys::files::escaped;
@@ -131,6 +132,15 @@ pub fn export_plan(
         source: planned.source.as_ref(),
         job,
     };
+    for (model, name) in
+        [(PlanFormat::Mom, "mom"), (PlanFormat::Mitgcm, "mitgcm"), (PlanFormat::Cice, "cice")]
+    {
+        if format == model && export.has_turned_grid() {
+            let why = "the model's rows run from south to north, and its columns from west to east, but the domain's \
+                       coordinates do not: store it so, as by sortby and transpose in xarray";
+            return Err(PlanExportError::Refused { format: name, why: why.to_owned() });
+        }
+    }
     let mut out = console::RawStdout::buffered();
     let written = match format {
         PlanFormat::Metis => metis::write_partition(&export, &mut out),
@@ -168,6 +178,19 @@ fn write_cice_weights(
 impl PlanExport<'_> {
     fn grid(&self) -> Option<&Domain> {
         self.domain.filter(|domain| domain.mesh_order().is_none())
+    }
+
+    /// Whether the coordinates say that x is the first axis, or that an axis runs backwards.
+    fn has_turned_grid(&self) -> bool {
+        let axes = self.grid().zip(self.record.domain.as_ref()).and_then(|(domain, identity)| {
+            let selection = DomainSelection::parse(&identity.selection).unwrap_or_default();
+            DomainCoordinates::read(&identity.file.path, &selection, domain, false).ok()?.axes().ok()
+        });
+        axes.into_iter().flatten().zip([MapDirection::Y, MapDirection::X]).any(|(axis, wanted)| {
+            axis.direction.is_some_and(|it| {
+                it != wanted || axis.numbers.len() > 1 && axis.numbers.is_sorted_by(|a, b| a > b)
+            })
+        })
     }
 
     /// Returns a comment line with the path and hash of the file that the subtasks come from, so that a stale export is

@@ -36,7 +36,20 @@ fn draw(record: &JobRecord, found: &DomainFile, at: &ProcessEnv) -> Result<PlanP
     let origin = domain.mesh_origin().ok_or_else(no_file)?;
     let mesh = file::read_mesh(&origin.path, None, CellInterpretation::Mask, &origin.selection())?;
     let mesh = mesh.filter(|it| it.weights.len() == order.len()).ok_or_else(no_file)?;
-    let positions =
-        file::read_mesh_positions(origin, order.len())?.unwrap_or_else(|| positions_from_graph(&mesh));
+    let positions = file::read_mesh_positions(origin, order.len())?.map(join_at_date_line);
+    let positions = positions.unwrap_or_else(|| positions_from_graph(&mesh));
     Ok(draw_mesh(&mesh, &positions, &block_of_each_cell(record, order), &costs))
+}
+
+/// Counts longitudes from the opposite meridian, if a regional mesh is then much narrower.
+fn join_at_date_line(positions: Vec<[f64; 2]>) -> Vec<[f64; 2]> {
+    let bounds = |all: &[[f64; 2]]| {
+        all.iter().fold((f64::MAX, f64::MIN), |(least, most), it| (least.min(it[0]), most.max(it[0])))
+    };
+    let (west, east) = bounds(&positions);
+    let turned: Vec<_> =
+        positions.iter().map(|&[x, y]| [if x < west.midpoint(east) { x + 360.0 } else { x }, y]).collect();
+    let is_degrees =
+        (340.0..=360.0).contains(&(east - west)) && positions.iter().all(|it| it[1].abs() <= 90.0);
+    if is_degrees && bounds(&turned).1 - bounds(&turned).0 < 270.0 { turned } else { positions }
 }

@@ -98,7 +98,7 @@ fn parse_tiles(given: &str) -> Result<DomainSplit, RequestError> {
     Ok(DomainSplit::Tiles { width, height })
 }
 
-/// Parses `WIDTHxHEIGHT`.
+/// The columns and rows of a tile or a facet, given as `WIDTHxHEIGHT`.
 pub(super) fn parse_sides(given: &str) -> Option<(u32, u32)> {
     let side =
         |text: &str| u32::try_from(parse_digits(text)?).ok().filter(|n| (1..=GRID_SIDE_MAX).contains(n));

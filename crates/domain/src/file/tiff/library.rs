@@ -132,7 +132,6 @@ fn to_native_bytes(dtype: Dtype, number: f64) -> [u8; 8] {
 }
 
 impl TiffFile {
-    /// Opens the first image.
     pub fn open(file: &File) -> Result<Self, DomainError> {
         let (api, mut file) = (TiffApi::load(&TIFF_LIBRARY)?, file.try_clone().map_err(unreadable)?);
         file.rewind().map_err(unreadable)?;
@@ -143,7 +142,7 @@ impl TiffFile {
         if handle.is_null() {
             return Err(tiff_error("is damaged or truncated: copy or download it again"));
         }
-        // The library closes it.
+        // libtiff closes the descriptor.
         let _ = file.into_raw_fd();
         Ok(Self { api, handle, shape: TiffGeometry::default() })
     }

@@ -74,6 +74,13 @@ class MapBlocks(unittest.TestCase):
         with self.assertRaisesRegex(ValueError, "another function, data or mask"):
             dc.map_blocks(count_cells, field.assign_attrs(units="m"), mask=LAND, keep="kept")
 
+    def test_stations_are_cut_and_masked_by_their_points(self) -> None:
+        points = {name: ("station", RANDOM.uniform(0, 50, 24)) for name in ("lon", "lat")}
+        data = xarray.DataArray(RANDOM.random((8, 24)), {"time": DATA.time, **points}, ("time", "station"))
+        assert_identical(dc.map_blocks(lambda it: it.cumsum("time"), data, workers=1), data.cumsum("time"))
+        mask = data.isel(time=0, drop=True) > 0.5
+        assert_identical(dc.map_blocks(lambda it: it, data, mask=mask.sortby("lon"), workers=1), data.where(mask))
+
     def test_cached_helper_runs_and_sigterm_leaves_nothing(self) -> None:
         script = """if True:
             import dc, functools, os, time, xarray

@@ -129,6 +129,36 @@ class Labels(unittest.TestCase):
         return_input("mask.nc:mask", "data.nc", "out.nc", turned=dims[:random.integers(3)], more=halo)
         assert_array_equal(xarray.load_dataset("out.nc").v, data.where(data > 0.2))
 
+    def test_points_are_found_however_they_are_stored(self) -> None:
+        row, column = numpy.indices((12, 26))
+        lon, lat = 73.0 + (column - 1) * 15, row * 7.0 - 40
+        values = numpy.where((column % 25 == 0), 0, row * 26.0 + column)
+        # The first and the last column repeat others, as in ORCA.
+        whole = xarray.Dataset({"v": (("y", "x"), values)}, {"nav_lon": (("y", "x"), lon % 360), "nav_lat": (("y", "x"), lat)})
+        inner = whole.isel(x=slice(1, -1))
+        inner.to_netcdf("mask.nc")
+        turned = whole.isel(y=slice(None, None, -1))
+        regular = xarray.DataArray(inner.v.values, {"lat": lat[:, 0], "lon": lon[0, 1:-1]}, name="v")[::-1]
+        rounded = turned.assign_coords(nav_lat=turned.nav_lat + 0.04)
+        for stored in [turned.reset_coords(), turned.isel(x=slice(None, None, -1)), regular, rounded]:
+            stored.to_netcdf("data.nc")
+            return_input("mask.nc:v:valid", "data.nc", "out.nc")
+            assert_array_equal(xarray.load_dataset("out.nc").v, inner.v)
+
+    def test_stations_are_paired_by_their_names(self) -> None:
+        names = {"name": ("station", [f"S{at}" for at in range(30)], {"cf_role": "timeseries_id"})}
+        data = xarray.DataArray(numpy.arange(1.0, 31), names, "station", "v")
+        data.to_netcdf("mask.nc")
+        data.sortby("name").to_netcdf("data.nc")
+        return_input("mask.nc:v", "data.nc", "out.nc", turned=["station"])
+        assert_array_equal(xarray.load_dataset("out.nc").v, data)
+
+    def test_models_refuse_a_grid_that_begins_in_the_north(self) -> None:
+        sea = xarray.DataArray(SEA * 1, {"lat": numpy.arange(NY), "lon": numpy.arange(NX)}, name="sea")
+        for stored, plan in [(sea[::-1], "mitgcm"), (sea.T, "mom")]:
+            stored.to_netcdf("a.nc")
+            self.assertIn("from south to north", dcrun(f"--plan={plan}", "-n", "2", "--domain", "a.nc", status=125)[1])
+
     def test_staggered_points_stay_in_place(self) -> None:
         row, column = numpy.indices((NY, NX))
         data = xarray.DataArray(INDEX + 1.0, {"lon": (("j", "i"), column + row / 9), "lat": (("j", "i"), row + 0.0)}, ("j", "i"), "v")
