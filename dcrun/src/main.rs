@@ -36,8 +36,10 @@ fn main() -> ExitCode {
     {
         return status;
     }
-    if args.next().is_some_and(|word| word == dc_starter::STARTER_ROLE_ARG) {
-        return dc_starter::main();
+    match args.next() {
+        Some(word) if word == dc_starter::STARTER_ROLE_ARG => return dc_starter::main(),
+        Some(word) if word == run::map::shuffle::SHUFFLE_ROLE_ARG => return run::map::shuffle::main(args),
+        _ => {}
     }
     if let Some(status) =
         link_targets(&path).find_map(|it| commands::run_command_by_name(it.file_name()?.to_str()?))

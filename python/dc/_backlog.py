@@ -1,94 +1,83 @@
-"""Decides which call goes to dcrun next, and when. No I/O.
-
-Calls stay here as long as possible, since here they can be cancelled and ordered by cost. dcrun has one long call for
-each worker and one more, or about `_AHEAD` seconds of short calls for each.
-"""
+"""The calls that wait for a worker, in the order in which they start, and the time that each is expected to take."""
 
 from __future__ import annotations
 
 import heapq
 import itertools
 from collections import deque
-from typing import Deque, Dict, List, Tuple
+from typing import Deque, Dict, List, Optional, Tuple
 
 from ._calls import Call
-from ._frames import HEADER, ITEM
 
-_AHEAD = 0.01
-# The weight of a long call, or of one whose time is unknown.
-_WHOLE = 1024
+# A worker holds calls of this weight, which stands for so many seconds; or one heavier call.
+WEIGHT_MAX, _AHEAD = 1500, 0.03
+ALONE = WEIGHT_MAX + 1
 _NAMES = 1000
 
 
 class Backlog:
     def __init__(self) -> None:
         self._plain: Deque[Call] = deque()
-        self._costly: List[Tuple[float, int, Call]] = []
+        self._ranked: List[Tuple[float, int, Call]] = []
         self._order = itertools.count()
         self._seconds: Dict[str, float] = {}
-        self._load = 0
-        self._numbers = 0
-        # A worker has returned a call: until the next answer, only idle workers get more.
-        self._is_crowded = False
-        self.sent: Dict[int, Call] = {}
 
-    def add(self, call: Call) -> None:
-        if call.cost:
-            heapq.heappush(self._costly, (-call.cost, next(self._order), call))
+    def __len__(self) -> int:
+        return len(self._plain) + len(self._ranked)
+
+    def add(self, call: Call, priority: float) -> None:
+        if priority:
+            heapq.heappush(self._ranked, (-priority, next(self._order), call))
         else:
             self._plain.append(call)
 
-    def is_busy(self) -> bool:
-        while self._plain and self._plain[0].future.cancelled():
-            self._plain.popleft().begin()
-        while self._costly and self._costly[0][2].future.cancelled():
-            heapq.heappop(self._costly)[2].begin()
-        return bool(self.sent or self._plain or self._costly)
+    def put_back(self, call: Call, priority: float) -> None:
+        """Before the other calls of its priority, all of which came later."""
+        heapq.heappush(self._ranked, (-priority, next(self._order) - (1 << 62), call))
 
-    def take(self, workers: int) -> List[bytes]:
-        """The frames of the calls to send now."""
-        taken = []
-        plain, costly, sent, seconds = self._plain, self._costly, self.sent, self._seconds
-        room = (workers + 1) * _WHOLE if workers else 0
-        while (plain or costly) and self._load < room and not (self._is_crowded and len(sent) >= workers):
-            call = heapq.heappop(costly)[2] if costly else plain.popleft()
+    def first(self) -> Optional[Call]:
+        """Drops calls that nobody waits for."""
+        while self._ranked or self._plain:
+            call = self._ranked[0][2] if self._ranked else self._plain[0]
+            if not call.is_abandoned():
+                return call
+            self._pop().begin()
+        return None
+
+    def _pop(self) -> Call:
+        return heapq.heappop(self._ranked)[2] if self._ranked else self._plain.popleft()
+
+    def take(self, load: int, count: int) -> List[Call]:
+        """Begins at most `count` calls of one context, for a worker that holds this weight."""
+        taken: List[Call] = []
+        plain, ranked, times = self._plain, self._ranked, self._seconds
+        while (ranked or plain) and len(taken) < count:
+            call = ranked[0][2] if ranked else plain[0]
+            seconds = times.get(call.name)
+            # A call that may have killed a worker runs alone, so that a second death tells.
+            is_alone = seconds is None or call.deaths or call.time_limit
+            call.weight = ALONE if is_alone else 1 + int((seconds or 0) * (WEIGHT_MAX / _AHEAD))
+            if load and load + call.weight > WEIGHT_MAX or taken and call.context is not taken[0].context:
+                break
+            heapq.heappop(ranked) if ranked else plain.popleft()
             if call.begin():
-                time = seconds.get(call.name)
-                call.weight = _WHOLE if time is None else 1 + int(_WHOLE * time / (time + _AHEAD))
-                self._load += call.weight
-                sent[self._numbers] = call
-                taken.append(HEADER.pack(len(call.data), ITEM, self._numbers) + call.data)
-                self._numbers += 1
+                load += call.weight
+                taken.append(call)
         return taken
 
-    def remove(self, number: int) -> Call:
-        call = self.sent.pop(number)
-        self._load -= call.weight
-        return call
-
-    def answered(self, number: int, seconds: float) -> Call:
-        call = self.remove(number)
-        self._is_crowded = False
-        known = self._seconds.get(call.name)
+    def record(self, name: str, seconds: float) -> None:
+        known = self._seconds.get(name)
         if known is None and len(self._seconds) >= _NAMES:
             self._seconds.clear()
-        self._seconds[call.name] = seconds if known is None else (3 * known + seconds) / 4
-        return call
+        self._seconds[name] = seconds if known is None else (3 * known + seconds) / 4
 
-    def returned(self, number: int) -> None:
-        """The call's worker is busy with a call that takes longer than expected."""
-        call = self.remove(number)
-        self._is_crowded = True
-        self._seconds.pop(call.name, None)
-        # Before the other calls of its cost, all of which came later.
-        heapq.heappush(self._costly, (-call.cost, number - (1 << 62), call))
+    def forget(self, name: str) -> None:
+        self._seconds.pop(name, None)
+
+    def calls(self) -> List[Call]:
+        return [*(entry[2] for entry in self._ranked), *self._plain]
 
     def cancel(self) -> None:
-        self._costly = [entry for entry in self._costly if not entry[2].cancel()]
-        heapq.heapify(self._costly)
+        self._ranked = [entry for entry in self._ranked if not entry[2].cancel()]
+        heapq.heapify(self._ranked)
         self._plain = deque(call for call in self._plain if not call.cancel())
-
-    def abandon(self) -> List[Call]:
-        calls = [*self.sent.values(), *(entry[2] for entry in self._costly), *self._plain]
-        self.sent, self._costly, self._plain = {}, [], deque()
-        return calls

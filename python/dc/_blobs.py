@@ -24,6 +24,8 @@ class _Copy:
         self.place: Any = None
         self.waiting: List[Tuple[int, int]] = []
         self.users: Set[int] = set()
+        # All workers that have fetched it.
+        self.holders: Set[int] = set()
 
 
 class Blobs:
@@ -35,6 +37,8 @@ class Blobs:
         self._by_sample: weakref.WeakValueDictionary[Tuple[int, bytes], Blob] = weakref.WeakValueDictionary()
         self._recent: Deque[Blob] = deque()
         self._copies: Dict[int, Dict[str, _Copy]] = {}
+        # Copies of dropped blobs that some worker still has mapped.
+        self._dropped: Dict[Tuple[int, str], _Copy] = {}
 
     def store(self, data: memoryview) -> Blob:
         """From any thread. Equal bytes give the same blob; comparing is several times as quick as hashing."""
@@ -61,9 +65,18 @@ class Blobs:
             self._recent.clear()
 
     def _drop(self, key: int) -> None:
-        for copy in self._copies.pop(key, {}).values():
+        for node, copy in self._copies.pop(key, {}).items():
+            self._dropped[key, node] = copy
             for worker in copy.users:
                 self._tell(worker, "drop", key)
+
+    def on_released(self, worker: int, key: int, node: str) -> None:
+        copy = self._dropped.get((key, node))
+        if copy is not None:
+            copy.users.discard(worker)
+            if not copy.users:
+                for holder in self._dropped.pop((key, node)).holders:
+                    self._tell(holder, "free", key)
 
     def on_locate(self, worker: int, request: int, key: int, node: str, unusable: Any) -> None:
         """Replies with the file of a worker on that node, or with None: then this worker fetches the blob."""
@@ -82,10 +95,13 @@ class Blobs:
         """No `place` means that the worker could not fetch the blob."""
         copy = self._copies.get(key, {}).get(node)
         if copy is not None:
+            copy.holders.add(worker)
             copy.holder, copy.place = (None if place is None else worker), place
             self._serve(copy)
 
     def on_gone(self, worker: int) -> None:
+        for key, node in list(self._dropped):
+            self.on_released(worker, key, node)
         for copy in [copy for copies in self._copies.values() for copy in copies.values()]:
             copy.users.discard(worker)
             copy.waiting = [entry for entry in copy.waiting if entry[0] != worker]

@@ -20,7 +20,7 @@ from typing import Any, Callable, Dict, Iterator, List, Mapping, Optional, Seque
 
 from . import _block_job, _job
 from ._block_worker import RESULT_HEAD, BlockResult, BlockTask, numpy, write_task, xarray
-from ._keep import _Digest
+from ._keep import Digest
 
 dcspool: Any = importlib.import_module("dcspool")
 _HASHED_VALUES = 1 << 24
@@ -124,7 +124,7 @@ def _temporary_directory() -> Iterator[Path]:
 
 def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Path:
     """Makes the directory, or checks that it is of the same call."""
-    digest = _DataDigest({}).of([*task, getattr(task.function, "__dict__", None), cells]).hex()
+    digest = _DataDigest({}).of_code([*task, getattr(task.function, "__dict__", None), cells]).hex()
     directory.mkdir(parents=True, exist_ok=True)
     file = directory / "call"
     if not file.exists() and any(directory.iterdir()):
@@ -136,7 +136,7 @@ def _kept_directory(directory: Path, task: BlockTask, cells: Any) -> Path:
     return directory
 
 
-class _DataDigest(_Digest):
+class _DataDigest(Digest):
     """The pickle of an open file differs from run to run."""
 
     def persistent_id(self, obj: Any) -> Any:

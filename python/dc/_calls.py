@@ -5,16 +5,23 @@ from __future__ import annotations
 import abc
 import pickle
 import weakref
-from concurrent.futures import CancelledError, Future
+from concurrent.futures import CancelledError, Future, InvalidStateError
 from concurrent.futures.process import BrokenProcessPool
-from typing import Any, Callable, Dict, List, Optional, Sequence, Set, Tuple
+from contextlib import suppress
+from typing import IO, TYPE_CHECKING, Any, Callable, Dict, List, Optional, Sequence, Set, Tuple
 
 from . import _future, _pack, _unpack
 from ._frames import CALL, OUTCOME, PIECE, VALUE
 from ._pack import Blob, Packed
 
+if TYPE_CHECKING:
+    from ._context import Context
+    from ._scopes import CallScope
+
 # What a call does to an actor.
 CREATE, METHOD, STOP = "create", "method", "stop"
+# A call fails when its worker has died so often.
+DEATHS = 3
 
 
 class WorkerDied(BrokenProcessPool):
@@ -29,13 +36,16 @@ class RemoteTraceback(Exception):
 
 
 def unpack_error(data: bytes) -> BaseException:
-    packed, summary, text = pickle.loads(data)
+    packed, summary, text, node = pickle.loads(data)
     try:
         error: BaseException = _unpack.unpack(packed)
     except BaseException as reason:
         error = RuntimeError(f"{summary} (the exception itself could not be unpickled: {reason})")
     if text:
-        error.__cause__ = RemoteTraceback(f'\n"""\n{text}"""')
+        error.__cause__ = RemoteTraceback(f'on {node}\n"""\n{text}"""')
+    if text and isinstance(error, ModuleNotFoundError) and " (on " not in str(error):
+        error.msg = f"{error.msg} (on {node})"
+        error.args = (error.msg,)
     return error
 
 
@@ -45,45 +55,81 @@ def error_of(future: Future[Any]) -> Optional[BaseException]:
 
 
 class Call:
-    __slots__ = ("future", "data", "blobs", "name", "cost", "actor", "begun", "weight", "deaths")
+    # Empty while futures among the arguments are not done.
+    data = b""
+    blobs: Tuple[Blob, ...] = ()
+    cost = 0.0
+    time_limit: Optional[float] = None
+    # The actor's id, and CREATE, METHOD or STOP.
+    actor: Optional[Tuple[str, str]] = None
+    begun = False
 
-    def __init__(self, name: str, cost: float = 0, actor: Optional[Tuple[str, str]] = None) -> None:
-        self.future: Future[Any] = _future.Future()
-        # Empty while futures among the arguments are not done.
-        self.data = b""
-        self.blobs: Tuple[Blob, ...] = ()
+    # The rest is for the caller's loop.
+    weight = 0
+    deadline = 0.0
+    deaths = 0
+    deaths_max = DEATHS
+    # How often its node was lost, or its rank was stopped.
+    losses = 0
+    # The call that has submitted this one, and how many are above it.
+    parent: Optional[Call] = None
+    depth = 0
+    # Of the present attempt, once that has submitted a call.
+    scope: Optional[CallScope] = None
+    # How many calls below this one are unfinished, and whether any has been for an actor.
+    descendants = 0
+    has_called_actor = False
+    # Ctrl-C has ended a wait since this call was submitted, so later calls do not wait for it.
+    is_interrupted = False
+
+    def __init__(self, name: str, context: Optional[Context] = None) -> None:
+        self.future = _future.Future()
         # Calls of one name are expected to take the same time.
         self.name = name
-        self.cost = cost
-        # The actor's id, and CREATE, METHOD or STOP.
-        self.actor = actor
-        self.begun = False
-        self.weight = 0
-        self.deaths = 0
+        self.context = context
 
     def begin(self) -> bool:
-        """False if the call was cancelled. Otherwise it can no longer be."""
-        self.begun = self.begun or self.future.set_running_or_notify_cancel()
-        return self.begun
+        """False if the call has ended. Otherwise `Future.cancel` can no longer end it."""
+        if self.begun:
+            return not self.future.done()
+        self.begun = True
+        return self.future.set_running_or_notify_cancel()
 
-    def finish(self, answer: bytes) -> None:
-        if answer[0] != VALUE:
-            self.future.set_exception(unpack_error(answer[OUTCOME.size :]))
-            return
+    def is_creation(self) -> bool:
+        return self.actor is not None and self.actor[1] == CREATE
+
+    def is_waiting(self) -> bool:
+        """Whether this running call leaves its core to others."""
+        return self.is_interrupted or self.scope is not None and self.scope.children > 0
+
+    def is_abandoned(self) -> bool:
+        """Whether nobody waits for this call, which is not answered."""
+        return self.future.done()
+
+    def finish(self, answer: bytes, large: Optional[IO[bytes]] = None) -> None:
         try:
-            value = _unpack.unpack(answer[OUTCOME.size :])
+            if answer[0] != VALUE and large is None:
+                return self.fail(unpack_error(answer[OUTCOME.size :]))
+            value = _unpack.unpack(answer[OUTCOME.size :]) if large is None else pickle.load(large)
         except BaseException as error:
-            self.future.set_exception(error)
-        else:
+            return self.fail(error)
+        try:
             self.future.set_result(value)
+        except InvalidStateError:  # Cancelled meanwhile.
+            pass
 
     def fail(self, error: BaseException) -> None:
         if self.begin():
-            self.future.set_exception(error)
+            with suppress(InvalidStateError):
+                self.future.set_exception(error)
 
     def cancel(self) -> bool:
         """False if the call has started."""
         return not self.begun and self.future.cancel() and not self.begin()
+
+    def abort(self) -> None:
+        """Cancels the call even if it has started."""
+        self.future.abort()
 
 
 class Backend(abc.ABC):
@@ -96,6 +142,20 @@ class Backend(abc.ABC):
     growing: Set[Callable[[], None]]
     # By the numbers of running chunks: functions that are called when a worker cuts one short. None in a task.
     cuts: Optional[Dict[int, Callable[[int], None]]] = None
+    # Whether workers are replaced after a number of calls.
+    counts_calls: bool
+
+    def context(self) -> Optional[Context]:
+        """For a call that is submitted at this moment. None in a task, whose own context is passed on."""
+        return None
+
+    @abc.abstractmethod
+    def initializer(self) -> Any:
+        """The function and arguments that workers have started with."""
+
+    @abc.abstractmethod
+    def abort(self, future: _future.Future) -> bool:
+        """Cancels a call, and kills its worker if it runs. False if it has finished."""
 
     @abc.abstractmethod
     def pack(self, value: Any, futures: Optional[List[Future[Any]]] = None, limit: int = PIECE) -> Packed: ...
@@ -133,7 +193,7 @@ class Backend(abc.ABC):
     def submit(self, call: Call, function: Packed, args: Sequence[Any], kwargs: Dict[str, Any], new: bool = True) -> None:
         """An error in packing goes to the call's future, or is raised for an actor's constructor."""
         head = CALL.pack(len(function[0])) + function[0]
-        data = _pack.plain((args, kwargs))
+        data = _pack.plain_arguments(args, kwargs)
         if data is not None:
             call.data, call.blobs = head + data, function[1]
             self.soon(call, new)
@@ -142,7 +202,7 @@ class Backend(abc.ABC):
         try:
             data, blobs = self.pack((args, kwargs), futures)
         except Exception as error:
-            if call.actor is not None and call.actor[1] == CREATE:
+            if call.is_creation():
                 raise
             self.refuse(call, error, new)
             return

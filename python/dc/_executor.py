@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import concurrent.futures
+import copy
 import inspect
 import math
 import numbers
@@ -16,8 +17,9 @@ from itertools import islice
 from types import TracebackType
 from typing import Any, Callable, Dict, Iterable, Iterator, Optional, Sequence, Tuple, Type, TypeVar, Union
 
+from . import _future
 from ._calls import CREATE, METHOD, STOP, Backend, Call, hubs
-from ._chunks import name_of
+from ._chunks import ChunkOptions, name_of
 from ._hub import Hub
 from ._map import Map
 
@@ -42,6 +44,22 @@ def _cost(cost: Any) -> float:
     if not isinstance(cost, numbers.Real) or not 0 <= float(cost) < math.inf:
         raise ValueError(f"a cost must be a finite number that is not negative, not {cost!r}")
     return float(cost)
+
+
+def _seconds(seconds: Any, what: str) -> float:
+    if not isinstance(seconds, numbers.Real) or not float(seconds) > 0:
+        raise ValueError(f"{what} must be a number of seconds greater than 0, not {seconds!r}")
+    return float(seconds)
+
+
+def _actor_call(backend: Backend, name: str, actor: str, role: str) -> Call:
+    call = Call(name, backend.context())
+    call.actor = actor, role
+    return call
+
+
+class _Owner:
+    """The workers end when nothing refers to this."""
 
 
 def _takes_cost(function: Any) -> bool:
@@ -71,36 +89,70 @@ class Executor(concurrent.futures.Executor):
     `initializer(*initargs)` first. An executor may be passed to its own tasks, which can then submit calls.
     """
 
+    _time_limit: Optional[float] = None
+
     def __init__(
         self,
         max_workers: Optional[int] = None,
-        *,
+        mp_context: object = None,
         initializer: Optional[Callable[..., object]] = None,
         initargs: Iterable[Any] = (),
+        *,
+        max_tasks_per_child: Optional[int] = None,
+        idle_timeout: Optional[float] = 60,
         options: Union[str, Sequence[str]] = (),
     ) -> None:
         if max_workers is not None and max_workers <= 0:
             raise ValueError("max_workers must be greater than 0")
         if initializer is not None and not callable(initializer):
             raise TypeError("initializer must be a callable")
-        hub = Hub(max_workers, shlex.split(options) if isinstance(options, str) else options, initializer, tuple(initargs))
+        if max_tasks_per_child is not None and not isinstance(max_tasks_per_child, int):
+            raise TypeError("max_tasks_per_child must be an integer")
+        if max_tasks_per_child is not None and max_tasks_per_child <= 0:
+            raise ValueError("max_tasks_per_child must be >= 1")
+        if callable(mp_context):
+            raise TypeError("the second argument is mp_context, which has no effect: give initializer= by name")
+        idle_seconds = math.inf if idle_timeout is None else _seconds(idle_timeout, "idle_timeout")
+        words = shlex.split(options) if isinstance(options, str) else options
+        hub = Hub(max_workers, words, initializer, tuple(initargs), max_tasks_per_child, idle_seconds)
         # None in a task.
         self._hub: Optional[Hub] = hub
         self._token = hub.token
-        weakref.finalize(self, hub.close).atexit = False
+        # Shared with the executors of `with_time_limit`.
+        self._owner = _Owner()
+        weakref.finalize(self._owner, hub.close).atexit = False
 
     def __getstate__(self) -> Dict[str, Any]:
-        return {"_hub": None, "_token": self._token}
+        return {"_hub": None, "_token": self._token, "_time_limit": self._time_limit}
+
+    @property
+    def _max_workers(self) -> int:
+        """The name by which Dask and others ask an executor for its size."""
+        return _backend(self._token).workers if self._hub is None else self._hub.expected_workers()
+
+    def with_time_limit(self, seconds: float) -> Executor:
+        """This executor, but a call or an item that runs for longer is killed, and fails with TimeoutError."""
+        limited = copy.copy(self)
+        vars(limited).update(vars(self), _time_limit=_seconds(seconds, "a time limit"))
+        return limited
+
+    def cancel(self, future: Future[Any]) -> bool:
+        """As `future.cancel()`, but a running call is killed, with the calls below it. False if the call has finished."""
+        if not isinstance(future, _future.Future):
+            raise TypeError(f"cancel takes a future of this executor, not {type(future).__name__}")
+        return future.cancelled() if future.done() else (self._hub or _backend(self._token)).abort(future)
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
         """Calls `fn(*args, **kwargs)` on a worker. Futures among the arguments are replaced by their results.
 
         Of the waiting calls, that with the highest `cost=` starts first. `fn` gets this keyword only if it takes it.
         """
-        cost = 0.0
+        backend = self._hub or _backend(self._token)
+        call = Call(name_of(fn), backend.context())
+        call.time_limit = self._time_limit
         if "cost" in kwargs and not _takes_cost(fn):
-            cost = _cost(kwargs.pop("cost"))
-        return _submit(self._hub or _backend(self._token), Call(name_of(fn), cost), fn, args, kwargs)
+            call.cost = _cost(kwargs.pop("cost"))
+        return _submit(backend, call, fn, args, kwargs)
 
     def map(
         self,
@@ -112,7 +164,7 @@ class Executor(concurrent.futures.Executor):
         cost: Union[None, Callable[..., float], Iterable[float]] = None,
         keep: Union[None, str, os.PathLike[str]] = None,
     ) -> Iterator[T]:
-        """Like the built-in `map`. Chunks are sized by measured time; `chunksize` has no effect.
+        """Like the built-in `map`. Chunks are sized by measured time; `chunksize` counts only for `max_tasks_per_child`.
 
         `cost` is a function of the same arguments, or a number for each item: expensive items start first. Results are
         stored in the file `keep`, and a later run computes only those that it lacks. With `buffersize` the iterables are
@@ -137,12 +189,12 @@ class Executor(concurrent.futures.Executor):
         costs = [] if cost is None else [_cost(value) for value in islice(cost, len(items) + 1)]
         if cost is not None and len(costs) != len(items):
             raise ValueError(f"cost must have a number for each of the {len(items)} items")
-        kept = None
+        backend, kept = self._hub or _backend(self._token), None
         if keep is not None:
             from ._keep import Keep
 
-            kept = Keep(os.path.abspath(keep), fn)
-        return Map(self._hub or _backend(self._token), fn, items, star, costs, kept).results(deadline)
+            kept = Keep(os.path.abspath(keep), fn, backend.initializer())
+        return Map(backend, fn, items, star, ChunkOptions(chunksize, self._time_limit), costs, kept).results(deadline)
 
     @staticmethod
     def _buffered(futures: Iterator[Future[T]], size: int, deadline: Optional[float]) -> Iterator[T]:
@@ -177,26 +229,38 @@ class Executor(concurrent.futures.Executor):
 
         if memory <= 0:
             raise ValueError("memory must be greater than 0")
-        return map_reduce(self._hub or _backend(self._token), map, reduce, inputs, memory)
+        return map_reduce(self._hub or _backend(self._token), map, reduce, inputs, memory, ChunkOptions(1, self._time_limit))
 
     def actor(self, cls: Callable[..., object], /, *args: Any, **kwargs: Any) -> Actor:
-        """Makes `cls(*args, **kwargs)` in a worker, where it stays. An error of that is raised by each call of a method."""
+        """Makes `cls(*args, **kwargs)` in a process of its own. An error of that is raised by each call of a method."""
         backend = self._hub or _backend(self._token)
         name = os.urandom(8).hex()
-        call = Call(name_of(cls), actor=(name, CREATE))
+        call = _actor_call(backend, name_of(cls), name, CREATE)
         backend.submit(call, backend.pack_function(cls), args, kwargs)
         return Actor(self._token, name)
 
     def stop_actor(self, actor: Actor) -> Future[None]:
         """Frees the object after the calls that were made so far."""
-        return _submit(_backend(actor._dc_token), Call(STOP, actor=(actor._dc_name, STOP)), STOP, (), {})
+        backend = _backend(actor._dc_token)
+        return _submit(backend, _actor_call(backend, STOP, actor._dc_name, STOP), STOP, (), {})
 
-    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
-        """In a task it does nothing: a task ends after the calls that it has submitted."""
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False, kill_workers: bool = False) -> None:
+        """With `kill_workers` running calls fail at once. In a task it does nothing."""
         if self._hub is not None:
+            if kill_workers:
+                self._hub.stop(kills=True)
             self._hub.close(cancel_futures)
             if wait:
                 self._hub.join()
+
+    def kill_workers(self) -> None:
+        """As in Python 3.14: a shutdown with SIGKILL that does not wait."""
+        self.shutdown(wait=False, kill_workers=True)
+
+    def terminate_workers(self) -> None:
+        """As in Python 3.14: a shutdown with SIGTERM that does not wait."""
+        if self._hub is not None:
+            self._hub.stop()
 
     def __exit__(
         self, kind: Optional[Type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
@@ -207,7 +271,7 @@ class Executor(concurrent.futures.Executor):
 
 
 class Actor:
-    """An object in a worker. `actor.method(...)` returns a future; calls run one at a time, in order. Tasks may use it too."""
+    """An object in a process of its own. `actor.method(...)` returns a future; calls run one at a time, in order. Tasks may use it too."""
 
     def __init__(self, token: str, name: str) -> None:
         self._dc_token, self._dc_name = token, name
@@ -217,7 +281,8 @@ class Actor:
             raise AttributeError(method)
 
         def call(*args: Any, **kwargs: Any) -> Future[Any]:
-            return _submit(_backend(self._dc_token), Call(method, actor=(self._dc_name, METHOD)), method, args, kwargs)
+            backend = _backend(self._dc_token)
+            return _submit(backend, _actor_call(backend, method, self._dc_name, METHOD), method, args, kwargs)
 
         return call
 

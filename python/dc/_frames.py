@@ -1,17 +1,21 @@
 """The bytes between caller and workers: dcrun's frames (docs/formats/item-frames.md), and what this package puts into them.
 
-An item is a call: `CALL` with the length of the packed function, that function, and the packed arguments. With a length
-of 0 it is a ticket, and the number of a nested call follows. An answer is `OUTCOME` and a packed value or error.
+The caller chooses each call's worker, so everything travels as notes. A call is `CALL` with the length of the packed
+function, that function, and the packed arguments. An answer is `OUTCOME` and a packed value or error.
 
 A note is a pickled tuple whose first element names it:
 
-    to the caller   hello ready broken print cut large               _hub.py
-                    locate read holds store                          _blobs.py
-                    open submit claim steal finished close           _scopes.py
-                    acted                                            _actors.py
-    to a worker     reply path drop finished act                     _worker.py
+    to the caller   hello ready broken print log cut                 _hub.py
+                    done                                             _dispatcher.py
+                    piece discard                                    _large.py
+                    locate read holds released                       _blobs.py
+                    open store submit cancel close                   _scopes.py
+                    acted checkpoint                                 _actors.py
+                    read_file write_file                             _memmaps.py
+    to a worker     reply run run_in_thread act skip                 _worker.py
+                    drop free finished exit die
 
-The second element of hello, locate, read, store, claim and steal is a number that the reply repeats.
+The second element of a note that `Link.ask` sends is a number that the reply repeats.
 
 Notes for a dead process may reach its successor. So hello carries a random greeting, which the caller returns in a frame
 of its own, and the worker drops what comes before that.
@@ -24,15 +28,15 @@ import struct
 from typing import Any, Dict, List, Optional, Tuple
 
 HEADER = struct.Struct("<IBQ")
-ITEM, ANSWER, FAILED, OPEN, NOTE, GONE = range(1, 7)
+OPEN, NOTE, GONE, STARTED, START, KILL, RANKS = range(4, 11)
 
 CALL = struct.Struct("<Q")
 
-# Kind and seconds. RETURNED: not started, since the worker is busy. LARGE: sent before, as a note. EMPTY: of a ticket.
+# Kind and seconds. RETURNED: not started. LARGE: sent before, in pieces. MISSING: an error that another node may not have.
 OUTCOME = struct.Struct("<Bf")
-VALUE, ERROR, RETURNED, LARGE, EMPTY = range(5)
+VALUE, ERROR, RETURNED, LARGE, MISSING = range(5)
 
-# Longer notes go in pieces, longer answers as notes, and longer arguments as blobs.
+# Longer notes and results go in pieces, and longer arguments as blobs.
 PIECE = 1 << 20
 
 Frame = Tuple[int, int, bytes]
@@ -56,6 +60,20 @@ def split_call(call: bytes) -> Tuple[bytes, bytes]:
     """Function and arguments."""
     end = CALL.size + CALL.unpack_from(call)[0]
     return call[CALL.size : end], call[end:]
+
+
+class Outbox:
+    """The caller's frames that dcrun has not read."""
+
+    def __init__(self) -> None:
+        self.data = bytearray(frame(OPEN, 1, b""))
+
+    def send(self, kind: int, number: int, data: bytes = b"") -> None:
+        self.data += frame(kind, number, data)
+
+    def tell(self, worker: int, *note: Any) -> None:
+        for piece in note_frames(worker, note):
+            self.data += piece
 
 
 class Reader:
@@ -94,10 +112,10 @@ class Reader:
             if piece == self._awaited:
                 self._awaited = None
             return None
-        self._pieces.setdefault(worker, []).append(piece[1:])
         if piece[0]:
+            self._pieces.setdefault(worker, []).append(piece[1:])
             return None
-        note: Note = pickle.loads(b"".join(self._pieces.pop(worker)))
+        note: Note = pickle.loads(b"".join([*self._pieces.pop(worker, ()), memoryview(piece)[1:]]))
         return note
 
     def forget(self, worker: int) -> None:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import _thread
 import concurrent.futures
 import threading
-from typing import Any, Optional
+from typing import Any, Callable, List, Optional
 
 _RLock: Any = getattr(_thread, "RLock")
+# Called when Ctrl-C ends the wait for a future.
+interrupt_handlers: List[Callable[[], None]] = []
 
 
 class _LazyCondition(_RLock):  # type: ignore[misc]
@@ -18,7 +20,12 @@ class _LazyCondition(_RLock):  # type: ignore[misc]
     def wait(self, timeout: Optional[float] = None) -> bool:
         if self._real is None:
             self._real = threading.Condition(self)
-        return self._real.wait(timeout)
+        try:
+            return self._real.wait(timeout)
+        except KeyboardInterrupt:
+            for handler in interrupt_handlers:
+                handler()
+            raise
 
     def notify_all(self) -> None:
         if self._real is not None:
@@ -34,3 +41,16 @@ class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8
         self._exception = None
         self._waiters: Any = []
         self._done_callbacks: Any = []
+
+    def abort(self) -> bool:
+        """As `cancel`, but also while the call runs."""
+        with self._condition:
+            is_running = self._state == "RUNNING"
+            if is_running:
+                self._state = "CANCELLED_AND_NOTIFIED"
+                for waiter in self._waiters:
+                    waiter.add_cancelled(self)
+                self._condition.notify_all()
+        if is_running:
+            getattr(self, "_invoke_callbacks")()
+        return is_running or self.cancel() or (self.running() and self.abort())

@@ -3,38 +3,59 @@
 from __future__ import annotations
 
 import atexit
-import codecs
+import functools
 import os
 import select
+import struct
 import sys
 import threading
-from collections import Counter, deque
+import time
+from collections import deque
 from concurrent.futures import CancelledError, Future
 from concurrent.futures.process import BrokenProcessPool
-from typing import Any, Callable, Deque, Dict, List, Optional, Sequence, Set, Tuple
+from typing import Any, Callable, Deque, Dict, List, Optional, Sequence, Set
 
-from . import _frames, _job, _pack
-from ._actors import DEATHS, Actors
-from ._backlog import Backlog
+from . import _context, _frames, _future, _job, _logs, _memmaps, _pack, _unpack
+from ._actors import Actors
 from ._blobs import Blobs
-from ._calls import Backend, Call, WorkerDied, hubs, unpack_error
-from ._frames import ANSWER, CALL, FAILED, GONE, LARGE, NOTE, OPEN, OUTCOME, PIECE, RETURNED
+from ._calls import DEATHS, Backend, Call, hubs, unpack_error
+from ._dispatcher import Dispatcher
+from ._elastic import RankLimit
+from ._frames import CALL, GONE, NOTE, PIECE, RANKS, STARTED
+from ._large import LargeResults
+from ._output import TaskOutput
 from ._pack import Packed
 from ._scopes import Scopes
+from ._workers import Workers
+
+# Time limits and other timers are looked at this often, in seconds; and without work twenty times as seldom.
+_TICK = 0.05
+# An executor without workers says so after this many seconds, unless dcrun has said why.
+_PATIENCE = 10
 
 _running: Set[Hub] = set()
 _is_exiting = False
 
 
 class Hub(Backend):
-    def __init__(self, workers: Optional[int], options: Sequence[str], initializer: Any, initargs: Sequence[Any]) -> None:
+    def __init__(
+        self,
+        workers: Optional[int],
+        options: Sequence[str],
+        initializer: Any,
+        initargs: Sequence[Any],
+        calls_max: Optional[int],
+        idle_seconds: float,
+    ) -> None:
         self.token = os.urandom(8).hex()
         self.workers = 0
         self.growing = set()
         self.cuts: Dict[int, Callable[[int], None]] = {}
-        self._blobs = Blobs(self._tell, self.soon)
+        self.counts_calls = calls_max is not None
+        self._outbox = _frames.Outbox()
+        self._blobs = Blobs(self._outbox.tell, self.soon)
         self._functions = _pack.Functions(self._blobs.store)
-        self._initializer = Call("initializer")
+        self._initializer = Call("initializer", _context.watch(_on_interrupt))
         if initializer is not None:
             function, arguments = self.pack(initializer), self.pack((tuple(initargs), {}))
             self._initializer.data = CALL.pack(len(function[0])) + function[0] + arguments[0]
@@ -46,27 +67,28 @@ class Hub(Backend):
         self._is_woken = False
         self._is_closed = False
         self._broken: Optional[BaseException] = None
-        self._path = list(sys.path)
+        self._has_size = threading.Event()
 
-        self._backlog = Backlog()
-        self._joined: Dict[int, int] = {}  # Ranks of workers.
-        self._ready: Set[int] = set()
-        self._failed_starts: Counter[int] = Counter()
-        self._scopes = Scopes(self._tell, self._start)
-        self._actors = Actors(self._tell, self._joined, self._blobs.find)
+        self._output = TaskOutput(lambda error: self._break(BrokenProcessPool(f"cannot write the output of a task: {error}"), error))
+        self._workers = Workers(self._outbox, self._output.warn)
+        large = LargeResults(self._outbox.tell)
+        self._dispatcher = Dispatcher(self._workers, large, calls_max)
+        self._actors = Actors(self._workers, large, self._blobs.find)
+        self._scopes = Scopes(self._workers, self._blobs, self._start)
+        self._limit = RankLimit(self._workers, idle_seconds)
+        self._gone_handlers = (self._blobs.on_gone, large.on_gone, self._output.on_gone)
         self._reserved: Set[Call] = set()
         self._held = 0
         self._is_cancelling = False
-        self._large: Dict[bytes, Tuple[int, bytes]] = {}
+        self._terminate_at: Optional[float] = None
+        self._complain_at: Optional[float] = time.monotonic() + _PATIENCE
         self._reader = _frames.Reader()
-        self._output = bytearray(_frames.frame(OPEN, 0, b""))
-        self._last_words = ""
-        self._decoders: Dict[Optional[int], codecs.IncrementalDecoder] = {}
+        files = _memmaps.FileServer(self._outbox.tell)
         self._notes: Dict[str, Callable[..., None]] = {
             name[3:]: getattr(part, name)
-            for part in (self._blobs, self._scopes, self._actors, self)
+            for part in (self._blobs, self._scopes, self._actors, self._dispatcher, large, files, self._output, self)
             for name in dir(type(part))
-            if name.startswith("on_") and name not in ("on_gone", "on_joined")
+            if name.startswith("on_") and name != "on_gone"
         }
 
         self._process = _job.start(workers, options)
@@ -85,10 +107,32 @@ class Hub(Backend):
     def pack_function(self, function: Any) -> Packed:
         return self._functions.pack(function)
 
+    context = staticmethod(_context.current)
+
+    def initializer(self) -> Any:
+        parts = _frames.split_call(self._initializer.data) if self._initializer.data else ()
+        return [_unpack.without_definitions(part, lambda key: self._blobs.find([key])[0].data) for part in parts]
+
+    def takes_calls(self) -> bool:
+        return not self._is_closed and self._broken is None
+
+    def expected_workers(self) -> int:
+        self._has_size.wait()
+        return max(self._workers.expected_ranks, 1)
+
+    def abort(self, future: _future.Future) -> bool:
+        is_aborted = future.abort()
+        self.soon(self._workers.look_for_abandoned_calls)
+        return is_aborted
+
+    def interrupt(self, cell: Optional[int] = None) -> None:
+        """After Ctrl-C. The calls of a notebook's cell are cancelled; without a cell all make way for later ones."""
+        self.soon(self._dispatcher.interrupt if cell is None else functools.partial(self._abort_cell, cell))
+
     def soon(self, work: Any, new: bool = False) -> None:
         with self._lock:
-            if new and (self._is_closed or self._broken or sys.path != self._path):
-                self._admit()
+            if new and (self._is_closed or self._broken):
+                self._refuse()
             if self._waker is None:
                 if isinstance(work, Call):
                     work.fail(self._broken or RuntimeError("the executor has been shut down"))
@@ -98,23 +142,20 @@ class Hub(Backend):
                 self._is_woken = True
                 os.write(self._waker, b"\0")
 
-    def _admit(self) -> None:
+    def _refuse(self) -> None:
         if self._broken is not None:
             raise BrokenProcessPool(*self._broken.args) from self._broken.__cause__
-        if self._is_closed:
-            raise RuntimeError(f"cannot schedule new futures after {'interpreter ' if _is_exiting else ''}shutdown")
-        self._path = list(sys.path)
-        self.soon(self._send_path)
+        raise RuntimeError(f"cannot schedule new futures after {'interpreter ' if _is_exiting else ''}shutdown")
 
     def close(self, cancel: bool = False) -> None:
         with self._lock:
             self._is_closed = True
             self.soon(self._cancel if cancel else lambda: None)
 
-    def stop(self) -> None:
-        """Cancels pending calls, and ends running ones."""
+    def stop(self, kills: bool = False) -> None:
+        """Cancels pending calls, and ends running ones: by SIGTERM, or if it `kills` by SIGKILL."""
         self.close(cancel=True)
-        self.soon(lambda: self._break(BrokenProcessPool("the executor was interrupted")))
+        self.soon(self._kill if kills else lambda: self._break(BrokenProcessPool("the executor was interrupted")))
 
     def join(self) -> None:
         if threading.current_thread() is self._thread:
@@ -147,7 +188,7 @@ class Hub(Backend):
             status = self._process.wait()
             if status != 0 or not self._is_closed or self._is_busy():
                 how = f"by signal {-status}" if status < 0 else f"with status {status}"
-                words = self._last_words.strip().splitlines()[-3:]
+                words = self._output.last_words.strip().splitlines()[-3:]
                 self._break(BrokenProcessPool("\n".join([f"dcrun has ended {how}", *words])))
             self._finish()
 
@@ -161,31 +202,40 @@ class Hub(Backend):
                     break
         os.close(self._wakeups)
         self._blobs.clear()
+        self._has_size.set()
         _running.discard(self)
 
     def _loop(self) -> None:
         stdin, stdout, stderr = self._process.stdin, self._process.stdout, self._process.stderr
         assert stdin is not None and stdout is not None and stderr is not None
-        reading = {stdout.fileno(): self._read_frames, stderr.fileno(): self._read_words}
+        reading = {stdout.fileno(): self._read_frames, stderr.fileno(): self._output.show_errors}
+        unsent, tick_at = self._outbox.data, 0.0
         while reading:
+            now = self._workers.now = time.monotonic()
             self._take_inbox()
-            self._output += b"".join(self._backlog.take(self.workers))
-            if self._output and not stdin.closed:
+            if now >= tick_at:
+                self._tick(now)
+                tick_at = now + _TICK
+            if self._broken is None:
+                self._workers.kill_for_abandoned_calls()
+                self._actors.place()
+                self._dispatcher.dispatch()
+            if unsent and not stdin.closed:
                 try:
-                    del self._output[: os.write(stdin.fileno(), self._output)]
+                    del unsent[: os.write(stdin.fileno(), unsent)]
                 except BlockingIOError:
                     pass
                 except BrokenPipeError:
                     stdin.close()
-            if self._is_closed and not self._output and not self._inbox and not self._is_busy():
+            is_busy = self._is_busy()
+            if self._is_closed and not unsent and not self._inbox and not is_busy:
                 stdin.close()
             poll = select.poll()
             for file in (*reading, self._wakeups):
                 poll.register(file, select.POLLIN)
-            if self._output and not stdin.closed:
+            if unsent and not stdin.closed:
                 poll.register(stdin, select.POLLOUT)
-            # Cancelling a future wakes nobody, and may end the last work.
-            for file, _ in poll.poll(200 if self._is_closed else None):
+            for file, _ in poll.poll(_TICK * (1000 if is_busy or self._is_closed else 20_000)):
                 if file == self._wakeups:
                     os.read(file, 16)
                     self._is_woken = False
@@ -196,8 +246,27 @@ class Hub(Backend):
                     else:
                         del reading[file]
 
+    def _tick(self, now: float) -> None:
+        if self._terminate_at is not None and now > self._terminate_at:
+            self._terminate_at = None
+            self._process.terminate()
+        if self._broken is not None or self._is_closed_down():
+            return
+        self._workers.tick()
+        self._dispatcher.tick()
+        self._limit.tick(self._dispatcher.waiting_count(), self._actors.count(), bool(self.growing))
+        failure = self._workers.initializer_failure()
+        if failure is not None:
+            self._break(BrokenProcessPool(f"the initializer failed: {failure!r}"), failure)
+        if self._complain_at is not None and now > self._complain_at and self._is_busy():
+            self._complain_at = None
+            if not self._workers.ranks and not self._output.last_words:
+                self._output.warn(f"no worker has started in {_PATIENCE} s: another executor or job step may hold the cores")
+
     def _is_busy(self) -> bool:
-        return self._backlog.is_busy() or self._actors.is_busy() or self._held > 0
+        if self._broken is not None:
+            return self._held > 0
+        return self._dispatcher.is_busy() or self._actors.is_busy() or self._scopes.is_busy() or self._held > 0
 
     def _take_inbox(self) -> None:
         for _ in range(len(self._inbox)):
@@ -215,7 +284,7 @@ class Hub(Backend):
         elif call.actor is not None:
             self._actors.add(call)
         else:
-            self._backlog.add(call)
+            self._dispatcher.add(call)
 
     def hold(self, change: int) -> None:
         self._held += change
@@ -240,10 +309,23 @@ class Hub(Backend):
 
     def _cancel(self) -> None:
         self._is_cancelling = True
-        self._backlog.cancel()
+        self._dispatcher.cancel()
         self._actors.cancel()
         while self._reserved:
             self._reserved.pop().cancel()
+
+    def _abort_cell(self, cell: int) -> None:
+        for call in (*self._dispatcher.calls(), *self._actors.calls(), *self._reserved):
+            if call.context is not None and call.context.cell == cell and not call.is_creation():
+                call.abort()
+        self._workers.look_for_abandoned_calls()
+
+    def _kill(self) -> None:
+        for worker in self._workers.by_number.values():
+            self._workers.kill(worker)
+        # dcrun passes the signals on before it stops the job.
+        self._terminate_at = time.monotonic() + 1
+        self._break(BrokenProcessPool("the executor's workers were killed"))
 
     def _break(self, error: BaseException, cause: Optional[BaseException] = None) -> None:
         if self._broken is not None:
@@ -251,124 +333,82 @@ class Hub(Backend):
         error.__cause__ = cause
         with self._lock:
             self._broken = error
-        self._process.terminate()
+        if self._terminate_at is None:
+            self._process.terminate()
         reserved, self._reserved = self._reserved, set()
-        for call in (*self._backlog.abandon(), *self._actors.abandon(), *reserved):
+        for call in (*self._dispatcher.calls(), *self._actors.calls(), *reserved):
             call.fail(error)
-
-    def _tell(self, worker: int, *note: Any) -> None:
-        for frame in _frames.note_frames(worker, note):
-            self._output += frame
-
-    def _send_path(self) -> None:
-        for worker in self._joined:
-            self._tell(worker, "path", _job.search_path())
-
-    # Frames from dcrun.
-
-    def _read_frames(self, data: bytes) -> None:
-        for kind, number, body in self._reader.frames(data):
-            if kind == NOTE:
-                note = self._reader.note(number, body)
-                if note is not None and (self._broken is None or note[0] == "print"):
-                    self._notes[note[0]](number, *note[1:])
-            elif self._broken is not None:
-                continue
-            elif kind == ANSWER:
-                outcome, seconds = OUTCOME.unpack_from(body)
-                if outcome == RETURNED:
-                    self._backlog.returned(number)
-                else:
-                    answer = self._large.pop(body[OUTCOME.size :])[1] if outcome == LARGE else body
-                    self._backlog.answered(number, seconds).finish(answer)
-            elif kind == FAILED:
-                self._on_failed(self._backlog.remove(number), body.decode(errors="replace"))
-            elif kind == GONE:
-                self._on_gone(number, body.decode(errors="replace"))
-
-    def _on_failed(self, call: Call, why: str) -> None:
-        if call.deaths < self._actors.deaths:
-            # An actor may have caused these deaths.
-            call.deaths = self._actors.deaths
-            self._backlog.add(call)
-        else:
-            call.fail(WorkerDied(f"{call.name or 'the call'}: {why}"))
-
-    def _on_gone(self, worker: int, why: str) -> None:
-        rank = self._joined.pop(worker, None)
-        if rank is not None and worker not in self._ready and not self._is_closed_down():
-            self._failed_starts[rank] += 1
-            if self._failed_starts[rank] >= DEATHS:
-                self._break(BrokenProcessPool(f"a worker died {DEATHS} times in the initializer: {why}"))
-        self._ready.discard(worker)
-        self.workers = len(self._ready)
-        self._large = {key: entry for key, entry in self._large.items() if entry[0] != worker}
-        self._decoders.pop(worker, None)
-        self._reader.forget(worker)
-        self._blobs.on_gone(worker)
-        self._scopes.on_gone(worker)
-        self._actors.on_gone(worker, why)
 
     def _is_closed_down(self) -> bool:
         return self._process.stdin is None or self._process.stdin.closed
 
-    def _read_words(self, data: bytes) -> None:
-        text = self._show(None, sys.stderr, data)
-        self._last_words = (self._last_words + text)[-2000:]
+    # Frames from dcrun.
 
-    def _show(self, source: Optional[int], stream: Any, data: bytes) -> str:
-        if source not in self._decoders:
-            self._decoders[source] = codecs.getincrementaldecoder("utf-8")("backslashreplace")
-        text = self._decoders[source].decode(data)
-        if stream is not None:
-            try:
-                encoding = getattr(stream, "encoding", None) or "utf-8"
-                stream.write(text.encode(encoding, "backslashreplace").decode(encoding))
-                stream.flush()
-            except (OSError, ValueError) as error:
-                self._break(BrokenProcessPool(f"cannot write the output of a task: {error}"), error)
-        return text
+    def _read_frames(self, data: bytes) -> None:
+        self._workers.now = time.monotonic()
+        for kind, number, body in self._reader.frames(data):
+            if kind == NOTE:
+                note = self._reader.note(number, body)
+                if note is not None and (note[0] in ("print", "log") or self._broken is None and number in self._workers.by_number):
+                    self._notes[note[0]](number, *note[1:])
+            elif self._broken is not None:
+                continue
+            elif kind == STARTED:
+                rank, is_extra, takes_orders = struct.unpack_from("<I??", body)
+                self._workers.add(number, (body[6:].decode(errors="replace"), rank), is_extra, takes_orders)
+            elif kind == GONE:
+                self._on_gone(number, body.decode(errors="replace"))
+            elif kind == RANKS:
+                self._limit.begin(number, int.from_bytes(body, "little"))
+                self._has_size.set()
+
+    def _on_gone(self, number: int, why: str) -> None:
+        worker = self._workers.remove(number, why)
+        if worker.failed_starts >= DEATHS and not self._is_closed_down():
+            return self._break(BrokenProcessPool(f"a worker died {DEATHS} times in the initializer: {why}"))
+        self.workers = self._workers.ready_count()
+        self._reader.forget(number)
+        for handler in self._gone_handlers:
+            handler(number)
+        self._scopes.on_gone(worker)
+        (self._dispatcher.on_gone if worker.actor is None else self._actors.on_gone)(worker, why)
 
     # Notes of workers.
 
-    def on_hello(self, worker: int, request: int, rank: int, greeting: bytes) -> None:
-        self._output += _frames.frame(NOTE, worker, greeting)
-        self._joined[worker] = rank
-        # Before the reply, so that an actor is restored before the worker starts on items.
-        self._actors.on_joined()
-        self._tell(worker, "reply", request, (self.token, _job.search_path(), sys.argv, self._initializer.data))
+    def on_hello(self, number: int, request: int, greeting: bytes) -> None:
+        worker = self._workers.by_number[number]
+        worker.reloads = _context.current().reloads
+        self._outbox.send(NOTE, number, greeting)
+        package = getattr(sys.modules["__main__"], "__package__", None)
+        facts = self.token, worker.rank.node, self._workers.expected_ranks, self.counts_calls, sys.argv, package
+        context: Any = self._initializer.context
+        self._outbox.tell(number, "reply", request, (*facts, context._replace(path=_job.search_path()), self._initializer.data))
 
-    def on_ready(self, worker: int) -> None:
-        self._failed_starts.pop(self._joined[worker], None)
-        self._ready.add(worker)
-        self.workers = len(self._ready)
+    def on_ready(self, number: int) -> None:
+        self._workers.set_ready(self._workers.by_number[number])
+        self.workers = self._workers.ready_count()
         for grow in list(self.growing):
             grow()
 
-    def on_broken(self, worker: int, error: bytes) -> None:
+    def on_broken(self, number: int, error: bytes) -> None:
         cause = unpack_error(error)
-        self._break(BrokenProcessPool(f"the initializer failed: {cause!r}"), cause)
+        if isinstance(cause, ModuleNotFoundError):
+            self._workers.set_unusable(self._workers.by_number[number], cause)
+        else:
+            self._break(BrokenProcessPool(f"the initializer failed: {cause!r}"), cause)
 
-    def on_print(self, worker: int, data: bytes) -> None:
-        self._show(worker, sys.stdout, data)
+    def on_log(self, number: int, *record: Any) -> None:
+        _logs.handle(*record)
 
     def on_cut(self, worker: int, number: int, kept: int) -> None:
         cut = self.cuts.get(number)
         if cut is not None:
             cut(kept)
 
-    def on_large(self, worker: int, key: bytes, answer: bytes) -> None:
-        self._large[key] = worker, answer
 
-    def on_store(self, worker: int, request: int, scope: int, data: bytes) -> None:
-        blob = self._blobs.store(memoryview(data))
-        self._scopes.keep(worker, scope, blob)
-        self._tell(worker, "reply", request, blob.key)
-
-    def on_submit(self, worker: int, scope: int, number: int, name: str, actor: Any, data: bytes, keys: List[int]) -> None:
-        call = Call(name, actor=actor)
-        call.data, call.blobs = data, self._blobs.find(keys)
-        self._scopes.submit(worker, scope, number, call)
+def _on_interrupt(cell: Optional[int] = None) -> None:
+    for hub in list(_running):
+        hub.interrupt(cell)
 
 
 @atexit.register
@@ -391,4 +431,5 @@ def _after_fork() -> None:
         _running.pop().disown()
 
 
+_future.interrupt_handlers.append(_on_interrupt)
 os.register_at_fork(after_in_child=_after_fork)

@@ -25,7 +25,7 @@ def search_path() -> List[str]:
 
 
 def start(workers: Optional[int], options: Sequence[str]) -> subprocess.Popen[bytes]:
-    command = [find_dcrun(), "--items", "-", "--frames", "--unordered", "--quiet", "--die-with-parent"]
+    command = [find_dcrun(), "--items", "-", "--frames", "--unordered", "--elastic", "--quiet", "--die-with-parent"]
     if workers is not None:
         command += ["-n", str(workers)]
     command += [*options, "--", sys.executable, "-c", _WORKER, *search_path()]

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import dis
 import hashlib
+import importlib.util
+import os
 import pickle
+import re
 import sqlite3
+import sys
 import threading
 import types
 import warnings
 from concurrent.futures import Future
 from contextlib import closing, suppress
+from pathlib import Path
 from queue import SimpleQueue
-from typing import Any, Dict, List, Optional, Sequence, Tuple
+from typing import Any, Dict, List, Optional, Sequence, Set, Tuple
 
 from . import _pack, _unpack
 from ._calls import Backend
@@ -26,8 +32,11 @@ _TABLE = """CREATE TABLE IF NOT EXISTS results (
 _PLAIN = {int, float, bool, type(None), tuple, list, dict}
 
 
-class _Digest(pickle.Pickler):
-    """A pickle that is the same in every run for equal values: without addresses, line numbers or the order of sets."""
+class _ReleasedDigest(pickle.Pickler):
+    """A pickle that is the same in every run for equal values: without addresses, line numbers or the order of sets.
+
+    Files of earlier releases have these digests, so they never change.
+    """
 
     def __init__(self, seen: Dict[int, Any]) -> None:
         self._hash = hashlib.sha256()
@@ -57,10 +66,13 @@ class _Digest(pickle.Pickler):
         if kind in (staticmethod, classmethod, property):
             return [obj.fget if kind is property else obj.__func__]
         if kind is types.FunctionType or (isinstance(obj, type) and obj.__module__ == "__main__"):
-            is_new = id(obj) not in self._seen
-            self._seen[id(obj)] = obj
-            return [obj.__qualname__, self._parts(obj) if is_new else None]
+            return self._definition(obj)
         return [obj.__wrapped__] if isinstance(obj, _pack.LRU_CACHE) else None
+
+    def _definition(self, obj: Any) -> List[Any]:
+        is_new = id(obj) not in self._seen
+        self._seen[id(obj)] = obj
+        return [obj.__qualname__, self._parts(obj) if is_new else None]
 
     def _parts(self, obj: Any) -> List[Any]:
         if isinstance(obj, type):
@@ -78,12 +90,78 @@ class _Digest(pickle.Pickler):
             return b""
 
 
+def _is_users(file: Any) -> bool:
+    """Whether a module's file is the user's own, and not of Python, of an installed package or of dc."""
+    installed = (os.path.dirname(os.__file__) + "/", os.path.dirname(__file__) + "/")
+    return isinstance(file, str) and not file.startswith(installed) and not re.search("/(site|dist)-packages/", file)
+
+
+class Digest(_ReleasedDigest):
+    """Also covers all attributes of classes, and what code uses of the user's own modules."""
+
+    def of_code(self, value: Any) -> bytes:
+        """With those attributes of modules that any of the code names."""
+        parts = [self.of(value)]
+        done: Set[Tuple[str, str]] = set()
+        while True:
+            seen = list(self._seen.values())
+            names = {name for it in seen if type(it) is types.FunctionType for name in _pack.names_in(it.__code__)[1]}
+            modules = {it.__name__: vars(it) for it in seen if type(it) is types.ModuleType}
+            new = sorted({(module, name) for module, members in modules.items() for name in names & set(members)} - done)
+            if not new:
+                return hashlib.sha256(b"".join(parts)).digest()[:16]
+            done.update(new)
+            parts.extend(self._lenient(modules[module][name]) for module, name in new)
+
+    def persistent_id(self, obj: Any) -> Any:
+        kind = type(obj)
+        if kind.__name__ == "Executor" and kind.__module__ == "dc":
+            return "executor"
+        if kind is types.ModuleType and _is_users(getattr(obj, "__file__", None)):
+            self._seen[id(obj)] = obj
+        elif isinstance(obj, type) and _is_users(getattr(sys.modules.get(obj.__module__), "__file__", None)):
+            return self._definition(obj)
+        return super().persistent_id(obj)
+
+    def _parts(self, obj: Any) -> List[Any]:
+        if isinstance(obj, type):
+            hidden = sorted(name for name in vars(obj) if name[0] == "_" and not name.endswith("__"))
+            return [super()._parts(obj), [self._lenient(vars(obj)[name]) for name in hidden]]
+        is_script = obj.__globals__ is _pack.main_globals()
+        if not is_script and not _is_users(obj.__globals__.get("__file__")):
+            return super()._parts(obj)
+        used = () if is_script else _pack.names_in(obj.__code__)[0]
+        values = [obj.__dict__, *map(obj.__globals__.get, used)]
+        return [super()._parts(obj), [self._lenient(value) for value in values], _imported_sources(obj.__code__)]
+
+
+def _imported_sources(code: types.CodeType) -> List[bytes]:
+    """The user's modules that the code imports, which the caller may never load."""
+    sources = [source for inner in code.co_consts if type(inner) is types.CodeType for source in _imported_sources(inner)]
+    for name in (op.argval for op in dis.get_instructions(code) if op.opname == "IMPORT_NAME"):
+        with suppress(Exception):
+            spec: Any = importlib.util.find_spec(name.partition(".")[0])
+            if _is_users(spec.origin):
+                sources.append(Path(getattr(importlib.util.find_spec(name), "origin")).read_bytes())
+    return sources
+
+
 class Keep:
-    def __init__(self, path: str, function: Any) -> None:
-        self._path = path
-        self._key = name_of(function), _Digest({}).of(function)
+    def __init__(self, path: str, function: Any, initializer: Any) -> None:
+        self._path, self._function = path, function
+        self._key = name_of(function), Digest({}).of_code([function, initializer])
         self._arguments: List[bytes] = []
         self._queue: SimpleQueue[Optional[Tuple[Sequence[int], Sequence[Any]]]] = SimpleQueue()
+
+    def _migrate(self, file: sqlite3.Connection, items: Sequence[Any]) -> None:
+        """Results under the digests of earlier releases get the present ones, so that later changes are noticed."""
+        released = self._key[0], _ReleasedDigest({}).of(self._function)
+        found = file.execute("SELECT position, arguments FROM results WHERE name = ? AND function = ?", released).fetchall()
+        for at, arguments in found:
+            if at < len(items) and arguments == _ReleasedDigest({}).of(items[at]):
+                update = "UPDATE OR REPLACE results SET function = ?, arguments = ? WHERE name = ? AND function = ? AND position = ?"
+                file.execute(update, (self._key[1], self._arguments[at], *released, at))
+        file.commit()
 
     def _connect(self) -> sqlite3.Connection:
         file = sqlite3.connect(self._path, timeout=60)
@@ -104,10 +182,11 @@ class Keep:
 
     def load(self, items: Sequence[Any], results: Results) -> List[int]:
         """Puts the stored results; returns the positions of the others."""
-        self._arguments = [_Digest({}).of(item) for item in items]
+        self._arguments = [Digest({}).of_code(item) for item in items]
         kept = {}
         try:
             with closing(self._connect()) as file:
+                self._migrate(file, items)
                 query = "SELECT position, arguments, value FROM results WHERE name = ? AND function = ?"
                 for position, arguments, value in file.execute(query, self._key):
                     if position < len(items) and arguments == self._arguments[position]:
@@ -118,7 +197,7 @@ class Keep:
         except sqlite3.Error as error:
             raise self._failure(error) from None
         if others and items:
-            changed = f"{self._key[0]}, a global that it uses, or the arguments have changed"
+            changed = f"{self._key[0]}, a value that it uses, the initializer or the arguments have changed"
             warnings.warn(f"{others} results in {self._path} are not used: {changed}", RuntimeWarning, stacklevel=4)
         results.put(list(kept), list(kept.values()))
         return [position for position in range(len(items)) if position not in kept]

@@ -5,16 +5,14 @@ from __future__ import annotations
 import fcntl
 import io
 import itertools
-import mmap
 import os
 import sys
 import threading
-from contextlib import suppress
 from queue import SimpleQueue
-from typing import Any, Dict, List
+from typing import Any, Dict, List, Tuple
 
-from ._frames import ANSWER, HEADER, LARGE, OUTCOME, PIECE, note_frames
-from ._mapped import memory_file
+from ._frames import PIECE, note_frames
+from ._mapped import free_range, memory_file
 
 
 class Closed(BaseException):
@@ -38,18 +36,11 @@ class Link:
             io.BufferedWriter(_Printer(self)), "utf-8", "backslashreplace", line_buffering=True
         )
         self._lock = threading.RLock()
-        self._answers: List[bytes] = []
+        # Numbers of calls and their answers, which are sent at the next flush.
+        self.answers: List[Tuple[int, bytes]] = []
         self._numbers = itertools.count()
         self._requests: Dict[int, SimpleQueue[Any]] = {}
         self._is_closed = False
-
-    def answer(self, number: int, answer: bytes) -> None:
-        """Sent at the next flush."""
-        if len(answer) >= PIECE:
-            key = os.urandom(8)
-            self.tell("large", key, answer)
-            answer = OUTCOME.pack(LARGE, OUTCOME.unpack_from(answer)[1]) + key
-        self._answers.append(HEADER.pack(len(answer), ANSWER, number) + answer)
 
     def flush(self, whole_lines: bool = False) -> None:
         if not whole_lines and not self._stdout.closed:
@@ -62,7 +53,7 @@ class Link:
     def _send(self, frames: List[bytes]) -> None:
         with self._lock:
             # Other threads append meanwhile. What a task has printed goes before its answer.
-            count = len(self._answers)
+            count = len(self.answers)
             size = os.lseek(self._printed, 0, os.SEEK_END)
             if size < self._printed_sent:  # Truncated by `> /dev/stdout`.
                 self._printed_sent = 0
@@ -73,15 +64,14 @@ class Link:
                 self._printed_sent += len(printed)
                 self._output.writelines(note_frames(0, ("print", printed)))
                 self._free_printed(self._printed_sent - len(printed))
-            self._output.writelines(self._answers[:count] + frames)
-            del self._answers[:count]
+            self._output.writelines((note_frames(0, ("done", self.answers[:count])) if count else []) + frames)
+            del self.answers[:count]
             self._output.flush()
 
     def _free_printed(self, before: int) -> None:
         """Gives memory back whenever a whole piece of the file has been sent."""
         if before // PIECE < self._printed_sent // PIECE:
-            with suppress(OSError, ValueError), mmap.mmap(self._printed, PIECE, offset=before // PIECE * PIECE) as sent:
-                sent.madvise(mmap.MADV_REMOVE)
+            free_range(self._printed, before // PIECE * PIECE, PIECE)
 
     def ask(self, name: str, *arguments: Any) -> Any:
         """Sends a note, and waits for the reply."""

@@ -9,7 +9,7 @@ from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any, Callable, Dict, Generator, Iterator, List, Optional, Sequence
 
 from ._calls import Backend
-from ._chunks import Chunks
+from ._chunks import ChunkOptions, Chunks
 from ._running import Chunk
 
 if TYPE_CHECKING:
@@ -76,7 +76,14 @@ class Map:
     """Consumes chunks in the backend's thread."""
 
     def __init__(
-        self, backend: Backend, function: Any, items: Sequence[Any], star: bool, costs: List[float], keep: Optional[Keep]
+        self,
+        backend: Backend,
+        function: Any,
+        items: Sequence[Any],
+        star: bool,
+        options: ChunkOptions,
+        costs: List[float],
+        keep: Optional[Keep],
     ) -> None:
         self._backend, self._keep = backend, keep
         self._results = Results(len(items))
@@ -89,7 +96,7 @@ class Map:
         self._order = order
         self._chunks: Optional[Chunks] = None
         try:
-            self._chunks = Chunks(backend, self, Chunk(function, star, _CUT), iter(items), costs)
+            self._chunks = Chunks(backend, self, Chunk(function, star, _CUT), iter(items), options, costs)
         except Exception as error:
             self._results.end(error)
         backend.soon(self._begin, new=True)
@@ -106,6 +113,9 @@ class Map:
             while values := self._results.take(deadline):
                 # Popped, so that a result is freed when the user is done with it.
                 yield map(list.pop, repeat(values, len(values)))
+        except KeyboardInterrupt:
+            self.post(lambda: None if self._chunks is None else self._chunks.kill())
+            raise
         finally:
             chunks = self._chunks
             if chunks is not None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import os
 import threading
 from concurrent.futures import Future
 from queue import SimpleQueue
@@ -13,9 +12,6 @@ from . import _future, _pack, _running, _unpack, _worker
 from ._calls import Backend, Call
 from ._frames import PIECE, split_call
 from ._pack import Blob, Packed
-
-# A task that does not say that it waits, as in concurrent.futures.wait, gives other workers this long to take its calls.
-_PATIENCE = 0.02
 
 _lock = threading.Lock()
 
@@ -33,6 +29,8 @@ def scope(token: str) -> Optional[Scope]:
     with _lock:
         if not runner.call:
             raise RuntimeError("cannot schedule new futures after the task has ended")
+        if runner.number is None:
+            raise RuntimeError("the initializer cannot use the executor")
         worker.nesting = worker.nesting or Nesting()
         runner.scope = runner.scope or Scope(worker, worker.nesting, runner)
         return runner.scope
@@ -60,21 +58,23 @@ class Nesting:
 
 
 class Scope(Backend):
+    """The executor in one task. It stays open until the task and the calls that it has submitted have ended."""
+
     def __init__(self, worker: _worker.Worker, nesting: Nesting, runner: _running.Runner) -> None:
-        self.token = worker.token
-        self.workers = int(os.environ.get("DC_NTASKS", 1))
+        self.token, self.workers, self.counts_calls = worker.token, worker.peers, worker.counts_calls
         self.growing = set()
-        self._link, self._nesting = worker.link, nesting
+        self._link, self._nesting, self._initializer = worker.link, nesting, worker.initializer
         self._number = next(nesting.numbers)
         self._definitions = dict(runner.definitions)
         for part in split_call(runner.call):
             self._definitions.update(_unpack.definitions_of(part))
-        self._changed = threading.Condition()
-        self._open = 0
-        self._is_closed = False
-        self._is_waiting = threading.Event()
-        self._thief: Optional[threading.Thread] = None
-        self._link.tell("open", self._number, runner.key)
+        self._lock = threading.RLock()
+        # The task, its unfinished calls, and work for the thread of the futures.
+        self._open = 1
+        self._link.tell("open", self._number, runner.number)
+
+    def initializer(self) -> Any:
+        return [_unpack.without_definitions(part) for part in (split_call(self._initializer) if self._initializer else ())]
 
     def _store(self, data: memoryview) -> Blob:
         return Blob(self._link.ask("store", self._number, data.tobytes()))
@@ -86,14 +86,14 @@ class Scope(Backend):
         return self.pack(function)
 
     def hold(self, change: int) -> None:
-        with self._changed:
+        with self._lock:
             self._open += change
             if self._open == 0:
-                self._changed.notify()
+                self._link.tell("close", self._number)
 
     def soon(self, work: Any, new: bool = False) -> None:
-        with self._changed:
-            if self._is_closed:
+        with self._lock:
+            if self._open == 0:
                 if new:
                     raise RuntimeError("cannot schedule new futures after the task has ended")
                 return
@@ -101,20 +101,20 @@ class Scope(Backend):
         if not isinstance(work, Call):
             self._nesting.work.put((self, work))
         elif work.begin():
-            self._send(work)
+            number = next(self._nesting.numbers)
+            self._nesting.sent[number] = self, work
+            fields = {name: getattr(work, name) for name in ("name", "actor", "data", "time_limit", "deaths", "deaths_max")}
+            self._link.tell("submit", self._number, number, fields, [blob.key for blob in work.blobs])
         else:
             self.hold(-1)
 
-    def _send(self, call: Call) -> None:
-        number = next(self._nesting.numbers)
-        self._nesting.sent[number] = self, call
-        self._link.tell("submit", self._number, number, call.name, call.actor, call.data, [b.key for b in call.blobs])
-        with self._changed:
-            if call.actor is None and self._thief is None:
-                self._thief = _worker.start_thread("dc task", self._steal)
+    def abort(self, future: _future.Future) -> bool:
+        for number, (_, call) in list(self._nesting.sent.items()):
+            if call.future is future:
+                self._link.tell("cancel", number)
+        return future.abort()
 
     def submit(self, call: Call, function: Packed, args: Sequence[Any], kwargs: Dict[str, Any], new: bool = True) -> None:
-        call.future = _Awaited(self._is_waiting)
         super().submit(call, function, args, kwargs, new)
         if call.actor is not None and not call.data:
             # Later calls of the actor must not overtake one that waits for its arguments.
@@ -128,31 +128,3 @@ class Scope(Backend):
             self.soon(call)
         else:
             call.fail(error)
-
-    def _steal(self) -> None:
-        """Runs calls below this task. In a thread, so that the task may wait in any way, and with a timeout."""
-        runner = _running.Runner()
-        self._is_waiting.wait(_PATIENCE)
-        while stolen := self._link.ask("steal", self._number):
-            key, call = stolen
-            self._link.tell("finished", key, runner.run(call, key))
-
-    def close(self) -> None:
-        """A task ends after all calls that it has submitted."""
-        self._is_waiting.set()
-        with self._changed:
-            self._changed.wait_for(lambda: self._open == 0)
-            self._is_closed = True
-        self._link.tell("close", self._number)
-        if self._thief is not None:
-            self._thief.join()
-
-
-class _Awaited(_future.Future):
-    def __init__(self, is_waiting: threading.Event) -> None:
-        super().__init__()
-        self._is_waiting = is_waiting
-
-    def result(self, timeout: Optional[float] = None) -> Any:
-        self._is_waiting.set()
-        return super().result(timeout)

@@ -16,7 +16,7 @@ import types
 from concurrent.futures import Future
 from typing import Any, Callable, Dict, Iterable, List, Optional, Set, Tuple
 
-from . import _unpack
+from . import _generators, _memmaps, _unpack
 from ._frames import PIECE
 from ._unpack import ENVELOPE, Body, Definitions
 
@@ -38,8 +38,11 @@ Store = Callable[[memoryview], Blob]
 Packed = Tuple[bytes, Tuple[Blob, ...]]
 
 LRU_CACHE = type(functools.lru_cache()(len))
+# Types that pickle would copy, although that may be wrong.
+_GENERATORS, _ARRAYS = ("Random", "RandomState", "Generator"), ("ndarray", "memmap")
 _ATTRIBUTES = ("__name__", "__qualname__", "__module__", "__doc__", "__defaults__", "__kwdefaults__", "__dict__")
 _SCALARS = {type(None), bool, int, float, complex, str, bytes, range, types.ModuleType}
+_PLAIN_ARGUMENTS = {type(None), bool, int, float}
 _ABSENT = object()
 
 
@@ -67,6 +70,28 @@ def closure_of(function: types.FunctionType) -> Dict[int, Any]:
         except ValueError:  # Not assigned yet.
             pass
     return cells
+
+
+@functools.lru_cache(maxsize=4096)
+def _marshalled(code: types.CodeType, file: str) -> bytes:
+    """Cached, because marshal's bytes depend on reference counts, and a worker takes other bytes for another function."""
+    return marshal.dumps(code)
+
+
+def _annotations(function: types.FunctionType) -> Dict[str, Any]:
+    """From Python 3.14 on they are evaluated here, and may name what only type checkers import."""
+    try:
+        return function.__annotations__
+    except Exception:
+        library: Any = importlib.import_module("annotationlib")
+        return dict(library.get_annotations(function, format=library.Format.STRING))
+
+
+def _reduce_shared(obj: Any, is_global: bool = False) -> Any:
+    name = type(obj).__name__
+    if name in _ARRAYS:
+        return _memmaps.reduce(obj)
+    return _generators.reduce(obj, is_global) if name in _GENERATORS else NotImplemented
 
 
 def _submodules(values: Iterable[Any], names: Iterable[str]) -> List[str]:
@@ -131,16 +156,17 @@ class _Pickler(_ScriptPickler):
             proxy: Any = obj
             rebuild, (*arguments, keywords) = proxy.__reduce__()
             return rebuild, (*arguments, {**keywords, "authkey": bytes(proxy._authkey)})
-        return super().reducer_override(obj)
+        shared = _reduce_shared(obj, self._by_value)
+        return super().reducer_override(obj) if shared is NotImplemented else shared
 
     def _main_function(self, function: types.FunctionType) -> Any:
         used, every = names_in(function.__code__)
         self._packer.need(used)
         cells = closure_of(function)
-        attributes = {name: getattr(function, name) for name in (*_ATTRIBUTES, "__annotations__")}
+        attributes = {"__annotations__": _annotations(function), **{name: getattr(function, name) for name in _ATTRIBUTES}}
         state = attributes, cells, _submodules([*map(function.__globals__.get, used), *cells.values()], every)
-        # Version 2 has no references, whose use depends on reference counts: equal code gives equal bytes.
-        return _unpack.main_function, (marshal.dumps(function.__code__, 2),), state, None, None, _unpack.fill_function
+        code = _marshalled(function.__code__, function.__code__.co_filename)
+        return _unpack.main_function, (code,), state, None, None, _unpack.fill_function
 
 
 class _Packer:
@@ -203,12 +229,24 @@ def _small(buffer: pickle.PickleBuffer) -> bool:
     return True
 
 
+class _PlainPickler(pickle.Pickler):
+    reducer_override = staticmethod(_reduce_shared)
+
+
+def plain_arguments(args: Any, kwargs: Dict[str, Any]) -> Optional[bytes]:
+    if not kwargs and _PLAIN_ARGUMENTS.issuperset(map(type, args)):
+        return pickle.dumps((args, kwargs), 5)
+    return plain((args, kwargs))
+
+
 def plain(value: Any) -> Optional[bytes]:
     """The ordinary pickle, which is ten times as quick, if it is small and needs no definitions."""
+    file = io.BytesIO()
     try:
-        data = pickle.dumps(value, 5, buffer_callback=_small)
+        _PlainPickler(file, 5, buffer_callback=_small).dump(value)
     except Exception:
         return None
+    data = file.getvalue()
     is_special = b"__main__" in data or b"RebuildProxy" in data or cloudpickle.list_registry_pickle_by_value()
     return None if is_special or len(data) >= PIECE else data
 

@@ -2,26 +2,25 @@
 
 from __future__ import annotations
 
-import functools
 import heapq
-import os
 import pickle
 import sys
 import tempfile
-from itertools import groupby, islice
+from collections import defaultdict
+from itertools import chain, islice
 from operator import itemgetter
 from queue import SimpleQueue
-from typing import IO, Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple
 
 from . import _unpack
 from ._calls import Backend
-from ._chunks import Chunks
-from ._running import Chunk, combine, pack_result
+from ._chunks import ChunkOptions, Chunks
+from ._running import Chunk, pack_result
 
 # Long chunks combine more.
 _CUT = 0.4
-# Runs are read in blocks of this share of the memory, and so many runs are merged at a time.
-_WAYS = 128
+# Pairs are divided among so many files, and these again at most so often.
+_WAYS, _LEVELS = 64, 3
 # Bytes of a dict's entry, beyond key and value.
 _ENTRY = 100
 _SAMPLE = 32
@@ -38,59 +37,69 @@ def _pair_bytes(table: Dict[Any, Any]) -> float:
     return _ENTRY + (own + len(pack_result(sample))) / max(len(sample), 1)
 
 
-class _Table:
-    """Combined pairs. What exceeds the memory goes to temporary files in sorted runs, which heapq.merge joins."""
+class _Run:
+    """Pairs in a temporary file."""
 
-    def __init__(self, reduce: Reduce, memory: int) -> None:
-        self._reduce, self._memory = reduce, memory
+    def __init__(self) -> None:
+        self._file = tempfile.TemporaryFile()
+
+    def append(self, pairs: List[Pair]) -> None:
+        pickle.dump(pack_result(pairs), self._file)
+
+    def blocks(self) -> Iterator[List[Pair]]:
+        with self._file as file:
+            end = file.tell()
+            file.seek(0)
+            while file.tell() < end:
+                yield _unpack.unpack(pickle.load(file))
+
+
+class _Table:
+    """Combined pairs. What exceeds the memory goes to temporary files by the keys' hashes, and is combined file by file.
+
+    Sorting would not bring equal keys together if they are sets, for example.
+    """
+
+    def __init__(self, reduce: Reduce, memory: int, level: int = 0) -> None:
+        self._reduce, self._memory, self._level = reduce, memory, level
         self._pairs: Dict[Any, Any] = {}
         # An upper bound, which is measured again when it reaches the limit.
         self._bytes = 0.0
         self._block = 1
-        # Runs by how often they were merged.
-        self._runs: List[List[IO[bytes]]] = []
+        self._partitions: Dict[int, _Run] = defaultdict(_Run)
 
     def add(self, pairs: Dict[Any, Any]) -> None:
+        table, reduce = self._pairs, self._reduce
         self._bytes += len(pairs) * _pair_bytes(pairs)
-        combine(self._pairs, pairs.items(), self._reduce)
+        for key, value in pairs.items():
+            table[key] = reduce(table[key], value) if key in table else value
         if self._bytes > self._memory:
-            self._bytes = len(self._pairs) * _pair_bytes(self._pairs)
-            if self._bytes > self._memory / 2:
-                self._block = 1 + len(self._pairs) // _WAYS
-                self._spill(self._take(), 0)
+            self._bytes = len(table) * _pair_bytes(table)
+            if self._bytes > self._memory / 2 and len(table) > 1 and self._level < _LEVELS:
+                self._spill()
 
-    def _take(self) -> List[Pair]:
-        pairs, self._pairs, self._bytes = self._pairs, {}, 0
-        return sorted(pairs.items(), key=_key)
-
-    def _spill(self, pairs: Iterable[Pair], level: int) -> None:
-        file = tempfile.TemporaryFile()
-        if level == len(self._runs):
-            self._runs.append([])
-        self._runs[level].append(file)
-        rest = iter(pairs)
-        for block in iter(lambda: list(islice(rest, self._block)), []):
-            pickle.dump(pack_result(block), file)
-        if len(self._runs[level]) == _WAYS:
-            runs, self._runs[level] = self._runs[level], []
-            self._spill(self._merge(map(_read, runs)), level + 1)
-
-    def _merge(self, runs: Iterable[Iterable[Pair]]) -> Iterator[Pair]:
-        for key, pairs in groupby(heapq.merge(*runs, key=_key), _key):
-            yield key, functools.reduce(self._reduce, map(itemgetter(1), pairs))
+    def _spill(self) -> None:
+        parts: Dict[int, List[Pair]] = defaultdict(list)
+        for pair in self._pairs.items():
+            parts[hash((self._level, pair[0])) // 1021 % _WAYS].append(pair)
+        for number, pairs in parts.items():
+            self._partitions[number].append(pairs)
+        self._pairs, self._bytes, self._block = {}, 0, max(self._block, len(self._pairs) // _WAYS)
 
     def sorted(self) -> Iterator[Pair]:
-        if not self._runs:
-            return iter(self._take())
-        return self._merge([self._take(), *(_read(run) for runs in self._runs for run in runs)])
-
-
-def _read(run: IO[bytes]) -> Iterator[Pair]:
-    with run:
-        end = run.seek(0, os.SEEK_END)
-        run.seek(0)
-        while run.tell() < end:
-            yield from _unpack.unpack(pickle.load(run))
+        if not self._partitions:
+            return iter(sorted(self._pairs.items(), key=_key))
+        self._spill()
+        runs = []
+        while self._partitions:
+            table, run = _Table(self._reduce, self._memory, self._level + 1), _Run()
+            for block in self._partitions.popitem()[1].blocks():
+                table.add(dict(block))
+            rest = table.sorted()
+            for block in iter(lambda: list(islice(rest, self._block)), []):
+                run.append(block)
+            runs.append(chain.from_iterable(run.blocks()))
+        return iter(heapq.merge(*runs, key=_key))
 
 
 class _Reduction:
@@ -116,14 +125,19 @@ class _Reduction:
             raise error
 
 
-def map_reduce(backend: Backend, function: Any, reduce: Reduce, inputs: Iterable[Any], memory: int) -> Iterator[Pair]:
+def map_reduce(
+    backend: Backend, function: Any, reduce: Reduce, inputs: Iterable[Any], memory: int, options: ChunkOptions
+) -> Iterator[Pair]:
     reduction = _Reduction(_Table(reduce, memory))
-    chunks = Chunks(backend, reduction, Chunk(function, False, _CUT, reduce), iter(inputs))
+    chunks = Chunks(backend, reduction, Chunk(function, False, _CUT, reduce), iter(inputs), options)
     backend.soon(lambda: backend.hold(1), new=True)
     try:
         chunks.begin()
         while not reduction.has_ended:
             reduction.work.get()()
+    except KeyboardInterrupt:
+        chunks.kill()
+        raise
     finally:
         chunks.stop()
         backend.soon(lambda: backend.hold(-1))

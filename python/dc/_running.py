@@ -8,13 +8,16 @@ import types
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Callable, Dict, Iterator, List, Optional, Tuple
 
-from . import _unpack
-from ._frames import CALL, ERROR, OUTCOME, VALUE
+from . import _memmaps, _unpack
+from ._frames import CALL, ERROR, LARGE, MISSING, OUTCOME, VALUE
+from ._large import ResultWriter
 
 if TYPE_CHECKING:
+    from ._link import Link
     from ._nested import Scope
 
 _FUNCTIONS = 32
+_IMMUTABLE = {int, float, str, bytes, bool, complex, type(None)}
 
 local = threading.local()
 # Running chunks: when each is to end, its number, its length, and its items after the first that have not started.
@@ -26,14 +29,19 @@ def pack_result(value: Any) -> bytes:
     try:
         return pickle.dumps(value, 5)
     except Exception:
-        from ._pack import pack
+        return _pack_by_value(value)
+
+
+def _pack_by_value(value: Any) -> bytes:
+    from ._pack import pack
+
     return pack(value, None, {})[0]
 
 
 def pack_error(error: BaseException) -> bytes:
     import traceback
 
-    if isinstance(error, NameError) and error.__cause__ is None:
+    if isinstance(error, (NameError, AttributeError)) and error.__cause__ is None:
         for name, why in list(_unpack.defined.items()):
             if isinstance(why, str) and f"'{name}'" in str(error):
                 error.args = (f"{error}: {why}",)
@@ -46,7 +54,12 @@ def pack_error(error: BaseException) -> bytes:
         packed = pack_result(error)
     except BaseException as reason:
         packed = pack_result(RuntimeError(f"{summary} (the exception itself could not be pickled: {reason})"))
-    return pickle.dumps((packed, summary, text))
+    return pickle.dumps((packed, summary, text, _unpack.node))
+
+
+def _is_missing_here(error: BaseException) -> bool:
+    """Not if a nested call has raised it, which has been tried on other nodes."""
+    return isinstance(error, ModuleNotFoundError) and type(error.__cause__).__name__ != "RemoteTraceback"
 
 
 class Chunk:
@@ -80,14 +93,28 @@ class Chunk:
                     for item in part:
                         append(function(item))
         except BaseException as failure:
-            error = pack_error(failure)
-        del _chunks[id(items)]
+            # The item comes back as the first of a chunk, which another node can then take.
+            if _is_missing_here(failure) and not results:
+                raise
+            error = None if _is_missing_here(failure) else pack_error(failure)
+        finally:
+            del _chunks[id(items)]
         # Pairs stay packed until the caller has time for them: a dict takes ten times the memory.
         return results if self.reduce is None else pack_result(combined), len(results), error, perf_counter() - began
 
 
+def _own_copy(value: Any) -> Any:
+    """A mapper may yield one list for several keys, and `reduce` may change its first argument or keep its second."""
+    if type(value) in (list, set, tuple) and _IMMUTABLE.issuperset(map(type, value)):
+        return type(value)(value)
+    import copy
+
+    return copy.deepcopy(value)
+
+
 def combine(table: Dict[Any, Any], pairs: Any, reduce: Callable[[Any, Any], Any]) -> None:
     for key, value in pairs:
+        value = value if type(value) in _IMMUTABLE else _own_copy(value)
         table[key] = reduce(table[key], value) if key in table else value
 
 
@@ -102,18 +129,19 @@ def cut_chunks(now: float) -> Iterator[Tuple[int, int]]:
 class Runner:
     """Runs calls one after another, in the thread that makes it."""
 
-    def __init__(self) -> None:
+    def __init__(self, link: Link) -> None:
         local.runner = self
-        # The running call, its key if it is a nested one, and its scope once it has submitted a call.
+        self._link, self._writer = link, ResultWriter(link.ask, link.tell)
+        # The running call, its number, and its scope once it has submitted a call.
         self.call = b""
-        self.key: Optional[int] = None
+        self.number: Optional[int] = None
         self.scope: Optional[Scope] = None
         # For an actor: those of its earlier calls.
         self.definitions: _unpack.Definitions = {}
 
-    def run(self, call: bytes, key: Optional[int] = None, invoke: Optional[Callable[..., Any]] = None) -> bytes:
+    def run(self, number: Optional[int], call: bytes, invoke: Optional[Callable[..., Any]] = None) -> bytes:
         began = perf_counter()
-        self.call, self.key = call, key
+        self.call, self.number = call, number
         try:
             end = CALL.size + CALL.unpack_from(call)[0]
             packed = call[CALL.size : end]
@@ -121,14 +149,22 @@ class Runner:
             if function is None:
                 function = _load_function(packed)
             args, kwargs = _unpack.unpack(call[end:])
-            value = function(*args, **kwargs) if invoke is None else invoke(function, args, kwargs)
-            kind, data = VALUE, pack_result(value)
+            try:
+                value = function(*args, **kwargs) if invoke is None else invoke(function, args, kwargs)
+            finally:
+                if _memmaps.copies:
+                    _memmaps.write_back(self._link.ask)
+            try:
+                is_large, data = self._writer.pack(value)
+            except Exception:
+                is_large, data = False, _pack_by_value(value)
+            kind = LARGE if is_large else VALUE
         except BaseException as error:
-            kind, data = ERROR, pack_error(error)
-        if self.scope is not None:
-            self.scope.close()
-            self.scope = None
+            kind, data = MISSING if _is_missing_here(error) else ERROR, pack_error(error)
         self.call = b""
+        if self.scope is not None:
+            self.scope.hold(-1)
+            self.scope = None
         return OUTCOME.pack(kind, perf_counter() - began) + data
 
 

@@ -30,15 +30,22 @@ def _no_blobs(key: int) -> Any:
 
 
 map_blob: Callable[[int], Any] = _no_blobs
+# The name of a worker's node.
+node = ""
 defined: Definitions = {}
 # Functions by their packed form, valid until a definition changes.
 functions: Dict[bytes, Any] = {}
 _local = threading.local()
 
 
-def _load(body: Body) -> Any:
-    data, buffers = body
-    return pickle.loads(map_blob(data) if isinstance(data, int) else data, buffers=[map_blob(key) for key in buffers])
+def _load(body: Body, find: Optional[Callable[[int], Any]] = None) -> Any:
+    (data, buffers), find = body, find or map_blob
+    return pickle.loads(find(data) if isinstance(data, int) else data, buffers=[find(key) for key in buffers])
+
+
+def without_definitions(packed: bytes, find: Optional[Callable[[int], Any]] = None) -> Any:
+    """The value of an envelope, with the globals that this process has."""
+    return _load(pickle.loads(packed[1:])[1], find)
 
 
 def unpack(packed: bytes) -> Any:

@@ -1,28 +1,31 @@
-"""A worker's process: the main thread runs items, a second reads frames, and a third watches the time."""
+"""A worker's process: the main thread runs calls, a second reads frames, and a third watches the time."""
 
 from __future__ import annotations
 
+import functools
 import gc
 import os
+import signal
 import sys
 import threading
 import time
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, Callable, Dict, List, Optional, Tuple
+from typing import TYPE_CHECKING, Any, Callable, Dict, List, Optional, Set, Tuple
 
-from . import _running, _unpack
-from ._frames import CALL, EMPTY, ITEM, NOTE, OUTCOME, RETURNED, VALUE, Reader
+from . import _logs, _memmaps, _running, _unpack
+from ._context import Context
+from ._frames import ERROR, NOTE, OUTCOME, RETURNED, VALUE, Reader
 from ._link import Closed, Link
 from ._mapped import Mapped
 
 if TYPE_CHECKING:
-    from ._acting import Stage
     from ._nested import Nesting
 
 _TICK = 0.02
 # Answers wait for each other at most this long.
 _BATCH = 0.002
-_TICKET = CALL.pack(0)
+_RETURNED = OUTCOME.pack(RETURNED, 0)
+_RANDOM_STATES = (("random", "getstate", "setstate"), ("numpy.random", "get_state", "set_state"))
 
 current: Optional[Worker] = None
 
@@ -30,18 +33,22 @@ current: Optional[Worker] = None
 class Worker:
     def __init__(self) -> None:
         self.link = Link()
-        self.runner = _running.Runner()
-        self.token = ""
-        self._greeting = os.urandom(16)
-        self.is_ready = threading.Event()
-        self._has_ended = threading.Event()
+        self.runner = _running.Runner(self.link)
+        self.token, self.peers, self.counts_calls, self.initializer = "", 1, False, b""
         self.nesting: Optional[Nesting] = None
-        self._stage: Optional[Stage] = None
+        self._greeting = os.urandom(16)
+        self._has_ended = threading.Event()
         self._mapped = Mapped(self.link.ask, self.link.tell)
-        self._items: SimpleQueue[Optional[Tuple[int, bytes]]] = SimpleQueue()
-        # When the main thread started its present work; None while it waits for an item.
-        self._busy_since: Optional[float] = time.perf_counter()
-        _unpack.map_blob = self._mapped.map
+        self._logs = _logs.Forwarder(self.link.tell)
+        self._calls: SimpleQueue[Optional[Tuple[int, bytes, Any]]] = SimpleQueue()
+        self._is_actor = False
+        self._skipped: Set[int] = set()
+        # That of the last call that has arrived, and of the last that has started.
+        self._latest_context: Optional[Context] = None
+        self._context: Optional[Context] = None
+        # When the main thread started its present call; None while it waits for one.
+        self._busy_since: Optional[float] = None
+        _unpack.map_blob, _memmaps.ask = self._mapped.map, self.link.ask
 
     def run(self) -> None:
         start_thread("dc frames", self._read)
@@ -53,86 +60,126 @@ class Worker:
         guarded(self.link.close)
 
     def _work(self) -> None:
-        rank = int(os.environ.get("DC_RANK", 0))
-        self.token, sys.path[:], sys.argv[:], initializer = self.link.ask("hello", rank, self._greeting)
-        answer = self.runner.run(initializer, invoke=_without_result) if initializer else bytes([VALUE])
+        facts = self.link.ask("hello", self._greeting)
+        self.token, _unpack.node, self.peers, self.counts_calls, sys.argv[:], package, context, self.initializer = facts
+        sys.modules["__main__"].__package__ = package
+        context.apply(None)
+        self._context = context
+        answer = self.runner.run(None, self.initializer, _without_result) if self.initializer else bytes([VALUE])
+        self.link.flush()
         if answer[0] != VALUE:
-            self.link.flush()
             self.link.tell("broken", answer[OUTCOME.size :])
-            while self._items.get() is not None:
-                pass
+            self._calls.get()
             return
         self.link.tell("ready")
-        self.is_ready.set()
-        self._serve()
+        first = self._calls.get()
+        (self._serve_actor if self._is_actor else self._serve_tasks)(first)
 
-    def _serve(self) -> None:
-        items, link, run, clock = self._items, self.link, self.runner.run, time.perf_counter
+    def _enter(self, context: Context) -> Optional[bytes]:
+        """An answer if that fails."""
+        try:
+            context.apply(self._context)
+        except OSError as error:
+            return OUTCOME.pack(ERROR, 0) + _running.pack_error(error)
+        self._context = context
+        if context.has_root_handlers:
+            self._logs.serve_root()
+        return None
+
+    def _serve_tasks(self, item: Optional[Tuple[int, bytes, Any]]) -> None:
+        calls, link, run, clock = self._calls, self.link, self.runner.run, time.perf_counter
         flushed = clock()
-        while True:
-            try:
-                item = items.get_nowait()
-            except Empty:
-                self._busy_since = None
-                link.flush()
-                item = items.get()
-                flushed = clock()
-            if item is None:
-                return
+        while item is not None:
             now = self._busy_since = clock()
             if now > flushed + _BATCH:
                 link.flush()
                 flushed = now
-            if self._stage is not None:
-                self._stage.wait_for_suspects()
-            number, call = item
-            link.answer(number, self._redeem(call) if call.startswith(_TICKET) else run(call))
+            number, call, context = item
+            link.answers.append((number, context is not self._context and self._enter(context) or run(number, call)))
+            try:
+                item = calls.get_nowait()
+            except Empty:
+                self._busy_since = None
+                link.flush()
+                item = calls.get()
+                flushed = clock()
 
-    def _redeem(self, ticket: bytes) -> bytes:
-        key = CALL.unpack_from(ticket, CALL.size)[0]
-        began = time.perf_counter()
-        call = self.link.ask("claim", key)
-        if call is not None:
-            self.link.tell("finished", key, self.runner.run(call, key))
-        return OUTCOME.pack(EMPTY, time.perf_counter() - began)
+    def _serve_actor(self, item: Optional[Tuple[int, bytes, Any]]) -> None:
+        from ._acting import ActorObject
+
+        actor = ActorObject(self.link, self.runner)
+        while item is not None:
+            number, call, context = item
+            refusal = _RETURNED if number in self._skipped else context is not self._context and self._enter(context)
+            self.link.tell("acted", number, refusal, None) if refusal else actor.run(number, call)
+            try:
+                item = self._calls.get(timeout=actor.idle_seconds())
+            except Empty:
+                actor.save()
+                item = self._calls.get()
+
+    def _run_in_thread(self, number: int, call: bytes) -> None:
+        """The task that waits in this process keeps its random numbers, at least."""
+        states = [(sys.modules.get(module), get, put) for module, get, put in _RANDOM_STATES if module in sys.modules]
+        saved = [functools.partial(getattr(module, put), getattr(module, get)()) for module, get, put in states]
+        answer = _running.Runner(self.link).run(number, call)
+        for restore in saved:
+            restore()
+        self.link.answers.append((number, answer))
+        self.link.flush()
 
     def _tick(self) -> None:
-        """Nothing waits behind a long call: earlier answers are sent, and later items are returned."""
-        has_peers = os.environ.get("DC_NTASKS") != "1"
+        """Nothing waits behind a long call: earlier answers are sent, and later calls are returned."""
         while not self._has_ended.wait(_TICK):
             now, since = time.perf_counter(), self._busy_since
             for number, kept in _running.cut_chunks(now):
                 self.link.tell("cut", number, kept)
-            while has_peers and since is not None and since == self._busy_since and now > since + _TICK:
+            while since is not None and since == self._busy_since and now > since + _TICK:
                 try:
-                    item = self._items.get_nowait()
+                    item = self._calls.get_nowait()
                 except Empty:
                     break
                 if item is None:
-                    self._items.put(None)
+                    self._calls.put(None)
                     break
-                self.link.answer(item[0], OUTCOME.pack(RETURNED, 0))
+                self.link.answers.append((item[0], _RETURNED))
+            self._mapped.report_released()
             self.link.flush(whole_lines=True)
 
     def _read(self) -> None:
         reader = Reader(self._greeting)
         notes: Dict[str, Callable[..., None]] = {
             "reply": self.link.on_reply,
-            "path": _set_path,
-            "drop": self._on_drop,
-            "finished": self._on_finished,
+            "run": self._on_run,
+            "run_in_thread": self._on_run_in_thread,
             "act": self._on_act,
+            "skip": self._skipped.add,
+            "drop": self._on_drop,
+            "free": self._mapped.free,
+            "finished": self._on_finished,
+            "exit": lambda: self._calls.put(None),
+            "die": lambda: os.kill(os.getpid(), signal.SIGKILL),
         }
         for data in iter(lambda: os.read(self.link.input, 1 << 16), b""):
-            for kind, number, body in reader.frames(data):
-                if kind == ITEM:
-                    self._items.put((number, body))
-                elif kind == NOTE:
-                    note = reader.note(0, body)
-                    if note is not None:
-                        notes[note[0]](*note[1:])
+            for kind, _, body in reader.frames(data):
+                note = reader.note(0, body) if kind == NOTE else None
+                if note is not None:
+                    notes[note[0]](*note[1:])
         self.link.on_end()
-        self._items.put(None)
+        self._calls.put(None)
+
+    def _on_run(self, context: Optional[Context], numbers: List[int], calls: List[bytes]) -> None:
+        context = self._latest_context = context or self._latest_context
+        for number, call in zip(numbers, calls):
+            self._calls.put((number, call, context))
+
+    def _on_run_in_thread(self, context: Optional[Context], numbers: List[int], calls: List[bytes]) -> None:
+        self._latest_context = context or self._latest_context
+        start_thread("dc task", lambda: self._run_in_thread(numbers[0], calls[0]))
+
+    def _on_act(self, *note: Any) -> None:
+        self._is_actor = True
+        self._on_run(*note)
 
     def _on_drop(self, key: int) -> None:
         self._mapped.drop(key)
@@ -143,20 +190,9 @@ class Worker:
         assert self.nesting is not None
         self.nesting.on_finished(number, answer)
 
-    def _on_act(self, *note: Any) -> None:
-        if self._stage is None:
-            from ._acting import Stage
-
-            self._stage = Stage(self)
-        self._stage.on_act(*note)
-
 
 def _without_result(function: Any, args: Any, kwargs: Any) -> None:
     function(*args, **kwargs)
-
-
-def _set_path(path: List[str]) -> None:
-    sys.path[:] = path
 
 
 def guarded(work: Callable[[], None]) -> None:

@@ -18,6 +18,8 @@ pub const RESULT_DIR: &str = "result";
 pub const DOMAIN_FILE: &str = "domain";
 /// The directory that holds the copies of the files given to `--bcast`.
 pub const BCAST_DIR: &str = "bcast";
+/// Input of `--map` from pipes, and the mappers' sorted output for `--reducers`.
+pub const MAP_DIR: &str = "map";
 /// The directory of symlinks through which a script finds the Slurm commands where dc is not installed.
 pub const SLURM_COMMANDS_DIR: &str = "slurm-commands";
 /// Mode of every directory of a job.

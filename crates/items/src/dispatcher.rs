@@ -3,7 +3,7 @@
 
 use crate::batch::{ItemBatch, ItemBatchQueue};
 use crate::frame::{self, INTERNAL_FRAME_BYTES_MAX, ItemByteQueue, ItemFrame, write_frame};
-use crate::input::ItemInputChunk;
+use crate::input::{ItemInputChunk, RankLimitRequest};
 use crate::reorder::AnswerReorderBuffer;
 use crate::{DC_ERROR_STATUS, ItemFormat, log};
 use std::collections::BTreeMap;
@@ -38,6 +38,11 @@ pub enum ItemDispatcherEvent<'a> {
     NodeConnected(u32, &'a str),
     FromNode(u32, &'a [u8]),
     NodeLost(u32),
+    /// The job begins with about `first` ranks. A calling program may have up to `most`, or with 0 cannot choose.
+    RankCounts {
+        first: u32,
+        most: u32,
+    },
     /// This many bytes of output and log are written.
     Written(usize),
     /// The job is being stopped: nothing more is dispatched, and no item is set aside.
@@ -60,6 +65,7 @@ pub enum ItemDispatcherNotice {
         content: Vec<u8>,
         why: String,
     },
+    RankLimit(RankLimitRequest),
     /// The job must stop. `voids_log` is set if answers may have been matched with the wrong items.
     Fault {
         status: u8,
@@ -102,6 +108,14 @@ enum ItemDispatcherPhase {
     Stopped,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct WorkerProcess {
+    node: u32,
+    worker: u64,
+    /// The subtask of the process's rank; `None` on a node of a release without extra workers.
+    rank: Option<u32>,
+}
+
 #[derive(Default, Debug)]
 struct ItemNodeState {
     name: String,
@@ -113,6 +127,8 @@ struct ItemNodeState {
     /// Maps each worker that has a process to the number by which the program that supplies the items knows that
     /// process.
     workers: BTreeMap<u64, u64>,
+    /// How often the main worker of each rank has been started.
+    start_counts: BTreeMap<u64, u32>,
     /// The last `FLUSH_KIND`, `END` or `RELEASE_KIND` frame sent to the node since items were last sent to it.
     last_control_frame: Option<(u8, u64)>,
     knows_caller: bool,
@@ -126,9 +142,11 @@ pub struct ItemDispatcher {
     /// Whether the input began with an `OPEN_KIND` frame, so that it comes from a calling program, which exchanges notes
     /// with workers and handles failed items itself.
     has_caller: bool,
+    /// Whether the caller is told of each process.
+    is_directed: bool,
+    rank_counts: (u32, u32),
     nodes: BTreeMap<u32, ItemNodeState>,
-    /// The node and worker of each process.
-    processes: BTreeMap<u64, (u32, u64)>,
+    processes: BTreeMap<u64, WorkerProcess>,
     last_process: u64,
     /// For each node, how many times it was lost while holding unanswered items. An answer from the node resets the
     /// count.
@@ -147,6 +165,8 @@ impl ItemDispatcher {
             settings,
             phase: ItemDispatcherPhase::Dispatching,
             has_caller: false,
+            is_directed: false,
+            rank_counts: (0, 0),
             nodes: BTreeMap::new(),
             processes: BTreeMap::new(),
             last_process: 0,
@@ -210,6 +230,7 @@ impl ItemDispatcher {
             }
             ItemDispatcherEvent::FromNode(id, bytes) => self.on_node_bytes(id, bytes, out),
             ItemDispatcherEvent::NodeLost(id) => self.on_node_lost(id, out),
+            ItemDispatcherEvent::RankCounts { first, most } => self.rank_counts = (first, most),
             ItemDispatcherEvent::Written(bytes) => self.unwritten_bytes -= bytes,
             ItemDispatcherEvent::Stop if self.phase == ItemDispatcherPhase::Released => {}
             ItemDispatcherEvent::Stop => self.phase = ItemDispatcherPhase::Stopped,
@@ -236,17 +257,57 @@ impl ItemDispatcher {
                 self.counts.read += run.count;
                 self.queue.insert(run);
             }
-            ItemInputChunk::Open if self.settings.is_logged || !self.settings.is_unordered => {
+            ItemInputChunk::Open { .. } if self.settings.is_logged || !self.settings.is_unordered => {
                 let text = "the frame OPEN needs --unordered, and does not work with --spool or --continue";
                 self.fail(DC_ERROR_STATUS, text.to_owned(), false, out);
             }
-            ItemInputChunk::Open => self.has_caller = true,
+            ItemInputChunk::Open { directs } => {
+                (self.has_caller, self.is_directed) = (true, directs);
+                if directs {
+                    let (first, most) = self.rank_counts;
+                    write_frame(&mut out.output, frame::RANKS_KIND, first.into(), &most.to_le_bytes());
+                }
+                for node in self.nodes.values() {
+                    node.workers.values().for_each(|process| self.announce(*process, &node.name, out));
+                }
+            }
             ItemInputChunk::Note { process, bytes } => {
-                if let Some((node, worker)) = self.processes.get(&process) {
+                if let Some(WorkerProcess { node, worker, .. }) = self.processes.get(&process) {
                     write_frame(out.to_nodes.entry(*node).or_default(), frame::NOTE_KIND, *worker, &bytes);
                 }
             }
+            ItemInputChunk::Start(process) => {
+                if let Some(WorkerProcess { node, rank: Some(rank), .. }) = self.processes.get(&process) {
+                    write_frame(
+                        out.to_nodes.entry(*node).or_default(),
+                        frame::START_KIND,
+                        (*rank).into(),
+                        &[],
+                    );
+                }
+            }
+            ItemInputChunk::Kill(process) => {
+                if let Some(WorkerProcess { node, worker, rank: Some(_) }) = self.processes.get(&process) {
+                    // The number tells the process from its successor, which the node may have started meanwhile.
+                    let started = self.nodes.get(node).and_then(|it| it.start_counts.get(worker));
+                    let started = started.copied().unwrap_or(0).to_le_bytes();
+                    write_frame(out.to_nodes.entry(*node).or_default(), frame::KILL_KIND, *worker, &started);
+                }
+            }
+            ItemInputChunk::Ranks(_) if self.rank_counts.1 == 0 => {}
+            ItemInputChunk::Ranks(request) => out.notices.push(ItemDispatcherNotice::RankLimit(request)),
             ItemInputChunk::End => self.counts.has_input_ended = true,
+        }
+    }
+
+    /// Tells a caller who directs workers of a process.
+    fn announce(&self, process: u64, node_name: &str, out: &mut ItemDispatcherActions) {
+        let is_told = self.is_directed && self.phase == ItemDispatcherPhase::Dispatching;
+        if let Some(WorkerProcess { worker, rank, .. }) = self.processes.get(&process).filter(|_| is_told) {
+            let flags = [u64::from(rank.unwrap_or(*worker as u32)) != *worker, rank.is_some()].map(u8::from);
+            let facts =
+                [&rank.unwrap_or(*worker as u32).to_le_bytes()[..], &flags, node_name.as_bytes()].concat();
+            write_frame(&mut out.output, frame::PROCESS_KIND, process, &facts);
         }
     }
 
@@ -304,7 +365,12 @@ impl ItemDispatcher {
             frame::STARTED_KIND => {
                 self.last_process += 1;
                 node.workers.insert(number, self.last_process);
-                self.processes.insert(self.last_process, (id, number));
+                let rank = bytes.first_chunk().copied().map(u32::from_le_bytes);
+                self.processes.insert(self.last_process, WorkerProcess { node: id, worker: number, rank });
+                if rank.is_some_and(|rank| u64::from(rank) == number) {
+                    *node.start_counts.entry(number).or_default() += 1;
+                }
+                self.announce(self.last_process, &node.name, out);
                 self.counts.workers = self.counts.workers.max(self.processes.len() as u64);
             }
             frame::GONE_KIND => {

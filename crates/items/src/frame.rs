@@ -13,6 +13,10 @@ pub const FAILED_KIND: u8 = 3;
 pub const OPEN_KIND: u8 = 4;
 pub const NOTE_KIND: u8 = 5;
 pub const GONE_KIND: u8 = 6;
+pub const PROCESS_KIND: u8 = 7;
+pub const START_KIND: u8 = 8;
+pub const KILL_KIND: u8 = 9;
+pub const RANKS_KIND: u8 = 10;
 
 // Only from the dispatcher to a node.
 pub(crate) const BATCH_KIND: u8 = 0x80;

@@ -1,20 +1,36 @@
 //! Parses dcrun's input into batches of items.
 
 use crate::batch::{ItemBatch, measure_items};
-use crate::frame::{ITEM_KIND, ItemByteQueue, ItemFrame, ItemProtocolError, NOTE_KIND, OPEN_KIND};
+use crate::frame::{
+    ITEM_KIND, ItemByteQueue, ItemFrame, ItemProtocolError, KILL_KIND, NOTE_KIND, OPEN_KIND, RANKS_KIND,
+    START_KIND,
+};
 use crate::{ITEM_BYTES_MAX, ItemFormat};
 
 #[derive(Debug)]
 pub enum ItemInputChunk {
     Items(ItemBatch),
     /// The input comes from a calling program, which exchanges messages (notes) with workers and handles failed items
-    /// itself.
-    Open,
+    /// itself. One that `directs` workers is told of each process, and may start and kill them.
+    Open {
+        directs: bool,
+    },
+    /// Starts an extra worker in the rank of this process.
+    Start(u64),
+    Kill(u64),
+    Ranks(RankLimitRequest),
     Note {
         process: u64,
         bytes: Vec<u8>,
     },
     End,
+}
+
+/// How many ranks a calling program wants at most, and the subtasks whose ranks it gives back.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct RankLimitRequest {
+    pub ranks_max: u32,
+    pub released: Vec<u32>,
 }
 
 #[derive(Debug)]
@@ -73,7 +89,15 @@ impl ItemInputParser {
         };
         let piece = match frame.kind {
             ITEM_KIND => return Err(ItemProtocolError::Number { found: frame.number, wanted: self.next }),
-            OPEN_KIND if self.next == 0 && !self.is_open => ItemInputChunk::Open,
+            OPEN_KIND if self.next == 0 && !self.is_open => {
+                ItemInputChunk::Open { directs: frame.number == 1 }
+            }
+            START_KIND if self.is_open => ItemInputChunk::Start(frame.number),
+            KILL_KIND if self.is_open => ItemInputChunk::Kill(frame.number),
+            RANKS_KIND if self.is_open => ItemInputChunk::Ranks(RankLimitRequest {
+                ranks_max: frame.number.clamp(1, u32::MAX.into()) as u32,
+                released: frame.bytes.as_chunks().0.iter().map(|it| u32::from_le_bytes(*it)).collect(),
+            }),
             NOTE_KIND if self.is_open => {
                 ItemInputChunk::Note { process: frame.number, bytes: frame.bytes.to_vec() }
             }

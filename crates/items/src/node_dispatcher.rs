@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// The job stops if a worker is killed this often in a row before reading anything.
 const EARLY_DEATHS_MAX: u32 = 10;
+/// Extra workers are numbered from here on, above all subtasks.
+const FIRST_EXTRA_WORKER: u32 = 1 << 31;
 const MILLISECOND_NS: u64 = 1_000_000;
 
 /// What became of the rank of an ended worker. The job itself reports a rank's end.
@@ -62,6 +64,10 @@ pub enum NodeDispatcherEvent<'a> {
 #[derive(Debug)]
 pub enum ItemWorkerOrder {
     Start,
+    /// Connect a supervisor for the extra worker of this number, in the same rank.
+    AddExtra(u32),
+    /// Kill the worker's process and its descendants.
+    Kill,
     Items(ItemBatch),
     Note(Vec<u8>),
     /// Close the worker's input, once all earlier orders are carried out.
@@ -118,6 +124,11 @@ pub struct NodeDispatcher {
     /// Whether the items come from a calling program. Workers may then wait for its messages (notes), so they are never
     /// assumed to buffer their output.
     has_caller: bool,
+    /// The rank of each extra worker. Such a worker gets only notes, and has one process.
+    extra_workers: BTreeMap<u32, u32>,
+    last_extra_worker: u32,
+    /// How often the main worker of each rank has been started.
+    start_counts: BTreeMap<u32, u32>,
 }
 
 impl NodeDispatcher {
@@ -138,6 +149,9 @@ impl NodeDispatcher {
             awaited_item: None,
             workers_buffer_output: false,
             has_caller: false,
+            extra_workers: BTreeMap::new(),
+            last_extra_worker: 0,
+            start_counts: BTreeMap::new(),
         }
     }
 
@@ -166,7 +180,10 @@ impl NodeDispatcher {
                 self.workers.entry(worker).and_modify(|worker| worker.on_drained(now_ns, last_poll_ns));
             }
             NodeDispatcherEvent::Ended(id, end) => self.on_worker_ended(now_ns, id, &end, out),
-            NodeDispatcherEvent::Left(id) => drop(self.workers.remove(&id)),
+            NodeDispatcherEvent::Left(id) => {
+                self.workers.remove(&id);
+                self.extra_workers.remove(&id);
+            }
             NodeDispatcherEvent::Broken(why) => self.fail(frame::FAULT_KIND, DC_ERROR_STATUS, why, out),
             NodeDispatcherEvent::Dispatch => self.dispatch(now_ns, out),
         }
@@ -225,7 +242,22 @@ impl NodeDispatcher {
     fn start_worker(&mut self, id: u32, out: &mut NodeDispatcherActions) {
         self.workers.entry(id).and_modify(|worker| worker.state = ItemWorkerState::Open);
         out.orders.push((id, ItemWorkerOrder::Start));
-        write_frame(&mut out.to_dispatcher, frame::STARTED_KIND, id.into(), &[]);
+        let rank = self.extra_workers.get(&id).copied().unwrap_or(id);
+        if rank == id {
+            *self.start_counts.entry(id).or_default() += 1;
+        }
+        write_frame(&mut out.to_dispatcher, frame::STARTED_KIND, id.into(), &rank.to_le_bytes());
+    }
+
+    fn start_extra_worker(&mut self, rank: u32, out: &mut NodeDispatcherActions) {
+        if self.workers.contains_key(&rank) && self.phase == NodeDispatcherPhase::Dispatching {
+            self.last_extra_worker = self.last_extra_worker.wrapping_add(1) | FIRST_EXTRA_WORKER;
+            let id = self.last_extra_worker;
+            self.extra_workers.insert(id, rank);
+            self.workers.entry(id).or_insert_with(ItemWorker::new).is_extra = true;
+            out.orders.push((rank, ItemWorkerOrder::AddExtra(id)));
+            self.start_worker(id, out);
+        }
     }
 
     fn on_dispatcher_frames(
@@ -247,6 +279,17 @@ impl NodeDispatcher {
                     {
                         worker.process.written_bytes += frame.size() as u64;
                         out.orders.push((id, ItemWorkerOrder::Note(inbox.front()[..frame.size()].to_vec())));
+                    }
+                }
+                frame::START_KIND => self.start_extra_worker(u32::try_from(frame.number).ok()?, out),
+                frame::KILL_KIND => {
+                    let (id, started) = (u32::try_from(frame.number).ok()?, frame.bytes.try_into().ok()?);
+                    let is_meant =
+                        self.start_counts.get(&id).is_none_or(|it| *it == u32::from_le_bytes(started));
+                    if let Some(worker) = self.workers.get_mut(&id).filter(|_| is_meant) {
+                        // Its end is no failure to start.
+                        worker.process.has_written = true;
+                        out.orders.push((id, ItemWorkerOrder::Kill));
                     }
                 }
                 frame::OPEN_KIND => self.has_caller = true,
@@ -340,6 +383,10 @@ impl NodeDispatcher {
             &[&[is_death.into()], end.text.as_bytes()].concat(),
         );
         self.requeue_after_death(process, end, out);
+        if self.extra_workers.remove(&id).is_some() {
+            self.workers.remove(&id);
+            out.orders.push((id, ItemWorkerOrder::Release));
+        }
     }
 
     /// Requeues the unanswered items of a dead worker process, as suspects if they may have killed it.
@@ -435,9 +482,7 @@ impl NodeDispatcher {
     /// Gives items that are suspected of killing a worker to idle workers. Frames are tried one at a time. If each
     /// trial may cost a restart, suspects are bisected.
     fn retry_suspect_items(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
-        let is_free = |worker: &ItemWorker| {
-            worker.state == ItemWorkerState::Open && worker.process.outstanding_count() == 0
-        };
+        let is_free = |worker: &ItemWorker| worker.takes_items() && worker.process.outstanding_count() == 0;
         for (id, worker) in self.workers.iter_mut().filter(|(_, worker)| is_free(worker)) {
             let Some(front) = self.suspects.front_mut() else { return };
             let run = front.take(if self.format == ItemFormat::Lines || self.workers_buffer_output {
@@ -477,7 +522,7 @@ impl NodeDispatcher {
         if self.queue.count == 0 {
             return;
         }
-        let takes = |worker: &ItemWorker| worker.state == ItemWorkerState::Open && capacity(worker) > 0;
+        let takes = |worker: &ItemWorker| worker.takes_items() && capacity(worker) > 0;
         let mut takers: Vec<_> = self.workers.iter_mut().filter(|(_, worker)| takes(worker)).collect();
         takers.sort_by_key(|(_, worker)| worker.process.load);
         for (left, (id, worker)) in (1..=takers.len() as u64).rev().zip(takers) {
@@ -491,7 +536,8 @@ impl NodeDispatcher {
     }
 
     fn request_items(&mut self, now_ns: u64, out: &mut NodeDispatcherActions) {
-        let demand: u64 = self.workers.values().map(|worker| worker.item_demand(now_ns)).sum();
+        let demand: u64 =
+            self.workers.values().filter(|it| !it.is_extra).map(|worker| worker.item_demand(now_ns)).sum();
         let total = self.received + demand.saturating_sub(self.queue.count);
         // Request more in large steps, unless the dispatcher has sent all that was requested.
         let is_due = |asked: u64| {

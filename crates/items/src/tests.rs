@@ -116,6 +116,9 @@ impl FakeItemNode {
                 }
                 ItemWorkerOrder::Close => self.processes.get_mut(&id).unwrap().is_closed = true,
                 ItemWorkerOrder::Note(_) | ItemWorkerOrder::Release => {}
+                ItemWorkerOrder::AddExtra(_) | ItemWorkerOrder::Kill => {
+                    unreachable!("no caller directs workers")
+                }
             }
         }
         for (id, mut process) in std::mem::take(&mut self.processes) {

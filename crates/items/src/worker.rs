@@ -37,6 +37,7 @@ pub(crate) struct ItemWorker {
     pub has_answered: bool,
     /// How many of the worker's processes in a row were killed before they read or wrote anything.
     pub early_deaths: u32,
+    pub is_extra: bool,
 }
 
 #[derive(Default, Debug)]
@@ -127,7 +128,12 @@ impl ItemWorker {
             item_ns: None,
             has_answered: false,
             early_deaths: 0,
+            is_extra: false,
         }
+    }
+
+    pub fn takes_items(&self) -> bool {
+        self.state == ItemWorkerState::Open && !self.is_extra
     }
 
     /// Records that the worker has finished all but `left` of its items in progress, and adapts how many it should have

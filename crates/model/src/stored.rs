@@ -30,7 +30,7 @@ layouts! { StoredFormat;
         nodes, time_limit_ns, detached, keep_dirs, inputs;
         allocation: ZeroIsNone<StoredFormat>, resume_state, own_allocation: OwnAllocationLayout<StoredFormat>, waits, scheduling,
         no_requeue | priority | task_time_s,
-        policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns, continues_in_rerun,
+        policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns, continues_in_rerun, ranks_max,
     }
     struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyRequest {
@@ -52,7 +52,7 @@ layouts! { StoredFormat;
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
         requeue, held, begin_ns, others, time_limit_ns, name: FlaggedOption<BoundedText<1024>>, ticket; priority | task_time_s,
-        policy, tasks,
+        policy, tasks, ranks_max,
     }
     struct AccountUsage { at, recent_ms, total_ms }
     struct SchedulerPosition { history, run, record }

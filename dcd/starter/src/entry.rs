@@ -21,6 +21,9 @@ pub fn main() -> ExitCode {
         }
         Some(arg) if arg == crate::stdio::pty::PTY_ROLE_ARG => crate::stdio::pty::main(args),
         Some(arg) if arg == super::items::SUPERVISOR_ROLE_ARG => super::items::run_supervisor(args),
+        Some(arg) if arg == super::items::EXTRA_SUPERVISOR_ROLE_ARG => {
+            super::items::run_extra_supervisor(args)
+        }
         Some(arg) if arg == super::exec_session::EXEC_SESSION_ROLE_ARG => super::exec_session::main(args),
         Some(arg) if arg == SERVE_ROLE_ARG => super::serve(args),
         Some(arg) if arg == SWEEP_ROLE_ARG => sweep_helper::main(args),

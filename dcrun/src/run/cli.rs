@@ -92,6 +92,10 @@ pub struct DcrunArgs {
     #[arg(long, requires = "items", help_heading = "Work")]
     pub unordered: bool,
 
+    /// The program that sends the frames sets the number of ranks, and is told why the job waits
+    #[arg(long, requires = "frames", help_heading = "Work")]
+    pub elastic: bool,
+
     /// The ranks' working directory
     #[arg(short = 'D', long = "chdir", value_name = "DIR", help_heading = "Work")]
     pub chdir: Option<PathBuf>,

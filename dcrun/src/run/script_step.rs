@@ -156,7 +156,7 @@ fn input_fingerprints(job: &NewJobRequest, cwd: &Path) -> Option<Vec<String>> {
     let mut files: Vec<PathBuf> = sources
         .flat_map(|work| match work {
             SubtaskSource::Plain => Vec::new(),
-            SubtaskSource::Pieces { files, .. } => files.clone(),
+            SubtaskSource::Pieces(map) => map.files.clone(),
             SubtaskSource::Domain { file, .. }
             | SubtaskSource::List { file, .. }
             | SubtaskSource::Commands { file }

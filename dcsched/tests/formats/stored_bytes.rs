@@ -120,6 +120,7 @@ fn sample_decisions() -> Vec<ClusterRecord> {
         record: [job].into(),
     });
     let change = Change {
+        ranks_max: None,
         requeue: true,
         held: Some(Hold::ByUser),
         begin_ns: Some(1),

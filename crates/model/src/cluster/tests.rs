@@ -19,6 +19,7 @@ fn sample_request() -> Box<ResourceRequest> {
         step_layout: None,
         time_min_ns: None,
         continues_in_rerun: false,
+        ranks_max: None,
         no_requeue: false,
         no_kill: false,
         array_task: None,
@@ -203,6 +204,7 @@ fn sample_from_client_messages() -> Vec<FromClient> {
             request: 1,
             jobs: vec![2],
             change: Box::new(Change {
+                ranks_max: None,
                 priority: None,
                 task_time_s: None,
                 policy: None,

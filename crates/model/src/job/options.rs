@@ -28,6 +28,10 @@ options! {
         array: Option<Array> = None, section 0x80 "array" UnflaggedOption<StoredFormat>;
         /// Set if the subtasks are workers that answer items.
         items: Option<ItemOptions> = None, section 0x90 "items" UnflaggedOption<StoredFormat>;
+        /// The first of the subtasks that start only when all before it have succeeded: the reducers of `--reducers`.
+        second_stage: Option<u32> = None, section 0x91 "second-stage" UnflaggedOption<PositiveU32Layout>;
+        /// An exit status by which a subtask asks for another node, as when its file is not on this one.
+        declining_status: Option<u32> = None, section 0x8014 "declining-status" UnflaggedOption<PositiveU32Layout>;
         /// Cores of a subtask, unless its line in the list sets another number.
         cores: u32 = 1;
         /// Counted resources of each rank.

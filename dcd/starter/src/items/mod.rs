@@ -5,7 +5,8 @@
 //! Supervisors connect to the node dispatcher's abstract socket. They send u32 numbers: first their subtask, then for
 //! each worker its exit status, or [`WORKER_SIGNALLED_FLAG`] and its signal; [`RANK_STOPPED_REPORT`] when the starter
 //! stops the rank. The node dispatcher sends single bytes: [`START_WORKER_COMMAND`] with the worker's standard input
-//! and output, or [`RELEASE_RANK_COMMAND`].
+//! and output, [`KILL_WORKER_COMMAND`], or [`RELEASE_RANK_COMMAND`]. [`ADD_SUPERVISOR_COMMAND`] starts a further supervisor
+//! in the rank, for one extra worker, and comes with its connection.
 
 mod idle;
 mod node_dispatcher;
@@ -13,7 +14,7 @@ mod supervisor;
 mod worker_slot;
 
 pub(super) use node_dispatcher::run_node_dispatcher;
-pub(super) use supervisor::run_supervisor;
+pub(super) use supervisor::{run_extra_supervisor, run_supervisor};
 
 use super::STARTER_ROLE_ARG;
 use dc_model::wire::StarterHello;
@@ -27,7 +28,11 @@ use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
 
 /// The argument that makes the starter's program act as a worker supervisor.
 pub(super) const SUPERVISOR_ROLE_ARG: &str = "keep";
+/// The same for the supervisor of an extra worker, whose standard input is its connection.
+pub(super) const EXTRA_SUPERVISOR_ROLE_ARG: &str = "keep-extra";
 const START_WORKER_COMMAND: u8 = b'S';
+const ADD_SUPERVISOR_COMMAND: u8 = b'A';
+const KILL_WORKER_COMMAND: u8 = b'K';
 const RELEASE_RANK_COMMAND: u8 = b'R';
 const WORKER_SIGNALLED_FLAG: u32 = 0x100;
 const RANK_STOPPED_REPORT: u32 = 0x200;

@@ -3,7 +3,9 @@
 use super::worker_slot::WorkerSlot;
 use super::{RANK_STOPPED_REPORT, same_user_peer};
 use dc_items::ItemFormat;
-use dc_items::node_dispatcher::{NodeDispatcher, NodeDispatcherActions, NodeDispatcherEvent};
+use dc_items::node_dispatcher::{
+    ItemWorkerOrder, NodeDispatcher, NodeDispatcherActions, NodeDispatcherEvent,
+};
 use dc_net::LinkConn;
 use dc_node_client::blocking::BlockingConnError;
 use dc_node_client::duplex::DuplexByteStream;
@@ -99,7 +101,14 @@ impl NodeDispatcherLoop {
 
     fn apply_commands(&mut self) -> nix::Result<()> {
         for (id, order) in self.out.orders.drain(..) {
-            self.slots.get_mut(&id).map_or(Ok(()), |slot| slot.apply_command(order))?;
+            match (self.slots.get_mut(&id), order) {
+                (Some(slot), ItemWorkerOrder::AddExtra(extra)) => {
+                    let added = slot.add_supervisor()?;
+                    self.slots.insert(extra, added);
+                }
+                (Some(slot), order) => slot.apply_command(order)?,
+                (None, _) => {}
+            }
         }
         self.slots.values_mut().for_each(WorkerSlot::write);
         Ok(())

@@ -1,9 +1,11 @@
 //! A rank of `dcrun --items`: runs one worker after another, with the rank's cores, limits and standard error.
 
 use super::{
-    RANK_STOPPED_REPORT, RELEASE_RANK_COMMAND, START_WORKER_COMMAND, WORKER_SIGNALLED_FLAG,
-    dispatcher_address, same_user_peer,
+    ADD_SUPERVISOR_COMMAND, EXTRA_SUPERVISOR_ROLE_ARG, KILL_WORKER_COMMAND, RANK_STOPPED_REPORT,
+    RELEASE_RANK_COMMAND, START_WORKER_COMMAND, WORKER_SIGNALLED_FLAG, dispatcher_address, same_user_peer,
 };
+use crate::STARTER_ROLE_ARG;
+use dc_host::process::children::descendants;
 use dc_host::process::syscalls::{
     ProcessTermination, WaitTarget, own_received_fd, reap, reap_blocking, signal_process,
 };
@@ -17,7 +19,7 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal, raise};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, UnixAddr, recvmsg};
 use nix::unistd::{Pid, getppid};
-use std::ffi::{CString, OsString};
+use std::ffi::{CString, OsStr, OsString};
 use std::io::{IoSliceMut, Write};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
@@ -44,6 +46,21 @@ struct WorkerSupervisor {
     /// SIGCHLD, and SIGTERM while that is blocked.
     signals: SignalFd,
     worker: Option<Pid>,
+    extra_supervisors: Vec<Pid>,
+    /// Whether this supervisor is a child of the rank's first one.
+    is_extra: bool,
+}
+
+pub(crate) fn run_extra_supervisor(args: impl Iterator<Item = OsString>) -> ExitCode {
+    let _ = nix::sys::prctl::set_name(c"dc-keeper");
+    exit_code(WorkerSupervisor::new(args).map_err(supervisor_error).and_then(|supervisor| {
+        let dispatcher = std::io::stdin().as_fd().try_clone_to_owned().map_err(supervisor_error)?;
+        let mut supervisor = WorkerSupervisor { is_extra: true, ..supervisor };
+        SigSet::from(Signal::SIGTERM).thread_block().map_err(supervisor_error)?;
+        let served = supervisor.serve(&dispatcher.into());
+        supervisor.kill_worker();
+        served.map(drop)
+    }))
 }
 
 pub(crate) fn run_supervisor(args: impl Iterator<Item = OsString>) -> ExitCode {
@@ -60,6 +77,10 @@ pub(crate) fn run_supervisor(args: impl Iterator<Item = OsString>) -> ExitCode {
             }
         }
     });
+    exit_code(result)
+}
+
+fn exit_code(result: Result<(), SupervisorFailure>) -> ExitCode {
     result.map_or_else(
         |(status, text)| {
             dc_cli::print_error_line("dcrun", &text);
@@ -106,7 +127,16 @@ impl WorkerSupervisor {
         let argv = args.filter_map(|word| CString::new(word.into_vec()).ok()).collect();
         let env = std::env::vars_os().map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat());
         let env = env.filter_map(|entry| CString::new(entry).ok()).collect();
-        Ok(Self { program, argv, env, mask, signals, worker: None })
+        Ok(Self {
+            program,
+            argv,
+            env,
+            mask,
+            signals,
+            worker: None,
+            extra_supervisors: Vec::new(),
+            is_extra: false,
+        })
     }
 
     /// Executes the node dispatcher's commands, and reports each worker's exit to it. Returns true if the dispatcher
@@ -121,14 +151,26 @@ impl WorkerSupervisor {
                     Some((START_WORKER_COMMAND, [input, output])) => {
                         self.worker = Some(self.start_worker(input, output)?)
                     }
+                    Some((ADD_SUPERVISOR_COMMAND, [connection])) => self.start_extra_supervisor(connection),
+                    Some((KILL_WORKER_COMMAND, _)) => {
+                        for pid in
+                            self.worker.into_iter().flat_map(|pid| [vec![pid], descendants(pid)].concat())
+                        {
+                            let _ = signal_process(pid, Signal::SIGKILL as u8);
+                        }
+                    }
                     other => return Ok(matches!(other, Some((RELEASE_RANK_COMMAND, _)))),
                 }
             }
             while let Ok(Some(info)) = self.signals.read_signal() {
                 if info.ssi_signo == Signal::SIGTERM as u32 {
-                    terminate_by_sigterm(dispatcher, Pid::from_raw(info.ssi_pid as i32));
+                    terminate_by_sigterm(
+                        dispatcher,
+                        self.is_extra || info.ssi_pid as i32 == getppid().as_raw(),
+                    );
                 }
             }
+            self.extra_supervisors.retain(|pid| matches!(reap(WaitTarget::Pid(*pid)), Ok(None)));
             let Some((_, end)) = self.worker.and_then(|pid| reap(WaitTarget::Pid(pid)).ok()?) else {
                 continue;
             };
@@ -143,20 +185,28 @@ impl WorkerSupervisor {
         }
     }
 
+    /// Starts a program with these as its first descriptors.
+    fn spawn(&self, program: &OsStr, argv: &[CString], fds: &[&OwnedFd]) -> nix::Result<Pid> {
+        let (mut files, mut attributes) = (PosixSpawnFileActions::init()?, PosixSpawnAttr::init()?);
+        (0..).zip(fds).try_for_each(|(number, fd)| files.add_dup2(fd.as_raw_fd(), number))?;
+        attributes.set_sigmask(&self.mask)?;
+        // Restore SIGPIPE, which Rust's runtime ignores.
+        attributes.set_sigdefault(&Signal::SIGPIPE.into())?;
+        attributes
+            .set_flags(PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF)?;
+        posix_spawn(program, &files, &attributes, argv, &self.env)
+    }
+
+    /// If this fails the connection closes, which the node dispatcher takes for the worker's death.
+    fn start_extra_supervisor(&mut self, connection: &OwnedFd) {
+        let words = ["dc-starter", STARTER_ROLE_ARG, EXTRA_SUPERVISOR_ROLE_ARG].map(str::as_bytes);
+        let words = words.into_iter().chain([self.program.as_bytes()]).filter_map(|it| CString::new(it).ok());
+        let argv: Vec<CString> = words.chain(self.argv.iter().cloned()).collect();
+        self.extra_supervisors.extend(self.spawn("/proc/self/exe".as_ref(), &argv, &[connection]));
+    }
+
     fn start_worker(&self, input: &OwnedFd, output: &OwnedFd) -> Result<Pid, SupervisorFailure> {
-        let spawn = || {
-            let (mut files, mut attributes) = (PosixSpawnFileActions::init()?, PosixSpawnAttr::init()?);
-            files.add_dup2(input.as_raw_fd(), 0)?;
-            files.add_dup2(output.as_raw_fd(), 1)?;
-            attributes.set_sigmask(&self.mask)?;
-            // Restore SIGPIPE, which Rust's runtime ignores.
-            attributes.set_sigdefault(&Signal::SIGPIPE.into())?;
-            attributes.set_flags(
-                PosixSpawnFlags::POSIX_SPAWN_SETSIGMASK | PosixSpawnFlags::POSIX_SPAWN_SETSIGDEF,
-            )?;
-            posix_spawn(self.program.as_os_str(), &files, &attributes, &self.argv, &self.env)
-        };
-        spawn().map_err(|errno| {
+        self.spawn(&self.program, &self.argv, &[input, output]).map_err(|errno| {
             let status = if errno == Errno::ENOENT { exit::NOT_FOUND } else { exit::CANNOT_EXECUTE };
             (status, format!("cannot run the worker {}: {}", escaped(&self.program), errno.desc()))
         })
@@ -171,8 +221,8 @@ impl WorkerSupervisor {
 
 /// Terminates the supervisor by SIGTERM. If the starter sent the signal, as in a preemption, first tells the node
 /// dispatcher that no item is to blame.
-fn terminate_by_sigterm(mut dispatcher: &UnixStream, sender: Pid) {
-    if sender == getppid() {
+fn terminate_by_sigterm(mut dispatcher: &UnixStream, is_from_starter: bool) {
+    if is_from_starter {
         let _ = dispatcher.write_all(&RANK_STOPPED_REPORT.to_le_bytes());
     }
     let _ = raise(Signal::SIGTERM).and_then(|()| SigSet::from(Signal::SIGTERM).thread_unblock());

@@ -1,7 +1,10 @@
 //! The node dispatcher's handles of one rank: the supervisor's connection, and the pipes of its worker.
 
 use super::idle::{self, WorkerActivity};
-use super::{RANK_STOPPED_REPORT, RELEASE_RANK_COMMAND, START_WORKER_COMMAND, WORKER_SIGNALLED_FLAG};
+use super::{
+    ADD_SUPERVISOR_COMMAND, KILL_WORKER_COMMAND, RANK_STOPPED_REPORT, RELEASE_RANK_COMMAND,
+    START_WORKER_COMMAND, WORKER_SIGNALLED_FLAG,
+};
 use dc_host::process::syscalls::bytes_readable;
 use dc_items::frame::ItemByteQueue;
 use dc_items::node_dispatcher::{DrainPollSchedule, ItemWorkerExit, ItemWorkerOrder, WorkerRankOutcome};
@@ -10,7 +13,9 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, OFlag, fcntl};
 use nix::poll::{PollFd, PollFlags};
 use nix::sys::signal::Signal;
-use nix::sys::socket::{ControlMessage, MsgFlags, UnixAddr, sendmsg};
+use nix::sys::socket::{
+    AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, UnixAddr, sendmsg, socketpair,
+};
 use nix::unistd::{Pid, pipe2, read, write};
 use std::io::{IoSlice, Read};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
@@ -72,12 +77,20 @@ impl WorkerSlot {
         match (order, &mut self.pipes) {
             (ItemWorkerOrder::Start, _) => self.start_worker()?,
             (ItemWorkerOrder::Release, _) => self.send_command(RELEASE_RANK_COMMAND, &[])?,
+            (ItemWorkerOrder::Kill, Some(_)) => self.send_command(KILL_WORKER_COMMAND, &[])?,
             (ItemWorkerOrder::Items(run), Some(pipes)) => pipes.unwritten.push(run.bytes()),
             (ItemWorkerOrder::Note(bytes), Some(pipes)) => pipes.unwritten.push(&bytes),
             (ItemWorkerOrder::Close, Some(pipes)) => pipes.should_close_input = true,
-            (_, None) => {}
+            (ItemWorkerOrder::AddExtra(_), _) | (_, None) => {}
         }
         Ok(())
+    }
+
+    /// Returns the slot of a new supervisor in the same rank.
+    pub fn add_supervisor(&self) -> nix::Result<Self> {
+        let (own, theirs) = socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC)?;
+        self.send_command(ADD_SUPERVISOR_COMMAND, &[theirs.as_raw_fd()])?;
+        Ok(Self::new(own.into(), self.pid))
     }
 
     fn start_worker(&mut self) -> nix::Result<()> {

@@ -4,6 +4,7 @@ use crate::run::merge::MergeOutcome;
 use crate::run::ui::reporter::{JobControl, Reporter};
 use crate::signals::SignalAction;
 use dc_client::nodes::NodeConnector;
+use dc_items::input::RankLimitRequest;
 use dc_merge::MergePart;
 use dc_model::SubtaskId;
 use dc_spool::spool::Spool;
@@ -92,6 +93,9 @@ pub trait Backend: JobControl {
     fn node_connector(&self) -> Option<Arc<dyn NodeConnector>> {
         None
     }
+
+    /// Asks a scheduler to limit the ranks of `--elastic`. With a limit of 0 the job ends without those that wait.
+    fn limit_ranks(&mut self, _request: RankLimitRequest) {}
 
     /// Whether [`MergeVerdict::Lost`] makes the job recompute its results.
     fn recomputes_results(&mut self) -> bool {

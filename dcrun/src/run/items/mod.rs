@@ -19,6 +19,7 @@ use crate::signals::SignalReceiver;
 use connections::ItemNode;
 use dc_client::{ClusterError, InterruptSource, SchedulerConnection};
 use dc_items::dispatcher::ItemCounts;
+use dc_items::input::RankLimitRequest;
 use dc_items::{ItemFormat, dispatcher};
 use dc_model::StopReason;
 use dc_model::format::{count_with_noun, format_count, format_precise_duration};
@@ -84,6 +85,10 @@ impl ItemPumpHandle {
                 .transpose()
                 .map_err(io::Error::other)?,
             run: reporter.account.next_run().try_into().unwrap_or(u32::MAX),
+            rank_counts: match (reporter.run_options.first_ranks, reporter.record.options.ranks) {
+                (Some(first), most) => (first, most),
+                (None, ranks) => (ranks, 0),
+            },
             console: reporter.console.writer(),
             notices: reporter.mailbox.clone(),
             commands: commands.clone(),
@@ -238,7 +243,16 @@ pub fn on_pump_event(backend: &mut impl Backend, event: ItemPumpEvent) {
     let Some(items) = &mut reporter.items else { return };
     let status = match event {
         ItemPumpEvent::Message(text) => return reporter.print_unless_quiet(text),
-        ItemPumpEvent::Settled { is_complete } => return items.is_complete = Some(is_complete),
+        ItemPumpEvent::Settled { is_complete } => {
+            items.is_complete = Some(is_complete);
+            if is_complete && reporter.run_options.is_elastic && !reporter.job.is_stopping() {
+                backend.limit_ranks(RankLimitRequest::default());
+            }
+            return;
+        }
+        ItemPumpEvent::Dispatcher(dispatcher::ItemDispatcherNotice::RankLimit(request)) => {
+            return backend.limit_ranks(request);
+        }
         ItemPumpEvent::Dispatcher(dispatcher::ItemDispatcherNotice::WorkerDied { worker, why }) => {
             items.deaths_shown += 1;
             let is_last = items.deaths_shown == WORKER_DEATHS_SHOWN_MAX;

@@ -48,6 +48,8 @@ pub struct ItemPumpSetup {
     pub log: Option<AnswerLog>,
     /// The number of this run of the job, from 1.
     pub run: u32,
+    /// As in [`ItemDispatcherEvent::RankCounts`].
+    pub rank_counts: (u32, u32),
     pub console: ConsoleWriter,
     pub notices: Mailbox<ReporterMessage>,
     pub commands: Mailbox<ItemPumpCommand>,
@@ -82,9 +84,10 @@ fn fault_message(text: String) -> ReporterMessage {
 
 impl ItemPump {
     pub fn run(plan: ItemPumpSetup) {
-        let notices = plan.notices.clone();
+        let (notices, (first, most)) = (plan.notices.clone(), plan.rank_counts);
         match Self::new(plan) {
             Ok(mut pump) => {
+                pump.step_dispatcher(ItemDispatcherEvent::RankCounts { first, most });
                 while !(pump.is_closed && pump.is_settled) {
                     pump.dispatch();
                     pump.wait_for_events();
@@ -97,7 +100,8 @@ impl ItemPump {
     }
 
     fn new(plan: ItemPumpSetup) -> Result<Self, String> {
-        let ItemPumpSetup { job, options, mut log, run, console, notices, commands, item_progress } = plan;
+        let ItemPumpSetup { job, options, mut log, run, console, notices, commands, item_progress, .. } =
+            plan;
         let job::ItemOptions { input, output, is_framed, is_unordered, deaths_max, .. } = options;
         let logged = log.as_mut().map_or(Ok(0), |log| log.scan(job)).map_err(|error| error.to_string())?;
         let is_resumed = run > 1;
@@ -192,6 +196,7 @@ impl ItemPump {
                     self.finish_answer_output(AnswerOutputEnd::Partial)
                 }
                 dispatcher::ItemDispatcherNotice::WorkerDied { .. }
+                | dispatcher::ItemDispatcherNotice::RankLimit(_)
                 | dispatcher::ItemDispatcherNotice::SetAside { .. } => {}
             }
             self.notices.push(ItemPumpEvent::Dispatcher(event).into());

@@ -151,7 +151,7 @@ impl ResultMerger {
                 let command = target.path.as_os_str();
                 let (kind, words) = match target.kind {
                     MergeKind::Exec => ("exec:", exec::shell_argv(command)),
-                    _ => ("--reduce ", super::map::reduce_command(command)),
+                    _ => ("--reduce ", super::map::reduce_command(command, &self.command_context.env)),
                 };
                 let done = exec::run_merge_command(
                     words,

@@ -46,6 +46,24 @@ impl PreparedClusterJob {
     }
 }
 
+/// Gives a job of `--elastic` whose size is not given further ranks, for nodes that join. Returns those that it begins with.
+///
+/// # Errors
+/// If no node suits the job.
+pub fn add_spare_ranks(job: &mut NewJobRequest, nodes: &[NodeRow]) -> Result<u32, JobSetupError> {
+    const RANKS_MIN: u32 = 256;
+    const GROWTH_MAX: u32 = 4;
+    let (request, cores) = (&job.nodes.node_request, job.options.cores.max(1));
+    let offered =
+        ClusterOffer::new(nodes, request)?.combined_topology(request.ranks_per_node, cores).cores.len()
+            as u32;
+    let first = job.ranks.unwrap_or((offered / cores).max(1));
+    if job.ranks.is_none() && request.nodes_max == 0 && request.only.is_empty() {
+        job.ranks = Some(first.saturating_mul(GROWTH_MAX).max(RANKS_MIN));
+    }
+    Ok(first)
+}
+
 /// Prepares a new job for submission to a scheduler. It gets a directory on this host only with `--continue`, or to
 /// store a domain read from a pipe.
 ///
@@ -75,8 +93,13 @@ pub fn prepare_new_cluster_job(
     broadcast::use_copied_programs(record, &files);
     let (source, kept_bytes) = draft.stdin_source(at)?;
     let input = (stdin::relay_for_cluster(source)?, kept_bytes);
-    let has_home = run_options.continues || job.options.items.as_ref().is_some_and(|items| items.is_logged);
-    let home = has_home.then(|| draft.create_directory(directory, &files, at)).transpose()?;
+    // Nodes are more likely to share the working directory than the user's home.
+    let for_map = (draft.record.options.second_stage.is_some() || !draft.piped_inputs.is_empty())
+        .then(|| PathBuf::from(format!("dc-map-{:.8}.job", draft.record.uuid.to_string())));
+    let is_logged = job.options.items.as_ref().is_some_and(|items| items.is_logged);
+    let has_home = run_options.continues || is_logged || for_map.is_some();
+    let home =
+        has_home.then(|| draft.create_directory(directory.or(for_map.as_deref()), &files, at)).transpose()?;
     // Else the merge would find that out, after all the work.
     let results =
         directory.filter(|_| !has_home && !draft.record.options.merges.is_empty()).map(|it| at.cwd.join(it));

@@ -98,6 +98,7 @@ pub(super) struct JobDraft {
     pub list: Option<FileIdentity>,
     /// The bytes of the domain file, if it came from a pipe.
     pub piped_domain: Option<Vec<u8>>,
+    pub piped_inputs: Vec<std::fs::File>,
     /// A number of domain blocks with a shorter predicted run time than the requested one.
     pub better_split: Option<u32>,
     pub environment: InheritedEnvironment,
@@ -139,13 +140,31 @@ impl JobDraft {
         job.split_options.cost_directory = learned::cost_directory(at).map(|dir| dir.path().to_owned());
         let built = match &mut site {
             ExecutionSite::Local(machine) => build_local_subtasks(&mut job, &at.cwd, machine)?,
-            ExecutionSite::Cluster(offer) => offer.build_subtasks(&mut job, &at.cwd)?,
+            ExecutionSite::Cluster(offer) => {
+                if let SubtaskSource::Pieces(map) = &mut job.work {
+                    map.may_be_on_other_nodes = true;
+                }
+                offer.build_subtasks(&mut job, &at.cwd)?
+            }
         };
         if run_options.verbosity > Verbosity::Quiet {
             built.notes.iter().for_each(|note| messages::print_message(note));
         }
         let (argv, environment) = (built.argv(&job), rank_environment(&job, &cwd, at));
-        let BuiltSubtasks { subtasks, ranks, domain, list, piped_domain, better_split, cut_step, .. } = built;
+        let BuiltSubtasks {
+            subtasks,
+            ranks,
+            domain,
+            list,
+            piped_domain,
+            piped_inputs,
+            better_split,
+            cut_step,
+            ..
+        } = built;
+        if let SubtaskSource::Pieces(map) = &job.work {
+            map.apply_to_job(subtasks.len(), &mut job.options);
+        }
         let protection = match job.work {
             SubtaskSource::Commands { .. } => mpi::protection_of_commands(&job, &subtasks, at, &cwd),
             _ => mpi.protection,
@@ -197,7 +216,7 @@ impl JobDraft {
                 at,
             )?;
         }
-        Ok(Self { job, record, domain, list, piped_domain, better_split, environment, mpi })
+        Ok(Self { job, record, domain, list, piped_domain, piped_inputs, better_split, environment, mpi })
     }
 
     /// Creates the job's directory: the one that the user named, or else the default one. Stores in it a domain read
@@ -225,6 +244,7 @@ impl JobDraft {
         }
         let (spool, writer) = Spool::create(&path, &self.record)?;
         let stored = store_piped_domain(&spool, self.piped_domain.as_deref())
+            .and_then(|()| crate::run::map::inputs::store_piped_inputs(spool.path(), &self.piped_inputs))
             .and_then(|()| broadcast::copy_into_job_dir(spool.dir(), files));
         if let Err(error) = stored {
             let _ = spool.remove(); // Only what was just made is in it; the first error is the one to tell.

@@ -6,6 +6,7 @@ mod metis;
 
 use super::resources::auto_cores;
 use super::{JobSetupError, mpi};
+use crate::run::map::pieces::{MapPieces, split_into_pieces};
 use crate::run::request::{COUNT_MAX, DomainSplit, NewJobRequest, SubtaskMemory, SubtaskSource};
 use crate::signals::with_signals_unblocked;
 use dc_domain::file::{DomainFile, DomainFileError};
@@ -34,6 +35,8 @@ pub struct BuiltSubtasks {
     pub list: Option<FileIdentity>,
     /// The domain's bytes, if no regular file holds them: read from a pipe, or the parts of a mesh.
     pub piped_domain: Option<Vec<u8>>,
+    /// What `--map` has read from pipes, in files without names.
+    pub piped_inputs: Vec<std::fs::File>,
     /// A number of domain blocks with a shorter predicted run time than the requested one.
     pub better_split: Option<u32>,
     /// The columns and rows on whose multiples `--split dynamic` cuts.
@@ -56,6 +59,7 @@ impl BuiltSubtasks {
             domain,
             list,
             piped_domain,
+            piped_inputs: Vec::new(),
             better_split,
             cut_step: (1, 1),
             shared_words,
@@ -135,13 +139,19 @@ fn build_for_program(
                 topology,
             )
         }
-        SubtaskSource::Pieces { files, piece_bytes } => {
-            let subtasks = with_signals_unblocked(|| {
-                crate::run::map::pieces::split_into_pieces(files, *piece_bytes, job.options.cores, cwd)
-            })?;
-            let list =
-                SubtaskList { subtasks, shared_word_count: job.kernel.len(), ..SubtaskList::default() };
-            build_from_list(job, Path::new("--map"), Ok(list), topology)
+        SubtaskSource::Pieces(map) => {
+            let MapPieces { subtasks, piped_inputs, notes } =
+                with_signals_unblocked(|| split_into_pieces(map, job.options.cores, cwd))?;
+            let list = SubtaskList {
+                subtasks,
+                shared_word_count: job.kernel.len(),
+                notes,
+                ..SubtaskList::default()
+            };
+            Ok(BuiltSubtasks {
+                piped_inputs,
+                ..build_from_list(job, Path::new("--map"), Ok(list), topology)?
+            })
         }
         SubtaskSource::Weights { file } => {
             let (path, bytes) = read_list(file, cwd)?;

@@ -51,6 +51,9 @@ pub struct RunOptions {
     pub partial: bool,
     /// Whether the job is stopped when the process that started dcrun ends.
     pub dies_with_parent: bool,
+    pub is_elastic: bool,
+    /// With `--elastic` in a cluster: the ranks that the job begins with. It has more subtasks, for nodes that join.
+    pub first_ranks: Option<u32>,
     /// The shell command of `--notify`, which runs when the job has ended.
     pub notify: Option<String>,
     /// Whether results come from a cluster's nodes by MPI; `None`: dcrun decides.
@@ -145,6 +148,8 @@ pub fn parse_run_options(cli: &DcrunArgs, grace: Option<&OsStr>) -> Result<RunOp
         fill: cli.fill.clone(),
         partial: cli.partial,
         dies_with_parent: cli.die_with_parent,
+        is_elastic: cli.elastic,
+        first_ranks: None,
         notify: cli.notify.clone(),
         gathers_by_mpi: parse_gather_option(cli.gather.as_deref())?,
         continues: false,

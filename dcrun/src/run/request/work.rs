@@ -27,7 +27,7 @@ pub enum SubtaskSource {
     /// A list of commands, each run by a shell.
     Commands { file: PathBuf },
     /// Pieces of files, for `--map`.
-    Pieces { files: Vec<PathBuf>, piece_bytes: Option<u64> },
+    Pieces(Box<crate::run::map::MapRequest>),
     /// A file with a cost for each rank (`--weights`).
     Weights { file: PathBuf },
 }

@@ -293,6 +293,20 @@ impl SlotAllocator {
         self.try_overtake(head, shortage, ready, work)
     }
 
+    /// Finds a slot for the subtask at this position, on none of these nodes.
+    pub fn try_assign_avoiding(
+        &mut self,
+        position: u32,
+        work: OrderedSubtasks<'_>,
+        nodes: &BTreeSet<u32>,
+    ) -> Option<SlotAssignment> {
+        let open: Vec<u32> = nodes.iter().copied().filter(|node| !self.is_withdrawn(*node)).collect();
+        open.iter().for_each(|node| self.set_node_withdrawn(*node, true));
+        let slot = self.try_assign(position, work, None).ok();
+        open.iter().for_each(|node| self.set_node_withdrawn(*node, false));
+        slot
+    }
+
     /// Places a rank of a gang, regardless of what else waits.
     pub fn try_place_rank(&mut self, rank: Rank, need: SubtaskNeed) -> Option<RankPlacement> {
         self.node_shares.allocate(rank.0, self.rank_slots.cpu_map_entry(rank.0), need, None).ok()

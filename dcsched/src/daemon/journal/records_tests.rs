@@ -18,6 +18,7 @@ fn submitted(record: &[u8]) -> ClusterRecord {
             step_layout: None,
             time_min_ns: None,
             continues_in_rerun: false,
+            ranks_max: None,
             no_kill: false,
             array_task: None,
             no_requeue: false,

@@ -138,6 +138,7 @@ impl Daemon {
             step_layout: None,
             time_min_ns: None,
             continues_in_rerun: false,
+            ranks_max: None,
             ..view.resource_request().clone()
         });
         if record.len() + state.len() + resource_request.inputs.len() > BYTES_MAX {

@@ -11,6 +11,7 @@ mod hostfile;
 mod job_ends;
 mod joining;
 mod load;
+mod map_reduce;
 mod node_setup;
 mod nodes;
 mod one_user;

@@ -46,7 +46,7 @@ fn words_are_counted_by_built_ins_and_by_programs() {
     assert_eq!(ended.stdout_text() + "\n", counts(1));
     assert_eq!(test_dir.logged("combined").len(), text().len().div_ceil(2048));
 
-    assert_eq!(map(&test_dir, &[], "--map cat in").run().assert_status(0).stdout_text(), text() + "\n");
+    assert_eq!(map(&test_dir, &[], "--map cat in").run().assert_status(0).stdout_text(), text());
     // Keys are bytes, values keep the order of the input, and a command need not read everything.
     test_dir.write("a", "k\t2\nk 1\t0\nk\t1\n1\t0.1\n1.0\t-2\n1\t0.2\n");
     let named = r#"sed "s/$/ $DC_MAP_FILE/""#;
@@ -57,6 +57,70 @@ fn words_are_counted_by_built_ins_and_by_programs() {
         "1\t0.3\n1.0\t-2\nk\t3\nk 1\t0\n"
     );
     test_dir.assert_no_leftovers();
+}
+
+/// Runs a script in which `same A B` compares the output of two commands.
+fn compare(test_dir: &TestDir, script: &str) {
+    let prelude = r#"set -e -o pipefail; export LC_ALL=C DC_MAP_CACHE=$PWD/cache
+        same() { eval "$1" >one; eval "$2" >other; cmp one other || { echo "differs: $1" >&2; exit 1; }; }
+        map() { dcrun -q --piece 2K --map "$@"; }"#;
+    test_dir.command("bash").arg("-c").arg(format!("{prelude}\n{script}")).run().assert_status(0);
+    test_dir.assert_no_leftovers();
+}
+
+#[test]
+fn bytes_and_records_stay_whole() {
+    compare(
+        &with_text(),
+        r#"same 'map gzip in | gzip -d' 'cat in'
+        same 'cat in | map cat - <(gzip <in) in' 'cat in <(gzip <in) in'
+        { echo '"a
+b",c'; seq 900 | sed 's/.*/&,"x\n""&""\n"/'; } >t.csv
+        rows='python3 -c "import csv, sys; [print(repr(row)) for row in csv.DictReader(sys.stdin)]"'
+        same 'map "$rows" --records csv --header 1 t.csv' "$rows <t.csv"
+        seq 600 | sed 's/.*/@&\nAC\n+\n@&/' >t.fastq
+        same 'map "paste - - - -" --records fastq t.fastq' 'paste - - - - <t.fastq'
+        same 'dcrun -q --map "wc -l" --reader "tac \"\$1\" | head -n 5" in in' 'echo 5; echo 5'
+        same 'map "echo \$mapreduce_map_input_file \$map_input_start \$mapreduce_task_ismap" in | sed -n 1p' 'echo in 0 true'"#,
+    );
+}
+
+#[test]
+fn reducers_give_what_one_reducer_gives() {
+    compare(
+        &with_text(),
+        r#"tab=$(printf '\t')
+        for seed in 1 2; do
+            awk -v seed=$seed 'BEGIN { srand(seed); split("a,b,\001,\t,\t", parts, ",")
+                for (i = 0; i < 4000; i++) { for (n = rand() * 6; n > 1; n--) printf "%s", parts[int(rand() * 5) + 1]; print "" } }' >t
+            for reducers in '' "--reducers $((seed * 4 - 1))"; do
+                same "map cat $reducers --reduce cat t" 'sort -s -t "$tab" -k 1,1 t'
+                same "map cat $reducers --sort line --reduce cat t" 'sort t'
+            done
+        done
+        same 'map "tr \" \" \"\n\"" --reduce count --reducers 3 in' 'map "tr \" \" \"\n\"" --reduce count in'
+        seq 3000 >numbers
+        same 'map cat --reducers 3 --partitioner "awk \"{ print \\\$1 % \$mapreduce_job_reduces FS \\\$0 }\" FS=\"\t\"" \
+            --reduce "awk -v own=\$mapreduce_task_partition \"\\\$1 % 3 == own\" | wc -l" numbers' 'echo 1000; echo 1000; echo 1000'
+        ! map 'test $DC_SUBTASK != 1 && cat' --keep-going --continue job --reducers 2 --reduce cat numbers >out 2>&1 || exit
+        rm -r job"#,
+    );
+}
+
+#[test]
+fn a_url_is_fetched_once_until_it_changes() {
+    let test_dir = with_text();
+    let server = "import http.server as h; s = h.HTTPServer(('127.0.0.1', 0), h.SimpleHTTPRequestHandler); print(s.server_port, flush=True); s.serve_forever()";
+    let script = format!(
+        r#"exec 3< <(exec python3 -c "{server}" 2>requests); trap "kill $!" EXIT; read -r port <&3
+        export no_proxy=127.0.0.1; url=http://127.0.0.1:$port; gzip -k in; touch -d yesterday in
+        same 'map cat $url/in $url/in.gz?query $url/in' 'cat in in in'
+        test "$(grep -c '/in HTTP.* 200' requests)" = 1
+        echo changed >in
+        same 'map cat $url/in file://$PWD/in file://$PWD/in' 'cat in in in'
+        ! map cat --spool job $url/none 2>said || exit; grep 'fetching .*none ended with status 22' said; rm -r job"#
+    );
+    compare(&test_dir, &script);
 }
 
 #[test]
@@ -71,7 +135,12 @@ fn a_failed_stage_is_never_a_success() {
         (&["--map", "cat"], "--reduce sum in", 1, "sum needs lines of a key, a tab and a number"),
         (&["--map", "cat"], "cut.gz", 1, "reading ended with status 1 on cut.gz"),
         (&["--map", "echo >>in"], "in", 1, "in has changed since the job began"),
-        (&["--map", "cat"], "-", 125, "needs regular files"),
+        (
+            &["--map", "cat", "--partitioner", "cat"],
+            "--reducers 2 --reduce cat in",
+            1,
+            "a number from 0 to 1",
+        ),
         (&["--map", "cat"], "in --reduce count", 125, "options stand before the files"),
         (&["--map", "cat"], "--combine cat --reduce count in", 125, "combines by itself"),
     ];

@@ -24,8 +24,10 @@ pub struct Change {
     /// A change of the job's policy request. Applied only together with `ticket`, in which the names may be empty.
     /// Since version 6.
     pub policy: Option<Box<PolicyChange>>,
-    /// Only these tasks of an array are requeued.
+    /// Only these tasks of an array are requeued; or with `ranks_max`, these subtasks.
     pub tasks: Option<Array>,
+    /// A new [`ResourceRequest::ranks_max`]. Since version 7.
+    pub ranks_max: Option<u32>,
 }
 
 impl Change {
@@ -45,6 +47,7 @@ impl Change {
         }
         request.priority = self.priority.unwrap_or(request.priority);
         request.task_time_s = self.task_time_s.or(request.task_time_s);
+        request.ranks_max = self.ranks_max.or(request.ranks_max);
         let waits = &mut request.waits;
         waits.is_requeued |= self.requeue;
         waits.held = self.held.unwrap_or(waits.held);

@@ -72,6 +72,8 @@ pub struct ResourceRequest {
     pub time_min_ns: Option<u64>,
     /// Whether the job is a step that its script resumes when it runs again. Since version 7.
     pub continues_in_rerun: bool,
+    /// The most ranks that a job of `--items` runs at once; with 0 it has done its work. Since version 7.
+    pub ranks_max: Option<u32>,
 }
 
 /// The resources that an allocation requests: equal nodes. With a [`ResourceRequest::shape`], only the names of nodes
@@ -117,7 +119,7 @@ impl ResourceRequest {
     /// Clears the fields that a peer of version 6 cannot read.
     pub fn downgrade_to_version_6(&mut self) {
         (self.no_kill, self.array_task, self.shape, self.step_layout) = (false, None, None, None);
-        (self.time_min_ns, self.continues_in_rerun) = (None, false);
+        (self.time_min_ns, self.continues_in_rerun, self.ranks_max) = (None, false, None);
     }
 
     /// Index of the array task that this job runs in, as an srun step or as another job.

@@ -15,8 +15,11 @@ use dc_client::fetch::SharedNodeList;
 use dc_client::follow::JobSubscription;
 use dc_client::nodes::NodeConnector;
 use dc_client::output::{self, OutputReaderHandle};
+use dc_items::input::RankLimitRequest;
 use dc_merge::MergePart;
+use dc_model::cluster::Change;
 use dc_model::cluster::client::{FromClient, JobRef};
+use dc_model::job::Array;
 use dc_model::job::TimeLimitWarning;
 use dc_model::syntax::shell::quoted;
 use dc_model::wire::{FromStarter, ToStarter};
@@ -295,6 +298,14 @@ impl Backend for ClusterBackend {
 
     fn open_file_limits(&self) -> Option<(u64, u64)> {
         self.files_max
+    }
+
+    fn limit_ranks(&mut self, RankLimitRequest { ranks_max, released }: RankLimitRequest) {
+        if self.follower.version().is_none_or(|it| it >= dc_model::VERSION_7) && !self.is_closed {
+            let (jobs, tasks) = (vec![self.id], Array::from_indices(released).ok());
+            let change = Box::new(Change { ranks_max: Some(ranks_max), tasks, ..Change::default() });
+            self.follower.send(|request| FromClient::Change { request, jobs, change });
+        }
     }
 
     fn node_connector(&self) -> Option<Arc<dyn NodeConnector>> {

@@ -136,9 +136,14 @@ pub fn submit(
         scheduler.connection.close();
         return submit_and_follow(session, resumed_at, resumed, (false, &job.nodes.dependencies), None);
     }
+    let is_shared = scheduler.target.allocation.is_none() && !scheduler.target.is_private;
+    let mut job = Cow::Borrowed(job);
+    if session.run_options.is_elastic && is_shared && scheduler.connection.version() >= dc_model::VERSION_7 {
+        session.run_options.first_ranks = Some(cluster::add_spare_ranks(job.to_mut(), &scheduler.nodes)?);
+    }
     let made = cluster::prepare_new_cluster_job(
         step.as_ref().map(ScriptStep::uuid),
-        job,
+        &job,
         spool,
         &nodes_with_lost_placeholders(&scheduler, &session),
         &session.run_options,
@@ -317,12 +322,17 @@ fn send_submission(
         let text = "the scheduler must be upgraded for --split dynamic and --rebalance".to_owned();
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
     }
+    if record.options.second_stage.is_some() && !is_version_7 {
+        let text = "the scheduler must be upgraded for --reducers".to_owned();
+        return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
+    }
     let (nodes, rank_layout) = map_ranks(job, run_options, &scheduler.nodes, is_version_7)?;
     let request = ResourceRequest {
         nodes,
         time_limit_ns: run_options.time_limit.map(saturating_ns),
         time_min_ns: run_options.time_min.filter(|_| is_version_7).map(saturating_ns),
         continues_in_rerun: run_options.continues_in_rerun && is_version_7,
+        ranks_max: run_options.first_ranks,
         detached,
         keep_dirs: run_options.keep,
         scheduling: run_options.scheduling.clone(),

@@ -135,8 +135,8 @@ pub fn files_of_new_job(
         SubtaskSource::List { file, .. }
         | SubtaskSource::Commands { file }
         | SubtaskSource::Weights { file } => used.push(("the job's list", at.join(file))),
-        SubtaskSource::Pieces { files, .. } => {
-            used.extend(files.iter().map(|file| ("the job's input", at.join(file))))
+        SubtaskSource::Pieces(map) => {
+            used.extend(map.files.iter().map(|file| ("the job's input", at.join(file))))
         }
         SubtaskSource::Plain => {}
     }

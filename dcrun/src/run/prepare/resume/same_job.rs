@@ -86,12 +86,12 @@ fn command_difference(
 /// Rebuilds the subtasks of the command line's job, to compare their arguments. `None` if its subtask list cannot be
 /// read again.
 fn rebuild_subtasks(mut job: NewJobRequest, cwd: &Path, machine: &mut LocalMachine) -> Option<BuiltSubtasks> {
-    match &job.work {
+    match &mut job.work {
         SubtaskSource::List { file, .. } | SubtaskSource::Commands { file } => {
-            let path = cwd.join(file);
+            let path = cwd.join(&file);
             (path.is_file() && !path.starts_with("/dev") && file != Path::new("-")).then_some(())?;
         }
-        SubtaskSource::Pieces { .. } => {}
+        SubtaskSource::Pieces(map) => map.may_be_on_other_nodes = true,
         SubtaskSource::Plain | SubtaskSource::Domain { .. } | SubtaskSource::Weights { .. } => {
             job.work = SubtaskSource::Plain
         }

@@ -68,6 +68,9 @@ impl Reporter {
                     advanced: *advanced,
                     retry: *retry,
                 });
+                crate::run::map::missing_file_message(&self.record, subtask, *outcome)
+                    .into_iter()
+                    .for_each(|text| self.print(text));
             }
             Record::GivenUp { why, .. } => self.on_attempt_abandoned(ended, *why),
             Record::Split(split) => self.emit_event(|| JsonEvent::Split {

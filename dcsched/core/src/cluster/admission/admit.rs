@@ -397,7 +397,7 @@ impl Cluster {
     /// Writes the job's size into its scheduling info.
     pub(crate) fn fill_job_size(&self, job: &mut JobSubmission, queue: usize) {
         let lanes = job.resource_request.policy().array_lanes_or(job.decoded.spec().options.ranks);
-        let (spec, ResourceRequest { scheduling, nodes, .. }) =
+        let (spec, ResourceRequest { scheduling, nodes, ranks_max, .. }) =
             (job.decoded.spec(), &mut *job.resource_request);
         let (mut widest, mut all) = (1, 0u32);
         scheduling.subtasks = spec.needs.len() as u32;
@@ -410,7 +410,9 @@ impl Cluster {
             scheduling.mem_bytes = scheduling.mem_bytes.max(need.mem_bytes);
         }
         let whole_node = self.queue_size(queue).smallest_node_cores;
-        scheduling.cores = all.min(widest.saturating_mul(spec.options.ranks));
+        scheduling.cores = all.min(widest.saturating_mul(
+            ranks_max.filter(|_| spec.options.items.is_some()).unwrap_or(spec.options.ranks),
+        ));
         let each = if nodes.exclusive { whole_node.max(widest) } else { widest };
         let at_once = if spec.is_gang() && !spec.options.oversubscribe { scheduling.cores } else { 0 };
         scheduling.cores_min = each.saturating_mul(nodes.nodes_min.max(1)).max(at_once);

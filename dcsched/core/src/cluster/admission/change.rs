@@ -38,6 +38,10 @@ impl Cluster {
         if !matches!(phase, JobPhase::New | JobPhase::Running) {
             return Err(format!("job {id} is ending"));
         }
+        if let ranks_max @ Some(_) = change.ranks_max {
+            let is_alone = *change == Change { ranks_max, tasks: change.tasks.clone(), ..Change::default() };
+            return if is_alone { Ok(()) } else { Err("the limit on ranks is changed by itself".to_owned()) };
+        }
         if let Some(tasks) = &change.tasks {
             return self.check_task_change(id, change, tasks);
         }
@@ -97,6 +101,14 @@ impl Cluster {
         mut change: Box<Change>,
         out: &mut Vec<ClusterAction>,
     ) {
+        if change.ranks_max.is_some() && self.check_change(id, &change).is_ok() {
+            let count = self.job(id).and_then(|view| view.job()).map_or(0, |job| job.spec().needs.len());
+            let released = change.tasks.take();
+            let subtasks = released.iter().flat_map(Array::indices).take(count).map(SubtaskId);
+            let subtasks = subtasks.filter(|it| it.index() < count).collect();
+            self.commit_record(ClusterRecord::Changed { job: id, change }, out);
+            return self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
+        }
         if let Some(tasks) = &change.tasks {
             let subtasks = self.check_change(id, &change).map(|()| self.running_tasks(id, tasks));
             return self.step_job(now, id, JobEvent::Requeue { subtasks: subtasks.unwrap_or_default() }, out);

@@ -40,6 +40,7 @@ impl Cluster {
             requeues_script,
             is_preempted: entry.is_run_preempted(),
             is_held: live.is_held_back || lacks_nodes || awaits_steps,
+            ranks_max: entry.resource_request.ranks_max.filter(|_| job.spec().options.items.is_some()),
             attempt_min: entry.incidents().attempt_min,
         });
         entry

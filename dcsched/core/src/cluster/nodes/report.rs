@@ -151,8 +151,17 @@ impl Cluster {
                     self.bar_preemption_on_start_failure(now, id, subtask, outcome, out);
                 }
                 if !stopped
-                    && outcome.is_start_failure()
-                    && self.retry_start_on_other_node(now, node, id, (subtask, attempt), outcome, out)
+                    && (outcome.is_start_failure()
+                        && self.retry_start_on_other_node(now, node, id, (subtask, attempt), outcome, out)
+                        || is_heard
+                            && self.retry_declined_on_other_node(
+                                now,
+                                node,
+                                id,
+                                (subtask, attempt),
+                                outcome,
+                                out,
+                            ))
                 {
                     return self.on_end_reported(now, node, id, (subtask, attempt), out);
                 }

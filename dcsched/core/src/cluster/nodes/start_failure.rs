@@ -44,35 +44,38 @@ impl Cluster {
         })
     }
 
+    /// The cores of a node that a job could use when it is idle; `None` if it does not suit the job.
+    fn suitable_cores(&self, id: JobId, node: NodeId) -> Option<u64> {
+        let request = self.durable.jobs.get(&id)?.resource_request.node_request();
+        let (most, is_step) = (self.jobs.get(&id)?.job.as_ref()?.max_need(), self.is_step(id));
+        let pool = if is_step { self.core_pool_for_job(id, node)? } else { &self.nodes.get(&node)?.cores };
+        let cores = if is_step { pool.carved_core_count() } else { pool.core_count() };
+        let is_in_queue = || {
+            self.queue_index.subqueue_of(id).is_none_or(|subqueue| self.queue_has_node(subqueue.queue, node))
+        };
+        let is_open = if is_step {
+            self.is_allowed_by_lanes(id, node)
+        } else {
+            self.is_node_in_service(node) && is_in_queue()
+        };
+        let suits = is_open
+            && request.allows_node(self.node_name(node))
+            && !self.has_node_refused(node, id)
+            && self.has_requested_gres(id, node)
+            && cores >= most.cores
+            && pool.memory_bytes() >= most.mem_bytes;
+        suits.then(|| u64::from(cores - cores % most.cores))
+    }
+
     fn has_enough_other_nodes(&self, id: JobId, counts: impl Fn(NodeId) -> bool) -> bool {
-        let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get(&id)) else {
+        let (Some(entry), Some(live)) =
+            (self.durable.jobs.get(&id), self.jobs.get(&id).filter(|it| it.job.is_some()))
+        else {
             return false;
         };
-        let Some(most) = live.job.as_ref().map(|job| job.max_need()) else { return false };
         let request = entry.resource_request.node_request();
-        let is_step = self.is_step(id);
-        let cores = |(node, there): (&NodeId, &crate::cluster::state::live_node::LiveNode)| {
-            let pool = if is_step { self.core_pool_for_job(id, *node)? } else { &there.cores };
-            let cores = if is_step { pool.carved_core_count() } else { pool.core_count() };
-            let is_in_queue = || {
-                self.queue_index
-                    .subqueue_of(id)
-                    .is_none_or(|subqueue| self.queue_has_node(subqueue.queue, *node))
-            };
-            let is_open = if is_step {
-                self.is_allowed_by_lanes(id, *node)
-            } else {
-                self.is_node_in_service(*node) && is_in_queue()
-            };
-            let suits = is_open
-                && request.allows_node(self.node_name(*node))
-                && !self.has_node_refused(*node, id)
-                && self.has_requested_gres(id, *node)
-                && cores >= most.cores
-                && pool.memory_bytes() >= most.mem_bytes;
-            (suits && counts(*node)).then_some((*node, u64::from(cores - cores % most.cores)))
-        };
-        let (nodes, cores): (Vec<NodeId>, Vec<u64>) = self.nodes.iter().filter_map(cores).unzip();
+        let cores = |node: &NodeId| Some((*node, self.suitable_cores(id, *node).filter(|_| counts(*node))?));
+        let (nodes, cores): (Vec<NodeId>, Vec<u64>) = self.nodes.keys().filter_map(cores).unzip();
         let shape = self.whole_shape_request(id).map(|it| ShapeDemand::new(it, self.shape_rules_of(id)));
         live.faults().suspect_nodes.len() < START_FAILURE_NODES_MAX
             && nodes.len() >= request.nodes_min.max(1) as usize
@@ -140,6 +143,35 @@ impl Cluster {
         }
         self.clear_suspect_nodes(now, id, out);
         false
+    }
+
+    /// Moves a subtask that has declined its node to another. Returns false if it has not, or none is left.
+    pub(crate) fn retry_declined_on_other_node(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        id: JobId,
+        attempt: (SubtaskId, Attempt),
+        outcome: Outcome,
+        out: &mut Vec<ClusterAction>,
+    ) -> bool {
+        let Some(job) = self.jobs.get_mut(&id).and_then(|live| live.job.as_mut()) else { return false };
+        let status = job.spec().options.declining_status.filter(|_| !job.spec().is_gang());
+        if !matches!(outcome, Outcome::Exited(it) if Some(it.into()) == status) {
+            return false;
+        }
+        let declined = job.decline_node(attempt.0, node);
+        let is_left = |node: NodeId| {
+            !declined.contains(&node)
+                && self.core_pool_for_job(id, node).is_some()
+                && self.meets_constraint(id, node)
+        };
+        if !self.nodes.keys().any(|node| is_left(*node) && self.suitable_cores(id, *node).is_some()) {
+            return false;
+        }
+        self.step_job(now, id, abandoned_end_event(attempt, outcome), out);
+        self.needs_pass = true;
+        true
     }
 
     /// Clears the suspect nodes of a job that starts nowhere, so that its other subtasks may use them again.

@@ -36,6 +36,11 @@ impl Cluster {
         let held = self.durable.allocations.get(&id).map(|allocation| &allocation.cpus_by_node);
         let was_refused = self.jobs.get(&id).is_some_and(|live| !live.faults().refused_by.is_empty());
         let has_gres = self.gres_request(id).is_some();
+        let job = self
+            .jobs
+            .get(&id)
+            .and_then(|live| live.job.as_ref())
+            .filter(|job| job.spec().options.declining_status.is_some());
         move |node| {
             let is_open = match is_inside {
                 true => self.is_allowed_by_lanes(id, node),
@@ -49,6 +54,7 @@ impl Cluster {
                     .is_some_and(|node_record| request.allows_node(&node_record.name))
                 && self.is_node_in_job_queue(id, node)
                 && !(was_refused && self.has_node_refused(node, id))
+                && job.is_none_or(|job| job.has_use_for_node(node))
                 && self.does_node_outlast_job(node, id)
                 && (!has_gres || self.has_requested_gres(id, node))
                 && self.meets_constraint(id, node)

@@ -26,8 +26,8 @@ impl Job {
                     if self.live.unreported.contains(subtask) {
                         // The unreported attempt is killed when its node reports it.
                         self.live.on_ended(subtask);
-                    } else if !self.live.blocked.remove(&subtask) {
-                        self.live.queue().remove(&self.spec, subtask);
+                    } else {
+                        self.live.remove_waiting(&self.spec, subtask);
                     }
                 }
                 _ => {}

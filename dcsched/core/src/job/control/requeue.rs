@@ -4,6 +4,7 @@ use crate::job::event::JobAction;
 use crate::job::handlers::SIGTERM;
 use crate::job::{Job, JobPhase};
 use dc_model::{Attempt, SubtaskId};
+use std::collections::BTreeSet;
 
 impl Job {
     pub(crate) fn on_requeue(&mut self, subtasks: &[SubtaskId], out: &mut Vec<JobAction>) {
@@ -14,6 +15,16 @@ impl Job {
                 out.push(JobAction::Stop { subtask, attempt, node_share, signal: SIGTERM });
             }
         }
+    }
+
+    /// Keeps a subtask off a node. Returns all nodes that it has declined.
+    pub(crate) fn decline_node(&mut self, subtask: SubtaskId, node: u32) -> BTreeSet<u32> {
+        self.live.declines.add(subtask, node);
+        self.live.declines.of(subtask).clone()
+    }
+
+    pub(crate) fn has_use_for_node(&self, node: u32) -> bool {
+        self.live.has_use_for_node(node)
     }
 
     pub(crate) fn can_requeue(&self, subtask: SubtaskId) -> bool {

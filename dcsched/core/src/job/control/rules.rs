@@ -17,6 +17,8 @@ pub(crate) struct JobRules {
     pub is_preempted: bool,
     /// Nothing is launched and free cores are released; running attempts continue.
     pub is_held: bool,
+    /// The most ranks of `--items` at once. With 0 the job succeeds without the subtasks that wait.
+    pub ranks_max: Option<u32>,
     /// The lowest attempt number to use. Lower numbers may have been used before a restore.
     pub attempt_min: u32,
 }
@@ -24,6 +26,13 @@ pub(crate) struct JobRules {
 impl Job {
     pub(crate) fn set_rules(&mut self, rules: JobRules) {
         self.rules = rules;
+    }
+
+    /// How many more ranks [`JobRules::ranks_max`] allows.
+    pub(crate) fn ranks_left(&self) -> u64 {
+        self.rules
+            .ranks_max
+            .map_or(u64::MAX, |most| u64::from(most).saturating_sub(self.live.running_count() as u64))
     }
 
     /// Sets the time limit of each subtask; 0 means no limit.
@@ -83,8 +92,8 @@ impl Job {
             let (rank, cpus) = (entry.rank, CpuSet::new());
             let used = self.superseded_attempts.entry(subtask).or_insert(entry.attempt);
             *used = entry.attempt.max(*used);
-            if self.live.unreported.remove(subtask).is_none() && !self.live.blocked.remove(&subtask) {
-                self.live.queue().remove(&self.spec, subtask);
+            if self.live.unreported.remove(subtask).is_none() {
+                self.live.remove_waiting(&self.spec, subtask);
             }
             self.live.unreported.insert(subtask, Some(node), None);
             self.commit_record(Record::Launched { subtask, attempt, rank, cpus, node }, out);

@@ -1,5 +1,6 @@
 //! A job's in-memory state for one run: queues, slots, cores and running attempts. Rebuilt from the durable state.
 
+use super::declines::DeclinedNodes;
 use super::queue::SubtaskQueue;
 use super::running::{RunningAttempt, RunningAttempts};
 use super::unreported::UnreportedAttempts;
@@ -30,6 +31,7 @@ pub struct JobRuntime {
     pub(crate) unreported: UnreportedAttempts,
     /// Waiting subtasks that are kept out of the queue.
     pub(crate) blocked: BTreeSet<SubtaskId>,
+    pub(crate) declines: DeclinedNodes,
     /// The most cells that each subtask has reported in any attempt; absent: none reported.
     best_progress_cells: BTreeMap<SubtaskId, u64>,
     /// The sequence number of the job's last record known to be on disk.
@@ -67,6 +69,7 @@ impl JobRuntime {
             waiting_workers: BTreeMap::new(),
             unreported: UnreportedAttempts::default(),
             blocked: BTreeSet::new(),
+            declines: DeclinedNodes::default(),
             best_progress_cells: BTreeMap::new(),
             durable_seq: durable.seq,
             sync_requested_seq: durable.seq,
@@ -138,8 +141,12 @@ impl JobRuntime {
 
     /// How many cores the waiting subtasks need beyond the free ones.
     #[must_use]
-    pub fn extra_cores_needed(&self) -> u64 {
+    pub fn extra_cores_needed(&self, spec: &JobSpec) -> u64 {
         let (queued, rank_slots) = (self.queue.len() as u64, u64::from(self.allocator.free_rank_count()));
+        if let Some(first) = self.declines.set_aside.first().filter(|_| queued == 0) {
+            return rank_slots.min(self.declines.set_aside.len() as u64)
+                * u64::from(spec.needs[first.index()].cores.max(1));
+        }
         let wanted = match queued {
             0 => 0,
             _ if queued <= rank_slots => self.queue.total_cores(),
@@ -154,7 +161,7 @@ impl JobRuntime {
     /// The subtask that is to start next, granted or not.
     #[must_use]
     pub fn first_queued(&self) -> Option<SubtaskId> {
-        self.queue.first()
+        self.queue.first().or(self.declines.set_aside.first().copied())
     }
 
     /// Releases free cores that the job cannot use. Returns them by node share.
@@ -239,6 +246,15 @@ impl JobRuntime {
 
     /// Allocates a slot and cores for the next ready subtask that the allocator accepts.
     pub fn try_launch(&mut self, spec: &JobSpec) -> Option<(SubtaskId, Rank, RankPlacement)> {
+        while let Some(first) = self.queue.first_ready().filter(|first| !self.declines.of(*first).is_empty())
+        {
+            self.queue.dequeue_placed(spec, first);
+            self.declines.set_aside.insert(first);
+            self.none_fits = false;
+        }
+        if let found @ Some(_) = self.try_launch_set_aside(spec) {
+            return found;
+        }
         if self.none_fits {
             return None;
         }
@@ -249,6 +265,36 @@ impl JobRuntime {
         };
         self.queue.dequeue_placed(spec, slot.subtask);
         Some((slot.subtask, slot.rank, slot.placement))
+    }
+
+    /// Finds a slot for a subtask on a node that it has not declined.
+    fn try_launch_set_aside(&mut self, spec: &JobSpec) -> Option<(SubtaskId, Rank, RankPlacement)> {
+        if self.declines.set_aside.is_empty() || !self.allocator.has_free_slot() {
+            return None;
+        }
+        let (Self { declines, allocator, queue, .. }, mut tried) = (self, BTreeSet::new());
+        let mut candidates = declines.set_aside.iter().filter(|it| tried.insert(declines.of(**it)));
+        let slot = candidates.find_map(|it| {
+            allocator.try_assign_avoiding(queue.position(*it), queue.ready(spec).1, declines.of(*it))
+        })?;
+        declines.set_aside.remove(&slot.subtask);
+        Some((slot.subtask, slot.rank, slot.placement))
+    }
+
+    /// Takes a subtask out of the queue, wherever it waits.
+    pub fn remove_waiting(&mut self, spec: &JobSpec, subtask: SubtaskId) {
+        if !self.blocked.remove(&subtask) && !self.declines.set_aside.remove(&subtask) {
+            self.queue.remove(spec, subtask);
+        }
+    }
+
+    /// Whether a waiting subtask has not declined this node.
+    #[must_use]
+    pub fn has_use_for_node(&self, node: u32) -> bool {
+        let Self { declines, queue, .. } = self;
+        declines.set_aside.is_empty()
+            || !queue.is_empty()
+            || declines.set_aside.iter().any(|it| !declines.of(*it).contains(&node))
     }
 
     /// Finds a predecessor for prelaunching the next ready subtask: the earliest launched attempt with equal cores and
@@ -423,6 +469,6 @@ impl JobRuntime {
     /// Whether nothing waits for a grant or a launch.
     #[must_use]
     pub fn has_no_waiting_subtasks(&self) -> bool {
-        self.queue.is_empty() && self.blocked.is_empty()
+        self.first_queued().is_none() && self.blocked.is_empty()
     }
 }

@@ -227,6 +227,12 @@ impl SubtaskQueue {
         (&self.ready, OrderedSubtasks { order: &self.order, needs: &spec.needs })
     }
 
+    /// A subtask's place in the order of starts.
+    #[must_use]
+    pub fn position(&self, subtask: SubtaskId) -> u32 {
+        self.position_of[subtask.index()]
+    }
+
     /// Subtasks that wait for a grant.
     #[must_use]
     pub fn waiting_count(&self) -> usize {

@@ -133,11 +133,15 @@ impl Job {
                 gang.core_demand()
             };
         }
-        let cores = self.live.extra_cores_needed();
-        let Some(first) = self.live.first_queued().filter(|_| cores > 0) else {
-            return CoreDemand::default();
-        };
+        let Some(first) = self.live.first_queued() else { return CoreDemand::default() };
         let need = self.spec.needs[first.index()];
+        let cores = self
+            .live
+            .extra_cores_needed(&self.spec)
+            .min(self.ranks_left().saturating_mul(need.cores.max(1).into()));
+        if cores == 0 {
+            return CoreDemand::default();
+        }
         CoreDemand { cores, piece: need.cores.max(1), piece_mem_bytes: need.mem_bytes }
     }
 
@@ -163,6 +167,7 @@ impl Job {
             }
         } else {
             self.live.allocator().remove_node_share(node_share);
+            self.live.declines.forget_nodes();
             for subtask in self.live.subtasks_running_in_share(node_share) {
                 if let Some(attempt) = self.live.running(subtask).map(|running| running.attempt) {
                     self.abandon_attempt(subtask, attempt, why, out);
@@ -196,7 +201,10 @@ impl Job {
         if !self.spec.releases_cores {
             return;
         }
-        let is_over = self.durable.phase != JobPhase::Running || self.is_paused || self.rules.is_held;
+        let is_over = self.durable.phase != JobPhase::Running
+            || self.is_paused
+            || self.rules.is_held
+            || self.ranks_left() == 0;
         let released = match &mut self.gang {
             Some(gang) => gang.release_cores(is_over || self.live.has_no_waiting_subtasks()),
             None => self.live.release_cores(is_over),

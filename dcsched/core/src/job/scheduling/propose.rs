@@ -17,7 +17,8 @@ impl Job {
     /// Appends all actions that the current state calls for.
     pub(crate) fn propose_actions(&mut self, out: &mut Vec<JobAction>) {
         if self.durable.phase == JobPhase::Running && !self.is_paused {
-            if self.rules.is_held {
+            self.hold_second_stage();
+            if self.rules.is_held || self.ranks_left() == 0 {
                 // Only the merge may follow.
             } else if self.gang.is_some() {
                 self.grant_and_launch_gang(out);
@@ -56,7 +57,9 @@ impl Job {
     }
 
     fn launch_ready_subtasks(&mut self, out: &mut Vec<JobAction>) {
-        while let Some((subtask, rank, placement)) = self.live.try_launch(&self.spec) {
+        while self.ranks_left() > 0
+            && let Some((subtask, rank, placement)) = self.live.try_launch(&self.spec)
+        {
             self.launch_attempt(subtask, rank, placement, None, out);
         }
     }
@@ -66,7 +69,8 @@ impl Job {
     /// such subtask later. Only first attempts qualify, which have no checkpoint to look for. Array tasks never do,
     /// since they are listed and accounted as running from their launch.
     fn prelaunch_next_attempts(&mut self, out: &mut Vec<JobAction>) {
-        while !self.is_yielding && self.spec.options.array.is_none() && self.cutter.is_none() {
+        let may_prelaunch = self.spec.options.array.is_none() && self.rules.ranks_max.is_none();
+        while !self.is_yielding && may_prelaunch && self.cutter.is_none() {
             let Self { live, spec, cost_model, durable, .. } = &mut *self;
             let is_short = |subtask: SubtaskId| {
                 let need = spec.needs[subtask.index()];
@@ -136,7 +140,10 @@ impl Job {
         }
         let status = match self.durable.phase {
             JobPhase::Running if self.spec.has_merge() && self.is_all_computed() => return,
-            JobPhase::Running if self.live.has_no_waiting_subtasks() => self.exit_status_of_subtasks(),
+            JobPhase::Running if self.rules.ranks_max == Some(0) && self.failed_count == 0 => exit::OK,
+            JobPhase::Running if self.live.has_no_waiting_subtasks() || self.has_first_stage_failed() => {
+                self.exit_status_of_subtasks()
+            }
             // The script had already ended by itself, so the stop had no effect.
             JobPhase::Stopping(_) if self.rules.is_script && self.unfinished_count == 0 => {
                 self.exit_status_of_subtasks()

@@ -6,12 +6,13 @@ import concurrent.futures as futures
 import operator
 import os
 import pickle
+import random
 import threading
 from pathlib import Path
-from typing import Any, List, Tuple
+from typing import Any, List, Set, Tuple
 
 from dc import Actor, Executor, WorkerDied, _frames
-from support import DEADLINE, Case, die, die_once, meet, pool_of, process, until
+from support import DEADLINE, Case, block, die, die_once, meet, pool_of, process, until
 
 
 def fibonacci(pool: Executor, n: int) -> int:
@@ -29,7 +30,7 @@ class Nested(Case):
         for workers in (1, 2):
             pool = pool_of(workers)
             self.assertEqual(list(pool.map(fibonacci, [pool] * 9, range(9), timeout=DEADLINE))[-3:], [8, 13, 21])
-        self.assertEqual(pool_of(1).submit(depth, pool_of(1), 150).result(DEADLINE), 150)
+        self.assertEqual(pool_of(1).submit(depth, pool_of(1), 60).result(DEADLINE), 60)
 
     def test_every_way_to_wait(self) -> None:
         pool = pool_of(1)
@@ -49,10 +50,33 @@ class Nested(Case):
         both = pool.submit(lambda: {call.result() for call in [pool.submit(meet, place, 2) for _ in range(2)]})
         self.assertEqual(len(both.result(DEADLINE)), 2)
 
-    def test_a_task_ends_after_its_children(self) -> None:
-        pool, mark = pool_of(1), self.place / "mark"
-        pool.submit(lambda: bool(pool.submit(Path.touch, mark))).result(DEADLINE)
-        self.assertTrue(mark.exists())
+    def test_a_result_does_not_wait_for_children(self) -> None:
+        pool, began, gate, mark = pool_of(1), *(self.place / name for name in ("began", "gate", "mark"))
+        pool.submit(lambda: bool(pool.submit(lambda _: mark.touch(), pool.submit(block, began, gate)))).result(DEADLINE)
+        gate.touch()
+        until(mark.exists)
+
+    def test_each_call_has_a_process_to_itself(self) -> None:
+        pool = pool_of(1)
+
+        def chain(n: int) -> List[str]:
+            random.seed(n)
+            below = pool.submit(chain, n - 1).result() if n else []
+            assert random.random() == random.Random(n).random()
+            return [process(), *below]
+
+        first, second = (pool.submit(chain, 3).result(DEADLINE) for _ in range(2))
+        self.assertEqual((len(set(first)), first[0]), (4, second[0]))
+        survivor = pool.submit(lambda: (process(), pool.submit(die).exception(), process())).result(DEADLINE)
+        self.assertEqual((survivor[0], type(survivor[1])), (survivor[2], WorkerDied))
+
+    def test_processes_are_bounded_by_the_depth(self) -> None:
+        pool = pool_of(2)
+
+        def tree(n: int) -> Set[str]:
+            return {process()}.union(*(call.result() for call in [pool.submit(tree, n - 1) for _ in range(6 * bool(n))]))
+
+        self.assertLessEqual(len(pool.submit(tree, 3).result(DEADLINE)), 2 * 7)
 
     def test_a_death_in_the_tree(self) -> None:
         pool, mark = pool_of(2), self.place / "mark"
@@ -81,6 +105,11 @@ def mappings() -> List[str]:
     return [line.split()[4] for line in Path("/proc/self/maps").read_text().splitlines() if "dc-value" in line]
 
 
+def held_bytes() -> int:
+    files = [path for path in Path("/proc/self/fd").iterdir() if path.exists() and "dc-value" in os.readlink(path)]
+    return sum(path.stat().st_blocks * 512 for path in files)
+
+
 def look(array: Array, place: Path, count: int) -> Tuple[str, str, int]:
     meet(place, count)
     last, array.data[-2] = array.data[-2], 99
@@ -100,7 +129,20 @@ class Large(Case):
         pool = pool_of(1)
         sizes = range(1 << 20, (1 << 20) + 20)
         self.assertEqual([pool.submit(len, bytes(size)).result() for size in sizes], list(sizes))
-        until(lambda: len(pool.submit(os.listdir, "/proc/self/fd").result()) < 20)
+        until(lambda: pool.submit(held_bytes).result() < 12 << 20)
+
+    def test_many_arrays_take_no_more_files_than_one(self) -> None:
+        pool, arrays = pool_of(1), [Array(bytearray([at]) * (1 << 20)) for at in range(40)]
+        files = [pool.submit(lambda _: len(os.listdir("/proc/self/fd")), it).result() for it in (arrays[:1], arrays)]
+        self.assertEqual(files[0], files[1])
+
+    def test_an_array_that_an_actor_keeps_is_not_freed(self) -> None:
+        pool = pool_of(1)
+        keeper = pool.actor(Counter, Array(bytearray([7]) * (1 << 20)))
+        keeper.call(abs, 0).result(DEADLINE)
+        for size in range(2 << 20, (2 << 20) + 12):
+            pool.submit(len, bytes(size)).result()
+        self.assertEqual(keeper.look().result(DEADLINE), 7)
 
     def test_large_results_and_nested_arguments(self) -> None:
         pool, data = pool_of(2), os.urandom(3 << 20)
@@ -117,6 +159,9 @@ class Counter:
         self.values.append(value)
         return sum(self.values)
 
+    def look(self) -> Any:
+        return getattr(self.values[0], "data")[-1]
+
     def get(self, name: str) -> Any:
         return getattr(self, name)
 
@@ -125,6 +170,11 @@ class Counter:
 
 
 class Actors(Case):
+    def actor(self, pool: Executor, *args: Any) -> Actor:
+        made = pool.actor(Counter, *args)
+        self.addCleanup(lambda: pool.stop_actor(made).exception(DEADLINE))
+        return made
+
     def test_calls_run_in_order(self) -> None:
         pool = pool_of(2)
         counter = pool.actor(Counter, pool.submit(abs, 0))
@@ -153,7 +203,7 @@ class Actors(Case):
 
     def test_it_is_restored_when_its_worker_dies(self) -> None:
         for can_be_pickled in (True, False):
-            counter = pool_of(2).actor(Counter, 0, can_be_pickled)
+            counter = self.actor(pool_of(2), 0, can_be_pickled)
             first = counter.call(process).result(DEADLINE)
             calls = [counter.add(1) for _ in range(500)]
             counter.call(die_once, self.place / f"mark-{can_be_pickled}")
@@ -166,7 +216,29 @@ class Actors(Case):
 
     def test_a_method_that_kills_fails_alone(self) -> None:
         pool = pool_of(1)
-        counter = pool.actor(Counter, 5)
+        counter = self.actor(pool, 5)
         killer, task, after = counter.call(die), pool.submit(abs, -1), counter.add(1)
         self.assertRaises(WorkerDied, killer.result, DEADLINE)
         self.assertEqual((task.result(DEADLINE), after.result(DEADLINE)), (1, 6))
+
+    def test_actors_have_processes_of_their_own_on_all_nodes(self) -> None:
+        actors = [self.actor(pool_of(2), 0) for _ in range(4)]
+        places = [it.call(lambda: (process(), os.environ["DC_SUBTASK"])).result(DEADLINE) for it in actors]
+        self.assertEqual([len(set(it)) for it in zip(*places)], [4, 2])
+
+    def test_a_restore_never_repeats_a_call_of_another_actor(self) -> None:
+        pool = pool_of(2)
+        for can_be_pickled in (True, False):
+            ledger, desk = self.actor(pool, 0), self.actor(pool, 0, can_be_pickled)
+            for _ in range(20):
+                desk.call(lambda: ledger.add(1).result()).result(DEADLINE)
+            last = desk.call(lambda: (ledger.add(1).result(), die()))
+            self.assertRaisesRegex(WorkerDied, "not run again", last.result, DEADLINE)
+            self.assertEqual(desk.add(1).exception(DEADLINE) is None, can_be_pickled)
+            self.assertEqual(ledger.add(0).result(DEADLINE), 21)
+
+    def test_a_method_starts_a_task_that_reports_back(self) -> None:
+        pool = pool_of(1)
+        boss = self.actor(pool, 0)
+        boss.call(lambda: bool(pool.submit(lambda: boss.add(5).result()))).result(DEADLINE)
+        until(lambda: boss.add(0).result() == 5)

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, Iterator, List, Tuple
 
 from dc import WorkerDied
-from support import DEADLINE, Case, die, die_once, meet, pool_of, unknown, until
+from support import DEADLINE, Case, die, die_once, meet, pool_of, until
 
 
 class NeedsTwo(Exception):
@@ -86,11 +86,8 @@ class Submit(Case):
     def test_waiting_calls_can_be_cancelled_and_start_by_cost(self) -> None:
         pool, log = pool_of(1), self.place / "log"
         release = self.occupy(pool)
-        ahead = pool.submit(unknown(lambda: 0))
-        until(ahead.running)
         calls = {cost: pool.submit(logged, log, cost, cost=cost) for cost in (2, 9, 4, 7)}
         self.assertTrue(calls[4].cancel())
-        self.assertFalse(ahead.cancel())
         release()
         self.assertEqual(len(list(futures.as_completed(calls.values(), DEADLINE))), 4)
         self.assertEqual(numbers_in(log), [9, 7, 2])
@@ -266,6 +263,18 @@ class MapReduce(Case):
             if is_on_disk:
                 self.assertGreater(len(os.listdir("/proc/self/fd")), files)
             self.assertEqual(list(counts), expected)
+
+    def test_keys_share_no_list_and_need_no_order(self) -> None:
+        def pairs(x: int) -> List[Tuple[Any, List[int]]]:
+            shared = [x]
+            return [(frozenset({x % modulus, -modulus}), shared) for modulus in (3, 50, 70)]
+
+        expected = collections.defaultdict(list)
+        for key, value in itertools.chain.from_iterable(map(pairs, range(700))):
+            expected[key] += value
+        for memory in (1 << 30, 2000):
+            found = list(pool_of(2).map_reduce(pairs, operator.iadd, range(700), memory=memory))
+            self.assertEqual((len(found), {key: sorted(it) for key, it in found}), (len(expected), expected))
 
     def test_workers_combine(self) -> None:
         counted = pool_of(2).map_reduce(lambda _: [("k", 0)] * 2, lambda a, b: os.getpid(), [0])

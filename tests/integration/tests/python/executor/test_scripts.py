@@ -83,6 +83,85 @@ class Scripts(ScriptCase):
         failed = "BrokenProcessPool the initializer failed: ZeroDivisionError('division by zero')"
         self.prints(script, f"{failed} | BrokenProcessPool a worker died 3 times in the | True")
 
+    def test_unseeded_workers_draw_numbers_of_their_own(self) -> None:
+        script = """
+            import random
+            from random import random as draw
+            OWN, SEEDED = random.Random(), random.Random(1)
+            def numbers(): return draw(), OWN.random(), SEEDED.random()
+            with Executor(1, max_tasks_per_child=1) as pool:
+                print([len(set(it)) for it in zip(*pool.map(lambda _: numbers(), range(3)))])
+        """
+        self.prints(script, "[3, 3, 1]")
+
+    def test_workers_follow_a_reload_a_directory_and_log_levels(self) -> None:
+        script = """
+            import importlib, logging
+            Path("model.py").write_text("def rate(): return 1"); os.mkdir("below")
+            import model
+            pool = Executor(1)
+            print(pool.submit(model.rate).result())
+            Path("model.py").write_text("def rate(): return 22")
+            importlib.reload(model)
+            before = pool.submit(os.listdir)
+            os.chdir("below")
+            print(pool.submit(model.rate).result(), pool.submit(os.listdir).result(), "below" in before.result())
+            def talk(): logging.debug("hidden"); logging.info("of %s", "root"); logging.getLogger("a.b").debug("of b")
+            logging.basicConfig(stream=sys.stdout, level="INFO", format="%(name)s %(message)s")
+            logging.getLogger("a").setLevel("DEBUG")
+            pool.submit(talk).result()
+        """
+        self.prints(script, "1 | 22 [] True | root of root | a.b of b")
+
+    def test_relative_imports_slices_and_late_annotations(self) -> None:
+        (self.place / "package").mkdir()
+        (self.place / "package/helper.py").write_text("TEXT = 'abc'")
+        annotation = "Unknown" if sys.version_info >= (3, 14) else "int"
+        module = f"def rest(at: {annotation}):\n from . import helper\n return helper.TEXT[1:]\n"
+        (self.place / "package/main.py").write_text(f"{module}import dc; print(dc.Executor(1).submit(rest, 1).result())")
+        self.prints("import runpy; runpy._run_module_as_main('package.main')", "bc")
+
+    def test_keep_notices_what_the_function_depends_on(self) -> None:
+        script = """
+            import config, warnings
+            warnings.simplefilter("ignore")
+            first, second = map(int, os.environ["RATES"].split())
+            def load(rate): global RATE; RATE = rate
+            class Model:
+                _rate = second
+                def __call__(self, x):
+                    with open("log", "a") as log: log.write("x")
+                    return pool.submit(abs, x).result() * RATE * self._rate * config.RATE
+            pool = Executor(1, initializer=load, initargs=[first])
+            print(*pool.map(Model(), [1], keep="kept"), Path("log").read_text())
+        """
+        for rates, constant, expected in [("2 3", 5, "30 x")] * 2 + [("7 3", 5, "105 xx"), ("2 1", 5, "10 xxx"), ("2 3", 11, "66 xxxx")]:
+            (self.place / "config.py").write_text(f"RATE = {constant}")
+            self.prints(script.replace('os.environ["RATES"]', repr(rates)), expected)
+
+    def test_keep_uses_the_results_of_a_release(self) -> None:
+        script = """
+            import contextlib, pickle, sqlite3
+            pool = Executor(1)
+            list(pool.map(abs, [], keep="kept"))
+            row = "abs", bytes.fromhex("596c28e3a9b48c944a9e82422ab54cd8"), 0, bytes.fromhex("c02c9d9312b889362a1e628130c7a0d6"), pickle.dumps("stored")
+            with contextlib.closing(sqlite3.connect("kept")) as file, file:
+                file.execute("INSERT INTO results VALUES (?, ?, ?, ?, ?)", row)
+            for _ in range(2): print(*pool.map(abs, [-1, -2], keep="kept"))
+        """
+        self.prints(script, "stored 2 | stored 2")
+
+    def test_a_large_result_is_held_once(self) -> None:
+        script = """
+            import resource
+            def peak(): return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss >> 10
+            with Executor(1) as pool:
+                before = peak(), pool.submit(peak).result()
+                print(len(pool.submit(lambda: b"x" * (100 << 20)).result()) >> 20)
+                print(peak() - before[0] < 140, pool.submit(peak).result() - before[1] < 140)
+        """
+        self.prints(script, "100 | True True")
+
 
 class Ends(ScriptCase):
     def test_shutdown(self) -> None:
@@ -105,6 +184,43 @@ class Ends(ScriptCase):
                 except BaseException as error: print(type(error).__name__)
         """
         self.prints(script, "False True | CancelledError | RuntimeError | RuntimeError")
+
+    def test_calls_end_whatever_they_do(self) -> None:
+        script = """
+            import signal
+            def crash():
+                with open("tries", "a") as file: file.write("x")
+                os._exit(42)
+            def ignore():
+                signal.signal(signal.SIGTERM, signal.SIG_IGN)
+                support.block(Path("began"), Path("never"))
+            pool = Executor(2, initializer=time.sleep, initargs=[0.1])
+            print(type(pool.submit(crash).exception()).__name__, Path("tries").read_text())
+            call = pool.submit(ignore)
+            support.until(Path("began").exists)
+            pool.shutdown(kill_workers=True)
+            print(type(call.exception()).__name__)
+        """
+        self.prints(script, "WorkerDied xxx | BrokenProcessPool")
+
+    def test_the_next_call_runs_after_an_interrupt(self) -> None:
+        script = """
+            import signal
+            signal.signal(2, signal.default_int_handler)
+            def interrupt(caller):
+                support.until(lambda: "futex" in Path(f"/proc/{caller}/wchan").read_text())
+                os.kill(caller, 2)
+                support.until(Path("gate").exists)
+            pool = Executor(1)
+            try: list(pool.map(interrupt, [os.getpid()]))
+            except KeyboardInterrupt: print(pool.submit(abs, -1).result(20))
+            calls = [pool.submit(interrupt, os.getpid()), pool.submit(support.until, Path("gate").exists)]
+            try: calls[0].result()
+            except KeyboardInterrupt: print(pool.submit(abs, -2).result(20))
+            Path("gate").touch()
+            print([call.result() for call in calls])
+        """
+        self.prints(script, "1 | 2 | [None, None]")
 
     def test_no_process_is_left(self) -> None:
         task = "pool.submit(lambda: (print(os.getpid()), time.sleep(1000)))"

@@ -1,0 +1,94 @@
+//! `dcrun --map` on several hosts: reducers on the nodes, and files that only some nodes have.
+
+use dc_integration::random::count_from_env;
+use dc_integration::wait::within;
+use dc_integration::{ClusterSpec, TestCluster};
+use std::time::Duration;
+
+/// Two tables of `$0` lines in all; every key is in `left` at most once.
+const MAKE_TABLES: &str = r#"
+    awk -v n=$(($0 / 4)) 'BEGIN { for (i = 0; i < n; i++) printf "k%09d\t%040d\n", i * 7919 % 1000000007, i }' >left
+    awk -v n=$(($0 * 3 / 4)) -v keys=$(($0 / 3)) \
+        'BEGIN { srand(1); for (i = 0; i < n; i++) printf "k%09d\t%040d\n", int(rand() * keys) * 7919 % 1000000007, i }' >right"#;
+const TAG_MAPPER: &str = r#"sed "s/\t/\t$mapreduce_map_input_file\t/""#;
+/// The first reducer that starts on a host other than dcrun's waits there, and is lost with it.
+const WAIT_ONCE: &str =
+    "if [ $HOSTNAME != $LOGIN_HOST ] && mkdir victim 2>/dev/null; then hostname >victim/name; sleep 1000; fi";
+const JOIN_REDUCER: &str = r#"awk -F '\t' -v OFS='\t' '$2 == "left" { key = $1; value = $3; next } $1 == key { print $1, value, $3 }'"#;
+const COMPARE: &str = r#"
+    export LC_ALL=C
+    sort left >left.sorted; sort right >right.sorted
+    sort -m left.sorted right.sorted | cmp - sorted
+    join -t "$(printf '\t')" left.sorted right.sorted | cmp - joined
+    test -s joined; ! ls -d dc-map-*"#;
+
+/// DC_MAP_LINES is 40 million for 2 GB.
+#[test]
+fn reducers_join_and_sort_as_coreutils_although_a_node_is_lost() {
+    let Some(cluster) = TestCluster::start("reducers on three hosts", ClusterSpec::new(3, 2)) else { return };
+    let lines = count_from_env("DC_MAP_LINES", 60_000);
+    let limit = Duration::from_secs(120 + lines / 40_000);
+    let sh = |script: &str| {
+        let _ = cluster
+            .command(0, "sh")
+            .arg("-ec")
+            .arg(script)
+            .arg(lines.to_string())
+            .start()
+            .finish_within(limit)
+            .assert_status(0);
+    };
+    sh(MAKE_TABLES);
+    let start = |mapper: &str, reducer: &str, output: &str| {
+        let dcrun = cluster
+            .command(0, "dcrun")
+            .args("--reducers 3 --ntasks-per-node 1 --sort line --map")
+            .arg(mapper)
+            .arg("--reduce")
+            .arg(reducer);
+        dcrun
+            .args(&format!("--merge concat:{output} left right"))
+            .env("LOGIN_HOST", cluster.host(0).name())
+            .start()
+    };
+    let _ = start("cat", "cat", "sorted").finish_within(limit).assert_status(0);
+
+    let join = start(TAG_MAPPER, &format!("{WAIT_ONCE}; {JOIN_REDUCER}"), "joined");
+    let victim = within(limit, || {
+        let name = std::fs::read_to_string(cluster.net.shared_dir().join("victim/name")).ok()?;
+        (1..3).find(|host| name.trim() == cluster.host(*host).name())
+    });
+    cluster.host(victim.unwrap_or_else(|| panic!("{}", join.diagnostics()))).power_off();
+    let _ = join.finish_within(limit).assert_status(0);
+    sh(COMPARE);
+    println!("trust: a join and a sort with three reducers and a lost node: {lines} lines");
+}
+
+#[test]
+fn a_file_is_mapped_on_a_node_that_has_it() {
+    let Some(cluster) = TestCluster::start("files on single hosts", ClusterSpec::new(3, 2)) else { return };
+    let private = cluster.host(0).private_dir();
+    let files = [(2, "a"), (0, "b"), (1, "c"), (2, "d")].map(|(host, name)| {
+        let path = private.join(name);
+        std::fs::write(cluster.host(host).outside_path(&path), "1\n2\n3\n").unwrap();
+        path.display().to_string()
+    });
+    let map = |rest: &str| {
+        cluster.command(0, "dcrun").args("--piece 2 --map").arg("sed \"s/^/$HOSTNAME /\"").args(rest).run()
+    };
+    let lines =
+        |host| (1..=3).map(|line| format!("{} {line}\n", cluster.host(host).name())).collect::<String>();
+    for ranks in ["-n 1", ""] {
+        assert_eq!(
+            map(&format!("{ranks} {}", files.join(" "))).assert_status(0).stdout,
+            [2, 0, 1, 2].map(lines).concat()
+        );
+    }
+    let nowhere = map(&format!("{} nowhere", files[0])).assert_status(66);
+    assert!(nowhere.stderr.contains("nowhere is on no node"), "{nowhere:?}");
+
+    let piped = cluster.command(0, "sh").arg("-c").arg("seq 1000 | dcrun -N 3 --piece 1K --map cat -").run();
+    assert_eq!(piped.assert_status(0).stdout.lines().count(), 1000);
+    let _ = cluster.command(0, "sh").arg("-c").arg("! ls -d dc-map-*").run().assert_status(0);
+    cluster.assert_clean_shutdown();
+}
