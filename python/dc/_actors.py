@@ -131,7 +131,8 @@ class Actors:
             actor.failure = RuntimeError(f"actors need a newer dcd than {usable[0].node} has: upgrade it")
         on_rank = Counter(other.rank for other in self._actors.values())
         on_node = Counter(getattr(rank, "node", None) for rank in on_rank.elements())
-        return min(ranks, key=lambda rank: (on_rank[rank], on_node[rank.node]), default=None)
+        ranks.sort(key=lambda rank: (on_rank[rank], on_node[rank.node]))
+        return ranks[0] if ranks else None
 
     def _claim_process(self, actor: _Actor, rank: Rank, waiting: Counter[Rank]) -> None:
         fresh = (it for it in rank.workers if it.is_extra and not (it.actor or it.is_ready or it.is_ending))

@@ -113,10 +113,7 @@ class Call:
             value = _unpack.unpack(answer[OUTCOME.size :]) if large is None else pickle.load(large)
         except BaseException as error:
             return self.fail(error)
-        try:
-            self.future.set_result(value)
-        except InvalidStateError:  # Cancelled meanwhile.
-            pass
+        self.future.finish(value)
 
     def fail(self, error: BaseException) -> None:
         if self.begin():
@@ -195,7 +192,9 @@ class Backend(abc.ABC):
         head = CALL.pack(len(function[0])) + function[0]
         data = _pack.plain_arguments(args, kwargs)
         if data is not None:
-            call.data, call.blobs = head + data, function[1]
+            call.data = head + data
+            if function[1]:
+                call.blobs = function[1]
             self.soon(call, new)
             return
         futures: List[Future[Any]] = []

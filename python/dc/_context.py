@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import importlib
-import logging
 import os
 import sys
-from typing import Any, Callable, Dict, List, NamedTuple, Optional, Set
-
-from . import _logs
+from typing import Any, Callable, Dict, List, NamedTuple, Optional
 
 
 class Context(NamedTuple):
     path: List[str]
     # None if the directory has been removed.
-    directory: Optional[str]
+    directory: Optional[bytes]
     log_levels: Dict[Optional[str], int]
     has_root_handlers: bool
     # How often the caller has reloaded a module. Workers that started before that are replaced.
@@ -27,64 +24,38 @@ class Context(NamedTuple):
         if before is None or self.path != before.path:
             sys.path[:] = self.path
             importlib.invalidate_caches()
-        if before is None or self.log_levels != before.log_levels:
-            _logs.set_levels(self.log_levels, {} if before is None else before.log_levels)
         # dcrun chooses the first directory, as by --chdir.
-        if before is not None and self.directory not in (None, before.directory):
-            os.chdir(str(self.directory))
+        if before is not None and self.directory is not None and self.directory != before.directory:
+            os.chdir(os.fsdecode(self.directory))
 
 
-class _ImportWatcher:
-    """A finder of modules that finds none, and counts those that are loaded again."""
+class WorkerLogging:
+    """Sets up logging in a worker once a task imports it, which would take a quarter of the worker's start."""
 
-    def __init__(self) -> None:
-        self.reloads = 0
-        self.loaded: Set[str] = set()
+    def __init__(self, tell: Callable[..., None]) -> None:
+        self._tell = tell
+        self._forwarder: Any = None
+        self._context: Optional[Context] = None
+        self._is_ready = False
+        sys.meta_path.insert(0, self)
 
-    def find_spec(self, name: str, path: Any = None, target: Any = None) -> None:
-        global _is_outdated
-        self.reloads += target is not None or name in self.loaded and name not in sys.modules
-        self.loaded.discard(name)
-        _is_outdated = True
+    def follow(self, context: Context, is_ready: bool) -> None:
+        """Before it `is_ready`, the initializer may still configure the root logger."""
+        self._context, self._is_ready = context, is_ready
+        if "logging" in sys.modules:
+            self._forwarder = self._forwarder or importlib.import_module("dc._logs").Forwarder(self._tell)
+            self._forwarder.follow(context.log_levels, is_ready and context.has_root_handlers)
 
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
+        if name != "logging":
+            return None
+        spec: Any = importlib.import_module("importlib.machinery").PathFinder.find_spec(name)
+        execute = spec.loader.exec_module
 
-_imports = _ImportWatcher()
-# logging empties this logger's cache whenever any level changes.
-_probe: Any = logging.getLogger("dc")
-_known = Context([], None, {}, False, 0, 0)
-_path: List[str] = []
-_is_outdated = True
+        def execute_and_follow(module: Any) -> None:
+            execute(module)
+            if self._context is not None and hasattr(module, "lastResort"):
+                self.follow(self._context, self._is_ready)
 
-
-def current() -> Context:
-    """The same object for as long as nothing changes."""
-    global _known, _path, _is_outdated
-    try:
-        directory: Optional[str] = os.getcwd()
-    except OSError:
-        directory = None
-    known, has_handlers = _known, bool(logging.root.handlers)
-    if _is_outdated or not _probe._cache or sys.path != _path or (directory, has_handlers) != (known.directory, known.has_root_handlers):
-        _is_outdated, _path, _imports.loaded = False, list(sys.path), set(sys.modules.copy())
-        _probe.isEnabledFor(logging.INFO)
-        path = [entry for entry in _path if isinstance(entry, str)]
-        new = Context(path, directory, _logs.levels(), has_handlers, _imports.reloads, known.cell)
-        _known = known if new == known else new
-    return _known
-
-
-def watch(on_interrupted_cell: Callable[[int], None]) -> Context:
-    """Begins to notice reloads and a notebook's cells."""
-
-    def after_cell(result: Any) -> None:
-        global _known
-        if isinstance(getattr(result, "error_in_exec", None), KeyboardInterrupt):
-            on_interrupted_cell(_known.cell)
-        _known = _known._replace(cell=_known.cell + 1)
-
-    if _imports not in sys.meta_path:
-        sys.meta_path.insert(0, _imports)
-        shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
-        if shell is not None:
-            shell.events.register("post_run_cell", after_cell)
-    return current()
+        spec.loader.exec_module = execute_and_follow
+        return spec

@@ -149,11 +149,11 @@ class Dispatcher:
     def on_done(self, number: int, answers: List[Tuple[int, bytes]]) -> None:
         worker = self._workers.by_number[number]
         calls, unpack, record = worker.calls, OUTCOME.unpack_from, self._backlog.record
+        name, total, count, kind = "", 0.0, 0, VALUE
         for key, answer in answers:
             call = calls.pop(key)
             worker.load -= call.weight
             kind, seconds = unpack(answer)
-            worker.is_overdue = kind == RETURNED and bool(calls)
             if kind == RETURNED:
                 worker.call_count -= 1
                 self._backlog.forget(call.name)
@@ -161,8 +161,14 @@ class Dispatcher:
             elif kind == MISSING:
                 self._on_missing_module(call, worker.rank.node, answer)
             else:
-                record(call.name, seconds)
+                if call.name != name and count:
+                    record(name, total / count)
+                    total = count = 0
+                name, total, count = call.name, total + seconds, count + 1
                 call.finish(answer, None if kind == VALUE else self._large.take(number, answer))
+        if count and kind != RETURNED:
+            record(name, total / count)
+        worker.is_overdue = kind == RETURNED and bool(calls)
         worker.threads.intersection_update(calls if worker.threads else ())
         if worker.kill_at is not None:
             self._workers.look_for_abandoned_calls()

@@ -149,7 +149,8 @@ class Executor(concurrent.futures.Executor):
         """
         backend = self._hub or _backend(self._token)
         call = Call(name_of(fn), backend.context())
-        call.time_limit = self._time_limit
+        if self._time_limit:
+            call.time_limit = self._time_limit
         if "cost" in kwargs and not _takes_cost(fn):
             call.cost = _cost(kwargs.pop("cost"))
         return _submit(backend, call, fn, args, kwargs)

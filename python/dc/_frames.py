@@ -12,6 +12,7 @@ A note is a pickled tuple whose first element names it:
                     open store submit cancel close                   _scopes.py
                     acted checkpoint                                 _actors.py
                     read_file write_file                             _memmaps.py
+                    use_object                                       _proxies.py
     to a worker     reply run run_in_thread act skip                 _worker.py
                     drop free finished exit die
 

@@ -8,6 +8,7 @@ import threading
 from typing import Any, Callable, List, Optional
 
 _RLock: Any = getattr(_thread, "RLock")
+_UNFINISHED = ("PENDING", "RUNNING")
 # Called when Ctrl-C ends the wait for a future.
 interrupt_handlers: List[Callable[[], None]] = []
 
@@ -33,14 +34,44 @@ class _LazyCondition(_RLock):  # type: ignore[misc]
 
 
 class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8 takes no parameter here.
+    # The attributes of the base class, which `wait` and `as_completed` use too.
+    _result: Any = None
+    _exception: Optional[BaseException] = None
+    _done_callbacks: Any = ()
+
     def __init__(self) -> None:
-        # The attributes of the base class, which `wait` and `as_completed` use too.
         self._condition = _LazyCondition()
         self._state = "PENDING"
-        self._result = None
-        self._exception = None
         self._waiters: Any = []
-        self._done_callbacks: Any = []
+
+    def add_done_callback(self, fn: Any) -> None:
+        with self._condition:
+            self._done_callbacks = self._done_callbacks or []
+        super().add_done_callback(fn)
+
+    def done(self) -> bool:
+        return self._state not in _UNFINISHED
+
+    def result(self, timeout: Optional[float] = None) -> Any:
+        if self._state == "FINISHED" and self._exception is None:
+            return self._result
+        try:
+            return super().result(timeout)
+        finally:
+            # The exception's traceback must not keep the future.
+            del self
+
+    def finish(self, value: Any) -> None:
+        """As `set_result`, unless the future has ended meanwhile."""
+        with self._condition:
+            if self._state not in _UNFINISHED:
+                return
+            self._result, self._state = value, "FINISHED"
+            for waiter in self._waiters:
+                waiter.add_result(self)
+            self._condition.notify_all()
+        if self._done_callbacks:
+            getattr(self, "_invoke_callbacks")()
 
     def abort(self) -> bool:
         """As `cancel`, but also while the call runs."""

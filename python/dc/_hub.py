@@ -15,7 +15,7 @@ from concurrent.futures import CancelledError, Future
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Callable, Deque, Dict, List, Optional, Sequence, Set
 
-from . import _context, _frames, _future, _job, _logs, _memmaps, _pack, _unpack
+from . import _changes, _frames, _future, _job, _logs, _memmaps, _pack, _proxies, _unpack
 from ._actors import Actors
 from ._blobs import Blobs
 from ._calls import DEATHS, Backend, Call, hubs, unpack_error
@@ -55,7 +55,7 @@ class Hub(Backend):
         self._outbox = _frames.Outbox()
         self._blobs = Blobs(self._outbox.tell, self.soon)
         self._functions = _pack.Functions(self._blobs.store)
-        self._initializer = Call("initializer", _context.watch(_on_interrupt))
+        self._initializer = Call("initializer", _changes.watch(_on_interrupt))
         if initializer is not None:
             function, arguments = self.pack(initializer), self.pack((tuple(initargs), {}))
             self._initializer.data = CALL.pack(len(function[0])) + function[0] + arguments[0]
@@ -76,7 +76,8 @@ class Hub(Backend):
         self._actors = Actors(self._workers, large, self._blobs.find)
         self._scopes = Scopes(self._workers, self._blobs, self._start)
         self._limit = RankLimit(self._workers, idle_seconds)
-        self._gone_handlers = (self._blobs.on_gone, large.on_gone, self._output.on_gone)
+        self._objects = _proxies.ObjectServer(lambda worker, *reply: self.soon(lambda: self._outbox.tell(worker, "reply", *reply)))
+        self._gone_handlers = (self._blobs.on_gone, large.on_gone, self._output.on_gone, self._objects.on_gone)
         self._reserved: Set[Call] = set()
         self._held = 0
         self._is_cancelling = False
@@ -86,7 +87,7 @@ class Hub(Backend):
         files = _memmaps.FileServer(self._outbox.tell)
         self._notes: Dict[str, Callable[..., None]] = {
             name[3:]: getattr(part, name)
-            for part in (self._blobs, self._scopes, self._actors, self._dispatcher, large, files, self._output, self)
+            for part in (self._blobs, self._scopes, self._actors, self._dispatcher, large, files, self._objects, self._output, self)
             for name in dir(type(part))
             if name.startswith("on_") and name != "on_gone"
         }
@@ -107,7 +108,7 @@ class Hub(Backend):
     def pack_function(self, function: Any) -> Packed:
         return self._functions.pack(function)
 
-    context = staticmethod(_context.current)
+    context = staticmethod(_changes.current)
 
     def initializer(self) -> Any:
         parts = _frames.split_call(self._initializer.data) if self._initializer.data else ()
@@ -202,6 +203,7 @@ class Hub(Backend):
                     break
         os.close(self._wakeups)
         self._blobs.clear()
+        self._objects.close()
         self._has_size.set()
         _running.discard(self)
 
@@ -271,10 +273,12 @@ class Hub(Backend):
     def _take_inbox(self) -> None:
         for _ in range(len(self._inbox)):
             work = self._inbox.popleft()
-            if isinstance(work, Call):
-                self._start(work)
-            else:
+            if not isinstance(work, Call):
                 work()
+            elif work.actor is None and not self._is_cancelling and self._broken is None:
+                self._dispatcher.add(work)
+            else:
+                self._start(work)
 
     def _start(self, call: Call) -> None:
         if self._is_cancelling and call.cancel():
@@ -377,7 +381,7 @@ class Hub(Backend):
 
     def on_hello(self, number: int, request: int, greeting: bytes) -> None:
         worker = self._workers.by_number[number]
-        worker.reloads = _context.current().reloads
+        worker.reloads = _changes.current().reloads
         self._outbox.send(NOTE, number, greeting)
         package = getattr(sys.modules["__main__"], "__package__", None)
         facts = self.token, worker.rank.node, self._workers.expected_ranks, self.counts_calls, sys.argv, package

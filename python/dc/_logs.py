@@ -16,13 +16,6 @@ def levels() -> Levels:
     return {"": logging.NOTSET, **own, None: logging.root.manager.disable}
 
 
-def set_levels(new: Levels, before: Levels) -> None:
-    for name in {*new, *before}:
-        level = new.get(name, logging.NOTSET)
-        if level != before.get(name):
-            logging.disable(level) if name is None else logging.getLogger(name).setLevel(level)
-
-
 def _chain(name: str) -> Iterator[logging.Logger]:
     logger: Optional[logging.Logger] = logging.root if name == "root" else logging.getLogger(name)
     while logger is not None:
@@ -36,11 +29,17 @@ class Forwarder(logging.Handler):
     def __init__(self, tell: Callable[..., None]) -> None:
         super().__init__()
         self._tell, self._pid, self._last_resort = tell, os.getpid(), logging.lastResort
+        self._levels: Levels = {}
         setattr(logging, "lastResort", self)
 
-    def serve_root(self) -> None:
+    def follow(self, new: Levels, serves_root: bool) -> None:
         """As after a fork, the root logger has handlers if the caller's has."""
-        if not logging.root.handlers:
+        for name in {*new, *self._levels}:
+            level = new.get(name, logging.NOTSET)
+            if level != self._levels.get(name):
+                logging.disable(level) if name is None else logging.getLogger(name).setLevel(level)
+        self._levels = new
+        if serves_root and not logging.root.handlers:
             logging.root.addHandler(self)
 
     def emit(self, record: logging.LogRecord) -> None:

@@ -9,7 +9,6 @@ import functools
 import mmap
 import os
 import threading
-import weakref
 from collections import Counter, deque
 from contextlib import suppress
 from typing import Any, Callable, Deque, Dict, List, NamedTuple, Optional, Set, Tuple
@@ -71,6 +70,7 @@ class Mapped:
     def map(self, key: int) -> memoryview:
         """Copy-on-write: a task may change its argument, and no other sees that."""
         import ctypes
+        import weakref
 
         with self._lock:
             place = self._places.get(key)

@@ -10,27 +10,24 @@ import functools
 import importlib
 import mmap
 import os
-import weakref
-from typing import Any, Callable, List, NamedTuple, Optional, Tuple
+from typing import Any, Callable, List, Optional, Tuple
 
+from . import _unpack
 from ._frames import PIECE
 
 # The machine, and the device and inode of a file.
 _Identity = Tuple[str, int, int]
 
 
-class _Copy(NamedTuple):
-    path: str
-    start: int
-    values: Any
-    # As the caller has them.
-    original: Any
-    # Arrays that tasks use refer to this.
-    used: weakref.ref[Any]
+class _Copy:
+    def __init__(self, path: str, start: int, values: Any, used: Callable[[], Any]) -> None:
+        """`used` is a weak reference to what the arrays of tasks refer to."""
+        self.path, self.start, self.values, self.used = path, start, values, used
+        # As the caller has them.
+        self.original = values.copy()
 
 
 copies: List[_Copy] = []
-ask: Optional[Callable[..., Any]] = None
 
 
 @functools.lru_cache(maxsize=None)
@@ -74,6 +71,7 @@ def read_only(array: Any) -> Any:
 
 def open_shared(path: str, identity: _Identity, start: int, length: int, kind: Any, layout: Any) -> Any:
     numpy, (shape, dtype, offset, strides) = importlib.import_module("numpy"), layout
+    ask = _unpack.ask
     if ask is None or _identity(path) == identity:
         root = numpy.memmap(path, "u1", "r+", start, length)
         array = numpy.ndarray.__new__(kind, shape, dtype, root, offset, strides)
@@ -84,7 +82,7 @@ def open_shared(path: str, identity: _Identity, start: int, length: int, kind: A
     for at in range(0, length, 8 * PIECE):
         values[at : at + 8 * PIECE] = numpy.frombuffer(_checked(ask("read_file", path, start + at, min(8 * PIECE, length - at))), "u1")
     used = numpy.frombuffer(memoryview(values), "u1")
-    copies.append(_Copy(path, start, values, values.copy(), weakref.ref(used)))
+    copies.append(_Copy(path, start, values, importlib.import_module("weakref").ref(used)))
     return numpy.ndarray.__new__(kind, shape, dtype, used, offset, strides)
 
 

@@ -16,7 +16,7 @@ import types
 from concurrent.futures import Future
 from typing import Any, Callable, Dict, Iterable, List, Optional, Set, Tuple
 
-from . import _generators, _memmaps, _unpack
+from . import _generators, _memmaps, _proxies, _unpack
 from ._frames import PIECE
 from ._unpack import ENVELOPE, Body, Definitions
 
@@ -156,6 +156,8 @@ class _Pickler(_ScriptPickler):
             proxy: Any = obj
             rebuild, (*arguments, keywords) = proxy.__reduce__()
             return rebuild, (*arguments, {**keywords, "authkey": bytes(proxy._authkey)})
+        elif type(obj).__module__ in _proxies.MODULES:
+            return _proxies.reduce(obj)
         shared = _reduce_shared(obj, self._by_value)
         return super().reducer_override(obj) if shared is NotImplemented else shared
 

@@ -30,8 +30,9 @@ def _no_blobs(key: int) -> Any:
 
 
 map_blob: Callable[[int], Any] = _no_blobs
-# The name of a worker's node.
+# In a worker: the name of its node, and the function that sends the caller a note and returns the reply.
 node = ""
+ask: Optional[Callable[..., Any]] = None
 defined: Definitions = {}
 # Functions by their packed form, valid until a definition changes.
 functions: Dict[bytes, Any] = {}

@@ -5,15 +5,14 @@ from __future__ import annotations
 import functools
 import gc
 import os
-import signal
 import sys
 import threading
 import time
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Callable, Dict, List, Optional, Set, Tuple
 
-from . import _logs, _memmaps, _running, _unpack
-from ._context import Context
+from . import _running, _unpack
+from ._context import Context, WorkerLogging
 from ._frames import ERROR, NOTE, OUTCOME, RETURNED, VALUE, Reader
 from ._link import Closed, Link
 from ._mapped import Mapped
@@ -39,7 +38,7 @@ class Worker:
         self._greeting = os.urandom(16)
         self._has_ended = threading.Event()
         self._mapped = Mapped(self.link.ask, self.link.tell)
-        self._logs = _logs.Forwarder(self.link.tell)
+        self._logs = WorkerLogging(self.link.tell)
         self._calls: SimpleQueue[Optional[Tuple[int, bytes, Any]]] = SimpleQueue()
         self._is_actor = False
         self._skipped: Set[int] = set()
@@ -48,7 +47,7 @@ class Worker:
         self._context: Optional[Context] = None
         # When the main thread started its present call; None while it waits for one.
         self._busy_since: Optional[float] = None
-        _unpack.map_blob, _memmaps.ask = self._mapped.map, self.link.ask
+        _unpack.map_blob, _unpack.ask = self._mapped.map, self.link.ask
 
     def run(self) -> None:
         start_thread("dc frames", self._read)
@@ -64,6 +63,7 @@ class Worker:
         self.token, _unpack.node, self.peers, self.counts_calls, sys.argv[:], package, context, self.initializer = facts
         sys.modules["__main__"].__package__ = package
         context.apply(None)
+        self._logs.follow(context, is_ready=False)
         self._context = context
         answer = self.runner.run(None, self.initializer, _without_result) if self.initializer else bytes([VALUE])
         self.link.flush()
@@ -71,6 +71,7 @@ class Worker:
             self.link.tell("broken", answer[OUTCOME.size :])
             self._calls.get()
             return
+        self._logs.follow(context, is_ready=True)
         self.link.tell("ready")
         first = self._calls.get()
         (self._serve_actor if self._is_actor else self._serve_tasks)(first)
@@ -82,8 +83,7 @@ class Worker:
         except OSError as error:
             return OUTCOME.pack(ERROR, 0) + _running.pack_error(error)
         self._context = context
-        if context.has_root_handlers:
-            self._logs.serve_root()
+        self._logs.follow(context, is_ready=True)
         return None
 
     def _serve_tasks(self, item: Optional[Tuple[int, bytes, Any]]) -> None:
@@ -158,7 +158,7 @@ class Worker:
             "free": self._mapped.free,
             "finished": self._on_finished,
             "exit": lambda: self._calls.put(None),
-            "die": lambda: os.kill(os.getpid(), signal.SIGKILL),
+            "die": lambda: os.kill(os.getpid(), 9),
         }
         for data in iter(lambda: os.read(self.link.input, 1 << 16), b""):
             for kind, _, body in reader.frames(data):

@@ -160,6 +160,18 @@ class Submit(Case):
             pool_of(2).submit(shared.append, 1).result()
             self.assertEqual(list(shared), [1])
 
+    def test_queues_locks_and_values_of_multiprocessing(self) -> None:
+        queue: Any = multiprocessing.Queue()
+        total: Any = multiprocessing.Value("i", 0)
+
+        def add(x: int) -> None:
+            with total.get_lock():
+                total.value += x
+            queue.put(x)
+
+        list(pool_of(2).map(add, range(50)))
+        self.assertEqual((total.value, sorted(queue.get(timeout=DEADLINE) for _ in range(50))), (1225, list(range(50))))
+
     def test_asyncio(self) -> None:
         async def both() -> List[Any]:
             run = asyncio.get_running_loop().run_in_executor

@@ -1,0 +1,66 @@
+"""Notices in the caller when the context of calls changes. See _context.py."""
+
+from __future__ import annotations
+
+import ctypes
+import logging
+import sys
+from typing import Any, Callable, List, Set
+
+from . import _logs
+from ._context import Context
+
+
+class _ImportWatcher:
+    """A finder of modules that finds none, and counts those that are loaded again."""
+
+    def __init__(self) -> None:
+        self.reloads = 0
+        self.loaded: Set[str] = set()
+
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> None:
+        global _is_outdated
+        self.reloads += target is not None or name in self.loaded and name not in sys.modules
+        self.loaded.discard(name)
+        _is_outdated = True
+
+
+# os.getcwd would release the GIL at each call, and the executor's thread would then send calls one by one.
+_getcwd, _buffer = ctypes.PyDLL(None).getcwd, ctypes.create_string_buffer(4096)
+_getcwd.restype = ctypes.c_char_p
+_imports = _ImportWatcher()
+# logging empties this logger's cache whenever any level changes.
+_probe: Any = logging.getLogger("dc")
+_known = Context([], None, {}, False, 0, 0)
+_path: List[str] = []
+_is_outdated = True
+
+
+def current() -> Context:
+    """The same object for as long as nothing changes."""
+    global _known, _path, _is_outdated
+    known, directory, has_handlers = _known, _getcwd(_buffer, 4096), bool(logging.root.handlers)
+    if _is_outdated or not _probe._cache or sys.path != _path or (directory, has_handlers) != (known.directory, known.has_root_handlers):
+        _is_outdated, _path, _imports.loaded = False, list(sys.path), set(sys.modules.copy())
+        _probe.isEnabledFor(logging.INFO)
+        path = [entry for entry in _path if isinstance(entry, str)]
+        new = Context(path, directory, _logs.levels(), has_handlers, _imports.reloads, known.cell)
+        _known = known if new == known else new
+    return _known
+
+
+def watch(on_interrupted_cell: Callable[[int], None]) -> Context:
+    """Begins to notice reloads and a notebook's cells."""
+
+    def after_cell(result: Any) -> None:
+        global _known
+        if isinstance(getattr(result, "error_in_exec", None), KeyboardInterrupt):
+            on_interrupted_cell(_known.cell)
+        _known = _known._replace(cell=_known.cell + 1)
+
+    if _imports not in sys.meta_path:
+        sys.meta_path.insert(0, _imports)
+        shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
+        if shell is not None:
+            shell.events.register("post_run_cell", after_cell)
+    return current()
