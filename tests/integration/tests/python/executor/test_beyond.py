@@ -7,12 +7,16 @@ import operator
 import os
 import pickle
 import random
+import re
 import threading
 from pathlib import Path
 from typing import Any, List, Set, Tuple
 
 from dc import Actor, Executor, WorkerDied, _frames
 from support import DEADLINE, Case, block, die, die_once, meet, pool_of, process, until
+
+# The second is of a Python without memfd_create.
+MEMORY_FILE = "dc-value|/dev/shm/#"
 
 
 def fibonacci(pool: Executor, n: int) -> int:
@@ -102,11 +106,11 @@ class Array:
 
 def mappings() -> List[str]:
     """The inodes of the large values that this process has mapped."""
-    return [line.split()[4] for line in Path("/proc/self/maps").read_text().splitlines() if "dc-value" in line]
+    return [line.split()[4] for line in Path("/proc/self/maps").read_text().splitlines() if re.search(MEMORY_FILE, line)]
 
 
 def held_bytes() -> int:
-    files = [path for path in Path("/proc/self/fd").iterdir() if path.exists() and "dc-value" in os.readlink(path)]
+    files = [path for path in Path("/proc/self/fd").iterdir() if path.exists() and re.search(MEMORY_FILE, os.readlink(path))]
     return sum(path.stat().st_blocks * 512 for path in files)
 
 

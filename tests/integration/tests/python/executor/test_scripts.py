@@ -133,7 +133,7 @@ class Scripts(ScriptCase):
                     with open("log", "a") as log: log.write("x")
                     return pool.submit(abs, x).result() * RATE * self._rate * config.RATE
             pool = Executor(1, initializer=load, initargs=[first])
-            print(*pool.map(Model(), [1], keep="kept"), Path("log").read_text())
+            print(next(pool.map(Model(), [1], keep="kept")), Path("log").read_text())
         """
         for rates, constant, expected in [("2 3", 5, "30 x")] * 2 + [("7 3", 5, "105 xx"), ("2 1", 5, "10 xxx"), ("2 3", 11, "66 xxxx")]:
             (self.place / "config.py").write_text(f"RATE = {constant}")
