@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import ctypes
 import logging
+import os
 import sys
-from typing import Any, Callable, List, Set
+import time
+from typing import Any, Callable, Dict, List, Set
 
 from . import _logs
 from ._context import Context
@@ -17,11 +19,14 @@ class _ImportWatcher:
     def __init__(self) -> None:
         self.reloads = 0
         self.loaded: Set[str] = set()
+        # When each module was last looked for, and under "" when this finder was made.
+        self.times = {"": time.time()}
 
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> None:
         global _is_outdated
         self.reloads += target is not None or name in self.loaded and name not in sys.modules
         self.loaded.discard(name)
+        self.times[name] = time.time()
         _is_outdated = True
 
 
@@ -47,6 +52,16 @@ def current() -> Context:
         new = Context(path, directory, _logs.levels(), has_handlers, _imports.reloads, known.cell)
         _known = known if new == known else new
     return _known
+
+
+def check_files(files: Dict[str, str]) -> None:
+    """For the files of modules: workers and the caller must not have different versions."""
+    global _is_outdated
+    for name, file in files.items():
+        if _imports.times.get(name, _imports.times[""]) < os.stat(file).st_mtime < time.time():
+            if name in sys.modules:
+                raise OSError(f"{file} has changed since it was imported: reload the module, or start again")
+            _imports.times[name], _imports.reloads, _is_outdated = time.time(), _imports.reloads + 1, True
 
 
 def watch(on_interrupted_cell: Callable[[int], None]) -> Context:

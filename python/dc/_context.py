@@ -37,7 +37,6 @@ class WorkerLogging:
         self._forwarder: Any = None
         self._context: Optional[Context] = None
         self._is_ready = False
-        sys.meta_path.insert(0, self)
 
     def follow(self, context: Context, is_ready: bool) -> None:
         """Before it `is_ready`, the initializer may still configure the root logger."""
@@ -46,16 +45,27 @@ class WorkerLogging:
             self._forwarder = self._forwarder or importlib.import_module("dc._logs").Forwarder(self._tell)
             self._forwarder.follow(context.log_levels, is_ready and context.has_root_handlers)
 
+    def on_import(self, module: Any) -> None:
+        if self._context is not None:
+            self.follow(self._context, self._is_ready)
+
+
+class ImportHooks:
+    """A finder that calls a function after the import of a module of Python's library."""
+
+    def __init__(self, hooks: Dict[str, Callable[[Any], None]]) -> None:
+        self._hooks = hooks
+        sys.meta_path.insert(0, self)
+
     def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
-        if name != "logging":
+        spec: Any = name in self._hooks and importlib.import_module("importlib.machinery").PathFinder.find_spec(name, path)
+        if not spec:
             return None
-        spec: Any = importlib.import_module("importlib.machinery").PathFinder.find_spec(name)
         execute = spec.loader.exec_module
 
-        def execute_and_follow(module: Any) -> None:
+        def execute_with_hook(module: Any) -> None:
             execute(module)
-            if self._context is not None and hasattr(module, "lastResort"):
-                self.follow(self._context, self._is_ready)
+            self._hooks[name](module)
 
-        spec.loader.exec_module = execute_and_follow
+        spec.loader.exec_module = execute_with_hook
         return spec

@@ -36,7 +36,7 @@ def _backend(token: str) -> Backend:
 
         found = scope(token)
     if found is None:
-        raise RuntimeError("the executor has been shut down, or belongs to another process")
+        raise RuntimeError("this executor cannot be used here: a task can use only the executor that runs it")
     return found
 
 

@@ -29,6 +29,20 @@ def reduce(generator: Any, is_global: bool) -> Any:
     return NotImplemented
 
 
+class _Reduced:
+    def __init__(self, reduced: Any) -> None:
+        self._reduced = reduced
+
+    def __reduce__(self) -> Any:
+        return self._reduced
+
+
+def as_global(generator: Any) -> Any:
+    """For one in a function's closure."""
+    reduced = reduce(generator, True)
+    return generator if reduced is NotImplemented else _Reduced(reduced)
+
+
 def _is_unseeded_twister(state: Any) -> bool:
     """Undoes the seeding of an unused Mersenne Twister. A user's seed has a few words, which repeat; the system's has 624."""
 

@@ -6,6 +6,7 @@ import atexit
 import functools
 import os
 import select
+import signal
 import struct
 import sys
 import threading
@@ -82,6 +83,7 @@ class Hub(Backend):
         self._held = 0
         self._is_cancelling = False
         self._terminate_at: Optional[float] = None
+        self._give_up_at = 0.0
         self._complain_at: Optional[float] = time.monotonic() + _PATIENCE
         self._reader = _frames.Reader()
         files = _memmaps.FileServer(self._outbox.tell)
@@ -164,7 +166,7 @@ class Hub(Backend):
         try:
             self._thread.join()
         except KeyboardInterrupt:
-            self.stop()
+            self.stop() if self._broken is None else self._process.send_signal(signal.SIGINT)
             raise
 
     def disown(self) -> None:
@@ -252,6 +254,12 @@ class Hub(Backend):
         if self._terminate_at is not None and now > self._terminate_at:
             self._terminate_at = None
             self._process.terminate()
+        if self._is_closed_down() and not self._workers.by_number:
+            # The job cannot end if its scheduler is gone, and has nothing to lose.
+            self._give_up_at = self._give_up_at or now + _PATIENCE
+            if now > self._give_up_at:
+                self._output.warn("the job has not ended, and is left: is its scheduler running?")
+                self._process.kill()
         if self._broken is not None or self._is_closed_down():
             return
         self._workers.tick()
@@ -323,6 +331,7 @@ class Hub(Backend):
             if call.context is not None and call.context.cell == cell and not call.is_creation():
                 call.abort()
         self._workers.look_for_abandoned_calls()
+        self._dispatcher.interrupt()
 
     def _kill(self) -> None:
         for worker in self._workers.by_number.values():

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import dis
+import functools
 import hashlib
 import importlib.util
+import io
 import os
 import pickle
 import re
@@ -19,7 +21,7 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import Any, Dict, List, Optional, Sequence, Set, Tuple
 
-from . import _pack, _unpack
+from . import _changes, _pack, _proxies, _unpack
 from ._calls import Backend
 from ._chunks import name_of
 from ._map import Results
@@ -29,6 +31,7 @@ _APPLICATION = int.from_bytes(b"dcKp", "big")
 _VERSION = 1
 _TABLE = """CREATE TABLE IF NOT EXISTS results (
     name TEXT, function BLOB, position INTEGER, arguments BLOB, value BLOB, PRIMARY KEY (name, function, position))"""
+_UNPICKLED = {"_thread", "socket", "sqlite3", *_proxies.MODULES}
 _PLAIN = {int, float, bool, type(None), tuple, list, dict}
 
 
@@ -100,24 +103,54 @@ class Digest(_ReleasedDigest):
     """Also covers all attributes of classes, and what code uses of the user's own modules."""
 
     def of_code(self, value: Any) -> bytes:
-        """With those attributes of modules that any of the code names."""
+        """With those attributes of modules that any of the code names, and the files of modules that it imports."""
         parts = [self.of(value)]
         done: Set[Tuple[str, str]] = set()
-        while True:
-            seen = list(self._seen.values())
-            names = {name for it in seen if type(it) is types.FunctionType for name in _pack.names_in(it.__code__)[1]}
-            modules = {it.__name__: vars(it) for it in seen if type(it) is types.ModuleType}
+        while self._seen:
+            names = {name for it in self._functions() for name in _names_and_texts(it.__code__)}
+            modules = {it.__name__: vars(it) for it in self._seen.values() if type(it) is types.ModuleType}
             new = sorted({(module, name) for module, members in modules.items() for name in names & set(members)} - done)
             if not new:
-                return hashlib.sha256(b"".join(parts)).digest()[:16]
+                break
             done.update(new)
             parts.extend(self._lenient(modules[module][name]) for module, name in new)
+        parts.extend(Path(file).read_bytes() for _, file in sorted(self._imported_files().items()))
+        return hashlib.sha256(b"".join(parts)).digest()[:16]
+
+    def _functions(self) -> List[types.FunctionType]:
+        functions = [it for it in self._seen.values() if type(it) is types.FunctionType]
+        return [it for it in functions if it.__globals__ is _pack.main_globals() or _is_users(it.__globals__.get("__file__"))]
+
+    def _imported_files(self) -> Dict[str, str]:
+        """The user's modules that functions import when they run, which the caller may never load."""
+        files = {}
+        for function in self._functions():
+            for relative in _imports_of(function.__code__):
+                with suppress(Exception):
+                    name = importlib.util.resolve_name(relative, function.__globals__.get("__package__"))
+                    top: Any = importlib.util.find_spec(name.partition(".")[0])
+                    if _is_users(top.origin or next(iter(top.submodule_search_locations))):
+                        files[name] = getattr(importlib.util.find_spec(name), "origin")
+        return {name: file for name, file in files.items() if _is_users(file) and os.path.isfile(file)}
+
+    def module_files(self) -> Dict[str, str]:
+        """Of the user's modules that the digest covers."""
+        spaces = [*(it.__globals__ for it in self._functions()), *(vars(it) for it in self._seen.values() if type(it) is types.ModuleType)]
+        loaded = {it["__name__"]: it["__file__"] for it in spaces if it["__name__"] != "__main__" and os.path.isfile(it.get("__file__") or "")}
+        return {**loaded, **self._imported_files()}
 
     def persistent_id(self, obj: Any) -> Any:
         kind = type(obj)
+        if kind in _PLAIN:
+            return None
         if kind.__name__ == "Executor" and kind.__module__ == "dc":
             return "executor"
-        if kind is types.ModuleType and _is_users(getattr(obj, "__file__", None)):
+        if kind is functools.cached_property:
+            return [obj.func]
+        if isinstance(obj, io.IOBase) and not isinstance(obj, (io.BytesIO, io.StringIO)) or kind.__module__ in _UNPICKLED:
+            # What stands beside a file or a lock still counts.
+            return [kind.__name__]
+        if kind is types.ModuleType and _is_users(getattr(obj, "__file__", None) or next(iter(getattr(obj, "__path__", ())), None)):
             self._seen[id(obj)] = obj
         elif isinstance(obj, type) and _is_users(getattr(sys.modules.get(obj.__module__), "__file__", None)):
             return self._definition(obj)
@@ -132,24 +165,37 @@ class Digest(_ReleasedDigest):
             return super()._parts(obj)
         used = () if is_script else _pack.names_in(obj.__code__)[0]
         values = [obj.__dict__, *map(obj.__globals__.get, used)]
-        return [super()._parts(obj), [self._lenient(value) for value in values], _imported_sources(obj.__code__)]
+        return [super()._parts(obj), [self._lenient(value) for value in values]]
 
 
-def _imported_sources(code: types.CodeType) -> List[bytes]:
-    """The user's modules that the code imports, which the caller may never load."""
-    sources = [source for inner in code.co_consts if type(inner) is types.CodeType for source in _imported_sources(inner)]
-    for name in (op.argval for op in dis.get_instructions(code) if op.opname == "IMPORT_NAME"):
-        with suppress(Exception):
-            spec: Any = importlib.util.find_spec(name.partition(".")[0])
-            if _is_users(spec.origin):
-                sources.append(Path(getattr(importlib.util.find_spec(name), "origin")).read_bytes())
-    return sources
+def _all_code(code: types.CodeType) -> List[types.CodeType]:
+    return [code, *(it for inner in code.co_consts if type(inner) is types.CodeType for it in _all_code(inner))]
+
+
+def _names_and_texts(code: types.CodeType) -> Set[str]:
+    """A text may be given to `getattr`."""
+    return {name for it in _all_code(code) for name in (*it.co_names, *it.co_consts) if type(name) is str}
+
+
+@functools.lru_cache(maxsize=1024)
+def _imports_of(code: types.CodeType) -> List[str]:
+    """The names of what may be modules, with dots before relative ones."""
+    names = []
+    for inner in _all_code(code):
+        ops = [op for op in dis.get_instructions(inner) if op.opname != "EXTENDED_ARG"]
+        for level, members, op in zip(ops, ops[1:], ops[2:]):
+            if op.opname == "IMPORT_NAME":
+                name = "." * level.argval + op.argval
+                names += [name, *(f"{name}{'.' * bool(op.argval)}{member}" for member in members.argval or ())]
+    return names
 
 
 class Keep:
     def __init__(self, path: str, function: Any, initializer: Any) -> None:
         self._path, self._function = path, function
-        self._key = name_of(function), Digest({}).of_code([function, initializer])
+        digest = Digest({})
+        self._key = name_of(function), digest.of_code([function, initializer])
+        _changes.check_files(digest.module_files())
         self._arguments: List[bytes] = []
         self._queue: SimpleQueue[Optional[Tuple[Sequence[int], Sequence[Any]]]] = SimpleQueue()
 

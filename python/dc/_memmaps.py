@@ -36,6 +36,11 @@ def machine() -> str:
         return file.read()
 
 
+@functools.lru_cache(maxsize=None)
+def _mapped_files() -> Any:
+    return importlib.import_module("weakref").WeakValueDictionary()
+
+
 def _identity(path: Any) -> Optional[_Identity]:
     try:
         found = os.stat(path)
@@ -73,8 +78,11 @@ def open_shared(path: str, identity: _Identity, start: int, length: int, kind: A
     numpy, (shape, dtype, offset, strides) = importlib.import_module("numpy"), layout
     ask = _unpack.ask
     if ask is None or _identity(path) == identity:
-        root = numpy.memmap(path, "u1", "r+", start, length)
-        array = numpy.ndarray.__new__(kind, shape, dtype, root, offset, strides)
+        # Each mapping keeps a file open, so views share one.
+        root = _mapped_files().get(identity)
+        if root is None or len(root) < start + length:
+            root = _mapped_files()[identity] = numpy.memmap(path, "u1", "r+")
+        array = numpy.ndarray.__new__(kind, shape, dtype, root, start + offset, strides)
         if kind is numpy.memmap:
             array.__array_finalize__(root)
         return array

@@ -5,6 +5,7 @@ cloudpickle does the work, except for the functions of `__main__`: it would give
 
 from __future__ import annotations
 
+import copyreg
 import dis
 import functools
 import importlib
@@ -87,8 +88,17 @@ def _annotations(function: types.FunctionType) -> Dict[str, Any]:
         return dict(library.get_annotations(function, format=library.Format.STRING))
 
 
+def _alias_text(alias: Any) -> str:
+    if not hasattr(alias, "evaluate_value"):  # Before Python 3.14.
+        return str(alias.__value__.__name__ if isinstance(alias.__value__, type) else alias.__value__).replace("__main__.", "")
+    library: Any = importlib.import_module("annotationlib")
+    return str(library.call_evaluate_function(alias.evaluate_value, library.Format.STRING))
+
+
 def _reduce_shared(obj: Any, is_global: bool = False) -> Any:
     name = type(obj).__name__
+    if type(obj).__module__ in _proxies.MODULES:
+        return _proxies.reduce(obj)
     if name in _ARRAYS:
         return _memmaps.reduce(obj)
     return _generators.reduce(obj, is_global) if name in _GENERATORS else NotImplemented
@@ -136,6 +146,9 @@ class _Pickler(_ScriptPickler):
             name = getattr(obj, "__qualname__", "")
             if definition.__module__ == "__main__" and main.get(name) is obj:
                 self._packer.need([name])
+                if isinstance(obj, type):
+                    # Pickling an instance adds this attribute, and a worker would take the class for a changed one.
+                    getattr(copyreg, "_slotnames")(obj)
                 if not self._by_value:
                     return NotImplemented
             if isinstance(obj, types.FunctionType) and obj.__globals__ is main:
@@ -156,15 +169,21 @@ class _Pickler(_ScriptPickler):
             proxy: Any = obj
             rebuild, (*arguments, keywords) = proxy.__reduce__()
             return rebuild, (*arguments, {**keywords, "authkey": bytes(proxy._authkey)})
-        elif type(obj).__module__ in _proxies.MODULES:
-            return _proxies.reduce(obj)
+        elif type(obj).__name__ == "TypeAliasType" and obj.__module__ == "__main__":
+            # Its value may name the alias itself, so the alias is made again from that value's text.
+            value = _alias_text(obj)
+            self._packer.need(names_in(compile(value, "", "eval"))[0])
+            return _unpack.type_alias, (obj.__name__, [it.__name__ for it in obj.__type_params__], value)
+        elif type(obj).__module__ == "annotationlib" and hasattr(obj, "__forward_arg__"):
+            # It holds all globals.
+            return type(obj), (obj.__forward_arg__,)
         shared = _reduce_shared(obj, self._by_value)
         return super().reducer_override(obj) if shared is NotImplemented else shared
 
     def _main_function(self, function: types.FunctionType) -> Any:
         used, every = names_in(function.__code__)
         self._packer.need(used)
-        cells = closure_of(function)
+        cells = {index: _generators.as_global(it) if type(it).__name__ in _GENERATORS else it for index, it in closure_of(function).items()}
         attributes = {"__annotations__": _annotations(function), **{name: getattr(function, name) for name in _ATTRIBUTES}}
         state = attributes, cells, _submodules([*map(function.__globals__.get, used), *cells.values()], every)
         code = _marshalled(function.__code__, function.__code__.co_filename)
@@ -233,6 +252,16 @@ def _small(buffer: pickle.PickleBuffer) -> bool:
 
 class _PlainPickler(pickle.Pickler):
     reducer_override = staticmethod(_reduce_shared)
+
+
+def copy_argument(value: Any) -> Any:
+    """In a worker. Views of files stay views."""
+    file = io.BytesIO()
+    try:
+        _PlainPickler(file, 5).dump(value)
+    except Exception:
+        return _unpack.unpack(pack(value, None, {})[0])
+    return pickle.loads(file.getbuffer())
 
 
 def plain_arguments(args: Any, kwargs: Dict[str, Any]) -> Optional[bytes]:

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import pickle
 import threading
+from contextlib import suppress
 from queue import SimpleQueue
-from typing import Any, Callable, Dict, Optional, Tuple
+from typing import Any, Callable, Dict, List, Optional, Tuple
 
 from . import _unpack
 
-MODULES = ("multiprocessing.queues", "multiprocessing.synchronize", "multiprocessing.sharedctypes")
+MODULES = {f"multiprocessing.{name}" for name in ("queues", "synchronize", "sharedctypes", "connection")}
 # They stay for the life of the process, since a worker may keep a proxy for as long.
 _objects: Dict[int, Any] = {}
 
@@ -42,6 +43,8 @@ class Proxy:
             raise AttributeError(name)
         if name == "get_lock":
             return lambda: self
+        if name == "get_obj":
+            raise TypeError("workers do not share the memory of a multiprocessing.Array: pass a numpy.memmap")
         if name in ("value", "raw"):
             return self._call("__getattribute__", name)
         return lambda *args, **kwargs: self._call(name, *args, **kwargs)
@@ -82,13 +85,26 @@ class ObjectServer:
         self._requests[worker, thread].put((request, call))
 
     def _serve(self, worker: int, requests: SimpleQueue[Optional[Tuple[int, bytes]]]) -> None:
+        """Gives back the locks of a worker that has ended, and what it has taken from a queue too late."""
+        held: List[Any] = []
         while (item := requests.get()) is not None:
             try:
                 key, name, args, kwargs = pickle.loads(item[1])
-                reply = pickle.dumps((False, getattr(_objects[key], name)(*args, **kwargs)))
+                value = getattr(_objects[key], name)(*args, **kwargs)
+                is_lock = name.startswith("__") or "Semaphore" not in type(_objects[key]).__name__
+                if name in ("acquire", "__enter__") and value and is_lock:
+                    held.append(_objects[key])
+                elif name in ("release", "__exit__") and _objects[key] in held:
+                    held.remove(_objects[key])
+                elif name == "get" and requests not in list(self._requests.values()):
+                    _objects[key].put(value)
+                reply = pickle.dumps((False, value))
             except Exception as error:
                 reply = pickle.dumps((True, error))
             self._reply(worker, item[0], reply)
+        for lock in held:
+            with suppress(Exception):
+                lock.release()
 
     def on_gone(self, worker: int) -> None:
         for key in [key for key in self._requests if key[0] == worker]:

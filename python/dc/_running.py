@@ -5,6 +5,7 @@ from __future__ import annotations
 import pickle
 import threading
 import types
+from itertools import chain
 from time import perf_counter
 from typing import TYPE_CHECKING, Any, Callable, Dict, Iterator, List, Optional, Tuple
 
@@ -62,6 +63,31 @@ def _is_missing_here(error: BaseException) -> bool:
     return isinstance(error, ModuleNotFoundError) and type(error.__cause__).__name__ != "RemoteTraceback"
 
 
+class _Snapshot:
+    """Unpickles as the value was when this was made."""
+
+    __slots__ = ("_packed",)
+
+    def __init__(self, value: Any) -> None:
+        self._packed = pack_result(value)
+
+    def __reduce__(self) -> Any:
+        return _unpack.unpack, (self._packed,)
+
+
+def _with_own_arguments(function: Callable[..., Any]) -> Callable[..., Any]:
+    def own(value: Any) -> Any:
+        if type(value) in _IMMUTABLE or type(value) is tuple and _IMMUTABLE.issuperset(map(type, value)):
+            return value
+        if type(value) in (list, set) and _IMMUTABLE.issuperset(map(type, value)):
+            return value.copy()
+        from ._pack import copy_argument
+
+        return copy_argument(value)
+
+    return lambda *args: function(*map(own, args))
+
+
 class Chunk:
     """Applies a function to a list of items. Its result is (value, items done, packed error of the next, seconds).
 
@@ -78,6 +104,10 @@ class Chunk:
         function, append, error = self.function, results.append, None
         rest = iter(items)
         first = [next(rest)]
+        # The items were pickled together, and so will the results be, but each is to have objects of its own.
+        scalars, snapshot = _IMMUTABLE, _Snapshot if len(items) > 1 else _unpack.identity
+        if len(items) > 1 and not scalars.issuperset(map(type, chain.from_iterable(items) if self.star else items)):
+            function = _with_own_arguments(function)
         # `cut_chunks` exhausts the iterator, which costs less than a look at the clock for each item.
         _chunks[id(items)] = began + self.limit, number, len(items), rest
         try:
@@ -88,10 +118,12 @@ class Chunk:
                         append(None)
                 elif self.star:
                     for item in part:
-                        append(function(*item))
+                        value = function(*item)
+                        append(value if type(value) in scalars else snapshot(value))
                 else:
                     for item in part:
-                        append(function(item))
+                        value = function(item)
+                        append(value if type(value) in scalars else snapshot(value))
         except BaseException as failure:
             # The item comes back as the first of a chunk, which another node can then take.
             if _is_missing_here(failure) and not results:

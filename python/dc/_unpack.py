@@ -107,3 +107,10 @@ def result(index: int) -> Any:
 
 def identity(value: Any) -> Any:
     return value
+
+
+def type_alias(name: str, parameters: List[str], value: str) -> Any:
+    made: Dict[str, Any] = {}
+    brackets = f"[{', '.join(parameters)}]" if parameters else ""
+    exec(f"type {name}{brackets} = {value}", vars(sys.modules["__main__"]), made)
+    return made[name]

@@ -8,11 +8,12 @@ import os
 import sys
 import threading
 import time
+import types
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Callable, Dict, List, Optional, Set, Tuple
 
 from . import _running, _unpack
-from ._context import Context, WorkerLogging
+from ._context import Context, ImportHooks, WorkerLogging
 from ._frames import ERROR, NOTE, OUTCOME, RETURNED, VALUE, Reader
 from ._link import Closed, Link
 from ._mapped import Mapped
@@ -39,6 +40,7 @@ class Worker:
         self._has_ended = threading.Event()
         self._mapped = Mapped(self.link.ask, self.link.tell)
         self._logs = WorkerLogging(self.link.tell)
+        ImportHooks({"logging": self._logs.on_import, "multiprocessing.shared_memory": _leave_shared_memory})
         self._calls: SimpleQueue[Optional[Tuple[int, bytes, Any]]] = SimpleQueue()
         self._is_actor = False
         self._skipped: Set[int] = set()
@@ -189,6 +191,11 @@ class Worker:
     def _on_finished(self, number: int, answer: bytes) -> None:
         assert self.nesting is not None
         self.nesting.on_finished(number, answer)
+
+
+def _leave_shared_memory(module: Any) -> None:
+    """A worker's own tracker would remove the caller's segments when the worker ends."""
+    module.resource_tracker = types.SimpleNamespace(register=lambda *_: None, unregister=lambda *_: None)
 
 
 def _without_result(function: Any, args: Any, kwargs: Any) -> None:

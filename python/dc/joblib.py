@@ -8,7 +8,8 @@
 
 from __future__ import annotations
 
-import importlib
+import importlib.util
+import os
 import pickle
 import sys
 import threading
@@ -49,8 +50,13 @@ def _is_same(one: Dict[str, Any], other: Dict[str, Any]) -> bool:
         return False
 
 
-def _run(batch: Callable[[], Any]) -> Any:
-    """Makes a worker import this module, so that a task can name the back end too."""
+def _run(batch: Callable[[], Any], threads: Optional[int]) -> Any:
+    """Also makes a worker import this module, so that a task can name the back end too."""
+    if threads is None:
+        return batch()
+    os.environ.update(dict.fromkeys(Backend.MAX_NUM_THREADS_VARS, str(threads)))
+    if importlib.util.find_spec("threadpoolctl") is not None:
+        importlib.import_module("threadpoolctl").threadpool_limits(threads)
     return batch()
 
 
@@ -59,6 +65,7 @@ class Backend(_joblib.AutoBatchingMixin, _joblib.ParallelBackendBase):  # type: 
 
     supports_retrieve_callback = True
     supports_timeout = True
+    supports_inner_max_num_threads = True
 
     def __init__(self, executor: Optional[Executor] = None, options: Union[str, Sequence[str]] = (), **others: Any) -> None:
         self._arguments = {"options": options, **{name: others.pop(name) for name in _INITIALIZER if name in others}}
@@ -89,7 +96,7 @@ class Backend(_joblib.AutoBatchingMixin, _joblib.ParallelBackendBase):  # type: 
     def submit(self, func: Callable[[], Any], callback: Optional[Callable[[Any], None]] = None) -> Future[Any]:
         assert self._executor is not None
         try:
-            future = self._executor.submit(_run, func)
+            future = self._executor.submit(_run, func, self.inner_max_num_threads)
             self._futures.add(future)
         except BrokenProcessPool as error:
             # joblib also submits from callbacks, where an exception would be lost.

@@ -183,7 +183,14 @@ impl Job {
     }
 
     pub(crate) fn has_lost_too_many_starters(&self) -> bool {
-        self.live.starter_losses > STARTER_LOSSES_MAX
+        // No worker of `--items` succeeds before the job's end, so its losses are never forgotten.
+        let most = self
+            .spec
+            .options
+            .items
+            .as_ref()
+            .map_or(STARTER_LOSSES_MAX, |_| self.spec.options.failure.restarts);
+        self.live.starter_losses > most
     }
 
     pub(crate) fn on_yield(&mut self, node: Option<u32>, out: &mut Vec<JobAction>) {

@@ -170,6 +170,8 @@ class Submit(Case):
             queue.put(x)
 
         list(pool_of(2).map(add, range(50)))
+        lock, place = multiprocessing.Lock(), self.place
+        self.assertTrue(pool_of(2).submit(lambda: (lock.acquire(), die_once(place / "mark"))[0]).result(DEADLINE))
         self.assertEqual((total.value, sorted(queue.get(timeout=DEADLINE) for _ in range(50))), (1225, list(range(50))))
 
     def test_asyncio(self) -> None:
@@ -187,6 +189,16 @@ class Map(Case):
         self.assertEqual(list(pool.map(pow, [2, 3, 4], itertools.count(1))), [2, 9, 64])
         self.assertEqual(list(pool.map(abs, [])), [])
         self.assertEqual(list(itertools.islice(pool.map(abs, itertools.count(), buffersize=2), 3)), [0, 1, 2])
+
+    def test_items_share_no_objects(self) -> None:
+        buffer: List[int] = []
+
+        def work(x: int, seen: Any) -> Any:
+            seen["all"].append(x)
+            buffer[:] = seen["all"]
+            return buffer
+
+        self.assertEqual(list(pool_of(1).map(work, range(300), [{"all": []}] * 300)), [[x] for x in range(300)])
 
     def test_an_error_comes_in_its_place(self) -> None:
         faults: List[Tuple[Any, Any]] = [

@@ -68,6 +68,19 @@ class Scripts(ScriptCase):
         lines = "('table', ['loaded'], 2) | ('table', ['loaded'], 3) True | True 23416728348467685 9 | xml.dom.minidom 3"
         self.prints(script, f"{lines} | True | redefined | awaited at exit")
 
+    def test_workers_keep_their_classes_and_leave_shared_memory(self) -> None:
+        script = """
+            from multiprocessing.shared_memory import SharedMemory
+            class Model: scale = 1
+            def load(): Model.scale = 10
+            memory = SharedMemory(create=True, size=1)
+            for _ in range(2):
+                with Executor(1, initializer=load) as pool:
+                    print([pool.submit(lambda it, _: it.scale, Model(), memory).result() for _ in range(3)])
+            memory.unlink()
+        """
+        self.prints(script, "[10, 10, 10] | [10, 10, 10]")
+
     def test_failures_to_start(self) -> None:
         script = """
             def outcome(**arguments):
@@ -131,7 +144,7 @@ class Scripts(ScriptCase):
                 _rate = second
                 def __call__(self, x):
                     with open("log", "a") as log: log.write("x")
-                    return pool.submit(abs, x).result() * RATE * self._rate * config.RATE
+                    return pool.submit(abs, x).result() * RATE * self._rate * getattr(config, "RATE")
             pool = Executor(1, initializer=load, initargs=[first])
             print(next(pool.map(Model(), [1], keep="kept")), Path("log").read_text())
         """
