@@ -169,7 +169,9 @@ fn run_task(
         DcrunTask::Resume { spool: Some(spool), force, merges, nodes, typed } => {
             typed.iter().try_for_each(|typed| prepare::check_same_job(&spool, typed, at, machine))?;
             let changes = ResumeOverrides { force, merges: &merges, files: &nodes.bcast };
-            let is_anywhere = session.run_options.continues || items::is_items_job(&at.cwd.join(&spool));
+            let is_anywhere = session.run_options.continues
+                || items::is_items_job(&at.cwd.join(&spool))
+                || map::inputs::is_marked_as_shared(&at.cwd.join(&spool));
             let find = if is_anywhere {
                 backend::cluster::find_scheduler
             } else {

@@ -16,8 +16,10 @@ impl<B: Backend> RunLoop<B> {
         let files_max = self.backend.open_file_limits();
         let reporter = self.backend.reporter();
         let (record, entries) = (&reporter.record, &reporter.job.durable().subtasks);
-        let (is_complete, parts) =
+        let (is_complete, mut parts) =
             (only.is_none(), only.unwrap_or_else(|| merge_parts_of_job(record, entries)));
+        // Mappers before reducers have no results.
+        parts.retain(|part| part.subtask.0 >= record.options.second_stage.unwrap_or(0));
         let (job, sheet, targets) =
             (record.uuid, table_for_job(record, entries), record.options.merges.clone());
         let (blocks, command_context) =

@@ -79,6 +79,21 @@ impl MapInput {
     }
 }
 
+fn cluster_mark(job_directory: &Path) -> PathBuf {
+    job_directory.join(MAP_DIR).join("on-cluster")
+}
+
+/// Marks a job's directory as one that a cluster's nodes share, so that `--resume` goes there again.
+pub fn mark_as_shared(job_directory: &Path) -> Result<(), JobSetupError> {
+    let marked = std::fs::create_dir_all(job_directory.join(MAP_DIR))
+        .and_then(|()| std::fs::write(cluster_mark(job_directory), ""));
+    marked.map_err(JobSetupError::system("write the job's directory"))
+}
+
+pub fn is_marked_as_shared(job_directory: &Path) -> bool {
+    cluster_mark(job_directory).exists()
+}
+
 /// The path of a stored pipe below the job's directory.
 pub(super) fn piped_input_name(number: usize) -> PathBuf {
     Path::new(MAP_DIR).join(format!("input-{number}"))

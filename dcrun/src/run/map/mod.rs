@@ -127,6 +127,30 @@ impl MapOptions {
     }
 }
 
+fn is_built_in(reducer: &OsStr) -> bool {
+    reducer == COUNT_REDUCER || reducer == "sum"
+}
+
+/// Checks the merges that a resume gives a job in place of its own.
+pub fn check_new_merges(record: &JobRecord, new: &[MergeTarget]) -> Result<(), RequestError> {
+    let reducer_of = |merges: &[MergeTarget]| {
+        merges.iter().find(|it| it.kind == MergeKind::Reduce).map(|it| it.path.clone().into_os_string())
+    };
+    match (reducer_of(&record.options.merges), reducer_of(new)) {
+        (_, Some(_)) if record.options.second_stage.is_some() => {
+            Err(map_error("the reducer of a job with --reducers cannot be replaced: start the job anew"))
+        }
+        (Some(old), Some(new)) if is_built_in(&old) && !is_built_in(&new) => Err(map_error(
+            "the mappers have added up their lines for the built-in reducer, so no command can replace it: start the job anew",
+        )),
+        (Some(_), None) => {
+            crate::messages::print_message("--merge replaces the job's reducer, and gets the mappers' lines");
+            Ok(())
+        }
+        _ => Ok(()),
+    }
+}
+
 fn is_blank(command: &OsStr) -> bool {
     command.as_bytes().trim_ascii().is_empty()
 }
@@ -164,7 +188,7 @@ pub fn expand_map_options(cli: &mut DcrunArgs) -> Result<Option<SubtaskSource>, 
             ));
         }
         (Some(combiner), _) => combiner.clone(),
-        (None, Some(reducer)) if reducer == COUNT_REDUCER || reducer == "sum" => reducer.clone(),
+        (None, Some(reducer)) if is_built_in(reducer) && partitioner.is_none() => reducer.clone(),
         (None, _) => OsString::new(),
     };
     let bytes = |given: &String| {

@@ -6,6 +6,8 @@ set -o pipefail
 
 # Runs a command of the user's. A failure anywhere in its pipeline counts, except SIGPIPE as before `head`.
 user() {
+    # The line below must not complete a command that lacks its end.
+    [ -z "$("$BASH" -O extglob -n -c "$1" 2>&1)" ] || { "$BASH" -o pipefail -c "$1" bash "${@:2}"; return; }
     "$BASH" -o pipefail -c "$1"$'\n''set -- $? "${PIPESTATUS[-1]}"; [ "$1 $2" = "141 0" ] || exit "$1"' bash "${@:2}"
 }
 
@@ -61,9 +63,32 @@ add() {
         END { if (!failed) flush() }'
 }
 
+# download URL FILE, unless the file is of the server's version. A date tells only if the second had passed at the download.
+download() {
+    local curl=(curl --fail --silent --location --globoff --netrc-optional --speed-limit 1 --speed-time 60 --url "$1")
+    local head version date status
+    head=$("${curl[@]}" --head --write-out 'url: %{url_effective}' | tr -d '\r') || head=
+    version=$(grep -i -E '^(etag|last-modified|content-length|url):' <<<"$head")
+    date=$(sed -n 's/^last-modified: //Ip' <<<"$head" | tail -n 1)
+    if ! grep -q -i '^etag:' <<<"$head" && ! { [ -n "$date" ] && date=$(date -d "$date" +%s) && ((date + 2 < $(date +%s))); }; then
+        version=
+    fi
+    [[ -z $version || ! -e $2 || $version != "$(cat "$2.version" 2>/dev/null)" ]] || return 0
+    # shellcheck disable=SC2064
+    trap "rm -f $(printf %q "$2.new")" EXIT
+    for _ in 1 2 3; do
+        "${curl[@]}" --show-error --retry 2 --output "$2.new"
+        status=$?
+        # These are connections that were cut.
+        [[ $status = @(18|52|56) ]] || break
+    done
+    [ $status = 0 ] || return $status
+    rm -f "$2.version" && mv "$2.new" "$2" && printf %s "$version" >"$2.version"
+}
+
 # fetch URL: prints the path of a current copy in this node's cache, from which files go after a week without use.
 fetch() {
-    local cache=${DC_MAP_CACHE:-/var/tmp/dc-map-cache-$UID} copy code options=()
+    local cache=${DC_MAP_CACHE:-/var/tmp/dc-map-cache-$UID} copy
     (umask 077 && mkdir -p "$cache") || return
     if [ -z "${DC_MAP_CACHE-}" ] && [[ ! -O $cache || -L $cache ]]; then
         echo "dc: $cache belongs to another user; name a directory in DC_MAP_CACHE" >&2
@@ -71,23 +96,12 @@ fetch() {
     fi
     copy=$cache/dc-$(printf %s "$1" | sha256sum | head -c 32)
     exec 9>"$copy.lock" && flock 9 || return
-    find "$cache" -maxdepth 1 -name 'dc-*.lock' -mtime +7 | while read -r old; do rm -f "${old%.lock}"{,.etag,.new,.lock}; done
+    find "$cache" -maxdepth 1 -name 'dc-*.lock' -mtime +7 | while read -r old; do rm -f "${old%.lock}"{,.version,.new,.lock}; done
     case $1 in
     rclone:*) rclone copyto -- "${1#rclone:}" "$copy" && [ -f "$copy" ] || return ;;
     s3://*) rclone copyto ":s3,env_auth:${1#s3://}" "$copy" && [ -f "$copy" ] || return ;;
     gs://*) rclone copyto ":gcs,env_auth:${1#gs://}" "$copy" && [ -f "$copy" ] || return ;;
-    *)
-        [ ! -e "$copy" ] || options=(--time-cond "$copy")
-        [ ! -e "$copy" ] || ! grep -qs . "$copy.etag" || options=(--etag-compare "$copy.etag")
-        rm -f "$copy.new"
-        code=$(curl --fail --silent --show-error --location --globoff --retry 3 --remote-time --netrc-optional "${options[@]}" \
-            --speed-limit 1 --speed-time 300 --etag-save "$copy.new-etag" --write-out '%{response_code}' --output "$copy.new" --url "$1") ||
-            { code=$?; rm -f "$copy.new" "$copy.new-etag"; return $code; }
-        if [ "$code" != 304 ] && [[ -s $copy.new || -e $copy.new && ($code = 200 || ! -e $copy) ]]; then
-            rm -f "$copy.etag" && mv "$copy.new" "$copy" && touch "$copy.new-etag" && mv "$copy.new-etag" "$copy.etag" || return
-        fi
-        rm -f "$copy.new" "$copy.new-etag"
-        ;;
+    *) download "$1" "$copy" || return ;;
     esac
     printf %s "$copy"
 }
@@ -181,8 +195,9 @@ map_piece() {
     local reader=${DC_MAP_READER-} reducers=${DC_MAP_REDUCERS-0} partitioner=${DC_MAP_PARTITIONER-} reducer=${DC_MAP_REDUCER-}
     unset DC_MAP_SCRIPT DC_MAP_READER DC_MAP_REDUCERS DC_MAP_PARTITIONER DC_MAP_REDUCER DC_MAP_SORT
     [ "$3" != reducer ] || reduce_range "$4" "$5"
-    local file=$3 ending=$3 format='%s %Y' known=${6:+$6 $7} sorted=$DC_SPOOL/map/sorted-$DC_SUBTASK statuses name found
+    local file=$3 ending=$3 format='%s %Y' known=${6:+$6 $7} sorted=$DC_SPOOL/map/sorted-$DC_SUBTASK statuses name found before
     printf -v name %q "$DC_MAP_FILE"
+    [[ $file != file://* ]] || { file=/${file#file://*/} && printf -v file %b "${file//%/\\x}"; }
     case $file in
     map/*) file=$DC_SPOOL/$file format=%s known=$6 ;;
     /*)
@@ -191,18 +206,19 @@ map_piece() {
         fi
         [ -e "$file" ] || exit 66
         ;;
-    *) file=$(fetch "$3") ending=${3%%\?*} || finish " on $HOSTNAME" "fetching $name" $? ;;
+    *) file=$(fetch "$3") ending=${3%%[?#]*} || finish " on $HOSTNAME" "fetching $name" $? ;;
     esac
     describe_task m "$DC_SUBTASK"
     hadoop map_input_file map_input_file "$DC_MAP_FILE"
     hadoop map_input_start map_input_start "${4-0}"
     hadoop map_input_length map_input_length "${5-$(stat --dereference --format=%s "$file")}"
     [ "$reducers" = 0 ] || { mkdir -p "${sorted%/*}" && rm -f "$sorted".*; } || exit
+    before=$(stat --dereference --format='%s %y' "$file")
     may_be_cut read_piece "$file" "$ending" "${4-}" "${5-}" "${8-}" | user "$1" | combine "$2" | store "$sorted.$DC_ATTEMPT"
     statuses=("${PIPESTATUS[@]}")
     found=$(stat --dereference --format="$format" "$file")
-    if [ -n "$known" ] && [ "$found" != "$known" ]; then
-        echo "dc: $name has changed since the job began; start the job anew" >&2
+    if [[ -n $known && $found != "$known" || $3 = /* && $before != "$(stat --dereference --format='%s %y' "$file")" ]]; then
+        echo "dc: $name has changed since the job began, or on $HOSTNAME is a copy with another size or date" >&2
         exit 1
     fi
     if [ "$reducers" != 0 ] && [ "${statuses[*]}" = '0 0 0 0' ]; then
@@ -215,10 +231,11 @@ map_piece() {
         'the combiner' "${statuses[2]}" "${partitioner:+the partitioner or }storing the output" "${statuses[3]}"
 }
 
-# The ranks have counted already.
+# The mappers have counted already, unless a partitioner was to see their lines.
 run_reducer() {
     case $1 in
-    sum | count) add sum final ;;
+    count) add "$([ -z "${partitioner-}" ] && echo sum || echo count)" final ;;
+    sum) add sum final ;;
     *) user "$1" ;;
     esac
 }
@@ -235,6 +252,7 @@ reduce_range() {
 
 # reduce REDUCER
 reduce() {
+    local partitioner=
     hadoop task_ismap mapred_task_is_map false
     hadoop task_partition mapred_task_partition 0
     hadoop job_reduces mapred_reduce_tasks 1

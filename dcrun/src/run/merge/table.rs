@@ -16,6 +16,7 @@ const PARAM_VARIABLE_PREFIX: &[u8] = b"DC_PARAM_";
 pub fn table_for_job(record: &JobRecord, entries: &[DurableSubtaskState]) -> Option<TableMergeInput> {
     let has_table = record.options.merges.iter().any(|merge| merge.kind == MergeKind::Table);
     let mut table = has_table.then(|| build_table(&record.subtasks, entries))?;
+    table.rows.retain(|row| row.part.subtask.0 >= record.options.second_stage.unwrap_or(0));
     if record.options.balances_itself() {
         table.rows.sort_by_key(|row| row.part.block.map(|block| (block.y0, block.x0)));
     }

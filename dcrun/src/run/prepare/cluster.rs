@@ -100,6 +100,9 @@ pub fn prepare_new_cluster_job(
     let has_home = run_options.continues || is_logged || for_map.is_some();
     let home =
         has_home.then(|| draft.create_directory(directory.or(for_map.as_deref()), &files, at)).transpose()?;
+    if let Some(home) = home.as_ref().filter(|_| for_map.is_some()) {
+        crate::run::map::inputs::mark_as_shared(home.spool.path())?;
+    }
     // Else the merge would find that out, after all the work.
     let results =
         directory.filter(|_| !has_home && !draft.record.options.merges.is_empty()).map(|it| at.cwd.join(it));

@@ -89,6 +89,11 @@ fn a_file_is_mapped_on_a_node_that_has_it() {
 
     let piped = cluster.command(0, "sh").arg("-c").arg("seq 1000 | dcrun -N 3 --piece 1K --map cat -").run();
     assert_eq!(piped.assert_status(0).stdout.lines().count(), 1000);
+    let detached = "seq 9 | dcrun --detach --map cat --reducers 2 --reduce cat - | xargs dcrun --attach";
+    assert_eq!(
+        cluster.command(0, "sh").arg("-c").arg(detached).run().assert_status(0).stdout.lines().count(),
+        9
+    );
     let _ = cluster.command(0, "sh").arg("-c").arg("! ls -d dc-map-*").run().assert_status(0);
     cluster.assert_clean_shutdown();
 }

@@ -99,6 +99,7 @@ fn reducers_give_what_one_reducer_gives() {
             done
         done
         same 'map "tr \" \" \"\n\"" --reduce count --reducers 3 in' 'map "tr \" \" \"\n\"" --reduce count in'
+        same 'map "cut -c 1" --reduce count --reducers 2 --partitioner "sed -E \"s/^w\$/1\t&/\"" in' 'printf "w\t600\n"'
         seq 3000 >numbers
         same 'map cat --reducers 3 --partitioner "awk \"{ print \\\$1 % \$mapreduce_job_reduces FS \\\$0 }\" FS=\"\t\"" \
             --reduce "awk -v own=\$mapreduce_task_partition \"\\\$1 % 3 == own\" | wc -l" numbers' 'echo 1000; echo 1000; echo 1000'
@@ -115,8 +116,8 @@ fn a_url_is_fetched_once_until_it_changes() {
         r#"exec 3< <(exec python3 -c "{server}" 2>requests); trap "kill $!" EXIT; read -r port <&3
         export no_proxy=127.0.0.1; url=http://127.0.0.1:$port; gzip -k in; touch -d yesterday in
         same 'map cat $url/in $url/in.gz?query $url/in' 'cat in in in'
-        test "$(grep -c '/in HTTP.* 200' requests)" = 1
-        echo changed >in
+        test "$(grep -c 'GET /in HTTP' requests)" = 1
+        echo changed >in; touch -d 2001-01-01 in
         same 'map cat $url/in file://$PWD/in file://$PWD/in' 'cat in in in'
         ! map cat --spool job $url/none 2>said || exit; grep 'fetching .*none ended with status 22' said; rm -r job"#
     );
@@ -127,12 +128,13 @@ fn a_url_is_fetched_once_until_it_changes() {
 fn a_failed_stage_is_never_a_success() {
     let test_dir = with_text();
     test_dir.write("cut.gz", b"\x1f\x8b\x08");
-    let cases: [(&[&str], &str, i32, &str); 10] = [
+    let cases: [(&[&str], &str, i32, &str); 11] = [
         (&["--map", "sh -c 'exit 3' | cat"], "in", 3, "the mapper ended with status 3 on in, bytes "),
         (&["--map", "kill -PIPE $$"], "--restarts 0 in", 141, "141"),
         (&["--map", "cat", "--combine", "exit 4"], "in", 4, "the combiner ended with status 4"),
         (&["--map", "cat", "--reduce", "exit 5"], "in", 5, "the reducer ended with status 5"),
         (&["--map", "cat"], "--reduce sum in", 1, "sum needs lines of a key, a tab and a number"),
+        (&["--map", "cat &&"], "in", 2, "syntax error"),
         (&["--map", "cat"], "cut.gz", 1, "reading ended with status 1 on cut.gz"),
         (&["--map", "echo >>in"], "in", 1, "in has changed since the job began"),
         (

@@ -24,6 +24,7 @@ use dc_model::job::TimeLimitWarning;
 use dc_model::syntax::shell::quoted;
 use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{Attempt, StopReason, SubtaskId, exit};
+use dc_sys::files::OpenDir;
 use dc_sys::mailbox::Mailbox;
 use dcsched_core::job::JobPhase;
 use nix::poll::{PollFd, PollFlags};
@@ -69,6 +70,8 @@ pub struct ClusterBackendSetup {
     pub named_spool: bool,
     /// The job's own directory, if it has one. That directory already holds the results.
     pub home: Option<crate::run::prepare::OwnedJobDirectory>,
+    /// The same, if another dcrun has made it. This one keeps no journal there.
+    pub shared_directory: Option<PathBuf>,
     /// How many of a rank's two output streams go to dcrun.
     pub streams: i8,
     /// Whether ranks may ask for standard input.
@@ -84,6 +87,7 @@ pub struct ClusterBackend {
     pub(super) results_dir: PathBuf,
     pub(super) named_spool: bool,
     pub(super) home: Option<ClusterJobDirectory>,
+    pub(super) shared_directory: Option<PathBuf>,
     mailbox: Mailbox<ClusterBackendMessage>,
 
     pub(super) last_poll_ns: u64,
@@ -135,6 +139,7 @@ impl ClusterBackend {
             results_dir,
             named_spool,
             home,
+            shared_directory,
             ..
         } = parts;
         let ClusterBackendSetup { streams: streams_per_attempt, has_input, role, .. } = parts;
@@ -157,7 +162,10 @@ impl ClusterBackend {
         let streams_per_attempt = OutputReaderHandle::start(Arc::clone(&reach), plan, ours, move |what| {
             event.push(ClusterBackendMessage::Streams(what))
         })?;
-        let will_fetch = !reporter.record.options.merges.is_empty() && home.is_none() && !role.is_watcher();
+        let will_fetch = !reporter.record.options.merges.is_empty()
+            && home.is_none()
+            && shared_directory.is_none()
+            && !role.is_watcher();
         let gathered =
             GatheredJob { uuid: job, id, target: Arc::clone(&target), directory: results_dir.clone() };
         let early_gather = EarlyGather::new(
@@ -172,6 +180,7 @@ impl ClusterBackend {
             results_dir,
             named_spool,
             home: home.map(|home| ClusterJobDirectory::open(home, mailbox.clone())).transpose()?,
+            shared_directory,
             mailbox,
             last_poll_ns: 0,
             pending_reason: None,
@@ -292,7 +301,10 @@ impl Backend for ClusterBackend {
     fn locate_results(&mut self, parts: &[MergePart]) -> ResultLocation {
         match &self.home {
             Some(home) => ResultLocation::InJobDirectory(home.dir().clone()),
-            None => self.fetch_results(parts),
+            None => match self.shared_directory.as_deref().map(OpenDir::open) {
+                Some(Ok(directory)) => ResultLocation::InJobDirectory(directory),
+                _ => self.fetch_results(parts),
+            },
         }
     }
 
@@ -336,7 +348,10 @@ impl Backend for ClusterBackend {
                 format!("dcrun --continue {}", quoted(home.dir().path()))
             }
             Some(home) => format!("dcrun --resume {}", quoted(home.dir().path())),
-            None => format!("dcrun --resume {}", self.id),
+            None => match &self.shared_directory {
+                Some(directory) => format!("dcrun --continue {}", quoted(directory)),
+                None => format!("dcrun --resume {}", self.id),
+            },
         }
     }
 

@@ -106,6 +106,13 @@ impl ClusterBackend {
                 false
             }
             None if status.is_none() => false,
+            None if self.shared_directory.is_some() => {
+                // This fails while the dcrun that has made the directory runs, and then that removes it.
+                let locked =
+                    self.shared_directory.as_deref().filter(|_| !has_failed && !keep).map(Spool::resume);
+                locked.into_iter().flatten().for_each(|it| self.reporter.remove_spool(it.spool));
+                has_failed
+            }
             None => {
                 is_work_lost = self.target.is_private && self.has_work_to_resume();
                 let can_resume = self.has_saved_work() && !self.target.is_private;

@@ -54,6 +54,7 @@ use dc_model::syntax::pattern::FilePattern;
 use dc_model::wire::{OutputSink, StarterHello};
 use dc_sys::mailbox::Mailbox;
 use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -260,6 +261,9 @@ fn follow_job(
     let follower = JobSubscription::new(connection, Arc::clone(&target), record.uuid, attached)?;
     let directory = home.as_ref().map(|home| home.spool.path().to_owned());
     let named_spool = spool.is_some();
+    let is_shared =
+        home.is_none() && role != AttachRole::StepWatcher && !prepared.inputs.shared_directory.is_empty();
+    let shared_directory = is_shared.then(|| OsStr::from_bytes(&prepared.inputs.shared_directory).into());
     let parts = ClusterBackendSetup {
         follower,
         target,
@@ -269,6 +273,7 @@ fn follow_job(
         results_dir,
         named_spool,
         home,
+        shared_directory,
         streams,
         has_input,
         role,

@@ -144,6 +144,7 @@ pub(super) fn apply_run_options(
     }
     run_options.apply_to_job(&mut record.options);
     if !merges.is_empty() {
+        crate::run::map::check_new_merges(record, merges).map_err(JobSetupError::Request)?;
         record.options.merges = new_merge_targets(record, merges, run_options, at)?;
     }
     if run_options.partial {

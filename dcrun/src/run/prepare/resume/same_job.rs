@@ -68,9 +68,10 @@ fn command_difference(
     let (old, new) =
         (distinct_subtask_arguments(&record.subtasks), distinct_subtask_arguments(&built.subtasks));
     let at = (0..old.len().max(new.len())).find(|at| old.get(*at) != new.get(*at))?;
+    let is_map = matches!(typed.work, SubtaskSource::Pieces(_));
     let whole = |own: Option<&Vec<SubtaskArgEntry<'_>>>| {
         let Some(own) = own else { return "the end of the list".to_owned() };
-        let (mut variables, mut words) = (Vec::new(), stored.clone());
+        let (mut variables, mut words) = (Vec::new(), if is_map { Vec::new() } else { stored.clone() });
         for entry in own {
             match *entry {
                 SubtaskArgEntry::Variable(variable) => variables.push(variable),
@@ -80,7 +81,9 @@ fn command_difference(
         }
         quoted_line(&[variables, words].concat())
     };
-    Some(("other arguments for a subtask", whole(old.get(at)), whole(new.get(at))))
+    let what =
+        if is_map { "a changed input or other options of --map" } else { "other arguments for a subtask" };
+    Some((what, whole(old.get(at)), whole(new.get(at))))
 }
 
 /// Rebuilds the subtasks of the command line's job, to compare their arguments. `None` if its subtask list cannot be
