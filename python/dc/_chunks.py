@@ -8,7 +8,7 @@ from collections import deque
 from concurrent.futures import CancelledError
 from concurrent.futures.process import BrokenProcessPool
 from operator import length_hint
-from typing import Any, Callable, Deque, Dict, Iterator, List, NamedTuple, Optional, Protocol, Sequence, Tuple
+from typing import Any, Callable, Deque, Dict, Iterable, Iterator, NamedTuple, Optional, Protocol, Sequence, Tuple, Union
 
 from ._calls import DEATHS, Backend, Call, WorkerDied, error_of, unpack_error
 from ._future import Future
@@ -46,7 +46,7 @@ class Consumer(Protocol):
 class _Running(NamedTuple):
     future: Future
     start: int
-    items: List[Any]
+    items: Sequence[Any]
     deaths: int
 
 
@@ -65,11 +65,13 @@ class Chunks:
         backend: Backend,
         consumer: Consumer,
         chunk: Chunk,
-        items: Iterator[Any],
+        items: Iterable[Any],
         options: ChunkOptions,
         costs: Sequence[float] = (),
     ) -> None:
-        self._backend, self._consumer, self._items, self._costs = backend, consumer, items, costs
+        self._backend, self._consumer, self._costs = backend, consumer, costs
+        # The chunks of a range are ranges, which cost nothing to send.
+        self._items: Union[range, Iterator[Any]] = items if isinstance(items, range) else iter(items)
         self._name = f"a map of {name_of(chunk.function)}"
         self._seconds = self._per_item = chunk.limit / 4
         # The function goes with every chunk, so that it becomes a blob early.
@@ -77,7 +79,7 @@ class Chunks:
         self._context, self._time_limit = backend.context(), options.time_limit
         self._items_max = 1 if options.time_limit is not None else options.size if backend.counts_calls else _ITEMS
         # Items that are to be sent again: the index of the first, and how often they were running at a death.
-        self._again: Deque[Tuple[int, List[Any], int]] = deque()
+        self._again: Deque[Tuple[int, Sequence[Any], int]] = deque()
         self._taken = 0
         # Limits in items: by the growth from chunk to chunk, and by bytes.
         self._largest = self._fitting = 1
@@ -113,14 +115,18 @@ class Chunks:
         share = max(left // (2 * max(self._backend.workers, 1)), int(_SHORTEST / self._per_item))
         return max(1, min(self._largest, self._fitting, share, int(self._seconds / self._per_item)))
 
-    def _next(self) -> Tuple[int, List[Any], int]:
+    def _next(self) -> Tuple[int, Sequence[Any], int]:
         size = self._size()
         if self._again:
             start, items, deaths = self._again.popleft()
             if len(items) > size:
                 self._again.appendleft((start + size, items[size:], deaths))
             return start, items[:size], deaths
-        start, items = self._taken, list(itertools.islice(self._items, size))
+        start = self._taken
+        if isinstance(self._items, range):
+            items, self._items = self._items[:size], self._items[size:]
+        else:
+            items = list(itertools.islice(self._items, size))
         self._taken += len(items)
         return start, items, 0
 
@@ -135,7 +141,7 @@ class Chunks:
             self.stop()
             self._consumer.end(self._error)
 
-    def _submit(self, start: int, items: List[Any], deaths: int) -> None:
+    def _submit(self, start: int, items: Sequence[Any], deaths: int) -> None:
         number, post = next(_numbers), self._consumer.post
         call = Call(self._name, self._context)
         call.cost, call.time_limit = self._costs[start] if self._costs else 0, self._time_limit
@@ -155,7 +161,7 @@ class Chunks:
         running = self._running.get(number)
         if running is not None and kept < len(running.items):
             self._again.appendleft((running.start + kept, running.items[kept:], 0))
-            del running.items[kept:]
+            self._running[number] = running._replace(items=running.items[:kept])
             self._largest = 1
             self._fill()
 
@@ -175,7 +181,7 @@ class Chunks:
             self._again.extendleft((start + at, items[at : at + step], deaths) for at in reversed(range(0, len(items), step)))
         self._fill()
 
-    def _take(self, start: int, items: List[Any], value: Any, done: int, error: Optional[bytes], seconds: float) -> None:
+    def _take(self, start: int, items: Sequence[Any], value: Any, done: int, error: Optional[bytes], seconds: float) -> None:
         tried = done + (error is not None)
         if tried > len(items):
             # The chunk was cut, and after a death ran again beyond the cut.

@@ -96,7 +96,7 @@ class Map:
         self._order = order
         self._chunks: Optional[Chunks] = None
         try:
-            self._chunks = Chunks(backend, self, Chunk(function, star, _CUT), iter(items), options, costs)
+            self._chunks = Chunks(backend, self, Chunk(function, star, _CUT), items, options, costs)
         except Exception as error:
             self._results.end(error)
         backend.soon(self._begin, new=True)

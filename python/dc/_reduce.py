@@ -129,7 +129,7 @@ def map_reduce(
     backend: Backend, function: Any, reduce: Reduce, inputs: Iterable[Any], memory: int, options: ChunkOptions
 ) -> Iterator[Pair]:
     reduction = _Reduction(_Table(reduce, memory))
-    chunks = Chunks(backend, reduction, Chunk(function, False, _CUT, reduce), iter(inputs), options)
+    chunks = Chunks(backend, reduction, Chunk(function, False, _CUT, reduce), inputs, options)
     backend.soon(lambda: backend.hold(1), new=True)
     try:
         chunks.begin()

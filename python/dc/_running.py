@@ -7,7 +7,7 @@ import threading
 import types
 from itertools import chain
 from time import perf_counter
-from typing import TYPE_CHECKING, Any, Callable, Dict, Iterator, List, Optional, Tuple
+from typing import TYPE_CHECKING, Any, Callable, Dict, Iterator, List, Optional, Sequence, Tuple
 
 from . import _memmaps, _unpack
 from ._frames import CALL, ERROR, LARGE, MISSING, OUTCOME, VALUE
@@ -97,17 +97,18 @@ class Chunk:
     def __init__(self, function: Any, star: bool, limit: float, reduce: Optional[Callable[[Any, Any], Any]] = None):
         self.function, self.star, self.limit, self.reduce = function, star, limit, reduce
 
-    def __call__(self, items: List[Any], number: Optional[int]) -> Tuple[Any, int, Optional[bytes], float]:
+    def __call__(self, items: Sequence[Any], number: Optional[int]) -> Tuple[Any, int, Optional[bytes], float]:
         began = perf_counter()
         results: List[Any] = []
         combined: Dict[Any, Any] = {}
-        function, append, error = self.function, results.append, None
+        function, error = self.function, None
         rest = iter(items)
         first = [next(rest)]
         # The items were pickled together, and so will the results be, but each is to have objects of its own.
         scalars, snapshot = _IMMUTABLE, _Snapshot if len(items) > 1 else _unpack.identity
-        if len(items) > 1 and not scalars.issuperset(map(type, chain.from_iterable(items) if self.star else items)):
-            function = _with_own_arguments(function)
+        if len(items) > 1 and not isinstance(items, range):
+            if not scalars.issuperset(map(type, chain.from_iterable(items) if self.star else items)):
+                function = _with_own_arguments(function)
         # `cut_chunks` exhausts the iterator, which costs less than a look at the clock for each item.
         _chunks[id(items)] = began + self.limit, number, len(items), rest
         try:
@@ -115,15 +116,15 @@ class Chunk:
                 if self.reduce is not None:
                     for item in part:
                         combine(combined, function(item), self.reduce)
-                        append(None)
+                        results.append(None)
                 elif self.star:
                     for item in part:
                         value = function(*item)
-                        append(value if type(value) in scalars else snapshot(value))
+                        results.append(value if type(value) in scalars else snapshot(value))
                 else:
                     for item in part:
                         value = function(item)
-                        append(value if type(value) in scalars else snapshot(value))
+                        results.append(value if type(value) in scalars else snapshot(value))
         except BaseException as failure:
             # The item comes back as the first of a chunk, which another node can then take.
             if _is_missing_here(failure) and not results:

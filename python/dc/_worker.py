@@ -8,7 +8,6 @@ import os
 import sys
 import threading
 import time
-import types
 from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING, Any, Callable, Dict, List, Optional, Set, Tuple
 
@@ -40,7 +39,7 @@ class Worker:
         self._has_ended = threading.Event()
         self._mapped = Mapped(self.link.ask, self.link.tell)
         self._logs = WorkerLogging(self.link.tell)
-        ImportHooks({"logging": self._logs.on_import, "multiprocessing.shared_memory": _leave_shared_memory})
+        ImportHooks({"logging": self._logs.on_import, "multiprocessing.resource_tracker": _leave_shared_memory})
         self._calls: SimpleQueue[Optional[Tuple[int, bytes, Any]]] = SimpleQueue()
         self._is_actor = False
         self._skipped: Set[int] = set()
@@ -193,9 +192,13 @@ class Worker:
         self.nesting.on_finished(number, answer)
 
 
-def _leave_shared_memory(module: Any) -> None:
+def _leave_shared_memory(tracker: Any) -> None:
     """A worker's own tracker would remove the caller's segments when the worker ends."""
-    module.resource_tracker = types.SimpleNamespace(register=lambda *_: None, unregister=lambda *_: None)
+
+    def skipping(track: Callable[[str, str], None]) -> Callable[[str, str], None]:
+        return lambda name, kind: None if kind == "shared_memory" else track(name, kind)
+
+    tracker.register, tracker.unregister = skipping(tracker.register), skipping(tracker.unregister)
 
 
 def _without_result(function: Any, args: Any, kwargs: Any) -> None:
