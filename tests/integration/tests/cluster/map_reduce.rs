@@ -95,5 +95,7 @@ fn a_file_is_mapped_on_a_node_that_has_it() {
         9
     );
     let _ = cluster.command(0, "sh").arg("-c").arg("! ls -d dc-map-*").run().assert_status(0);
+    let kept = format!("{} && ls -d dc-map-*", detached.replace("--detach", "--detach --keep"));
+    let _ = cluster.command(0, "sh").arg("-c").arg(kept).run().assert_status(0);
     cluster.assert_clean_shutdown();
 }

@@ -7,6 +7,7 @@
 use super::backend::{ClusterBackend, ClusterBackendMessage};
 use crate::run::backend::journal::{JournalThread, JournalThreadEvent};
 use crate::run::event_loop::{Backend, RunExitSummary};
+use crate::run::map::inputs::is_marked_as_shared;
 use crate::run::prepare;
 use crate::signals::with_signals_unblocked;
 use dc_model::syntax::shell::quoted;
@@ -17,6 +18,7 @@ use dc_sys::files::OpenDir;
 use dc_sys::mailbox::Mailbox;
 use dcsched_core::job::{JobPhase, SubtaskPhase};
 use std::io;
+use std::path::Path;
 
 /// Final message for a job whose work is lost when the daemons of a host file or an allocation exit.
 const NOT_RESUMABLE_MESSAGE: &str = "the job cannot be resumed: its checkpoints and results are not kept; start it with --continue DIR, \
@@ -107,9 +109,12 @@ impl ClusterBackend {
             }
             None if status.is_none() => false,
             None if self.shared_directory.is_some() => {
-                // This fails while the dcrun that has made the directory runs, and then that removes it.
-                let locked =
-                    self.shared_directory.as_deref().filter(|_| !has_failed && !keep).map(Spool::resume);
+                // A watcher removes only the scratch files of --map.
+                let may_remove = |it: &&Path| !self.reporter.role.is_watcher() || is_marked_as_shared(it);
+                let finished =
+                    self.shared_directory.as_deref().filter(|_| !has_failed && !keep).filter(may_remove);
+                // The lock fails while the dcrun that has made the directory runs, and then that removes it.
+                let locked = finished.map(Spool::resume);
                 locked.into_iter().flatten().for_each(|it| self.reporter.remove_spool(it.spool));
                 has_failed
             }

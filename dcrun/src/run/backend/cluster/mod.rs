@@ -167,6 +167,8 @@ pub fn attach_to_job(
         (attached.resource_request.nodes.clone(), attached.resource_request.resume_state.clone());
     let before = cluster::cluster_job_spec(&record).resuming_from(&state).map_err(invalid)?.resume_state;
     let prepared = cluster::prepare_attach(record, inputs, before.as_deref(), &mut session.run_options)?;
+    session.run_options.keep |=
+        attached.resource_request.keep_dirs && !prepared.inputs.shared_directory.is_empty();
     if session.run_options.verbosity > crate::run::request::Verbosity::Quiet {
         role.attach_message(attached.id, has_terminal())
             .iter()

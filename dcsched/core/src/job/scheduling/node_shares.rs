@@ -189,7 +189,7 @@ impl Job {
             .options
             .items
             .as_ref()
-            .map_or(STARTER_LOSSES_MAX, |_| self.spec.options.failure.restarts);
+            .map_or(STARTER_LOSSES_MAX, |_| self.spec.options.failure.restarts.max(STARTER_LOSSES_MAX));
         self.live.starter_losses > most
     }
 
