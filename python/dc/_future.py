@@ -69,7 +69,8 @@ class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8
             self._result, self._state = value, "FINISHED"
             for waiter in self._waiters:
                 waiter.add_result(self)
-            self._condition.notify_all()
+            if self._condition._real is not None:
+                self._condition.notify_all()
         if self._done_callbacks:
             getattr(self, "_invoke_callbacks")()
 
