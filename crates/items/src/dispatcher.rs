@@ -142,7 +142,7 @@ pub struct ItemDispatcher {
     /// Whether the input began with an `OPEN_KIND` frame, so that it comes from a calling program, which exchanges notes
     /// with workers and handles failed items itself.
     has_caller: bool,
-    /// Whether the caller is told of each process.
+    /// Whether the caller gets a `PROCESS_KIND` frame for each process.
     is_directed: bool,
     rank_counts: (u32, u32),
     nodes: BTreeMap<u32, ItemNodeState>,
@@ -302,8 +302,10 @@ impl ItemDispatcher {
 
     /// Tells a caller who directs workers of a process.
     fn announce(&self, process: u64, node_name: &str, out: &mut ItemDispatcherActions) {
-        let is_told = self.is_directed && self.phase == ItemDispatcherPhase::Dispatching;
-        if let Some(WorkerProcess { worker, rank, .. }) = self.processes.get(&process).filter(|_| is_told) {
+        let is_announced = self.is_directed && self.phase == ItemDispatcherPhase::Dispatching;
+        if let Some(WorkerProcess { worker, rank, .. }) =
+            self.processes.get(&process).filter(|_| is_announced)
+        {
             let flags = [u64::from(rank.unwrap_or(*worker as u32)) != *worker, rank.is_some()].map(u8::from);
             let facts =
                 [&rank.unwrap_or(*worker as u32).to_le_bytes()[..], &flags, node_name.as_bytes()].concat();

@@ -11,7 +11,7 @@ use crate::{ITEM_BYTES_MAX, ItemFormat};
 pub enum ItemInputChunk {
     Items(ItemBatch),
     /// The input comes from a calling program, which exchanges messages (notes) with workers and handles failed items
-    /// itself. One that `directs` workers is told of each process, and may start and kill them.
+    /// itself. One that `directs` workers learns of each process, and may start and kill them.
     Open {
         directs: bool,
     },

@@ -48,7 +48,7 @@ pub struct ItemPumpSetup {
     pub log: Option<AnswerLog>,
     /// The number of this run of the job, from 1.
     pub run: u32,
-    /// As in [`ItemDispatcherEvent::RankCounts`].
+    /// The ranks at the start, and the most that a calling program may have; 0 if it cannot choose.
     pub rank_counts: (u32, u32),
     pub console: ConsoleWriter,
     pub notices: Mailbox<ReporterMessage>,
