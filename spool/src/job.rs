@@ -124,6 +124,30 @@ pub fn strip_lists(bytes: &[u8]) -> Option<Vec<u8>> {
     decode_to_depth(bytes, RecordDecodeDepth::Costs).ok().map(|record| encode(&record))
 }
 
+/// Re-encodes a job record for the job's history: without its environment, and with at most about `bytes_max`. Beyond
+/// that it loses the lists of its subtasks, and then their costs. Empty if `bytes` is not a job record.
+#[must_use]
+pub fn abridge_for_history(bytes: &[u8], bytes_max: usize) -> Vec<u8> {
+    /// A record's environment and block checksums rarely take more.
+    const SKIPPED_BYTES_MAX: usize = 1 << 20;
+    let is_small = bytes.len() <= bytes_max + SKIPPED_BYTES_MAX;
+    let whole =
+        is_small.then(|| decode_to_depth(bytes, RecordDecodeDepth::WithoutEnvironment).ok()).flatten();
+    if let Some(encoded) = whole.map(|it| encode(&it)).filter(|it| it.len() <= bytes_max) {
+        return encoded;
+    }
+    let Ok(mut record) = decode_to_depth(bytes, RecordDecodeDepth::Costs) else { return Vec::new() };
+    record.argv = JobRecord::peek_argv(&bytes[HEADER_BYTES..]).unwrap_or_default();
+    let mut argv_bytes = 0;
+    record.argv.retain(|word| {
+        argv_bytes += word.len() + 4;
+        argv_bytes <= bytes_max / 4
+    });
+    let with_costs = Some(encode(&record)).filter(|it| it.len() <= bytes_max);
+    with_costs
+        .unwrap_or_else(|| encode(&JobRecord { argv: record.argv.clone(), ..record.abridged_for_node() }))
+}
+
 fn decode_to_depth(bytes: &[u8], lists: RecordDecodeDepth) -> Result<JobRecord, HeaderError> {
     let (header, _, payload) = RecordFileHeader::decode(RecordFileKind::Job, bytes)?;
     header.check_payload(payload)?;

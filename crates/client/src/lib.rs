@@ -9,6 +9,7 @@
 //! | follow a job | [`follow::JobSubscription`], whose records update a [`replica::JobReplica`] |
 //! | get what its ranks print | [`output`] |
 //! | fetch its results | [`fetch::ResultFetcher`] |
+//! | see what it uses, or used | [`SchedulerConnection::job_usage`], [`SchedulerConnection::job_history`] |
 //! | report on it | [`report::JobReportBuilder`] |
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -21,6 +22,7 @@ pub mod follow;
 pub mod history;
 mod job;
 mod job_fields;
+pub mod job_history;
 pub mod nodes;
 pub mod output;
 pub mod replica;

@@ -66,6 +66,8 @@ pub struct SchedulerSettings {
     pub tokens: PathBuf,
     /// The accounting database.
     pub accounting_db: PathBuf,
+    /// Limit on the size of all jobs' histories in that database.
+    pub history_bytes_max: u64,
     /// Where the scheduler serves metrics and its health over HTTP.
     pub metrics: Option<ServiceEndpoint>,
     /// How long a node may run ranks without contact to the scheduler.
@@ -292,6 +294,7 @@ fn read_scheduler_table(reader: &mut ConfigReader<'_>, base: &Path, is_system: b
         peers: section.path(&keys::SCHEDULER_PEERS_FILE, state.join("peers")),
         tokens: section.path(&keys::SCHEDULER_TOKENS_FILE, state.join("tokens")),
         accounting_db: section.path(&keys::ACCOUNTING_DB, state.join("books.sqlite")),
+        history_bytes_max: section.value(&keys::HISTORY_BYTES_MAX),
         metrics: section.value(&keys::METRICS_ENDPOINT),
         mail_server: section.value(&keys::MAIL_SERVER),
         mail_command: section.value(&keys::MAIL_COMMAND),

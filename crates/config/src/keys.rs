@@ -144,6 +144,14 @@ pub static SCHEDULER_KEY_FILE: ConfigKey<PathKind> = path_key("scheduler", "key"
 pub static SCHEDULER_PEERS_FILE: ConfigKey<PathKind> = path_key("scheduler", "peers", "STATE/peers");
 pub static SCHEDULER_TOKENS_FILE: ConfigKey<PathKind> = path_key("scheduler", "tokens", "STATE/tokens");
 pub static ACCOUNTING_DB: ConfigKey<PathKind> = path_key("scheduler", "books", "STATE/books.sqlite");
+pub static HISTORY_BYTES_MAX: ConfigKey<ByteSizeKind> = ConfigKey {
+    table: "scheduler",
+    name: "history_bytes_max",
+    kind: ByteSizeKind { min_bytes: 0, max_bytes: 1024 * TIB },
+    default_value: GIB,
+    derived_default: None,
+    is_reloadable: false,
+};
 pub static METRICS_ENDPOINT: ConfigKey<LocalEndpointKind> = ConfigKey {
     table: "scheduler",
     name: "metrics",
@@ -375,6 +383,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &SCHEDULER_PEERS_FILE,
     &SCHEDULER_TOKENS_FILE,
     &ACCOUNTING_DB,
+    &HISTORY_BYTES_MAX,
     &METRICS_ENDPOINT,
     &MAIL_SERVER,
     &MAIL_COMMAND,

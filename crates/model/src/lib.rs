@@ -21,6 +21,7 @@ pub mod stored;
 pub mod subtask;
 pub mod syntax;
 pub mod task_layout;
+pub mod usage;
 pub mod versions;
 pub mod wire;
 

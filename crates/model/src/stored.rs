@@ -4,6 +4,7 @@
 
 use crate::cluster::cron::{CronEntry, CronOverlap, CronTable};
 use crate::cluster::query::accounting::{AccountingEntry, AccountingRow};
+use crate::cluster::query::history::{JobHistoryRecords, JobOrTask};
 use crate::cluster::{
     AccountUsage, After, AllocationRequest, AnnotationText, Change, DependencyKindLayout, Hold,
     JobAnnotations, LabelLayout, MailEventsLayout, NodeRequest, OwnAllocationLayout, PolicyChange,
@@ -13,6 +14,7 @@ use crate::codec::{
     BoundedList, BoundedText, ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, FlaggedOption,
     LengthPrefixed, ZeroIsNone,
 };
+use crate::usage::UsageTotals;
 use crate::{Adjustment, JobEndState, RebalanceReason, layout, layouts};
 
 /// The on-disk encoding of values, which never changes once released.
@@ -54,6 +56,9 @@ layouts! { StoredFormat;
         requeue, held, begin_ns, others, time_limit_ns, name: FlaggedOption<BoundedText<1024>>, ticket; priority | task_time_s,
         policy, tasks, ranks_max,
     }
+    struct UsageTotals { cpu_us, read_bytes, written_bytes, gpu_us, peak_bytes, rank_peak_bytes, gpu_peak_bytes }
+    struct JobOrTask { job, task }
+    struct JobHistoryRecords { job_record, decisions, is_truncated, state, nodes }
     struct AccountUsage { at, recent_ms, total_ms }
     struct SchedulerPosition { history, run, record }
     struct RebalanceReason { imbalance_permille, gain_permille }

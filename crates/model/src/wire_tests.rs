@@ -253,8 +253,8 @@ fn starter_messages_round_trip() {
         message.encode(&mut bytes);
         let (kind, body) = decode_single_frame(&bytes);
         assert_eq!(FromStarter::decode(kind, &body), Ok(message.clone()));
-        // A later version writes the fields of version 6 first.
-        let newer = [&body[..], &[0; 24], b"a field of a later version"].concat();
+        // A later version writes the fields of this one first.
+        let newer = [&body[..], &[0; 96], b"a field of a later version"].concat();
         assert_eq!(FromStarter::decode(kind, &newer), Ok(message));
     }
 }

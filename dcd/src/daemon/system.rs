@@ -113,6 +113,7 @@ impl AgentHost for NodeSystem {
         hello.host.enforced.memory |= asked.enforced.memory;
         hello.host.is_script = asked.is_script;
         hello.host.linger_ms = asked.linger_ms;
+        hello.host.reports_usage = asked.reports_usage;
         if hello.host.enforced.scripts {
             hello.host.enforced.memory |= asked.enforced.scripts;
             hello.host.step_bytes = asked.step_bytes;

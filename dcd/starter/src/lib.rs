@@ -27,6 +27,7 @@ pub mod spawn;
 pub mod stdio;
 mod timers;
 pub mod transfer;
+mod usage;
 
 use attempt::orphans::OrphanTracker;
 use attempt::state_machine::AttemptEvent;
@@ -114,6 +115,7 @@ struct Starter {
     file_watches: restart_files::RestartFileWatches,
     block_times: attempt::block_times::BlockTimeLog,
     orphans: OrphanTracker,
+    sampler: usage::UsageSampler,
     /// Set while attempts of a job that protects its files run.
     write_watch: Option<footprint::FileWriteWatch>,
     scripts: attempt::script::BatchScriptState,
@@ -198,6 +200,7 @@ impl Starter {
             file_watches: restart_files::RestartFileWatches::default(),
             block_times: attempt::block_times::BlockTimeLog::default(),
             orphans: OrphanTracker::new(),
+            sampler: usage::UsageSampler::default(),
             write_watch: None,
             scripts: attempt::script::BatchScriptState::default(),
             exec_sessions: exec_session::ExecSessions::default(),
@@ -309,6 +312,7 @@ impl Starter {
         }
         let waits = [
             self.timers.time_until_next(now),
+            self.sampler.time_until_due(now),
             self.control.batching().time_until_due(now),
             self.output.batching().time_until_due(now),
             (!self.awaiting_exec.is_empty() && !self.is_frozen).then_some(EXEC_POLL_INTERVAL),
@@ -332,6 +336,7 @@ impl Starter {
         while let Some(timer) = self.timers.pop_due(now) {
             self.on_timer(timer, now);
         }
+        self.request_due_samples(now);
         if ready.gang {
             self.on_gang_sockets_readable();
         }

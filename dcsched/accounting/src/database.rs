@@ -2,9 +2,12 @@
 //!
 //! The database uses a rollback journal, not WAL, so that a query needs no disk space.
 
+use crate::history::StoredHistory;
+use crate::history::table::{self as history_table, HistoryBatch};
 use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, AccountingRow, AccountingTotals, JOBS_PER_PAGE, NOT_ENDED_MS,
 };
+use dc_model::cluster::query::history::JobOrTask;
 use rusqlite::types::Value;
 use rusqlite::{Connection, OpenFlags, params_from_iter};
 use std::fs::File;
@@ -41,6 +44,15 @@ pub fn write_entries(
     path: &Path,
     entries: impl IntoIterator<Item = AccountingEntry>,
 ) -> Result<(), AccountingDbError> {
+    write_entries_and_histories(path, entries, &HistoryBatch::default())
+}
+
+/// Like [`write_entries`], and writes histories in the same transaction.
+pub fn write_entries_and_histories(
+    path: &Path,
+    entries: impl IntoIterator<Item = AccountingEntry>,
+    histories: &HistoryBatch,
+) -> Result<(), AccountingDbError> {
     File::options().create(true).append(true).mode(0o600).open(path)?;
     let mut connection = open(path)?;
     // EXTRA syncs the directory too.
@@ -57,6 +69,7 @@ pub fn write_entries(
     }
     transaction.pragma_update(None, "user_version", SCHEMA_VERSION)?;
     insert_entries(&transaction, "jobs", entries)?;
+    history_table::write(&transaction, histories)?;
     Ok(transaction.commit()?)
 }
 
@@ -159,6 +172,29 @@ impl AccountingReader {
             "submitted_ms",
         );
         self.query_rows(&format!("{selected} ORDER BY ended_ms, id, position LIMIT {JOBS_PER_PAGE}"), values)
+    }
+
+    /// Returns the entry of a job. For a task, returns its own if it has one, else those that list tasks.
+    pub fn entries_of(&self, of: JobOrTask) -> Result<Vec<AccountingEntry>, AccountingDbError> {
+        let tables = [("recent", column_list(&[])), ("jobs", column_list(&missing_columns(&self.0)?))];
+        let conditions = [
+            "position = ?2 AND tasks NOT LIKE '[%' ORDER BY rowid DESC LIMIT 1",
+            "?2 > 0 AND tasks LIKE '[%'",
+        ];
+        for (condition, (table, columns)) in
+            conditions.iter().flat_map(|it| tables.iter().map(move |table| (it, table)))
+        {
+            let sql = format!("SELECT {columns} FROM {table} WHERE id = ?1 AND {condition}");
+            let entries = self.query_rows(&sql, [of.job, of.position()].map(to_sql_integer).into())?;
+            if !entries.is_empty() {
+                return Ok(entries);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    pub fn history_of(&self, of: JobOrTask) -> Result<Option<StoredHistory>, AccountingDbError> {
+        Ok(history_table::read(&self.0, of)?)
     }
 
     /// Returns the usage totals of the ended jobs that match `query`, one row per group.

@@ -1,8 +1,11 @@
 //! Job accounting. The [`ledger`] adds up usage from the scheduler's journal and keeps each ended job until it is
-//! written to the [`database`]. See docs/design/accounting.md.
+//! written to the [`database`], as [`history`] does with the rest of what is known of it. The [`monitor`] adds up
+//! the nodes' samples. See docs/design/accounting.md.
 
 pub mod backup;
 pub mod billing;
 pub mod database;
+pub mod history;
 pub mod ledger;
+pub mod monitor;
 pub mod record;

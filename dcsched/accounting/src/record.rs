@@ -1,14 +1,20 @@
 //! The accounting records in the scheduler's journal. They are interleaved with the scheduler's decisions and affect
 //! none of them.
 
+use crate::history::HistoryClosing;
 use dc_model::cluster::BilledResources;
 use dc_model::cluster::query::accounting::AccountingEntry;
+use dc_model::cluster::query::history::JobOrTask;
 use dc_model::codec::{DecodeError, EnumLayout, ItemsToEnd};
 use dc_model::stored::StoredFormat;
+use dc_model::usage::{UsageSeries, UsageTotals};
 use dc_model::{SubtaskId, Tick, layouts};
 
 /// Journal record types used for accounting.
 pub const ACCOUNTING_RECORD_KINDS: [u16; 7] = [55, 56, 57, 58, 59, 60, 87];
+
+/// Journal record types used for the history of jobs.
+pub const HISTORY_RECORD_KINDS: [u16; 2] = [91, 92];
 
 /// A reading of both clocks. Durations are taken from `tick`, which never jumps; dates from `unix_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -58,7 +64,19 @@ pub enum AccountingRecord {
     Booked { count: u32 },
 }
 
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum HistoryRecord {
+    /// The usage of a running job or task so far, with the newest part of its series.
+    UsageSaved { of: JobOrTask, own: UsageTotals, peak_node: u32, series_tail: UsageSeries },
+    /// Takes effect with the decision that ends the job, or the attempt of an array task.
+    Closing(Box<HistoryClosing>),
+}
+
 layouts! { StoredFormat;
+    enum HistoryRecord: u16, "type of record" {
+        91 => UsageSaved { of, own, peak_node, series_tail },
+        92 => Closing(closing),
+    }
     enum AccountingRecord: u16, "type of record" {
         55 => Cancelled { subtask, entry },
         56 => Clock(clock),
@@ -73,6 +91,18 @@ layouts! { StoredFormat;
 }
 
 impl AccountingRecord {
+    /// Returns the journal record type and payload.
+    #[must_use]
+    pub fn encode(&self) -> (u16, Vec<u8>) {
+        StoredFormat::to_payload(self)
+    }
+
+    pub fn decode(kind: u16, payload: &[u8]) -> Result<Self, DecodeError> {
+        StoredFormat::from_payload(kind, payload)
+    }
+}
+
+impl HistoryRecord {
     /// Returns the journal record type and payload.
     #[must_use]
     pub fn encode(&self) -> (u16, Vec<u8>) {

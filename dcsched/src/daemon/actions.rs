@@ -168,6 +168,7 @@ impl Daemon {
                 {
                     nodes.remove(&node);
                 }
+                self.on_starter_gone(node, job);
                 self.send_to_node(node, &ToNode::Close { job, remove });
                 self.send_journal_position(node);
             }
@@ -214,6 +215,7 @@ impl Daemon {
             }
             ClusterRecord::NodeForgotten { node } => {
                 self.node_facts.remove(node);
+                self.usage.on_node_forgotten(*node);
                 self.clocks.on_forgotten(*node);
             }
             ClusterRecord::AxisGap { error_ns: Some(ns), .. } if *ns != 0 => self.on_time_axis_corrected(*ns),

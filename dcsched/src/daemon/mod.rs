@@ -184,6 +184,7 @@ pub struct Daemon {
     validator: BackgroundValidator,
     aux_state: journal::aux_state::AuxiliaryJournalState,
     accounting: services::accounting::AccountingWorker,
+    usage: dcsched_accounting::monitor::UsageMonitor,
     metrics: services::metrics::MetricsServer,
     /// The reason for refusal, if the job that the scheduler has just submitted on a user's behalf was refused.
     internal_submit_error: Option<String>,

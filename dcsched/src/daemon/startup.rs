@@ -235,6 +235,7 @@ impl DaemonStartup {
             aux_state,
             accounting: super::services::accounting::AccountingWorker::start(settings.accounting_db.clone())
                 .map_err(system_error)?,
+            usage: Default::default(),
             metrics,
             internal_submit_error: None,
             actions: Vec::new(),

@@ -2,7 +2,6 @@
 
 use super::keys::ReplicatedKeyFiles;
 use super::log::EtcdLogEntry;
-use crate::daemon::services::accounting;
 use crate::daemon::{DaemonError, DaemonSettings, JournalReplay, is_snapshot_due, store_options};
 use dc_model::Record;
 use dc_model::cluster::ClusterRecord;
@@ -20,6 +19,7 @@ pub struct StandbyState {
     pub keys: ReplicatedKeyFiles,
     pub snapshot_bytes: u64,
     accounting_db: PathBuf,
+    history_bytes_max: u64,
 }
 
 impl StandbyState {
@@ -48,7 +48,14 @@ impl StandbyState {
             ReplicatedKeyFiles::open(settings).map_err(|error| DaemonError::Startup(error.to_string()))?;
         recovered.records.iter().for_each(|record| keys.on_stored(record.kind, record.payload));
         let snapshot_bytes = recovered.state.len() as u64;
-        Ok(Self { replica, replay, keys, snapshot_bytes, accounting_db: settings.accounting_db.clone() })
+        Ok(Self {
+            replica,
+            replay,
+            keys,
+            snapshot_bytes,
+            accounting_db: settings.accounting_db.clone(),
+            history_bytes_max: settings.history_bytes_max,
+        })
     }
 
     pub fn local_journal_state(&self) -> LocalJournalState {
@@ -105,9 +112,8 @@ impl StandbyState {
         else {
             return Ok(());
         };
-        let closed: Vec<_> =
-            self.replay.aux_state.ledger.unwritten_entries().iter().take(count as usize).cloned().collect();
-        accounting::write_accounting_entries(&self.accounting_db, &closed).map_err(DaemonError::System)
+        let closed = self.replay.aux_state.unwritten_jobs(count as usize, self.history_bytes_max);
+        closed.write(&self.accounting_db).map_err(DaemonError::System)
     }
 
     pub fn maybe_snapshot(&mut self) {

@@ -2,11 +2,13 @@
 //! job's records: during the run as they are made, or by `--report` from the journal.
 
 mod builder;
+mod efficiency;
 mod progress;
 mod resized;
 mod slowest;
 
 pub use builder::{JobReportBuilder, SubtaskTiming};
+pub use efficiency::{JobEfficiency, MemoryScope};
 pub use progress::{JobRunProgress, JobRunState};
 pub use resized::RequestResizeSummary;
 pub use slowest::{AttemptLocation, SlowestSubtask, SlownessCause};

@@ -9,3 +9,4 @@ pub(super) mod list;
 pub(super) mod request;
 pub(super) mod submit;
 pub(super) mod target;
+pub(super) mod usage;

@@ -231,6 +231,9 @@ pub(crate) fn answered_request_id(message: &ToClient) -> Option<u64> {
         | ToClient::Details { request, .. }
         | ToClient::Members { request, .. }
         | ToClient::Cores { request, .. }
+        | ToClient::JobUsage { request, .. }
+        | ToClient::NodeUsage { request, .. }
+        | ToClient::History { request, .. }
         | ToClient::ClusterInfo { request, .. }
         | ToClient::Jobs { request, .. }
         | ToClient::Subtasks { request, .. }

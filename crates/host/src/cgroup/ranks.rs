@@ -265,6 +265,12 @@ impl RankCgroup {
             .is_some_and(|count| count > 0)
     }
 
+    /// The file with the group's memory by kind, if the group has the memory controller.
+    #[must_use]
+    pub fn memory_stat_file(&self) -> Option<PathBuf> {
+        self.memory_files.as_ref().map(|[file, _]| file.with_file_name("memory.stat"))
+    }
+
     #[must_use]
     pub fn dirs(&self) -> &[PathBuf] {
         &self.dirs

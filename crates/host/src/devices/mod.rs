@@ -2,6 +2,7 @@
 
 mod nvidia;
 mod scan;
+pub mod usage;
 
 pub use scan::{FoundGpu, GpuScanner};
 

@@ -94,7 +94,7 @@ pub fn descendants(pid: Pid) -> Vec<Pid> {
     found
 }
 
-fn parse_pids(text: &[u8]) -> impl Iterator<Item = Pid> {
+pub(super) fn parse_pids(text: &[u8]) -> impl Iterator<Item = Pid> {
     text.split(u8::is_ascii_whitespace)
         .filter_map(|word| std::str::from_utf8(word).ok()?.parse().ok())
         .map(Pid::from_raw)

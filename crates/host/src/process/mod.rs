@@ -6,6 +6,7 @@ mod pidfd;
 pub mod syscalls;
 pub mod tag;
 pub mod tree;
+pub mod usage;
 
 use nix::sys::signal::{SigSet, Signal};
 

@@ -6,6 +6,7 @@
 
 use super::cron::{self, NextCronRun};
 use super::query::accounting::{AccountingEntry, AccountingQuery, AccountingTotals};
+use super::query::history::{JobHistory, JobOrTask, JobUsage, NodeUsage};
 use super::query::queues::{QueueRow, SchedulerQuery, ShareRow};
 use super::{
     CancelOutcome, Change, EnrolRequest, JobRow, MessageKindSpec, NodeRow, RankProgress, ResourceRequest,
@@ -72,10 +73,13 @@ pub const TO_CLIENT_KINDS: &[MessageKindSpec] = &[
     (0x6e, "labels", 1 << 20),
     (0x6f, "standing", 15 << 20),
     (0x70, "enrolled", 64),
+    (0x71, "job usage", 15 << 20),
+    (0x72, "node usage", 15 << 20),
     (0x73, "site", 15 << 20),
     (0x74, "alarms", 15 << 20),
     (0x75, "members", 1 << 20),
     (0x76, "cores", 15 << 20),
+    (0x77, "history", 15 << 20),
     (0x78, "entries", 15 << 20),
     (0x79, "sums", 15 << 20),
     (0x7a, "next runs", 8 << 20),
@@ -369,6 +373,12 @@ pub enum ToClient {
     },
     /// Reply to [`SchedulerQuery::ClusterInfo`].
     ClusterInfo { request: u64, setup: super::query::detail::ClusterInfo },
+    /// Reply to [`SchedulerQuery::JobUsage`]. `next` starts the next page, if there is one.
+    JobUsage { request: u64, jobs: Vec<JobUsage>, next: Option<JobOrTask> },
+    /// Reply to [`SchedulerQuery::NodeUsage`].
+    NodeUsage { request: u64, nodes: Vec<NodeUsage> },
+    /// Reply to [`SchedulerQuery::History`]; `None` for an unknown job.
+    History { request: u64, history: Option<Box<JobHistory>> },
     /// Reply to `FailoverRequest::List`.
     Members { request: u64, members: Vec<super::query::members::FailoverMemberRow> },
     /// Reply to [`SchedulerQuery::Cores`].

@@ -198,6 +198,7 @@ layouts! { WireFormat;
         8 => NodesFor(ticket, policy), 9 => Site,
         30 => Variables { job, task },
         50 => Alarms,
+        60 => JobUsage(filter), 61 => NodeUsage { names: NodeNames, with_series }, 62 => History { of, with_records },
     }
     struct AccountingQuery {
         ids, uids, positions, names: FilterValues, accounts: FilterValues, queues: FilterValues, states: FilterValues, group_by: FilterValues,
@@ -233,6 +234,9 @@ layouts! { WireFormat;
         0x6e => Labels { request, jobs: BoundedList<FixedArray<LabelLayout>> },
         0x6f => QueueStatus { request, queues, shares },
         0x70 => Enrolled { request, cluster, scheduler },
+        0x71 => JobUsage { request, jobs, next },
+        0x72 => NodeUsage { request, nodes },
+        0x77 => History { request, history },
         0x73 => Site { request, site },
         0x74 => Alarms { request, alarms },
         0x75 => Members { request, members },

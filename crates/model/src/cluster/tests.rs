@@ -401,6 +401,9 @@ fn cluster_messages_round_trip() {
         ToClient::Alarms { request: 1, alarms: vec![Default::default()] },
         ToClient::Details { request: 1, jobs: vec![Default::default()], next: 2, held: Vec::new() },
         ToClient::Members { request: 1, members: vec![Default::default()] },
+        ToClient::JobUsage { request: 1, jobs: vec![Default::default()], next: None },
+        ToClient::NodeUsage { request: 1, nodes: vec![Default::default()] },
+        ToClient::History { request: 1, history: Some(Default::default()) },
         ToClient::Cores { request: 1, cores: Default::default() },
         ToClient::ClusterInfo { request: 1, setup: Default::default() },
     ];

@@ -70,9 +70,16 @@ const HAS_ARGS_FLAG: u8 = 4;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RecordDecodeDepth {
     All,
+    WithoutEnvironment,
     /// Cells, cores and memory of subtasks.
     Resources,
     Costs,
+}
+
+impl RecordDecodeDepth {
+    fn has_arguments(self) -> bool {
+        matches!(self, Self::All | Self::WithoutEnvironment)
+    }
 }
 
 impl JobRecord {
@@ -89,6 +96,19 @@ impl JobRecord {
     /// The payload is damaged, or has an unknown section.
     pub fn decode(uuid: JobUuid, payload: &[u8], lists: RecordDecodeDepth) -> Result<Self, DecodeError> {
         decode(uuid, payload, lists)
+    }
+
+    /// Reads only the kernel's arguments from an encoded payload.
+    #[must_use]
+    pub fn peek_argv(payload: &[u8]) -> Option<Vec<Vec<u8>>> {
+        let mut argv = None;
+        let read = section::for_each_section(payload, |tag, r| {
+            if tag == ARGV_SECTION {
+                argv = Some(StoredFormat::get(r)?);
+            }
+            take_rest(r).map(|_| true)
+        });
+        read.ok().and(argv)
     }
 
     /// Reads only the job's name from an encoded payload.
@@ -184,11 +204,10 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: RecordDecodeDepth) -> Result<Job
     let mut parts = DecodedSections::default();
     section::for_each_section(payload, |tag, r| {
         match tag {
-            ARGV_SECTION | ENV_SECTION | LIMITS_SECTION | BLOCKS_SECTION
-                if lists != RecordDecodeDepth::All =>
-            {
-                take_rest(r)?;
+            ENV_SECTION | LIMITS_SECTION | BLOCKS_SECTION if lists != RecordDecodeDepth::All => {
+                _ = take_rest(r)?
             }
+            ARGV_SECTION if !lists.has_arguments() => drop(take_rest(r)?),
             MEMORY_SECTION if lists == RecordDecodeDepth::Costs => drop(take_rest(r)?),
             NAME_SECTION => parts.name = Some(decode_text(take_rest(r)?, "name")?),
             KERNEL_SECTION => parts.kernel = Some(StoredFormat::get(r)?),
@@ -248,7 +267,7 @@ fn decode(uuid: JobUuid, payload: &[u8], lists: RecordDecodeDepth) -> Result<Job
         return Err(DecodeError::Invalid("number of an array's tasks"));
     }
     if lists != RecordDecodeDepth::All {
-        (parts.argv, parts.env) = (Some(Vec::new()), Some(Vec::new()));
+        (parts.argv, parts.env) = (parts.argv.or(Some(Vec::new())), Some(Vec::new()));
     }
     let mut env = parts.env.ok_or(missing)?;
     (options.merges, options.node) = (parts.merges.ok_or(missing)?, NodeOptions::extract_from_env(&mut env));
@@ -375,7 +394,7 @@ fn get_subtasks(r: &mut ByteReader<'_>, lists: RecordDecodeDepth) -> Result<JobS
         if count == 0 || cores == 0 || has & !(HAS_NAME_FLAG | HAS_BLOCK_FLAG | HAS_ARGS_FLAG) != 0 {
             return Err(DecodeError::Invalid("subtask"));
         }
-        if lists != RecordDecodeDepth::All {
+        if !lists.has_arguments() {
             skip_optional_fields(r, has)?;
             if !subtasks.push(count, Subtask::unnamed(cells, cores)) {
                 return Err(DecodeError::Invalid("number of subtasks"));

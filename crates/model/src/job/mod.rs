@@ -19,6 +19,7 @@ mod node_options;
 mod options;
 mod record;
 mod restart_files;
+pub mod script;
 mod section;
 mod stdin;
 mod streams;

@@ -2,13 +2,14 @@
 
 use super::{MpiFence, OutputPosition, StarterState, WireFormat, write_frame};
 use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, EnumLayout};
+use crate::usage::{UsageSample, UsageTotals};
 use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
 
 /// The usage of an attempt's process and of the children that it waited for; zero if unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct AttemptUsage {
     pub cpu_us: u64,
-    /// The largest resident memory of one of these processes.
+    /// The most memory that these processes were seen to hold together, and at least the peak of the largest.
     pub peak_bytes: u64,
     /// For an attempt that did not succeed: its run time up to its newest checkpoint.
     pub checkpointed_ns: u64,
@@ -20,6 +21,9 @@ pub struct AttemptUsage {
     pub worked_ns: u64,
     /// Whether a rerun of the attempt could destroy files. Set only for a job that protects its files.
     pub footprint: FileFootprint,
+    /// The usage of all the attempt's processes. Its `peak_bytes` is that of the starter's ranks together. Left at 0
+    /// for a rank that ended at once. Since version 7.
+    pub measured: UsageTotals,
 }
 
 /// Whether a second run of an attempt's program from its start could destroy files.
@@ -148,6 +152,8 @@ pub enum FromStarter {
         attempt: Attempt,
         ranks: Vec<RankWork>,
     },
+    /// Repeated while ranks run, if [`super::StarterHost::reports_usage`] is set.
+    Usage(UsageSample),
     /// The latest pause of the ranks, which ended `age_ns` ago or still lasts. It may precede the state.
     Paused {
         length_ns: u64,

@@ -9,6 +9,7 @@ use super::{
 use crate::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, EnumLayout, LossyText};
 use crate::job::{NodeOptions, StdinSource, take_broadcast_dir};
 use crate::lease::{LeaseExpiryAction, LeaseTerms};
+use crate::usage::{CurrentUsage, Usage, UsageSample, UsageTotals};
 use crate::{GridBlock, Outcome, PROTOCOL_VERSIONS, ProtocolVersions, ResultMeta, layout, layouts};
 
 /// The encoding of messages. Private to this crate, so that no file format of another crate can depend on it.
@@ -55,7 +56,7 @@ layouts! { WireFormat;
     struct StarterPlacement { job, host, node, ranks_max }
     struct StarterHost {
         enforced, step_bytes, gpus, are_gpus_amd, hides_gpus;
-        is_script: LenientFlagLayout, linger_ms, script_memory, gpu_details, prefers_gpu_uuids,
+        is_script: LenientFlagLayout, linger_ms, script_memory, gpu_details, prefers_gpu_uuids, reports_usage,
     }
     struct ScriptMemory { script, task_key, bytes }
     struct HostGpuDetails { number, capabilities }
@@ -96,13 +97,18 @@ layouts! { WireFormat;
         0x6b => Saved { subtask, attempt, has_checkpoint },
         0x6c => LaunchedMpi { subtask, attempt },
         0x6d => Work { attempt, ranks },
+        0x6e => Usage(sample),
     }
     struct RankWork { rank, at_ns, worked_ns, done_ppm, saved_step }
     enum Outcome: u8, "outcome" {
         1 => Exited(status), 2 => Signalled(signal), 3 => NotLaunched { stage, errno }, 4 => OutOfMemory,
     }
     struct ResultMeta { len, crc }
-    struct AttemptUsage { ; cpu_us | peak_bytes | checkpointed_ns, age_ns | paused_ns, worked_ns, footprint }
+    struct AttemptUsage { ; cpu_us | peak_bytes | checkpointed_ns, age_ns | paused_ns, worked_ns, footprint, measured }
+    struct UsageSample { script, interval_ms, usage }
+    struct Usage { totals, current }
+    struct UsageTotals { cpu_us, read_bytes, written_bytes, gpu_us, peak_bytes, rank_peak_bytes, gpu_peak_bytes }
+    struct CurrentUsage { cores_milli, gpus_milli, read_bytes_per_s, written_bytes_per_s, mem_bytes, gpu_bytes }
     struct StarterState if has_valid_sequence_numbers else "number of a report" {
         starter_incarnation, pid, job, is_lease_expired, acked_seq, next_seq, attempts;
         is_script: LenientFlagLayout, is_step: LenientFlagLayout,

@@ -88,6 +88,8 @@ pub struct StarterHost {
     pub gpu_details: Vec<HostGpuDetails>,
     /// Whether jobs of sbatch and srun get UUIDs instead of numbers.
     pub prefers_gpu_uuids: bool,
+    /// Whether the scheduler reads [`super::FromStarter::Usage`].
+    pub reports_usage: bool,
 }
 
 impl StarterHost {

@@ -9,9 +9,10 @@ use super::table::{AttemptEntry, AttemptKey};
 use crate::Starter;
 use crate::timers::StarterTimer;
 use dc_host::process::activity::ProcessActivity;
-use dc_host::process::syscalls::{WaitTarget, reap, signal_group, signal_process};
+use dc_host::process::syscalls::{signal_group, signal_process};
 use dc_host::process::tree;
 use dc_model::LaunchStage;
+use dc_model::usage::UsageTotals;
 use dc_sys::files::escaped;
 use nix::errno::Errno;
 use nix::libc::{SIGCONT, SIGINT, SIGKILL};
@@ -67,9 +68,10 @@ impl Starter {
     /// wait for its children, so its own usage lacks theirs.
     pub(crate) fn sample_usage(&mut self, key: AttemptKey) {
         let usage = ProcessActivity::measure(&self.attempt_processes(key)).usage();
-        if let Some(sampled) = self.table.get_mut(key).map(|entry| &mut entry.usage_at_stop) {
-            sampled.cpu_us = sampled.cpu_us.max(usage.cpu_us);
-            sampled.peak_bytes = sampled.peak_bytes.max(usage.peak_bytes);
+        if let Some(meter) = self.table.get_mut(key).map(|entry| &mut entry.meter) {
+            let totals =
+                UsageTotals { cpu_us: usage.cpu_us, rank_peak_bytes: usage.peak_bytes, ..Default::default() };
+            meter.on_measured(totals.plus(meter.reaped()));
         }
     }
 
@@ -162,7 +164,7 @@ impl Starter {
 
     pub(crate) fn reap_main_process(&mut self, key: AttemptKey) {
         let Some(pid) = self.table.get(key).and_then(|entry| Some(entry.process?.pid)) else { return };
-        let _ = reap(WaitTarget::Pid(pid));
+        self.table.get_mut(key).into_iter().for_each(|entry| entry.reap_main_process(pid));
         self.table.track_leftover_group(pid);
         self.launcher.release_context(pid);
         self.orphans.request_scan();

@@ -64,6 +64,19 @@ impl OrphanTracker {
         self.needs_scan = true;
     }
 
+    /// The attempt of an orphan that has ended, and so has no environment to tell it.
+    #[must_use]
+    pub fn owner_of_zombie(&self, pid: Pid, table: &AttemptTable) -> Option<AttemptKey> {
+        match self.known.get(&pid) {
+            Some(OrphanOwner::Attempt(key)) => Some(*key),
+            Some(OrphanOwner::Nobody) => None,
+            _ => getpgid(Some(pid))
+                .ok()
+                .and_then(|group| table.find_by_group(group))
+                .or_else(|| (table.len() == 1).then(|| table.keys().pop()).flatten()),
+        }
+    }
+
     /// Whether all orphans are reaped.
     pub fn is_empty(&mut self) -> bool {
         self.children.read().is_ok_and(|children| children.is_empty())

@@ -12,9 +12,10 @@ use crate::resources::oom::{OomDetector, OomEvidence};
 use crate::stdio::pipes::DRAIN_TIMEOUT;
 use crate::stdio::setup::RankStdio;
 use crate::timers::StarterTimer;
+use crate::usage::AttemptMeter;
 use dc_host::launch::{LaunchedProcess, ProcessLaunchError, ProcessLaunchPlan, ProcessLauncher};
 use dc_host::process::syscalls::{
-    ProcessTermination, WaitTarget, child_usage, peek_exited_child, pipe_identity, reap, signal_group,
+    ProcessTermination, WaitTarget, child_usage, peek_exited_child, pipe_identity, signal_group,
     signal_process,
 };
 use dc_model::args::SubtaskArgEntry;
@@ -310,9 +311,12 @@ impl Starter {
         if self.hello.as_ref().is_some_and(|hello| hello.options.watches_launchers) {
             self.launcher_watch.start(&mut self.timers);
         }
+        let script = self.is_script().then_some(key);
         let Some(entry) = self.table.get_mut(key) else { return };
         let Some(process) = entry.process else { return };
         entry.is_start_reported = true;
+        script.iter().for_each(|_| entry.meter.mark_as_script());
+        self.sampler.on_attempt_started(script);
         self.file_watches.on_started(key, process.pid);
         self.control.send(&FromStarter::Started {
             subtask: entry.launch.subtask,
@@ -365,7 +369,7 @@ impl Starter {
         let Some(process) = self.table.get(key).and_then(|entry| entry.process) else { return };
         // Once the process is reaped its pid may belong to another process.
         if self.table.find_by_pid(process.pid) == Some(key) {
-            let _ = reap(WaitTarget::Pid(process.pid));
+            self.table.get_mut(key).into_iter().for_each(|entry| entry.reap_main_process(process.pid));
             self.table.forget_pid(process.pid);
             self.launcher.release_context(process.pid);
         }
@@ -462,6 +466,7 @@ impl Starter {
         self.unblock_successor(key);
         let Some(mut entry) = self.table.remove(key) else { return };
         self.file_watches.remove(key);
+        self.sampler.on_attempt_ended(self.is_script().then_some(key), &mut entry);
         if let Some((hello, job)) = self.hello.as_ref().zip(self.job.as_ref()) {
             self.block_times.on_attempt_ended(hello, &entry, !job.gang_subtasks.is_empty());
         }
@@ -573,7 +578,9 @@ impl Starter {
     }
 
     fn on_orphan_exited(&mut self, pid: Pid) {
-        let _ = reap(WaitTarget::Pid(pid));
+        let owner = self.orphans.owner_of_zombie(pid, &self.table);
+        let usage = AttemptMeter::reap_other_process(pid);
+        owner.and_then(|key| self.table.get_mut(key)).into_iter().for_each(|entry| entry.meter.add(usage));
         self.launcher.release_context(pid);
         self.orphans.forget(pid);
         self.exec_sessions.forget(pid);
@@ -652,6 +659,16 @@ impl Starter {
             HelperEvent::InputConsumed { key, at } => self.request_more_input(key, at),
             HelperEvent::WriteSearchDone { deadline, is_found } => {
                 self.on_write_search_done(deadline, is_found)
+            }
+            HelperEvent::Sampled(result) => {
+                let sample = self.sampler.on_sampled(result, &mut self.table);
+                // Samples must not pile up while dcd does not read.
+                let is_wanted = self.hello.as_ref().is_some_and(|hello| hello.host.reports_usage)
+                    && !self.control.is_backed_up();
+                sample
+                    .filter(|_| is_wanted)
+                    .into_iter()
+                    .for_each(|it| self.control.send(&FromStarter::Usage(it)));
             }
             HelperEvent::Notice(text) => self.control.send_notice(text),
         }

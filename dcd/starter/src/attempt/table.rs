@@ -16,6 +16,8 @@ use crate::control::connection::attempt_summary;
 use crate::launch::env::RestartCheckpoint;
 use crate::launch::local_ranks::LocalRankAllocator;
 use crate::stdio::files::DirectOutputFile;
+use crate::usage::AttemptMeter;
+use dc_model::usage::UsageTotals;
 use std::sync::Arc;
 
 new_key_type! {
@@ -106,12 +108,7 @@ pub struct AttemptEntry {
     pub stdin_pipe: Option<dc_host::process::tree::PipeId>,
     /// A script's standard error, while it runs.
     pub stderr: Option<std::fs::File>,
-    /// Resource usage at the time when dc signalled the attempt.
-    pub usage_at_stop: AttemptUsage,
-    /// The CPU time of the attempt's MPI-spawned processes that have ended.
-    pub spawned_cpu_us: u64,
-    /// The CPU time that a persistent worker used for earlier subtasks.
-    pub cpu_before_us: u64,
+    pub meter: AttemptMeter,
     pub outputs: crate::persistent_worker::OutputFileIds,
     pub paused: Duration,
     /// Whether the attempt has written files, once that is decided.
@@ -120,13 +117,26 @@ pub struct AttemptEntry {
 }
 
 impl AttemptEntry {
+    /// What the attempt has used, as far as that is measured.
+    #[must_use]
+    pub fn usage_totals(&self) -> UsageTotals {
+        self.meter.totals(self.report.map(|report| report.usage).unwrap_or_default())
+    }
+
+    /// Reaps the main process, which has ended.
+    pub fn reap_main_process(&mut self, pid: Pid) {
+        self.meter.reap_main_process(pid, self.report.map_or(0, |report| report.ran_ns));
+    }
+
     /// The `Ended` message for dcrun, once the attempt has ended.
     #[must_use]
     pub fn end_message(&self) -> Option<FromStarter> {
         let mut report = self.report?;
-        report.usage.cpu_us = report.usage.cpu_us.max(self.usage_at_stop.cpu_us) + self.spawned_cpu_us;
-        report.usage.cpu_us = report.usage.cpu_us.saturating_sub(self.cpu_before_us);
-        report.usage.peak_bytes = report.usage.peak_bytes.max(self.usage_at_stop.peak_bytes);
+        let totals = self.usage_totals();
+        (report.usage.cpu_us, report.usage.peak_bytes) = (totals.cpu_us, totals.rank_peak_bytes);
+        if self.meter.is_detailed(report.ran_ns) || totals.gpu_us > 0 {
+            report.usage.measured = totals;
+        }
         report.usage.paused_ns = self.paused.as_nanos() as u64;
         report.usage.footprint = self.footprint.unwrap_or_default();
         Some(end_message(&self.launch, &report))
@@ -207,9 +217,7 @@ impl AttemptTable {
             leftovers: None,
             stdin_pipe: None,
             stderr: None,
-            usage_at_stop: AttemptUsage::default(),
-            spawned_cpu_us: 0,
-            cpu_before_us: 0,
+            meter: AttemptMeter::default(),
             outputs: Default::default(),
             paused: Duration::ZERO,
             footprint: None,

@@ -29,7 +29,10 @@ pub enum HelperEvent {
     /// The sets of checkpoints from which a gang can continue, the newest first.
     PickedSets(Vec<PickedCheckpointSet>),
     /// This node's contribution to the agreement on the gang's safe checkpoint set.
-    SetPart { attempt: Attempt, part: SafeSetContribution },
+    SetPart {
+        attempt: Attempt,
+        part: SafeSetContribution,
+    },
     LastCheckpoint {
         key: AttemptKey,
         checkpoint: Option<Restart>,
@@ -42,6 +45,7 @@ pub enum HelperEvent {
         /// Why the output could not be stored completely.
         failed: Option<OutputStoreError>,
     },
+    Sampled(crate::usage::SampleResult),
     /// An attempt has read all the standard input it was given.
     InputConsumed {
         key: AttemptKey,

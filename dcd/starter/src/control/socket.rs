@@ -118,6 +118,12 @@ impl ControlSocket {
         !self.send_buffer.is_empty()
     }
 
+    /// Whether more bytes are queued than the client reads at once.
+    #[must_use]
+    pub fn is_backed_up(&self) -> bool {
+        self.send_buffer.len() > SOCKET_READ_BYTES
+    }
+
     /// Sends what the socket takes, without blocking. Errors are left to the reading side to notice.
     pub fn flush(&mut self) {
         let Some(socket) = &self.socket else { return };

@@ -8,9 +8,7 @@ use super::{LocalGang, Starter, launcher_command};
 use crate::attempt::table::{AttemptEntry, AttemptKey};
 use crate::pmix::protocol::{JOB_WORLD_NUMBER, Member, MpiSpawnRequest, SpawnProgram};
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan};
-use dc_host::process::syscalls::{
-    ProcessTermination, WaitTarget, child_usage, reap, signal_group, signal_process,
-};
+use dc_host::process::syscalls::{ProcessTermination, signal_group, signal_process};
 use dc_model::wire::AttemptLaunch;
 use dc_model::{CpuSet, LaunchStage, Outcome};
 use nix::libc::{SIGKILL, SIGSTOP};
@@ -305,9 +303,8 @@ impl Starter {
         // The process's last messages may still be in the sockets.
         self.read_pmi_messages(member.world, slot);
         self.read_pmix_messages();
-        let cpu_us = child_usage(pid).cpu_us;
         let _ = signal_group(pid, SIGKILL as u8);
-        let _ = reap(WaitTarget::Pid(pid));
+        let usage = crate::usage::AttemptMeter::reap_other_process(pid);
         self.launcher.release_context(pid);
         self.orphans.request_scan();
         let Some(gang) = &mut self.gang else { return true };
@@ -336,7 +333,7 @@ impl Starter {
         };
         let host = gang.slots[process.host].keys.first().and_then(|key| self.table.get_mut(*key));
         if let Some(entry) = host {
-            entry.spawned_cpu_us += cpu_us;
+            entry.meter.add(usage);
         }
         if let Some((how, outcome)) = failure {
             self.on_spawned_failed(&process, &how, outcome);

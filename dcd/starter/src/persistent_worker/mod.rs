@@ -275,7 +275,7 @@ impl Starter {
         }
         // Processes that the kernel has left running stay with it.
         self.transfer_orphans(ahead, key);
-        let group = self.table.get_mut(ahead).and_then(|entry| {
+        let inherited = self.table.get_mut(ahead).and_then(|entry| {
             let ran = requested_at.saturating_duration_since(entry.process?.started_at);
             let usage =
                 AttemptUsage { cpu_us: done.cpu_us, peak_bytes: done.peak_bytes, ..AttemptUsage::default() };
@@ -285,13 +285,13 @@ impl Starter {
                 usage,
                 ..AttemptEndReport::from_outcome(Outcome::Exited(0))
             });
-            entry.cgroup.take()
+            Some((entry.cgroup.take(), entry.meter.for_next_subtask(done.cpu_us)))
         });
         self.table.set_process(key, RankProcess { pid, started_at: Instant::now(), streams: ends.streams });
         if let Some(entry) = self.table.get_mut(key) {
             (entry.outputs, entry.direct_files) =
                 (OutputFileIds::from_stdio(&ends), ends.direct_files.clone());
-            (entry.cgroup, entry.cpu_before_us) = (group, done.cpu_us);
+            (entry.cgroup, entry.meter) = inherited.unwrap_or_default();
         }
         drop(ends);
         self.on_attempt_event(ahead, AttemptEvent::Passed);

@@ -11,6 +11,7 @@ use crate::run::request::parse_grace;
 use dc_client::environment::is_script_job_variable;
 use dc_client::{JobBuilder, new_uuid, run_inputs};
 use dc_config::{CONFIG_VARIABLE, SCHEDULER_VARIABLE};
+use dc_model::job::script::{shell_code_for_command, shell_code_for_script};
 use dc_model::job::{
     FailurePolicy, JobOptions, JobRecord, JobSubtasks, OPENMP_VARIABLES, OutputTarget, RunInputs,
     StreamOptions,
@@ -50,25 +51,12 @@ pub struct SubmitContext {
 /// Builds the shell code that stores the script in a file and then executes its interpreter.
 fn bootstrap_shell_code(script: &BatchScript, exports: &str) -> Vec<u8> {
     if script.is_wrapped {
-        return [exports.as_bytes(), &script.text].concat();
+        return shell_code_for_command(exports, &script.text);
     }
     let (program, argument) = &script.interpreter;
-    // The tasks of an array share the file, so it must appear atomically. Files with this prefix are removed with the
-    // job.
-    let (file, new) = (
-        format!("\"$DC_SPOOL/{TMP_PREFIX}script\""),
-        format!("\"$DC_SPOOL/{TMP_PREFIX}script.$DC_SUBTASK\""),
-    );
-    let mut text = format!("{exports}[ -s {file} ] || {{ printf %s ").into_bytes();
-    text.extend(posix_quote(&script.text));
-    text.extend(format!(" >{new} && command -p mv -f {new} {file}; }} || exit 125\nexec ").as_bytes());
-    text.extend(posix_quote(program));
-    if let Some(argument) = argument {
-        text.push(b' ');
-        text.extend(posix_quote(argument));
-    }
-    text.extend(format!(" {file} \"$@\"").as_bytes());
-    text
+    let interpreter: Vec<&[u8]> = [program].into_iter().chain(argument).map(Vec::as_slice).collect();
+    // Files with this prefix are removed with the job.
+    shell_code_for_script(exports, &format!("{TMP_PREFIX}script"), &script.text, &interpreter)
 }
 
 /// Chooses the shell that runs [`bootstrap_shell_code`], and its option. dash drops variables whose names it could not set
@@ -85,12 +73,6 @@ fn choose_bootstrap_shell(
         true => (SH_PATH, "-c"),
         false => (BASH_PATH, if script.is_wrapped { "-c" } else { "-pc" }),
     }
-}
-
-/// Quotes a word for any POSIX shell. Unlike `dc_model::shell::quoted`, never uses bash's `$'…'`.
-fn posix_quote(text: &[u8]) -> Vec<u8> {
-    let pieces: Vec<&[u8]> = text.split(|byte| *byte == b'\'').collect();
-    [b"'", &pieces.join(&b"'\\''"[..])[..], b"'"].concat()
 }
 
 fn parse_output_option(option: &str, given: &str, is_array: bool) -> Result<OutputTarget, CliError> {

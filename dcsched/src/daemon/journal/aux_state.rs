@@ -1,21 +1,27 @@
-//! Durable state outside the core: the usage ledger, crontabs, pending notifications and alarms. Its auxiliary records
+//! Durable state outside the core: the usage ledger, job histories, crontabs, pending notifications and alarms. Its auxiliary records
 //! are interleaved with the decisions in the journal, and its bytes follow the core's in a snapshot.
 
 use crate::cron::tables::{self, CronTables};
 use crate::daemon::alarms::records as alarms;
 use crate::daemon::alarms::records::DurableAlarmState;
+use crate::daemon::query::history::request_for_history;
+use crate::daemon::services::accounting::UnwrittenJobs;
 use crate::daemon::services::notify;
 use crate::daemon::services::notify::PendingNotifications;
 use dc_model::SegmentedBuffer;
 use dc_model::cluster::ClusterRecord;
+use dc_model::cluster::query::history::JobOrTask;
 use dc_model::codec::{ByteLayout, ByteReader, DecodeError};
 use dc_model::stored::StoredFormat;
+use dcsched_accounting::history::table::HistoryBatch;
+use dcsched_accounting::history::{JOB_RECORD_BYTES_MAX, JobHistories, SubmittedJob};
 use dcsched_accounting::ledger::UsageLedger;
 use dcsched_accounting::record;
-use dcsched_accounting::record::AccountingRecord;
+use dcsched_accounting::record::{AccountingRecord, HistoryRecord};
+use dcsched_core::cluster::Cluster;
 
-/// Trailer of a snapshot that includes auxiliary state. A byte with the version follows: 2 if the ledger has
-/// bills, else 1.
+/// Trailer of a snapshot that includes auxiliary state. A byte with the version follows: 3 if bills and
+/// histories follow the ledger, 2 if only bills do, else 1.
 const AUX_SNAPSHOT_MAGIC: &[u8] = b"dcnotes";
 
 /// The name of an auxiliary record type; `None` for other types.
@@ -27,6 +33,7 @@ pub fn aux_record_name(kind: u16) -> Option<&'static str> {
         alarms::ALARM_RECORD_TYPE => Some("alarm"),
         alarms::BACKUP_TIMES_RECORD_TYPE => Some("backup"),
         crate::failover::keys::KEY_FILE_CHANGE_RECORD_TYPE => Some("keys"),
+        _ if record::HISTORY_RECORD_KINDS.contains(&kind) => Some("history"),
         _ => record::ACCOUNTING_RECORD_KINDS.contains(&kind).then_some("books"),
     }
 }
@@ -34,6 +41,7 @@ pub fn aux_record_name(kind: u16) -> Option<&'static str> {
 #[derive(Default, Debug)]
 pub struct AuxiliaryJournalState {
     pub ledger: UsageLedger,
+    pub histories: JobHistories,
     pub cron: CronTables,
     pub notifications: PendingNotifications,
     pub alarms: DurableAlarmState,
@@ -50,7 +58,16 @@ impl AuxiliaryJournalState {
                 self.alarms.on_aux_record(kind, payload)
             }
             _ if record::ACCOUNTING_RECORD_KINDS.contains(&kind) => {
-                AccountingRecord::decode(kind, payload).map(|note| self.ledger.on_accounting_record(note))
+                let record = AccountingRecord::decode(kind, payload)?;
+                if let AccountingRecord::Booked { count } = record {
+                    let written = self.ledger.unwritten_entries().iter().take(count as usize);
+                    written.for_each(|entry| self.histories.on_written(JobOrTask::of_entry(entry)));
+                }
+                self.ledger.on_accounting_record(record);
+                Ok(())
+            }
+            _ if record::HISTORY_RECORD_KINDS.contains(&kind) => {
+                HistoryRecord::decode(kind, payload).map(|record| self.histories.on_history_record(record))
             }
             _ => Ok(()),
         }
@@ -61,21 +78,43 @@ impl AuxiliaryJournalState {
         self.notifications.on_decision(decision);
     }
 
+    /// Adds a decision to its job's history. `core` must still have the job's whole record.
+    pub fn add_to_history(&mut self, decision: &ClusterRecord, core: &Cluster) {
+        let ClusterRecord::Job { job, record } = decision else { return };
+        let submitted = || {
+            let Some((request, bytes)) = core.submitted_job(*job) else { return SubmittedJob::default() };
+            let job_record = dc_spool::job::abridge_for_history(&bytes, JOB_RECORD_BYTES_MAX);
+            SubmittedJob { request: request_for_history(request), job_record }
+        };
+        self.histories.on_decision(*job, record, dc_spool::journal::to_payload, submitted);
+    }
+
+    /// The oldest `count` entries that the database may lack, with their histories.
+    pub(crate) fn unwritten_jobs(&self, count: usize, table_bytes_max: u64) -> UnwrittenJobs {
+        let entries: Vec<_> = self.ledger.unwritten_entries().iter().take(count).cloned().collect();
+        let keys = entries.iter().map(|entry| JobOrTask::of_entry(entry));
+        let histories = keys.filter_map(|of| Some((of, self.histories.unwritten(of)?))).collect();
+        UnwrittenJobs { entries, histories: HistoryBatch { histories, table_bytes_max } }
+    }
+
     /// Appends the auxiliary state to the core's encoded state.
     pub fn append_to_snapshot(&self, mut state: SegmentedBuffer) -> SegmentedBuffer {
         let core_bytes = state.len() as u64;
         let w = state.writer();
         StoredFormat::put(&self.ledger, w);
-        let has_bills = !self.ledger.bills.is_empty();
-        if has_bills {
+        let version = if self.histories.is_empty() { 1 + u8::from(!self.ledger.bills.is_empty()) } else { 3 };
+        if version > 1 {
             StoredFormat::put(&self.ledger.bills, w);
+        }
+        if version > 2 {
+            StoredFormat::put(&self.histories, w);
         }
         self.cron.encode(w);
         self.notifications.encode(w);
         self.alarms.encode(w);
         w.u64(core_bytes);
         w.raw(AUX_SNAPSHOT_MAGIC);
-        w.u8(1 + u8::from(has_bills));
+        w.u8(version);
         state
     }
 
@@ -84,7 +123,7 @@ impl AuxiliaryJournalState {
     pub fn split_snapshot(state: &[u8]) -> Result<(&[u8], Self), DecodeError> {
         let trailer =
             state.split_last().map(|(version, rest)| (*version, rest.strip_suffix(AUX_SNAPSHOT_MAGIC)));
-        let Some((version @ 1..=2, Some(rest))) = trailer else { return Ok((state, Self::default())) };
+        let Some((version @ 1..=3, Some(rest))) = trailer else { return Ok((state, Self::default())) };
         let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Truncated)?;
         let r = &mut ByteReader::new(both);
         let core = r.raw(u64::from_le_bytes(*core_bytes) as usize)?;
@@ -94,6 +133,7 @@ impl AuxiliaryJournalState {
         }
         let aux_state = Self {
             ledger,
+            histories: if version > 2 { StoredFormat::get(r)? } else { JobHistories::default() },
             cron: CronTables::decode(r)?,
             notifications: PendingNotifications::decode(r)?,
             alarms: DurableAlarmState::decode(r)?,

@@ -46,6 +46,7 @@ impl JournalReplay {
             .map_err(|error| format!("record {} cannot be decoded: {error}", record.seq))?;
         let Some(decision) = decision else { return Ok(None) };
         self.aux_state.on_decision(&decision);
+        self.aux_state.add_to_history(&decision, &self.core);
         self.core
             .replay(&decision, spec_from_bytes)
             .map_err(|error| format!("record {}: {error}", record.seq))?;

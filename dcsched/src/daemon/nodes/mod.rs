@@ -159,6 +159,7 @@ impl Daemon {
             nodes.remove(&node);
         }
         self.starter_outbox.remove(&(node, job));
+        self.on_starter_gone(node, job);
     }
 
     /// Sends a line of text to a job's subscribers, as if it came from the job's starter on `node`.
@@ -183,6 +184,9 @@ impl Daemon {
         if let FromStarter::Fence(fence) = report {
             self.on_fence(node, job, fence);
             return Ok(Ok(()));
+        }
+        if let FromStarter::Usage(sample) = report {
+            return self.on_usage_sample((node, starter), job, sample).map(Ok);
         }
         // Subscribers have already seen a repeated report.
         let newest = self.last_forwarded_reports.get(&(job, node, starter)).copied().unwrap_or(0);

@@ -7,30 +7,36 @@ use dcsched_core::cluster::{JobId, JobView};
 use dcsched_core::job::SubtaskPhase;
 use std::io::Error;
 
+/// How an array's task has failed.
+pub(crate) fn task_failure(outcome: Outcome) -> String {
+    outcome.to_string().replace("--subtask-time", "-t")
+}
+
 impl Daemon {
     /// Returns why a job failed. Empty if it has not ended, has succeeded, or was stopped without a failure.
     pub(crate) fn failure_reason(&mut self, id: JobId) -> String {
         let Some(view) = self.core.job(id) else { return String::new() };
-        if view.status().is_none_or(|status| status == exit::OK) {
-            return String::new();
-        }
-        if !view.end_reason().is_empty() {
-            return view.end_reason().to_owned();
-        }
+        let Some(status) = view.status().filter(|status| *status != exit::OK) else { return String::new() };
         if let Some(line) = self.job_cache.failure_reasons.get(&id) {
             return line.clone();
         }
-        let by_command = || "its dcrun has stopped it after an error, and has printed the cause".to_owned();
-        let line = self
-            .first_failure(&view)
-            .or_else(|| (view.status() == Some(exit::DC_ERROR)).then(by_command))
-            .unwrap_or_default();
+        let line = self.cause_of_failure(&view, status);
         self.job_cache.failure_reasons.insert(id, line.clone());
         line
     }
 
+    /// Like [`Self::failure_reason`], for a job whose end may not be on disk.
+    pub(crate) fn cause_of_failure(&self, view: &JobView<'_>, status: u8) -> String {
+        if status == exit::OK || !view.end_reason().is_empty() {
+            return view.end_reason().to_owned();
+        }
+        let by_command = || "its dcrun has stopped it after an error, and has printed the cause".to_owned();
+        self.first_failure(view).or_else(|| (status == exit::DC_ERROR).then(by_command)).unwrap_or_default()
+    }
+
     fn first_failure(&self, view: &JobView<'_>) -> Option<String> {
-        let durable = view.archived()?.decode().ok()?;
+        let archived = view.archived().and_then(|it| it.decode().ok());
+        let durable = archived.as_ref().or(view.job().map(|job| job.durable()))?;
         let mut failed =
             (0u32..).zip(&durable.subtasks).filter(|(_, entry)| entry.phase == SubtaskPhase::Failed);
         let (subtask, entry) = failed.next()?;

@@ -2,7 +2,9 @@
 
 pub(super) mod details;
 pub(super) mod failure_reason;
+pub(super) mod history;
 pub(super) mod job_cache;
 pub(super) mod listing;
 pub(super) mod progress;
 pub(super) mod rows;
+pub(super) mod usage;

@@ -188,6 +188,15 @@ impl Daemon {
             SchedulerQuery::Cores { node } => {
                 Ok(ToClient::Cores { request, cores: self.node_core_usage(node) })
             }
+            SchedulerQuery::JobUsage(filter) => Ok(self.job_usage_page(request, &filter)),
+            SchedulerQuery::NodeUsage { names, with_series } => {
+                Ok(ToClient::NodeUsage { request, nodes: self.node_usage_rows(&names, with_series) })
+            }
+            SchedulerQuery::History { of, with_records } => {
+                let query = self.history_query(principal, of, with_records);
+                self.on_history_query(connection, request, query);
+                return Ok(());
+            }
             SchedulerQuery::Alarms => self.alarm_rows().map(|alarms| ToClient::Alarms { request, alarms }),
             SchedulerQuery::ClusterInfo { uid } => {
                 Ok(ToClient::ClusterInfo { request, setup: self.cluster_info_for_user(uid) })

@@ -299,6 +299,7 @@ pub fn encode_starter_hello(
         hello.env.extend(tmp_dir.map(|dir| [b"TMPDIR=", dir.as_os_str().as_bytes()].concat()));
     }
     hello.limits = record.limits.clone();
+    hello.host.reports_usage = true;
     let mut frame = Vec::new();
     dc_model::wire::ToStarter::Hello(Box::new(hello)).encode(&mut frame);
     frame

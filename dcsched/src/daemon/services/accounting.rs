@@ -3,6 +3,7 @@
 
 use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::net::connections::{ConnectionId, ParkedRequest};
+use crate::daemon::query::history::HistoryQuery;
 use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::cluster::ToClient;
 use dc_model::cluster::query::accounting::{
@@ -11,6 +12,7 @@ use dc_model::cluster::query::accounting::{
 use dc_model::wire::AttemptUsage;
 use dc_sys::mailbox::Mailbox;
 use dcsched_accounting::database::{self, AccountingReader};
+use dcsched_accounting::history::table::HistoryBatch;
 use dcsched_accounting::record::AccountingRecord;
 use dcsched_core::job::JobPhase;
 use nix::unistd::{Uid, User};
@@ -26,7 +28,12 @@ const ACCOUNTING_WRITE_INTERVAL_NS: u64 = 1_000_000_000;
 const ENTRIES_PER_WRITE_MAX: usize = 50_000;
 
 enum AccountingTask {
-    Write(Vec<Arc<AccountingEntry>>),
+    Write(UnwrittenJobs),
+    AnswerHistory {
+        connection: ConnectionId,
+        request: u64,
+        query: Box<HistoryQuery>,
+    },
     Answer {
         connection: ConnectionId,
         request: u64,
@@ -94,16 +101,32 @@ fn format_db_error(verb: &str, path: &Path, error: &database::AccountingDbError)
     format!("cannot {verb} the accounting database, {}: {error}", path.display())
 }
 
-/// Writes accounting entries durably to the database at `path`. An error is one line.
-pub(crate) fn write_accounting_entries(path: &Path, entries: &[Arc<AccountingEntry>]) -> Result<(), String> {
-    database::write_entries(path, with_user_names(entries))
-        .map_err(|error| format_db_error("write", path, &error))
+/// Ended jobs that the database may lack.
+pub(crate) struct UnwrittenJobs {
+    pub entries: Vec<Arc<AccountingEntry>>,
+    pub histories: HistoryBatch,
+}
+
+impl UnwrittenJobs {
+    /// Writes them durably to the database at `path`. An error is one line.
+    pub fn write(&self, path: &Path) -> Result<(), String> {
+        database::write_entries_and_histories(path, with_user_names(&self.entries), &self.histories)
+            .map_err(|error| format_db_error("write", path, &error))
+    }
 }
 
 fn run_accounting_task(path: &Path, work: AccountingTask) -> AccountingResult {
     match work {
-        AccountingTask::Write(entries) => {
-            AccountingResult::Written(write_accounting_entries(path, &entries).map(|()| entries.len() as u32))
+        AccountingTask::Write(jobs) => {
+            AccountingResult::Written(jobs.write(path).map(|()| jobs.entries.len() as u32))
+        }
+        AccountingTask::AnswerHistory { connection, request, query } => {
+            let reader = AccountingReader::open(path, with_user_names(&query.recent));
+            let answers = reader
+                .and_then(|it| query.answer(&it))
+                .map(|history| vec![ToClient::History { request, history }]);
+            let answers = answers.map_err(|error| format_db_error("read", path, &error));
+            AccountingResult::Answered { connection, request, answers }
         }
         AccountingTask::Answer { connection, request, query, recent } => {
             let answers = AccountingReader::open(path, with_user_names(&recent))
@@ -161,10 +184,8 @@ impl Daemon {
                     count: closed.len().min(ENTRIES_PER_WRITE_MAX),
                 },
                 AccountingWriteState::AfterSync { mark, count } if self.journal.is_durable(mark) => {
-                    let _ = self
-                        .accounting
-                        .work
-                        .send(AccountingTask::Write(closed.range(..count).cloned().collect()));
+                    let jobs = self.aux_state.unwritten_jobs(count, self.settings.history_bytes_max);
+                    let _ = self.accounting.work.send(AccountingTask::Write(jobs));
                     AccountingWriteState::Busy
                 }
                 _ => return,
@@ -213,10 +234,22 @@ impl Daemon {
                 recent.extend(self.provisional_task_entries(&entry).into_iter().chain([entry]).map(Arc::new));
             }
         }
-        // One query of a connection at a time.
+        self.start_accounting_query(
+            connection,
+            AccountingTask::Answer { connection, request, query, recent },
+        );
+    }
+
+    pub(crate) fn on_history_query(&mut self, connection: ConnectionId, request: u64, query: HistoryQuery) {
+        let query = Box::new(query);
+        self.start_accounting_query(connection, AccountingTask::AnswerHistory { connection, request, query });
+    }
+
+    /// The connection's later requests wait for the answer.
+    fn start_accounting_query(&mut self, connection: ConnectionId, task: AccountingTask) {
         if let Some(it) = self.connections.get_mut(connection) {
             it.parked = Some(ParkedRequest::InWorker);
-            let _ = self.accounting.work.send(AccountingTask::Answer { connection, request, query, recent });
+            let _ = self.accounting.work.send(task);
         }
     }
 

@@ -4,6 +4,7 @@ pub(crate) mod accounting;
 pub(super) mod cron;
 pub(super) mod http;
 pub(super) mod mail;
+pub(super) mod measurements;
 pub(super) mod metrics;
 pub(super) mod notify;
 pub(super) mod site_command;

@@ -1,6 +1,7 @@
 //! Accounting entries of array tasks: one for each task that ran, and lists of indices for the others.
 
 use super::usage::format_node_list;
+use crate::daemon::query::failure_reason::task_failure;
 use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::job::Array;
@@ -81,6 +82,10 @@ impl Daemon {
         {
             JobEndState::Preempted.as_str().clone_into(&mut task.state);
         }
+        if let Some((task, outcome)) = task.as_ref().zip(outcome) {
+            let has_failed = !outcome.is_success() && outcome != Outcome::CANCELLED;
+            self.close_history(task, if has_failed { task_failure(outcome) } else { String::new() })?;
+        }
         // An empty record replaces one whose decision was cut off the journal.
         self.append_aux_record(AccountingRecord::Closing(task.into_iter().collect()).encode())
     }
@@ -129,7 +134,7 @@ impl Daemon {
             core_ms: elapsed_ms.saturating_mul(cores),
             ..empty_task_entry(array, index, index.to_string())
         };
-        let entry = self.with_script_nodes(entry, Some(index), node);
+        let entry = self.with_script_nodes(self.with_measurements(entry), Some(index), node);
         Some(entry.with_billing(held.billing_milli, elapsed_ms.saturating_mul(held.billing_milli) / 1000))
     }
 

@@ -64,6 +64,7 @@ impl Daemon {
             _ => {}
         }
         self.aux_state.on_decision(decision);
+        self.aux_state.add_to_history(decision, &self.core);
         Ok(())
     }
 
@@ -107,6 +108,9 @@ impl Daemon {
                 self.metrics.on_ended(state);
                 let Some(entry) = self.final_accounting_entry(job, status) else { return Ok(()) };
                 let mut entries = self.provisional_task_entries(&entry);
+                let cause =
+                    self.core.job(job).map(|view| self.cause_of_failure(&view, status)).unwrap_or_default();
+                self.close_history(&entry, cause)?;
                 entries.push(entry);
                 self.append_aux_record(AccountingRecord::Closing(entries).encode())
             }
@@ -118,8 +122,13 @@ impl Daemon {
     /// count for one attempt only.
     fn take_reported_usage(&mut self) -> AttemptUsage {
         let reported = self.accounting.reported_usage;
-        self.accounting.reported_usage =
-            AttemptUsage { cpu_us: 0, peak_bytes: 0, checkpointed_ns: 0, ..reported };
+        self.accounting.reported_usage = AttemptUsage {
+            cpu_us: 0,
+            peak_bytes: 0,
+            checkpointed_ns: 0,
+            measured: Default::default(),
+            ..reported
+        };
         reported
     }
 
@@ -187,12 +196,13 @@ impl Daemon {
         ran_ns: u64,
         usage: AttemptUsage,
     ) -> Result<(), DaemonError> {
+        let process = if self.shares_rank(job, subtask) { AttemptUsage::default() } else { usage };
+        self.measure_ended_attempt(job, subtask, process);
         let Some(spec) = self.core.job(job).and_then(|view| view.job()).map(|job| job.spec()) else {
             return Ok(());
         };
         let Some(need) = spec.needs.get(subtask.index()) else { return Ok(()) };
         let core_us = |ns: u64| (ns / 1000).saturating_mul(u64::from(need.cores.max(1)));
-        let process = if self.shares_rank(job, subtask) { AttemptUsage::default() } else { usage };
         let used = ResourcesUsed {
             core_us: core_us(ran_ns),
             lost_us: core_us(ran_ns.saturating_sub(usage.checkpointed_ns)),
@@ -225,7 +235,7 @@ impl Daemon {
             wants.allocation.unwrap_or(0),
             view.ended_at().unwrap_or_else(clock::now),
         );
-        let mut used = self.with_cpu_count(used, &view);
+        let mut used = self.with_cpu_count(self.with_measurements(used), &view);
         // A gather only shares cores, and mostly sleeps.
         if self.core.is_gather(job) {
             used.charged_ms = 0;

@@ -12,3 +12,4 @@ mod real_sites;
 mod rules;
 mod scripts;
 mod two_users;
+mod usage;

@@ -122,9 +122,10 @@ row! {
         numbers: id, parent, position, uid, status, submitted_ms, started_ms, ended_ms, elapsed_ms, limit_ms, cores, nodes,
             subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms,
             lost_ms, saved_ms, preemptions, preempted_by, gpus, gpu_ms, signal, mem_bytes, weighted, billing_milli, billing_ms,
-            cpus, batch_cpus, batch_bytes, batch_gpus;
+            cpus, batch_cpus, batch_bytes, batch_gpus, rank_peak_bytes, read_bytes, written_bytes, gpu_busy_ms,
+            gpu_peak_bytes;
         texts: name, user, account, queue, kernel, state, nodelist, tasks, qos, reservation, licenses, features, comment,
-            wckey, step, cause, batch_host;
+            wckey, step, cause, batch_host, peak_host;
         first: (23, 8);
     }
 }

@@ -4,6 +4,7 @@ pub mod accounting;
 pub mod alarms;
 pub mod cores;
 pub mod detail;
+pub mod history;
 pub mod members;
 pub(super) mod queues;
 pub(super) mod rows;

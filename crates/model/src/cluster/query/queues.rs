@@ -28,6 +28,12 @@ pub enum SchedulerQuery {
     Site,
     /// The active alarms. Since version 6.
     Alarms,
+    /// One page of the usage of running jobs. Since version 7.
+    JobUsage(super::history::JobUsageFilter),
+    /// The usage of these nodes, or of all. Since version 7.
+    NodeUsage { names: Vec<String>, with_series: bool },
+    /// The history of a job or task. Since version 7.
+    History { of: super::history::JobOrTask, with_records: bool },
 }
 
 /// The charge of a user in an account, in core-milliseconds, up to a time on the scheduler's axis.

@@ -266,6 +266,7 @@ impl<C: StarterChannel> NodeJob<C> {
             FromStarter::Fence(_)
             | FromStarter::Paused { .. }
             | FromStarter::LaunchedMpi { .. }
+            | FromStarter::Usage(_)
             | FromStarter::Work { .. } => self.send_report(0, &message, actions),
             _ => {}
         }

@@ -149,6 +149,7 @@ impl LocalBackend {
                 let footprint = FileFootprint::LaunchedMpi;
                 self.events.push_back(JobEvent::Footprint { subtask, attempt, footprint });
             }
+            FromStarter::Usage(_) => {}
             FromStarter::Work { attempt, ranks } => {
                 self.events.push_back(JobEvent::RankWork { attempt, ranks })
             }

@@ -285,6 +285,12 @@ impl Cluster {
         Some(JobView { id, entry: self.durable.jobs.get(&id)?, live: self.jobs.get(&id)? })
     }
 
+    /// A job's request and encoded record. Unlike [`Self::job`], this also works during a replay.
+    #[must_use]
+    pub fn submitted_job(&self, id: JobId) -> Option<(&ResourceRequest, Cow<'_, [u8]>)> {
+        self.durable.jobs.get(&id).map(|entry| (&*entry.resource_request, entry.record.bytes()))
+    }
+
     /// The CPUs that an allocation holds, by node; `None` once it has ended.
     #[must_use]
     pub fn allocation_cpus(&self, allocation: JobId) -> Option<&BTreeMap<NodeId, CpuSet>> {

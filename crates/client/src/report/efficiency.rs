@@ -1,0 +1,295 @@
+//! Compares what a job has used with what it asked for, and says what to ask for next time.
+
+use dc_model::JobEndState;
+use dc_model::cluster::MemoryRequest;
+use dc_model::cluster::query::history::JobHistory;
+use dc_model::format::{
+    count_with_noun, format_file_size, format_memory, format_padded_clock, format_precise_duration, percent,
+};
+use dc_model::syntax::size::format_size;
+use dc_model::usage::UsageTotals;
+use serde::{Deserialize, Serialize};
+
+/// The advised memory is the peak and this many percent.
+const MEMORY_MARGIN_PERCENT: u64 = 25;
+const ADVISED_BYTES_MIN: u64 = 64 << 20;
+/// Without a request, memory is advised only for a peak above this.
+const UNREQUESTED_BYTES_MIN: u64 = 1 << 30;
+const ADVISED_MINUTES_MIN: u64 = 5;
+/// A shorter job says little about the load of its cores and GPUs.
+const LOAD_MS_MIN: u64 = 2000;
+/// Less I/O than this is not mentioned.
+const SHOWN_IO_BYTES_MIN: u64 = 1 << 20;
+
+/// What an amount of requested memory is for.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum MemoryScope {
+    #[default]
+    Rank,
+    Node,
+}
+
+/// A job's usage beside its request. A request of 0 was not made, or is not known.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobEfficiency {
+    pub cpu_ms: u64,
+    /// The time for which cores were held, summed over them.
+    pub core_ms: u64,
+    /// The cores of a script, or of each rank of another job.
+    pub requested_cores: u64,
+    /// The most memory on one node, and that of the largest rank.
+    pub peak_bytes: u64,
+    pub rank_peak_bytes: u64,
+    pub requested_bytes: u64,
+    pub memory_scope: MemoryScope,
+    pub read_bytes: u64,
+    pub written_bytes: u64,
+    /// The time for which GPUs were held and computed, summed over them.
+    pub gpu_ms: u64,
+    pub gpu_busy_ms: u64,
+    /// 0 also if the GPUs could not be measured.
+    pub gpu_peak_bytes: u64,
+    pub elapsed_ms: u64,
+    pub limit_ms: u64,
+    /// The option that requested memory for each CPU or GPU, and its amount.
+    #[serde(skip)]
+    memory_per_unit: Option<(&'static str, u64)>,
+}
+
+/// Rounds up to two digits in MiB or GiB.
+fn round_memory(bytes: u64) -> u64 {
+    let unit = if bytes > 4 << 30 { 1 << 30 } else { 1 << 20 };
+    let count = bytes.div_ceil(unit).max(1);
+    count.next_multiple_of(10u64.pow(count.ilog10().saturating_sub(1))).saturating_mul(unit)
+}
+
+impl JobEfficiency {
+    /// The figures of a job that has used `totals`. Its request is left to the caller.
+    #[must_use]
+    pub fn from_totals(totals: UsageTotals) -> Self {
+        let UsageTotals { peak_bytes, rank_peak_bytes, read_bytes, written_bytes, gpu_peak_bytes, .. } =
+            totals;
+        let (cpu_ms, gpu_busy_ms) = (totals.cpu_us / 1000, totals.gpu_us / 1000);
+        Self {
+            cpu_ms,
+            gpu_busy_ms,
+            peak_bytes,
+            rank_peak_bytes,
+            read_bytes,
+            written_bytes,
+            gpu_peak_bytes,
+            ..Self::default()
+        }
+    }
+
+    #[must_use]
+    pub fn from_history(history: &JobHistory) -> Self {
+        let JobHistory { entry, request, .. } = history;
+        let shape = request.as_ref().and_then(|it| it.shape.as_deref());
+        let is_script = entry.kernel == "(script)";
+        let is_whole_array = is_script && entry.tasks.is_empty() && entry.subtasks > 1;
+        let requested_bytes = match shape.map(|it| it.memory) {
+            Some(MemoryRequest::PerNode(bytes)) if is_whole_array => bytes,
+            _ if is_whole_array || !is_script => entry.asked_bytes,
+            _ if entry.batch_bytes > 0 && entry.nodes <= 1 => entry.batch_bytes,
+            Some(MemoryRequest::Default) if entry.batch_bytes == 0 => 0,
+            _ => entry.mem_bytes / entry.nodes.max(1),
+        };
+        Self {
+            core_ms: entry.core_ms,
+            requested_cores: if is_script && !is_whole_array { entry.cores } else { 0 },
+            requested_bytes,
+            memory_scope: if is_script { MemoryScope::Node } else { MemoryScope::Rank },
+            gpu_ms: entry.gpu_ms,
+            elapsed_ms: entry.elapsed_ms,
+            limit_ms: if is_whole_array { 0 } else { entry.limit_ms },
+            memory_per_unit: shape.and_then(|it| match it.memory {
+                MemoryRequest::PerCpu(bytes) => Some(("--mem-per-cpu", bytes)),
+                MemoryRequest::PerGpu(bytes) => Some(("--mem-per-gpu", bytes)),
+                _ => None,
+            }),
+            ..Self::from_totals(history.usage.totals)
+        }
+    }
+
+    /// The peak that the requested memory must cover.
+    #[must_use]
+    pub fn compared_peak_bytes(&self) -> u64 {
+        if self.memory_scope == MemoryScope::Node { self.peak_bytes } else { self.rank_peak_bytes }
+    }
+
+    /// Describes the usage beside the request, one resource a line. Empty if nothing was measured.
+    #[must_use]
+    pub fn usage_lines(&self) -> Vec<String> {
+        if self.peak_bytes == 0 {
+            return Vec::new();
+        }
+        let duration = |ms: u64| format_precise_duration(ms.saturating_mul(1_000_000));
+        let cores = match self.requested_cores {
+            cores @ 1.. if self.memory_scope == MemoryScope::Node => count_with_noun(cores, "core", "cores"),
+            _ => "its cores".to_owned(),
+        };
+        let mut lines = vec![format!(
+            "CPU: {}, {} % of {cores}",
+            duration(self.cpu_ms),
+            percent(self.cpu_ms, self.core_ms)
+        )];
+        let mut memory = format!("memory: {} on a node", format_memory(self.peak_bytes));
+        if self.memory_scope == MemoryScope::Rank {
+            memory += &format!(", {} in a rank", format_memory(self.rank_peak_bytes));
+        }
+        if self.requested_bytes > 0 {
+            let share = percent(self.compared_peak_bytes(), self.requested_bytes);
+            memory += &format!(", {share} % of {}", format_memory(self.requested_bytes));
+        }
+        lines.push(memory);
+        if self.gpu_peak_bytes > 0 {
+            let (share, memory) =
+                (percent(self.gpu_busy_ms, self.gpu_ms), format_memory(self.gpu_peak_bytes));
+            lines.push(format!("GPUs: busy {share} % of the time, {memory} of their memory on a node"));
+        }
+        if self.read_bytes.max(self.written_bytes) >= SHOWN_IO_BYTES_MIN {
+            let [read, written] = [self.read_bytes, self.written_bytes].map(format_file_size);
+            lines.push(format!("I/O: {read} read, {written} written"));
+        }
+        if self.limit_ms > 0 {
+            let (share, limit) =
+                (percent(self.elapsed_ms, self.limit_ms), format_padded_clock(self.limit_ms));
+            lines.push(format!("time: {}, {share} % of {limit}", format_padded_clock(self.elapsed_ms)));
+        }
+        lines
+    }
+
+    /// What to ask for next time instead, such as `--mem=500M`. A job that has failed for another reason than its
+    /// request gets no advice, since it may have used only a part of what it needs.
+    #[must_use]
+    pub fn advice(&self, state: JobEndState) -> Vec<String> {
+        match state {
+            JobEndState::OutOfMemory => {
+                vec![
+                    self.memory_option(
+                        self.requested_bytes.max(self.compared_peak_bytes()).saturating_mul(2),
+                    ),
+                ]
+            }
+            JobEndState::Timeout if self.limit_ms > 0 => vec![time_option(self.limit_ms.saturating_mul(2))],
+            JobEndState::Completed if self.peak_bytes > 0 => {
+                [self.memory_advice(), self.core_advice(), self.gpu_advice(), self.time_advice()]
+                    .into_iter()
+                    .flatten()
+                    .collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    /// The advice as one line; `None` if there is none.
+    #[must_use]
+    pub fn advice_line(&self, state: JobEndState) -> Option<String> {
+        Some(self.advice(state))
+            .filter(|it| !it.is_empty())
+            .map(|it| format!("next time ask for {}", it.join(", ")))
+    }
+
+    fn memory_option(&self, bytes: u64) -> String {
+        let bytes = bytes.max(ADVISED_BYTES_MIN);
+        let (option, bytes) = match self.memory_per_unit.filter(|_| self.requested_bytes > 0) {
+            Some((option, each)) => {
+                (option, (bytes as f64 * each as f64 / self.requested_bytes as f64) as u64)
+            }
+            None => ("--mem", bytes),
+        };
+        format!("{option}={}", format_size(round_memory(bytes)))
+    }
+
+    fn memory_advice(&self) -> Option<String> {
+        let peak = self.compared_peak_bytes();
+        let needed = (peak + peak * MEMORY_MARGIN_PERCENT / 100).max(ADVISED_BYTES_MIN);
+        let is_worth = match self.requested_bytes {
+            0 => peak >= UNREQUESTED_BYTES_MIN,
+            asked => needed <= asked / 3 * 2 || peak >= asked / 10 * 9,
+        };
+        is_worth.then(|| self.memory_option(needed))
+    }
+
+    fn core_advice(&self) -> Option<String> {
+        let busy_cores = self.requested_cores as f64 * self.cpu_ms as f64 / self.core_ms.max(1) as f64;
+        let needed = ((busy_cores * 0.95).ceil() as u64).max(1);
+        let each = if self.memory_scope == MemoryScope::Rank { " for each rank" } else { "" };
+        (self.elapsed_ms >= LOAD_MS_MIN && needed * 2 <= self.requested_cores).then(|| {
+            format!("{} instead of {}{each}", count_with_noun(needed, "core", "cores"), self.requested_cores)
+        })
+    }
+
+    fn gpu_advice(&self) -> Option<String> {
+        let is_idle = self.gpu_peak_bytes > 0 && self.gpu_busy_ms == 0 && self.elapsed_ms >= LOAD_MS_MIN;
+        is_idle.then(|| "no GPU (it was idle in every sample)".to_owned())
+    }
+
+    fn time_advice(&self) -> Option<String> {
+        let needed_ms = (self.elapsed_ms + self.elapsed_ms / 2).max(ADVISED_MINUTES_MIN * 60_000);
+        let is_close = self.limit_ms > 0 && self.elapsed_ms >= self.limit_ms / 10 * 9;
+        (needed_ms <= self.limit_ms / 2 || is_close).then(|| time_option(needed_ms))
+    }
+}
+
+/// Rounds up to minutes, and above an hour to quarters of one.
+fn time_option(ms: u64) -> String {
+    let minutes = ms.div_ceil(60_000);
+    let minutes = if minutes > 60 { minutes.next_multiple_of(15) } else { minutes };
+    format!("--time={}", format_padded_clock(minutes.saturating_mul(60_000)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use JobEndState::{Completed, Failed, OutOfMemory, Timeout};
+
+    /// A script that asked for 8 cores, 16 GiB and 12 hours, and ran for an hour.
+    fn script(busy_cores: u64, peak_mib: u64) -> JobEfficiency {
+        JobEfficiency {
+            cpu_ms: busy_cores * 3_600_000,
+            core_ms: 8 * 3_600_000,
+            requested_cores: 8,
+            peak_bytes: peak_mib << 20,
+            requested_bytes: 16 << 30,
+            memory_scope: MemoryScope::Node,
+            elapsed_ms: 3_600_000,
+            limit_ms: 12 * 3_600_000,
+            ..JobEfficiency::default()
+        }
+    }
+
+    #[test]
+    fn advice_follows_usage_and_end() {
+        let fitting = |job| JobEfficiency { limit_ms: 2 * 3_600_000, ..job };
+        let per_cpu = JobEfficiency { memory_per_unit: Some(("--mem-per-cpu", 2 << 30)), ..script(8, 4000) };
+        let idle_gpu = JobEfficiency { gpu_peak_bytes: 1, ..script(8, 12_000) };
+        for (job, state, expected) in [
+            (script(1, 313), Completed, "--mem=400M, 1 core instead of 8, --time=01:30:00"),
+            (fitting(script(7, 12_000)), Completed, ""),
+            (fitting(script(8, 16_000)), Completed, "--mem=20G"),
+            (fitting(per_cpu), Completed, "--mem-per-cpu=630M"),
+            (fitting(idle_gpu), Completed, "no GPU (it was idle in every sample)"),
+            (script(1, 313), Failed, ""),
+            (script(1, 313), OutOfMemory, "--mem=32G"),
+            (script(1, 313), Timeout, "--time=1-00:00:00"),
+        ] {
+            assert_eq!(job.advice(state).join(", "), expected);
+        }
+    }
+
+    #[test]
+    fn usage_is_shown_beside_the_request() {
+        let lines = JobEfficiency { written_bytes: 3 << 30, ..script(2, 4096) }.usage_lines();
+        assert!(lines[0].ends_with("25 % of 8 cores"), "{lines:?}");
+        let rest = [
+            "memory: 4 GiB on a node, 25 % of 16 GiB",
+            "I/O: 0 B read, 3.0 GiB written",
+            "time: 01:00:00, 8 % of 12:00:00",
+        ];
+        assert_eq!(lines[1..], rest);
+    }
+}

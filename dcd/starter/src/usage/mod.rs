@@ -1,0 +1,241 @@
+//! Samples the usage of running attempts (docs/design/usage.md). A script or array task is sampled by itself; the
+//! ranks of any other job are sampled together.
+
+mod measure;
+mod meter;
+
+pub use measure::SampleResult;
+pub use meter::AttemptMeter;
+
+use crate::Starter;
+use crate::attempt::table::{AttemptEntry, AttemptKey, AttemptTable};
+use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
+use dc_host::devices::usage::GpuMeter;
+use dc_model::node::gres::GPU_KIND;
+use dc_model::usage::{CurrentUsage, Usage, UsageSample, UsageTotals};
+use dc_model::wire::StarterHost;
+use measure::{AttemptProcesses, SampleRequest, SharedPageEstimate, take_sample};
+use nix::time::{ClockId, clock_gettime};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::mpsc::{Sender, channel};
+use std::time::{Duration, Instant};
+
+/// Intervals between samples are this times a power of two.
+const INTERVAL_MIN: Duration = Duration::from_millis(250);
+/// Once a job is old enough, its interval is within these bounds, by the cost of a sample.
+const STEADY_INTERVALS: [Duration; 2] = [Duration::from_secs(8), Duration::from_secs(32)];
+/// Within those bounds, samples take at most one part in this many of each core of the job.
+const CORE_TIME_PER_SAMPLE_TIME: u32 = 50_000;
+/// Whatever the bounds, they take at most one part in this many of one core.
+const INTERVAL_PER_SAMPLE_TIME_MIN: u32 = 400;
+
+/// The time until the next sample: short for a young job, whose peak would be missed otherwise.
+fn sample_interval(age: Duration, cost: Duration, cores: u32) -> Duration {
+    let [shortest, longest] = STEADY_INTERVALS;
+    let steady = (cost.saturating_mul(CORE_TIME_PER_SAMPLE_TIME) / cores.max(1)).clamp(shortest, longest);
+    let wanted = (age / 3).min(steady).max(cost.saturating_mul(INTERVAL_PER_SAMPLE_TIME_MIN));
+    INTERVAL_MIN
+        * (wanted.as_millis().div_ceil(INTERVAL_MIN.as_millis()).min(1 << 12) as u32).next_power_of_two()
+}
+
+/// The first multiple of `interval` on the host's clock that is at least half of it away. So all starters of a node
+/// sample together: they disturb ranks once, and the memory of a script and its steps can be added.
+fn next_sample_time(now: Instant, interval: Duration) -> Instant {
+    let clock = clock_gettime(ClockId::CLOCK_MONOTONIC).map(Duration::from).unwrap_or_default();
+    let earliest_ms = (clock + interval / 2).as_millis();
+    now + Duration::from_millis(earliest_ms.next_multiple_of(interval.as_millis()) as u64)
+        .saturating_sub(clock)
+}
+
+/// Attempts that are sampled together.
+#[derive(Debug)]
+struct SampledGroup {
+    started_at: Instant,
+    sampled_at: Instant,
+    /// `None` while a sample is taken, or nothing runs.
+    due: Option<Instant>,
+    is_sampling: bool,
+    /// The totals of the last sample.
+    totals: UsageTotals,
+    /// The sum of what the reports of ended attempts have stated.
+    ended: UsageTotals,
+    shared_pages: SharedPageEstimate,
+}
+
+#[derive(Default, Debug)]
+pub struct UsageSampler {
+    /// By the attempt of a script or task; `None` stands for all ranks of another job.
+    groups: HashMap<Option<AttemptKey>, SampledGroup>,
+    /// No group is due before this.
+    next_due: Option<Instant>,
+    thread: Option<Sender<SampleRequest>>,
+}
+
+impl UsageSampler {
+    pub(crate) fn on_attempt_started(&mut self, script: Option<AttemptKey>) {
+        if self.groups.get(&script).is_some_and(|group| group.due.is_some() || group.is_sampling) {
+            return;
+        }
+        let now = Instant::now();
+        let group = self.groups.entry(script).or_insert_with(|| SampledGroup {
+            started_at: now,
+            sampled_at: now,
+            due: None,
+            is_sampling: false,
+            totals: UsageTotals::default(),
+            ended: UsageTotals::default(),
+            shared_pages: SharedPageEstimate::default(),
+        });
+        (group.started_at, group.sampled_at) = (now, now);
+        self.schedule(script, next_sample_time(now, INTERVAL_MIN));
+    }
+
+    fn schedule(&mut self, script: Option<AttemptKey>, due: Instant) {
+        self.groups.entry(script).and_modify(|group| group.due = Some(due));
+        self.next_due = Some(self.next_due.map_or(due, |next| next.min(due)));
+    }
+
+    /// Adds to an ended attempt's meter what only its group knows: the node's peak, and the GPUs' usage.
+    pub(crate) fn on_attempt_ended(&mut self, script: Option<AttemptKey>, entry: &mut AttemptEntry) {
+        let Some(group) = self.groups.get_mut(&script) else { return };
+        let UsageTotals { peak_bytes, gpu_peak_bytes, gpu_us, .. } = group.totals.since(group.ended);
+        entry.meter.add(UsageTotals { peak_bytes, gpu_peak_bytes, gpu_us, ..UsageTotals::default() });
+        group.ended = group.ended.plus(entry.usage_totals());
+        if script.is_some() {
+            self.groups.remove(&script);
+        }
+    }
+
+    #[must_use]
+    pub(crate) fn time_until_due(&self, now: Instant) -> Option<Duration> {
+        self.next_due.map(|due| due.saturating_duration_since(now))
+    }
+
+    fn take_due_groups(&mut self, now: Instant) -> Vec<Option<AttemptKey>> {
+        if self.next_due.is_none_or(|due| now < due) {
+            return Vec::new();
+        }
+        let due = self
+            .groups
+            .iter_mut()
+            .filter_map(|(script, it)| it.due.take_if(|due| *due <= now).map(|_| *script));
+        let due = due.collect();
+        self.next_due = self.groups.values().filter_map(|group| group.due).min();
+        due
+    }
+
+    /// If no thread can be started, the attempts' ends are all that is measured.
+    fn request_sample(&mut self, mut request: SampleRequest, events: &HelperMailbox) {
+        if self.thread.is_none() {
+            let ((send, requests), events) = (channel(), events.clone());
+            let thread = std::thread::Builder::new().name("sampler".to_owned()).spawn(move || {
+                let gpus = GpuMeter::default();
+                requests.iter().for_each(|it| events.push(HelperEvent::Sampled(take_sample(it, &gpus))));
+            });
+            self.thread = thread.is_ok().then_some(send);
+        }
+        let Some(group) = self.groups.get_mut(&request.script) else { return };
+        request.shared_pages = group.shared_pages;
+        group.is_sampling = self.thread.as_ref().is_some_and(|thread| thread.send(request).is_ok());
+    }
+
+    /// Updates the attempts' meters, and returns the sample for the scheduler.
+    pub(crate) fn on_sampled(
+        &mut self,
+        result: SampleResult,
+        table: &mut AttemptTable,
+    ) -> Option<UsageSample> {
+        let SampleResult { script, attempts, current, shared_pages, cost } = result;
+        let (group, now) = (self.groups.get_mut(&script)?, Instant::now());
+        for (key, totals) in attempts {
+            table.get_mut(key).into_iter().for_each(|entry| entry.meter.on_measured(totals));
+        }
+        let interval_ms = now.saturating_duration_since(group.sampled_at).as_millis() as u64;
+        let members = || running_members(table, script).filter_map(|key| table.get(key));
+        let counters = members().map(AttemptEntry::usage_totals).fold(group.ended, UsageTotals::plus);
+        let totals = group.totals.max(UsageTotals {
+            gpu_us: group.totals.gpu_us + current.gpus_milli * interval_ms,
+            peak_bytes: current.mem_bytes,
+            gpu_peak_bytes: current.gpu_bytes,
+            ..counters
+        });
+        let rates = CurrentUsage::from_growth(totals.since(group.totals), interval_ms);
+        let current = CurrentUsage { mem_bytes: current.mem_bytes, gpu_bytes: current.gpu_bytes, ..rates };
+        (group.totals, group.sampled_at, group.shared_pages, group.is_sampling) =
+            (totals, now, shared_pages, false);
+        let cores = members().map(|entry| entry.launch.cores).sum();
+        // After the last attempt, one more sample reports that nothing runs.
+        if members().next().is_some() || current != CurrentUsage::default() {
+            let interval = sample_interval(now.saturating_duration_since(group.started_at), cost, cores);
+            self.schedule(script, next_sample_time(now, interval));
+        }
+        let script = script.and_then(|key| table.get(key)).map(|it| (it.launch.subtask, it.launch.attempt));
+        Some(UsageSample { script, interval_ms, usage: Usage { totals, current } })
+    }
+}
+
+fn running_members(table: &AttemptTable, script: Option<AttemptKey>) -> impl Iterator<Item = AttemptKey> {
+    let keys = script.map_or_else(|| table.keys(), |key| vec![key]);
+    keys.into_iter().filter(|key| table.get(*key).is_some_and(|entry| entry.is_start_reported))
+}
+
+/// The GPUs of these attempts, each with whether they have only shards of it.
+fn gpus_of<'a>(
+    entries: impl Iterator<Item = &'a AttemptEntry>,
+    host: &StarterHost,
+) -> Vec<(dc_model::wire::HostGpu, bool)> {
+    let devices = entries.flat_map(|entry| &entry.launch.resources.devices);
+    let shared: BTreeMap<u32, bool> =
+        devices.filter_map(|it| Some((it.gpu_index()?, it.kind != GPU_KIND))).collect();
+    shared
+        .into_iter()
+        .filter_map(|(index, shared)| Some((host.gpus.get(index as usize)?.clone(), shared)))
+        .collect()
+}
+
+impl Starter {
+    pub(crate) fn request_due_samples(&mut self, now: Instant) {
+        for script in self.sampler.take_due_groups(now) {
+            let keys: Vec<_> = running_members(&self.table, script).collect();
+            let attempts = keys.iter().filter_map(|key| {
+                let (roots, entry) = (self.attempt_processes(*key), self.table.get(*key)?);
+                // A rank's main process may be reaped while others are left.
+                let main = entry.report.filter(|_| entry.process.is_some_and(|it| !roots.contains(&it.pid)));
+                let cpu_us = main.map_or(0, |report| report.usage.cpu_us);
+                let reaped = entry.meter.reaped().plus(UsageTotals { cpu_us, ..UsageTotals::default() });
+                let memory_stat = entry.cgroup.as_ref().and_then(|group| group.memory_stat_file());
+                Some(AttemptProcesses { key: *key, roots, reaped, memory_stat })
+            });
+            let attempts = attempts.collect();
+            let Some(host) = self.hello.as_ref().map(|hello| &hello.host) else { return };
+            let entries = || keys.iter().filter_map(|key| self.table.get(*key));
+            let request = SampleRequest {
+                script,
+                attempts,
+                gpus: gpus_of(entries(), host),
+                are_gpus_amd: host.are_gpus_amd,
+                cores: entries().map(|entry| entry.launch.cores).sum(),
+                shared_pages: SharedPageEstimate::default(),
+            };
+            self.sampler.request_sample(request, &self.lookups.helper_events);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interval_grows_with_age_and_cost() {
+        let interval_ms = |age_s, cost_us, cores| {
+            sample_interval(Duration::from_secs(age_s), Duration::from_micros(cost_us), cores).as_millis()
+        };
+        assert_eq!(
+            [0, 1, 3, 10, 60, 9999].map(|age| interval_ms(age, 100, 1)),
+            [250, 500, 1000, 4000, 8000, 8000]
+        );
+        assert_eq!([300, 5000, 1_000_000].map(|cost| interval_ms(9999, cost, 1)), [16_000, 32_000, 512_000]);
+        assert_eq!(interval_ms(9999, 5000, 64), 8000);
+    }
+}

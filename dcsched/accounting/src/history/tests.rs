@@ -1,0 +1,47 @@
+use super::table::{self, HistoryBatch};
+use super::*;
+use dc_model::codec::ByteLayout;
+use dc_model::{Attempt, SubtaskId};
+
+fn decide(histories: &mut JobHistories, job: u64, record: &Record) {
+    let submitted = || SubmittedJob { request: b"request".to_vec(), job_record: b"record".to_vec() };
+    histories.on_decision(job, record, |_| (5, vec![0; 1000]), submitted);
+}
+
+fn announce_end(histories: &mut JobHistories, of: JobOrTask) {
+    let closing = HistoryClosing { of, cause: "why".to_owned(), ..HistoryClosing::default() };
+    histories.on_history_record(HistoryRecord::Closing(Box::new(closing)));
+}
+
+#[test]
+fn history_is_closed_by_its_decision_and_bounded() {
+    let (mut histories, job) = (JobHistories::default(), JobOrTask::whole(3));
+    let granted = Record::Granted { subtask: SubtaskId(0), attempt: Attempt(1) };
+    decide(&mut histories, 3, &Record::Epoch { epoch: 1 });
+    // A crash has cut the journal before the job's end.
+    announce_end(&mut histories, job);
+    (0..5000).for_each(|_| decide(&mut histories, 3, &granted));
+    assert!(histories.unwritten(job).is_none() && histories.lacks_decisions_of(3));
+    assert_eq!(StoredFormat::from_bytes(&StoredFormat::to_bytes(&histories)).as_ref(), Ok(&histories));
+
+    announce_end(&mut histories, job);
+    decide(&mut histories, 3, &Record::Ended { status: 1 });
+    let history = histories.unwritten(job).unwrap();
+    assert_eq!((&*history.cause, &history.records.job_record[..]), ("why", &b"record"[..]));
+    assert_eq!(history.records.decisions.len(), (DECISION_BYTES_MAX / 1006 + 1) * 1006);
+    histories.on_written(job);
+    assert_eq!(histories, JobHistories::default());
+}
+
+#[test]
+fn table_drops_the_oldest_histories() {
+    let database = rusqlite::Connection::open_in_memory().unwrap();
+    assert_eq!(table::read(&database, JobOrTask::whole(1)), Ok(None));
+    let history = |id: u64| StoredHistory { cause: format!("{id:900}"), ..StoredHistory::default() };
+    for first in (0..100).step_by(10) {
+        let histories = (first..first + 10).map(|id| (JobOrTask::whole(id), Arc::new(history(id)))).collect();
+        table::write(&database, &HistoryBatch { histories, table_bytes_max: 25_000 }).unwrap();
+    }
+    let is_kept = |id: &u64| table::read(&database, JobOrTask::whole(*id)).unwrap() == Some(history(*id));
+    assert_eq!((0..100).filter(is_kept).collect::<Vec<_>>(), (76..100).collect::<Vec<_>>());
+}

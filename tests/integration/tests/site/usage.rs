@@ -1,0 +1,181 @@
+//! The measured usage of known loads, and the history of jobs.
+
+use dc_client::job_history::RecordedJob;
+use dc_client::report::JobEfficiency;
+use dc_client::{SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
+use dc_integration::fixtures::library_fixture;
+use dc_integration::one_host_cluster::OneHostCluster;
+use dc_integration::{fixture, until};
+use dc_model::Record;
+use dc_model::cluster::query::history::{JobHistory, JobOrTask, JobUsageFilter};
+use dc_model::usage::Usage;
+use std::fs;
+
+const MIB: u64 = 1 << 20;
+
+fn connect(cluster: &OneHostCluster) -> SchedulerConnection {
+    let config = cluster.path("dc.toml");
+    let var = |name: &str| (name == "DC_CONFIG").then(|| config.clone().into_os_string());
+    let dirs = dc_config::UserDirs::from_variables(var);
+    let target =
+        SchedulerTarget::find(SchedulerAddressSource::FromEnvOrConfig, &dirs, var, &cluster.path(""));
+    SchedulerConnection::connect(&target.unwrap().unwrap()).unwrap()
+}
+
+fn submit(cluster: &OneHostCluster, name: &str, args: &[&str]) -> JobOrTask {
+    let (status, out, err) = cluster.run_captured(name, args);
+    assert_eq!(status, 0, "{err}");
+    JobOrTask::whole(out.trim().parse().unwrap())
+}
+
+fn running_usage(
+    connection: &mut SchedulerConnection,
+    of: JobOrTask,
+    is_seen: impl Fn(&Usage) -> bool,
+) -> Usage {
+    until("a sample of the load", || {
+        let rows = connection.job_usage(JobUsageFilter::default()).unwrap();
+        rows.into_iter().find(|row| row.of == of).map(|row| row.usage).filter(&is_seen)
+    })
+}
+
+fn ended_history(cluster: &OneHostCluster, of: JobOrTask) -> JobHistory {
+    let mut connection = connect(cluster);
+    let has_ended =
+        |history: &JobHistory| history.entry.ended_ms < dc_model::cluster::query::accounting::NOT_ENDED_MS;
+    until("the job's end", || connection.job_history(of, true).unwrap().filter(has_ended))
+}
+
+/// Within 5 %, and what a shell and the C library take beside the load.
+#[track_caller]
+fn assert_near(found: u64, expected: u64, overhead: u64) {
+    assert!((expected / 20 * 19..=expected / 20 * 21 + overhead).contains(&found), "{found}, not {expected}");
+}
+
+#[test]
+fn processes_of_a_script_and_its_step_are_added_up() {
+    let cluster = OneHostCluster::start();
+    let load = fixture("load").display().to_string();
+    let script = format!("{load} 2 50 100 20 & dcrun -n 1 {load} 2 50 100 20; wait");
+    let job = submit(&cluster, "dcbatch", &["--parsable", "-c", "2", "--mem", "1G", "--wrap", &script]);
+    let mut connection = connect(&cluster);
+    let is_whole = |it: &Usage| it.totals.written_bytes >= 80 * MIB && it.totals.peak_bytes >= 200 * MIB;
+    assert_near(running_usage(&mut connection, job, is_whole).current.mem_bytes, 200 * MIB, 50 * MIB);
+    let nodes = connection.node_usage(Vec::new(), true).unwrap();
+    assert!(
+        nodes.iter().any(|node| node.current.mem_bytes >= 190 * MIB && !node.series.is_empty()),
+        "{nodes:?}"
+    );
+    fs::write(cluster.path("go"), "").unwrap();
+
+    let history = ended_history(&cluster, job);
+    assert_near(history.entry.peak_bytes, 200 * MIB, 50 * MIB);
+    assert_near(history.entry.rank_peak_bytes, 100 * MIB, 50 * MIB);
+    assert_near(history.usage.totals.written_bytes, 80 * MIB, 0);
+    assert_near(history.entry.written_bytes, 40 * MIB, 0);
+    assert!(history.usage.totals.cpu_us / 1000 >= history.entry.cpu_ms + 200 && history.entry.cpu_ms >= 200);
+    let advice = JobEfficiency::from_history(&history).advice(dc_model::JobEndState::Completed);
+    assert!(advice[0].starts_with("--mem=2") || advice[0].starts_with("--mem=3"), "{advice:?}");
+    assert!(connection.node_usage(Vec::new(), false).unwrap().iter().all(|node| node.current.mem_bytes == 0));
+}
+
+#[test]
+fn ranks_are_added_up_and_pages_shared_by_forks_count_once() {
+    let cluster = OneHostCluster::start();
+    let load = fixture("load").display().to_string();
+    let ranks = submit(&cluster, "dcrun", &["--detach", "-n", "2", "-N", "1", &load, "2", "50", "200", "0"]);
+    let forks = submit(
+        &cluster,
+        "dcbatch",
+        &["--parsable", "-a", "5", "--wrap", &format!("{load} 4 100 100 0 shared")],
+    );
+    let (task, mut connection) = (JobOrTask { task: Some(5), ..forks }, connect(&cluster));
+    running_usage(&mut connection, ranks, |it| {
+        it.totals.cpu_us >= 700_000 && it.totals.peak_bytes >= 190 * MIB
+    });
+    running_usage(&mut connection, task, |it| it.totals.cpu_us >= 300_000);
+    fs::write(cluster.path("go"), "").unwrap();
+
+    let entry = ended_history(&cluster, ranks).entry;
+    assert_near(entry.peak_bytes, 200 * MIB, 0);
+    assert_near(entry.rank_peak_bytes, 100 * MIB, 0);
+    assert_near(entry.cpu_ms, 800, 100);
+    for of in [task, forks] {
+        let history = ended_history(&cluster, of);
+        assert_near(history.entry.peak_bytes, 100 * MIB, 2 * MIB);
+        assert!(!history.series.is_empty());
+    }
+}
+
+#[test]
+fn gpus_are_measured_whole_or_by_process() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let config = fs::read_to_string(cluster.path("dc.toml")).unwrap() + "resources = 'gpu:2,shard:4'\n";
+    fs::write(cluster.path("dc.toml"), config).unwrap();
+    cluster.env = vec![("DC_NVML", library_fixture("nvml")), ("NVML_PID_FILE", cluster.path("pid"))];
+    cluster.spawn("dcd", &["--name", "n1"]);
+    until("the node", || cluster.json_rows("dcinfo", &["-t", "up"], "nodes").pop());
+    let wait = "while [ ! -e go ]; do sleep 0.05; done";
+    let whole = submit(&cluster, "dcbatch", &["--parsable", "--gres", "gpu:1", "--wrap", wait]);
+    let shard = submit(
+        &cluster,
+        "dcbatch",
+        &["--parsable", "--gres", "shard:1", "--wrap", &format!("echo $$ >pid; {wait}")],
+    );
+    for (job, expected) in [(whole, (600, 3 << 30)), (shard, (200, 1 << 30))] {
+        let current = running_usage(&mut connect(&cluster), job, |it| it.current.gpu_bytes > 0).current;
+        assert_eq!((current.gpus_milli, current.gpu_bytes), expected);
+    }
+    fs::write(cluster.path("go"), "").unwrap();
+    let entry = ended_history(&cluster, whole).entry;
+    assert!(entry.gpu_busy_ms > 0 && entry.gpu_peak_bytes == 3 << 30, "{entry:?}");
+    ended_history(&cluster, shard);
+}
+
+#[test]
+fn history_outlasts_the_schedulers_memory() {
+    let mut cluster = OneHostCluster::start();
+    cluster.configure("ended_jobs_max = 0");
+    assert_eq!(cluster.run_captured("dcctl", &["reload"]).0, 0);
+    let text = "#!/bin/sh\necho 'it''s' : dc-script; exit 3\n";
+    fs::write(cluster.path("job.sh"), text).unwrap();
+    fs::write(cluster.path("mask.pbm"), "P1 4 2\n1 1 0 1\n1 1 0 1\n").unwrap();
+    let script = submit(&cluster, "dcbatch", &["--parsable", "job.sh", "a b"]);
+    let array =
+        submit(&cluster, "dcbatch", &["--parsable", "-a", "3,7", "--wrap", "exit $((DC_ARRAY_TASK_ID - 3))"]);
+    let domain =
+        submit(&cluster, "dcrun", &["--detach", "-n", "2", "--split", "3", "--domain", "mask.pbm", "true"]);
+    let before = [script, array, domain].map(|of| ended_history(&cluster, of));
+    until("the database", || {
+        let (database, forgotten) =
+            (cluster.path("scheduler/books.sqlite"), cluster.json_rows("dcqueue", &["-a"], "jobs"));
+        let reader = dcsched_accounting::database::AccountingReader::open(&database, []).ok()?;
+        let is_written = |of: &JobOrTask| reader.history_of(*of).is_ok_and(|it| it.is_some());
+        (forgotten.is_empty() && [script, array, domain].iter().all(is_written)).then_some(())
+    });
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    assert_eq!([script, array, domain].map(|of| ended_history(&cluster, of)), before);
+
+    let recorded = |of| RecordedJob::decode(*ended_history(&cluster, of).records.unwrap()).unwrap();
+    let submitted = recorded(script).record.submitted_script().unwrap();
+    assert_eq!((&submitted.text[..], &submitted.args[..]), (text.as_bytes(), &[b"a b".to_vec()][..]));
+    assert!(
+        before[0].cause.contains("status 3") && recorded(script).record.env.is_empty(),
+        "{}",
+        before[0].cause
+    );
+    let [good, bad] = [3, 7].map(|index| JobOrTask { task: Some(index), ..array });
+    assert_eq!(recorded(good).record.submitted_script().unwrap().text, b"exit $((DC_ARRAY_TASK_ID - 3))");
+    assert!(
+        ended_history(&cluster, good).cause.is_empty()
+            && ended_history(&cluster, bad).cause.contains("status 4")
+    );
+    let RecordedJob { record, decisions, is_truncated, nodes, .. } = recorded(domain);
+    assert_eq!(record.subtasks.iter().filter(|it| it.block.is_some()).count(), 3);
+    assert_eq!(decisions.iter().filter(|it| matches!(it, Record::Measured { .. })).count(), 3);
+    assert!(!is_truncated && !nodes.is_empty());
+    for unknown in [JobOrTask::whole(99), JobOrTask { task: Some(4), ..array }] {
+        assert_eq!(connect(&cluster).job_history(unknown, true).unwrap(), None);
+    }
+}
