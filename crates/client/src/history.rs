@@ -149,10 +149,10 @@ pub fn latest_resumable_job<'a>(jobs: &'a [LoggedJob], cwd: &Path) -> Option<&'a
     jobs.iter().rev().find(|past| past.cwd == cwd && past.can_resume())
 }
 
-/// The latest job that was started in this directory and has files to report from.
+/// The latest job that was started in this directory.
 #[must_use]
 pub fn latest_reportable_job<'a>(jobs: &'a [LoggedJob], cwd: &Path) -> Option<&'a LoggedJob> {
-    jobs.iter().rev().find(|past| past.cwd == cwd && past.has_files && past.id.is_none())
+    jobs.iter().rev().find(|past| past.cwd == cwd)
 }
 
 #[cfg(test)]

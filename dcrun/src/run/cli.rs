@@ -15,7 +15,7 @@ use std::path::PathBuf;
     about = "Runs a program over the pieces of a large computation, so that every core finishes at the same moment",
     after_help = "Pages: dcrun(1), dc-tutorial(7), dc-kernel(7), dc-mpi(7).",
     override_usage = "dcrun [OPTIONS] [--] KERNEL [ARGS]...\n       dcrun --commands FILE [OPTIONS]\n       dcrun --items FILE [OPTIONS] WORKER [ARGS]...\n       dcrun --plan [OPTIONS] [KERNEL [ARGS]...]\n       \
-                      dcrun --resume [DIR] [OPTIONS]\n       dcrun --report [DIR] [--json[=FILE]]\n       dcrun --list [--json[=FILE]]\n       dcrun --attach JOB [OPTIONS]\n       \
+                      dcrun --resume [DIR] [OPTIONS]\n       dcrun --report [DIR|JOB] [--json[=FILE]]\n       dcrun --list [--json[=FILE]]\n       dcrun --attach JOB [OPTIONS]\n       \
                       dcrun --overlap JOB [-w HOSTS] [--pty] COMMAND [ARGS]...",
     disable_version_flag = true,
     disable_help_flag = true
@@ -406,7 +406,7 @@ pub struct DcrunArgs {
     #[arg(long, requires = "goes_on", help_heading = "Files")]
     pub force: bool,
 
-    /// Report on the job in this directory, or on the latest that was started here
+    /// Report on the job with this directory or number, or on the latest that was started here
     #[arg(long, value_name = "DIR", num_args = 0..=1, help_heading = "Files")]
     pub report: Option<Option<PathBuf>>,
 

@@ -1,8 +1,9 @@
 //! The history of a user's jobs: a file of JSON lines beside the job directories. Jobs still run if it cannot be
 //! written.
 //!
-//! It has the start and end of each run, and is read by `--list` and by a `--resume` without a directory.
+//! It has the start, end and report of each run, and is read by `--list`, `--report` and a `--resume` without a directory.
 
+use super::job_report::{FormattedReport, MeasuredRun};
 use super::prepare::{JobSetupError, ProcessEnv, read_job_report_data, state_directory};
 use dc_client::history::{JOB_LOG_FILE, JobLogLine, parse_job_log};
 pub use dc_client::history::{LoggedJob, latest_reportable_job, latest_resumable_job};
@@ -11,6 +12,7 @@ use dc_model::job::JobRecord;
 use dc_model::syntax::shell::quoted;
 use dc_sys::files::OpenDir;
 use nix::fcntl::{Flock, FlockArg};
+use serde::{Deserialize, Serialize};
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -19,10 +21,36 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Size of the job history file above which its older half is dropped.
-const HISTORY_BYTES_MAX: u64 = 256 << 10;
+/// Size of the lines about starts and ends of runs that stay when the file is shortened.
+const HISTORY_BYTES_MAX: usize = 256 << 10;
 /// The longest command line that the job history stores, in characters.
 const COMMAND_CHARS_MAX: usize = 200;
+
+/// Reports may add this much to the file, and a quarter of it stays when it is shortened.
+const REPORT_BYTES_MAX: usize = 256 << 10;
+const REPORT_LINE_START: &[u8] = b"{\"event\":\"report\"";
+
+/// The report of a run, which outlasts the job's directory.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(tag = "event", rename = "report")]
+pub struct SavedReport {
+    uuid: String,
+    /// The number of the run.
+    pub runs: u64,
+    pub lines: Vec<String>,
+    pub json_line: String,
+    pub usage: Option<MeasuredRun>,
+}
+
+/// The report of a job's latest run that has ended.
+#[must_use]
+pub fn saved_report(uuid: &str, at: &ProcessEnv) -> Option<SavedReport> {
+    let text = fs::read(history_file_path(at)?).ok()?;
+    let mut reports = text
+        .rsplit(|byte| *byte == b'\n')
+        .filter_map(|line| serde_json::from_slice::<SavedReport>(line).ok());
+    reports.find(|it| it.uuid == uuid)
+}
 
 /// Writes one job's entries to the history file.
 #[derive(Debug)]
@@ -70,6 +98,12 @@ impl HistoryWriter {
         self.append_line(&JobLogLine::Ended { uuid, unix_s, state, done, failed, subtasks: total, is_kept });
     }
 
+    pub fn save_report(&self, report: FormattedReport, runs: u64, usage: Option<MeasuredRun>) {
+        let json_line = String::from_utf8_lossy(&report.json_line).into_owned();
+        let saved = SavedReport { uuid: self.uuid.clone(), runs, lines: report.lines, json_line, usage };
+        let _ = append_to_history_file(&self.path, &saved);
+    }
+
     /// Appends a line to the job history. Errors are ignored: a full disk or a read-only home must not keep a job from
     /// running.
     fn append_line(&self, line: &JobLogLine) {
@@ -77,7 +111,7 @@ impl HistoryWriter {
     }
 }
 
-fn append_to_history_file(path: &Path, line: &JobLogLine) -> io::Result<()> {
+fn append_to_history_file(path: &Path, line: &impl Serialize) -> io::Result<()> {
     let mut bytes = serde_json::to_vec(line)?;
     bytes.push(b'\n');
     let open = || OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(path);
@@ -90,19 +124,29 @@ fn append_to_history_file(path: &Path, line: &JobLogLine) -> io::Result<()> {
     })?;
     // A single write keeps lines of concurrent jobs from interleaving.
     file.write_all(&bytes)?;
-    if file.metadata()?.len() > HISTORY_BYTES_MAX { drop_older_half(file) } else { Ok(()) }
+    if file.metadata()?.len() > (HISTORY_BYTES_MAX + REPORT_BYTES_MAX) as u64 {
+        drop_old_lines(file)
+    } else {
+        Ok(())
+    }
 }
 
-/// Truncates the history file to its newer half. A line that another dcrun adds at the same time may be lost.
-fn drop_older_half(file: File) -> io::Result<()> {
+/// Shortens the history file to its newest lines. A line that another dcrun adds at the same time may be lost.
+fn drop_old_lines(file: File) -> io::Result<()> {
     let Ok(mut file) = Flock::lock(file, FlockArg::LockExclusiveNonblock) else { return Ok(()) };
     let mut text = Vec::new();
     file.rewind()?;
     file.read_to_end(&mut text)?;
-    let half = text.len() / 2;
-    let begin = text.iter().skip(half).position(|byte| *byte == b'\n').map_or(text.len(), |at| half + at + 1);
+    let mut room = [HISTORY_BYTES_MAX, REPORT_BYTES_MAX / 4];
+    let newest_first = text.split_inclusive(|byte| *byte == b'\n').rev().filter(|line| {
+        let left = &mut room[usize::from(line.starts_with(REPORT_LINE_START))];
+        *left = left.saturating_sub(line.len());
+        *left > 0
+    });
+    let mut kept: Vec<&[u8]> = newest_first.collect();
+    kept.reverse();
     file.set_len(0)?;
-    file.write_all(text.get(begin..).unwrap_or_default())
+    file.write_all(&kept.concat())
 }
 
 fn history_file_path(at: &ProcessEnv) -> Option<PathBuf> {

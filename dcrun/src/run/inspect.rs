@@ -3,7 +3,7 @@
 use super::backend::cluster;
 use super::prepare::{ClusterOffer, JobSetupError, LocalMachine, ProcessEnv};
 use super::request::{RunOptions, SchedulerChoice, Verbosity};
-use super::ui::{console, events, show};
+use super::ui::{console, show};
 use super::{cli, export, history, own_descriptor, prepare, request, slurm_job};
 use crate::error::DcrunError;
 use crate::messages;
@@ -87,32 +87,16 @@ pub fn print_mpi_list(kernel: Option<&OsStr>, at: &ProcessEnv) -> Result<u8, Dcr
 }
 
 pub fn print_job_report(
-    spool: Option<&Path>,
+    named: Option<&Path>,
+    sched: &SchedulerChoice,
     run_options: &RunOptions,
     at: &ProcessEnv,
 ) -> Result<u8, DcrunError> {
-    let spool = match spool {
-        Some(spool) => spool.to_owned(),
-        None => history::latest_job(at, "report", history::latest_reportable_job)?.spool,
-    };
-    let (record, account, is_running) = prepare::read_job_report_data(&spool, at)?;
-    let Some(mut report) = account.report() else {
-        let error = if account.is_from_unmeasured_run() {
-            JobSetupError::NoTimes { dir: spool }
-        } else {
-            JobSetupError::NothingToReport { dir: spool }
-        };
-        return Err(error.into());
-    };
-    report.progress = account.progress(is_running);
+    let report = super::job_report::find_report(named, sched, at)?;
     let out = if run_options.json.is_some() {
-        events::encode_json_line(&show::report::report_event(&record.subtasks, &report), None)
+        report.json_line
     } else {
-        let mut lines = vec![show::report::job_status_line(&report.progress)];
-        lines.extend(super::items::answer_log_summary(&at.cwd.join(&spool)));
-        lines.extend(show::report::report_lines(&record.subtasks, &report, &|node| format!("node {node}")));
-        lines.extend(show::report::balancing_advice(&record, &report));
-        (lines.join("\n") + "\n").into_bytes()
+        (report.lines.join("\n") + "\n").into_bytes()
     };
     write_output(&out, run_options, at)
 }

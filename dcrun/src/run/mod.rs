@@ -8,6 +8,7 @@ pub mod history;
 pub mod input;
 pub mod inspect;
 pub mod items;
+mod job_report;
 pub mod launcher_options;
 pub mod map;
 pub mod merge;
@@ -100,7 +101,7 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
         }
         DcrunTask::Report { spool } => {
             return restore_signals(signals)
-                .and_then(|()| inspect::print_job_report(spool.as_deref(), &run_options, &at));
+                .and_then(|()| inspect::print_job_report(spool.as_deref(), &sched, &run_options, &at));
         }
         DcrunTask::List => {
             return restore_signals(signals).and_then(|()| inspect::print_job_list(&run_options, &at));

@@ -121,6 +121,7 @@ fn sample_decisions() -> Vec<ClusterRecord> {
     });
     let change = Change {
         ranks_max: None,
+        memory: None,
         requeue: true,
         held: Some(Hold::ByUser),
         begin_ns: Some(1),

@@ -105,11 +105,9 @@ impl JobEfficiency {
             gpu_ms: entry.gpu_ms,
             elapsed_ms: entry.elapsed_ms,
             limit_ms: if is_whole_array { 0 } else { entry.limit_ms },
-            memory_per_unit: shape.and_then(|it| match it.memory {
-                MemoryRequest::PerCpu(bytes) => Some(("--mem-per-cpu", bytes)),
-                MemoryRequest::PerGpu(bytes) => Some(("--mem-per-gpu", bytes)),
-                _ => None,
-            }),
+            memory_per_unit: shape
+                .filter(|it| !matches!(it.memory, MemoryRequest::PerNode(_)))
+                .and_then(|it| Some((it.memory.option(), it.memory.bytes()?))),
             ..Self::from_totals(history.usage.totals)
         }
     }

@@ -188,7 +188,7 @@ layouts! { WireFormat;
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
         requeue, held, begin_ns, others, time_limit_ns, name: FlaggedOption<BoundedText<1024>>, ticket; priority | task_time_s,
-        policy, tasks, ranks_max,
+        policy, tasks, ranks_max, memory: crate::codec::NotEncoded,
     }
     struct EnrolRequest { request, user: BoundedText<64>, known_cluster, public_key, signature, job }
     enum SchedulerQuery: u8, "inquiry" {

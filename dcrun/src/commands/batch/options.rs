@@ -38,6 +38,9 @@ pub struct BatchOptions {
     /// Start in a gap of at least this length; a job that can save continues later
     #[arg(long, value_name = "TIME", allow_negative_numbers = true)]
     pub time_min: Option<String>,
+    /// Run again with this many times the memory after running out of it
+    #[arg(long, value_name = "FACTOR")]
+    pub retry_mem: Option<String>,
     /// The file of the script's standard output [default: dc-%j.out]
     #[arg(short, long, value_name = "FILE")]
     pub output: Option<String>,

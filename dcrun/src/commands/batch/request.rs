@@ -8,6 +8,7 @@ use super::script::BatchScript;
 use super::shape::ScriptResources;
 use crate::commands::{CliError, begin_time};
 use crate::run::cli::restart_files;
+use crate::run::request::{RequestError, parse_retry_factor};
 use dc_model::cluster::{
     AllocationRequest, Hold, JobAnnotations, NodeRequest, NodeRow, ResourceRequest, Waits,
 };
@@ -41,7 +42,9 @@ impl BatchRequest {
             .map_err(CliError::message)?;
         let waits = parse_start_conditions(options).map_err(CliError::message)?;
         let array = options.array.as_deref().map(BatchArray::parse).transpose().map_err(CliError::message)?;
-        let asked = ScriptResources::from_options(options, nodes).map_err(CliError::message)?;
+        let mut asked = ScriptResources::from_options(options, nodes).map_err(CliError::message)?;
+        asked.shape.retry_mem_permille =
+            parse_retry_mem(options, &asked, version).map_err(CliError::message)?;
         let equal_nodes = (version < dc_model::VERSION_7).then(|| EqualNodes::new(&asked, nodes));
         let equal_nodes = equal_nodes.transpose().map_err(CliError::message)?;
         let time_min_ns = parse_time_min(options, asked.time_limit_ns).map_err(CliError::message)?;
@@ -95,6 +98,22 @@ impl BatchRequest {
             }
         };
         Ok(Self { record, resource_request, equal_nodes })
+    }
+}
+
+/// Returns the factor in thousandths, or 0 if there is none.
+fn parse_retry_mem(options: &BatchOptions, asked: &ScriptResources, version: u16) -> Result<u32, String> {
+    let Some(given) = &options.retry_mem else { return Ok(0) };
+    match parse_retry_factor("--retry-mem", given).map_err(|error| error.to_string())? {
+        ..=1000 => Ok(0),
+        _ if asked.shape.memory.bytes().is_none() => Err(RequestError::RetryWithoutMemory.to_string()),
+        _ if options.no_requeue => {
+            Err("--retry-mem runs the script again, which --no-requeue forbids: leave one out".to_owned())
+        }
+        _ if version < dc_model::VERSION_7 => {
+            Err("the scheduler must be upgraded for --retry-mem of a script".to_owned())
+        }
+        permille => Ok(permille),
     }
 }
 

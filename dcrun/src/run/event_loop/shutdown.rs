@@ -81,7 +81,7 @@ impl<B: Backend> RunLoop<B> {
         self.log
             .iter()
             .for_each(|log| log.record_end(reporter.account.progress(false), is_kept && self.is_resumable));
-        reporter.print_final_report();
+        reporter.print_final_report(status, self.log.as_ref());
         report_saved_times(reporter, &saved);
         reporter.emit_end_event(status, is_kept);
         if advice.is_some()

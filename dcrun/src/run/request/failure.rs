@@ -19,14 +19,17 @@ pub fn parse_restart_on(given: Option<&str>) -> Result<RestartCauseSet, RequestE
         .map_err(|word| RequestError::RestartOn { given: given.to_owned(), word: word.clone() })
 }
 
-/// Parses `--retry-mem` and `--retry-time`.
+/// Parses the factor of `--retry-mem` or `--retry-time` into thousandths.
+pub fn parse_retry_factor(option: &'static str, given: &str) -> Result<u32, RequestError> {
+    let permille = given.parse::<f64>().map_or(0, |factor| (factor * 1000.0).round() as u32);
+    RetryGrowth::is_valid_factor(permille)
+        .then_some(permille)
+        .ok_or(RequestError::Factor { option, given: given.to_owned() })
+}
+
 pub fn parse_retry_growth(cli: &DcrunArgs) -> Result<RetryGrowth, RequestError> {
     let factor = |option, given: &Option<String>, default| {
-        let Some(given) = given.clone() else { return Ok(default) };
-        let permille = given.parse::<f64>().map_or(0, |factor| (factor * 1000.0).round() as u32);
-        RetryGrowth::is_valid_factor(permille)
-            .then_some(permille)
-            .ok_or(RequestError::Factor { option, given })
+        given.as_ref().map_or(Ok(default), |it| parse_retry_factor(option, it))
     };
     let growth = RetryGrowth {
         mem_permille: factor("--retry-mem", &cli.retry_mem, RetryGrowth::default().mem_permille)?,

@@ -15,6 +15,7 @@ mod streams;
 mod work;
 
 pub use error::RequestError;
+pub use failure::parse_retry_factor;
 pub use failure::{check_time_limit_warning, parse_time_limit_warning};
 pub use job::{MpiLaunchMode, NewJobRequest};
 pub use merge::GEOTIFF_EXTENSIONS;

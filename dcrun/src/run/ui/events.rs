@@ -1,5 +1,6 @@
 //! dcrun's `--json` events, one object per line. This file defines all events and fields; see docs/formats/json-events.md.
 
+use crate::run::job_report::MeasuredRun;
 use dc_model::{CpuSet, GridBlock, Outcome, Restart};
 use serde::Serialize;
 
@@ -245,6 +246,16 @@ pub enum JsonEvent<'a> {
         resized: Option<dc_client::report::RequestResizeSummary>,
         /// The subtask that took longest.
         slowest: Option<SlowestSubtaskJson>,
+        usage: Option<&'a MeasuredRun>,
+    },
+    /// From `--report`, for a cluster's job without the figures of `Report`, such as a script.
+    JobReport {
+        id: &'a str,
+        name: &'a str,
+        state: &'a str,
+        status: Option<u64>,
+        cause: &'a str,
+        usage: &'a MeasuredRun,
     },
     /// A waiting subtask is cut down to `block`, and the new subtask `rest` gets its other cells.
     Split {

@@ -176,6 +176,7 @@ fn run_events_have_stable_json() {
                 unmeasured: 9,
                 rebalances: 0,
                 resized: None,
+                usage: None,
                 restarts: 1,
                 slowest: Some(SlowestSubtaskJson {
                     subtask: 3,
@@ -189,7 +190,7 @@ fn run_events_have_stable_json() {
             "\"report\",\"state\":\"done\",\"host\":\"n1\",\"runs\":1,\"subtasks_total\":4,\"done\":3,\"wall_ns\":5,\"predicted_ns\":null,\
              \"balance\":1.5,\"balance_time\":2.5,\"efficiency\":0.5,\"cores\":2,\"usable\":1,\"core_ns\":6,\
              \"core_hours\":0.25,\"lost_ns\":7,\"attempts_lost\":8,\"unmeasured\":9,\"restarts\":1,\"rebalances\":0,\"resized\":null,\
-             \"slowest\":{\"subtask\":3,\"name\":\"n\",\"ran_ns\":4,\"expected_ns\":null,\"core_ratio\":1.5,\"why\":\"core\"}",
+             \"slowest\":{\"subtask\":3,\"name\":\"n\",\"ran_ns\":4,\"expected_ns\":null,\"core_ratio\":1.5,\"why\":\"core\"},\"usage\":null",
         ),
         (
             JsonEvent::End { status: 0, done: 4, failed: 0, restarts: 1, kept: false },

@@ -1,6 +1,7 @@
 //! Notices that the scheduler adds to a script's output. Each is sent ahead of the launch or stop that it explains.
 
 use crate::daemon::Daemon;
+use dc_model::syntax::size::format_size;
 use dc_model::wire::ToStarter;
 use dc_model::{Attempt, JobUuid, StopReason, SubtaskId};
 use dcsched_core::cluster::{JobId, NodeId};
@@ -17,7 +18,15 @@ impl Daemon {
         let Some(view) = self.core.job(id) else { return };
         let Some(lost) = view.interruption(subtask) else { return };
         let (here, there) = (self.node_name(node), self.node_name(lost.node));
-        let text = format!("rerun {} of job {id} on {here}: the run on {there} was interrupted", lost.reruns);
+        let shape =
+            view.resource_request().shape.as_ref().filter(|_| view.follows_lack_of_memory(subtask, attempt));
+        let why = match shape.and_then(|it| Some((it.memory.option(), it.memory.bytes()?))) {
+            Some((option, bytes)) => {
+                format!("was out of memory, and this one has {option}={}", format_size(bytes))
+            }
+            None => "was interrupted".to_owned(),
+        };
+        let text = format!("rerun {} of job {id} on {here}: the run on {there} {why}", lost.reruns);
         self.queue_for_starter(node, view.uuid(), &ToStarter::StderrNotice { subtask, attempt, text });
     }
 

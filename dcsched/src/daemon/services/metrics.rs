@@ -7,7 +7,10 @@ use crate::daemon::{Daemon, DaemonSettings, clock};
 use dc_model::JobEndState;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::query::members::HeadHostStatus;
+use dc_model::node::gres::GPU_KIND;
+use dc_model::usage::CurrentUsage;
 use dc_sys::mailbox::Mailbox;
+use dcsched_core::cluster::NodeView;
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -172,6 +175,7 @@ impl Daemon {
         for (name, help, samples) in families {
             write_metric_family(&mut text, name, help, "state", samples);
         }
+        self.write_usage_metrics(&mut text);
         self.write_alarm_metrics(&mut text);
         if let Some(leading) = &self.leadership {
             write_role_metrics(&mut text, true, true);
@@ -194,6 +198,38 @@ impl Daemon {
             write_metric_family(&mut text, "member_lag_seconds", "Age of a member's state", "member", lags);
         }
         text + "# EOF\n"
+    }
+
+    /// Writes what the jobs on each node use, beside what they hold there.
+    fn write_usage_metrics(&self, text: &mut String) {
+        type Figure = fn(&NodeView<'_>, CurrentUsage) -> f64;
+        let families: [(&str, &str, Figure); 9] = [
+            ("node_cores_allocated", "Cores that jobs hold", |node, _| node.total_and_used_cores().1.into()),
+            ("node_cores_busy", "Cores that jobs keep busy", |_, it| it.cores_milli as f64 / 1000.0),
+            ("node_memory_allocated_bytes", "Memory that jobs hold", |node, _| {
+                node.memory_used_bytes() as f64
+            }),
+            ("node_memory_used_bytes", "Memory that jobs use", |_, it| it.mem_bytes as f64),
+            ("node_gpus_allocated", "GPUs that jobs hold", |node, _| {
+                node.resources().1.get(GPU_KIND).unwrap_or(0).into()
+            }),
+            ("node_gpus_busy", "GPUs that jobs keep busy", |_, it| it.gpus_milli as f64 / 1000.0),
+            ("node_gpu_memory_used_bytes", "GPU memory that jobs use", |_, it| it.gpu_bytes as f64),
+            ("node_read_bytes_per_second", "What jobs read", |_, it| it.read_bytes_per_s as f64),
+            ("node_written_bytes_per_second", "What jobs write", |_, it| it.written_bytes_per_s as f64),
+        ];
+        let with_usage =
+            |node: NodeView<'_>| self.usage.node_usage(node.id).map(|it| it.0).unwrap_or_default();
+        let nodes: Vec<_> = self.core.nodes().map(|node| (node, with_usage(node))).collect();
+        for (name, help, figure) in families {
+            write_metric_family(
+                text,
+                name,
+                help,
+                "node",
+                nodes.iter().map(|(node, usage)| (node.name(), figure(node, *usage))),
+            );
+        }
     }
 
     /// Writes the measurements behind the conditions of dc-alarms(7).

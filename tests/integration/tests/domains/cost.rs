@@ -140,7 +140,8 @@ fn job_report_is_printed_and_can_be_reprinted() {
     assert_eq!(again, [same]);
     let lines = test_dir.dcrun("--report job").run().assert_status(0).stdout_text();
     assert_eq!(lines.lines().next(), Some("done, 9 subtasks"));
-    for line in lines.lines().skip(1) {
+    assert!(lines.contains("\nCPU: "), "{lines}");
+    for line in lines.lines().skip(1).take_while(|line| !line.starts_with("CPU: ")) {
         assert!(done.stderr_text().contains(&format!("dcrun: {line}\n")), "{line}: {done}");
     }
     // The report changes nothing: dcspool can still verify the job.

@@ -179,3 +179,39 @@ fn history_outlasts_the_schedulers_memory() {
         assert_eq!(connect(&cluster).job_history(unknown, true).unwrap(), None);
     }
 }
+
+#[test]
+fn report_has_cause_usage_and_advice_on_one_machine_and_in_a_cluster() {
+    let cluster = OneHostCluster::start();
+    fs::write(cluster.path("go"), "").unwrap();
+    let load = fixture("load").display().to_string();
+    let report = |args: &[&str]| {
+        let (status, out, err) = cluster.run_captured("dcrun", &[&["--report"], args].concat());
+        assert_eq!(status, 0, "{args:?}: {err}");
+        out
+    };
+    for place in ["--local", "--detach", "-N1"] {
+        let (status, out, err) =
+            cluster.run_captured("dcrun", &[place, "-n", "2", "--mem", "500M", &load, "1", "80", "0", "3"]);
+        assert_eq!(status, 0, "{err}");
+        let named: Vec<_> = out.split_whitespace().collect();
+        named.iter().for_each(|id| _ = ended_history(&cluster, JobOrTask::whole(id.parse().unwrap())));
+        let text = report(&named);
+        assert!(
+            text.contains("done, 2 subtasks\ntook ") && text.ends_with("next time ask for --mem=110M\n"),
+            "{place}: {text}"
+        );
+        let event: serde_json::Value =
+            serde_json::from_str(&report(&[&named[..], &["--json"]].concat())).unwrap();
+        assert_near(event["usage"]["written_bytes"].as_u64().unwrap(), 6 * MIB, 0);
+    }
+    let job = submit(&cluster, "dcbatch", &["--parsable", "-J", "late", "-a", "4", "--wrap", "exit 7"]);
+    ended_history(&cluster, job);
+    let text = report(&[&format!("{}_4", job.job)]);
+    assert!(
+        text.starts_with(&format!("job {}_4 (late): failed: ", job.job)) && text.contains("status 7\nCPU: "),
+        "{text}"
+    );
+    let (status, _, err) = cluster.run_captured("dcrun", &["--report", "99"]);
+    assert!(status == 125 && err.contains("job 99 is unknown"), "{err}");
+}

@@ -1,6 +1,6 @@
 //! Changes of a job that has not ended.
 
-use crate::cluster::{Hold, PolicyChange, ResourceRequest, SchedulingInfo, Waits};
+use crate::cluster::{Hold, MemoryRequest, PolicyChange, ResourceRequest, SchedulingInfo, Waits};
 use crate::job::Array;
 
 /// A partial update of a job; unset fields stay as they are.
@@ -28,6 +28,8 @@ pub struct Change {
     pub tasks: Option<Array>,
     /// A new [`ResourceRequest::ranks_max`]. Since version 7.
     pub ranks_max: Option<u32>,
+    /// A script's new memory, with `ticket`. Only the scheduler sets this, for `--retry-mem`.
+    pub memory: Option<MemoryRequest>,
 }
 
 impl Change {
@@ -48,6 +50,9 @@ impl Change {
         request.priority = self.priority.unwrap_or(request.priority);
         request.task_time_s = self.task_time_s.or(request.task_time_s);
         request.ranks_max = self.ranks_max.or(request.ranks_max);
+        if let Some((shape, memory)) = request.shape.as_mut().zip(self.memory) {
+            std::sync::Arc::make_mut(shape).memory = memory;
+        }
         let waits = &mut request.waits;
         waits.is_requeued |= self.requeue;
         waits.held = self.held.unwrap_or(waits.held);

@@ -42,6 +42,8 @@ pub struct ShapeRequest {
     pub counts_threads: bool,
     /// Set by the scheduler for an array whose tasks each get an allocation. Other arrays' tasks are plain subtasks.
     pub has_task_allocations: bool,
+    /// `--retry-mem`: a run that is out of memory is repeated with this many thousandths of it; 0: it is not.
+    pub retry_mem_permille: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -54,6 +56,37 @@ pub enum MemoryRequest {
     PerGpu(u64),
     /// All memory of each node (`--mem=0`).
     All,
+}
+
+impl MemoryRequest {
+    /// The amount for each node, CPU or GPU, if one is given.
+    #[must_use]
+    pub fn bytes(self) -> Option<u64> {
+        match self {
+            Self::PerNode(bytes) | Self::PerCpu(bytes) | Self::PerGpu(bytes) => Some(bytes),
+            Self::Default | Self::All => None,
+        }
+    }
+
+    /// A request of the same kind for another amount.
+    #[must_use]
+    pub fn with_bytes(self, bytes: u64) -> Self {
+        match self {
+            Self::PerCpu(_) => Self::PerCpu(bytes),
+            Self::PerGpu(_) => Self::PerGpu(bytes),
+            Self::PerNode(_) | Self::Default | Self::All => Self::PerNode(bytes),
+        }
+    }
+
+    /// The option of dcbatch that takes the amount.
+    #[must_use]
+    pub fn option(self) -> &'static str {
+        match self {
+            Self::PerCpu(_) => "--mem-per-cpu",
+            Self::PerGpu(_) => "--mem-per-gpu",
+            Self::PerNode(_) | Self::Default | Self::All => "--mem",
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -173,7 +206,7 @@ layouts! { [F: ByteFormat] F;
     struct ShapeRequest {
         nodes_min, nodes_max, prefers_most_nodes, spreads_tasks, tasks, tasks_per_node, cpus_per_task, overcommits, cpus_per_gpu,
         cpus_per_node_min, memory, gres_per_node, gres_per_task, gpus, tasks_per_gpu, is_exclusive, binds_cores_to_gpus,
-        required_nodes: BoundedList<F, 65_536>, counts_threads, has_task_allocations,
+        required_nodes: BoundedList<F, 65_536>, counts_threads, has_task_allocations, retry_mem_permille,
     }
     enum MemoryRequest: u8, "request for memory" { 0 => Default, 1 => PerNode(bytes), 2 => PerCpu(bytes), 3 => PerGpu(bytes), 4 => All }
     struct RequiredNode { name: BoundedText<64>, tasks }

@@ -3,6 +3,8 @@
 use super::Reporter;
 use super::counters::subtask_name;
 use super::progress_timers::ProgressDue;
+use crate::run::history::HistoryWriter;
+use crate::run::job_report::{FormattedReport, MeasuredRun};
 use crate::run::merge::{MergeFailure, MergedTarget};
 use crate::run::prepare::plan::JobPlan;
 use crate::run::request::Verbosity;
@@ -360,7 +362,8 @@ impl Reporter {
     }
 
     /// Prints the job's report. If all subtasks cost the same, as in four times `hostname`, prints it only on request.
-    pub fn print_final_report(&self) {
+    /// Saves it in `log` for `--report`.
+    pub fn print_final_report(&self, status: u8, log: Option<&HistoryWriter>) {
         self.items.iter().for_each(|items| items.report_summary(self));
         let wants_lines = match self.run_options.verbosity {
             Verbosity::Quiet => false,
@@ -371,21 +374,35 @@ impl Reporter {
             show::report::resized_limits_lines(&self.account.resized)
                 .for_each(|line| self.print_unless_quiet(line));
         }
-        if !wants_lines && !self.console.has_events() {
+        if !wants_lines && !self.console.has_events() && log.is_none() {
             return;
         }
         let Some(report) = self.account.report() else { return };
-        if wants_lines {
-            for line in show::report::report_lines(&self.record.subtasks, &report, &|node| {
-                self.job.node_name(node).to_owned()
-            }) {
-                self.print(line);
-            }
-            show::report::balancing_advice(&self.record, &report)
-                .into_iter()
-                .for_each(|line| self.print(line));
+        let usage = self.measured_run(&report, status);
+        let formatted = FormattedReport::of_run(&self.record, &report, usage.as_ref(), &|node| {
+            self.job.node_name(node).to_owned()
+        });
+        // The job's state has been announced.
+        let is_brief = self.run_options.verbosity < Verbosity::Verbose;
+        let left_out =
+            usage.iter().filter(|_| is_brief).flat_map(|it| it.efficiency.usage_lines()).collect::<Vec<_>>();
+        let shown = formatted.lines.iter().skip(1).filter(|line| wants_lines && !left_out.contains(line));
+        shown.for_each(|line| self.print(line.clone()));
+        self.emit_event(|| show::report::report_event(&self.record.subtasks, &report, usage.as_ref()));
+        if let Some(log) = log {
+            log.save_report(formatted, report.runs, usage);
         }
-        self.emit_event(|| show::report::report_event(&self.record.subtasks, &report));
+    }
+
+    /// `None` if this dcrun has seen no attempt end.
+    fn measured_run(&self, report: &dc_client::report::JobRunReport, status: u8) -> Option<MeasuredRun> {
+        let gpus = self.record.options.resources.get(dc_model::node::gres::GPU_KIND).unwrap_or(0);
+        // The times of a resumed job are those of several runs.
+        let limit = self.run_options.time_limit.filter(|_| report.runs == 1).unwrap_or_default();
+        let efficiency = self.usage.efficiency(gpus, report.wall_ns / 1_000_000, limit.as_millis() as u64);
+        let state =
+            self.job.end_state().map_or(dc_model::JobEndState::from_exit_status(status), |(_, state)| state);
+        (efficiency.peak_bytes > 0).then(|| MeasuredRun::new(efficiency, Some(state)))
     }
 
     /// Removes a job's directory and reports anything left behind.

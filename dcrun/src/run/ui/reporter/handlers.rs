@@ -141,6 +141,11 @@ impl Reporter {
 
     /// Handles a starter's report, in order with the records.
     pub fn on_starter_report(&mut self, node: u32, report: &FromStarter) {
+        if let FromStarter::Ended { subtask, ran_ns, usage, .. } = report
+            && let Some(subtask) = self.record.subtasks.get(*subtask)
+        {
+            self.usage.on_attempt_ended(subtask, *ran_ns, *usage);
+        }
         if self.apply_step_report(node, report) {
             return;
         }

@@ -11,6 +11,7 @@ mod repeats;
 mod role;
 mod srun_step;
 mod time_limit;
+mod usage;
 
 pub use announce::{AttemptEndInfo, AttemptFailureInfo};
 pub use counters::ProgressCounters;
@@ -70,6 +71,7 @@ pub struct Reporter {
     pub counters: ProgressCounters,
     /// Accumulates the figures for the job's final report.
     pub account: JobReportBuilder,
+    usage: usage::RunUsage,
     pub progress_timers: ProgressTimers,
     pub ctrl_c: CtrlCCounter,
     pub role: AttachRole,
@@ -186,6 +188,7 @@ impl Reporter {
             last_rank_count: (Attempt(0), ranks),
             repeats: repeats::RepeatedMessages::default(),
             stdout_failed: None,
+            usage: usage::RunUsage::default(),
             pending_ends: BTreeMap::new(),
             held_notices: Vec::new(),
             stop_reason: None,

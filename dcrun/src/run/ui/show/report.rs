@@ -1,6 +1,7 @@
 //! Formats a job's report, as text and as a JSON event.
 
 use super::format::{count_with_noun, format_count, format_precise_duration, plural};
+use crate::run::job_report::MeasuredRun;
 use crate::run::prepare::learned::LearnedSplitSaving;
 use crate::run::ui::events::{JsonEvent, SlowestSubtaskJson};
 use dc_client::report::{
@@ -237,8 +238,13 @@ fn slowest_line(subtasks: &JobSubtasks, slowest: &SlowestSubtask, host: &dyn Fn(
 }
 
 #[must_use]
-pub fn report_event<'a>(subtasks: &JobSubtasks, report: &'a JobRunReport) -> JsonEvent<'a> {
+pub fn report_event<'a>(
+    subtasks: &JobSubtasks,
+    report: &'a JobRunReport,
+    usage: Option<&'a MeasuredRun>,
+) -> JsonEvent<'a> {
     JsonEvent::Report {
+        usage,
         state: report.progress.state.word(),
         host: &report.host,
         runs: report.runs,

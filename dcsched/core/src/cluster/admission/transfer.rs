@@ -51,7 +51,7 @@ impl Cluster {
     }
 
     /// Builds the submission that a changed job would be, and admits it to its new queue.
-    fn changed_job_as_submission(
+    pub(crate) fn changed_job_as_submission(
         &mut self,
         id: JobId,
         change: &Change,

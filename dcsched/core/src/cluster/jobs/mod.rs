@@ -9,6 +9,7 @@ pub(super) mod file_protection;
 pub(super) mod gather;
 pub(super) mod holdings;
 pub(super) mod interactive;
+pub(super) mod memory_retry;
 pub(super) mod resume;
 pub(super) mod script;
 pub(super) mod step;

@@ -173,16 +173,17 @@ impl Cluster {
                 if is_heard && !stopped {
                     self.record_ended_before_preemption(id, Some((subtask, attempt)), out);
                 }
+                let began =
+                    [usage.age_ns, usage.paused_ns, ran_ns].into_iter().fold(now, Tick::saturating_sub);
                 let outcome = match stopped {
                     true if ran_ns == 0 && self.is_script(id) => super::start_failure::UNSTARTED_OUTCOME,
                     true => outcome,
-                    false => {
-                        let began = [usage.age_ns, usage.paused_ns, ran_ns]
-                            .into_iter()
-                            .fold(now, Tick::saturating_sub);
-                        self.effective_outcome(id, subtask, began, outcome)
-                    }
+                    false => self.effective_outcome(id, subtask, began, outcome),
                 };
+                let stopped = stopped
+                    || is_heard
+                        && outcome == dc_model::Outcome::OutOfMemory
+                        && self.retry_with_more_memory((now, began), id, (subtask, attempt), out);
                 if outcome.is_success() && !stopped {
                     self.measure_node_speed(node, id, subtask, ran_ns);
                 } else if !stopped {

@@ -66,6 +66,12 @@ impl<'a> JobView<'a> {
         (lost == attempt).then_some(node)
     }
 
+    /// Whether the run of a script or task before this attempt was out of memory, and is repeated for that.
+    #[must_use]
+    pub fn follows_lack_of_memory(&self, subtask: SubtaskId, attempt: dc_model::Attempt) -> bool {
+        self.live.faults().memory_retries.attempts.get(&subtask).is_some_and(|last| last.0 + 1 == attempt.0)
+    }
+
     /// Whether a task was cancelled while it ran.
     #[must_use]
     pub fn is_cancelled(&self, subtask: SubtaskId) -> bool {

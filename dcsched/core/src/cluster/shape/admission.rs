@@ -270,6 +270,8 @@ impl Cluster {
             shape.nodes_min > 1 || shape.required_nodes.len() > 1 || is_divisible && shape.nodes_max != 1;
         // Only an allocation keeps the sruns and dcruns of a task off each other's devices.
         let needs_allocation = shape.is_exclusive || shape.has_gres() || shape.memory == MemoryRequest::All;
+        // Tasks that are plain subtasks keep the memory that they were submitted with.
+        let needs_allocation = needs_allocation || shape.retry_mem_permille > 0;
         let queue = self
             .first_admitting_queue(uid, request)
             .filter(|_| is_array && has_one_queue && !may_span_nodes && !needs_allocation)?;

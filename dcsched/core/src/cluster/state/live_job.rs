@@ -2,6 +2,7 @@
 
 use super::node_shares::JobNodeShares;
 use crate::cluster::NodeId;
+use crate::cluster::jobs::memory_retry::MemoryRetries;
 use crate::grant_window::GrantWindow;
 use crate::job::{ArchivedJobState, CoreDemand, DurableJobState, Job, JobPhase};
 use dc_model::Tick;
@@ -45,6 +46,7 @@ pub(crate) struct JobNodeFaults {
     pub last_notice: String,
     /// The reason to report should the job fail: why a rank could not be launched.
     pub failure_reason: String,
+    pub memory_retries: MemoryRetries,
 }
 
 #[derive(Clone, Debug)]
@@ -99,6 +101,7 @@ impl LiveJob {
             suspect_nodes: BTreeMap::new(),
             last_notice: String::new(),
             failure_reason: String::new(),
+            memory_retries: MemoryRetries::NONE,
         };
         self.faults.as_deref().unwrap_or(&NONE)
     }

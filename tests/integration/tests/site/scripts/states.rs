@@ -82,3 +82,31 @@ fn a_memory_kill_inside_a_script_does_not_release_afterok() {
     }
     assert!(read(&one_host, "dc-1.out").contains("dc: out of memory"));
 }
+
+#[test]
+fn retry_mem_raises_the_request_up_to_the_queues_limit() {
+    if !dc_host::cgroup::parents::enforceable_on_node(EnforcedLimits::ALL, false).scripts {
+        dc_test_support::skip!("no control groups with limits can be made here");
+        return;
+    }
+    let one_host = cluster("[[queues]]\nname = \"small\"\nmemory_max = \"100M\"");
+    let take = |by: &str, mib: u32| format!("{by} dd if=/dev/zero of=/dev/null bs={mib}M count=1");
+    let jobs = [
+        ("--mem 20M", take("", 50), "completed", "--mem=80M"),
+        ("--mem-per-cpu 40M -a 1-3", take("", 50), "completed", "--mem-per-cpu=80M"),
+        ("--mem 40M", take("dcrun -n 1", 50), "completed", "--mem=80M"),
+        ("--mem 40M", take("", 200), "out-of-memory", "--mem=100M"),
+    ];
+    for (at, (options, script, state, last)) in jobs.into_iter().enumerate() {
+        let job = submit(&one_host, &format!("--retry-mem 2 -o out{at} {options}"), &script);
+        assert!(wait_for_job_end(&one_host, &job).starts_with(state), "{options} {script}");
+        let output = read(&one_host, &format!("out{at}"));
+        let notice = output.lines().rfind(|line| line.contains("was out of memory, and this one has"));
+        assert!(notice.is_some_and(|line| line.ends_with(last)), "{options}: {output}");
+    }
+    for (args, why) in [(&[][..], "add --mem"), (&["--mem=1M", "--no-requeue"], "--no-requeue")] {
+        let (status, _, err) =
+            one_host.run_captured("dcbatch", &[args, &["--retry-mem=2", "--wrap=true"]].concat());
+        assert!(status == 125 && err.contains(why), "{err}");
+    }
+}
