@@ -144,6 +144,12 @@ impl BenchCluster {
         Ok(!starters.is_empty())
     }
 
+    /// The pids of a node's dcd and of its starters.
+    pub fn node_processes(&self, number: usize) -> Result<(i32, Vec<i32>), BenchError> {
+        let dcd = self.nodes[number].as_ref().map_or(0, |it| it.child.id() as i32);
+        Ok((dcd, self.starters(&self.dir.path().join(format!("n{number}")))?))
+    }
+
     /// The node whose starter is the parent of this rank.
     pub fn node_of(&self, rank: i32) -> Result<Option<usize>, BenchError> {
         let stat = fs::read_to_string(format!("/proc/{rank}/stat")).unwrap_or_default();

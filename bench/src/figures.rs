@@ -22,6 +22,7 @@ pub mod mpi;
 pub mod next;
 pub mod order;
 pub mod restart;
+pub mod sampling;
 pub mod shapes;
 pub mod slurm;
 pub mod start;

@@ -161,6 +161,8 @@ pub enum BenchFigure {
     Submit,
     /// The scheduler's memory with 100,000 held scripts
     Held,
+    /// The cost of measuring jobs, on a node and in the scheduler
+    Sampling,
     /// The Python executor beside Python's own pools, Dask and Ray
     Executor,
     /// Queries of dcacct out of a million jobs, beside awk
@@ -266,6 +268,7 @@ fn run(cli: BenchArgs) -> Result<(), BenchError> {
             BenchFigure::Kills => ("kills", figures::kills::measure(&settings)?),
             BenchFigure::Restart => ("restart", figures::restart::measure(&settings)?),
             BenchFigure::Flood => ("flood", figures::flood::measure(&settings)?),
+            BenchFigure::Sampling => ("sampling", figures::sampling::measure(&settings)?),
             BenchFigure::Held => ("held", figures::held::measure(&settings)?),
             BenchFigure::Submit => ("submit", figures::submit::measure(&settings)?),
             BenchFigure::Executor => ("executor", figures::executor::measure(&settings)?),

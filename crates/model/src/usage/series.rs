@@ -84,6 +84,10 @@ impl UsageSeries {
         self.start_ms = self.start_of(dropped);
         self.points.drain(..dropped.min(self.points.len()));
         let (last, values) = (self.index_at(until_ms - 1), usage.to_array());
+        // A scheduler may have a hundred thousand series, so a list must not double.
+        self.points.reserve_exact(
+            (last + 1).next_multiple_of(SERIES_POINTS_MAX / 4).saturating_sub(self.points.len()),
+        );
         self.points.resize(self.points.len().max(last + 1), Point::default());
         self.end_ms = self.end_ms.max(until_ms);
         for index in self.index_at(from_ms)..=last {

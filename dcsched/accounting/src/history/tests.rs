@@ -45,3 +45,39 @@ fn table_drops_the_oldest_histories() {
     let is_kept = |id: &u64| table::read(&database, JobOrTask::whole(*id)).unwrap() == Some(history(*id));
     assert_eq!((0..100).filter(is_kept).collect::<Vec<_>>(), (76..100).collect::<Vec<_>>());
 }
+
+#[test]
+fn stored_history_matches_golden_bytes() {
+    let mut series = UsageSeries::default();
+    series.add(
+        1000,
+        1500,
+        dc_model::usage::CurrentUsage { cores_milli: 2, mem_bytes: 4, ..Default::default() },
+    );
+    let records = JobHistoryRecords {
+        job_record: vec![0xa],
+        decisions: vec![0xb],
+        is_truncated: true,
+        state: vec![0xc],
+        nodes: vec![(3, "n".to_owned())],
+    };
+    let totals = UsageTotals {
+        cpu_us: 1,
+        read_bytes: 2,
+        written_bytes: 3,
+        gpu_us: 4,
+        peak_bytes: 5,
+        rank_peak_bytes: 6,
+        gpu_peak_bytes: 7,
+    };
+    let history = StoredHistory { cause: "c".to_owned(), totals, series, request: vec![9], records };
+    let numbers = |numbers: &[u64]| numbers.iter().flat_map(|it| it.to_le_bytes()).collect::<Vec<_>>();
+    let expected = [
+        &b"\x01\0\0\0c"[..],
+        &numbers(&[1, 2, 3, 4, 5, 6, 7]),
+        b"\x01\0\0\0\x11\0\0\0\x40\0\0\x80\x40",
+        &numbers(&[1000, 500, 1500]),
+        b"\x01\0\0\0\x09\x01\0\0\0\x0a\x01\0\0\0\x0b\x01\x01\0\0\0\x0c\x01\0\0\0\x03\0\0\0\x01\0\0\0n",
+    ];
+    assert_eq!(StoredFormat::to_bytes(&history), expected.concat());
+}

@@ -1,12 +1,13 @@
-//! Fuzz target for the auxiliary records 56 to 63 of a scheduler's journal (accounting, cron tables, notifications),
+//! Fuzz target for the auxiliary records of a scheduler's journal (accounting, histories, cron tables, notifications),
 //! and their part of a snapshot.
 
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::{ClusterRecord, ResourceRequest, cron};
 use dc_model::codec::{ByteReader, ByteWriter, DecodeError};
+use dc_model::usage::{CurrentUsage, UsageSeries};
 use dc_model::{Attempt, Record, SubtaskId};
 use dcsched::daemon::AuxiliaryJournalState;
-use dcsched_accounting::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
+use dcsched_accounting::record::{AccountingRecord, HistoryRecord, ResourcesUsed, TickAndUnixTime};
 
 const JOB: u64 = 7;
 /// Pseudo record types for decisions of the job, with which auxiliary records take effect.
@@ -70,7 +71,17 @@ pub fn seeds() -> Vec<Vec<u8>> {
         AccountingRecord::Closing(vec![AccountingEntry { id: JOB, position, ..AccountingEntry::default() }])
             .encode()
     };
+    let mut series_tail = UsageSeries::default();
+    series_tail.add(0, 3000, CurrentUsage { cores_milli: 1, mem_bytes: 2, ..CurrentUsage::default() });
     let running = vec![
+        HistoryRecord::UsageSaved {
+            of: Default::default(),
+            own: Default::default(),
+            peak_node: 1,
+            series_tail,
+        }
+        .encode(),
+        HistoryRecord::Closing(Box::default()).encode(),
         AccountingRecord::Clock(TickAndUnixTime { tick: 1, unix_ms: 2 }).encode(),
         AccountingRecord::Holds { job: JOB, cores: 4 }.encode(),
         AccountingRecord::Used { job: JOB, subtask: SubtaskId(0), used: ResourcesUsed::default() }.encode(),

@@ -27,6 +27,10 @@ fn standby_takes_over_from_killed_and_erased_leader() {
     };
     let before = booked(&heads);
     assert!(before.contains("COMPLETED"), "{before}");
+    let swept = output_of(&heads, "dcrun --detach -n 2 true").trim().to_owned();
+    let report = |heads: &FailoverCluster| output_of(heads, &format!("dcrun --report {swept} --json"));
+    let report_before =
+        heads.wait_for("a report", || Some(report(&heads)).filter(|it| it.contains("\"state\":\"done\"")));
 
     let [used, unused, revoked] = [(); 3].map(|()| keys::token(&heads));
     keys::join(&heads, "revoked", &revoked);
@@ -62,7 +66,7 @@ fn standby_takes_over_from_killed_and_erased_leader() {
     assert!(keys::is_trusted(&heads, "joined") && !keys::is_trusted(&heads, "revoked"));
     keys::assert_token_spent(&heads, &used);
     keys::join(&heads, "later", &unused);
-    assert_eq!(booked(&heads), before);
+    assert_eq!((booked(&heads), report(&heads)), (before, report_before));
     load::wait_until_run(&heads, &crons);
     work.finish(&heads);
     let (_, failed) = load::check_exactly_once(&heads);

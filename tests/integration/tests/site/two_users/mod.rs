@@ -84,6 +84,29 @@ fn recurring_jobs_and_notifications_run_as_their_user() {
 }
 
 #[test]
+fn history_shows_usage_to_all_and_paths_to_the_owner() {
+    let Some(site) = MultiUserSite::start("the history of another user's job") else { return };
+    let run = |user, program, words| site.as_user(user, program).args(words).start().finish();
+    run("ann", "dcbatch", "-W -D /home/ann -o /home/ann/secret/out --wrap true");
+    fs::write(
+        site.host().outside_path("/home/ann/io.sh"),
+        "#!/bin/sh\ndd if=/dev/zero of=/dev/null bs=1M count=8\n",
+    )
+    .unwrap();
+    run("ann", "dcbatch", "-W -o /dev/null /home/ann/io.sh").assert_status(0);
+    for (user, sees_paths) in [("ann", true), ("root", true), ("bob", false)] {
+        let report = run(user, "dcrun", "--report 1").assert_status(0).stdout;
+        assert_eq!(
+            (report.contains(": failed"), report.contains("secret")),
+            (true, sees_paths),
+            "{user}: {report}"
+        );
+        let report = run(user, "dcrun", "--report 2").assert_status(0).stdout;
+        assert!(report.contains("8.0 MiB written"), "{user}: {report}");
+    }
+}
+
+#[test]
 fn each_job_runs_as_its_user_and_comes_home() {
     let Some(site) = MultiUserSite::start("jobs of two users") else { return };
     let both = [("ann", 4201, "4201 4300 4301"), ("bob", 4202, "4202 4300")];
