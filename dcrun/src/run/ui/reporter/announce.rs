@@ -389,12 +389,12 @@ impl Reporter {
         let shown = formatted.lines.iter().skip(1).filter(|line| wants_lines && !left_out.contains(line));
         shown.for_each(|line| self.print(line.clone()));
         self.emit_event(|| show::report::report_event(&self.record.subtasks, &report, usage.as_ref()));
-        if let Some(log) = log {
+        if let Some(log) = log.filter(|_| report.usable > 0) {
             log.save_report(formatted, report.runs, usage);
         }
     }
 
-    /// `None` if this dcrun has seen no attempt end.
+    /// `None` if this dcrun has seen no attempt end, or has followed only a part of the run.
     fn measured_run(&self, report: &dc_client::report::JobRunReport, status: u8) -> Option<MeasuredRun> {
         let gpus = self.record.options.resources.get(dc_model::node::gres::GPU_KIND).unwrap_or(0);
         // The times of a resumed job are those of several runs.
@@ -402,7 +402,7 @@ impl Reporter {
         let efficiency = self.usage.efficiency(gpus, report.wall_ns / 1_000_000, limit.as_millis() as u64);
         let state =
             self.job.end_state().map_or(dc_model::JobEndState::from_exit_status(status), |(_, state)| state);
-        (efficiency.peak_bytes > 0).then(|| MeasuredRun::new(efficiency, Some(state)))
+        (efficiency.peak_bytes > 0 && report.usable > 0).then(|| MeasuredRun::new(efficiency, Some(state)))
     }
 
     /// Removes a job's directory and reports anything left behind.
