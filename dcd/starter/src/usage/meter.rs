@@ -4,6 +4,7 @@ use dc_host::process::syscalls::{WaitTarget, child_usage, reap};
 use dc_host::process::usage::reap_and_count_io;
 use dc_model::usage::UsageTotals;
 use dc_model::wire::AttemptUsage;
+use nix::sys::resource::{UsageWho, getrusage};
 use nix::unistd::Pid;
 
 /// A rank that ends sooner is not measured beyond its rusage, which would slow a flood of them.
@@ -17,6 +18,8 @@ pub struct AttemptMeter {
     reaped: UsageTotals,
     /// What a persistent worker has used for earlier subtasks.
     before: UsageTotals,
+    /// A process's rusage starts with the peak of the starter, so only a higher one says anything.
+    inherited_peak_bytes: u64,
     is_script: bool,
 }
 
@@ -45,6 +48,9 @@ impl AttemptMeter {
     }
 
     pub fn reap_main_process(&mut self, pid: Pid, ran_ns: u64) {
+        if self.sampled.rank_peak_bytes > 0 {
+            self.inherited_peak_bytes = getrusage(UsageWho::RUSAGE_SELF).map_or(0, |it| it.max_rss().unsigned_abs() << 10);
+        }
         if self.is_detailed(ran_ns) {
             self.add(reap_and_count_io(pid));
         } else {
@@ -71,7 +77,11 @@ impl AttemptMeter {
     fn process_totals(&self, main: AttemptUsage) -> UsageTotals {
         let main =
             UsageTotals { cpu_us: main.cpu_us, rank_peak_bytes: main.peak_bytes, ..UsageTotals::default() };
-        main.plus(self.reaped).max(self.sampled)
+        let mut reaped = main.plus(self.reaped);
+        if reaped.rank_peak_bytes <= self.inherited_peak_bytes {
+            reaped.rank_peak_bytes = 0;
+        }
+        reaped.max(self.sampled)
     }
 
     /// The attempt's usage. `main` is the rusage of its main process, once that has ended.
