@@ -1,6 +1,7 @@
 //! The log of the jobs that a user has run on this machine. dcrun writes it; this module reads it into a list, oldest
 //! first.
 
+use crate::log::OutputNames;
 use crate::report::{JobRunProgress, JobRunState};
 pub use dc_spool::cost::state_directory;
 use serde::{Deserialize, Serialize};
@@ -56,6 +57,9 @@ pub enum JobLogLine {
         /// The pid of the dcrun that follows a scheduler's job.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pid: Option<u32>,
+        /// Set if the job runs on one machine, and its output goes to files.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        output: Option<Box<OutputNames>>,
     },
     Ended {
         uuid: String,
@@ -93,6 +97,8 @@ pub struct LoggedJob {
     pub id: Option<u64>,
     /// The pid of the dcrun that follows a scheduler's job.
     pub pid: Option<u32>,
+    /// The names of the job's output files, which outlast its directory.
+    pub output: Option<Box<OutputNames>>,
     /// Whether the scheduler has kept work from which the job can resume.
     has_resumable_work: bool,
 }
@@ -112,7 +118,7 @@ pub fn parse_job_log(lines: &str) -> Vec<LoggedJob> {
     let mut jobs: HashMap<String, (usize, LoggedJob)> = HashMap::new();
     for (at, line) in lines.lines().enumerate() {
         match serde_json::from_str(line) {
-            Ok(JobLogLine::Began { uuid, unix_s, host, spool, cwd, command, id, pid }) => {
+            Ok(JobLogLine::Began { uuid, unix_s, host, spool, cwd, command, id, pid, output }) => {
                 let past = LoggedJob {
                     uuid: uuid.clone(),
                     started_unix_s: unix_s,
@@ -125,6 +131,7 @@ pub fn parse_job_log(lines: &str) -> Vec<LoggedJob> {
                     has_files: false,
                     id,
                     pid,
+                    output,
                     has_resumable_work: false,
                 };
                 jobs.insert(uuid, (at, past));
@@ -169,6 +176,7 @@ mod tests {
         line(&JobLogLine::Began {
             id: None,
             pid: None,
+            output: None,
             uuid: uuid.to_owned(),
             unix_s,
             host,

@@ -8,6 +8,7 @@
 //! | list and control jobs | [`SchedulerConnection::list_jobs`]; [`JobState`], [`SubtaskState`] |
 //! | follow a job | [`follow::JobSubscription`], whose records update a [`replica::JobReplica`] |
 //! | get what its ranks print | [`output`] |
+//! | read its output, wherever it is, without affecting it | [`log::JobLog`] |
 //! | fetch its results | [`fetch::ResultFetcher`] |
 //! | see what it uses, or used | [`SchedulerConnection::job_usage`], [`SchedulerConnection::job_history`] |
 //! | report on it | [`report::JobReportBuilder`] |
@@ -23,6 +24,7 @@ pub mod history;
 mod job;
 mod job_fields;
 pub mod job_history;
+pub mod log;
 pub mod nodes;
 pub mod output;
 pub mod replica;

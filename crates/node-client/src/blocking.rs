@@ -125,6 +125,12 @@ impl<'a> BlockingConn<'a> {
         }
     }
 
+    /// Wraps a connection again that [`BlockingConn::dialled`] has wrapped before.
+    pub fn resumed(conn: &'a mut LinkConn) -> Self {
+        let (received_ahead, last_sent_ns) = (VecDeque::new(), clock::boottime_ns());
+        Self { conn, keep_alive_kind: KEEP_ALIVE_KINDS[0], received_ahead, last_sent_ns, is_up: true }
+    }
+
     /// Sends a message; waits until there is room for it.
     pub fn send(&mut self, message: &impl TransferMessage) -> Result<(), BlockingConnError> {
         let (kind, body) = message.kind_and_body();

@@ -3,6 +3,7 @@
 //! - [`client`] for a job's output and standard input.
 //! - [`fetch`] for results.
 //! - [`push`] for a file for many nodes, which forward it along a [`tree`].
+//! - [`output_file`] for the files that a job's output goes to.
 //! - [`pipe`] for the streams of a command that runs beside a job.
 //! - [`duplex`] for items and their answers.
 //! - [`dial`] connects, through a [`relay`] if necessary. [`blocking`] carries blocking messages for both sides.
@@ -13,6 +14,7 @@ pub mod clock;
 pub mod dial;
 pub mod duplex;
 pub mod fetch;
+pub mod output_file;
 pub mod pipe;
 pub mod push;
 pub mod relay;

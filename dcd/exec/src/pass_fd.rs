@@ -7,10 +7,10 @@ use crate::directory::{JobsRootDir, open_beneath};
 use crate::request::DcExecRequest;
 use crate::stage::{DcExecRefusal, Stage};
 use crate::user::become_user;
-use nix::fcntl::OFlag;
+use nix::fcntl::{OFlag, open};
 use nix::libc;
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, UnixAddr, connect as connect_to, socket};
-use nix::sys::stat::{FileStat, fstat};
+use nix::sys::stat::{FileStat, Mode, fstat};
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 
 /// The starter's socket in a job's directory.
@@ -39,6 +39,28 @@ pub fn open_job_file(
         return Err(DcExecRefusal::by_policy(Stage::Open, why));
     }
     Ok(file)
+}
+
+/// Opens a regular file that the user owns for reading, by its absolute path.
+///
+/// # Errors
+/// When the user cannot open the file, or it is of another kind or owner.
+pub fn open_own_file(
+    config: &DcExecConfig,
+    request: &DcExecRequest,
+    user: &JobUserAccount,
+) -> Result<OwnedFd, DcExecRefusal> {
+    become_user(user, config.no_new_privs)?;
+    let refusal = || DcExecRefusal::from_errno(Stage::Open, "the file");
+    // The file is checked before it is really opened, since opening a pipe or a device affects others.
+    let path =
+        open(request.name.as_str(), OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty()).map_err(refusal())?;
+    if !has_type_and_owner(&fstat(&path).map_err(refusal())?, libc::S_IFREG, user) {
+        return Err(DcExecRefusal::by_policy(Stage::Open, "it is not a regular file that the user owns"));
+    }
+    let checked = format!("/proc/self/fd/{}", path.as_raw_fd());
+    open(checked.as_str(), OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC, Mode::empty())
+        .map_err(refusal())
 }
 
 /// Connects to the job's starter.

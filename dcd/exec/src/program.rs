@@ -22,7 +22,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::process::ExitCode;
 
-const USAGE: &str = "usage: dc-exec check | start | kill | remove | open | connect | sweep | devices\n\
+const USAGE: &str = "usage: dc-exec check | start | kill | remove | open | connect | sweep | devices | read\n\
     All but check take a request from standard input, as dcd writes it, and answer on standard\n\
     output. What is allowed stands in /etc/dc/exec.conf. See dc-exec(8).\n";
 const EXIT_FAILED: u8 = 125;
@@ -152,6 +152,7 @@ fn try_serve_request(
         DcExecVerb::Open => {
             pass_fd::open_job_file(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
         }
+        DcExecVerb::Read => pass_fd::open_own_file(&config, &request, &user()?).map(VerbCompletion::PassFd),
         DcExecVerb::Connect => {
             pass_fd::connect_to_starter(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
         }

@@ -1,16 +1,16 @@
-//! The request: one record of a fixed layout, followed by a name for three verbs. It is canonical: each meaning
+//! The request: one record of a fixed layout, followed by a name for four verbs. It is canonical: each meaning
 //! has one encoding, and no bytes may follow.
 //!
 //! ```text
 //! at  0  4 bytes  magic "DCXR"
 //!     4  u16      version, 1
-//!     6  u8       verb: 1 start, 2 kill, 3 remove, 4 open, 5 connect, 6 sweep, 7 devices
+//!     6  u8       verb: 1 start, 2 kill, 3 remove, 4 open, 5 connect, 6 sweep, 7 devices, 8 read
 //!     7  u8       kind of proof: 0 none
 //!     8  u32      user id
 //!    12  u32      signal (kill), else 0
 //!    16  16 bytes uuid of the job
 //!    32  32 bytes digest of the job record (start), else 0
-//!    64  u32      length of the name (start, open, devices), else 0
+//!    64  u32      length of the name (start, open, devices, read), else 0
 //!    68  u32      first lease in milliseconds (start; 0: the starter's own), else 0
 //!    72  ...      the name
 //! ```
@@ -45,11 +45,21 @@ pub enum DcExecVerb {
     Sweep = 6,
     /// Sets which GPUs the job may open.
     Devices = 7,
+    /// Returns a file that the user owns, anywhere, opened for reading: a job's output.
+    Read = 8,
 }
 
 impl DcExecVerb {
-    pub const ALL: [Self; 7] =
-        [Self::Start, Self::Kill, Self::Remove, Self::Open, Self::Connect, Self::Sweep, Self::Devices];
+    pub const ALL: [Self; 8] = [
+        Self::Start,
+        Self::Kill,
+        Self::Remove,
+        Self::Open,
+        Self::Connect,
+        Self::Sweep,
+        Self::Devices,
+        Self::Read,
+    ];
 
     /// The verb as it appears on the command line.
     #[must_use]
@@ -62,6 +72,7 @@ impl DcExecVerb {
             Self::Connect => "connect",
             Self::Sweep => "sweep",
             Self::Devices => "devices",
+            Self::Read => "read",
         }
     }
 }
@@ -78,7 +89,7 @@ pub struct DcExecRequest {
     /// For start: how long the starter waits for its first lease; 0 means the starter's default.
     pub first_lease_ms: u32,
     /// For `open`, the file's path below the job's directory; for `devices`, the list of allowed and denied devices;
-    /// for the `start` of a step, its script's control group and memory; else empty.
+    /// for the `start` of a step, its script's control group and memory; for `read`, an absolute path; else empty.
     pub name: String,
 }
 
@@ -158,6 +169,7 @@ impl DcExecRequest {
         let name = std::str::from_utf8(name).map_err(|_| DcExecRequestError::Name)?;
         let name_belongs = match verb {
             DcExecVerb::Open => is_valid_file_name(name),
+            DcExecVerb::Read => name.starts_with('/') && !name.contains('\0'),
             DcExecVerb::Devices => crate::devices::parse_device_request(name).is_some(),
             DcExecVerb::Start => name.is_empty() || crate::script_cgroup::parse_script_limit(name).is_some(),
             _ => name.is_empty(),

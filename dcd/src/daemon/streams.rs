@@ -114,6 +114,7 @@ impl NodeSystem {
             blobs: self.blob_store(),
             known_nodes: self.copies.known_nodes().clone(),
             receipts: Default::default(),
+            tails: Default::default(),
             events: PeerPortEventSender::new(move |event| answers.push(WorkerMessage::FromPeerPort(event))),
         };
         let (Some(peer), Some(identities)) = (&self.settings.peer, &self.identities) else {

@@ -50,6 +50,13 @@ pub(super) fn may_open_exec_session(
     }
 }
 
+/// Whether the peer may read the output of a job that belongs to `owner`: like [`may_access_files_of`], but no node
+/// may.
+pub(super) fn may_read_output_of(who: &PeerIdentity, owner: u32, is_multi_user: bool) -> bool {
+    let is_command = !matches!(who, PeerIdentity::Peer(peer) if peer.role != PeerRole::Client);
+    is_command && may_access_files_of(who, owner, is_multi_user)
+}
+
 /// Determines the uid that owns a broadcast file being sent or requested. `claimed_uid`, the owner named by the peer,
 /// is trusted from nodes, and from everyone if all jobs belong to one user.
 pub(super) fn owner_of_file(who: &PeerIdentity, claimed_uid: u32, is_multi_user: bool) -> Option<u32> {
@@ -133,6 +140,16 @@ mod tests {
             assert_eq!(may(local(owner + 1), is_multi_user), [false, false]);
             assert_eq!(may(key(PeerRole::Node, "n1", None), is_multi_user), [false, false]);
             assert_eq!(may(key(PeerRole::Client, "c", Some("daemon")), is_multi_user), [!is_multi_user; 2]);
+        }
+    }
+
+    #[test]
+    fn output_is_for_its_owner_and_root_and_never_for_nodes() {
+        for is_multi_user in [true, false] {
+            let may = |who| may_read_output_of(&who, 4201, is_multi_user);
+            assert!(may(local(4201)) && may(local(0)) && !may(local(4202)));
+            assert!(!may(key(PeerRole::Node, "n1", None)) && !may(key(PeerRole::Submit, "login", None)));
+            assert_eq!(may(key(PeerRole::Client, "c", Some("daemon"))), !is_multi_user);
         }
     }
 

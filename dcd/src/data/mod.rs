@@ -5,14 +5,16 @@
 //! - `port`: listens and authenticates. `serve`: handles a connection from its first request on.
 //! - `trust`: which keys are accepted. `access`: which user a connection belongs to, and what it may access.
 //! - `stream`: a job's output and standard input. `receipts`: which of that output was fetched.
-//! - `requests`: everything else, namely `results`, `copies` of checkpoints and results, files of a `broadcast`, and an
-//!   `exec_session` in a running job.
+//!   `tails`: copies of its end.
+//! - `requests`: everything else, namely `results`, `copies` of checkpoints and results, files of a `broadcast`, an
+//!   `exec_session` in a running job, and a job's `log`.
 
 mod access;
 pub mod broadcast;
 pub(crate) mod copies;
 mod events;
 mod exec_session;
+mod log;
 pub(crate) mod nodes;
 mod port;
 mod receipts;
@@ -20,6 +22,7 @@ mod requests;
 mod results;
 mod serve;
 mod stream;
+mod tails;
 mod trust;
 
 pub(crate) use events::PeerPortEvent;

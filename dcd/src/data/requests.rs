@@ -3,7 +3,7 @@
 use super::access::{is_node, may_access_files_of, may_access_job, owner_of_file};
 use super::copies::{CopyStore, ResultOwner, StoredCopy};
 use super::serve::{PeerConnectionEnd, PeerPortContext};
-use super::{broadcast, exec_session, results};
+use super::{broadcast, exec_session, log, results};
 use dc_model::cluster::data::{DATA_REQUEST_KINDS, DataReply, DataRequest};
 use dc_model::codec::DecodeError;
 use dc_model::{Attempt, JobUuid, Restart, SubtaskId};
@@ -134,6 +134,14 @@ fn handle_request(
         }
         DataRequest::Stacks { job } | DataRequest::Run { job, .. } | DataRequest::Items { job, .. } => {
             exec_session::serve_exec_session(channel, who, job, &message, serving)
+        }
+        DataRequest::ReadFile { uid, path, offset, limit } => {
+            let piece = log::read_file(who, uid, &path, (offset, limit), serving);
+            channel.send(&piece.map_or_else(DataReply::Refused, DataReply::FilePiece))
+        }
+        DataRequest::ReadOutput { job, after } => {
+            let output = log::read_held_output(who, job, after, serving);
+            channel.send(&output.map_or_else(DataReply::Refused, DataReply::HeldOutput))
         }
         DataRequest::Chunk(_) | DataRequest::Signal(_) | DataRequest::Written => {
             Err(DecodeError::Invalid("data chunk outside a transfer").into())

@@ -8,6 +8,7 @@ use super::nodes::KnownNodes;
 use super::receipts::OutputReceipts;
 use super::requests;
 use super::stream::{self, AttachRequest};
+use super::tails::OutputTails;
 use dc_model::cluster::peer::{FromPeer, ToPeer};
 use dc_net::{LinkConn, LinkError, LinkEvent, PeerIdentity};
 use dc_node_client::{KEEP_ALIVE_INTERVAL_NS, clock};
@@ -28,6 +29,7 @@ pub struct PeerPortContext {
     pub(crate) blobs: BlobStore,
     pub(crate) known_nodes: KnownNodes,
     pub(crate) receipts: OutputReceipts,
+    pub(crate) tails: OutputTails,
     /// dc-exec, for access to other users' jobs.
     pub exec: Option<DcExecClient>,
     /// Sends messages to the daemon's loop.

@@ -7,6 +7,7 @@ use super::access::may_access_job;
 use super::events::PeerPortEvent;
 use super::receipts::OutputReceipts;
 use super::serve::{PeerConnectionEnd, PeerPortContext, next_message, wait_and_do_io};
+use super::tails::{OutputTails, TailWriter};
 use dc_model::cluster::peer::{FETCHED_STREAMS_MAX, FromPeer, StreamEnd, ToPeer};
 use dc_model::wire::{FromStarter, OutputPosition, ToStarter};
 use dc_model::{Attempt, JobUuid, SubtaskId};
@@ -66,7 +67,8 @@ struct JobStreamSession<'a> {
     conn: &'a mut LinkConn,
     request: AttachRequest,
     exec: Option<DcExecClient>,
-    output: Option<StarterOutputReader>,
+    output: Option<(StarterOutputReader, TailWriter)>,
+    tails: OutputTails,
     starter_inc: Option<u64>,
     connect_at_ns: u64,
     connect_delay_ns: u64,
@@ -103,6 +105,7 @@ pub(super) fn serve_job_streams(
         request,
         exec: serving.exec.clone(),
         output: None,
+        tails: serving.tails.clone(),
         starter_inc: None,
         connect_at_ns: now,
         connect_delay_ns,
@@ -223,7 +226,8 @@ impl JobStreamSession<'_> {
         let Some(job_dir) = self.job_dir() else { return self.on_no_starter() };
         match job_dir.connect() {
             Ok(socket) => {
-                self.output = Some(StarterOutputReader::from_socket(socket, self.request.have));
+                let tail = self.tails.writer_for_command(&job_dir);
+                self.output = Some((StarterOutputReader::from_socket(socket, self.request.have), tail));
                 self.connect_delay_ns = CONNECT_RETRY_NS[0];
                 Ok(())
             }
@@ -276,10 +280,11 @@ impl JobStreamSession<'_> {
     /// Forwards the starter's output as long as the peer reads it.
     fn forward_output(&mut self) -> Result<(), PeerConnectionEnd> {
         while !self.conn.session().is_congested() {
-            let Some(output) = &mut self.output else { return Ok(()) };
+            let Some((output, tail)) = &mut self.output else { return Ok(()) };
             match output.next_event() {
                 Ok(None) => return Ok(()),
                 Ok(Some(StarterOutputEvent::StartOffset(at))) => {
+                    tail.start_at(at);
                     self.starter_inc = Some(at.starter_incarnation);
                     // The starter sends these frames again.
                     self.unacknowledged.retain(|(end, _)| {
@@ -288,6 +293,7 @@ impl JobStreamSession<'_> {
                     self.send(&ToPeer::OutputStart(at))?;
                 }
                 Ok(Some(StarterOutputEvent::Frame { frame, end })) => {
+                    tail.push(&frame, end);
                     if let Some(starter_incarnation) = self.starter_inc.filter(|_| frame.is_last) {
                         self.unacknowledged.push_back((
                             OutputPosition { starter_incarnation, offset: end },
@@ -313,7 +319,7 @@ impl JobStreamSession<'_> {
             self.unacknowledged.pop_front();
             self.receipts.add(self.request.job, self.number, end);
         }
-        if let Some(output) =
+        if let Some((output, _)) =
             self.output.as_mut().filter(|_| self.starter_inc == Some(at.starter_incarnation))
         {
             output.ack(at.offset);
@@ -326,7 +332,7 @@ impl JobStreamSession<'_> {
         let mut others = vec![(mailbox.as_fd(), PollFlags::POLLIN)];
         match &self.output {
             None => until = until.min(self.connect_at_ns),
-            Some(output) => {
+            Some((output, _)) => {
                 let mut flags = PollFlags::empty();
                 flags.set(PollFlags::POLLIN, output.want_read() && !is_congested);
                 flags.set(PollFlags::POLLOUT, output.want_write());
@@ -335,7 +341,7 @@ impl JobStreamSession<'_> {
         }
         wait_and_do_io(self.conn, &mut others, Some(until))?;
         let flags = others.get(1).map_or(PollFlags::empty(), |(_, flags)| *flags);
-        if let Some(output) = &mut self.output {
+        if let Some((output, _)) = &mut self.output {
             if flags.contains(PollFlags::POLLOUT) {
                 output.on_writable();
             }

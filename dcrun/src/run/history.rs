@@ -7,6 +7,7 @@ use super::job_report::{FormattedReport, MeasuredRun};
 use super::prepare::{JobSetupError, ProcessEnv, read_job_report_data, state_directory};
 use dc_client::history::{JOB_LOG_FILE, JobLogLine, parse_job_log};
 pub use dc_client::history::{LoggedJob, latest_reportable_job, latest_resumable_job};
+use dc_client::log::OutputNames;
 use dc_client::report::{JobRunProgress, JobRunState};
 use dc_model::job::JobRecord;
 use dc_model::syntax::shell::quoted;
@@ -86,6 +87,10 @@ impl HistoryWriter {
             command,
             id,
             pid: id.map(|_| std::process::id()),
+            output: id
+                .is_none()
+                .then(|| Box::new(OutputNames::new(record, None, 0).with_redirections()))
+                .filter(|it| it.has_files()),
         });
         Some(log)
     }

@@ -1,13 +1,16 @@
 //! Bulk data messages between a command or node and a node's dcd: fetching results, copying checkpoints and results to
-//! a partner, broadcasting files, and exec sessions in a running job (stack traces, or a command beside the ranks).
+//! a partner, broadcasting files, exec sessions in a running job (stack traces, or a command beside the ranks), and
+//! reading a job's output without affecting it.
 //!
 //! Long data is sent in contiguous chunks ([`DataRequest::Chunk`], [`DataReply::Chunk`]). The receiver checks them
 //! against the announced length and checksum. Chunks are not acknowledged: TCP's flow control slows the sender down.
 //!
-//! Kinds 0xa0–0xaf come from the connecting side, 0xb0–0xbf from the accepting node. No message contains a path: jobs,
-//! subtasks, attempts and steps are numbers, and broadcast files are identified by their hash.
+//! Kinds 0xa0–0xaf and 0xe0–0xef come from the connecting side, 0xb0–0xbf from the accepting node. Only
+//! [`DataRequest::ReadFile`] contains a path: jobs, subtasks, attempts and steps are numbers, and broadcast files are
+//! identified by their hash.
 
 use super::MessageKindSpec;
+use crate::wire::{OutputFrame, OutputPosition};
 use crate::{Attempt, JobUuid, Rank, Restart, ResultMeta, SubtaskId};
 
 pub const CHUNK_BYTES_MAX: usize = 256 << 10;
@@ -44,6 +47,8 @@ pub const DATA_REQUEST_KINDS: &[MessageKindSpec] = &[
     (0xad, "written", 64),
     (0xae, "items", 64),
     (0xaf, "put result", 128),
+    (0xe0, "read file", 8 << 10),
+    (0xe1, "read output", 64),
 ];
 
 /// The data message kinds that the accepting node may send.
@@ -60,6 +65,8 @@ pub const DATA_REPLY_KINDS: &[MessageKindSpec] = &[
     (0xb9, "errors", CHUNK_BYTES_MAX + 4),
     (0xba, "written", 64),
     (0xbb, "exited", 64),
+    (0xbc, "file piece", CHUNK_BYTES_MAX + 64),
+    (0xbd, "held output", 2 * CHUNK_BYTES_MAX),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -95,6 +102,42 @@ pub struct ThreadBacktrace {
     pub frames: Vec<String>,
     /// Why there are no frames.
     pub error: String,
+}
+
+/// Tells whether a path names the same file on two hosts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SharedFileId {
+    pub inode: u64,
+    /// Tells equal inode numbers on the disks of two hosts apart; 0 on a file system that several hosts may mount.
+    pub disk: u64,
+}
+
+impl SharedFileId {
+    #[must_use]
+    pub fn is_same_file(self, other: Self) -> bool {
+        self.inode == other.inode && (self.disk == other.disk || self.disk == 0 || other.disk == 0)
+    }
+}
+
+/// A part of a file that a job's output goes to.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct FilePiece {
+    pub file: SharedFileId,
+    /// The length of the whole file, in bytes.
+    pub file_bytes: u64,
+    pub bytes: Vec<u8>,
+}
+
+/// A node's copy of output that is meant for a dcrun.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct HeldOutput {
+    /// Whether output before these frames is no longer on the node.
+    pub has_gap: bool,
+    pub frames: Vec<OutputFrame>,
+    /// The position after these frames; `None` if the node has no output of the job.
+    pub end: Option<OutputPosition>,
+    /// Whether a dcrun is fetching the output, so that more may come even after the job's end.
+    pub is_being_fetched: bool,
 }
 
 /// Messages from the connecting side to a node's dcd.
@@ -205,6 +248,20 @@ pub enum DataRequest {
         /// The sending node's name; if that node is lost, the copy is forwarded.
         from: String,
     },
+    /// Requests a [`DataReply::FilePiece`] of a file that the user `uid` owns. Since version 7.
+    ReadFile {
+        uid: u32,
+        /// An absolute path.
+        path: Vec<u8>,
+        offset: u64,
+        /// The most bytes to send; at most [`CHUNK_BYTES_MAX`] are.
+        limit: u32,
+    },
+    /// Requests the [`DataReply::HeldOutput`] after a position. Since version 7.
+    ReadOutput {
+        job: JobUuid,
+        after: Option<OutputPosition>,
+    },
 }
 
 /// Messages from a node's dcd to the connecting side.
@@ -251,4 +308,7 @@ pub enum DataReply {
     Written,
     /// The exit status of the exec session's command, as a shell shows it.
     Exited(u8),
+    /// `None`: the file does not exist.
+    FilePiece(Option<FilePiece>),
+    HeldOutput(HeldOutput),
 }

@@ -2,6 +2,7 @@
 
 use super::data::*;
 use super::tests::assert_round_trips;
+use crate::wire::{OutputFrame, OutputPosition};
 use crate::{Attempt, JobUuid, Rank, Restart, ResultMeta, SubtaskId};
 
 const JOB: JobUuid = JobUuid([7; 16]);
@@ -82,16 +83,48 @@ fn sample_replies_v6() -> Vec<DataReply> {
     ]
 }
 
+fn sample_log_messages() -> (Vec<DataRequest>, Vec<DataReply>) {
+    let end = Some(OutputPosition { starter_incarnation: 1, offset: 2 });
+    let (subtask, attempt, rank) = (SubtaskId(3), Attempt(4), Rank(5));
+    let frames =
+        vec![OutputFrame { subtask, attempt, rank, is_stderr: true, is_last: false, bytes: vec![6] }];
+    let piece = FilePiece { file: SharedFileId { inode: 1, disk: 2 }, file_bytes: 3, bytes: vec![4] };
+    (
+        vec![
+            DataRequest::ReadFile { uid: 1, path: b"/o".to_vec(), offset: 2, limit: 3 },
+            DataRequest::ReadOutput { job: JOB, after: end },
+        ],
+        vec![
+            DataReply::FilePiece(Some(piece)),
+            DataReply::HeldOutput(HeldOutput { has_gap: true, frames, end, is_being_fetched: false }),
+        ],
+    )
+}
+
+#[test]
+fn log_messages_match_golden_bytes() {
+    let (requests, replies) = sample_log_messages();
+    let mut text: String = requests.iter().map(|m| hex_line((m.kind(), m.body()))).collect();
+    text.extend(replies.iter().map(|m| hex_line((m.kind(), m.body()))));
+    let (job, end) = ("07".repeat(16), "0101000000000000000200000000000000");
+    let golden = format!(
+        "e0 01000000020000002f6f020000000000000003000000\ne1 {job}{end}\n\
+         bc 010100000000000000020000000000000003000000000000000100000004\n\
+         bd 010100000003000000040000000500000001000100000006{end}00\n"
+    );
+    assert_eq!(text, golden);
+}
+
 #[test]
 fn data_messages_round_trip() {
     assert_round_trips(
-        &[sample_requests(), sample_requests_v6(), vec![PUT_RESULT]].concat(),
+        &[sample_requests(), sample_requests_v6(), vec![PUT_RESULT], sample_log_messages().0].concat(),
         DATA_REQUEST_KINDS,
         |m| (m.kind(), m.body()),
         DataRequest::decode,
     );
     assert_round_trips(
-        &[sample_replies(), sample_replies_v6()].concat(),
+        &[sample_replies(), sample_replies_v6(), sample_log_messages().1].concat(),
         DATA_REPLY_KINDS,
         |m| (m.kind(), m.body()),
         DataReply::decode,

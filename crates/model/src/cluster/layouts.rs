@@ -4,7 +4,8 @@ use super::client::{ENROL_KIND, EncodedRecord, JobRef, LIST_NODES_KIND};
 use super::cron::{self, CronEntry, CronOverlap, CronRequest, CronTable};
 use super::data::{
     BACKTRACE_FRAME_BYTES_MAX, BACKTRACE_FRAMES_MAX, CHECKPOINT_COPIES_MAX, CHUNK_BYTES_MAX,
-    FETCH_RESULTS_MAX, FORWARD_NODES_MAX, NodeAddress, ResultRequest, ThreadBacktrace,
+    FETCH_RESULTS_MAX, FORWARD_NODES_MAX, FilePiece, HeldOutput, NodeAddress, ResultRequest, SharedFileId,
+    ThreadBacktrace,
 };
 use super::node::{CgroupLimitSupport, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage};
 use super::peer::{FETCHED_STREAMS_MAX, StreamEnd};
@@ -368,6 +369,8 @@ layouts! { WireFormat;
         0xad => Written,
         0xae => Items { job, is_framed, deaths_max },
         0xaf => PutResult { job, subtask, attempt, uid, bytes; from: BoundedText<64> },
+        0xe0 => ReadFile { uid, path, offset, limit },
+        0xe1 => ReadOutput { job, after },
     }
     struct ResultRequest { subtask, attempt, offset, meta }
     enum DataReply: u8, "message" {
@@ -383,7 +386,12 @@ layouts! { WireFormat;
         0xb9 => Stderr(bytes: ChunkBytes),
         0xba => Written,
         0xbb => Exited(status),
+        0xbc => FilePiece(piece),
+        0xbd => HeldOutput(output),
     }
+    struct SharedFileId { inode, disk }
+    struct FilePiece { file, file_bytes, bytes: ChunkBytes }
+    struct HeldOutput { has_gap, frames, end, is_being_fetched }
     struct ThreadBacktrace {
         rank, subtask, pid, program: FrameText, is_main, frames: BoundedList<FrameText, BACKTRACE_FRAMES_MAX>, error: FrameText,
     }

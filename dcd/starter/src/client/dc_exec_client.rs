@@ -133,6 +133,13 @@ impl DcExecClient {
         self.call_for_fd(&request).map(File::from)
     }
 
+    /// Opens a regular file that the user `uid` owns for reading; `path` is absolute.
+    pub fn read(&self, uid: u32, path: &str) -> Result<File, DcExecClientError> {
+        let request =
+            DcExecRequest { name: path.to_owned(), ..DcExecRequest::new(DcExecVerb::Read, uid, [0; 16]) };
+        self.call_for_fd(&request).map(File::from)
+    }
+
     /// Sends a signal to the process of a pidfd, as the job's user; SIGKILL also goes to the job's control
     /// group, if there is one.
     ///

@@ -31,6 +31,7 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
                 DcExecVerb::Kill | DcExecVerb::Sweep => request.signal = 9,
                 DcExecVerb::Open => request.name = "ckpt/00000001/a000001-s00000000000000000002.ckpt".into(),
                 DcExecVerb::Devices => request.name = "+195:0-195:1".into(),
+                DcExecVerb::Read => request.name = "/home/ann/dc-7.out".into(),
                 DcExecVerb::Remove | DcExecVerb::Connect => {}
             }
             request.encode()
