@@ -75,7 +75,7 @@ rpm: dist
 install:
 	install -d $(BINDIR) $(LIBDIR) $(LIBEXECDIR) $(INCLUDEDIR)
 	$(INSTALL_PROGRAM) $(RELEASE)/dcrun $(RELEASE)/dcspool $(RELEASE)/dcsched $(RELEASE)/dcd $(RELEASE)/dcweb $(BINDIR)
-	for name in dcbatch dcinfo dcqueue dccancel dcctl dcacct dccron dcmpiexec; do ln -sf dcrun $(BINDIR)/$$name || exit; done
+	for name in dcbatch dcinfo dcqueue dccancel dcctl dcacct dccron dclog dcmpiexec; do ln -sf dcrun $(BINDIR)/$$name || exit; done
 	install -m 755 contrib/systemd/dc-setup $(BINDIR)
 	$(INSTALL_PROGRAM) $(RELEASE)/dc-starter $(RELEASE)/dc-exec $(RELEASE)/libdcmpitime.so $(LIBEXECDIR)
 	install -m 755 contrib/slurm/dc-slurm contrib/hosts/dc-hosts $(LIBEXECDIR)
@@ -96,7 +96,7 @@ install:
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/dc contrib/prometheus/dc-rules.yml
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/dc/recipes dcrun/recipes/*.toml
 	install -D -m 644 contrib/completion/dcrun $(COMPLETIONDIR)/dcrun
-	for name in dcbatch dcacct dccron dcinfo dcqueue dccancel dcctl dcspool dcsched dcd dcweb; do ln -sf dcrun $(COMPLETIONDIR)/$$name || exit; done
+	for name in dcbatch dcacct dccron dcinfo dclog dcqueue dccancel dcctl dcspool dcsched dcd dcweb; do ln -sf dcrun $(COMPLETIONDIR)/$$name || exit; done
 	for page in man/*.[1-9]; do \
 		install -D -m 644 $$page $(MANDIR)/man$${page##*.}/$${page##*/} || exit; \
 	done

@@ -13,6 +13,7 @@ pub mod exec_session;
 pub(crate) mod filter;
 mod forget;
 pub mod info;
+mod log;
 mod members;
 pub mod queue;
 mod queues_and_shares;
@@ -123,6 +124,7 @@ pub fn run_command_by_name(name: &str) -> Option<ExitCode> {
         "dccron" => run_command("dccron", cron::run),
         "dcctl" => run_command("dcctl", ctl::run),
         "dcinfo" => run_command("dcinfo", info::run),
+        "dclog" => run_command("dclog", log::run),
         "dcqueue" => run_command("dcqueue", queue::run),
         _ => return None,
     })

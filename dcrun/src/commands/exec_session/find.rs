@@ -73,11 +73,14 @@ fn find_job_by_uuid(
     }])
 }
 
-/// Returns the sockets of the private schedulers that dcrun started. Inside a Slurm job, only those of that job.
-fn private_scheduler_sockets() -> Vec<PathBuf> {
+/// Returns the private schedulers that dcrun started. Inside a Slurm job, only those of that job.
+pub(crate) fn private_schedulers() -> Vec<SchedulerTarget> {
     let tag = std::env::var("SLURM_JOB_ID").map(|id| format!("{id}.")).unwrap_or_default();
     let sockets = dc_net::private::PrivateDaemonDir::list(&tag).map(|directory| directory.join("socket"));
-    sockets.filter(|socket| socket.exists()).collect()
+    let target = |socket: PathBuf| {
+        SchedulerArgs { sched: Some(socket.to_str()?.to_owned()), outage_wait: None }.scheduler_target().ok()
+    };
+    sockets.filter(|socket| socket.exists()).filter_map(target).map(with_private_scheduler_key).collect()
 }
 
 /// Returns `target` set up with the user's key of a private scheduler, if such a key lies beside the scheduler's
@@ -95,7 +98,6 @@ fn find_job_at_schedulers(
     tasks: Option<&Array>,
 ) -> Result<Vec<ExecTargetJob>, CliError> {
     let ask = |target: SchedulerTarget| {
-        let target = with_private_scheduler_key(target);
         let mut connection = SchedulerConnection::connect(&target)?;
         let ids = if let JobRef::Id(id) = which { vec![id] } else { Vec::new() };
         let is_it = |row: &JobRow| [JobRef::Id(row.id), JobRef::Uuid(row.uuid)].contains(&which);
@@ -103,17 +105,13 @@ fn find_job_at_schedulers(
             connection.list_jobs(ids, false, &())?.into_iter().find(|row| is_it(row) && row.status.is_none());
         Ok::<_, CliError>(row.map(|row| (target, connection, row)))
     };
-    let configured =
-        sched.find_scheduler_target(&dc_config::UserDirs::from_environment())?.map_or(Ok(None), ask);
-    let sockets = private_scheduler_sockets().into_iter().filter(|_| sched.sched.is_none());
+    let configured = sched
+        .find_scheduler_target(&dc_config::UserDirs::from_environment())?
+        .map(with_private_scheduler_key)
+        .map_or(Ok(None), ask);
+    let private = private_schedulers().into_iter().filter(|_| sched.sched.is_none());
     // Ignore errors: a socket may belong to another host, or to a scheduler that was killed.
-    let private = sockets.filter_map(|socket| {
-        ask(SchedulerArgs { sched: Some(socket.to_str()?.to_owned()), outage_wait: None }
-            .scheduler_target()
-            .ok()?)
-        .ok()
-        .flatten()
-    });
+    let private = private.filter_map(|target| ask(target).ok().flatten());
     let mut found: Vec<_> = private.collect();
     match configured {
         Err(error) if found.is_empty() => return Err(error),

@@ -6,6 +6,7 @@ mod find;
 mod overlap;
 mod stacks;
 
+pub(super) use find::private_schedulers;
 pub use overlap::run as overlap;
 pub use stacks::run as stacks;
 

@@ -117,7 +117,9 @@ fn dcrun_topic_pages_name_real_options() {
 
 #[test]
 fn listing_dcbatch_and_dccancel_options_match_man_pages() {
-    ["dcacct", "dcbatch", "dccron", "dcinfo", "dcqueue", "dccancel"].into_iter().for_each(check_options);
+    ["dcacct", "dcbatch", "dccron", "dcinfo", "dclog", "dcqueue", "dccancel"]
+        .into_iter()
+        .for_each(check_options);
 }
 
 #[test]

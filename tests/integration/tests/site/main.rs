@@ -6,6 +6,7 @@ mod batch;
 mod batch_hosts;
 mod cron_days;
 mod huge_array;
+mod logs;
 mod preemption;
 mod queue_commands;
 mod real_sites;

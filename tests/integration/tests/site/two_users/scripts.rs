@@ -57,10 +57,20 @@ fn nodes_vouch_for_the_users_of_scripts() {
             assert!(refused.stderr.contains("may not"), "{refused:?}");
         }
 
+        // The script's file is in a home directory on the node's own disk.
+        let log = |user| site.as_user(user, "dclog").arg(&id).run();
+        assert_eq!(log(user).assert_status(0).stdout, out);
+        assert!(log(other).assert_status(1).stderr.contains("may not"));
+
         fs::write(file(node, user, "go"), "").unwrap();
         for task in ["task1", "task2"] {
             assert_eq!(written(user, task, "\n").1, format!("{user}\n"));
         }
+        assert_eq!(log(user).assert_status(0).stdout, out);
+        fs::remove_file(file(node, user, "out")).unwrap();
+        std::os::unix::fs::symlink("/etc/passwd", file(node, user, "out")).unwrap();
+        let refused = log(user).assert_status(1);
+        assert!(refused.stdout.is_empty() && refused.stderr.contains("that the user owns"), "{refused:?}");
     }
     resumes_on_another_node(&site);
     until("the removal of the jobs' keys", || (!keys().contains("_job.")).then_some(()));

@@ -20,7 +20,7 @@ built=$1 own=$2 contrib=$3 test=$4
 mkdir -p "$own/local/bin" "$own/local/libexec/dc" "$own/lib" "$own/home"
 cp -a /etc "$own/etc"
 mount --bind "$own/etc" /etc
-for name in dcrun dcbatch dcacct dccron dcinfo dcqueue dccancel dcctl dcspool dcsched dcd; do
+for name in dcrun dcbatch dcacct dccron dcinfo dclog dcqueue dccancel dcctl dcspool dcsched dcd; do
     touch "$own/local/bin/$name"
     mount --bind "$built/$name" "$own/local/bin/$name"
 done

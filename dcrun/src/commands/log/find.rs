@@ -1,0 +1,188 @@
+//! Finds the job, array task or step that the user of dclog has named.
+
+use super::super::exec_session::private_schedulers;
+use super::super::{CliError, SchedulerArgs};
+use super::failure;
+use crate::run::history::{self, LoggedJob};
+use crate::run::prepare::ProcessEnv;
+use dc_client::log::{JobLog, LogError};
+use dc_client::{ClusterError, SchedulerConnection, SchedulerTarget};
+use dc_config::UserDirs;
+use dc_model::JobUuid;
+use dc_model::cluster::client::JobRef;
+use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
+use dc_model::slurm::split_job_id;
+use dc_model::syntax::shell::quoted;
+use dc_sys::files::OpenDir;
+use std::ffi::OsStr;
+use std::path::Path;
+use std::time::Duration;
+
+/// How often the scheduler is asked for a step that has not begun.
+const STEP_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A job by its number, as in `7`, `7_3`, `7.0` and `7_3.0`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct NumberedJob {
+    pub id: u64,
+    pub task: Option<u32>,
+    pub step: Option<u32>,
+}
+
+impl NumberedJob {
+    pub fn parse(word: &OsStr) -> Option<Self> {
+        let text = word.to_str()?;
+        let (job, step) = match text.split_once('.') {
+            Some((job, "batch")) => (job, None),
+            Some((job, step)) => (job, Some(step.parse().ok()?)),
+            None => (text, None),
+        };
+        let (id, task) = match job.split_once('_') {
+            Some((id, task)) => (id.parse().ok()?, Some(task.parse().ok()?)),
+            None => split_job_id(job.parse().ok()?),
+        };
+        Some(Self { id, task, step })
+    }
+
+    /// The name of the job or task without the step.
+    pub fn script_name(&self) -> String {
+        self.task.map_or_else(|| self.id.to_string(), |task| format!("{}_{task}", self.id))
+    }
+}
+
+/// Opens the output of the job with this number, uuid or directory. With `waits`, waits for a step to begin.
+pub(super) fn open_log(word: &OsStr, sched: &SchedulerArgs, waits: bool) -> Result<JobLog, CliError> {
+    let past_jobs = history::list_jobs(&ProcessEnv::capture()?);
+    let past_job = |is_it: &dyn Fn(JobUuid) -> bool| {
+        past_jobs.iter().rev().find(|past| past.id.is_none() && JobUuid::parse(&past.uuid).is_some_and(is_it))
+    };
+    if let Some(job) = NumberedJob::parse(word) {
+        let is_plain = job.task.is_none() && job.step.is_none() && sched.sched.is_none();
+        return match past_job(&|uuid| is_plain && uuid.short_id() == job.id) {
+            Some(past) => open_past_job(past),
+            None => at_schedulers(sched, |target| open_numbered(target, job, waits)),
+        };
+    }
+    let uuid = match (word.to_str().and_then(JobUuid::parse), load_job(Path::new(word))) {
+        (Some(uuid), _) => uuid,
+        (None, Ok((dir, record))) if has_journal(&dir) => {
+            return JobLog::of_directory(dir, &record, past_job(&|it| it == record.uuid))
+                .map_err(to_cli_error);
+        }
+        (None, Ok((_, record))) => record.uuid,
+        (None, Err(why)) => {
+            // A success removes the directory.
+            let path = std::path::absolute(word).unwrap_or_default();
+            let past = past_jobs.iter().rev().find(|past| past.cwd.join(&past.spool) == path);
+            past.and_then(|past| JobUuid::parse(&past.uuid)).ok_or_else(|| {
+                failure(format!(
+                    "{} is not the number, uuid or directory of a job ({why}); dcqueue and dcrun --list list jobs",
+                    quoted(word)
+                ))
+            })?
+        }
+    };
+    match past_job(&|it| it == uuid) {
+        Some(past) => open_past_job(past),
+        None => at_schedulers(sched, |target| {
+            JobLog::of_cluster_job(target, SchedulerConnection::connect(target)?, JobRef::Uuid(uuid), None)
+        }),
+    }
+}
+
+fn load_job(path: &Path) -> Result<(OpenDir, dc_model::job::JobRecord), String> {
+    let dir = OpenDir::open(path).map_err(|error| error.to_string())?;
+    let record = dc_spool::job::load(&dir).map_err(|error| error.to_string())?;
+    Ok((dir, record))
+}
+
+/// Whether the directory is that of a job on one machine: a scheduler has the journal of any other.
+fn has_journal(dir: &OpenDir) -> bool {
+    dir.kind(dc_spool::layout::journal(1)).is_ok_and(|kind| kind.is_some())
+}
+
+fn open_past_job(past: &LoggedJob) -> Result<JobLog, CliError> {
+    match load_job(&past.spool).ok().filter(|_| past.has_files) {
+        Some((dir, record)) => JobLog::of_directory(dir, &record, Some(past)).map_err(to_cli_error),
+        None => JobLog::of_past_job(past).ok_or_else(|| failure(super::WENT_TO_DCRUN)),
+    }
+}
+
+/// Asks the cluster's scheduler, and then the private ones that a dcrun has started on this host.
+fn at_schedulers(
+    sched: &SchedulerArgs,
+    open: impl Fn(&SchedulerTarget) -> Result<JobLog, LogError>,
+) -> Result<JobLog, CliError> {
+    let configured = sched.find_scheduler_target(&UserDirs::from_environment())?;
+    let private = private_schedulers().into_iter().filter(|_| sched.sched.is_none());
+    let mut first_error = None;
+    for target in configured.into_iter().chain(private) {
+        match open(&target) {
+            Ok(log) => return Ok(log),
+            Err(error) => _ = first_error.get_or_insert(error),
+        }
+    }
+    let no_scheduler = "no such job has run on this machine, and no scheduler is named: dcrun --list lists jobs, \
+        and DC_SCHED or --sched names a scheduler";
+    Err(first_error.map_or_else(|| failure(no_scheduler), to_cli_error))
+}
+
+fn open_numbered(target: &SchedulerTarget, job: NumberedJob, waits: bool) -> Result<JobLog, LogError> {
+    let mut connection = SchedulerConnection::connect(target)?;
+    let Some(step) = job.step else {
+        return JobLog::of_cluster_job(target, connection, JobRef::Id(job.id), job.task);
+    };
+    let name = job.task.map_or_else(|| step.to_string(), |task| format!("{task}.{step}"));
+    loop {
+        let query =
+            AccountingQuery { ids: vec![job.id], until_ms: NOT_ENDED_MS, ..AccountingQuery::default() };
+        let entries = connection.accounting_entries(query)?;
+        // A script that runs again has its steps again.
+        if let Some(id) =
+            entries.iter().filter(|it| it.parent == job.id && it.step == name).map(|it| it.id).max()
+        {
+            return JobLog::of_cluster_job(target, connection, JobRef::Id(id), None);
+        }
+        let scripts = || entries.iter().filter(|it| it.id == job.id);
+        let is_own = |tasks: &str| tasks.is_empty() || tasks.parse().ok() == job.task;
+        let has_ended = scripts().any(|it| it.ended_ms != NOT_ENDED_MS && is_own(&it.tasks));
+        let is_array = job.task.is_none() && scripts().any(|it| !it.tasks.is_empty());
+        let script = job.script_name();
+        let why = match scripts().next() {
+            None => format!("no job has the number {}", job.id),
+            _ if is_array => {
+                format!("job {script} is an array: name the step of a task, as in {script}_1.{step}")
+            }
+            _ if has_ended => {
+                format!("job {script} has had no step {step}; sacct -j {script} lists its steps")
+            }
+            _ if !waits => format!("job {script} has not begun a step {step}; dclog -f waits for it"),
+            _ => {
+                std::thread::sleep(STEP_POLL_INTERVAL);
+                continue;
+            }
+        };
+        return Err(LogError::NoSuchJob(why));
+    }
+}
+
+pub(super) fn to_cli_error(error: LogError) -> CliError {
+    match error {
+        LogError::NoSuchJob(text) | LogError::Cluster(ClusterError::Refused { text, .. }) => failure(text),
+        error => error.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jobs_tasks_and_steps_are_parsed() {
+        let parse = |word: &str| NumberedJob::parse(word.as_ref()).map(|it| (it.id, it.task, it.step));
+        assert_eq!(parse("7_3.0"), Some((7, Some(3), Some(0))));
+        assert_eq!(parse("7.batch"), Some((7, None, None)));
+        assert_eq!(parse(&dc_model::slurm::job_id(7, Some(3)).to_string()), Some((7, Some(3), None)));
+        assert_eq!(["", "7_", "7.", "7_[1-2]", "-7", "./7"].map(parse), [None; 6]);
+    }
+}
