@@ -12,8 +12,10 @@ pub const JOB_GRES_VARIABLE: &str = "SLURM_JOB_GRES";
 /// The name of the partition of a site without queues.
 pub const DEFAULT_PARTITION: &str = "main";
 /// The Slurm commands that dcrun emulates.
-pub const EMULATED_COMMANDS: [&str; 10] =
-    ["sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "srun", "sshare"];
+pub const EMULATED_COMMANDS: [&str; 11] = [
+    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "sprio", "squeue", "srun",
+    "sshare",
+];
 
 /// Ids of array tasks start here, above all job ids. Larger than any task index.
 const ARRAY_TASK_ID_BASE: u64 = 10_000_000_000;

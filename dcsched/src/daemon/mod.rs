@@ -146,6 +146,7 @@ pub struct Daemon {
     queues: requests::queues::QueuePolicyState,
     subscribers: SubscriberRegistry,
     congested_subscribers: BTreeSet<(ConnectionId, JobId)>,
+    start_forecast: query::starts::StartForecast,
     /// Subscribers that will be asked to merge a job's results once they have been sent all earlier decisions.
     pending_merge_requests: BTreeSet<(ConnectionId, JobId, JobUuid)>,
     pending_requests: BTreeMap<u64, PendingClientRequest>,

@@ -209,6 +209,7 @@ impl DaemonStartup {
             queues: super::requests::queues::QueuePolicyState::default(),
             subscribers: SubscriberRegistry::default(),
             congested_subscribers: BTreeSet::new(),
+            start_forecast: Default::default(),
             pending_merge_requests: BTreeSet::new(),
             pending_requests: BTreeMap::new(),
             last_request: 0,

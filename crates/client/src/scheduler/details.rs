@@ -1,8 +1,9 @@
-//! Queries for job details, node cores and the cluster's setup.
+//! Queries for job details, priorities, expected starts, node cores and the cluster's setup.
 
 use crate::{ClusterError, SchedulerConnection};
 use dc_model::cluster::query::cores::NodeCores;
 use dc_model::cluster::query::detail::{ClusterInfo, JobDetail, JobDetailFilter};
+use dc_model::cluster::query::pending::{ExpectedStart, PriorityFactors};
 use dc_model::cluster::{FromClient, SchedulerQuery, ToClient};
 
 impl SchedulerConnection {
@@ -32,6 +33,43 @@ impl SchedulerConnection {
                 return Ok(all);
             }
             selection.first_id = next;
+        }
+    }
+
+    /// Fetches the most that each priority factor can be, and the factors of each of these jobs that has not ended.
+    pub fn priority_factors(
+        &mut self,
+        ids: &[u64],
+    ) -> Result<(PriorityFactors, Vec<Option<PriorityFactors>>), ClusterError> {
+        if self.version() < dc_model::VERSION_7 {
+            let text =
+                "the scheduler is of a release that does not list priorities: it must be upgraded first";
+            return Err(ClusterError::Refused {
+                exit_status: dc_model::exit::DC_ERROR,
+                text: text.to_owned(),
+            });
+        }
+        let (mut all, mut pages) = (Vec::new(), ids.chunks(SchedulerQuery::LABEL_JOBS_MAX));
+        loop {
+            let query = SchedulerQuery::Priorities(pages.next().unwrap_or_default().to_vec());
+            let ToClient::Priorities { weights, jobs, .. } = self.query_since_version_6(query)? else {
+                return self.unexpected_answer();
+            };
+            all.extend(jobs);
+            if pages.len() == 0 {
+                return Ok((weights, all));
+            }
+        }
+    }
+
+    /// Fetches the expected starts of the first pending jobs; none from a scheduler that predicts none.
+    pub fn expected_starts(&mut self) -> Result<Vec<ExpectedStart>, ClusterError> {
+        if self.version() < dc_model::VERSION_7 {
+            return Ok(Vec::new());
+        }
+        match self.query_since_version_6(SchedulerQuery::Starts)? {
+            ToClient::Starts { starts, .. } => Ok(starts),
+            _ => self.unexpected_answer(),
         }
     }
 

@@ -229,6 +229,8 @@ pub(crate) fn answered_request_id(message: &ToClient) -> Option<u64> {
         | ToClient::Site { request, .. }
         | ToClient::Alarms { request, .. }
         | ToClient::Details { request, .. }
+        | ToClient::Priorities { request, .. }
+        | ToClient::Starts { request, .. }
         | ToClient::Members { request, .. }
         | ToClient::Cores { request, .. }
         | ToClient::JobUsage { request, .. }

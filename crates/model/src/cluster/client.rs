@@ -83,6 +83,8 @@ pub const TO_CLIENT_KINDS: &[MessageKindSpec] = &[
     (0x78, "entries", 15 << 20),
     (0x79, "sums", 15 << 20),
     (0x7a, "next runs", 8 << 20),
+    (0x7b, "priorities", 1 << 20),
+    (0x7c, "starts", 15 << 20),
     (0x7d, "details", 15 << 20),
     (0x7e, "setup", 1 << 20),
 ];
@@ -371,6 +373,14 @@ pub enum ToClient {
         next: u64,
         held: Vec<Option<super::query::detail::ResourceTotals>>,
     },
+    /// Reply to [`SchedulerQuery::Priorities`], in the order asked. `weights` has the most that each factor can be.
+    Priorities {
+        request: u64,
+        weights: super::query::pending::PriorityFactors,
+        jobs: Vec<Option<super::query::pending::PriorityFactors>>,
+    },
+    /// Reply to [`SchedulerQuery::Starts`].
+    Starts { request: u64, starts: Vec<super::query::pending::ExpectedStart> },
     /// Reply to [`SchedulerQuery::ClusterInfo`].
     ClusterInfo { request: u64, setup: super::query::detail::ClusterInfo },
     /// Reply to [`SchedulerQuery::JobUsage`]. `next` starts the next page, if there is one.

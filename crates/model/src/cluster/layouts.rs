@@ -200,6 +200,7 @@ layouts! { WireFormat;
         30 => Variables { job, task },
         50 => Alarms,
         60 => JobUsage(filter), 61 => NodeUsage { names: NodeNames, with_series }, 62 => History { of, with_records },
+        70 => Priorities(jobs), 71 => Starts,
     }
     struct AccountingQuery {
         ids, uids, positions, names: FilterValues, accounts: FilterValues, queues: FilterValues, states: FilterValues, group_by: FilterValues,
@@ -245,6 +246,8 @@ layouts! { WireFormat;
         0x78 => AccountingEntries { request, entries: AccountingRowsLayout },
         0x79 => AccountingTotals { request, sums: AccountingRowsLayout },
         0x7a => NextRuns { request, runs: AccountingRowsLayout },
+        0x7b => Priorities { request, weights, jobs },
+        0x7c => Starts { request, starts },
         0x7d => Details { request, jobs, next; held },
         0x7e => ClusterInfo { request, setup },
     }

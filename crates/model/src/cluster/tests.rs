@@ -401,6 +401,12 @@ fn cluster_messages_round_trip() {
         ToClient::Site { request: 1, site: Box::default() },
         ToClient::Alarms { request: 1, alarms: vec![Default::default()] },
         ToClient::Details { request: 1, jobs: vec![Default::default()], next: 2, held: Vec::new() },
+        ToClient::Priorities {
+            request: 1,
+            weights: Default::default(),
+            jobs: vec![None, Some(Default::default())],
+        },
+        ToClient::Starts { request: 1, starts: vec![Default::default()] },
         ToClient::Members { request: 1, members: vec![Default::default()] },
         ToClient::JobUsage { request: 1, jobs: vec![Default::default()], next: None },
         ToClient::NodeUsage { request: 1, nodes: vec![Default::default()] },

@@ -42,6 +42,7 @@ pub use priority::qos::QosPolicy;
 pub use query::status::PendingReason;
 pub use query::view::{JobView, NodeView};
 pub use scheduling::features::NodeFeatures;
+pub use scheduling::forecast::{ForecastStart, forecast_starts};
 pub use scheduling::gang_plan::plan_gang;
 pub use scheduling::licenses::SiteLicense;
 pub use scheduling::operator_reservations::OperatorReservation;

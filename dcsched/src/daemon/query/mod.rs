@@ -8,3 +8,4 @@ pub(super) mod listing;
 pub(super) mod progress;
 pub(super) mod rows;
 pub(super) mod usage;
+pub(super) mod starts;

@@ -208,6 +208,22 @@ impl Daemon {
                     .map(|id| self.queue_and_account_labels(*id).unwrap_or_default());
                 Ok(ToClient::Labels { request, jobs: jobs.collect() })
             }
+            SchedulerQuery::Priorities(ids) => {
+                let jobs =
+                    ids.iter().take(SchedulerQuery::LABEL_JOBS_MAX).map(|id| self.core.priority_factors(*id));
+                Ok(ToClient::Priorities {
+                    request,
+                    weights: self.core.priority_weights(),
+                    jobs: jobs.collect(),
+                })
+            }
+            SchedulerQuery::Starts => {
+                self.start_forecast.renew_if_due(&self.core);
+                Ok(ToClient::Starts {
+                    request,
+                    starts: self.start_forecast.rows(|node| self.node_name(node)),
+                })
+            }
             SchedulerQuery::Variables { job, task } => {
                 self.running_script_variables(uid, job, task).map(|text| ToClient::Text { request, text })
             }

@@ -6,6 +6,7 @@ pub mod cores;
 pub mod detail;
 pub mod history;
 pub mod members;
+pub mod pending;
 pub(super) mod queues;
 pub(super) mod rows;
 pub(super) mod site;

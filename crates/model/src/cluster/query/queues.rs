@@ -34,6 +34,10 @@ pub enum SchedulerQuery {
     NodeUsage { names: Vec<String>, with_series: bool },
     /// The history of a job or task. Since version 7.
     History { of: super::history::JobOrTask, with_records: bool },
+    /// The priority factors of at most [`SchedulerQuery::LABEL_JOBS_MAX`] jobs. Since version 7.
+    Priorities(Vec<u64>),
+    /// The expected starts of the first pending jobs. Since version 7.
+    Starts,
 }
 
 /// The charge of a user in an account, in core-milliseconds, up to a time on the scheduler's axis.

@@ -6,6 +6,7 @@ use super::queue_index::Subqueue;
 use crate::cluster::state::history::mul_div;
 use crate::cluster::{Cluster, JobId};
 use dc_model::Tick;
+use dc_model::cluster::query::pending::PriorityFactors;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -41,22 +42,6 @@ impl PriorityKey {
 
     pub fn is_overdue(self) -> bool {
         self.overdue_since < Tick::MAX
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PriorityFactors {
-    pub age: u64,
-    pub size: u64,
-    pub fair_share: u64,
-    pub queue: u64,
-    pub qos: u64,
-    pub boost: u64,
-}
-
-impl PriorityFactors {
-    pub fn sum(self) -> u64 {
-        self.age + self.size + self.fair_share + self.queue + self.qos + self.boost
     }
 }
 
@@ -140,7 +125,22 @@ impl Cluster {
         (2 * short + mul_div(weight, all.min(cores.into()), all)) / 3
     }
 
-    pub(crate) fn priority_factors(&self, id: JobId) -> Option<PriorityFactors> {
+    /// The most that each factor of a priority can be. An operator's boost counts as it is.
+    #[must_use]
+    pub fn priority_weights(&self) -> PriorityFactors {
+        let policy = &self.queue_index.policy;
+        PriorityFactors {
+            age: policy.age_weight,
+            size: policy.size_weight,
+            fair_share: policy.share_weight,
+            queue: policy.queues.iter().map(|it| it.priority).max().unwrap_or(0),
+            qos: policy.qos.iter().map(|it| it.priority).max().unwrap_or(0),
+            boost: 1,
+        }
+    }
+
+    #[must_use]
+    pub fn priority_factors(&self, id: JobId) -> Option<PriorityFactors> {
         let (subqueue, policy) = (self.queue_index.subqueue_of(id)?, &self.queue_index.policy);
         Some(PriorityFactors {
             age: mul_div(policy.age_weight, self.age_ns(id, subqueue), policy.age_max_ns),

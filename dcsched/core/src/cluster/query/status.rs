@@ -2,10 +2,10 @@
 
 use crate::cluster::priority::fair_share::HOUR_MS;
 use crate::cluster::priority::limits::LimitScope;
-use crate::cluster::priority::multifactor::PriorityFactors;
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::priority::queue_index::Subqueue;
 use crate::cluster::{Cluster, JobId, NodeId};
+use dc_model::cluster::query::pending::PriorityFactors;
 use dc_model::cluster::{BudgetRow, QosRow, QueueRow, QueueRulesRow, ShareRow, SiteStatus};
 use dc_model::{Tick, TimeSpec};
 

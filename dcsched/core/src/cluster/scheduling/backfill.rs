@@ -74,13 +74,13 @@ pub(crate) struct WholeJobRequest {
 }
 
 /// What a pending job needs, as input for computing its backfill reservation.
-struct BackfillRequest<'a> {
-    request: &'a NodeRequest,
-    whole: WholeJobRequest,
+pub(super) struct BackfillRequest<'a> {
+    pub request: &'a NodeRequest,
+    pub whole: WholeJobRequest,
     /// Memory and devices for each of [`WholeJobRequest::ranks`]; without ranks, for each node.
-    per_rank: ResourceAmount,
+    pub per_rank: ResourceAmount,
     /// Takes the place of the two above for a script.
-    shape: Option<ShapeDemand>,
+    pub shape: Option<ShapeDemand>,
 }
 
 /// Like [`slice::partition_point`], but tries early times first: few nodes have room then, so they are cheap to test.
@@ -116,7 +116,7 @@ fn fit_shape_at<'a>(
 impl BackfillRequest<'_> {
     /// Fits the job onto the first candidate nodes that have capacity at time `at`. Returns what it would take of each,
     /// or `None` if they are not enough.
-    fn fit_on_nodes_at<'a>(
+    pub fn fit_on_nodes_at<'a>(
         &self,
         candidates: &'a [BackfillCandidate<'a>],
         at: Tick,
@@ -205,6 +205,30 @@ impl Cluster {
             self.queue_index.next_pass = self.queue_index.next_pass.min(until);
             return self.queue_index.backfill_reservations.push(reused);
         }
+        let backfill_request = self.backfill_request(id, request, whole, shape);
+        let mut releases =
+            self.queue_index.expected_releases.take().unwrap_or_else(|| ExpectedReleases::new(self));
+        // An array may just have started some tasks.
+        releases.mark_changed(id);
+        releases.update(self);
+        let earlier = &self.queue_index.backfill_reservations;
+        let candidates = self.backfill_candidates(id, &backfill_request, &releases, |node| {
+            earlier.iter().filter_map(move |it| Some((it.end, &it.nodes.get(&node)?.reserved_amount)))
+        });
+        let reservation = self.compute_backfill_reservation(&eligibility, &backfill_request, candidates);
+        self.queue_index.expected_releases = Some(releases);
+        self.queue_index
+            .backfill_reservations
+            .extend(reservation.map(|it| BackfillReservation { class, ..it }));
+    }
+
+    pub(super) fn backfill_request<'a>(
+        &self,
+        id: JobId,
+        request: &'a NodeRequest,
+        whole: WholeJobRequest,
+        shape: Option<ShapeDemand>,
+    ) -> BackfillRequest<'a> {
         let per_rank = match self.jobs.get(&id).and_then(|live| live.job.as_ref()) {
             _ if shape.is_some() => ResourceAmount::default(),
             _ if whole.ranks.rank_count() > 0 => self.needed_resources(id, whole.ranks.mem_bytes, 1),
@@ -215,25 +239,16 @@ impl Cluster {
             ),
             _ => self.needed_resources(id, self.requested_memory_bytes(id), 1),
         };
-        let backfill_request = BackfillRequest { request, whole, per_rank, shape };
-        let mut releases =
-            self.queue_index.expected_releases.take().unwrap_or_else(|| ExpectedReleases::new(self));
-        // An array may just have started some tasks.
-        releases.mark_changed(id);
-        releases.update(self);
-        let candidates = self.backfill_candidates(id, &backfill_request, &releases);
-        let reservation = self.compute_backfill_reservation(&eligibility, &backfill_request, candidates);
-        self.queue_index.expected_releases = Some(releases);
-        self.queue_index
-            .backfill_reservations
-            .extend(reservation.map(|it| BackfillReservation { class, ..it }));
+        BackfillRequest { request, whole, per_rank, shape }
     }
 
-    fn backfill_candidates<'a>(
+    /// The nodes that a job could use. `reserved_on` gives what jobs before it will hold of a node, and until when.
+    pub(super) fn backfill_candidates<'a, R: Iterator<Item = (Tick, &'a ResourceAmount)>>(
         &'a self,
         id: JobId,
         backfill_request: &BackfillRequest<'_>,
         releases: &'a ExpectedReleases,
+        reserved_on: impl Fn(NodeId) -> R,
     ) -> Vec<BackfillCandidate<'a>> {
         let (BackfillRequest { request, whole, per_rank, shape }, order) =
             (backfill_request, &self.queue_index);
@@ -258,10 +273,7 @@ impl Cluster {
                 let has_whole_node = it.is_exclusive && self.sole_job_on(node).is_some();
                 (it.end.max(order.now + 1), (!has_whole_node).then_some(&it.amount))
             });
-            let reserved = order
-                .backfill_reservations
-                .iter()
-                .filter_map(|it| Some((it.end, Some(&it.nodes.get(&node)?.reserved_amount))));
+            let reserved = reserved_on(node).map(|(end, amount)| (end, Some(amount)));
             let was_reserved = before.is_some_and(|it| it.nodes.contains_key(&node));
             let mut busy = Vec::with_capacity(running.len() + order.backfill_reservations.len());
             busy.extend(running.chain(reserved));
@@ -336,7 +348,7 @@ impl Cluster {
     }
 
     /// The first time at which the job fits, its queue is open and no maintenance is in the way.
-    fn earliest_backfill_start(
+    pub(super) fn earliest_backfill_start(
         &self,
         eligibility: &JobEligibility,
         backfill_request: &BackfillRequest<'_>,

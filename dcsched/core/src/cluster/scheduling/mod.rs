@@ -4,6 +4,7 @@ pub(super) mod backfill;
 mod backfill_candidate;
 pub(super) mod eligibility;
 pub(super) mod features;
+pub(super) mod forecast;
 pub(super) mod free_nodes;
 pub(super) mod gang;
 pub(super) mod gang_plan;
