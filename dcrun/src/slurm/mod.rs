@@ -24,6 +24,7 @@ const SLURM_COMMANDS: &[(&str, CommandMain)] = &[
     ("scancel", query::scancel),
     ("scontrol", query::scontrol),
     ("sinfo", query::sinfo),
+    ("sprio", query::sprio),
     ("squeue", query::squeue),
     ("srun", srun::main),
     ("sshare", query::sshare),

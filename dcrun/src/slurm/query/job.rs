@@ -11,6 +11,7 @@ use dc_model::cluster::query::accounting::{
 use dc_model::cluster::query::detail::{
     ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED_REASON,
 };
+use dc_model::cluster::query::pending::ExpectedStart;
 use dc_model::cluster::{Hold, NodeRequest};
 use dc_model::job::Array;
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
@@ -25,6 +26,8 @@ pub struct SlurmJobRow {
     pub state: SlurmJobState,
     pub setup: Rc<ClusterInfo>,
     pub unit: SlurmSizeUnit,
+    /// Set for a pending job by [`add_expected_starts`].
+    pub expected: Option<Rc<ExpectedStart>>,
     /// True if the job id filter selected individual array tasks of this job.
     is_task_selection: bool,
 }
@@ -55,6 +58,7 @@ pub fn fetch_job_rows(
                 state,
                 setup: setup.clone(),
                 unit: SlurmSizeUnit::LargestExact,
+                expected: None,
                 is_task_selection: ids.selects_only_some_tasks(detail.id),
             });
         }
@@ -74,6 +78,20 @@ pub fn fetch_recent_jobs(
     let mut jobs = fetch_job_rows(connection, setup, selection, ids)?;
     jobs.retain(|job| !job.state.has_ended() || job.run.ended_ms == 0 || job.run.ended_ms >= oldest_ms);
     Ok(jobs)
+}
+
+/// Asks the scheduler when the pending jobs among these rows will start.
+pub fn add_expected_starts(
+    connection: &mut SchedulerConnection,
+    jobs: &mut [SlurmJobRow],
+) -> Result<(), CliError> {
+    let mut pending = jobs.iter_mut().filter(|job| job.state == PENDING && job.eligible_ms() > 0).peekable();
+    if pending.peek().is_some() {
+        let starts: BTreeMap<_, _> =
+            connection.expected_starts()?.into_iter().map(|it| (it.job, Rc::new(it))).collect();
+        pending.for_each(|job| job.expected = starts.get(&job.detail.id).cloned());
+    }
+    Ok(())
 }
 
 /// Whether any job in `ids`, or any task of an array in `ids`, is unfinished or ended so recently that Slurm would
@@ -229,7 +247,10 @@ impl SlurmJobRow {
     /// Expands the row into one row per array task.
     pub fn expand_tasks(mut self) -> Vec<Self> {
         let Some(tasks) = self.run.tasks.take() else { return vec![self] };
+        // The expected start is that of the next task.
+        let first = tasks.indices().next();
         let task = |index| Self {
+            expected: self.expected.clone().filter(|_| Some(index) == first),
             run: JobRunDetail { tasks: Array::from_indices(vec![index]).ok(), ..self.run.clone() },
             ..self.clone()
         };
@@ -297,6 +318,11 @@ impl SlurmJobRow {
         values::format_host_list(self.run.nodes.iter().map(String::as_str))
     }
 
+    /// The nodes that a pending job is expected to get.
+    pub fn expected_node_list(&self) -> String {
+        values::format_host_list(self.expected.iter().flat_map(|it| &it.nodes).map(String::as_str))
+    }
+
     pub fn node_count(&self) -> u32 {
         // The nodes of a row of several tasks are those of all of them.
         let has = if self.detail.is_array && self.single_task_index().is_none() {
@@ -320,6 +346,7 @@ impl SlurmJobRow {
         match self.run.started_ms {
             0 if self.state.has_ended() => self.run.ended_ms,
             0 if self.reason() == "BeginTime" => self.detail.begin_ms,
+            0 => self.expected.as_ref().map_or(0, |it| it.start_ms),
             started => started,
         }
     }

@@ -12,6 +12,8 @@ use std::collections::BTreeSet;
 /// The squeue fields for which the scheduler must also send a job's files (`JobDetailFilter::include_files`).
 pub const FIELDS_NEEDING_FILES: &[&str] =
     &["Command", "WorkDir", "StdIn", "StdOut", "StdErr", "NumTasks", "cpus-per-task"];
+/// The squeue fields that need the expected starts of pending jobs.
+pub const FIELDS_NEEDING_STARTS: &[&str] = &["EndTime", "SchedNodes", "StartTime"];
 const NOT_AVAILABLE: &str = "N/A";
 
 fn annotation_or_null(job: &SlurmJobRow, text: fn(&JobAnnotations) -> &String) -> String {
@@ -152,7 +154,7 @@ pub const SQUEUE_FIELDS: &[SlurmFormatField<SlurmJobRow>] = &[
         text_or(&it.detail.resource_request.policy().licenses.to_string(), NULL_TEXT)
     }),
     field('X', "CoreSpec", "CORE_SPEC", always_not_available),
-    field('Y', "SchedNodes", "SCHEDNODES", |_| NULL_TEXT.to_owned()),
+    field('Y', "SchedNodes", "SCHEDNODES", |it| text_or(&it.expected_node_list(), NULL_TEXT)),
     field('Z', "WorkDir", "WORK_DIR", format_work_dir),
     field(' ', "BatchFlag", "BATCH_FLAG", |it| u8::from(is_batch_script(it)).to_string()),
     field(' ', "Cluster", "CLUSTER", |it| it.setup.name.clone()),

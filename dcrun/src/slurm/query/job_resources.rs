@@ -73,9 +73,9 @@ impl SlurmJobRow {
         Some((if tasks == 0 { default_tasks } else { tasks }, cores.max(1)))
     }
 
-    /// The requested memory, and the key under which scontrol shows it.
-    pub fn memory_field(&self) -> (&'static str, String) {
-        let (key, bytes) = match self.shape().map(|shape| shape.memory) {
+    /// The key under which scontrol shows the requested memory, and its bytes.
+    pub fn memory_request(&self) -> (&'static str, u64) {
+        match self.shape().map(|shape| shape.memory) {
             Some(MemoryRequest::PerCpu(bytes)) => ("MinMemoryCPU", bytes),
             Some(MemoryRequest::All) => ("MinMemoryNode", 0),
             // The queue's default may have changed between submission and start.
@@ -83,7 +83,11 @@ impl SlurmJobRow {
                 ("MinMemoryNode", self.totals().mem_bytes)
             }
             _ => ("MinMemoryNode", self.detail.resource_request.scheduling.mem_bytes),
-        };
+        }
+    }
+
+    pub fn memory_field(&self) -> (&'static str, String) {
+        let (key, bytes) = self.memory_request();
         (key, values::format_size(bytes, 'M', self.unit))
     }
 

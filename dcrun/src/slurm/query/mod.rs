@@ -5,6 +5,7 @@ mod ids;
 mod job;
 mod job_fields;
 mod job_resources;
+mod json;
 mod node_fields;
 mod sacct;
 mod sacct_fields;
@@ -13,6 +14,7 @@ mod scancel;
 mod scontrol;
 mod show;
 mod sinfo;
+mod sprio;
 mod squeue;
 mod sshare;
 mod state;
@@ -52,6 +54,10 @@ pub fn scontrol() -> ExitCode {
 
 pub fn sinfo() -> ExitCode {
     run_query_command("sinfo", sinfo::run)
+}
+
+pub fn sprio() -> ExitCode {
+    run_query_command("sprio", sprio::run)
 }
 
 pub fn squeue() -> ExitCode {

@@ -196,8 +196,12 @@ impl SinfoNodeGroup {
         self.format_minimum(|row| row.cpus_per_core().into())
     }
 
+    fn format_counts(&self, of_cpus: bool) -> [String; 4] {
+        self.counts_by_state(of_cpus).map(|count| count.to_string())
+    }
+
     /// Counts the group's CPUs (with `of_cpus`) or nodes as sinfo does: allocated, idle, other and total.
-    fn counts_by_state(&self, of_cpus: bool) -> [String; 4] {
+    pub fn counts_by_state(&self, of_cpus: bool) -> [u64; 4] {
         let mut counts = [0u64; 4];
         for node in &self.nodes {
             let row = &node.row;
@@ -207,7 +211,7 @@ impl SinfoNodeGroup {
             counts[if node.is_out_of_service() { 2 } else { 1 }] += u64::from(all.saturating_sub(used));
             counts[3] += u64::from(all);
         }
-        counts.map(|count| count.to_string())
+        counts
     }
 }
 
@@ -242,12 +246,12 @@ pub const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     field('u', "User", "USER", |_| "Unknown".to_owned()),
     field('w', "Weight", "WEIGHT", |it| it.format_minimum(|row| row.added.weight.max(1).into())),
     field('z', "SocketCoreThread", "S:C:T", |it| format!("1:{}:{}", it.format_cores(), it.format_threads())),
-    field('A', "NodeAI", "NODES(A/I)", |it| it.counts_by_state(false)[..2].join("/")),
+    field('A', "NodeAI", "NODES(A/I)", |it| it.format_counts(false)[..2].join("/")),
     field('B', "MaxCPUsPerNode", "MAX_CPUS_PER_NODE", |_| "UNLIMITED".to_owned()),
-    field('C', "CPUsState", "CPUS(A/I/O/T)", |it| it.counts_by_state(true).join("/")),
+    field('C', "CPUsState", "CPUS(A/I/O/T)", |it| it.format_counts(true).join("/")),
     field('D', "Nodes", "NODES", |it| it.nodes.len().to_string()),
     field('E', "Reason", "REASON", |it| it.common_value(SinfoNode::reason)),
-    field('F', "NodeAIOT", "NODES(A/I/O/T)", |it| it.counts_by_state(false).join("/")),
+    field('F', "NodeAIOT", "NODES(A/I/O/T)", |it| it.format_counts(false).join("/")),
     field('G', "Gres", "GRES", |it| it.common_value(|node| format_gres(&node.row.resources))),
     field('H', "TimeStamp", "TIMESTAMP", |_| "Unknown".to_owned()),
     field('I', "PriorityJobFactor", "PRIO_JOB_FACTOR", |it| it.queue.priority.to_string()),

@@ -7,7 +7,7 @@ use super::state::{COMPLETING, PENDING, RUNNING, SlurmJobState};
 use super::table::{SlurmTable, SlurmTableStyle};
 use super::values::{self, SlurmSizeUnit};
 use super::{
-    SLURM_EXIT_ERROR, SlurmQueryArgs, comma_list_items, filter_accepts, partition_name, report_outage,
+    SLURM_EXIT_ERROR, SlurmQueryArgs, comma_list_items, filter_accepts, json, partition_name, report_outage,
 };
 use crate::commands::{CommandPrinter, acct, filter};
 use clap::Parser;
@@ -61,6 +61,9 @@ pub struct SacctCli {
     /// These jobs, tasks such as 12_3, or steps such as 12.0
     #[arg(short, long, value_name = "JOBS")]
     jobs: Vec<String>,
+    /// One JSON document, as Slurm 25.05 prints it
+    #[arg(long)]
+    json: bool,
     /// More fields
     #[arg(short, long)]
     long: bool,
@@ -132,7 +135,7 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     let selection = JobDetailFilter {
         uids: uids.into_iter().flatten().collect(),
         names: comma_list_items(cli.name.as_deref()).map(str::to_owned).collect(),
-        include_files: table.has_any_field(FIELDS_NEEDING_FILES),
+        include_files: cli.json || table.has_any_field(FIELDS_NEEDING_FILES),
         ..JobDetailFilter::default()
     };
     let (mut connection, setup) = cli.common.connect()?;
@@ -193,7 +196,7 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         }
     }
     rows.sort_by_key(|row| (row.id, row.single_task_index().is_none(), row.single_task_index()));
-    let needs_steps = !cli.allocations || table.has_any_field(&["TotalCPU"]);
+    let needs_steps = !cli.allocations || cli.json || table.has_any_field(&["TotalCPU"]);
     let mut steps = if needs_steps { fetch_step_entries(&mut connection, &rows)? } else { BTreeMap::new() };
     let is_shown = |row: &SacctRow| match &row.step {
         Some(step) => !cli.allocations && ids.accepts_step(row.id, row.single_task_index(), step),
@@ -202,11 +205,17 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
                 || ids.accepts_step(row.id, row.single_task_index(), "")
         }
     };
-    let rows = rows.into_iter().flat_map(|row| {
+    let jobs = rows.into_iter().map(|row| {
         let steps = steps.remove(&(row.id, row.single_task_index())).unwrap_or_default();
         expand_with_steps(row, steps)
     });
-    table.write_rows(printer.out, &cli.style, rows.filter(is_shown))?;
+    if cli.json {
+        let jobs = jobs.filter(|rows| rows.iter().any(is_shown));
+        let job =
+            |rows: Vec<SacctRow>| json::accounting::job(&rows[0], rows[1..].iter().filter(|it| is_shown(it)));
+        return json::print_list(printer, &cluster, "jobs", jobs.map(job));
+    }
+    table.write_rows(printer.out, &cli.style, jobs.flatten().filter(is_shown))?;
     Ok(0)
 }
 

@@ -52,6 +52,15 @@ impl SacctRow {
         })
     }
 
+    /// Formats the sacct field with this name.
+    pub fn field_text(&self, name: &str) -> String {
+        SACCT_FIELDS
+            .iter()
+            .find(|field| field.name == name)
+            .map(|field| (field.format_value)(self))
+            .unwrap_or_default()
+    }
+
     /// Formats a value that is shown for jobs and left empty for steps.
     fn only_for_job(&self, text: impl ToString) -> String {
         if self.step.is_none() { text.to_string() } else { String::new() }
@@ -82,7 +91,7 @@ impl SacctRow {
         self.only_for_job(name.unwrap_or_default())
     }
 
-    fn node_count(&self) -> u64 {
+    pub fn node_count(&self) -> u64 {
         let asked = self
             .job
             .as_ref()
@@ -95,12 +104,12 @@ impl SacctRow {
         self.entry.cpu_count().to_string()
     }
 
-    fn requested_cpus(&self) -> u64 {
+    pub fn requested_cpus(&self) -> u64 {
         let listed = self.job.as_ref().filter(|_| self.entry.cores == 0).map(|job| job.run.cores.into());
         listed.unwrap_or(self.entry.cpu_count()).max(1)
     }
 
-    fn mem_bytes(&self) -> u64 {
+    pub fn mem_bytes(&self) -> u64 {
         match (self.entry.asked_bytes, self.entry.mem_bytes) {
             (1.., held @ 1..) if self.step.is_none() => held,
             (_, held @ 1..) if self.entry.parent > 0 => held,
@@ -142,7 +151,7 @@ impl SacctRow {
         }
     }
 
-    fn waited_ms(&self) -> u64 {
+    pub fn waited_ms(&self) -> u64 {
         let AccountingEntry { submitted_ms, started_ms, ended_ms, .. } = self.entry;
         let now = jiff::Timestamp::now().as_millisecond() as u64;
         if started_ms > 0 { started_ms } else { ended_ms.min(now) }.saturating_sub(submitted_ms)

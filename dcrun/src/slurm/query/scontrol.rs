@@ -4,7 +4,7 @@ use super::ids::{SlurmJobIdFilter, SlurmJobSpec};
 use super::job::{self, SlurmJobRow};
 use super::state::PENDING;
 use super::{
-    SLURM_EXIT_ERROR, SlurmQueryArgs, failed_call_message, node_fields, print_unprefixed_error,
+    SLURM_EXIT_ERROR, SlurmQueryArgs, failed_call_message, json, node_fields, print_unprefixed_error,
     report_outage, show, values,
 };
 use crate::commands::{CommandPrinter, change, filter};
@@ -64,6 +64,9 @@ pub struct ScontrolCli {
     all: bool,
     #[arg(short, long, hide = true, action = clap::ArgAction::Count)]
     details: u8,
+    /// With show and ping: one JSON document, as Slurm 25.05 prints it
+    #[arg(long)]
+    json: bool,
     /// Each record in one line
     #[arg(short, long)]
     oneliner: bool,
@@ -149,6 +152,21 @@ fn resolve_relative_limit(job: &SlurmJobRow, value: &str) -> Result<String, Stri
     }
 }
 
+/// What `scontrol show` has found, in the form in which it is printed.
+enum Records {
+    Text(Vec<show::ScontrolRecord>),
+    Json(Vec<serde_json::Value>),
+}
+
+impl Records {
+    fn is_empty(&self) -> bool {
+        match self {
+            Self::Text(all) => all.is_empty(),
+            Self::Json(all) => all.is_empty(),
+        }
+    }
+}
+
 impl ScontrolCli {
     /// Sends one request to the scheduler. `call` is the Slurm call that an outage message names.
     fn send_request(
@@ -199,7 +217,9 @@ impl ScontrolCli {
             if entity.starts_with("job") && named.is_some() { LONG_OUTAGE_TIMEOUT } else { OUTAGE_TIMEOUT };
         let (mut connection, setup) = self.common.connect_within(Some(wait))?;
         let is_named = |name: &str| named.as_deref().is_none_or(|named| named == name);
-        let (records, none): (Vec<_>, _) = match entity {
+        let cluster = setup.name.clone();
+        let (key, records, none): (_, Records, _) = match entity {
+            "config" if self.json => return Err(CliError::message("show config has no --json")),
             "config" => {
                 printer.print_line(&format!(
                     "Configuration data as of {}",
@@ -233,7 +253,8 @@ impl ScontrolCli {
                         &format!("slurm_load_jobs error: {INVALID_JOB_ID_MESSAGE}"),
                     );
                 }
-                (jobs.iter().map(show::job_record).collect(), "No jobs in the system")
+                job::add_expected_starts(&mut connection, &mut jobs)?;
+                ("jobs", self.records(&jobs, show::job_record, json::jobs::job), "No jobs in the system")
             }
             "nodes" | "nodename" => {
                 let (partitions, mut nodes) = node_fields::fetch_partitions(&mut connection, setup)?;
@@ -243,23 +264,30 @@ impl ScontrolCli {
                     return printer.print_line(&format!("Node {name} not found")).map(|()| SLURM_EXIT_ERROR);
                 }
                 nodes.retain(|node| names.is_empty() || names.contains(&node.row.name));
-                (
-                    nodes.iter().map(|node| show::node_record(node, &partitions)).collect(),
-                    "No nodes in the system",
-                )
+                let records = self.records(
+                    &nodes,
+                    |node| show::node_record(node, &partitions),
+                    |node| json::site::node(node, &partitions, &cluster),
+                );
+                ("nodes", records, "No nodes in the system")
             }
             "partitions" | "partitionname" => {
                 let mut partitions = node_fields::fetch_partitions(&mut connection, setup)?.0;
                 partitions.retain(|it| is_named(it.partition_name()));
-                (partitions.iter().map(show::partition_record).collect(), "No partitions in the system")
+                let records = self.records(&partitions, show::partition_record, json::site::partition);
+                ("partitions", records, "No partitions in the system")
             }
             "licenses" => {
-                let all = connection.site_policy()?.licenses.into_iter().filter(|it| is_named(&it.name));
-                (all.map(|it| show::license_record(&it)).collect(), "No licenses configured in Slurm.")
+                let mut all = connection.site_policy()?.licenses;
+                all.retain(|it| is_named(&it.name));
+                let records = self.records(&all, show::license_record, json::site::license);
+                ("licenses", records, "No licenses configured in Slurm.")
             }
             _ => {
-                let all = connection.site_policy()?.reservations.into_iter().filter(|it| is_named(&it.name));
-                (all.map(|it| show::reservation_record(&it)).collect(), show::NO_RESERVATIONS_MESSAGE)
+                let mut all = connection.site_policy()?.reservations;
+                all.retain(|it| is_named(&it.name));
+                let records = self.records(&all, show::reservation_record, json::site::reservation);
+                ("reservations", records, show::NO_RESERVATIONS_MESSAGE)
             }
         };
         match named.filter(|_| records.is_empty()) {
@@ -270,11 +298,26 @@ impl ScontrolCli {
                     .print_line(&format!("{} {name} not found", kind.unwrap_or_default()))
                     .map(|()| SLURM_EXIT_ERROR)
             }
-            None if records.is_empty() => printer.print_line(none).map(|()| 0),
-            None => records
-                .into_iter()
-                .try_for_each(|record| show::print_record(printer, record, self.oneliner))
-                .map(|()| 0),
+            None => match records {
+                Records::Json(all) => json::print_list(printer, &cluster, key, all.into_iter()),
+                Records::Text(all) if all.is_empty() => printer.print_line(none).map(|()| 0),
+                Records::Text(all) => all
+                    .into_iter()
+                    .try_for_each(|it| show::print_record(printer, it, self.oneliner))
+                    .map(|()| 0),
+            },
+        }
+    }
+
+    fn records<T>(
+        &self,
+        rows: &[T],
+        text: impl Fn(&T) -> show::ScontrolRecord,
+        json: impl Fn(&T) -> serde_json::Value,
+    ) -> Records {
+        match self.json {
+            true => Records::Json(rows.iter().map(json).collect()),
+            false => Records::Text(rows.iter().map(text).collect()),
         }
     }
 
@@ -284,11 +327,14 @@ impl ScontrolCli {
             Ok((leader, _)) if target.has_failover() => leader.place().to_owned(),
             _ => target.display_address(),
         });
-        let state = if answer.is_ok() { "UP" } else { "DOWN" };
-        printer.print_line(&format!(
-            "Slurmctld(primary) at {} is {state}",
-            place.as_deref().unwrap_or("localhost")
-        ))?;
+        let (place, state) =
+            (place.as_deref().unwrap_or("localhost"), if answer.is_ok() { "UP" } else { "DOWN" });
+        if self.json {
+            let cluster = answer.as_ref().map_or("", |(_, setup)| &setup.name);
+            json::print_list(printer, cluster, "pings", std::iter::once(json::site::ping(place, state)))?;
+        } else {
+            printer.print_line(&format!("Slurmctld(primary) at {place} is {state}"))?;
+        }
         answer.map(|_| 0)
     }
 

@@ -10,7 +10,7 @@ use super::values::{
 use crate::commands::CommandPrinter;
 use dc_cli::CliError;
 use dc_model::cluster::query::detail::ClusterInfo;
-use dc_model::cluster::{LicenseRow, MemoryRequest, ReservationRow};
+use dc_model::cluster::{LicenseRow, MemoryRequest, NodeRow, ReservationRow};
 use dc_model::format::format_padded_clock;
 
 pub const NO_RESERVATIONS_MESSAGE: &str = "No reservations in the system";
@@ -77,6 +77,7 @@ pub fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
         ),
         format!("NodeList={}", job.node_list()),
     ];
+    lines.extend(optional("SchedNodeList", text('Y')));
     lines.extend(optional("BatchHost", text('B')));
     lines.extend([
         format!("NumNodes={} NumCPUs={}{}", job.node_count(), text('C'), tasks.unwrap_or_default()),
@@ -102,17 +103,41 @@ pub fn job_record(job: &SlurmJobRow) -> ScontrolRecord {
     lines
 }
 
+/// The names of a node's partitions.
+pub fn partitions_of<'a>(node: &SinfoNode, partitions: &'a [SinfoNodeGroup]) -> Vec<&'a str> {
+    let own = partitions.iter().filter(|it| it.nodes.iter().any(|other| other.row.name == node.row.name));
+    own.map(SinfoNodeGroup::partition_name).collect()
+}
+
+fn format_megabytes(bytes: u64) -> String {
+    values::format_size(bytes >> 20 << 20, 'M', SlurmSizeUnit::LargestExact)
+}
+
+pub fn node_tres(row: &NodeRow) -> String {
+    let (cpus, memory) = (row.cpus(), format_megabytes(row.memory_bytes));
+    format!("cpu={cpus},mem={memory},billing={cpus}{}", format_device_tres(row.resources.iter()))
+}
+
+pub fn node_tres_used(row: &NodeRow) -> String {
+    let memory = match row.added.memory_used_bytes {
+        _ if row.cores_used == 0 => return String::new(),
+        bytes if bytes >> 20 == 0 => String::new(),
+        bytes => format!(",mem={}", format_megabytes(bytes)),
+    };
+    format!("cpu={}{memory}{}", row.cpus_used(), format_device_tres(row.resources_used.iter()))
+}
+
+pub fn partition_tres(it: &SinfoNodeGroup) -> String {
+    let rows = || it.nodes.iter().map(|node| &node.row);
+    let (cpus, count) = (it.counts_by_state(true)[3], it.nodes.len());
+    let memory = format_megabytes(rows().map(|row| row.memory_bytes >> 20 << 20).sum());
+    let devices = format_device_tres(rows().flat_map(|row| row.resources.iter()));
+    format!("cpu={cpus},mem={memory},node={count},billing={cpus}{devices}")
+}
+
 pub fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> ScontrolRecord {
     let (row, features) = (&node.row, text_or(&node.features, NULL_TEXT));
     let (name, cpus, added) = (&row.name, row.cpus(), row.added);
-    let own = partitions.iter().filter(|it| it.nodes.iter().any(|other| other.row.name == *name));
-    let memory = values::format_size(row.memory_bytes >> 20 << 20, 'M', SlurmSizeUnit::LargestExact);
-    let memory_used = match added.memory_used_bytes >> 20 << 20 {
-        0 => String::new(),
-        bytes => format!(",mem={}", values::format_size(bytes, 'M', SlurmSizeUnit::LargestExact)),
-    };
-    let used =
-        format!("cpu={}{memory_used}{}", row.cpus_used(), format_device_tres(row.resources_used.iter()));
     let mut lines = vec![
         format!("NodeName={name} CoresPerSocket={}", row.cores),
         format!(
@@ -135,9 +160,9 @@ pub fn node_record(node: &SinfoNode, partitions: &[SinfoNodeGroup]) -> ScontrolR
             row.cpus_per_core(),
             added.weight.max(1)
         ),
-        format!("Partitions={}", own.map(SinfoNodeGroup::partition_name).collect::<Vec<_>>().join(",")),
-        format!("CfgTRES=cpu={cpus},mem={memory},billing={cpus}{}", format_device_tres(row.resources.iter())),
-        format!("AllocTRES={}", if row.cores_used == 0 { "" } else { &used }),
+        format!("Partitions={}", partitions_of(node, partitions).join(",")),
+        format!("CfgTRES={}", node_tres(row)),
+        format!("AllocTRES={}", node_tres_used(row)),
     ];
     lines.extend(node.is_out_of_service().then(|| format!("Reason={}", node.reason())));
     lines
@@ -153,13 +178,7 @@ fn memory_setting(rule: MemoryRequest) -> String {
 }
 
 pub fn partition_record(it: &SinfoNodeGroup) -> ScontrolRecord {
-    let (queue, rows) = (&it.queue, || it.nodes.iter().map(|node| &node.row));
-    let (cores, count): (u64, _) = (rows().map(|row| u64::from(row.cpus())).sum(), it.nodes.len());
-    let memory = values::format_size(
-        rows().map(|row| row.memory_bytes >> 20 << 20).sum(),
-        'M',
-        SlurmSizeUnit::LargestExact,
-    );
+    let (queue, cores, count) = (&it.queue, it.counts_by_state(true)[3], it.nodes.len());
     let max = format_time_limit(queue.time_max_ms.unwrap_or(0), format_padded_clock);
     vec![
         format!("PartitionName={}", it.partition_name()),
@@ -177,10 +196,7 @@ pub fn partition_record(it: &SinfoNodeGroup) -> ScontrolRecord {
             if queue.opens_ms == 0 { "UP" } else { "DOWN" }
         ),
         format!("Def{} Max{}", memory_setting(it.rules.memory_default), memory_setting(it.rules.memory_max)),
-        format!(
-            "TRES=cpu={cores},mem={memory},node={count},billing={cores}{}",
-            format_device_tres(rows().flat_map(|row| row.resources.iter()))
-        ),
+        format!("TRES={}", partition_tres(it)),
     ]
 }
 

@@ -5,7 +5,8 @@ use super::node_fields::{
     self, EXACT_GROUPING_FIELDS, GROUPING_FIELDS, SINFO_FIELDS, SLURM_NODE_STATES, SinfoNode, SinfoNodeGroup,
 };
 use super::{
-    SlurmQueryArgs, comma_list_items, default_from_env, filter_accepts, show, show_once_or_repeat, values,
+    SlurmQueryArgs, comma_list_items, default_from_env, filter_accepts, json, show, show_once_or_repeat,
+    values,
 };
 use crate::commands::{CommandPrinter, filter};
 use clap::Parser;
@@ -34,6 +35,9 @@ const EXTRA_FILTER_STATES: &[&str] = &[
     "unknown",
 ];
 
+/// The fields in which the nodes of one entry of `--json` agree.
+const JSON_GROUPING: &str = "Partition,StateComplete,Features,Gres,GresUsed,Reason,AllocMem,CPUs,Memory";
+
 #[derive(Parser, Debug)]
 #[command(name = "sinfo", about = "Lists the partitions and nodes of a dc cluster, as Slurm's sinfo does")]
 pub struct SinfoCli {
@@ -55,6 +59,9 @@ pub struct SinfoCli {
     /// Repeat every so many seconds
     #[arg(short, long, value_name = "SECONDS")]
     iterate: Option<u32>,
+    /// One JSON document, as Slurm 25.05 prints it
+    #[arg(long)]
+    json: bool,
     /// Nodes that are down or drained, with the reasons
     #[arg(short = 'R', long)]
     list_reasons: bool,
@@ -135,6 +142,16 @@ impl SinfoCli {
 
     fn print_listing(&self, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
         let (mut connection, setup) = self.common.connect()?;
+        let cluster = setup.name.clone();
+        if self.reservation && self.json {
+            let all = connection.site_policy()?.reservations;
+            return json::print_list(
+                printer,
+                &cluster,
+                "reservations",
+                all.iter().map(json::site::reservation),
+            );
+        }
         if self.reservation {
             return show::print_reservation_table(
                 &connection.site_policy()?.reservations,
@@ -146,7 +163,9 @@ impl SinfoCli {
         // A # stands for the width of the longest name.
         let node_width = nodes.iter().map(|node| node.row.name.len()).fold(9, usize::max);
         let queue_width = partitions.iter().map(|it| it.partition_name().len() + 1).fold(9, usize::max);
+        let whole_partitions = if self.json { partitions.clone() } else { Vec::new() };
         let format = match (&self.format, &self.fields) {
+            _ if self.json => SlurmOutputFormat::parse_name_format(JSON_GROUPING, SINFO_FIELDS, "node")?,
             (None, Some(given)) => SlurmOutputFormat::parse_name_format(given, SINFO_FIELDS, "node")?,
             (given, _) => {
                 let given = given.as_deref().unwrap_or(self.default_format());
@@ -189,6 +208,11 @@ impl SinfoCli {
             'l' => Some(group.queue.time_max_ms.unwrap_or(u64::MAX)),
             _ => None,
         });
+        if self.json {
+            let rows =
+                groups.iter().map(|group| json::site::node_group(group, &whole_partitions[group.position]));
+            return json::print_list(printer, &cluster, "sinfo", rows);
+        }
         if !self.noheader {
             if self.long || self.iterate.is_some() {
                 printer.print_line(&values::timestamp_heading())?;

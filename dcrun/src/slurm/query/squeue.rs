@@ -3,7 +3,8 @@
 use super::format::{SlurmFormatField, SlurmOutputFormat, SlurmSortKeys, field};
 use super::ids::SlurmJobIdFilter;
 use super::job::{self, SlurmJobRow, SlurmStepRow};
-use super::job_fields::{self, FIELDS_NEEDING_FILES, SQUEUE_FIELDS};
+use super::job_fields::{self, FIELDS_NEEDING_FILES, FIELDS_NEEDING_STARTS, SQUEUE_FIELDS};
+use super::json;
 use super::state::{PENDING, SlurmJobState};
 use super::values::{self, SlurmSizeUnit};
 use super::{
@@ -52,6 +53,9 @@ pub struct SqueueCli {
     /// These jobs, or tasks such as 12_3
     #[arg(short, long, value_name = "JOBS", num_args = 0..=1, default_missing_value = "")]
     jobs: Option<String>,
+    /// One JSON document, as Slurm 25.05 prints it
+    #[arg(long)]
+    json: bool,
     /// Jobs that ask for one of these licenses
     #[arg(short = 'L', long, value_name = "LICENSES")]
     licenses: Option<String>,
@@ -82,7 +86,7 @@ pub struct SqueueCli {
     /// Sort by these letters of --format; a - reverses one
     #[arg(short = 'S', long, value_name = "LETTERS", allow_hyphen_values = true)]
     sort: Option<String>,
-    /// Waiting jobs, with their start times where these are known
+    /// Waiting jobs, with their expected start times and nodes
     #[arg(long)]
     start: bool,
     /// Jobs in these states, or all
@@ -214,7 +218,7 @@ impl SqueueCli {
             uids: uids.to_vec(),
             names: comma_list_items(self.name.as_deref()).map(str::to_owned).collect(),
             include_ended: states.iter().flatten().any(|state| state.has_ended()),
-            include_files: format.has_any_field(FIELDS_NEEDING_FILES),
+            include_files: self.json || format.has_any_field(FIELDS_NEEDING_FILES),
             ..JobDetailFilter::default()
         };
         let cluster = setup.name.clone();
@@ -231,6 +235,13 @@ impl SqueueCli {
                 && job.matches_filter(self.reservation.as_deref(), 'v')
                 && job.matches_filter(self.licenses.as_deref(), 'W')
         });
+        if self.json
+            || format.has_any_field(FIELDS_NEEDING_STARTS)
+            || self.sort.as_ref().is_some_and(|letters| letters.contains(['S', 'e']))
+            || self.start
+        {
+            job::add_expected_starts(&mut connection, &mut jobs)?;
+        }
         if self.array {
             jobs = jobs.into_iter().flat_map(SlurmJobRow::expand_tasks).collect();
         }
@@ -241,6 +252,9 @@ impl SqueueCli {
         match sort {
             Some(sort) => jobs = sort.sort_rows(jobs, job_fields::numeric_sort_key),
             None => jobs.sort_by(|a, b| default_sort_key(a).cmp(&default_sort_key(b))),
+        }
+        if self.json {
+            return json::print_list(printer, &cluster, "jobs", jobs.iter().map(json::jobs::job));
         }
         self.print_rows(&format, &jobs, &cluster, printer)
     }
@@ -271,6 +285,9 @@ impl SqueueCli {
                     .any(|queue| filter_accepts(self.partition.as_deref(), queue))
         });
         let steps = sort.sort_rows(steps, |letter, step| (letter == 'M').then(|| first_run(step).elapsed_ms));
+        if self.json {
+            return json::print_list(printer, &setup.name, "steps", steps.iter().map(json::jobs::step));
+        }
         self.print_rows(&format, &steps, &setup.name, printer)
     }
 }
@@ -279,11 +296,11 @@ fn default_sort_key(job: &SlurmJobRow) -> (&str, &str, Reverse<u64>) {
     (job.partition(), job.state.short_name, Reverse(job.priority()))
 }
 
-fn first_run(step: &SlurmStepRow) -> JobRunDetail {
+pub(super) fn first_run(step: &SlurmStepRow) -> JobRunDetail {
     step.detail.runs.first().cloned().unwrap_or_default()
 }
 
-fn step_id(step: &SlurmStepRow) -> String {
+pub(super) fn step_id(step: &SlurmStepRow) -> String {
     format!("{}{}.{}", step.job, step.task.map(|task| format!("_{task}")).unwrap_or_default(), step.label)
 }
 

@@ -1,7 +1,7 @@
 //! `sshare`: lists the shares and recent usage of accounts and their users.
 
 use super::table::{SlurmTable, SlurmTableField, SlurmTableStyle, field};
-use super::{SlurmQueryArgs, filter_accepts, report_outage, values};
+use super::{SlurmQueryArgs, filter_accepts, json, report_outage, values};
 use crate::commands::{CommandPrinter, filter};
 use clap::Parser;
 use dc_cli::CliError;
@@ -22,6 +22,9 @@ pub struct SshareCli {
     /// Fields, such as Account%30,FairShare
     #[arg(short = 'o', long, value_name = "FIELDS", default_value = "all")]
     format: String,
+    /// One JSON document, as Slurm 25.05 prints it
+    #[arg(long)]
+    json: bool,
     /// These users [default: yourself]
     #[arg(short, long, value_name = "USERS")]
     users: Option<String>,
@@ -54,13 +57,23 @@ pub fn run(cli: SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
 fn list_shares(cli: &SshareCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let table = SlurmTable::parse(&cli.format, SSHARE_FIELDS)?;
     let uids = filter::parse_users(cli.users.as_deref(), cli.users.is_none() && !cli.all)?;
-    let mut rows = cli.common.connect()?.0.queues_and_shares()?.1;
+    let (mut connection, setup) = cli.common.connect()?;
+    let all = connection.queues_and_shares()?.1;
+    let mut rows = all.clone();
     rows.retain(|row| {
         filter_accepts(cli.accounts.as_deref(), &row.account)
             && row
                 .user
                 .map_or(!cli.only_users, |(uid, _)| uids.as_ref().is_none_or(|uids| uids.contains(&uid)))
     });
+    if cli.json {
+        return json::print_document(
+            printer,
+            &setup.name,
+            "shares",
+            &json::site::shares(&rows, &all, &setup.name),
+        );
+    }
     table.write_rows(printer.out, &cli.style, rows)?;
     Ok(0)
 }

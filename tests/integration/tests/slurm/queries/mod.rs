@@ -1,7 +1,9 @@
 //! squeue, scancel, sacct, sinfo, scontrol and sacctmgr, in a cluster of two nodes with two cores each. The
 //! layouts and messages are those of Slurm 22.05.
 
+mod json;
 mod outage;
+mod pending;
 
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::wait::within;
