@@ -2,6 +2,7 @@
 //! nodes' copies of what goes to a dcrun. [`JobLog`] delivers all of it in order. [`OutputNames`] and
 //! [`NodeOutputReader`] serve a viewer that lists the files and reads any part of one.
 
+mod cluster;
 mod files;
 mod names;
 mod nodes;
@@ -10,14 +11,14 @@ mod progress;
 pub use names::{OutputNames, OutputStream, OutputWriter, StreamTarget};
 pub use nodes::{FoundPiece, NodeOutputReader};
 
-use crate::follow::JobSubscription;
 use crate::history::LoggedJob;
 use crate::nodes::SocketNodeConnector;
 use crate::replica::JobReplica;
 use crate::{ClusterError, SchedulerConnection, SchedulerTarget, enrol_for_nodes, user_name};
+use cluster::ClusterJob;
 use dc_model::cluster::client::JobRef;
-use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
 use dc_model::job::{Array, JobRecord};
+use dc_model::syntax::pattern::FilePattern;
 use dc_model::wire::OutputPosition;
 use dc_model::{JobUuid, Record, SubtaskId, Topology};
 use dc_spool::journal::JournalTailer;
@@ -80,8 +81,8 @@ enum DueSource {
     Node(u32),
 }
 
-/// The output of one job, or of one task of an array. It is read in rounds, each of which ends where the output ended
-/// when it began.
+/// The output of one job, or of one task of an array. It is read in rounds, each of which delivers at least the
+/// output that existed when it began.
 pub struct JobLog {
     uuid: JobUuid,
     names: OutputNames,
@@ -142,25 +143,14 @@ impl JobLog {
     ) -> Result<Self, LogError> {
         let nodes = connection.all_nodes(&())?;
         enrol_for_nodes(&nodes, &mut connection, target)?;
-        let mut watching = SchedulerConnection::connect(target)?;
-        let attached = watching.watch(job)?;
-        let (id, uid) = (attached.id, owner_of_job(&mut connection, attached.id)?);
-        connection.close();
-        let record = attached.record().map_err(|error| watching.invalid_answer(error))?;
+        let ClusterJob { id, uid, step, record, progress } =
+            cluster::open_job(target, connection, job, nodes)?;
         let only = task.map(|index| match &record.options.array {
             Some(array) => array.subtask(index).ok_or_else(|| format!("job {id} has no task {index}")),
             None => Err(format!("job {id} is not an array")),
         });
         let only = only.transpose().map_err(LogError::NoSuchJob)?;
-        let request = &attached.resource_request;
-        let names = OutputNames::new(&record, Some(id), request.step.as_ref().map_or(0, |step| step.number));
-        let spec = job_spec(&record)
-            .resuming_from(&request.resume_state)
-            .map_err(|it| watching.invalid_answer(it))?;
-        let mut replica = JobReplica::new(Arc::new(spec), CostModel::default());
-        replica.on_nodes(nodes);
-        let subscription = JobSubscription::new(watching, Arc::new(target.clone()), record.uuid, attached)?;
-        let progress = JobProgress::at_scheduler(subscription, id, replica).map_err(LogError::Records)?;
+        let names = OutputNames::new(&record, Some(id), step);
         let reader =
             NodeOutputReader::new(Some(Arc::new(SocketNodeConnector::new(target, |_| {})?)), uid.as_raw());
         Ok(Self { array: record.options.array, only, ..Self::new(record.uuid, names, progress, reader, uid) })
@@ -213,6 +203,11 @@ impl JobLog {
     ) -> Self {
         let reader = NodeOutputReader::new(None, geteuid().as_raw());
         Self { local: Some(local), ..Self::new(uuid, names, progress, reader, geteuid()) }
+    }
+
+    #[must_use]
+    pub fn uuid(&self) -> JobUuid {
+        self.uuid
     }
 
     #[must_use]
@@ -332,12 +327,21 @@ impl JobLog {
         bytes > 0
     }
 
+    /// Whether every attempt of the job writes the files that the first one does.
+    fn has_all_files(&self) -> bool {
+        let varies =
+            |(_, it): (_, FilePattern)| it.is_per_array_task() || it.is_per_rank() || it.is_per_node();
+        self.has_started && !self.names.patterns().any(varies)
+    }
+
     /// The reasons why output that exists or existed was not delivered in the last round.
     #[must_use]
     pub fn problems(&self) -> Vec<String> {
         let files = self.files.sources.iter().filter_map(|it| it.problem.clone());
         let mut all: Vec<_> = files.chain(self.held.values().filter_map(|it| it.problem.clone())).collect();
         all.dedup();
+        let cut = "the job's history lists only its first attempts: the files of later ones are not shown";
+        all.extend((self.progress.lacks_launches && !self.has_all_files()).then(|| cut.to_owned()));
         all
     }
 
@@ -348,17 +352,4 @@ impl JobLog {
         self.progress.wait(if self.had_ended { Duration::ZERO } else { self.pause - PAUSES[0] });
         self.pause = (self.pause * 2).min(PAUSES[1]);
     }
-}
-
-/// The user of a job that the scheduler lists, or that only its accounting knows.
-fn owner_of_job(connection: &mut SchedulerConnection, id: u64) -> Result<Uid, ClusterError> {
-    let uid = match connection.list_jobs(vec![id], true, &())?.first() {
-        Some(row) => Some(row.uid),
-        None => {
-            let query =
-                AccountingQuery { ids: vec![id], until_ms: NOT_ENDED_MS, ..AccountingQuery::default() };
-            connection.accounting_entries(query)?.first().and_then(|it| u32::try_from(it.uid).ok())
-        }
-    };
-    Ok(uid.map_or_else(geteuid, Uid::from_raw))
 }

@@ -32,7 +32,7 @@ pub(super) enum RecordSource {
         /// Whether the job runs on another host, whose locks this one does not see.
         is_elsewhere: bool,
     },
-    /// The job has ended on this machine, and its directory is gone.
+    /// The job has ended, and all records that remain of it are applied.
     Nowhere,
 }
 
@@ -41,7 +41,9 @@ pub(super) struct JobProgress {
     /// `None` if there are no records.
     replica: Option<JobReplica>,
     /// The launches that [`JobProgress::take_launches`] has not returned.
-    launches: Vec<Launch>,
+    pub launches: Vec<Launch>,
+    /// Whether the job has had launches that no record tells of.
+    pub lacks_launches: bool,
     has_ended: bool,
 }
 
@@ -62,7 +64,8 @@ impl JobProgress {
     }
 
     pub fn new(source: RecordSource, replica: Option<JobReplica>) -> Self {
-        Self { has_ended: replica.is_none(), source, replica, launches: Vec::new() }
+        let has_ended = matches!(source, RecordSource::Nowhere);
+        Self { has_ended, source, replica, launches: Vec::new(), lacks_launches: false }
     }
 
     pub fn replica(&self) -> Option<&JobReplica> {
@@ -125,7 +128,7 @@ impl JobProgress {
     }
 
     /// Takes over a snapshot, which has only the last launch of each subtask.
-    fn restore(&mut self, seq: u64, state: &[u8]) -> Result<(), InconsistentRecordError> {
+    pub fn restore(&mut self, seq: u64, state: &[u8]) -> Result<(), InconsistentRecordError> {
         let Some(replica) = &mut self.replica else { return Ok(()) };
         replica.restore_snapshot(state, seq)?;
         let launch = |(subtask, it): (SubtaskId, &DurableSubtaskState)| Launch {
@@ -142,7 +145,7 @@ impl JobProgress {
         std::mem::take(&mut self.launches)
     }
 
-    /// Whether a success has removed the job's directory, so that its last launches are in no record.
+    /// For a job on one machine: whether a success has removed its directory, so that its last launches are in no record.
     pub fn lacks_records(&self) -> bool {
         match &self.source {
             RecordSource::Scheduler(_) => false,

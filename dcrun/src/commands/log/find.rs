@@ -82,12 +82,19 @@ pub(super) fn open_log(word: &OsStr, sched: &SchedulerArgs, waits: bool) -> Resu
             })?
         }
     };
-    match past_job(&|it| it == uuid) {
-        Some(past) => open_past_job(past),
-        None => at_schedulers(sched, |target| {
-            JobLog::of_cluster_job(target, SchedulerConnection::connect(target)?, JobRef::Uuid(uuid), None)
-        }),
+    if let Some(past) = past_job(&|it| it == uuid) {
+        return open_past_job(past);
     }
+    let open = |target: &SchedulerTarget, job| {
+        JobLog::of_cluster_job(target, SchedulerConnection::connect(target)?, job, None)
+    };
+    // Only its number leads to the history of a job that the scheduler has forgotten.
+    let id = past_jobs.iter().find(|past| past.uuid == uuid.to_string()).and_then(|past| past.id);
+    at_schedulers(sched, |target| {
+        open(target, JobRef::Uuid(uuid)).or_else(|error| {
+            id.and_then(|id| open(target, JobRef::Id(id)).ok()).filter(|log| log.uuid() == uuid).ok_or(error)
+        })
+    })
 }
 
 fn load_job(path: &Path) -> Result<(OpenDir, dc_model::job::JobRecord), String> {

@@ -8,19 +8,32 @@ use dc_client::log::{JobLog, LogEvent, LogFile, OutputStream, StreamTarget};
 use dc_model::exit;
 use dc_sys::files::escaped;
 use find::{NumberedJob, open_log, to_cli_error};
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::Write;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 const WENT_TO_DCRUN: &str =
     "the job's output went to its dcrun's terminal or pipe, and is not kept; dcrun -o FILE keeps it";
+
+/// While following, a file or node that cannot be read for this long is mentioned.
+const PROBLEM_PATIENCE: Duration = Duration::from_secs(3);
+
+const EXAMPLES: &str = "Examples:
+  dclog 12          # what job 12 has printed so far
+  dclog -f 12       # wait for it, and print until it ends
+  dclog 12_3        # one task of an array
+  dclog 12.0        # the first srun of a script
+
+See dclog(1).";
 
 #[derive(Parser, Debug)]
 #[command(
     name = "dclog",
     version,
     about = "Prints or follows the output of a job",
-    after_help = "See dclog(1)."
+    after_help = EXAMPLES
 )]
 pub struct DclogCli {
     /// A job's number, uuid or directory; a task of an array, as 7_3; a step, as 7.0
@@ -83,6 +96,8 @@ impl LogPrinter<'_, '_> {
 
     /// Prints the output that exists, or with `follows` all until the job's end.
     fn print_log(&mut self, log: &mut JobLog, follows: bool) -> Result<(), CliError> {
+        // Since when each problem has lasted; `None` once it was mentioned.
+        let mut problems: BTreeMap<String, Option<Instant>> = BTreeMap::new();
         loop {
             log.begin_round().map_err(to_cli_error)?;
             let has_several =
@@ -101,6 +116,13 @@ impl LogPrinter<'_, '_> {
             if log.is_complete() || !follows {
                 self.missing.extend(log.problems());
                 return Ok(());
+            }
+            let lasting = |why: String| (problems.remove(&why).unwrap_or(Some(Instant::now())), why);
+            problems = log.problems().into_iter().map(lasting).map(|(since, why)| (why, since)).collect();
+            for (why, since) in &mut problems {
+                if since.take_if(|since| since.elapsed() >= PROBLEM_PATIENCE).is_some() {
+                    self.printer.print_error(&format!("{why}; still trying"))?;
+                }
             }
             log.wait();
         }

@@ -94,6 +94,20 @@ fn dclog_prints_tasks_and_says_what_is_missing() {
 }
 
 #[test]
+fn dclog_finds_the_files_of_a_job_that_the_scheduler_has_forgotten() {
+    let cluster = OneHostCluster::start();
+    cluster.configure("lease = \"60s\"\nended_jobs_max = 1");
+    assert!(cluster.run("dcctl", &["reload"]).status.success());
+    let id = submit(&cluster, "-W -a 4-5 -o %x.%N.%a", "echo task $SLURM_ARRAY_TASK_ID");
+    until("the scheduler to forget the job", || {
+        submit(&cluster, "-W", "true");
+        (!cluster.run("dcctl", &["explain", &id]).status.success()).then_some(())
+    });
+    assert_eq!(cluster.run_captured("dclog", &["-fq", &id]), (0, "task 4\ntask 5\n".into(), String::new()));
+    assert_eq!(cluster.run_captured("dclog", &[&format!("{id}_5")]).1, "task 5\n");
+}
+
+#[test]
 fn dclog_prints_a_step_alone() {
     let mut cluster = OneHostCluster::start();
     std::os::unix::fs::symlink(built_path("dcrun"), cluster.path("srun")).unwrap();

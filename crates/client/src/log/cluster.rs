@@ -1,0 +1,132 @@
+//! Finds the record and the attempts of a cluster's job: by watching it, or in its history once it has ended.
+
+use super::progress::{JobProgress, Launch, RecordSource};
+use super::{LogError, job_spec};
+use crate::follow::JobSubscription;
+use crate::job_history::RecordedJob;
+use crate::replica::JobReplica;
+use crate::{ClusterError, SchedulerConnection, SchedulerTarget};
+use dc_model::cluster::client::JobRef;
+use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
+use dc_model::cluster::query::history::{JobHistory, JobOrTask};
+use dc_model::cluster::{NodeRow, ResourceRequest};
+use dc_model::codec::{ByteReader, DecodeError};
+use dc_model::job::JobRecord;
+use dc_model::{Rank, SubtaskId};
+use dcsched_core::cost::CostModel;
+use dcsched_core::job::DurableJobState;
+use nix::unistd::{Uid, geteuid};
+use std::sync::Arc;
+
+pub(super) struct ClusterJob {
+    pub id: u64,
+    pub uid: Uid,
+    /// The job's number as a step of a script.
+    pub step: u32,
+    pub record: JobRecord,
+    pub progress: JobProgress,
+}
+
+fn step_number(request: &ResourceRequest) -> u32 {
+    request.step.as_ref().map_or(0, |step| step.number)
+}
+
+fn new_replica(
+    record: &JobRecord,
+    request: &ResourceRequest,
+    nodes: Vec<NodeRow>,
+) -> Result<JobReplica, DecodeError> {
+    let spec = job_spec(record).resuming_from(&request.resume_state)?;
+    let mut replica = JobReplica::new(Arc::new(spec), CostModel::default());
+    replica.on_nodes(nodes);
+    Ok(replica)
+}
+
+pub(super) fn open_job(
+    target: &SchedulerTarget,
+    mut connection: SchedulerConnection,
+    job: JobRef,
+    nodes: Vec<NodeRow>,
+) -> Result<ClusterJob, LogError> {
+    let ids = if let JobRef::Id(id) = job { vec![id] } else { Vec::new() };
+    let mut rows = connection.list_jobs(ids, true, &())?.into_iter();
+    let row = rows.rfind(|row| [JobRef::Id(row.id), JobRef::Uuid(row.uuid)].contains(&job));
+    // The scheduler itself keeps only the last attempts of an ended job.
+    let ended_id = match (&row, job) {
+        (Some(row), _) => row.status.map(|_| row.id),
+        (None, JobRef::Id(id)) => Some(id),
+        (None, JobRef::Uuid(_)) => None,
+    };
+    if let Some(id) = ended_id.filter(|_| connection.has_usage())
+        && let Some(history) = connection.job_history(JobOrTask::whole(id), true)?
+    {
+        let is_whole = history.records.as_ref().is_some_and(|it| !it.is_truncated);
+        if is_whole || row.is_none() {
+            return from_history(&mut connection, history, &nodes);
+        }
+    }
+    let attached = connection.watch(job)?;
+    let (id, step) = (attached.id, step_number(&attached.resource_request));
+    let record = attached.record().map_err(|error| connection.invalid_answer(error))?;
+    let replica = new_replica(&record, &attached.resource_request, nodes)
+        .map_err(|it| connection.invalid_answer(it))?;
+    let subscription = JobSubscription::new(connection, Arc::new(target.clone()), record.uuid, attached)?;
+    let progress = JobProgress::at_scheduler(subscription, id, replica).map_err(LogError::Records)?;
+    Ok(ClusterJob { id, uid: row.map_or_else(geteuid, |row| Uid::from_raw(row.uid)), step, record, progress })
+}
+
+fn from_history(
+    connection: &mut SchedulerConnection,
+    history: JobHistory,
+    nodes: &[NodeRow],
+) -> Result<ClusterJob, LogError> {
+    let JobHistory { entry, request, records, .. } = history;
+    let id = entry.id;
+    let (request, records) = match (request, records) {
+        (Some(request), Some(records)) => (request, records),
+        (Some(_), None) => return Err(LogError::NoSuchJob(format!("job {id} belongs to another user"))),
+        (None, _) => {
+            return Err(LogError::NoSuchJob(format!(
+                "job {id} ended too long ago: the names of its files are not kept"
+            )));
+        }
+    };
+    let recorded = RecordedJob::decode(*records).map_err(|error| connection.invalid_answer(error))?;
+    let RecordedJob { record, decisions, is_truncated, state, nodes: names } = recorded;
+    // A node may have been removed since, or have another number.
+    let row = |(number, name): &(u32, String)| {
+        let known = nodes.iter().find(|row| row.name == *name).cloned();
+        NodeRow { number: *number, name: name.clone(), ..known.unwrap_or_default() }
+    };
+    let replica = new_replica(&record, &request, names.iter().map(row).collect());
+    let mut progress =
+        JobProgress::new(RecordSource::Nowhere, Some(replica.map_err(|it| connection.invalid_answer(it))?));
+    let is_consistent = decisions.iter().all(|decision| progress.apply(decision).is_ok());
+    let last_seq = DurableJobState::decode(&mut ByteReader::new(&state)).map(|it| it.seq);
+    let has_state = last_seq.is_ok_and(|seq| progress.restore(seq, &state).is_ok());
+    if (is_truncated || !is_consistent) && !has_state {
+        match &record.options.array {
+            Some(array) => progress.launches.extend(task_launches(connection, id, array, &names)?),
+            None => progress.lacks_launches = true,
+        }
+    }
+    let uid = u32::try_from(entry.uid).map_or_else(|_| geteuid(), Uid::from_raw);
+    Ok(ClusterJob { id, uid, step: step_number(&request), record, progress })
+}
+
+/// The last launch of each task of an array, from the tasks' accounting entries.
+fn task_launches(
+    connection: &mut SchedulerConnection,
+    id: u64,
+    array: &dc_model::job::Array,
+    nodes: &[(u32, String)],
+) -> Result<Vec<Launch>, ClusterError> {
+    let query =
+        AccountingQuery { ids: vec![id], without_steps: true, until_ms: NOT_ENDED_MS, ..Default::default() };
+    let launches = connection.accounting_entries(query)?.into_iter().filter_map(|entry| {
+        let subtask: SubtaskId = array.subtask(entry.tasks.parse().ok()?)?;
+        let host = if entry.batch_host.is_empty() { &entry.nodelist } else { &entry.batch_host };
+        Some(Launch { subtask, rank: Rank(0), node: nodes.iter().find(|(_, name)| name == host)?.0 })
+    });
+    Ok(launches.collect())
+}
