@@ -12,9 +12,9 @@ pub const JOB_GRES_VARIABLE: &str = "SLURM_JOB_GRES";
 /// The name of the partition of a site without queues.
 pub const DEFAULT_PARTITION: &str = "main";
 /// The Slurm commands that dcrun emulates.
-pub const EMULATED_COMMANDS: [&str; 11] = [
-    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "sinfo", "sprio", "squeue", "srun",
-    "sshare",
+pub const EMULATED_COMMANDS: [&str; 13] = [
+    "sacct", "sacctmgr", "salloc", "sbatch", "scancel", "scontrol", "seff", "sinfo", "sprio", "squeue",
+    "srun", "sshare", "sstat",
 ];
 
 /// Ids of array tasks start here, above all job ids. Larger than any task index.

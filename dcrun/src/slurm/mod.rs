@@ -23,11 +23,13 @@ const SLURM_COMMANDS: &[(&str, CommandMain)] = &[
     ("sbatch", sbatch::main),
     ("scancel", query::scancel),
     ("scontrol", query::scontrol),
+    ("seff", query::seff),
     ("sinfo", query::sinfo),
     ("sprio", query::sprio),
     ("squeue", query::squeue),
     ("srun", srun::main),
     ("sshare", query::sshare),
+    ("sstat", query::sstat),
 ];
 
 /// Runs the Slurm command called `name`. Returns `None` if dc provides no such command.

@@ -218,28 +218,28 @@ pub fn requested_node_count(job: &JobDetail) -> u32 {
     (node_request(job).nodes_min / lanes).max(1)
 }
 
+/// The values for the names of the files of a job, or of one task of an array.
+pub fn pattern_values(job: u64, task: Option<u32>, name: &str, uid: u32, node: &str) -> PatternValues {
+    let (user, host) = (values::look_up_user(uid).name.into(), values::text_or(node, "%N").into());
+    PatternValues { job, task, name: name.into(), user, host, ..PatternValues::default() }
+}
+
 /// Returns the path of a job's stdin, stdout or stderr file. Placeholders of the file name pattern whose values are not
 /// known yet stay in it.
 pub fn stream_path(
-    job: &JobDetail,
-    task: Option<u32>,
-    node: &str,
+    files: &JobRecordDetail,
     pattern: fn(&JobRecordDetail) -> &String,
+    names: PatternValues,
+    is_array: bool,
 ) -> String {
-    let Some(files) = &job.files else { return String::new() };
     let Ok(parsed) = FilePattern::parse(pattern(files).as_bytes()) else { return "/dev/null".to_owned() };
-    let names = PatternValues {
-        task,
-        job: job.id,
-        name: job.name.clone().into(),
-        user: values::look_up_user(job.uid).name.into(),
-        host: values::text_or(node, "%N").into(),
-        ..PatternValues::default()
-    };
+    let task = names.task;
     let filled = parsed.expand(&names, Rank(0), SubtaskId(task.unwrap_or(0))).ok();
-    let filled = filled.filter(|_| task.is_some() || !job.is_array);
-    let name = filled
-        .map_or_else(|| parsed.display_for_job(job.id), |name| String::from_utf8_lossy(&name).into_owned());
+    let filled = filled.filter(|_| task.is_some() || !is_array);
+    let name = filled.map_or_else(
+        || parsed.display_for_job(names.job),
+        |name| String::from_utf8_lossy(&name).into_owned(),
+    );
     std::path::Path::new(&files.cwd).join(name).to_string_lossy().into_owned()
 }
 
@@ -389,9 +389,10 @@ impl SlurmJobRow {
     }
 
     pub fn stream_path(&self, pattern: fn(&JobRecordDetail) -> &String) -> String {
-        values::text_or(
-            &stream_path(&self.detail, self.single_task_index(), self.first_node(), pattern),
-            values::NULL_TEXT,
-        )
+        let JobDetail { id, name, uid, is_array, files, .. } = &*self.detail;
+        let names = pattern_values(*id, self.single_task_index(), name, *uid, self.first_node());
+        files
+            .as_ref()
+            .map_or(values::NULL_TEXT.to_owned(), |files| stream_path(files, pattern, names, *is_array))
     }
 }

@@ -12,12 +12,16 @@ mod sacct_fields;
 mod sacctmgr;
 mod scancel;
 mod scontrol;
+mod seff;
 mod show;
 mod sinfo;
 mod sprio;
 mod squeue;
 mod sshare;
+mod sstat;
 mod state;
+mod step_usage;
+mod submission;
 mod table;
 mod values;
 
@@ -52,6 +56,10 @@ pub fn scontrol() -> ExitCode {
     run_query_command("scontrol", scontrol::run)
 }
 
+pub fn seff() -> ExitCode {
+    run_query_command("seff", seff::run)
+}
+
 pub fn sinfo() -> ExitCode {
     run_query_command("sinfo", sinfo::run)
 }
@@ -66,6 +74,10 @@ pub fn squeue() -> ExitCode {
 
 pub fn sshare() -> ExitCode {
     run_query_command("sshare", sshare::run)
+}
+
+pub fn sstat() -> ExitCode {
+    run_query_command("sstat", sstat::run)
 }
 
 fn run_query_command<C: Parser>(

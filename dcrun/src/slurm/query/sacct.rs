@@ -4,6 +4,7 @@ use super::ids::SlurmJobIdFilter;
 use super::job::{self, SlurmJobRow};
 use super::sacct_fields::{FIELDS_NEEDING_FILES, FIELDS_NEEDING_SCHEDULER, SACCT_FIELDS, SacctRow};
 use super::state::{COMPLETING, PENDING, RUNNING, SlurmJobState};
+use super::submission::JobSubmission;
 use super::table::{SlurmTable, SlurmTableStyle};
 use super::values::{self, SlurmSizeUnit};
 use super::{
@@ -27,7 +28,7 @@ const BRIEF_FIELDS: &str = "JobID,State,ExitCode";
 const LONG_FIELDS: &str = "JobID,JobIDRaw,JobName,Partition,MaxRSS,AveCPU,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,\
                     ReqTRES,AllocTRES";
 /// The value of the accounting field `kernel` for a batch script.
-const SCRIPT_KERNEL: &str = "(script)";
+pub(super) const SCRIPT_KERNEL: &str = "(script)";
 
 #[derive(Parser, Debug)]
 #[command(name = "sacct", about = "Lists past and present jobs of a dc cluster, as Slurm's sacct does")]
@@ -46,6 +47,9 @@ pub struct SacctCli {
     /// A line for each waiting task of an array
     #[arg(long)]
     array: bool,
+    /// The scripts of the jobs of -j instead
+    #[arg(short = 'B', long)]
+    batch_script: bool,
     /// Id, state and exit code
     #[arg(short, long)]
     brief: bool,
@@ -113,17 +117,17 @@ pub fn run(cli: SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliErr
 
 fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     if cli.helpformat {
-        for names in SACCT_FIELDS.chunks(4) {
-            printer
-                .print_line(&names.iter().map(|field| format!("{:20}", field.name)).collect::<String>())?;
-        }
+        SlurmTable::write_names(printer.out, &SACCT_FIELDS)?;
         return Ok(0);
     }
-    let table = SlurmTable::parse(&cli.field_list(), SACCT_FIELDS)?;
+    let table = SlurmTable::parse(&cli.field_list(), &SACCT_FIELDS)?;
     let ids = SlurmJobIdFilter::parse(&cli.jobs)
         .map_err(|word| CliError::message(format!("Bad job/step specified: {}", escaped(word))))?;
     if !cli.jobs.is_empty() && ids.job_ids().is_empty() {
         return Err(CliError::message("-j wants numbers of jobs"));
+    }
+    if cli.batch_script && cli.jobs.is_empty() {
+        return Err(CliError::message("-B wants jobs: name them with -j"));
     }
     let states = cli.state.as_deref().map(SlurmJobState::parse_filter).transpose();
     let states = states
@@ -132,13 +136,14 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     let window = cli.time_window(&Zoned::now())?;
     let is_own = cli.user.is_none() && cli.jobs.is_empty() && !nix::unistd::getuid().is_root();
     let uids = if cli.allusers { None } else { filter::parse_users(cli.user.as_deref(), is_own)? };
+    let needs_files = cli.json || cli.batch_script || table.has_any_field(FIELDS_NEEDING_FILES);
+    let (mut connection, setup) = cli.common.connect()?;
     let selection = JobDetailFilter {
         uids: uids.into_iter().flatten().collect(),
         names: comma_list_items(cli.name.as_deref()).map(str::to_owned).collect(),
-        include_files: cli.json || table.has_any_field(FIELDS_NEEDING_FILES),
+        include_files: needs_files && !connection.has_usage(),
         ..JobDetailFilter::default()
     };
-    let (mut connection, setup) = cli.common.connect()?;
     let cluster: Rc<str> = setup.name.as_str().into();
     // Query the scheduler before the accounting database, so that a job that starts in between is in one of the
     // answers.
@@ -147,7 +152,7 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     add_unstarted_jobs(&mut entries, &open);
     let mut known: BTreeMap<u64, Rc<SlurmJobRow>> =
         open.into_iter().map(|job| (job.detail.id, Rc::new(job))).collect();
-    if table.has_any_field(FIELDS_NEEDING_SCHEDULER) || selection.include_files {
+    if cli.json || table.has_any_field(FIELDS_NEEDING_SCHEDULER) || selection.include_files {
         let ended = job::fetch_job_rows(
             &mut connection,
             setup,
@@ -184,7 +189,8 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
                 .split(',')
                 .any(|queue| filter_accepts(cli.partition.as_deref(), queue))
         {
-            let row = SacctRow { entry, id, tasks, step: None, state, job, cluster: cluster.clone(), unit };
+            let row =
+                SacctRow { tasks, state, job, unit, ..SacctRow::of_running_job(entry, cluster.clone()) };
             match &row.tasks {
                 Some(tasks) if cli.array || ids.selects_only_some_tasks(id) => rows.extend(
                     tasks
@@ -196,6 +202,16 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         }
     }
     rows.sort_by_key(|row| (row.id, row.single_task_index().is_none(), row.single_task_index()));
+    if needs_files {
+        for rows in rows.chunk_by_mut(|a, b| a.id == b.id) {
+            let submission = JobSubmission::fetch(&mut connection, rows[0].id)?.map(Rc::new);
+            rows.iter_mut().for_each(|row| row.submission.clone_from(&submission));
+        }
+    }
+    if cli.batch_script {
+        rows.dedup_by_key(|row| row.id);
+        return rows.iter().try_for_each(|row| print_script(row, printer)).map(|()| 0);
+    }
     let needs_steps = !cli.allocations || cli.json || table.has_any_field(&["TotalCPU"]);
     let mut steps = if needs_steps { fetch_step_entries(&mut connection, &rows)? } else { BTreeMap::new() };
     let is_shown = |row: &SacctRow| match &row.step {
@@ -219,8 +235,21 @@ fn list_jobs(cli: &SacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     Ok(0)
 }
 
+fn print_script(row: &SacctRow, printer: &mut CommandPrinter<'_>) -> Result<(), CliError> {
+    printer.print_raw(&format!("Batch Script for {}\n{}\n", row.id, "-".repeat(80)))?;
+    let script = row.submission.as_ref().and_then(|it| it.script.as_deref()).unwrap_or(b"NONE");
+    // An operator may be looking at another user's text.
+    if std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+        let text = String::from_utf8_lossy(script).replace('\t', "        ");
+        text.lines().try_for_each(|line| printer.print_line(line))?;
+    } else {
+        printer.out.write_all(script)?;
+    }
+    printer.print_raw("\n")
+}
+
 /// Fetches the accounting entries of jobs and tasks, without steps and array totals.
-fn fetch_accounted_jobs(
+pub(super) fn fetch_accounted_jobs(
     connection: &mut SchedulerConnection,
     selection: &JobDetailFilter,
     ids: &SlurmJobIdFilter,
@@ -277,10 +306,10 @@ fn entry_from_job(job: &SlurmJobRow) -> AccountingEntry {
     }
 }
 
-type StepEntriesByTask = BTreeMap<(u64, Option<u32>), Vec<AccountingEntry>>;
+pub(super) type StepEntriesByTask = BTreeMap<(u64, Option<u32>), Vec<AccountingEntry>>;
 
 /// Fetches the accounting entries of the steps of each job or array task, in order of their ids.
-fn fetch_step_entries(
+pub(super) fn fetch_step_entries(
     connection: &mut SchedulerConnection,
     rows: &[SacctRow],
 ) -> Result<StepEntriesByTask, CliError> {
@@ -334,7 +363,7 @@ fn batch_step_entry(job: AccountingEntry) -> AccountingEntry {
 }
 
 /// Returns a job's row, followed by the rows of its script and its steps.
-fn expand_with_steps(mut job: SacctRow, steps: Vec<AccountingEntry>) -> Vec<SacctRow> {
+pub(super) fn expand_with_steps(mut job: SacctRow, steps: Vec<AccountingEntry>) -> Vec<SacctRow> {
     if job.entry.started_ms == 0 {
         return vec![job];
     }

@@ -2,24 +2,27 @@
 
 use super::ids;
 use super::job::{self, SlurmJobRow};
-use super::state::{CANCELLED, SlurmJobState, TIMEOUT};
+use super::state::{CANCELLED, RUNNING, SlurmJobState, TIMEOUT};
+use super::step_usage::{not_measured, with_usage_fields};
+use super::submission::JobSubmission;
 use super::table::{SlurmTableField, field};
 use super::values::{
     self, NULL_TEXT, SlurmSizeUnit, format_date, format_size, format_time_limit, look_up_user,
 };
 use dc_model::cluster::PolicyRequest;
-use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
+use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::query::detail::JobRecordDetail;
 use dc_model::format::format_padded_clock;
 use dc_model::job::Array;
 use dc_model::node::gres::{GPU_KIND, split_gres_name};
 use dc_model::slurm;
 use std::rc::Rc;
+use std::sync::LazyLock;
 
 /// The sacct fields that the accounting database lacks. They are empty or less exact once the scheduler has forgotten a
 /// job.
 pub const FIELDS_NEEDING_SCHEDULER: &[&str] = &["AllocTRES", "Priority", "ReqCPUS", "ReqTRES"];
-pub const FIELDS_NEEDING_FILES: &[&str] = &["StdErr", "StdIn", "StdOut", "WorkDir"];
+pub const FIELDS_NEEDING_FILES: &[&str] = &["StdErr", "StdIn", "StdOut", "SubmitLine", "WorkDir"];
 
 #[derive(Clone)]
 pub struct SacctRow {
@@ -31,11 +34,30 @@ pub struct SacctRow {
     pub step: Option<String>,
     pub state: SlurmJobState,
     pub job: Option<Rc<SlurmJobRow>>,
+    pub submission: Option<Rc<JobSubmission>>,
+    /// For sstat, the memory that the step's tasks hold at present.
+    pub current_bytes: Option<u64>,
     pub cluster: Rc<str>,
     pub unit: SlurmSizeUnit,
 }
 
 impl SacctRow {
+    /// The row of a running job or task of which only the accounting entry is known.
+    pub fn of_running_job(entry: AccountingEntry, cluster: Rc<str>) -> Self {
+        Self {
+            id: entry.id,
+            tasks: Array::parse(&entry.tasks).ok(),
+            entry,
+            step: None,
+            state: RUNNING,
+            job: None,
+            submission: None,
+            current_bytes: None,
+            cluster,
+            unit: SlurmSizeUnit::LargestExact,
+        }
+    }
+
     pub fn single_task_index(&self) -> Option<u32> {
         ids::single_task_index(self.tasks.as_ref())
     }
@@ -44,7 +66,7 @@ impl SacctRow {
         self.step.iter().fold(id, |id, step| format!("{id}.{step}"))
     }
 
-    fn format_id(&self) -> String {
+    pub fn format_id(&self) -> String {
         self.append_step_label(match (&self.tasks, self.single_task_index()) {
             (None, _) => self.id.to_string(),
             (_, Some(task)) => format!("{}_{task}", self.id),
@@ -66,7 +88,7 @@ impl SacctRow {
         if self.step.is_none() { text.to_string() } else { String::new() }
     }
 
-    fn only_for_step(&self, text: impl ToString) -> String {
+    pub fn only_for_step(&self, text: impl ToString) -> String {
         if self.step.is_some() { text.to_string() } else { String::new() }
     }
 
@@ -82,13 +104,19 @@ impl SacctRow {
         )
     }
 
+    /// The job's directory and files: from its history, or from a scheduler that keeps none.
+    fn files(&self) -> Option<&JobRecordDetail> {
+        let of_scheduler = || self.job.as_ref()?.detail.files.as_deref();
+        self.submission.as_ref().map(|it| &it.files).or_else(of_scheduler).filter(|_| self.step.is_none())
+    }
+
     fn stream_path(&self, pattern: fn(&JobRecordDetail) -> &String) -> String {
-        let node = self.entry.nodelist.split(',').next().unwrap_or_default();
-        let name = self
-            .job
-            .as_ref()
-            .map(|job| job::stream_path(&job.detail, self.single_task_index(), node, pattern));
-        self.only_for_job(name.unwrap_or_default())
+        let AccountingEntry { name, uid, nodelist, batch_host, .. } = &self.entry;
+        let node = values::text_or(batch_host, nodelist.split(',').next().unwrap_or_default());
+        let names = job::pattern_values(self.id, self.single_task_index(), name, *uid as u32, &node);
+        self.files()
+            .map(|files| job::stream_path(files, pattern, names, self.tasks.is_some()))
+            .unwrap_or_default()
     }
 
     pub fn node_count(&self) -> u64 {
@@ -142,15 +170,6 @@ impl SacctRow {
         super::values::format_tres(cpus, self.mem_bytes(), nodes, billing, self.unit) + &devices
     }
 
-    fn max_rss(&self) -> String {
-        let is_known = self.entry.ended_ms != NOT_ENDED_MS;
-        if is_known {
-            self.only_for_step(format_size(self.entry.peak_bytes, 'K', self.unit))
-        } else {
-            String::new()
-        }
-    }
-
     pub fn waited_ms(&self) -> u64 {
         let AccountingEntry { submitted_ms, started_ms, ended_ms, .. } = self.entry;
         let now = jiff::Timestamp::now().as_millisecond() as u64;
@@ -178,33 +197,22 @@ fn format_exit_code(row: &SacctRow) -> String {
     }
 }
 
-fn format_node_list(row: &SacctRow) -> String {
+pub fn format_node_list(row: &SacctRow) -> String {
     values::text_or(&values::format_host_list(row.entry.nodelist.split_terminator(',')), "None assigned")
 }
 
-/// Returns the empty text shown for an sacct field that dc does not measure.
-fn not_measured(_: &SacctRow) -> String {
-    String::new()
-}
+pub static SACCT_FIELDS: LazyLock<Vec<SlurmTableField<SacctRow>>> =
+    LazyLock::new(|| with_usage_fields(OWN_FIELDS));
 
-pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
+const OWN_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("Account", 10, |it| it.entry.account.clone()),
     field("AdminComment", 15, not_measured),
     field("AllocCPUS", 10, SacctRow::format_cpus),
     field("AllocNodes", 10, |it| it.entry.nodes.to_string()),
     field("AllocTRES", 10, |it| if it.entry.started_ms > 0 { it.format_tres() } else { String::new() }),
-    field("AveCPU", 10, |it| {
-        it.only_for_step(format_padded_clock(it.entry.cpu_ms / it.entry.subtasks.max(1)))
-    }),
-    field("AveDiskRead", 14, not_measured),
-    field("AveDiskWrite", 14, not_measured),
-    field("AvePages", 10, not_measured),
-    field("AveRSS", 10, not_measured),
-    field("AveVMSize", 10, not_measured),
     field("Cluster", 10, |it| it.cluster.to_string()),
     field("Comment", 14, |it| it.only_for_job(&it.entry.comment)),
     field("Constraints", 19, |it| it.only_for_job(&it.entry.features)),
-    field("ConsumedEnergy", 14, not_measured),
     field("CPUTime", 10, |it| format_padded_clock(it.entry.elapsed_ms / 1000 * it.entry.cpu_count() * 1000)),
     field("CPUTimeRAW", 10, |it| (it.entry.elapsed_ms / 1000 * it.entry.cpu_count()).to_string()),
     field("DerivedExitCode", 15, not_measured),
@@ -223,13 +231,6 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     }),
     field("JobName", 10, |it| it.entry.name.clone()),
     field("Licenses", 10, |it| it.only_for_job(&it.entry.licenses)),
-    field("MaxDiskRead", 12, not_measured),
-    field("MaxDiskWrite", 12, not_measured),
-    field("MaxPages", 8, not_measured),
-    field("MaxRSS", 10, SacctRow::max_rss),
-    field("MaxRSSNode", 10, not_measured),
-    field("MaxRSSTask", 10, not_measured),
-    field("MaxVMSize", 10, not_measured),
     field("NCPUS", 10, SacctRow::format_cpus),
     field("NNodes", 8, |it| it.node_count().to_string()),
     field("NodeList", 15, format_node_list),
@@ -261,6 +262,7 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("StdIn", 20, |it| it.stream_path(|files| &files.stdin)),
     field("StdOut", 20, |it| it.stream_path(|files| &files.stdout)),
     field("Submit", 19, |it| format_date(it.entry.submitted_ms, "Unknown")),
+    field("SubmitLine", 20, |it| it.only_for_job(it.submission.as_ref().map_or("", |it| &it.command))),
     field("SystemCPU", 10, not_measured),
     field("Timelimit", 10, |it| it.only_for_job(format_time_limit(it.entry.limit_ms, format_padded_clock))),
     field("TimelimitRaw", 10, |it| {
@@ -271,5 +273,5 @@ pub const SACCT_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("User", 9, |it| it.only_for_job(&it.entry.user)),
     field("UserCPU", 10, not_measured),
     field("WCKey", 10, |it| it.only_for_job(&it.entry.wckey)),
-    field("WorkDir", 20, |it| it.squeue_field('Z')),
+    field("WorkDir", 20, |it| it.files().map(|files| files.cwd.clone()).unwrap_or_default()),
 ];

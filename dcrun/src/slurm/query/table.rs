@@ -1,4 +1,4 @@
-//! The table format of sacct, sacctmgr and sshare: `--format=Name%20`, a line of dashes, and the parsable forms.
+//! The table format of sacct, sacctmgr, sshare and sstat: `--format=Name%20`, a line of dashes, and the parsable forms.
 
 use super::format::escape_for_terminal;
 use dc_cli::CliError;
@@ -53,6 +53,14 @@ impl<R> SlurmTable<R> {
         let items = given.split([',', ' ']).filter(|item| !item.is_empty());
         let invalid = |item| CliError::message(format!("Invalid field requested: \"{}\"", escaped(item)));
         items.map(|item| column(item).ok_or_else(|| invalid(item))).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Prints the names of the fields, for `--helpformat`.
+    pub fn write_names(out: &mut dyn Write, fields: &[SlurmTableField<R>]) -> io::Result<()> {
+        let line = |names: &[SlurmTableField<R>]| {
+            names.iter().map(|it| format!("{:20}", it.name)).collect::<String>()
+        };
+        fields.chunks(4).try_for_each(|names| writeln!(out, "{}", line(names)))
     }
 
     pub fn has_any_field(&self, names: &[&str]) -> bool {

@@ -9,7 +9,7 @@ use dc_model::cluster::query::detail::{
     ResourceTotals,
 };
 use dc_model::cluster::{BilledResources, ResourceRequest, ToClient};
-use dc_model::job::{Array, JobRecord, OutputTarget, SUBTASKS_MAX, StdinOption};
+use dc_model::job::{Array, SUBTASKS_MAX};
 use dc_model::{GresCounts, SubtaskId, Tick};
 use dcsched_core::cluster::{JobId, JobMeter, JobView, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job};
 use dcsched_core::job::{JobPhase, SubtaskPhase};
@@ -40,27 +40,6 @@ fn estimated_bytes(job: &JobDetail) -> usize {
         + 128 * job.runs.len()
         + 16 * (names + waits)
         + job.files.as_ref().map_or(0, |_| 1000)
-}
-
-fn job_record_detail(record: &JobRecord) -> Box<JobRecordDetail> {
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let output = |to: &Option<OutputTarget>| match to {
-        Some(OutputTarget::File(pattern)) => text(pattern),
-        _ => String::new(),
-    };
-    let streams = &record.options.streams;
-    let number = |prefix: &[u8]| {
-        let value = record.env.iter().find_map(|entry| entry.strip_prefix(prefix));
-        value.and_then(|value| text(value).parse().ok()).unwrap_or(0)
-    };
-    Box::new(JobRecordDetail {
-        tasks: (!record.is_abridged()).then(|| (number(b"SLURM_NTASKS="), number(b"SLURM_CPUS_PER_TASK="))),
-        program: record.kernel.path.to_string_lossy().into_owned(),
-        cwd: record.cwd.components().as_path().to_string_lossy().into_owned(),
-        stdin: if let StdinOption::File(pattern) = &streams.stdin { text(pattern) } else { String::new() },
-        stdout: output(&streams.stdout),
-        stderr: output(&streams.stderr),
-    })
 }
 
 fn sum_resources(nodes: &[ScriptNode], billed: Option<BilledResources>) -> Option<ResourceTotals> {
@@ -166,7 +145,7 @@ impl Daemon {
                 Some(_) => u64::from(task_s.unwrap_or(0)) * 1000,
                 None => view.time_limit_ns().unwrap_or(0) / 1_000_000,
             },
-            files: record.as_ref().filter(|_| has_files).map(job_record_detail),
+            files: record.as_ref().filter(|_| has_files).map(|it| Box::new(JobRecordDetail::from_record(it))),
             runs: match array {
                 Some(_) if view.status().is_some() => Vec::new(),
                 Some(array) => self.array_task_run_details(view, array, ranks, now),

@@ -7,5 +7,5 @@ pub(super) mod job_cache;
 pub(super) mod listing;
 pub(super) mod progress;
 pub(super) mod rows;
-pub(super) mod usage;
 pub(super) mod starts;
+pub(super) mod usage;

@@ -2,7 +2,7 @@
 
 use crate::cluster::ResourceRequest;
 use crate::codec::{BoundedList, LengthPrefixed, NotEncoded, TruncatedText};
-use crate::job::Array;
+use crate::job::{Array, JobRecord, OutputTarget, StdinOption};
 use crate::layouts;
 use crate::wire::WireFormat;
 
@@ -60,6 +60,35 @@ pub struct JobRecordDetail {
     pub stdin: String,
     pub stdout: String,
     pub stderr: String,
+}
+
+impl JobRecordDetail {
+    #[must_use]
+    pub fn from_record(record: &JobRecord) -> Self {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let output = |to: &Option<OutputTarget>| match to {
+            Some(OutputTarget::File(pattern)) => text(pattern),
+            _ => String::new(),
+        };
+        let streams = &record.options.streams;
+        let number = |prefix: &[u8]| {
+            let value = record.env.iter().find_map(|entry| entry.strip_prefix(prefix));
+            value.and_then(|value| text(value).parse().ok()).unwrap_or(0)
+        };
+        Self {
+            tasks: (!record.is_abridged())
+                .then(|| (number(b"SLURM_NTASKS="), number(b"SLURM_CPUS_PER_TASK="))),
+            program: record.kernel.path.to_string_lossy().into_owned(),
+            cwd: record.cwd.components().as_path().to_string_lossy().into_owned(),
+            stdin: if let StdinOption::File(pattern) = &streams.stdin {
+                text(pattern)
+            } else {
+                String::new()
+            },
+            stdout: output(&streams.stdout),
+            stderr: output(&streams.stderr),
+        }
+    }
 }
 
 /// The state of a job, or of tasks of an array.

@@ -2,6 +2,7 @@
 
 use super::super::ids::format_task_list;
 use super::super::sacct_fields::SacctRow;
+use super::super::step_usage::Statistic;
 use super::super::values::SlurmSizeUnit;
 use super::{date, exit_code, limit_minutes, number, object, set, text, unset};
 use dc_model::cluster::query::accounting::NOT_ENDED_MS;
@@ -95,6 +96,15 @@ pub fn job<'a>(row: &SacctRow, steps: impl Iterator<Item = &'a SacctRow>) -> Val
 
 fn step(row: &SacctRow) -> Value {
     let entry = &row.entry;
+    // Slurm calls what a step reads and holds "requested", and what it writes "consumed".
+    let list = |counts: &[(&str, Option<u64>)]| {
+        counts.iter().filter_map(|(key, count)| Some(tres(key, (*count)?))).collect::<Vec<_>>()
+    };
+    let usage_in = |statistic| {
+        let usage = row.usage(statistic);
+        list(&[("cpu", usage.cpu_ms), ("mem", usage.mem_bytes), ("fs/disk", usage.read_bytes)])
+    };
+    let usage_out = |statistic| list(&[("fs/disk", row.usage(statistic).written_bytes)]);
     object! {
         "exit_code" => exit_code(&row.field_text("ExitCode")),
         "nodes/count" => row.node_count(),
@@ -110,5 +120,13 @@ fn step(row: &SacctRow) -> Value {
         "time/suspended" => 0,
         "time/total" => cpu_time(entry.cpu_ms),
         "tres/allocated" => tres_list(row, "AllocTRES"),
+        "tres/consumed/average" => usage_out(Statistic::Average),
+        "tres/consumed/max" => usage_out(Statistic::Max),
+        "tres/consumed/min" => usage_out(Statistic::Min),
+        "tres/consumed/total" => usage_out(Statistic::Total),
+        "tres/requested/average" => usage_in(Statistic::Average),
+        "tres/requested/max" => usage_in(Statistic::Max),
+        "tres/requested/min" => usage_in(Statistic::Min),
+        "tres/requested/total" => usage_in(Statistic::Total),
     }
 }

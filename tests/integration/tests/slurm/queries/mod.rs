@@ -4,6 +4,7 @@
 mod json;
 mod outage;
 mod pending;
+mod usage;
 
 use dc_integration::one_host_cluster::OneHostCluster;
 use dc_integration::wait::within;
