@@ -66,6 +66,30 @@ pub struct ProxyUrl {
     base_path: String,
 }
 
+/// A [`ProxyUrl`] in which `{host}` and `{port}` stand for this host's name and the port that dcweb listens on.
+#[derive(Clone, Debug)]
+pub struct ProxyUrlPattern(String);
+
+impl FromStr for ProxyUrlPattern {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let pattern = Self(text.to_owned());
+        pattern.expand("host", &WebListenAddress::default()).map(|_| pattern)
+    }
+}
+
+impl ProxyUrlPattern {
+    pub fn expand(&self, host: &str, address: &WebListenAddress) -> Result<ProxyUrl, &'static str> {
+        let text = self.0.replace("{host}", host);
+        match address {
+            WebListenAddress::Tcp(address) => text.replace("{port}", &address.port().to_string()).parse(),
+            WebListenAddress::Unix(_) if text.contains("{port}") => Err("a Unix socket has no {port}"),
+            WebListenAddress::Unix(_) => text.parse(),
+        }
+    }
+}
+
 impl FromStr for ProxyUrl {
     type Err = &'static str;
 

@@ -4,7 +4,9 @@ use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
 use crate::job::WebJobView;
 use crate::job_list::JobListCache;
+use crate::listings::Listings;
 use crate::local::LocalJobs;
+use crate::past_jobs::PastJobCache;
 use crate::routes::events::StateChangeFeed;
 use crate::rows::{Job, JobDetail, JobStateGroup};
 use crate::watch::JobWatchers;
@@ -69,6 +71,8 @@ pub struct WebApp {
     pub allows_submit: bool,
     pub local_jobs: LocalJobs,
     pub job_list: JobListCache,
+    pub past_jobs: PastJobCache,
+    pub listings: Listings,
     pub event_feed: StateChangeFeed,
     cluster: Option<WebSchedulerClient>,
     watches: JobWatchers,
@@ -92,6 +96,8 @@ impl WebApp {
             allows_submit,
             local_jobs,
             job_list: JobListCache::default(),
+            past_jobs: PastJobCache::default(),
+            listings: Listings::default(),
             event_feed: StateChangeFeed::default(),
             cluster,
             watches: JobWatchers::default(),
@@ -168,7 +174,7 @@ impl WebApp {
         {
             return Ok(detail.clone());
         }
-        let job = job_list::fetch_current_jobs(cluster, &[id])?
+        let job = job_list::fetch_jobs(cluster, &[id])?
             .remove(&id)
             .ok_or_else(|| HttpError::job_not_found(&id.to_string()))?;
         let explain = || {
@@ -177,8 +183,10 @@ impl WebApp {
         };
         let explanation =
             if job.fields.state == "waiting" { explain().unwrap_or_default() } else { String::new() };
-        let command = self.watches.get(id).map(|view| lock(&view).command());
-        let detail = JobDetail { job, explanation, command, ..JobDetail::default() };
+        let mut detail = JobDetail { job, explanation, ..JobDetail::default() };
+        if let Some(view) = self.watches.get(id) {
+            detail = lock(&view).describe(detail);
+        }
         if recent.len() >= CACHED_DETAILS_MAX {
             recent.clear();
         }

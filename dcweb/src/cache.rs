@@ -46,6 +46,10 @@ pub async fn cache_responses(
         lock(&cache.0).clear();
         return response;
     }
+    // A download may be larger than memory.
+    if request.uri().path().ends_with("/raw") {
+        return next.run(request).await;
+    }
     let slot = cache.entry_for(request.uri());
     let make = async || {
         let (head, body) = next.run(request).await.into_parts();

@@ -48,6 +48,11 @@ impl WebSchedulerClient {
         self.is_operator.load(Ordering::Relaxed)
     }
 
+    /// Whether this user may watch and control the jobs of `owner`.
+    pub fn may_watch(&self, owner: u32) -> bool {
+        owner == geteuid().as_raw() || self.is_operator()
+    }
+
     pub fn check_unprivileged(&self) -> Result<()> {
         // Connecting reveals the scheduler's user. If the scheduler is down, each later connection repeats the check.
         let _ = self.connect();
@@ -94,6 +99,18 @@ impl WebSchedulerClient {
         let answer = question(&mut connection);
         shared.connection = (!is_broken(&answer)).then_some(connection);
         Ok(answer?)
+    }
+
+    /// Like [`WebSchedulerClient::query`], but a refusal is `None`: the scheduler is too old for the question, or keeps no
+    /// such data.
+    pub fn query_if_supported<T>(
+        &self,
+        question: impl Fn(&mut SchedulerConnection) -> SchedulerResult<T>,
+    ) -> Result<Option<T>> {
+        self.query(|connection| match question(connection) {
+            Err(ClusterError::Refused { .. }) => Ok(None),
+            answer => answer.map(Some),
+        })
     }
 
     pub fn user_name(&self, uid: u32) -> String {

@@ -48,7 +48,7 @@ async fn check_and_forward(access: &WebAccessPolicy, request: Request, next: Nex
     let host = text("host").unwrap_or_default();
     if !access.allows_host(host) {
         return Err(HttpError::forbidden(
-            "this Host is not served: use the link that dcweb printed, or name the proxy with --url",
+            "this Host is not served: use the link that dcweb printed, or name the proxy with --url or DC_WEB_URL",
         ));
     }
     if text("origin").is_some_and(|origin| !access.allows_origin(origin, host)) {

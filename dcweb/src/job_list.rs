@@ -3,8 +3,8 @@
 
 use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
-use crate::lock;
 use crate::rows::{Job, JobStateGroup};
+use crate::{lock, past_jobs};
 use dc_client::{JobFields, JobState, SchedulerConnection};
 use dc_model::cluster::query::detail::{JobDetail, JobDetailFilter};
 use dc_model::cluster::{Hold, JobRow};
@@ -71,6 +71,16 @@ impl JobListCache {
     }
 }
 
+/// Fetches these jobs from the scheduler or, if it has forgotten them, from the accounting database.
+pub fn fetch_jobs(cluster: &WebSchedulerClient, ids: &[u64]) -> Result<HashMap<u64, Job>> {
+    let mut jobs = fetch_current_jobs(cluster, ids)?;
+    let forgotten: Vec<_> = ids.iter().copied().filter(|id| !jobs.contains_key(id)).collect();
+    let entries = past_jobs::fetch_entries(cluster, &forgotten)?;
+    let asked = entries.iter().filter(|entry| forgotten.contains(&entry.id));
+    jobs.extend(asked.map(|entry| (entry.id, past_jobs::job_from_entry(cluster, entry))));
+    Ok(jobs)
+}
+
 /// Fetches the current state of these jobs. Jobs that the scheduler does not know are omitted.
 pub fn fetch_current_jobs(cluster: &WebSchedulerClient, ids: &[u64]) -> Result<HashMap<u64, Job>> {
     if ids.is_empty() {
@@ -79,10 +89,18 @@ pub fn fetch_current_jobs(cluster: &WebSchedulerClient, ids: &[u64]) -> Result<H
     let ask = |connection: &mut SchedulerConnection| {
         let rows = connection.list_jobs(ids.to_vec(), true, &())?;
         let labels = connection.job_queues_and_accounts(&rows)?;
-        let selection =
-            JobDetailFilter { ids: ids.to_vec(), include_ended: true, ..JobDetailFilter::default() };
-        let has_details = connection.version() >= dc_model::VERSION_6;
-        Ok((rows, labels, if has_details { connection.job_details(selection)? } else { Vec::new() }))
+        let mut details = Vec::new();
+        // Steps are asked for separately, because the scheduler then looks at all its jobs.
+        for include_steps in [false, true] {
+            let is_missing = |id: &u64| details.iter().all(|detail: &JobDetail| detail.id != *id);
+            let ids: Vec<_> = rows.iter().map(|row| row.id).filter(is_missing).collect();
+            if !ids.is_empty() && connection.version() >= dc_model::VERSION_6 {
+                let selection =
+                    JobDetailFilter { ids, include_ended: true, include_steps, ..JobDetailFilter::default() };
+                details.extend(connection.job_details(selection)?);
+            }
+        }
+        Ok((rows, labels, details))
     };
     let (rows, labels, details) = cluster.query(ask)?;
     let details: HashMap<u64, JobDetail> = details.into_iter().map(|detail| (detail.id, detail)).collect();
@@ -98,7 +116,7 @@ pub fn job_from_row(
     detail: Option<&JobDetail>,
 ) -> Job {
     let fields = JobFields::from_row(row, cluster.user_name(row.uid), labels);
-    let is_permitted = row.uid == nix::unistd::geteuid().as_raw() || cluster.is_operator();
+    let is_permitted = cluster.may_watch(row.uid);
     let held = detail.is_some_and(|detail| detail.resource_request.waits.held != Hold::No);
     let is_script = detail.is_some_and(|detail| detail.resource_request.own_allocation.is_some());
     let actions = match JobStateGroup::from_state_word(fields.state) {
@@ -107,6 +125,9 @@ pub fn job_from_row(
         JobStateGroup::Running if is_permitted => vec!["cancel", "signal"],
         _ => Vec::new(),
     };
+    let request = detail.map(|detail| &*detail.resource_request);
+    let run = detail.filter(|detail| !detail.is_array).and_then(|detail| detail.runs.first());
+    let step = request.and_then(|request| request.step.as_ref());
     Job {
         key: row.id.to_string(),
         source: "cluster",
@@ -114,6 +135,13 @@ pub fn job_from_row(
         held,
         submitted_unix_ms: detail.map(|detail| detail.submitted_ms).filter(|ms| *ms > 0),
         limit_ms: detail.map(|detail| detail.limit_ms).filter(|ms| *ms > 0),
+        started_unix_ms: run.map(|run| run.started_ms).filter(|ms| *ms > 0),
+        ended_unix_ms: run.map(|run| run.ended_ms).filter(|ms| *ms > 0),
+        batch: is_script || detail.is_some_and(|detail| detail.is_array),
+        parent: request.and_then(|request| request.allocation),
+        step: step.map(|step| {
+            step.task.map_or(String::new(), |task| format!("{task}.")) + &step.number.to_string()
+        }),
         actions,
         viewable: is_permitted,
     }

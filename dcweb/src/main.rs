@@ -14,25 +14,30 @@ mod export;
 mod guard;
 mod job;
 mod job_list;
+mod listings;
 mod local;
+mod output;
+mod past_jobs;
 mod programs;
 mod routes;
 mod rows;
 mod server;
 mod watch;
 
-use access::{ProxyUrl, WebAccessPolicy, WebAccessToken};
+use access::{ProxyUrlPattern, WebAccessPolicy, WebAccessToken};
 use app::{Mode, WebApp};
 use clap::Parser;
 use cluster::WebSchedulerClient;
 use dc_cli::CliError;
 use dc_client::{SchedulerAddressSource, SchedulerTarget};
 use dc_model::exit;
+use dc_model::syntax::shell::quoted;
 use local::LocalJobs;
 use server::{WebListenAddress, WebListener};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::str::FromStr;
 
 const COMMAND_NAME: &str = "dcweb";
 
@@ -45,12 +50,12 @@ struct DcwebCli {
     /// Show only the cluster's job with this number
     #[arg(long, value_name = "JOB", conflicts_with_all = ["site", "allow_submit"])]
     job: Option<u64>,
-    /// IP:PORT, or the path of a Unix socket; port 0 is any free port
-    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:0")]
-    listen: WebListenAddress,
-    /// The address in the browser behind a proxy: the allowed host, and the base path
+    /// IP:PORT, or the path of a Unix socket; default: DC_WEB_LISTEN, or a free port of 127.0.0.1
+    #[arg(long, value_name = "ADDRESS")]
+    listen: Option<WebListenAddress>,
+    /// The address in the browser behind a proxy, with {host} and {port} filled in; default: DC_WEB_URL
     #[arg(long, value_name = "URL")]
-    url: Option<ProxyUrl>,
+    url: Option<ProxyUrlPattern>,
     /// Take the token from this file, which is made if it is missing
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
@@ -81,15 +86,19 @@ fn main() -> ExitCode {
 }
 
 fn run(cli: DcwebCli) -> Result<(), CliError> {
-    check_listen_address(&cli)?;
-    let app = build_app(&cli)?;
     if let Some(file) = &cli.export {
-        return export::export_job_page(&app, file);
+        return export::export_job_page(&build_app(&cli)?, file);
     }
+    let listen = option_or_variable(cli.listen.clone(), "DC_WEB_LISTEN")?.unwrap_or_default();
+    let url = option_or_variable(cli.url.clone(), "DC_WEB_URL")?;
+    check_listen_address(&listen, cli.site, url.is_some())?;
+    let app = build_app(&cli)?;
     let token =
         (!cli.site).then(|| WebAccessToken::load_or_generate(cli.token_file.as_deref())).transpose()?;
-    let listener = WebListener::bind(&cli.listen, cli.site)?;
-    let access = WebAccessPolicy { token, url: cli.url.clone(), address: listener.address.clone() };
+    let listener = WebListener::bind(&listen, cli.site)?;
+    let url = url.map(|url| url.expand(&app.host, &listener.address)).transpose();
+    let url = url.map_err(|why| CliError::message(format!("--url: {why}")))?;
+    let access = WebAccessPolicy { token, url, address: listener.address.clone() };
     let (link, tunnel) = access.link_and_tunnel_hint(&app.user, &app.host);
     let announce = || {
         if cli.for_dcrun {
@@ -101,15 +110,30 @@ fn run(cli: DcwebCli) -> Result<(), CliError> {
     Ok(server::serve(listener, routes::router(app, access), cli.for_dcrun, announce)?)
 }
 
-fn check_listen_address(cli: &DcwebCli) -> Result<(), CliError> {
-    match &cli.listen {
-        WebListenAddress::Tcp(_) if cli.site => Err(CliError::message(
+/// Returns an option's value, or else that of its variable. Only variables reach the dcweb of `dcrun --web`.
+fn option_or_variable<T: FromStr<Err = &'static str>>(
+    given: Option<T>,
+    name: &str,
+) -> Result<Option<T>, CliError> {
+    let Some(value) = std::env::var_os(name).filter(|value| given.is_none() && !value.is_empty()) else {
+        return Ok(given);
+    };
+    value
+        .to_string_lossy()
+        .parse()
+        .map(Some)
+        .map_err(|why| CliError::message(format!("{name}={}: {why}", quoted(&value))))
+}
+
+fn check_listen_address(listen: &WebListenAddress, is_site: bool, has_proxy: bool) -> Result<(), CliError> {
+    match listen {
+        WebListenAddress::Tcp(_) if is_site => Err(CliError::message(
             "--site has no token, so it needs a Unix socket that only the proxy can open: --listen PATH",
         )),
         WebListenAddress::Tcp(address) if !address.ip().is_loopback() => {
-            if cli.url.is_none() {
+            if !has_proxy {
                 return Err(CliError::message(format!(
-                    "--listen {address} is open to other hosts: name the proxy with --url, or keep the default and use ssh -L"
+                    "--listen {address} is open to other hosts: name the proxy with --url or DC_WEB_URL, or keep the default and use ssh -L"
                 )));
             }
             let warning = format!(

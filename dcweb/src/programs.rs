@@ -35,13 +35,13 @@ fn sibling_program(name: &str) -> Result<Command> {
     Ok(Command::new(std::env::current_exe().map_err(HttpError::internal)?.with_file_name(name)))
 }
 
-/// Submits a script through dcbatch, and returns the job's number. If the idempotency key `once` was used before,
+/// Submits a script through dcbatch, and returns the job's number and dcbatch's warnings. If the idempotency key `once` was used before,
 /// returns the earlier job's number.
 pub fn submit_script(
     cluster: &WebSchedulerClient,
     submission: Submission,
     once: Option<&str>,
-) -> Result<u64> {
+) -> Result<(u64, Vec<String>)> {
     let Submission { script, options, arguments, directory } = submission;
     // With these options dcbatch would not print a new job's number, or only when the job has ended.
     const FORBIDDEN_OPTIONS: [&str; 9] =
@@ -73,8 +73,12 @@ pub fn submit_script(
     }
     // Connect first, so that an unreachable scheduler is not reported as a bad request.
     cluster.connect()?.close();
-    let printed = run_program(command, script)?;
-    printed.trim().parse().map_err(|_| HttpError::refused("dcbatch printed no job number: check the options"))
+    let (printed, messages) = run_program(command, script)?;
+    let id = printed
+        .trim()
+        .parse()
+        .map_err(|_| HttpError::refused("dcbatch printed no job number: check the options"))?;
+    Ok((id, messages.lines().map(|line| line.strip_prefix("dcbatch: ").unwrap_or(line).to_owned()).collect()))
 }
 
 /// Creates a join token, and returns the `dcd join` command with which a node joins the cluster.
@@ -103,11 +107,11 @@ pub fn join_command(cluster: &WebSchedulerClient) -> Result<String> {
         }
         _ => "HOST:PORT".to_owned(),
     };
-    Ok(format!("dcd join {} --scheduler {address}", run_program(command, String::new())?.trim()))
+    Ok(format!("dcd join {} --scheduler {address}", run_program(command, String::new())?.0.trim()))
 }
 
-/// Runs a program and returns its standard output. On failure, the error carries the program's own message.
-fn run_program(mut command: Command, input: String) -> Result<String> {
+/// Runs a program and returns its standard output and error. On failure, the error carries the program's own message.
+fn run_program(mut command: Command, input: String) -> Result<(String, String)> {
     let name = command.get_program().to_string_lossy().into_owned();
     let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| match error.kind() {
@@ -133,5 +137,5 @@ fn run_program(mut command: Command, input: String) -> Result<String> {
             String::from_utf8_lossy(&output.stderr).lines().collect::<Vec<_>>().join("; "),
         ));
     }
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    Ok([output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).into())
 }

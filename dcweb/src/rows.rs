@@ -1,5 +1,6 @@
 //! The JSON types in which the REST interface lists jobs.
 
+use crate::job::kind::{Items, JobKind};
 use dc_client::JobFields;
 use dc_client::report::JobRunReport;
 use dc_model::job::JobSubtasks;
@@ -16,7 +17,15 @@ pub struct Job {
     pub fields: JobFields,
     pub held: bool,
     pub submitted_unix_ms: Option<u64>,
+    pub started_unix_ms: Option<u64>,
+    pub ended_unix_ms: Option<u64>,
     pub limit_ms: Option<u64>,
+    /// Whether it is a batch script, or an array of them.
+    pub batch: bool,
+    /// The script in which it runs.
+    pub parent: Option<u64>,
+    /// For an srun its number in the script, as `0`, or `7.0` in task 7 of an array.
+    pub step: Option<String>,
     /// The controls that fit its state and this user's rights.
     pub actions: Vec<&'static str>,
     /// Whether its layout, events, subtasks and timeline can be asked for.
@@ -29,6 +38,9 @@ pub struct JobDetail {
     pub job: Job,
     /// The scheduler's account of why it waits.
     pub explanation: String,
+    /// Null for a job of dcrun whose record cannot be read.
+    pub kind: Option<JobKind>,
+    pub items: Option<Items>,
     pub command: Option<String>,
     pub directory: Option<String>,
     /// Of a job with a directory, once an attempt has ended.

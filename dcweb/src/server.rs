@@ -33,6 +33,12 @@ pub enum WebListenAddress {
     Unix(PathBuf),
 }
 
+impl Default for WebListenAddress {
+    fn default() -> Self {
+        Self::Tcp((std::net::Ipv4Addr::LOCALHOST, 0).into())
+    }
+}
+
 impl std::str::FromStr for WebListenAddress {
     type Err = &'static str;
 

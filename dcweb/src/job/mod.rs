@@ -1,9 +1,11 @@
 //! The displayed state of one job, kept up to date from the records of its journal or from a scheduler.
 
+pub mod kind;
 mod mask;
 pub mod output;
 pub mod subtasks;
 pub mod timeline;
+mod timeline_rows;
 
 use crate::rows::{Job, JobDetail, Report};
 use dc_client::JobFields;
@@ -31,6 +33,8 @@ struct SubtaskViewState {
     changed_version: u64,
     lost_attempts: u32,
     ran_ms: Option<f64>,
+    /// The share of its run time that a rank spent outside MPI, where that was measured.
+    outside_mpi: Option<f64>,
 }
 
 pub struct WebJobView {
@@ -144,7 +148,9 @@ impl WebJobView {
                 self.timeline_builder.on_launched((subtask, attempt, rank, node), cpus, cores, seen);
                 self.record_node(node);
             }
-            Record::Measured { subtask, ended_ns, ran_ns, kept_ns, .. } => {
+            Record::Measured { subtask, ended_ns, ran_ns, kept_ns, worked_ns, .. } => {
+                self.subtask_states[subtask.index()].outside_mpi =
+                    (worked_ns > 0).then(|| worked_ns as f64 / ran_ns.max(worked_ns) as f64);
                 self.timeline_builder.on_measured(
                     subtask,
                     [ended_ns, ran_ns, kept_ns].map(ns_to_ms),
@@ -225,7 +231,7 @@ impl WebJobView {
                 self.timeline_builder.on_launched(
                     (running.subtask, running.attempt, running.rank, running.node),
                     &CpuSet::new(),
-                    1,
+                    self.replica.spec().needs[running.subtask.index()].cores,
                     now,
                 );
             }
@@ -333,6 +339,16 @@ impl WebJobView {
         true
     }
 
+    /// Adds to a job's details what only its record tells.
+    pub fn describe(&self, detail: JobDetail) -> JobDetail {
+        JobDetail {
+            command: detail.command.or_else(|| Some(self.command()).filter(|command| !command.is_empty())),
+            kind: Some(kind::JobKind::of(&self.record, detail.job.batch)),
+            items: self.record.options.items.as_ref().map(kind::Items::from_options),
+            ..detail
+        }
+    }
+
     /// Builds the job's details (state, progress and report) from its journal records.
     pub fn summary(&self) -> JobDetail {
         let (durable, needs) = (self.replica.durable(), &self.replica.spec().needs);
@@ -354,6 +370,7 @@ impl WebJobView {
             uuid: self.record.uuid.to_string(),
             name: self.record.name.clone(),
             state,
+            reason: if state == "failed" { self.cause_of_failure() } else { String::new() },
             status: self.status(),
             ranks: self.record.options.ranks,
             cores: self
@@ -377,6 +394,6 @@ impl WebJobView {
             .report()
             .filter(|_| !self.has_succeeded)
             .map(|report| Report::from_figures(&report, &self.record.subtasks));
-        JobDetail { job, command: Some(self.command()), report, ..JobDetail::default() }
+        self.describe(JobDetail { job, report, ..JobDetail::default() })
     }
 }

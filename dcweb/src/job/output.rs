@@ -1,17 +1,14 @@
 //! The files that a job's output goes to. Their paths come from the job's record, never from a request.
 
 use super::WebJobView;
-use crate::error::{HttpError, Result};
 use dc_model::SubtaskId;
-use dc_model::job::OutputTarget;
+use dc_model::job::{Array, OutputTarget};
 use dc_model::syntax::pattern::{FilePattern, PatternValues};
 use serde::Serialize;
 use std::collections::HashSet;
 use std::ffi::OsStr;
-use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use utoipa::ToSchema;
 
 const STREAM_NAMES: [&str; 2] = ["stdout", "stderr"];
@@ -23,19 +20,9 @@ pub struct OutputFile {
     stream: &'static str,
     /// The subtask, if each has a file of its own.
     subtask: Option<u32>,
+    /// That subtask's index, in an array.
+    task: Option<u32>,
     bytes: u64,
-}
-
-#[derive(Serialize, ToSchema)]
-pub struct OutputText {
-    path: String,
-    /// The file's size.
-    bytes: u64,
-    offset: u64,
-    /// The offset after this text.
-    next: u64,
-    /// Bytes that are not UTF-8 are replaced.
-    text: String,
 }
 
 /// An output file that the job may have written. Its index is twice the number of the first subtask that writes it,
@@ -44,6 +31,7 @@ pub struct OutputFileCandidate {
     index: u64,
     path: PathBuf,
     is_per_subtask: bool,
+    task: Option<u32>,
 }
 
 impl OutputFileCandidate {
@@ -55,6 +43,7 @@ impl OutputFileCandidate {
             path: self.path.display().to_string(),
             stream: STREAM_NAMES[index as usize % 2],
             subtask,
+            task: subtask.and(self.task),
             bytes,
         })
     }
@@ -92,13 +81,13 @@ impl WebJobView {
     }
 
     /// Lists the output files of the subtasks that have started.
-    pub fn output_files(&self, user: &str) -> Vec<OutputFileCandidate> {
+    pub fn output_files(&self, user: &str, tasks: Option<&Array>) -> Vec<OutputFileCandidate> {
         let (patterns, mut files) = (self.output_patterns(), Vec::new());
         let (mut places, mut paths) = (HashSet::new(), HashSet::new());
         let entries = (0..).map(SubtaskId).zip(&self.replica.durable().subtasks);
-        for (subtask, entry) in
-            entries.filter(|(_, entry)| entry.attempt.0 > 0 && patterns.iter().any(Option::is_some))
-        {
+        for (subtask, entry) in entries.filter(|(id, entry)| {
+            entry.attempt.0 > 0 && self.is_among(*id, tasks) && patterns.iter().any(Option::is_some)
+        }) {
             let is_new_place = places.insert((entry.node, entry.rank));
             for (stream, pattern) in (0..).zip(&patterns) {
                 let Some(pattern) = pattern else { continue };
@@ -112,6 +101,7 @@ impl WebJobView {
                         index: 2 * u64::from(subtask.0) + stream,
                         path,
                         is_per_subtask,
+                        task: self.task_index(subtask),
                     });
                 }
             }
@@ -123,25 +113,4 @@ impl WebJobView {
         let pattern = self.output_patterns().into_iter().nth(index as usize % 2)??;
         self.expand_output_pattern(&pattern, SubtaskId(u32::try_from(index / 2).ok()?), user)
     }
-}
-
-/// Reads at most `limit` bytes of a job's output file from `offset`, or the file's last bytes if there is no offset.
-pub fn read_output_text(path: &Path, offset: Option<u64>, limit: u64) -> Result<OutputText> {
-    let failed =
-        |error: std::io::Error| HttpError::not_found(format!("cannot read {}: {error}", path.display()));
-    if !std::fs::metadata(path).map_err(failed)?.is_file() {
-        return Err(HttpError::not_found(format!("{} is not a regular file", path.display())));
-    }
-    let file = File::options().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path).map_err(failed)?;
-    let bytes = file.metadata().map_err(failed)?.len();
-    let offset = offset.unwrap_or(bytes.saturating_sub(limit)).min(bytes);
-    let mut piece = vec![0; limit.min(bytes - offset) as usize];
-    let mut length = file.read_at(&mut piece, offset).map_err(failed)?;
-    // A UTF-8 character that the limit cuts is left for the next read.
-    let cut = piece[..length].utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
-    if cut < length && offset + (length as u64) < bytes {
-        length -= cut;
-    }
-    let text = String::from_utf8_lossy(&piece[..length]).into_owned();
-    Ok(OutputText { path: path.display().to_string(), bytes, offset, next: offset + length as u64, text })
 }

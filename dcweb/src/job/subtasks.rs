@@ -4,7 +4,8 @@ use super::WebJobView;
 use super::timeline::round_to_microseconds;
 use crate::rows::JobDetail;
 use dc_client::SubtaskState;
-use dc_model::SubtaskId;
+use dc_model::job::Array;
+use dc_model::{Outcome, SubtaskId};
 use dcsched_core::job::SubtaskPhase;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
@@ -23,6 +24,8 @@ pub struct Layout {
     /// Four entries for each subtask: x0, y0, x1, y1.
     blocks: Option<Vec<u32>>,
     names: Option<Vec<String>>,
+    /// In an array, the index of each task.
+    tasks: Option<Vec<u32>>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -36,6 +39,7 @@ pub struct JobEvents {
     now_ms: f64,
     nodes: Vec<String>,
     states: Vec<&'static str>,
+    causes: Vec<String>,
     subtasks: Columns,
 }
 
@@ -55,13 +59,24 @@ struct Columns {
     /// -1 if unknown.
     ran_ms: Vec<f64>,
     cells_done: Vec<u64>,
+    /// The rank of the newest attempt, or -1.
+    rank: Vec<i64>,
+    /// Why the last attempt failed: an index into `causes`, or -1.
+    cause: Vec<i32>,
+    /// The share of its time that a rank spent outside MPI; -1 if unknown.
+    outside_mpi: Vec<f64>,
 }
 
 #[derive(Serialize, ToSchema)]
 pub struct Subtask {
+    /// Its position in the job, from 0.
     subtask: u32,
+    /// In an array, the task's index.
+    task: Option<u32>,
     name: String,
     state: &'static str,
+    /// Why its last attempt failed.
+    cause: Option<String>,
     cells: u64,
     cells_done: u64,
     attempt: u32,
@@ -113,7 +128,8 @@ impl WebJobView {
     /// The node on which a subtask runs, or last ran.
     fn subtask_node(&self, index: usize) -> Option<u32> {
         let entry = &self.replica.durable().subtasks[index];
-        (entry.attempt.0 > 0 && self.subtask_state(index) != SubtaskState::Split).then_some(entry.node)
+        let waits = self.subtask_state(index) == SubtaskState::Split && self.status().is_none();
+        (entry.attempt.0 > 0 && !waits).then_some(entry.node)
     }
 
     fn ran_ms(&self, index: usize, now: f64) -> Option<f64> {
@@ -124,8 +140,39 @@ impl WebJobView {
     }
 
     fn subtask_name(&self, id: SubtaskId, subtask: &dc_model::Subtask) -> String {
-        let task = self.record.options.array.as_ref().and_then(|array| array.index(id));
-        subtask.display_name(task.map_or(id, SubtaskId))
+        subtask.display_name(self.task_index(id).map_or(id, SubtaskId))
+    }
+
+    /// The index of the array task that a subtask is.
+    pub fn task_index(&self, id: SubtaskId) -> Option<u32> {
+        self.record.options.array.as_ref()?.index(id)
+    }
+
+    /// Whether a subtask is one of these array tasks. Without a selection, all are.
+    pub fn is_among(&self, id: SubtaskId, tasks: Option<&Array>) -> bool {
+        tasks.is_none_or(|tasks| self.task_index(id).and_then(|index| tasks.subtask(index)).is_some())
+    }
+
+    fn subtask_cause(&self, index: usize) -> Option<String> {
+        let outcome = self.replica.durable().subtasks[index].last_outcome;
+        outcome
+            .filter(|outcome| *outcome != Outcome::Exited(0) && !self.is_done(index))
+            .map(|it| it.to_string())
+    }
+
+    /// Names the first subtask that has failed for good, and why.
+    pub(super) fn cause_of_failure(&self) -> String {
+        let failed =
+            (0..self.subtask_states.len()).find(|index| self.subtask_state(*index) == SubtaskState::Failed);
+        let describe = |index| {
+            let id = SubtaskId(index as u32);
+            Some(format!(
+                "subtask {}: {}",
+                self.record.subtasks.get(id)?.display_name(id),
+                self.subtask_cause(index)?
+            ))
+        };
+        failed.and_then(describe).unwrap_or_default()
     }
 
     pub fn layout(&self) -> Layout {
@@ -148,6 +195,7 @@ impl WebJobView {
             blocks: domain
                 .map(|_| subtasks.iter().flat_map(|it| it.block.map_or([0; 4], block_corners)).collect()),
             names: has_names.then(names),
+            tasks: self.record.options.array.as_ref().map(|array| array.indices().collect()),
         }
     }
 
@@ -165,6 +213,7 @@ impl WebJobView {
         let (now, nodes) =
             (self.clock_ms(), self.nodes.iter().copied().zip(0..).collect::<HashMap<u32, i32>>());
         let mut out = Columns { id: after.map(|_| Vec::new()), ..Columns::default() };
+        let mut causes = Vec::new();
         for index in (0..entries.len()).filter(is_sent) {
             out.id.iter_mut().for_each(|ids| ids.push(index as u32));
             out.state.push(self.subtask_state(index) as u8);
@@ -173,6 +222,14 @@ impl WebJobView {
             out.lost.push(self.subtask_states[index].lost_attempts);
             out.ran_ms.push(self.ran_ms(index, now).unwrap_or(-1.0));
             out.cells_done.push(self.cells_done(index));
+            out.rank.push(self.subtask_node(index).map_or(-1, |_| entries[index].rank.0.into()));
+            out.outside_mpi.push(self.subtask_states[index].outside_mpi.unwrap_or(-1.0));
+            out.cause.push(self.subtask_cause(index).map_or(-1, |cause| {
+                causes.iter().position(|known| *known == cause).unwrap_or_else(|| {
+                    causes.push(cause);
+                    causes.len() - 1
+                }) as i32
+            }));
         }
         JobEvents {
             cursor: format!("{prefix}{}", self.version),
@@ -182,15 +239,23 @@ impl WebJobView {
             now_ms: round_to_microseconds(self.timeline_builder.start_and_duration(now).1),
             nodes: self.nodes.iter().map(|node| self.node_name(*node)).collect(),
             states: SubtaskState::ALL.map(SubtaskState::word).into(),
+            causes,
             subtasks: out,
         }
     }
 
-    /// Returns the indices of the subtasks that match the state and node filters, in sorted order.
-    pub fn select_subtasks(&self, states: &[&str], node: Option<&str>, sort: Sort) -> Vec<usize> {
+    /// Returns the indices of the subtasks that match the filters, in sorted order.
+    pub fn select_subtasks(
+        &self,
+        states: &[&str],
+        node: Option<&str>,
+        tasks: Option<&Array>,
+        sort: Sort,
+    ) -> Vec<usize> {
         let named = node.map(|name| self.nodes.iter().copied().find(|node| self.node_name(*node) == name));
         let is_selected = |index: &usize| {
             (states.is_empty() || states.contains(&self.subtask_state(*index).word()))
+                && self.is_among(SubtaskId(*index as u32), tasks)
                 && named.is_none_or(|node| node.is_some() && node == self.subtask_node(*index))
         };
         let (mut selected, now): (Vec<_>, _) =
@@ -211,6 +276,8 @@ impl WebJobView {
         let subtask = self.record.subtasks.get(id)?;
         Some(Subtask {
             subtask: id.0,
+            task: self.task_index(id),
+            cause: self.subtask_cause(index),
             name: self.subtask_name(id, subtask),
             state: state.word(),
             cells: subtask.cells,

@@ -3,6 +3,7 @@
 //! Records carry a time only when an attempt ends. The job's clock is estimated from those times, and a running attempt
 //! starts when it was first seen. All times are in ms.
 
+use super::timeline_rows::{Row, TimelineRows};
 use dc_model::{Attempt, CpuSet, Rank, SubtaskId};
 use serde::Serialize;
 use std::collections::{BTreeMap, HashMap};
@@ -10,9 +11,6 @@ use std::ops::Range;
 use utoipa::ToSchema;
 
 pub const TIMELINE_WIDTH_MAX: u32 = 20_000;
-/// The maximum number of CPUs per requested core with which an attempt still counts as pinned. An attempt bound to more
-/// gets a timeline row by rank instead of by CPU.
-const THREADS_PER_CORE_MAX: usize = 4;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TimelineBarKind {
@@ -23,15 +21,6 @@ pub enum TimelineBarKind {
 }
 
 const BAR_KIND_NAMES: [&str; 4] = ["running", "done", "failed", "given-up"];
-
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum TimelineSlot {
-    Cpu(u32),
-    Rank(u32),
-}
-
-/// Identifies a timeline row: a node's number, and a CPU or rank on that node.
-type TimelineRowKey = (u32, TimelineSlot);
 
 #[derive(Clone, Copy, Debug)]
 struct TimelineBar {
@@ -59,7 +48,7 @@ struct RunningTimelineBar {
 
 #[derive(Debug, Default)]
 pub struct TimelineBuilder {
-    rows: BTreeMap<TimelineRowKey, u32>,
+    rows: TimelineRows,
     ended: Vec<TimelineBar>,
     running: BTreeMap<SubtaskId, RunningTimelineBar>,
     /// For each subtask, the range of `ended` that holds the bars of its committed attempt.
@@ -104,14 +93,6 @@ pub struct Timeline {
     kinds: Vec<&'static str>,
 }
 
-#[derive(Serialize, ToSchema)]
-struct Row {
-    node: String,
-    cpu: Option<u32>,
-    rank: Option<u32>,
-    label: String,
-}
-
 /// One entry for each bar. Neighbours of one kind that are narrower than a pixel are merged.
 #[derive(Default, Serialize, ToSchema)]
 #[schema(as = TimelineBars)]
@@ -139,7 +120,7 @@ impl TimelineBuilder {
     }
 
     pub fn on_epoch(&mut self) {
-        self.running.clear();
+        std::mem::take(&mut self.running).values().for_each(|running| self.rows.release(&running.rows));
         self.resume_times.extend(self.first_start.map(|_| self.last_end));
         (self.base, self.is_calibrated) = (self.last_end, false);
     }
@@ -176,16 +157,9 @@ impl TimelineBuilder {
         cores: u32,
         seen_at: Option<f64>,
     ) {
-        let ((subtask, attempt, rank, node), cores) = (launch, cores.max(1) as usize);
-        let slots: Vec<_> = match (1..=cores * THREADS_PER_CORE_MAX).contains(&cpus.len()) {
-            true => cpus.iter().take(cores).map(TimelineSlot::Cpu).collect(),
-            false => vec![TimelineSlot::Rank(rank.0)],
-        };
-        let row = |slot| {
-            let next = self.rows.len() as u32;
-            *self.rows.entry((node, slot)).or_insert(next)
-        };
-        let rows = slots.into_iter().map(row).collect();
+        let (subtask, attempt, rank, node) = launch;
+        self.discard_running(subtask);
+        let rows = self.rows.take(node, rank, cpus, cores);
         let seen_at = seen_at.or(self.last_batch);
         self.running.insert(
             subtask,
@@ -222,6 +196,7 @@ impl TimelineBuilder {
     /// Ends an attempt's bar. Returns its run time, if that was measured.
     pub fn on_ended(&mut self, subtask: SubtaskId, kind: TimelineBarKind) -> Option<f64> {
         let running = self.running.remove(&subtask)?;
+        self.rows.release(&running.rows);
         let attempt = running.attempt;
         let unmeasured = || {
             let start = self.estimated_start(&running);
@@ -266,7 +241,7 @@ impl TimelineBuilder {
     }
 
     pub fn discard_running(&mut self, subtask: SubtaskId) {
-        self.running.remove(&subtask);
+        self.running.remove(&subtask).iter().for_each(|running| self.rows.release(&running.rows));
     }
 
     fn estimated_start(&self, running: &RunningTimelineBar) -> f64 {
@@ -290,8 +265,7 @@ impl TimelineBuilder {
         let (origin, all) = self.start_and_duration(now);
         let (from, to) = (window.from_ms.unwrap_or(0.0), window.to_ms.unwrap_or(all));
         let pixel = (to - from) / f64::from(window.width.max(1));
-        let mut order = vec![0; self.rows.len()];
-        (0..).zip(self.rows.values()).for_each(|(position, row)| order[*row as usize] = position);
+        let (rows, order) = self.rows.in_display_order(node_name);
         let running = self.running.iter().flat_map(|(&subtask, running)| {
             let (attempt, start) = (running.attempt, self.estimated_start(running).max(origin));
             let end = (origin + all).max(start);
@@ -339,24 +313,13 @@ impl TimelineBuilder {
             out.count.push(1);
             out.lost_ms.push(round_to_microseconds(bar.lost));
         }
-        let row = |&(node, slot): &TimelineRowKey| {
-            let node = node_name(node);
-            match slot {
-                TimelineSlot::Cpu(cpu) => {
-                    Row { label: format!("{node} cpu {cpu}"), node, cpu: Some(cpu), rank: None }
-                }
-                TimelineSlot::Rank(rank) => {
-                    Row { label: format!("{node} rank {rank}"), node, cpu: None, rank: Some(rank) }
-                }
-            }
-        };
         Timeline {
             from_ms: from,
             to_ms: round_to_microseconds(to),
             end_ms: round_to_microseconds(all),
             partial: self.is_partial,
             runs_ms: self.resume_times.iter().map(|index| round_to_microseconds(index - origin)).collect(),
-            rows: self.rows.keys().map(row).collect(),
+            rows,
             bars: out,
             kinds: BAR_KIND_NAMES.into(),
         }

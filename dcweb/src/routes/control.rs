@@ -1,20 +1,21 @@
 //! The routes that submit and control jobs.
 
 use super::job::Key;
+use super::paging::parse_tasks;
 use super::{SharedWebApp, respond_blocking, respond_json};
 use crate::app::WebApp;
 use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
 use crate::programs::{self, Submission};
 use axum::Json;
-use axum::extract::Path;
+use axum::extract::{Path, Query};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use dc_client::SchedulerConnection;
 use dc_model::cluster::{CancelOutcome, Change, FromClient, Hold};
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
-use utoipa::ToSchema;
+use utoipa::{IntoParams, ToSchema};
 
 /// The signals that dcrun passes on to the ranks of a local job.
 const FORWARDED_SIGNALS: [Signal; 4] = [Signal::SIGUSR1, Signal::SIGUSR2, Signal::SIGALRM, Signal::SIGCONT];
@@ -28,6 +29,8 @@ pub struct Done {
 struct Submitted {
     id: u64,
     key: String,
+    /// What dcbatch has warned of, such as an option without effect.
+    warnings: Vec<String>,
 }
 
 /// Submits a batch script. Needs `--allow-submit`.
@@ -45,9 +48,9 @@ pub async fn submit(app: SharedWebApp, headers: HeaderMap, Json(submission): Jso
         let once = once
             .map(|key| key.ok_or_else(|| HttpError::bad_request("Idempotency-Key must be ASCII text")))
             .transpose()?;
-        let id = programs::submit_script(app.scheduler_client()?, submission, once)?;
+        let (id, warnings) = programs::submit_script(app.scheduler_client()?, submission, once)?;
         app.invalidate_caches();
-        Ok((StatusCode::CREATED, Json(Submitted { id, key: id.to_string() })).into_response())
+        Ok((StatusCode::CREATED, Json(Submitted { id, key: id.to_string(), warnings })).into_response())
     })
     .await
 }
@@ -86,10 +89,35 @@ fn change_job(app: &WebApp, key: &str, change: Change) -> Result<Done> {
     })
 }
 
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct CancelledTasks {
+    /// Only these tasks of an array, such as `7` or `1,5-20:5`.
+    #[param(min_length = 1)]
+    task: Option<String>,
+}
+
 /// Stops a job, or takes it from the queue.
-#[utoipa::path(post, path = "/jobs/{job}/cancel", params(Key), responses((status = OK, body = Done)))]
-pub async fn cancel(app: SharedWebApp, Path(Key { job: key }): Path<Key>) -> Response {
+#[utoipa::path(post, path = "/jobs/{job}/cancel", params(Key, CancelledTasks), responses((status = OK, body = Done)))]
+pub async fn cancel(
+    app: SharedWebApp,
+    Path(Key { job: key }): Path<Key>,
+    Query(query): Query<CancelledTasks>,
+) -> Response {
     respond_json(app, move |app| {
+        if query.task.is_some() {
+            let tasks = parse_tasks(query.task.as_ref())?.ok_or_else(|| {
+                HttpError::bad_request("task is empty: leave it out to cancel the whole job")
+            })?;
+            let Some(job @ (_, id)) = app.resolve_job_key(&key)? else {
+                app.job_detail(&key)?;
+                return Err(HttpError::refused("a local job is no array: leave out task"));
+            };
+            return control_job(app, job, |it| {
+                Ok(it.request_text(|request| FromClient::CancelTasks { request, job: id, tasks })?)
+            });
+        }
         let message = format!("job {key} is being stopped");
         let Some(job @ (_, id)) = app.resolve_job_key(&key)? else {
             return app.local_jobs.signal(&key, Signal::SIGTERM).map(|()| Done { message });

@@ -1,20 +1,24 @@
 //! The routes that list local and cluster jobs.
 
-use super::paging::{non_empty_filter, parse_known_words};
+use super::job::Key;
+use super::paging::{name_order, non_empty_filter, parse_known_words};
 use super::{SharedWebApp, respond_json};
 use crate::app::WebApp;
 use crate::error::Result;
-use crate::job_list;
 use crate::job_list::ClusterJobList;
+use crate::listings::{JobKey, Listing};
+use crate::past_jobs::PastJobSearch;
 use crate::rows::{Job, JobDetail, JobStateGroup};
+use crate::{job_list, past_jobs};
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use dc_client::JobState;
 use dc_model::JobUuid;
-use dc_model::cluster::JobRow;
-use serde::Serialize;
+use dc_model::cluster::query::accounting::AccountingEntry;
+use nix::unistd::User;
+use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 use utoipa::ToSchema;
 
@@ -23,17 +27,38 @@ parameters!(Filter {
     state: Option<String>,
     user: Option<String>,
     queue: Option<String>,
-    /// Text in the name, or the beginning of the key.
+    /// Text in the name, or the beginning of the key. A whole number also finds a job that ended long ago.
     search: Option<String>,
     /// `local` or `cluster`.
     source: Option<String>,
+    /// Adds from the accounting database the jobs that ended within so many days.
+    days: Option<u32>,
+    #[param(inline)]
+    sort: Option<JobSort>,
+    descending: Option<bool>,
+    /// The `listing` of an earlier page with the same filters, whose jobs and order then hold.
+    listing: Option<String>,
 });
+
+#[derive(Clone, Copy, Debug, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+enum JobSort {
+    Id,
+    Name,
+    User,
+    Queue,
+    State,
+    Cores,
+    RanMs,
+}
 
 #[derive(Serialize, ToSchema)]
 struct Jobs {
     /// Rows of all pages.
     total: usize,
     offset: usize,
+    /// Set if there are several pages: pass it on when asking for the others.
+    listing: Option<String>,
     /// Jobs by state, of those that pass the other filters.
     counts: BTreeMap<&'static str, usize>,
     /// Why the cluster's rows are old or missing.
@@ -71,81 +96,185 @@ impl VisibleJobs {
     }
 }
 
-enum JobListItem<'a> {
-    Complete(&'a Job),
-    Row(&'a JobRow),
+/// What jobs are filtered and sorted by.
+struct ListedJob<'a> {
+    key: JobKey,
+    name: &'a str,
+    uid: u32,
+    queues: &'a str,
+    state: &'static str,
+    cores: u32,
+    ran_ms: Option<u64>,
+    /// Rises with the time of submission. Local jobs count as newer than a cluster's.
+    number: u64,
 }
 
-fn list_jobs(app: &WebApp, filter: &Filter) -> Result<Jobs> {
+fn key_of(job: &Job) -> Option<JobKey> {
+    job.fields.id.map(JobKey::Cluster).or_else(|| JobUuid::parse(&job.fields.uuid).map(JobKey::Local))
+}
+
+/// Fetches the accounting entries that the filter adds to the scheduler's jobs.
+fn past_entries(app: &WebApp, filter: &Filter, stale: bool) -> Result<[Arc<Vec<AccountingEntry>>; 2]> {
+    let Some(cluster) = app.scheduler_client().ok().filter(|_| !stale) else { return Ok(Default::default()) };
+    let user = non_empty_filter(filter.user.as_ref()).and_then(|name| User::from_name(name).ok().flatten());
+    let search = filter.days.map(|days| PastJobSearch { days, uid: user.map(|user| user.uid.as_raw()) });
+    let number = Vec::from_iter(filter.search.as_ref().and_then(|text| text.parse().ok()));
+    let mut numbered = past_jobs::fetch_entries(cluster, &number)?;
+    numbered.retain(|entry| number.contains(&entry.id));
+    let recent = search.map(|search| app.past_jobs.search(cluster, search)).transpose()?;
+    Ok([Arc::new(numbered), recent.unwrap_or_default()])
+}
+
+fn select_jobs(app: &WebApp, filter: &Filter, visible: &VisibleJobs) -> Result<Listing> {
     let known: Vec<_> =
         JobState::all().map(JobState::word).chain(["interrupted", "active", "ended"]).collect();
-    let (page, states) = (filter.page()?, parse_known_words("state", filter.state.as_deref(), &known)?);
+    let states = parse_known_words("state", filter.state.as_deref(), &known)?;
     let sources = parse_known_words("source", filter.source.as_deref(), &["local", "cluster"])?;
-    let is_from = |source| sources.is_empty() || sources.contains(&source);
     let (user, queue) = (non_empty_filter(filter.user.as_ref()), non_empty_filter(filter.queue.as_ref()));
     let search = non_empty_filter(filter.search.as_ref()).map(str::to_lowercase);
-    let is_found = |name: &str, key: &dyn ToString| {
-        search
-            .as_ref()
-            .is_none_or(|text| name.to_lowercase().contains(text) || key.to_string().starts_with(text))
-    };
-    let is_in = |queues: &str| queue.is_none_or(|queue| queues.split(',').any(|name| name == queue));
 
-    let VisibleJobs { mut complete, cluster: rows, mut stale } = VisibleJobs::collect(app)?;
-    complete.sort_by(|a, b| (b.submitted_unix_ms, &b.key).cmp(&(a.submitted_unix_ms, &a.key)));
-    let passes = |job: &&Job| {
-        is_from(job.source)
-            && user.is_none_or(|user| user == job.fields.user)
-            && is_in(&job.fields.queue)
-            && is_found(&job.fields.name, &job.key)
+    let needs_queues = queue.is_some() || matches!(filter.sort, Some(JobSort::Queue));
+    let queues = match app.scheduler_client() {
+        Ok(cluster) if needs_queues => visible.cluster.queues(cluster)?,
+        _ => &[],
     };
-    let mut listed: Vec<_> =
-        complete.iter().filter(passes).map(|job| (job.fields.state, JobListItem::Complete(job))).collect();
-    let cluster = app.scheduler_client().ok().filter(|_| is_from("cluster"));
-    if let Some(cluster) = cluster {
-        let queues = if queue.is_some() { rows.queues(cluster)? } else { &[] };
-        let mut is_user = HashMap::new();
-        for (at, (row, state)) in rows.rows.iter().enumerate() {
-            let is_owner =
-                |user| *is_user.entry(row.uid).or_insert_with(|| cluster.user_name(row.uid) == user);
-            if user.is_none_or(is_owner)
-                && queues.get(at).is_none_or(|it| is_in(it))
-                && is_found(&row.name, &row.id)
-            {
-                listed.push((state, JobListItem::Row(row)));
-            }
+    let past = past_entries(app, filter, visible.stale.is_some())?;
+    let complete = visible.complete.iter().filter_map(|job| {
+        let it = &job.fields;
+        let number = u64::MAX / 2 + job.submitted_unix_ms.unwrap_or(0);
+        Some(ListedJob {
+            key: key_of(job)?,
+            name: &it.name,
+            uid: it.uid,
+            queues: &it.queue,
+            state: it.state,
+            cores: it.cores,
+            ran_ms: it.ran_ms,
+            number,
+        })
+    });
+    let current = visible.cluster.rows.iter().enumerate().map(|(at, (it, state))| {
+        let queues = queues.get(at).map_or("", String::as_str);
+        ListedJob {
+            key: JobKey::Cluster(it.id),
+            name: &it.name,
+            uid: it.uid,
+            queues,
+            state,
+            cores: it.cores,
+            ran_ms: it.ran_ms,
+            number: it.id,
         }
-    }
+    });
+    let mut ids: HashSet<_> = visible.cluster.rows.iter().map(|(row, _)| row.id).collect();
+    let forgotten = past.iter().flat_map(|entries| entries.iter()).filter(|it| ids.insert(it.id)).map(|it| {
+        let (state, ran_ms) = (past_jobs::state_of(it), Some(it.elapsed_ms));
+        ListedJob {
+            key: JobKey::Cluster(it.id),
+            name: &it.name,
+            uid: it.uid as u32,
+            queues: &it.queue,
+            state,
+            cores: 0,
+            ran_ms,
+            number: it.id,
+        }
+    });
+    let mut listed: Vec<_> = complete.chain(current).chain(forgotten).collect();
+    let uids: HashSet<_> = listed.iter().map(|job| job.uid).collect();
+    let user_name = |uid| {
+        app.scheduler_client().map_or_else(
+            |_| dc_client::user_name(nix::unistd::Uid::from_raw(uid)),
+            |cluster| cluster.user_name(uid),
+        )
+    };
+    let users: HashMap<_, _> = uids.into_iter().map(|uid| (uid, user_name(uid))).collect();
+    listed.retain(|job| {
+        let (source, key): (_, &dyn ToString) = match &job.key {
+            JobKey::Cluster(id) => ("cluster", id),
+            JobKey::Local(uuid) => ("local", uuid),
+        };
+        (sources.is_empty() || sources.contains(&source))
+            && user.is_none_or(|user| user == users[&job.uid])
+            && queue.is_none_or(|queue| job.queues.split(',').any(|name| name == queue))
+            && search.as_ref().is_none_or(|text| {
+                job.name.to_lowercase().contains(text) || key.to_string().starts_with(text)
+            })
+    });
+
     let mut counts = BTreeMap::new();
-    listed.iter().for_each(|(state, _)| *counts.entry(*state).or_default() += 1);
+    listed.iter().for_each(|job| *counts.entry(job.state).or_default() += 1);
     let group = |state| {
         if JobStateGroup::from_state_word(state) == JobStateGroup::Ended { "ended" } else { "active" }
     };
-    listed.retain(|(state, _)| states.is_empty() || states.contains(state) || states.contains(&group(state)));
-    listed.sort_by_cached_key(|(state, job)| match (JobStateGroup::from_state_word(state), job) {
-        (stage, JobListItem::Complete(_)) => (stage, Reverse(u64::MAX)),
-        (stage @ JobStateGroup::Waiting, JobListItem::Row(row)) => (stage, Reverse(u64::MAX - row.id)),
-        (stage, JobListItem::Row(row)) => (stage, Reverse(row.id)),
-    });
-
-    let (total, shown): (_, Vec<_>) = (listed.len(), page.of(listed).map(|(_, job)| job).collect());
-    let ids: Vec<_> = shown
-        .iter()
-        .filter_map(|job| if let JobListItem::Row(row) = job { Some(row.id) } else { None })
-        .collect();
-    let current = cluster.map(|cluster| job_list::fetch_current_jobs(cluster, &ids)).transpose();
-    let mut current = current.map_err(|error| stale = Some(error.message)).ok().flatten().unwrap_or_default();
-    let job = |job| match job {
-        JobListItem::Complete(job) => Some(job.clone()),
-        JobListItem::Row(row) => current
-            .remove(&row.id)
-            .or_else(|| Some(job_list::job_from_row(cluster?, row, Default::default(), None))),
-    };
-    let jobs = shown.into_iter().filter_map(job).map(|job| app.restrict_to_mode(job)).collect();
-    Ok(Jobs { total, offset: page.offset, counts, stale, jobs })
+    listed
+        .retain(|job| states.is_empty() || states.contains(&job.state) || states.contains(&group(job.state)));
+    sort_jobs(&mut listed, filter.sort, &users);
+    if filter.descending == Some(true) {
+        listed.reverse();
+    }
+    let id = format!("{:x}", getrandom::u64().unwrap_or_else(|_| crate::now_unix_ms()));
+    Ok(Listing { id, jobs: listed.iter().map(|job| job.key).collect(), counts })
 }
 
-/// Lists jobs: running ones first, then waiting and ended ones.
+fn sort_jobs(jobs: &mut [ListedJob<'_>], by: Option<JobSort>, users: &HashMap<u32, String>) {
+    jobs.sort_by_key(|job| job.number);
+    match by {
+        None => jobs.sort_by_cached_key(|job| match JobStateGroup::from_state_word(job.state) {
+            group @ JobStateGroup::Waiting => (group, Reverse(u64::MAX - job.number)),
+            group => (group, Reverse(job.number)),
+        }),
+        Some(JobSort::Id) => {}
+        Some(JobSort::Name) => jobs.sort_by_cached_key(|job| name_order(job.name)),
+        Some(JobSort::User) => jobs.sort_by_key(|job| &users[&job.uid]),
+        Some(JobSort::Queue) => jobs.sort_by_key(|job| job.queues),
+        Some(JobSort::State) => {
+            jobs.sort_by_cached_key(|job| (JobStateGroup::from_state_word(job.state), job.state))
+        }
+        Some(JobSort::Cores) => jobs.sort_by_key(|job| job.cores),
+        Some(JobSort::RanMs) => jobs.sort_by_key(|job| job.ran_ms),
+    }
+}
+
+fn list_jobs(app: &WebApp, filter: &Filter) -> Result<Jobs> {
+    let (page, visible) = (filter.page()?, VisibleJobs::collect(app)?);
+    let Filter { state, user, queue, search, source, days, sort, descending, .. } = filter;
+    let selection = format!("{:?}", (state, user, queue, search, source, days, sort, descending));
+    let named = non_empty_filter(filter.listing.as_ref());
+    let listing = match app.listings.continued(named, &selection, page.offset, page.limit)? {
+        Some(listing) => listing,
+        None => {
+            let listing = Arc::new(select_jobs(app, filter, &visible)?);
+            if listing.jobs.len() > page.limit {
+                app.listings.keep(Arc::clone(&listing), selection, page.offset + page.limit);
+            }
+            listing
+        }
+    };
+    let shown = || listing.jobs.iter().skip(page.offset).take(page.limit);
+    let ids: Vec<_> =
+        shown().filter_map(|key| if let JobKey::Cluster(id) = key { Some(*id) } else { None }).collect();
+    let (cluster, mut stale) = (app.scheduler_client().ok(), visible.stale.clone());
+    let current = cluster.map(|cluster| job_list::fetch_jobs(cluster, &ids)).transpose();
+    let mut current = current.map_err(|error| stale = Some(error.message)).ok().flatten().unwrap_or_default();
+    let job = |key: &JobKey| match (key, cluster) {
+        (JobKey::Cluster(id), Some(cluster)) => current.remove(id).or_else(|| {
+            let (row, _) = visible.cluster.rows.iter().find(|(row, _)| row.id == *id)?;
+            Some(job_list::job_from_row(cluster, row, Default::default(), None))
+        }),
+        _ => visible.complete.iter().find(|job| key_of(job) == Some(*key)).cloned(),
+    };
+    Ok(Jobs {
+        total: listing.jobs.len(),
+        offset: page.offset,
+        listing: (listing.jobs.len() > page.limit).then(|| listing.id.clone()),
+        counts: listing.counts.clone(),
+        stale,
+        jobs: shown().filter_map(job).map(|job| app.restrict_to_mode(job)).collect(),
+    })
+}
+
+/// Lists jobs: without `sort`, running ones first, then waiting and ended ones.
 #[utoipa::path(get, path = "/jobs", params(Filter), responses((status = OK, body = Jobs)))]
 pub async fn jobs(app: SharedWebApp, Query(filter): Query<Filter>) -> Response {
     respond_json(app, move |app| list_jobs(app, &filter)).await
@@ -155,4 +284,26 @@ pub async fn jobs(app: SharedWebApp, Query(filter): Query<Filter>) -> Response {
 #[utoipa::path(get, path = "/jobs/{job}", params(("job" = String, Path, example = "1")), responses((status = OK, body = JobDetail)))]
 pub async fn job(app: SharedWebApp, Path(key): Path<String>) -> Response {
     respond_json(app, move |app| app.job_detail(&key)).await
+}
+
+parameters!(StepPage {});
+page!(Steps { steps: Job });
+
+/// Lists the steps of a script or array, and the other jobs that ran in it, in the order of their start.
+#[utoipa::path(get, path = "/jobs/{job}/steps", params(Key, StepPage), responses((status = OK, body = Steps)))]
+pub async fn steps(app: SharedWebApp, Path(key): Path<Key>, Query(query): Query<StepPage>) -> Response {
+    respond_json(app, move |app| {
+        let page = query.page()?;
+        app.job_detail(&key.job)?;
+        let Some((cluster, id)) = app.resolve_job_key(&key.job)? else {
+            return Ok(Steps::of(page, Vec::new(), Some));
+        };
+        let mut entries = past_jobs::fetch_entries(cluster, &[id])?;
+        entries.retain(|entry| entry.parent == id);
+        entries.sort_by_key(|entry| entry.id);
+        Ok(Steps::of(page, entries, |entry| {
+            Some(app.restrict_to_mode(past_jobs::job_from_entry(cluster, &entry)))
+        }))
+    })
+    .await
 }

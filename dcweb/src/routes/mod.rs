@@ -7,6 +7,7 @@ pub mod events;
 mod job;
 mod jobs;
 mod nodes;
+mod output;
 mod site;
 
 use crate::access::WebAccessPolicy;
@@ -19,9 +20,9 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json, Router};
 use serde::Serialize;
 use std::sync::Arc;
-use utoipa::OpenApi;
 use utoipa::openapi::security::{Http, HttpAuthScheme, SecurityScheme};
-use utoipa::openapi::{self, Content, Ref, ResponseBuilder, Server};
+use utoipa::openapi::{self, Content, Ref, RefOr, ResponseBuilder, Server};
+use utoipa::{OpenApi, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
@@ -35,6 +36,11 @@ type SharedWebApp = State<Arc<WebApp>>;
 )]
 struct Description;
 
+/// A body that is not JSON.
+#[derive(ToSchema)]
+#[schema(value_type = String, format = Binary)]
+struct Bytes(());
+
 pub fn router(app: WebApp, access: WebAccessPolicy) -> Router {
     let (api, description) = OpenApiRouter::with_openapi(Description::openapi())
         .routes(routes!(info))
@@ -42,13 +48,16 @@ pub fn router(app: WebApp, access: WebAccessPolicy) -> Router {
         .routes(routes!(events::events))
         .routes(routes!(jobs::jobs, control::submit))
         .routes(routes!(jobs::job))
+        .routes(routes!(jobs::steps))
         .routes(routes!(job::layout))
         .routes(routes!(job::mask))
         .routes(routes!(job::job_events))
         .routes(routes!(job::subtasks))
         .routes(routes!(job::timeline))
-        .routes(routes!(job::output_files))
-        .routes(routes!(job::output))
+        .routes(routes!(output::output_files))
+        .routes(routes!(output::output))
+        .routes(routes!(output::search_output))
+        .routes(routes!(output::download_output))
         .routes(routes!(control::cancel))
         .routes(routes!(control::hold))
         .routes(routes!(control::release))
@@ -76,6 +85,7 @@ pub fn router(app: WebApp, access: WebAccessPolicy) -> Router {
 
 /// Adds to the OpenAPI description what all routes share: base path, token and errors.
 fn add_common_api_parts(mut description: openapi::OpenApi, base: &str) -> openapi::OpenApi {
+    description.info.license = None;
     description.servers = Some(vec![Server::new(format!("{base}/api/v1"))]);
     let token = SecurityScheme::Http(Http::new(HttpAuthScheme::Bearer));
     description.components.get_or_insert_default().add_security_scheme("token", token);
@@ -86,6 +96,12 @@ fn add_common_api_parts(mut description: openapi::OpenApi, base: &str) -> openap
         .build();
     for path in description.paths.paths.values_mut() {
         for operation in path.get.iter_mut().chain(&mut path.post) {
+            // OpenAPI requires a description of every response.
+            for response in operation.responses.responses.values_mut() {
+                if let RefOr::T(response) = response {
+                    "Success".clone_into(&mut response.description);
+                }
+            }
             let errors = ["4XX", "5XX"].map(|statuses| (statuses.to_owned(), failure.clone().into()));
             operation.responses.responses.extend(errors);
         }

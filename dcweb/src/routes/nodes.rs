@@ -1,7 +1,7 @@
 //! The routes for the cluster's nodes. Fields shared with `dcinfo --json` have the same names.
 
 use super::control::Done;
-use super::paging::{non_empty_filter, parse_known_words};
+use super::paging::{name_order, non_empty_filter, parse_known_words};
 use super::{SharedWebApp, respond_blocking, respond_json};
 use crate::app::WebApp;
 use crate::cluster::WebSchedulerClient;
@@ -96,7 +96,7 @@ struct Work {
     subtask: u32,
 }
 
-parameters!(Filter {
+sortable_parameters!(Filter {
     /// States with commas between.
     state: Option<String>,
     /// Text in the name.
@@ -124,15 +124,8 @@ pub async fn nodes(app: SharedWebApp, Query(filter): Query<Filter>) -> Response 
         rows.retain(|row| {
             (states.is_empty() || states.contains(&row.state.as_str())) && row.name.contains(search)
         });
-        // Sort n2 before n10.
-        rows.sort_by_cached_key(|row| {
-            (
-                row.name.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned(),
-                row.name.len(),
-                row.name.clone(),
-            )
-        });
-        Ok(Nodes::of(page, rows, |row| Some(Node::from_row(row))))
+        rows.sort_by_cached_key(|row| name_order(&row.name));
+        Ok(Nodes::of(page, filter.sorted(rows.into_iter().map(Node::from_row))?, Some))
     })
     .await
 }

@@ -1,7 +1,7 @@
 //! The routes for queues, shares, usage and recurring jobs.
 
 use super::{SharedWebApp, respond_json};
-use crate::now_unix_ms;
+use crate::past_jobs::days_ago_ms;
 use axum::extract::Query;
 use axum::response::Response;
 use dc_model::cluster::cron::NextCronRun;
@@ -11,7 +11,7 @@ use dc_model::cluster::{QueueRow, ShareRow};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-parameters!(Paging {});
+sortable_parameters!(Paging {});
 
 /// The fields are those of `dcctl queues --json`.
 #[derive(Serialize, ToSchema)]
@@ -44,7 +44,8 @@ pub async fn queues(app: SharedWebApp, Query(query): Query<Paging>) -> Response 
         Some(Queue { name, nodes, priority, opens_ms, jobs, cores, time_ms: time_default_ms, time_max_ms })
     };
     respond_json(app, move |app| {
-        Ok(Queues::of(query.page()?, app.scheduler_client()?.query(|it| it.queues_and_shares())?.0, row))
+        let (rows, _) = app.scheduler_client()?.query(|it| it.queues_and_shares())?;
+        Ok(Queues::of(query.page()?, query.sorted(rows.into_iter().filter_map(row))?, Some))
     })
     .await
 }
@@ -83,7 +84,7 @@ pub async fn shares(app: SharedWebApp, Query(query): Query<Paging>) -> Response 
                 used: site.share_budgets.get(at).map_or(it.total_ms, |it| it.used.charge_ms) as f64 / 3.6e6,
             })
         };
-        Ok(Shares::of(page, rows.into_iter().enumerate().collect::<Vec<_>>(), row))
+        Ok(Shares::of(page, query.sorted(rows.into_iter().enumerate().filter_map(row))?, Some))
     })
     .await
 }
@@ -99,7 +100,7 @@ enum Group {
     Month,
 }
 
-parameters!(UsageFilter {
+sortable_parameters!(UsageFilter {
     #[param(inline)]
     by: Option<Group>,
     /// Only jobs that ended within so many days; default 30.
@@ -117,6 +118,7 @@ struct Used {
     cpu_ms: u64,
     core_ms: u64,
     lost_ms: u64,
+    /// An estimate of the core time that placement by cost has saved.
     saved_ms: u64,
     peak_bytes: u64,
 }
@@ -128,11 +130,7 @@ pub async fn usage(app: SharedWebApp, Query(filter): Query<UsageFilter>) -> Resp
     respond_json(app, move |app| {
         let (page, by) = (filter.page()?, filter.by.unwrap_or_default() as usize);
         let query = accounting::AccountingQuery {
-            start_key: [
-                now_unix_ms().saturating_sub(u64::from(filter.days.unwrap_or(30)) * 86_400_000),
-                0,
-                0,
-            ],
+            start_key: [days_ago_ms(filter.days.unwrap_or(30)), 0, 0],
             until_ms: accounting::NOT_ENDED_MS,
             group_by: vec![["user", "account", "queue", "kernel", "month"][by].to_owned()],
             ..accounting::AccountingQuery::default()
@@ -153,7 +151,8 @@ pub async fn usage(app: SharedWebApp, Query(filter): Query<UsageFilter>) -> Resp
             let name = [it.user, it.account, it.queue, it.kernel, it.month].into_iter().nth(by)?;
             Some(Used { name, jobs, failed, cells, restarts, cpu_ms, core_ms, lost_ms, saved_ms, peak_bytes })
         };
-        Ok(Usage::of(page, app.scheduler_client()?.connect()?.accounting_sums(query)?, row))
+        let sums = app.scheduler_client()?.connect()?.accounting_sums(query)?;
+        Ok(Usage::of(page, filter.sorted(sums.into_iter().filter_map(row))?, Some))
     })
     .await
 }
@@ -191,7 +190,8 @@ pub async fn recurring(app: SharedWebApp, Query(query): Query<Paging>) -> Respon
                 note: it.note,
             })
         };
-        Ok(Recurring::of(page, cluster.query(|it| it.next_cron_runs(Vec::new(), u32::MAX))?, row))
+        let runs = cluster.query(|it| it.next_cron_runs(Vec::new(), u32::MAX))?;
+        Ok(Recurring::of(page, query.sorted(runs.into_iter().filter_map(row))?, Some))
     })
     .await
 }

@@ -84,3 +84,25 @@ fn a_users_job_is_signalled_cancelled_resumed_and_exported() {
     server.signal(nix::sys::signal::Signal::SIGTERM);
     server.finish().assert_status(0);
 }
+
+#[test]
+fn dcruns_page_takes_its_proxy_from_the_environment() {
+    let scratch = TestDir::new();
+    let job = scratch
+        .dcrun("--web -n 1")
+        .env("DC_WEB_URL", "https://hpc.example/proxy/{port}")
+        .shell_kernel(WAITS)
+        .start();
+    let link = job.wait_for_stderr("watch at https://hpc.example/proxy/");
+    let (port, token) = link.split_once("/proxy/").unwrap().1.split_once('/').unwrap();
+    let web = WebServer::from_link(&format!("http://127.0.0.1:{port}/{token}")).unwrap();
+    let stream = std::net::TcpStream::connect(&web.address).unwrap();
+    let headers =
+        format!("Host: hpc.example\r\nOrigin: https://hpc.example\r\nX-DC-Token: {}\r\n", web.token);
+    let answer =
+        dc_integration::http::send_request(stream, &format!("GET /proxy/{port}/api/v1/info"), &headers, "");
+    scratch.write("go", "");
+    job.finish().assert_status(0);
+    until("the end of dcweb", || scratch.live_processes().is_empty().then_some(()));
+    assert_eq!(answer.unwrap().json()["mode"], "job");
+}

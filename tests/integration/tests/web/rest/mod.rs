@@ -2,7 +2,9 @@
 
 mod cluster;
 mod guard;
+mod lists;
 mod local;
+mod openapi;
 mod outside;
 
 use dc_integration::http::WebServer;

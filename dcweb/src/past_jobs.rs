@@ -1,0 +1,122 @@
+//! Jobs from the accounting database, which has them long after the scheduler has forgotten them.
+
+use crate::cluster::WebSchedulerClient;
+use crate::error::{HttpError, Result};
+use crate::rows::Job;
+use crate::{lock, now_unix_ms};
+use dc_client::{JobFields, JobState};
+use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT_ENDED_MS};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+const PAST_JOBS_MAX: u64 = 100_000;
+const SEARCHES_MAX: usize = 4;
+/// The result of a search is reused this many times as long as it took, but at least for [`SEARCH_TTL_MIN`].
+const SEARCH_TTL_FACTOR: u32 = 50;
+const SEARCH_TTL_MIN: Duration = Duration::from_secs(1);
+
+/// Selects the jobs that ended within `days`.
+#[derive(Clone, PartialEq, Eq)]
+pub struct PastJobSearch {
+    pub days: u32,
+    pub uid: Option<u32>,
+}
+
+type Entries = Arc<Vec<AccountingEntry>>;
+
+#[derive(Default)]
+pub struct PastJobCache(Mutex<Vec<(PastJobSearch, Instant, Entries)>>);
+
+impl PastJobCache {
+    pub fn search(&self, cluster: &WebSchedulerClient, search: PastJobSearch) -> Result<Entries> {
+        let (mut recent, started_at) = (lock(&self.0), Instant::now());
+        recent.retain(|(_, expires_at, _)| *expires_at > started_at);
+        if let Some((.., entries)) = recent.iter().find(|(of, ..)| *of == search) {
+            return Ok(Arc::clone(entries));
+        }
+        let query = AccountingQuery {
+            uids: search.uid.into_iter().map(u64::from).collect(),
+            without_steps: true,
+            start_key: [days_ago_ms(search.days), 0, 0],
+            until_ms: NOT_ENDED_MS,
+            ..AccountingQuery::default()
+        };
+        let mut connection = cluster.connect()?;
+        let sums = connection
+            .accounting_sums(AccountingQuery { group_by: vec!["month".to_owned()], ..query.clone() })?;
+        if sums.iter().map(|sum| sum.jobs).sum::<u64>() > PAST_JOBS_MAX {
+            return Err(HttpError::refused(format!(
+                "more than {PAST_JOBS_MAX} jobs ended within {} days: name a user, or fewer days",
+                search.days
+            )));
+        }
+        let mut entries = connection.accounting_entries(query)?;
+        entries.retain(|entry| entry.position == 0);
+        let (entries, ttl) =
+            (Arc::new(entries), (started_at.elapsed() * SEARCH_TTL_FACTOR).max(SEARCH_TTL_MIN));
+        recent.insert(0, (search, Instant::now() + ttl, Arc::clone(&entries)));
+        recent.truncate(SEARCHES_MAX);
+        Ok(entries)
+    }
+}
+
+pub fn days_ago_ms(days: u32) -> u64 {
+    now_unix_ms().saturating_sub(u64::from(days) * 86_400_000)
+}
+
+/// Fetches the entries of these jobs and their steps, without those of single array tasks. A scheduler without an
+/// accounting database has none.
+pub fn fetch_entries(cluster: &WebSchedulerClient, ids: &[u64]) -> Result<Vec<AccountingEntry>> {
+    let ids: Vec<_> = ids.iter().copied().filter(|id| *id < NOT_ENDED_MS).collect();
+    if ids.is_empty() {
+        return Ok(Vec::new());
+    }
+    let query =
+        AccountingQuery { ids, positions: vec![0], until_ms: NOT_ENDED_MS, ..AccountingQuery::default() };
+    let mut entries = cluster
+        .query_if_supported(|connection| connection.accounting_entries(query.clone()))?
+        .unwrap_or_default();
+    entries.retain(|entry| entry.position == 0);
+    Ok(entries)
+}
+
+pub fn state_of(entry: &AccountingEntry) -> &'static str {
+    JobState::all().map(JobState::word).find(|word| *word == entry.state).unwrap_or("running")
+}
+
+pub fn job_from_entry(cluster: &WebSchedulerClient, entry: &AccountingEntry) -> Job {
+    let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
+    let known = |number: u64| (number > 0 && number < NOT_ENDED_MS).then_some(number);
+    let is_completed = entry.state == "completed";
+    let fields = JobFields {
+        id: Some(entry.id),
+        name: entry.name.clone(),
+        uid: small(entry.uid),
+        user: entry.user.clone(),
+        queue: entry.queue.clone(),
+        account: entry.account.clone(),
+        state: state_of(entry),
+        status: known(entry.ended_ms).map(|_| entry.status as u8),
+        nodes: small(entry.nodes),
+        subtasks: small(entry.subtasks),
+        subtasks_done: if is_completed { small(entry.subtasks) } else { 0 },
+        cells: if is_completed { entry.cells } else { 0 },
+        cells_done: if is_completed { entry.cells } else { 0 },
+        ran_ms: known(entry.started_ms).map(|_| entry.elapsed_ms),
+        ..JobFields::default()
+    };
+    Job {
+        key: entry.id.to_string(),
+        source: "cluster",
+        viewable: cluster.may_watch(fields.uid),
+        fields,
+        submitted_unix_ms: known(entry.submitted_ms),
+        started_unix_ms: known(entry.started_ms),
+        ended_unix_ms: known(entry.ended_ms),
+        limit_ms: known(entry.limit_ms),
+        parent: known(entry.parent),
+        step: Some(entry.step.clone()).filter(|step| !step.is_empty()),
+        batch: !entry.batch_host.is_empty(),
+        ..Job::default()
+    }
+}
