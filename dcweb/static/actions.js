@@ -14,7 +14,7 @@ const WARNINGS = {
 let toastTimer;
 
 /** Errors stay until they are dismissed. @param {string} message @param {boolean} isError */
-function toast(message, isError) {
+export function toast(message, isError) {
   const clear = () => patch(byId("toast"));
   patch(byId("toast"), el(isError ? "div.error" : "div", {}, el("span", {}, message), button("Dismiss", clear)));
   clearTimeout(toastTimer);

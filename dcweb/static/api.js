@@ -7,6 +7,7 @@
 /** @typedef {Record<string, string | number | null | undefined>} Query */
 
 const TIMEOUT_MS = 20_000;
+const ASKING_MS = 500;
 const TOKEN_KEY = `dc-token ${location.pathname}`;
 const exported = JSON.parse(document.getElementById("dc-export")?.textContent ?? "null");
 export const isExport = exported !== null;
@@ -41,6 +42,26 @@ export class Stored {
 
 const token = new Stored("sessionStorage", TOKEN_KEY);
 
+/** Tabs that have access pass the token to new ones, so that it is never stored beyond the life of a tab. */
+const otherTabs = isExport ? null : new BroadcastChannel(TOKEN_KEY);
+let hasAccess = false;
+let onToken = () => {};
+otherTabs?.addEventListener("message", ({ data }) => {
+  if (data === null && hasAccess) otherTabs.postMessage(token.value ?? "");
+  if (!data || hasAccess) return;
+  token.set(data);
+  onToken();
+});
+
+/** @returns {Promise<boolean>} Whether another tab has given its token. */
+function askOtherTabs() {
+  return new Promise((resolve) => {
+    onToken = () => resolve(true);
+    setTimeout(() => resolve(false), ASKING_MS);
+    otherTabs.postMessage(null);
+  });
+}
+
 /** Moves the link's token from the address bar to this tab's storage. */
 export function takeToken() {
   const found = /^#token=([\x21-\x7e]+)$/.exec(location.hash);
@@ -56,10 +77,10 @@ export function queryString(query) {
 }
 
 /** @param {string} route @param {string} method @param {object} [body] @param {"json" | "blob"} [as] */
-async function request(route, method, body, as = "json") {
+async function request(route, method, body, as = "json", mayAsk = true) {
   const headers = new Headers(body ? { "Content-Type": "application/json" } : {});
   if (token.value) headers.set("X-DC-Token", token.value);
-  const signal = AbortSignal.timeout(TIMEOUT_MS);
+  const signal = as === "json" ? AbortSignal.timeout(TIMEOUT_MS) : undefined;
   let response;
   try {
     response = await fetch(`api/v1/${route}`, {
@@ -69,10 +90,12 @@ async function request(route, method, body, as = "json") {
       body: JSON.stringify(body),
       cache: "no-store",
     });
+    hasAccess = response.ok || (hasAccess && response.status !== 401);
     if (response.ok) return await response[as]();
   } catch {
     throw new ApiError(0, "dcweb does not answer");
   }
+  if (response.status === 401 && mayAsk && (await askOtherTabs())) return request(route, method, body, as, false);
   const message = (await response.json().catch(() => null))?.error?.message;
   // An error without JSON comes from a proxy.
   throw message ? new ApiError(response.status, message) : new ApiError(0, `The proxy answers ${response.status}`);
@@ -85,9 +108,12 @@ export const get = async (route, query = {}) =>
 /** @param {string} route @param {object} [body] @returns {Promise<any>} */
 export const post = (route, body) => request(route, "POST", body);
 
+/** @param {string} route @returns {Promise<Blob>} */
+export const getBlob = (route) => request(route, "GET", undefined, "blob");
+
 /** @param {string} route @returns {Promise<CanvasImageSource>} */
 export async function getImage(route) {
-  if (!isExport) return createImageBitmap(await request(route, "GET", undefined, "blob"));
+  if (!isExport) return createImageBitmap(await getBlob(route));
   const image = new Image();
   image.src = exported[route];
   await image.decode();

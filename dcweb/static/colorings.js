@@ -18,8 +18,11 @@ const counted = (label, number) => [label, el("b", {}, count(number))];
 /** @param {Tiles} tiles @returns {Coloring} */
 function byState(tiles) {
   const palette = tiles.states.map((state) => themed(tone(state)));
-  const legend = tiles.tally("state").map((number, at) => swatch(css(palette[at]), counted(tiles.states[at], number)));
-  return { palette, legend, index: (id) => tiles.columns.state[id] };
+  const legend = tiles
+    .tally("state")
+    .map((number, at) => swatch(css(palette[at]), counted(tiles.word(tiles.states[at]), number)));
+  const isPossible = (_, at) => tiles.noun === "subtask" || !["computed", "merging"].includes(tiles.states[at]);
+  return { palette, legend: legend.filter(isPossible), index: (id) => tiles.columns.state[id] };
 }
 
 /** @param {Tiles} tiles @returns {Coloring} */
@@ -48,7 +51,13 @@ function byTime(tiles) {
     index: (id) => (times[id] < 0 ? -1 : Math.round(fraction(times[id]) * RAMP_STEPS)),
     legend: [
       known.length > 0 &&
-        el("span.swatch", {}, `≤ ${duration(low)}`, scale, `≥ ${duration(high)} a cell (logarithmic)`),
+        el(
+          "span.swatch",
+          {},
+          `≤ ${duration(low)}`,
+          scale,
+          `≥ ${duration(high)}${tiles.hasCells ? " a cell" : ""} (logarithmic)`,
+        ),
       swatch(css(themed("idle")), "not measured"),
     ],
   };

@@ -2,11 +2,12 @@
 
 /** @typedef {Node | string | number | null | undefined | false | unknown[]} Child Arrays hold children, at any depth. */
 
-const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit"];
+const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit", "onpointermove", "onpointerleave"];
+const SVG_TAGS = ["svg", "path"];
 
 /** @param {Child[]} children @returns {Node[]} */
 function nodes(children) {
-  const present = children.flat(Infinity).filter((child) => child || child === 0);
+  const present = children.flat(Infinity).filter((child) => (child || child === 0) && child !== true);
   return present.map((child) => (child instanceof Node ? child : document.createTextNode(String(child))));
 }
 
@@ -18,8 +19,10 @@ function nodes(children) {
  */
 export function el(selector, attributes = {}, ...children) {
   const [tag, ...classes] = selector.split(".");
-  const element = document.createElement(tag);
-  if (classes.length) element.className = classes.join(" ");
+  const element = SVG_TAGS.includes(tag)
+    ? document.createElementNS("http://www.w3.org/2000/svg", tag)
+    : document.createElement(tag);
+  if (classes.length) element.setAttribute("class", classes.join(" "));
   for (const [name, value] of Object.entries(attributes)) {
     if (HANDLERS.includes(name)) element[name] = value;
     else if (name === "style") Object.assign(element.style, value);

@@ -19,6 +19,15 @@ export const percent = (fraction) => `${Math.floor(fraction * 100 + 1e-9)} %`;
 /** @param {number | null} unixMs */
 export const date = (unixMs) => (unixMs == null ? NONE : DATE.format(unixMs));
 
+/** The time of day, as exact as a chart of this length needs it. @param {number} unixMs @param {number} spanMs */
+export const clock = (unixMs, spanMs) =>
+  spanMs > 12 * 3600e3
+    ? date(unixMs)
+    : new Date(unixMs).toLocaleTimeString("en-GB", { timeStyle: spanMs > 600e3 ? "short" : "medium" });
+
+/** @param {string} word */
+export const capital = (word) => word[0].toUpperCase() + word.slice(1);
+
 /** @param {number | null} ms Negative if unknown. */
 export function duration(ms) {
   if (ms == null || !(ms >= 0)) return NONE;

@@ -1,95 +1,65 @@
-// One job: summary, map, timeline, subtasks and output.
+// The page of one job. Its kind chooses the cards.
 
-import { jobButtons, jobNumber } from "./actions.js";
-import { ApiError, get, getImage, isExport } from "./api.js";
+import { act, dialog, jobNumber } from "./actions.js";
+import { ApiError, get, getImage, isExport, queryString } from "./api.js";
 import { el, patch } from "./dom.js";
-import { count, date, duration, percent, plural, short } from "./format.js";
-import { ACTIVE, jobBadge, progress } from "./jobs.js";
+import { percent } from "./format.js";
+import { progress } from "./jobs.js";
+import { kindOf } from "./kinds.js";
 import { DomainMap } from "./map.js";
-import { outputFiles } from "./output.js";
+import { Output } from "./output.js";
+import { refreshNow } from "./poll.js";
+import { scriptCard, stepsCard } from "./script.js";
 import { spread } from "./spread.js";
 import { subtaskTable } from "./subtasks.js";
+import { factCards, summary } from "./summary.js";
 import { Tiles } from "./tiles.js";
 import { Timeline } from "./timeline.js";
-import { button, card, empty, facts, meter, stat, tone } from "./widgets.js";
+import { useCard } from "./use.js";
+import { button, card, empty } from "./widgets.js";
 
 /** @typedef {import("./api.js").Row} Row */
+/** @typedef {import("./api.js").Info} Info */
 
-/** @param {Row} job @param {import("./api.js").Info} info */
-function summary(job, info) {
-  const why = job.state === "waiting" && (job.explanation || job.reason);
-  const title = [el("h1", {}, job.name || "(no name)"), el("span.muted", {}, `job ${jobNumber(job)}`), jobBadge(job)];
-  return [
-    el("div.title", {}, title, el("div.buttons", {}, jobButtons(job, info))),
-    why && el("p.notice", {}, why),
-    el("div.stats", {}, [
-      stat("Progress", percent(progress(job)), meter(progress(job), "", tone(job.state))),
-      stat("Subtasks done", count(job.subtasks_done), `of ${count(job.subtasks)}`),
-      stat("Cells done", count(job.cells_done), `of ${count(job.cells)}`),
-      stat("Cores", count(job.cores || job.report?.cores || null), job.nodes > 0 && `on ${plural(job.nodes, "node")}`),
-      stat("Ran", duration(job.ran_ms), job.limit_ms != null && `limit ${duration(job.limit_ms)}`),
-      job.status == null
-        ? stat("Time left", duration(job.left_ms), job.left_ms != null && "estimated")
-        : stat("Exit status", job.status),
-    ]),
-  ];
+/** @param {string} route @param {number} task */
+async function cancelTask(route, task) {
+  const warning = el("p.muted", {}, "The task ends. The other tasks go on.");
+  if (await dialog(`Cancel task ${task}?`, warning, "Cancel task")) await act(`${route}/cancel?task=${task}`);
 }
 
-/** @param {Row} job */
-function details(job) {
-  const pairs = [
-    ["Command", job.command && el("code", {}, job.command)],
-    ["Directory", job.directory && el("code", {}, job.directory)],
-    ["User", job.user],
-    ["Queue", job.queue],
-    ["Account", job.account],
-    ["Submitted", job.submitted_unix_ms != null && date(job.submitted_unix_ms)],
-    ["Ranks", count(job.ranks)],
-  ];
-  return card("Details", null, facts(pairs));
+/** The task that the address names, or the one for which an ended array has failed. @param {Tiles} tiles @param {string | null} named */
+function firstShownTask(tiles, named) {
+  const isMeant = (task, id) => (named ? String(task) === named : tiles.hasEnded && tiles.state(id) === "failed");
+  return tiles.layout.tasks?.findIndex(isMeant) ?? -1;
 }
 
-/** @param {Row} report */
-function reportCard(report) {
-  const time = (ns) => ns != null && duration(ns / 1e6);
-  const { slowest } = report;
-  const pairs = [
-    ["Wall time", time(report.wall_ns)],
-    ["Predicted", time(report.predicted_ns)],
-    ["Core time", time(report.core_ns)],
-    ["Efficiency", report.efficiency != null && percent(report.efficiency)],
-    ["Balance of cells", report.balance != null && short(report.balance)],
-    ["Balance of time", report.balance_time != null && short(report.balance_time)],
-    ["Runs", report.runs > 1 && report.runs],
-    ["Restarts", count(report.restarts)],
-    ["Lost work", report.attempts_lost > 0 && `${time(report.lost_ns)} in ${plural(report.attempts_lost, "attempt")}`],
-    ["Slowest", slowest && `subtask ${slowest.name || slowest.subtask}, ${time(slowest.ran_ns)}`],
-  ];
-  return card("Report", null, facts(pairs));
-}
-
-/** The parts that only a job's owner sees. @param {string} route */
-async function openViews(route) {
+/** The cards that show a job's subtasks, which only its owner sees. @param {string} route @param {Info} info */
+async function openSubtasks(route, info, /** @type {() => void} */ onSelect) {
   const planned = get(`${route}/layout`);
   const masked = planned.then((layout) => (layout.mask ? getImage(`${route}/mask.png`) : null));
   const [layout, mask, first] = await Promise.all([planned, masked, get(`${route}/events`)]);
-  const tiles = new Tiles(layout, draw);
+  const kind = kindOf(first.job, layout);
+  const tiles = new Tiles(layout, kind.noun, onSelect);
   tiles.apply(first);
   tiles.setLayout(layout);
-  const map = new DomainMap(tiles, mask);
-  const [timeline, subtasks] = [new Timeline(`${route}/timeline`, tiles), subtaskTable(tiles)];
-  const output = isExport ? null : outputFiles(`${route}/output`);
+  const [map, timeline, table] = [
+    new DomainMap(tiles, mask),
+    new Timeline(`${route}/timeline`, tiles),
+    subtaskTable(tiles),
+  ];
   const inspector = el("section.card", { id: "inspector" });
 
   function drawTiles() {
     map.draw();
-    subtasks.draw();
-    const clear = el(
-      "div.pager",
-      {},
+    table.draw();
+    const [id, task] = [tiles.selected, tiles.selectedTask()];
+    const isActive = task != null && info.can.control && ["computing", "waiting"].includes(tiles.state(id));
+    const buttons = [
+      isActive && button(`Cancel task ${task}`, () => cancelTask(route, task)),
       button("Clear selection", () => tiles.select(-1)),
-    );
-    patch(inspector, tiles.selected < 0 ? spread(tiles) : [tiles.describe(tiles.selected), clear]);
+    ];
+    inspector.hidden = id < 0 && !kind.cards.includes("map");
+    patch(inspector, id < 0 ? spread(tiles) : [tiles.describe(id), el("div.pager", {}, buttons)]);
   }
 
   function draw() {
@@ -97,61 +67,89 @@ async function openViews(route) {
     timeline.draw();
   }
 
-  /** @param {boolean} isFirst @returns {Promise<Row>} The newest events. */
-  async function refresh(isFirst) {
-    const events = isFirst ? first : await get(`${route}/events`, { after: tiles.cursor });
-    const hasChanged = !isFirst && tiles.apply(events);
+  let unread = first;
+  /** @returns {Promise<Row>} The newest events. */
+  async function refresh() {
+    const events = unread ?? (await get(`${route}/events`, { after: tiles.cursor }));
+    const hasChanged = !unread && tiles.apply(events);
+    unread = null;
     // With --split dynamic a job gains subtasks.
     const hasGrown = tiles.count < tiles.columns.state.length;
     if (hasGrown) tiles.setLayout(await get(`${route}/layout`));
     if (hasChanged || hasGrown) drawTiles();
-    await Promise.all([timeline.refresh(hasChanged), output?.refresh()]);
+    if (kind.cards.includes("timeline")) await timeline.refresh(hasChanged);
     return events;
   }
-  const cards = [map, timeline, subtasks, output].filter(Boolean).map((part) => part.root);
-  return { cards, inspector, draw, refresh };
+  return { cards: { map, timeline, table }, tiles, inspector, draw, refresh };
 }
 
-/** @param {string} key @returns {import("./widgets.js").Page} */
-export function jobPage(key) {
+/** @param {string} key @param {URLSearchParams} address May name a task of an array. @returns {import("./widgets.js").Page} */
+export function jobPage(key, address) {
   const route = `jobs/${key}`;
-  const [head, main, cards] = [el("div.stack"), el("div.stack"), el("div.stack")];
-  const side = el("aside.stack", {}, cards);
-  const root = el("div.stack", {}, head, el("div.split", {}, main, side));
-  /** @type {Awaited<ReturnType<typeof openViews>> | null} */
-  let views = null;
-  root.addEventListener("redraw", () => views?.draw());
+  const [head, main, facts] = [el("div.stack"), el("div.stack"), el("div.stack")];
+  const [use, output] = [useCard(`${route}/use`), new Output(`${route}/output`)];
+  const side = el("aside.stack", {}, facts);
+  const root = el("div.stack", {}, head, use.advice, el("div.split", {}, main, side));
+  /** @type {Awaited<ReturnType<typeof openSubtasks>> | null} */
+  let subtasks = null;
+  /** The cards that fetch their own data. @type {Record<string, {root: HTMLElement, refresh: Function}> | null} */
+  let fetching = null;
+  let noRecords = null;
+  root.addEventListener("redraw", () => [subtasks, output].forEach((it) => it?.draw()));
 
-  async function load() {
-    if (views) {
-      try {
-        return await views.refresh(false);
-      } catch (error) {
-        // The job may outlast its map, as when its directory is removed.
-        if (!(error instanceof ApiError) || error.status !== 404) throw error;
-        return { job: await get(route) };
-      }
-    }
-    const job = await get(route);
-    if (!job.viewable) {
-      const why = "Map, timeline and output are shown to the job's user, while its records exist.";
-      patch(main, el("div.card", {}, empty("No map of this job", why)));
-      return { job };
-    }
-    const opened = await openViews(route);
-    const events = await opened.refresh(true);
-    views = opened;
-    main.replaceChildren(...views.cards);
-    side.prepend(views.inspector);
-    if (root.isConnected) views.draw();
-    return events;
+  function onSelect() {
+    subtasks.draw();
+    if (!subtasks.tiles.layout.tasks) return;
+    history.replaceState(null, "", `#/${route}${queryString({ task: subtasks.tiles.selectedTask() })}`);
+    refreshNow();
   }
 
-  async function refresh(/** @type {import("./api.js").Info} */ info) {
-    const { job, stale } = await load();
-    document.title = `${percent(progress(job))} ${job.name} · dc`;
-    patch(head, summary(job, info));
-    patch(cards, job.report && !ACTIVE.includes(job.state) && reportCard(job.report), details(job));
+  /** @param {Info} info @returns {Promise<Row>} */
+  async function load(info) {
+    const job = subtasks ? null : await get(route);
+    try {
+      if (job?.viewable) {
+        subtasks = await openSubtasks(route, info, onSelect);
+        subtasks.tiles.selected = firstShownTask(subtasks.tiles, address.get("task"));
+        side.prepend(subtasks.inspector);
+      }
+      return (await subtasks?.refresh()) ?? { job };
+    } catch (error) {
+      // The job may outlast its records, as when its directory is removed.
+      if (!(error instanceof ApiError) || ![404, 409].includes(error.status)) throw error;
+      return { job: job ?? (await get(route)) };
+    }
+  }
+
+  /** @param {Row} job @param {string[]} names */
+  function arrange(job, names) {
+    const why =
+      job.source === "local" || job.viewable
+        ? "The job's records are gone."
+        : "They are shown to the job's user, in a dcweb of their own.";
+    noRecords ??= card("Details of the run", null, empty("No subtasks or output", why));
+    const all = { ...fetching, ...subtasks?.cards };
+    const cards = [...names.map((name) => all[name]?.root), !subtasks && noRecords].filter(Boolean);
+    if (cards.length === main.children.length && cards.every((it, at) => it === main.children[at])) return;
+    main.replaceChildren(...cards);
+    root.dispatchEvent(new Event("redraw"));
+  }
+
+  async function refresh(/** @type {Info} */ info) {
+    const { job, stale } = await load(info);
+    const kind = kindOf(job, subtasks?.tiles.layout);
+    const isCounted = job.state === "running" && kind.cards.includes("map");
+    document.title = `${isCounted ? percent(progress(job)) : job.state} · ${job.name || jobNumber(job)} · dc`;
+    patch(head, summary(job, info, kind, subtasks?.tiles));
+    patch(facts, factCards(job));
+    fetching ??= isExport ? {} : { use, steps: stepsCard(`${route}/steps`, !info.job) };
+    if (subtasks && !isExport && !fetching.output)
+      Object.assign(fetching, { output, script: scriptCard(`${route}/history`) });
+    const task = subtasks?.tiles.selectedTask() ?? null;
+    // Without a scheduler, the cards keep what they show.
+    const keep = (error) => (error instanceof ApiError && error.status >= 404 ? null : Promise.reject(error));
+    await Promise.all(kind.cards.map((name) => fetching[name]?.refresh(job, task).catch(keep)));
+    arrange(job, kind.cards);
     return stale;
   }
   return { root, refresh };

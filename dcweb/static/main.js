@@ -2,6 +2,7 @@
 
 import { ApiError, Stored, get, isExport, takeToken } from "./api.js";
 import { byId, el, patch } from "./dom.js";
+import { capital } from "./format.js";
 import { jobPage } from "./job.js";
 import { jobsPage } from "./jobs.js";
 import { nodesPage } from "./nodes.js";
@@ -13,11 +14,13 @@ import { empty, tooltip } from "./widgets.js";
 
 const CLUSTER_PAGES = { nodes: nodesPage, usage: usagePage, recurring: recurringPage };
 const REFUSALS = { 400: "Not a valid address", 403: "Not allowed", 404: "Not found" };
+const [PAUSE_MS, HIDDEN_PAUSE_MS] = [1000, 5000];
 const theme = new Stored("localStorage", "dc-theme");
 const systemIsDark = matchMedia("(prefers-color-scheme: dark)");
 
 /** @type {import("./widgets.js").Page | null} */
 let page = null;
+let isOneJob = false;
 
 function applyTheme() {
   const isDark = theme.value ? theme.value === "dark" : systemIsDark.matches;
@@ -37,13 +40,13 @@ function openPage(info) {
   const [, section, key] = path.split("/");
   const pages = info.job ? [] : ["jobs", ...(info.cluster ? Object.keys(CLUSTER_PAGES) : [])];
   const current = pages.includes(section) ? section : "jobs";
-  const title = (name) => name[0].toUpperCase() + name.slice(1);
-  const link = (name) => el("a", { href: `#/${name}`, "aria-current": name === current && "page" }, title(name));
+  const link = (name) => el("a", { href: `#/${name}`, "aria-current": name === current && "page" }, capital(name));
   patch(byId("nav"), pages.map(link));
-  document.title = `${title(current)} · dc`;
-  if (info.job) return jobPage(info.job);
-  if (current !== "jobs") return CLUSTER_PAGES[current]();
-  return section === "jobs" && /^[\w-]+$/.test(key ?? "") ? jobPage(key) : jobsPage(new URLSearchParams(search));
+  document.title = `${capital(current)} · dc`;
+  const address = new URLSearchParams(search);
+  if (info.job) return jobPage(info.job, address);
+  if (current !== "jobs") return CLUSTER_PAGES[current](address);
+  return section === "jobs" && /^[\w-]+$/.test(key ?? "") ? jobPage(key, address) : jobsPage(address);
 }
 
 /** @param {string} label @param {string} tone @param {string} [problem] */
@@ -68,6 +71,8 @@ function showFailure({ status, message }) {
     page = null;
   } else {
     const hasData = page?.root.isConnected;
+    if (status === 0 && isOneJob) message += ": it ends with its dcrun";
+    if (status === 0) document.title = "disconnected · dc";
     showConnection(
       status === 0 ? "disconnected" : "out of date",
       "bad",
@@ -82,12 +87,14 @@ async function refresh() {
   try {
     /** @type {Info} */
     const info = await get("info");
+    isOneJob = info.job !== null;
     patch(
       byId("where"),
       info.mode === "site" ? info.host : `${info.user}@${info.host}`,
       info.cluster && ` · cluster ${info.cluster.name}`,
     );
     asked = page ??= openPage(info);
+    if (document.title === "disconnected · dc") document.title = "dc";
     const stale = await asked.refresh(info);
     if (asked !== page) return;
     if (!asked.root.isConnected) {
@@ -118,4 +125,5 @@ addEventListener("scroll", () => tooltip(null));
 systemIsDark.addEventListener("change", applyTheme);
 takeToken();
 applyTheme();
-poll(refresh, !isExport);
+// The dcweb of `dcrun --web` outlives its job only by seconds, so a hidden tab asks it as often as a visible one.
+poll(refresh, () => (isExport ? null : document.hidden && !isOneJob ? HIDDEN_PAUSE_MS : PAUSE_MS));

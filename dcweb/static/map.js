@@ -53,7 +53,7 @@ export class DomainMap {
     this.frame = el("div", {}, this.canvas);
     const { width, height } = tiles.layout;
     const size = width && el("span.muted", {}, `${count(width)} × ${count(height)} cells`);
-    this.root = card("Map", [size, this.tools], this.frame, this.legend);
+    this.root = card(tiles.noun === "task" ? "Map of tasks" : "Map", [size, this.tools], this.frame, this.legend);
 
     const pointOf = (event) => [event.offsetX, event.offsetY].map((at) => Math.floor(at * devicePixelRatio));
     this.canvas.onpointermove = (event) => this.pointAt(pointOf(event));
@@ -153,7 +153,7 @@ export class DomainMap {
     const [rows, allowed] = [new Int32Array(tiles.count + 1), new Uint8Array(tiles.count + 1).fill(BORDER | MASKED)];
     for (let id = 0; id < tiles.count; id++) {
       rows[id + 1] = 8 * (index(id) + 2);
-      if (tiles.columns.lost[id] > 0) allowed[id + 1] |= HATCH;
+      if (tiles.wasRestarted(id)) allowed[id + 1] |= HATCH;
     }
     const image = new ImageData(canvas.width, canvas.height);
     const pixels = new Uint32Array(image.data.buffer);
@@ -161,11 +161,25 @@ export class DomainMap {
       pixels[at] = shades[rows[owners[at] + 1] + (kinds[at] & allowed[owners[at] + 1])];
     const context = this.context();
     context.putImageData(image, 0, 0);
+    if (!tiles.layout.blocks) this.paintNumbers((id) => palette[index(id)] ?? themed("idle"));
     if (tiles.selected < 0) return;
     const [x0, y0, x1, y1] = this.boxes.subarray(4 * tiles.selected);
     for (const [color, width] of Object.entries({ surface: 5, text: 2 })) {
       Object.assign(context, { strokeStyle: css(themed(color)), lineWidth: width * devicePixelRatio });
       context.strokeRect(x0, y0, x1 - x0, y1 - y0);
+    }
+  }
+
+  /** Writes into the tiles of a grid their numbers, if those fit. @param {(id: number) => number[]} colorOf */
+  paintNumbers(colorOf) {
+    const [{ tiles, boxes }, context] = [this, this.context()];
+    const font = `500 ${12 * devicePixelRatio}px ${getComputedStyle(this.canvas).fontFamily}`;
+    Object.assign(context, { font, textAlign: "center", textBaseline: "middle" });
+    if (context.measureText(`${tiles.number(tiles.count - 1)}0`).width > boxes[2] - boxes[0]) return;
+    for (let id = 0; id < tiles.count; id++) {
+      const [red, green, blue] = colorOf(id);
+      context.fillStyle = 0.3 * red + 0.6 * green + 0.1 * blue > 145 ? "#101820" : "#ffffff";
+      context.fillText(tiles.number(id), ...this.middleOf(id));
     }
   }
 
@@ -184,12 +198,12 @@ export class DomainMap {
       this.tools,
       choice(
         "Colour by",
-        Object.keys(COLORINGS).map((name) => [name, name]),
+        Object.keys(COLORINGS).map((name) => [name, this.tiles.hasCells ? name : name.replace(" per cell", "")]),
         this.coloring,
         choose,
       ),
     );
-    const restarted = this.tiles.columns.lost.reduce((sum, lost) => sum + (lost > 0 ? 1 : 0), 0);
+    const restarted = this.tiles.columns.lost.reduce((sum, _, id) => sum + Number(this.tiles.wasRestarted(id)), 0);
     const hatched = restarted > 0 && swatch("var(--idle)", ["lost an attempt", el("b", {}, count(restarted))], true);
     patch(this.legend, coloring.legend, hatched);
     if (this.point) this.pointAt(this.point);

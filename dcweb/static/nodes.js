@@ -1,12 +1,14 @@
 // The cluster's nodes, and the cores of the chosen one.
 
 import { act, dialog } from "./actions.js";
-import { get } from "./api.js";
+import { get, queryString } from "./api.js";
+import { useCharts } from "./charts.js";
 import { category, css } from "./colors.js";
 import { el, patch } from "./dom.js";
 import { NONE, bytes, count, duration, short } from "./format.js";
 import { refreshNow } from "./poll.js";
-import { badge, button, card, choice, empty, meter, pager, searchBox, table } from "./widgets.js";
+import { fullness } from "./use.js";
+import { badge, button, card, choice, empty, gauge, pager, searchBox, sortable, table } from "./widgets.js";
 
 /** @typedef {import("./api.js").Row} Row */
 
@@ -41,12 +43,10 @@ async function addNode() {
 }
 
 /** @param {Row} rank */
-const rankLink = (rank) =>
-  el(
-    "a",
-    { href: `#/jobs/${rank.job}`, title: `Job ${rank.job} of ${rank.user}: ${rank.name}, subtask ${rank.subtask}` },
-    `${rank.name}, subtask ${rank.subtask}`,
-  );
+function rankLink({ job, name, user, subtask, task }) {
+  const label = task == null ? `${name}, subtask ${subtask}` : `${name}, task ${task}`;
+  return el("a", { href: `#/jobs/${job}${queryString({ task })}`, title: `Job ${job} of ${user}: ${label}` }, label);
+}
 
 /** @param {Row} core */
 function coreBox({ core, cpus, pinned }) {
@@ -79,10 +79,19 @@ function topology(node) {
   return card(`Cores of ${node.name}`, badge(node.state), body);
 }
 
-/** @returns {import("./widgets.js").Page} */
-export function nodesPage() {
-  const filter = { state: "", search: "", offset: 0 };
-  let chosen = "";
+/** @param {Row} node @param {Row} use */
+function useOfNode(node, { series }) {
+  const limits = { cores: node.cores, memory_bytes: node.memory_bytes, gpus: node.resources.gpu };
+  return (
+    series.unix_ms.length > 1 &&
+    card(`Use of ${node.name}`, el("span.muted", {}, "By all its jobs"), useCharts(series, limits, "the node has"))
+  );
+}
+
+/** @param {URLSearchParams} address May name the chosen node. @returns {import("./widgets.js").Page} */
+export function nodesPage(address) {
+  let chosen = address.get("node") ?? "";
+  const filter = { state: "", search: chosen, sort: "name", descending: false, offset: 0 };
   const change = (/** @type {Partial<typeof filter>} */ values) => {
     Object.assign(filter, { offset: 0 }, values);
     refreshNow();
@@ -91,33 +100,49 @@ export function nodesPage() {
     chosen = name;
     refreshNow();
   };
-  const [groups, add, list, cores] = [el("div"), el("div"), el("div"), el("div")];
+  const [groups, add, list, cores] = [el("div"), el("div"), el("div"), el("div.stack")];
   const root = el(
     "div.stack",
     {},
-    card("Nodes", [groups, searchBox("Name", "", (search) => change({ search })), add], list),
+    card("Nodes", [groups, searchBox("Name", chosen, (search) => change({ search })), add], list),
     cores,
   );
   const resources = (node) =>
     Object.entries(node.resources)
       .map(([name, all]) => `${name} ${node.resources_used[name] ?? 0} / ${all}`)
       .join(", ");
+  const memory = ({ memory_bytes: all, memory_resident_bytes: held }) =>
+    all && held != null ? gauge(held / all, bytes(held), bytes(all), fullness(held / all)) : bytes(all || null);
   const columns = [
-    { title: "Node", cell: (node) => button(node.name, () => choose(node.name), { class: "link" }) },
-    { title: "State", kind: "text", cell: (node) => [badge(node.state), " ", el("span.muted", {}, node.reason)] },
-    { title: "Address", cell: (node) => node.address || NONE },
+    { title: "Node", sort: "name", cell: (node) => button(node.name, () => choose(node.name), { class: "link" }) },
     {
-      title: "Cores in use",
-      cell: (node) => meter(node.cores_used / node.cores, `${node.cores_used} / ${node.cores}`, "busy"),
+      title: "State",
+      sort: "state",
+      kind: "text",
+      cell: (node) => [badge(node.state), " ", el("span.muted", {}, node.reason)],
     },
-    { title: "Memory", kind: "number", cell: (node) => bytes(node.memory_bytes || null) },
-    { title: "Resources", cell: (node) => resources(node) || NONE },
-    { title: "Load", kind: "number", cell: (node) => short(node.load) },
-    { title: "Subtasks done", kind: "number", cell: (node) => count(node.subtasks_done) },
-    { title: "Heartbeats", kind: "number", cell: (node) => count(node.heartbeats) },
+    { title: "Address", kind: "text wide", cell: (node) => node.address || NONE },
+    {
+      title: "Cores allocated",
+      sort: "cores_used",
+      kind: "number",
+      cell: (node) => gauge(node.cores_used / node.cores, count(node.cores_used), count(node.cores), "busy"),
+    },
+    {
+      title: "Busy cores",
+      sort: "cores_busy",
+      kind: "number minor",
+      cell: (node) => (node.cores_busy == null ? NONE : node.cores_busy.toFixed(1)),
+    },
+    { title: "Memory in use", sort: "memory_resident_bytes", kind: "number minor", cell: memory },
+    { title: "Resources", kind: "minor", cell: (node) => resources(node) || NONE },
+    { title: "Load", sort: "load", kind: "number minor", cell: (node) => short(node.load) },
+    { title: "Subtasks done", sort: "subtasks_done", kind: "number wide", cell: (node) => count(node.subtasks_done) },
+    { title: "Heartbeats", sort: "heartbeats", kind: "number wide", cell: (node) => count(node.heartbeats) },
     {
       title: "Last heard",
-      kind: "number",
+      sort: "silent_ms",
+      kind: "number wide",
       cell: (node) => (node.heartbeats && node.silent_ms != null ? `${duration(node.silent_ms)} ago` : NONE),
     },
   ];
@@ -125,14 +150,19 @@ export function nodesPage() {
   async function refresh(/** @type {import("./api.js").Info} */ info) {
     const answer = await get("nodes", { ...filter, limit: PAGE_SIZE });
     const shown = answer.nodes.find((node) => node.name === chosen) ?? answer.nodes[0];
-    const detail = shown && (await get(routeOf(shown.name)));
+    const [detail, use] = shown
+      ? await Promise.all([get(routeOf(shown.name)), get(`${routeOf(shown.name)}/use`).catch(() => null)])
+      : [];
     patch(
       groups,
       choice("State", GROUPS, filter.state, (state) => change({ state })),
     );
     patch(add, info.can.operate && button("Add a node", addNode, { class: "primary" }));
     const all = info.can.operate ? [...columns, { title: "Actions", kind: "actions", cell: control }] : columns;
-    const rows = table(all, answer.nodes, (node) => ({ key: node.name, class: node === shown && "selected" }));
+    const rows = table(sortable(all, filter, change), answer.nodes, (node) => ({
+      key: node.name,
+      class: node === shown && "selected",
+    }));
     const none = empty(
       "No nodes",
       filter.state || filter.search
@@ -144,7 +174,7 @@ export function nodesPage() {
       shown ? rows : none,
       pager(answer, PAGE_SIZE, (offset) => change({ offset })),
     );
-    patch(cores, detail && topology(detail));
+    patch(cores, detail && [use && useOfNode(detail, use), topology(detail)]);
     return answer.stale;
   }
   return { root, refresh };

@@ -1,80 +1,177 @@
-// A job's output files, and a part of the chosen one.
+// A job's output: its files, the chosen one, and the search in it.
 
-import { ApiError, get } from "./api.js";
+import { toast } from "./actions.js";
+import { ApiError, get, getBlob } from "./api.js";
 import { el, patch } from "./dom.js";
-import { bytes, count } from "./format.js";
+import { bytes, plural } from "./format.js";
+import { LogPart } from "./log.js";
 import { refreshNow } from "./poll.js";
-import { button, card, empty, pager, table } from "./widgets.js";
+import { renderLine } from "./terminal.js";
+import { button, card, empty, pager, searchBox } from "./widgets.js";
 
-const PAGE_SIZE = 5;
-const PART_BYTES = 65536;
+/** @typedef {import("./api.js").Row} Row */
 
-/** @param {string} route @returns {{root: HTMLElement, refresh: () => Promise<void>}} */
-export function outputFiles(route) {
-  /** `index` null is the first file; `from` null follows the file's end. */
-  const view = { offset: 0, index: null, from: null };
-  let hasMoved = true;
-  const change = (/** @type {Partial<typeof view>} */ values) => {
-    Object.assign(view, values);
-    hasMoved = true;
-    refreshNow();
-  };
-  const [list, tools, text] = [
-    el("div"),
-    el("div.pager"),
-    el("pre", { id: "output", tabindex: 0, "aria-label": "Output" }),
-  ];
-  const columns = [
-    {
-      title: "File",
-      kind: "text",
-      cell: (file) => button(file.path, () => change({ index: file.index, from: null }), { class: "link" }),
-    },
-    { title: "Stream", cell: (file) => file.stream },
-    { title: "Subtask", kind: "number", cell: (file) => count(file.subtask) },
-    { title: "Size", kind: "number", cell: (file) => bytes(file.bytes) },
-  ];
+const PAGE_SIZE = 20;
+const baseName = (/** @type {Row} */ file) => file.path.split("/").at(-1) || `output-${file.node}`;
 
-  async function showPart(/** @type {number} */ index) {
-    const part = await get(`${route}/${index}`, { offset: view.from, limit: PART_BYTES });
-    const isAtEnd = text.scrollTop + text.clientHeight >= text.scrollHeight - 4;
-    patch(text, part.text);
-    if (hasMoved || (isAtEnd && view.from === null)) text.scrollTop = view.from === null ? text.scrollHeight : 0;
-    hasMoved = text.clientHeight === 0;
-    const to = (label, from) => button(label, () => change({ from }));
-    const moves = [
-      to("Start", 0),
-      to("Earlier", Math.max(0, part.offset - PART_BYTES)),
-      to("Later", part.next < part.bytes ? part.next : null),
-      to("Follow the end", null),
-    ];
-    const range = el("span.muted", {}, `Bytes ${count(part.offset)}–${count(part.next)} of ${count(part.bytes)}`);
-    patch(tools, (part.offset > 0 || part.next < part.bytes) && [range, moves]);
+/** @param {Row} file @param {Row[]} all */
+function fileLabel(file, all) {
+  if (!file.path) return `Sent to dcrun from ${file.node}`;
+  const isTwice = all.some((other) => other !== file && other.path === file.path);
+  return [file.task != null && `Task ${file.task}`, baseName(file), isTwice && file.node].filter(Boolean).join(" · ");
+}
+
+export class Output {
+  offset = 0;
+  /** @type {Row | null} */
+  file = null;
+  /** @type {LogPart | null} */
+  part = null;
+  search = "";
+  /** The search's answers so far; null while they are due. @type {{matches: Row[], next: number | null, lines: number} | null} */
+  found = null;
+  showsMatches = false;
+  wantsMore = false;
+  /** @type {number | null} */
+  task = null;
+
+  /** @param {string} route */
+  constructor(route) {
+    this.route = route;
+    [this.files, this.tools, this.body, this.foot] = [el("div.files"), el("div"), el("div"), el("div.pager")];
+    this.matches = el("div.log.matches", { "aria-label": "Matching lines" });
+    this.box = searchBox("Search the output", "", (search) =>
+      this.change({ search, found: null, showsMatches: search !== "" }),
+    );
+    this.root = card("Output", [this.files, this.box, this.tools], this.body, this.foot);
   }
 
-  async function refresh() {
+  change(/** @type {Partial<Output>} */ values) {
+    Object.assign(this, values);
+    refreshNow();
+  }
+
+  open(/** @type {Row | null} */ file, /** @type {number | null} */ start = null) {
+    if (file?.index !== this.file?.index) this.found = null;
+    this.file = file;
+    this.part = file && new LogPart(`${this.route}/${file.index}`, start, this.search);
+  }
+
+  async download() {
     try {
-      const answer = await get(route, { offset: view.offset, limit: PAGE_SIZE });
-      const index = view.index ?? answer.files[0]?.index;
-      const rows = table(columns, answer.files, (file) => ({
-        key: file.index,
-        class: file.index === index && "selected",
-      }));
-      const none = empty("No output files", "Output that goes to a terminal or pipe is not shown here.");
-      patch(
-        list,
-        answer.total ? rows : none,
-        pager(answer, PAGE_SIZE, (offset) => change({ offset, index: null, from: null })),
+      const link = el("a", { download: baseName(this.file) });
+      link.href = URL.createObjectURL(await getBlob(`${this.route}/${this.file.index}/raw`));
+      link.click();
+      setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+    } catch (error) {
+      toast(`The download has failed: ${error.message}`, true);
+    }
+  }
+
+  show(/** @type {Element} */ content) {
+    if (this.body.firstChild !== content) this.body.replaceChildren(content);
+  }
+
+  draw() {
+    this.part?.draw();
+  }
+
+  async showMatches() {
+    const { search, file } = this;
+    if (!this.found || this.wantsMore) {
+      const before = this.found ?? { matches: [], next: 0, lines: 0 };
+      const answer = await get(`${this.route}/${file.index}/search`, { text: search, offset: before.next });
+      if (search !== this.search || file.index !== this.file?.index) return;
+      const matches = answer.matches.map((it) => ({ ...it, line: it.line + before.lines }));
+      this.found = { matches: [...before.matches, ...matches], next: answer.next, lines: before.lines + answer.lines };
+      this.wantsMore = false;
+    }
+    const { matches, next } = this.found;
+    const jump = (match) => {
+      this.open(file, match.offset);
+      this.change({ showsMatches: false });
+    };
+    const line = (match) =>
+      el(
+        "button",
+        { type: "button", key: match.offset, onclick: () => jump(match) },
+        el("span.muted", {}, match.line),
+        el("span", {}, renderLine({ text: match.text, styles: [] }, search)),
       );
-      text.hidden = index === undefined;
-      if (index !== undefined) await showPart(index);
+    patch(this.matches, matches.length ? matches.map(line) : el("span.muted", {}, "No line has this text."));
+    this.show(this.matches);
+    patch(
+      this.foot,
+      el(
+        "span.muted.lead",
+        {},
+        plural(matches.length, "matching line"),
+        next != null && ` in the first ${bytes(next)}`,
+      ),
+      button("Search again", () => this.change({ found: null })),
+      next != null && button("Search on", () => this.change({ wantsMore: true })),
+    );
+  }
+
+  async showPart() {
+    const { part, file } = this;
+    if (part.marked !== this.search) [part.marked, part.terminal.firstChanged] = [this.search, 0];
+    this.show(part.root);
+    await part.refresh(!file.path);
+    const load = (label, wanted) => button(label, () => refreshNow(void (part.wanted = wanted)));
+    const reopen = (label, start) => button(label, () => refreshNow(this.open(file, start)));
+    const isWhole = part.from === 0 && part.next >= part.bytes;
+    patch(
+      this.foot,
+      el(
+        "span.muted.lead",
+        {},
+        file.path && [el("code", {}, file.path), " · "],
+        isWhole || `${bytes(part.next - part.from)} of `,
+        bytes(part.bytes),
+      ),
+      this.search && button("Matching lines", () => this.change({ showsMatches: true })),
+      part.from > 0 && [reopen("Start", 0), load("Earlier", "earlier")],
+      !part.follows && [load("Later", "later"), reopen("End", null)],
+    );
+  }
+
+  /** @param {Row} job @param {number | null} task Shows only this task of an array. */
+  async refresh(job, task) {
+    if (task !== this.task) Object.assign(this, { task, offset: 0, file: null });
+    try {
+      const answer = await get(this.route, { task, offset: this.offset, limit: PAGE_SIZE });
+      const { files } = answer;
+      if (!files.some((file) => file.index === this.file?.index)) this.open(files[0] ?? null);
+      const choose = (event) => refreshNow(this.open(files.find((file) => String(file.index) === event.target.value)));
+      const option = (file) =>
+        el(
+          "option",
+          { key: file.index, value: file.index, selected: file.index === this.file.index && "" },
+          fileLabel(file, files),
+        );
+      patch(
+        this.files,
+        files.length > 1 && el("select", { "aria-label": "File", onchange: choose }, files.map(option)),
+        pager(answer, PAGE_SIZE, (offset) => this.change({ offset })),
+      );
+      patch(this.tools, this.file && button("Download", () => this.download()));
+      this.box.hidden = !this.file;
+      if (this.file) return await (this.showsMatches ? this.showMatches() : this.showPart());
+      this.explain(
+        job.state === "waiting" ? "The job has not started." : (answer.missing ?? "The job has written none."),
+      );
     } catch (error) {
       // A removed or unreadable file must not take the job's page with it.
       if (!(error instanceof ApiError) || error.status === 0) throw error;
-      patch(tools, el("span.muted", {}, error.message));
-      patch(text);
-      view.index = null;
+      this.box.hidden = true;
+      this.open(null);
+      this.explain(error.message);
     }
   }
-  return { root: card("Output", null, list, text, tools), refresh };
+
+  explain(/** @type {string} */ why) {
+    this.show(empty("No output", why));
+    patch(this.foot);
+  }
 }

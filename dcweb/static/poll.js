@@ -1,6 +1,5 @@
 // The one loop that refreshes the page, so that answers are never shown out of order.
 
-const INTERVAL_MS = 1000;
 let isDue = false;
 let wake = () => {};
 
@@ -9,17 +8,22 @@ export function refreshNow() {
   wake();
 }
 
-/** @param {() => Promise<void>} refresh @param {boolean} repeats If false, only `refreshNow` causes a refresh. */
-export async function poll(refresh, repeats) {
+/** @param {() => Promise<void>} refresh @param {() => number | null} pause In ms; null waits for `refreshNow`. */
+export async function poll(refresh, pause) {
   document.addEventListener("visibilitychange", refreshNow);
+  let worker, timer;
   for (;;) {
     isDue = false;
     await refresh();
     if (isDue) continue;
-    let timer;
     await new Promise((resolve) => {
       wake = () => resolve(undefined);
-      if (repeats && !document.hidden) timer = setTimeout(wake, INTERVAL_MS);
+      const ms = pause();
+      if (ms === null) return;
+      timer = setTimeout(wake, ms);
+      if (!document.hidden) return;
+      worker ??= Object.assign(new Worker("timer.js"), { onmessage: () => wake() });
+      worker.postMessage(ms);
     });
     clearTimeout(timer);
   }

@@ -2,7 +2,7 @@
 
 import { category, css } from "./colors.js";
 import { el } from "./dom.js";
-import { count, duration, plural } from "./format.js";
+import { capital, count, duration, plural } from "./format.js";
 
 const BINS = 20;
 const NODES_MAX = 4;
@@ -10,13 +10,13 @@ const NODES_MAX = 4;
 /** @param {import("./tiles.js").Tiles} tiles */
 function histogram(tiles) {
   const times = tiles.columns.ran_ms.filter((_, id) => tiles.timePerCell(id) >= 0);
-  if (times.length === 0) return el("p.muted", {}, "No subtask has been measured.");
+  if (times.length === 0) return el("p.muted", {}, `No ${tiles.noun} has completed.`);
   const longest = times.reduce((a, b) => Math.max(a, b));
   const bins = Array(BINS).fill(0);
   for (const time of times) bins[Math.min(BINS - 1, Math.floor((time / longest) * BINS) || 0)]++;
   const most = Math.max(...bins);
   const column = (number, at) => {
-    const title = `${plural(number, "subtask")} up to ${duration((longest * (at + 1)) / BINS)}`;
+    const title = `${plural(number, tiles.noun)} up to ${duration((longest * (at + 1)) / BINS)}`;
     return el("i", { title, style: { height: number ? `max(2px, ${(100 * number) / most}%)` : "0" } });
   };
   return [
@@ -38,12 +38,15 @@ function busiestNodes(tiles) {
     ];
   };
   const rest = used.length > NODES_MAX && el("span.muted", {}, `${NODES_MAX} of ${count(used.length)}`);
-  return [el("h3", {}, "Subtasks by node", rest), el("div.ranking", {}, used.slice(0, NODES_MAX).map(line))];
+  return [
+    el("h3", {}, `${capital(tiles.noun)}s by node`, rest),
+    el("div.ranking", {}, used.slice(0, NODES_MAX).map(line)),
+  ];
 }
 
 /** @param {import("./tiles.js").Tiles} tiles */
 export const spread = (tiles) => [
-  el("div.bar", {}, el("h2", {}, "Time per subtask")),
+  el("div.bar", {}, el("h2", {}, `Time per ${tiles.noun}`)),
   histogram(tiles),
   busiestNodes(tiles),
 ];

@@ -1,16 +1,21 @@
 // The subtasks of one job, as columns, and the selected one. Map, timeline and table show them.
 
 import { el } from "./dom.js";
-import { count, duration, percent } from "./format.js";
+import { capital, count, duration, percent } from "./format.js";
 import { badge, facts } from "./widgets.js";
 
 /** @typedef {import("./api.js").Row} Row */
 
-const COLUMNS = ["state", "node", "attempt", "lost", "ran_ms", "cells_done"];
+const COLUMNS = ["state", "node", "attempt", "lost", "ran_ms", "cells_done", "rank", "outside_mpi"];
 
 export class Tiles {
-  /** @param {Row} layout @param {() => void} onSelect */
-  constructor(layout, onSelect) {
+  /** @param {Row} layout @param {string} noun What the job's kind calls a subtask. @param {() => void} onSelect */
+  constructor(layout, noun, onSelect) {
+    this.noun = noun;
+    /** Whether subtasks differ in more than their number, so that their cells mean something. */
+    this.hasCells = layout.cells.some((cells) => cells > 1);
+    /** @type {Map<number, string>} Why subtasks have failed. */
+    this.causes = new Map();
     this.layout = layout;
     this.onSelect = onSelect;
     /** @type {number} */
@@ -24,10 +29,13 @@ export class Tiles {
     /** @type {string | null} */
     this.cursor = null;
     this.selected = -1;
+    this.hasEnded = false;
   }
 
   /** @param {Row} events @returns {boolean} Whether a subtask changed. */
-  apply({ cursor, whole, states, nodes, subtasks }) {
+  apply({ cursor, whole, states, nodes, causes, subtasks, job }) {
+    const hadEnded = this.hasEnded;
+    this.hasEnded = job.status != null;
     this.cursor = cursor;
     this.nodes = nodes;
     this.states = states.map((state) => (state === "split" ? "waiting" : state));
@@ -35,7 +43,12 @@ export class Tiles {
       if (whole) this.columns[name] = subtasks[name];
       else subtasks.id.forEach((id, at) => (this.columns[name][id] = subtasks[name][at]));
     }
-    return whole || subtasks.id.length > 0;
+    subtasks.cause.forEach((cause, at) => {
+      const id = whole ? at : subtasks.id[at];
+      if (cause < 0) this.causes.delete(id);
+      else this.causes.set(id, causes[cause]);
+    });
+    return whole || subtasks.id.length > 0 || hadEnded !== this.hasEnded;
   }
 
   /** Subtasks that the layout or the events lack are not shown. @param {Row} layout */
@@ -50,6 +63,27 @@ export class Tiles {
     this.onSelect();
   }
 
+  /** The number by which users know a subtask: in an array, the task's index. @param {number} id */
+  number(id) {
+    return this.layout.tasks?.[id] ?? id;
+  }
+
+  /** @returns {number | null} */
+  selectedTask() {
+    return this.layout.tasks?.[this.selected] ?? null;
+  }
+
+  /** @param {number} id */
+  title(id) {
+    return `${capital(this.noun)} ${this.number(id)}`;
+  }
+
+  /** A state in the words of the job's kind. @param {string} state */
+  word(state) {
+    if (state === "waiting" && this.hasEnded) return ["rank", "worker"].includes(this.noun) ? "stopped" : "not done";
+    return state === "computing" && this.noun !== "subtask" ? "running" : state;
+  }
+
   /** @param {number} id */
   state(id) {
     return this.states[this.columns.state[id]];
@@ -62,7 +96,14 @@ export class Tiles {
 
   /** @param {number} id @returns {string} */
   name(id) {
-    return this.layout.names?.[id] ?? "";
+    return (!this.layout.tasks && this.layout.names?.[id]) || "";
+  }
+
+  /** Whether a subtask has lost an attempt besides the one with which it ended. @param {number} id */
+  wasRestarted(id) {
+    return (
+      this.columns.lost[id] > (this.state(id) === "failed" || (this.hasEnded && this.state(id) === "waiting") ? 1 : 0)
+    );
   }
 
   /** In ms; -1 until the subtask is computed. @param {number} id */
@@ -84,16 +125,18 @@ export class Tiles {
     const [cells, block] = [this.layout.cells[id], this.layout.blocks?.slice(4 * id, 4 * id + 4)];
     const known = (ms) => ms >= 0 && duration(ms);
     return [
-      el("div.bar", {}, el("strong", {}, `Subtask ${id}`), badge(this.state(id))),
+      el("div.bar", {}, el("strong", {}, this.title(id)), badge(this.word(this.state(id)))),
       facts([
         ["Name", this.name(id)],
-        ["Cells", count(cells)],
+        ["Cause", this.causes.get(id)],
+        ["Cells", this.hasCells && count(cells)],
         ["Done", this.state(id) === "computing" && cells_done[id] > 0 && percent(cells_done[id] / cells)],
         ["Block", block && `x ${block[0]}–${block[2] - 1}, y ${block[1]}–${block[3] - 1}`],
         ["Node", this.node(id)],
+        ["Rank", this.noun === "subtask" && this.columns.rank[id] >= 0 && this.columns.rank[id]],
         ["Time", known(ran_ms[id])],
-        ["Per cell", known(this.timePerCell(id))],
-        ["Attempt", lost[id] > 0 && `${attempt[id]} (${lost[id]} lost)`],
+        ["Per cell", this.hasCells && known(this.timePerCell(id))],
+        ["Attempt", this.wasRestarted(id) && `${attempt[id]} (${lost[id]} lost)`],
       ]),
     ];
   }

@@ -7,7 +7,7 @@ import { count, duration } from "./format.js";
 import { refreshNow } from "./poll.js";
 import { button, card, facts, swatch, tooltip } from "./widgets.js";
 
-const [LABELS_WIDTH, AXIS_HEIGHT, ROWS_HEIGHT_MAX, ROW_HEIGHT_MAX] = [120, 24, 420, 22];
+const [LABELS_WIDTH, AXIS_HEIGHT, ROWS_HEIGHT_MAX, ROW_HEIGHT_MAX] = [innerWidth < 700 ? 72 : 120, 24, 420, 22];
 const COLORS = { running: "busy", done: "good", failed: "kept", "given-up": "kept" };
 const LONG_TICKS_MS = [15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21600, 43200].map((seconds) => seconds * 1000);
 const DAY_MS = 86_400_000;
@@ -61,7 +61,7 @@ export class Timeline {
     ];
     this.root = card(
       "Timeline",
-      [el("span.muted", {}, "Drag to zoom"), el("div.choice", {}, tools)],
+      [el("span.muted.minor", {}, "Drag to zoom"), el("div.choice", {}, tools)],
       this.canvas,
       el("div.legend", {}, legend),
       this.note,
@@ -156,7 +156,7 @@ export class Timeline {
     const title =
       bars.subtask[at] < 0
         ? `${count(bars.count[at])} attempts`
-        : `Subtask ${bars.subtask[at]}, attempt ${bars.attempt[at]}`;
+        : `${this.tiles.title(bars.subtask[at])}, attempt ${bars.attempt[at]}`;
     const details = facts([
       ["State", kinds[bars.kind[at]]],
       ["Where", rows[bars.row[at]].label],
@@ -181,7 +181,7 @@ export class Timeline {
     const { canvas, data } = this;
     const notes = [
       data.rows.length === 0 && "No attempts to show. ",
-      data.partial && "Attempts that ended before this job was first watched are missing.",
+      data.partial && "Some attempts are missing: their records were not kept.",
     ];
     patch(this.note, notes);
     canvas.hidden = data.rows.length === 0;

@@ -4,11 +4,21 @@ import { ApiError, get } from "./api.js";
 import { el, patch } from "./dom.js";
 import { NONE, bytes, count, date, duration, plural, short } from "./format.js";
 import { refreshNow } from "./poll.js";
-import { card, choice, empty, meter, pager, table } from "./widgets.js";
+import { card, choice, empty, meter, pager, sortable, table } from "./widgets.js";
 
 const PAGE_SIZE = 25;
-const number = (title, field, format = count) => ({ title, kind: "number", cell: (row) => format(row[field]) });
-const text = (title, field) => ({ title, kind: "text", cell: (row) => row[field] || NONE });
+const number = (title, field, format = count, kind = "minor") => ({
+  title,
+  sort: field,
+  kind: `number ${kind}`,
+  cell: (row) => format(row[field]),
+});
+const text = (title, field, kind = "") => ({
+  title,
+  sort: field,
+  kind: `text ${kind}`,
+  cell: (row) => row[field] || NONE,
+});
 
 /**
  * A card with a paged list.
@@ -37,7 +47,7 @@ function listCard(title, route, advice, columns, choices = {}) {
     try {
       const answer = await get(route, { ...query, limit: PAGE_SIZE });
       const rows = answer[route].length
-        ? table(columns(answer[route]), answer[route])
+        ? table(sortable(columns(answer[route]), query, change), answer[route])
         : empty("Nothing to show", advice);
       patch(
         list,
@@ -57,28 +67,34 @@ function usageColumns(rows) {
   const most = Math.max(...rows.map((row) => row.core_ms));
   return [
     text("Name", "name"),
-    { title: "Core time", cell: (row) => meter(row.core_ms / most, duration(row.core_ms)) },
+    { title: "Core time", sort: "core_ms", cell: (row) => meter(row.core_ms / most, duration(row.core_ms)) },
     number("CPU time", "cpu_ms", duration),
-    number("Jobs", "jobs"),
+    number("Jobs", "jobs", count, ""),
     number("Failed", "failed"),
-    number("Cells", "cells"),
-    number("Restarts", "restarts"),
+    number("Cells", "cells", count, "wide"),
+    number("Restarts", "restarts", count, "wide"),
     number("Lost work", "lost_ms", duration),
-    number("Saved by checkpoints", "saved_ms", duration),
+    number("Saved by placement", "saved_ms", duration),
     number("Peak memory", "peak_bytes", bytes),
   ];
 }
 
 const shareColumns = () => [
   text("Account", "account"),
-  text("Part of", "parent"),
+  text("Part of", "parent", "minor"),
   text("User", "user"),
   number("Shares", "shares"),
-  { title: "Fair-share factor", cell: (row) => (row.factor == null ? NONE : meter(row.factor, row.factor.toFixed(2))) },
+  {
+    title: "Fair-share factor",
+    sort: "factor",
+    cell: (row) => (row.factor == null ? NONE : meter(row.factor, row.factor.toFixed(2))),
+  },
   number("Recent core-hours", "recent", short),
   number("All core-hours", "total", short),
   {
     title: "Budget",
+    sort: "budget",
+    kind: "minor",
     cell: (row) =>
       row.budget == null ? NONE : meter(row.used / row.budget, `${short(row.budget)} core-hours`, "busy"),
   },
@@ -87,15 +103,23 @@ const shareColumns = () => [
 const queueColumns = () => [
   {
     title: "Queue",
+    sort: "name",
     cell: (row) => el("a", { href: `#/jobs?queue=${encodeURIComponent(row.name)}` }, row.name || "(default)"),
   },
   {
     title: "Nodes",
+    sort: "nodes",
+    kind: "text",
     cell: (row) => (row.nodes.length > 4 ? plural(row.nodes.length, "node") : row.nodes.join(", ") || NONE),
   },
-  { title: "Open", cell: (row) => (row.opens_ms ? `in ${duration(row.opens_ms)}` : "now") },
+  {
+    title: "Open",
+    sort: "opens_ms",
+    kind: "minor",
+    cell: (row) => (row.opens_ms ? `in ${duration(row.opens_ms)}` : "now"),
+  },
   number("Priority", "priority"),
-  number("Jobs", "jobs"),
+  number("Jobs", "jobs", count, ""),
   number("Cores", "cores"),
   number("Default time", "time_ms", duration),
   number("Longest time", "time_max_ms", duration),
@@ -103,12 +127,17 @@ const queueColumns = () => [
 
 const recurringColumns = () => [
   text("Name", "name"),
-  text("User", "user"),
+  text("User", "user", "minor"),
   { title: "Schedule", cell: (row) => el("code", {}, row.schedule) },
-  text("Time zone", "zone"),
-  { title: "Next, in your time", cell: (row) => date(row.next_unix_ms) },
-  { title: "Last job", cell: (row) => (row.last == null ? NONE : el("a", { href: `#/jobs/${row.last}` }, row.last)) },
-  text("Note", "note"),
+  text("Time zone", "zone", "minor"),
+  { title: "Next, in your time", sort: "next_unix_ms", cell: (row) => date(row.next_unix_ms) },
+  {
+    title: "Last job",
+    sort: "last",
+    kind: "minor",
+    cell: (row) => (row.last == null ? NONE : el("a", { href: `#/jobs/${row.last}` }, row.last)),
+  },
+  text("Note", "note", "minor"),
 ];
 
 /** @returns {import("./widgets.js").Page} */

@@ -31,16 +31,27 @@ export function meter(fraction, label = percent(fraction), color = "good") {
   return el("span.meter", {}, el("span.track", { "aria-hidden": "true" }, bar), el("span", {}, label));
 }
 
-/** @param {string} label @param {Child} value @param {Child} [detail] */
-export const stat = (label, value, detail) =>
-  el("div.stat", { key: label }, el("span.muted", {}, label), el("strong", {}, value), el("span.muted", {}, detail));
+/** A part and its whole in a table, above a thin bar. @param {number} fraction @param {string} part @param {string} whole @param {string} color */
+export const gauge = (fraction, part, whole, color) =>
+  el("span.gauge", {}, meter(fraction, [part, el("span.muted", {}, ` / ${whole}`)], color));
 
-/** @param {Child[][]} pairs Names and values. Those without a value are left out. */
-export function facts(pairs) {
+/** @param {string} label @param {Child} value @param {Child} [detail] @param {Child} [bar] */
+export const stat = (label, value, detail, bar) =>
+  el(
+    "div.stat",
+    { key: label },
+    el("span.muted", {}, label),
+    el("strong", {}, value),
+    el("span.muted", {}, detail),
+    bar,
+  );
+
+/** @param {Child[][]} pairs Names and values. Those without a value are left out. @param {string} [style] A class. */
+export function facts(pairs, style) {
   const given = pairs.filter(([, value]) => value || value === 0);
   return el(
     "dl",
-    {},
+    { class: style },
     given.map(([name, value]) => [el("dt", {}, name), el("dd", {}, value)]),
   );
 }
@@ -82,7 +93,7 @@ export const searchBox = (label, value, change) =>
   });
 
 /**
- * A column's `kind` is "number", "text" (which wraps) or "actions".
+ * A column's `kind` has "number", "text" (which wraps) or "actions"; a phone lacks "minor" ones, a tablet also "wide" ones.
  * @template T
  * @param {{title: string, cell: (row: T) => Child, head?: Child, kind?: string, sorted?: string | null}[]} columns
  * @param {T[]} rows @param {(row: T) => Record<string, any>} [attributes] Of a row, such as its key.
@@ -102,6 +113,21 @@ export function table(columns, rows, attributes = () => ({})) {
     { key: "table" },
     el("table", {}, el("thead", {}, el("tr", {}, head)), el("tbody", {}, rows.map(line))),
   );
+}
+
+/**
+ * Gives the columns that have a `sort` a button in their head. Numbers start with the largest.
+ * @param {Record<string, any>[]} columns @param {{sort: any, descending: any}} order
+ * @param {(order: {sort: any, descending: boolean}) => void} change
+ */
+export function sortable(columns, { sort, descending }, change) {
+  return columns.map((column) => {
+    if (!column.sort) return column;
+    const isSorted = column.sort === sort;
+    const next = { sort: column.sort, descending: isSorted ? !descending : /number/.test(column.kind) };
+    const sorted = isSorted ? (descending ? "descending" : "ascending") : null;
+    return { ...column, sorted, head: button(column.title, () => change(next)) };
+  });
 }
 
 /** @param {{offset: number, total: number}} list @param {number} size @param {(offset: number) => void} go */

@@ -18,6 +18,13 @@ LEFT, RIGHT, LAND = (0.15, 0.3, 0.3, 0.6), (0.55, 0.3, 0.3, 0.6), (0.02, 0.04, 0
 TWO_TILES = ["dcrun", "-q", "--local", "--oversubscribe", "-n", "2", "--split", "4x4", "--domain", "sea.pbm"]
 WAIT_FOR_GO = "echo $$ >pid.$DC_SUBTASK.$DC_ATTEMPT; until [ -e go ]; do sleep 0.1; done"
 MAP, SUBTASKS, REPORT = '[aria-label="Map"]', '[aria-label="Subtasks"]', '[aria-label="Report"]'
+# In a tab that has been hidden for minutes, the page's own timers hardly fire.
+HIDE_TAB = """
+    Object.defineProperty(document, "hidden", {value: true});
+    window.setTimeout = () => void (window.hasPaused = true);"""
+PRINTED = r"\033[31mred\033[0m\n 10%%|# |\r100%%|##|\nouter 0\ninner\033[A\router 1\n\033[2K\033]0;title\007gone\r\033[Klast\n"
+PHONE = {"width": 390, "height": 800, "deviceScaleFactor": 1, "mobile": False}
+TOO_WIDE = "return [...document.querySelectorAll('html, .scroll')].filter((it) => it.scrollWidth > it.clientWidth)"
 
 browser = Browser()
 
@@ -55,8 +62,11 @@ class OneMachine(PageTest):
         ActionChains(browser.driver).move_to_element_with_offset(browser.find("#map"), 100, 0).perform()
         browser.shows("#tooltip", "Subtask 1", "computing", "Cells 16", "Attempt 2 (1 lost)")
 
+        browser.driver.execute_script(HIDE_TAB)
+        until("the hidden tab's pause", lambda: browser.driver.execute_script("return window.hasPaused"))
         Path("go").touch()
         self.assertEqual(dcrun.wait(60), 0)
+        until("the end in the tab's title", lambda: browser.driver.title.startswith("completed"))
         browser.shows(MAP, "completed 2")
         self.assertEqual(browser.colors("#map", *LEFT), [good])
         solid, _hatching = browser.colors("#map", *RIGHT)
@@ -96,6 +106,13 @@ class OneMachine(PageTest):
         browser.driver.refresh()
         browser.find('[aria-label="Name or number"]').send_keys("no such job")
         browser.shows("main", "No job matches")
+        first = browser.driver.current_window_handle
+        browser.driver.switch_to.new_window("tab")
+        browser.driver.get(link.split("#")[0])
+        browser.shows("main", "Waiting 0")
+        self.assertEqual(browser.driver.execute_script("return localStorage.getItem('dc-token /')"), None)
+        browser.driver.close()
+        browser.driver.switch_to.window(first)
 
         stop(dcweb)
         browser.shows("body", "disconnected", "dcweb does not answer")
@@ -143,7 +160,35 @@ class InACluster(PageTest):
         browser.click("Cancel job")
         browser.shows(".title", "cancelled")
         browser.click("Usage")
-        browser.shows('[aria-label="Usage"]', "Core time")
+        browser.shows('[aria-label="Usage"]', "Core time", "Saved by placement")
+
+    def test_a_failed_script_shows_cause_steps_and_log(self) -> None:
+        job = self.submit(script=f"echo Needle; seq 8000; dcrun -q -J part -n 1 true; printf '{PRINTED}'; exit 3")
+        browser.open(self.link)
+        browser.find(f'tr[data-key="{job}"] a').click()
+        browser.shows('[aria-label="Cause"]', "The job failed", "exit status 3")
+        browser.shows('[aria-label="Steps"]', "part completed")
+        browser.shows("#output", "8000 red 100%|##| outer 1 last")
+        self.assertEqual((browser.text("#output span[style*=ansi1]"), browser.count("#map")), ("red", 0))
+        self.assertNotIn("Needle", browser.text("#output"))
+        browser.find('[aria-label="Search the output"]').send_keys("needle")
+        browser.find(".matches button mark").click()
+        browser.shows("#output", "Needle 1 2 3")
+
+    def test_an_array_goes_by_its_indices_and_fits_a_phone(self) -> None:
+        job = self.submit("-J", "a" * 60, "--array", "10-30:10", script="echo of $DC_ARRAY_TASK_ID; [ $DC_ARRAY_TASK_ID != 20 ]")
+        self.stack.callback(browser.driver.execute_cdp_cmd, "Emulation.clearDeviceMetricsOverride", {})
+        browser.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", PHONE)
+        browser.open(self.link)
+        browser.click("Name")
+        browser.shows(f'tr[data-key="{job}"]', "failed")
+        self.assertEqual(browser.driver.execute_script(TOO_WIDE), [])
+        browser.find(f'tr[data-key="{job}"] a').click()
+        browser.shows("#inspector", "Task 20", "exit status 1")
+        browser.shows("#output", "of 20")
+        browser.click("Select task 30")
+        browser.shows("#output", "of 30")
+        self.assertEqual(browser.driver.execute_script(TOO_WIDE), [])
 
     def test_hold_and_requeue(self) -> None:
         first = self.submit(script="echo >>starts; exec sleep 600")
@@ -164,15 +209,15 @@ class InACluster(PageTest):
         job = self.submit(script="until [ -e back ]; do sleep 0.1; done")
         browser.open(self.link)
         browser.find(f'tr[data-key="{job}"] a').click()
-        browser.shows(MAP, "computing 1")
+        browser.shows(".title", "running", "Batch script")
         self.cluster.scheduler.kill()
         self.cluster.scheduler.wait()
-        browser.shows("body", "out of date", "last known state", "computing 1")
+        browser.shows("body", "out of date", "last known state", "running")
         self.cluster.start_scheduler()
         browser.shows("#connection", "live")
         Path("back").touch()
         browser.shows(".title", "completed")
-        browser.shows(MAP, "completed 1")
+        browser.shows(".stats", "Exit status 0")
 
     def test_nodes(self) -> None:
         start(self.stack, "dcrun", "-q", "-J", "pinned", "-w", "n2", "-n", "1", "sleep", "600")

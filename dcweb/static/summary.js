@@ -1,0 +1,183 @@
+// The head of a job's page, and the cards of facts beside it.
+
+import { jobButtons, jobNumber } from "./actions.js";
+import { el } from "./dom.js";
+import { bytes, capital, count, date, duration, percent, plural, short } from "./format.js";
+import { ACTIVE, causeOf, jobBadge, progress } from "./jobs.js";
+import { fullness, useStats } from "./use.js";
+import { card, facts, meter, stat, tone } from "./widgets.js";
+
+/** @typedef {import("./api.js").Row} Row */
+/** @typedef {import("./tiles.js").Tiles} Tiles */
+
+const ENDS = {
+  failed: "The job failed",
+  cancelled: "The job was cancelled",
+  timeout: "The job reached its time limit",
+  "out-of-memory": "The job ran out of memory",
+  "node-failed": "A node of the job failed",
+  preempted: "The job was preempted",
+  interrupted: "The job was interrupted",
+};
+
+/** @param {Row} job */
+function cause(job, /** @type {string} */ noun) {
+  const [title, why] =
+    job.state === "waiting"
+      ? ["The job waits", job.explanation || job.reason]
+      : [ENDS[job.state], causeOf(job).replace(/^subtask(?= \d)/, noun)];
+  const color = job.state === "waiting" ? "busy" : tone(job.state);
+  return title && el(`div.notice.${color}`, { "aria-label": "Cause" }, el("strong", {}, title), el("p", {}, why));
+}
+
+/** @param {Row} job */
+function timeStat({ ran_ms, limit_ms, kind }) {
+  if (kind === "array") return stat("Ran", duration(ran_ms), limit_ms && `limit ${duration(limit_ms)} a task`);
+  const fraction = ran_ms / limit_ms;
+  return stat(
+    "Ran",
+    duration(ran_ms),
+    limit_ms ? `of ${duration(limit_ms)}` : "no limit",
+    limit_ms && meter(fraction, "", fullness(fraction)),
+  );
+}
+
+/** The figures that tell how far a job of this kind is. @param {Row} job @param {string} noun @param {Tiles} [tiles] */
+function progressStats(job, noun, tiles) {
+  const inState = (state) => tiles.tally("state")[tiles.states.indexOf(state)];
+  const bar = meter(progress(job), "", job.state === "running" ? "busy" : "good");
+  const nodes = job.nodes || job.requested?.nodes;
+  const onNodes = nodes > 0 && `on ${plural(nodes, "node")}`;
+  if (job.kind === "script") return [];
+  if (noun === "rank" || job.kind === "step") return stat(`${capital(noun)}s`, count(job.subtasks), onNodes);
+  if (noun === "worker") {
+    const died = tiles?.columns.lost.reduce((sum, lost) => sum + lost, 0);
+    const working = tiles && job.status == null ? inState("computing") : job.ranks;
+    return [stat("Workers", count(working), onNodes), tiles && stat("Lost workers", count(died))];
+  }
+  if (noun === "task") {
+    return [
+      stat("Tasks completed", count(job.subtasks_done), `of ${count(job.subtasks)}`, bar),
+      tiles &&
+        stat(
+          "Tasks failed",
+          count(inState("failed")),
+          job.status == null && `${count(inState("computing"))} running, ${count(inState("waiting"))} waiting`,
+        ),
+    ];
+  }
+  if (job.subtasks === 1 && job.cells <= 1) return [];
+  return [
+    stat("Progress", percent(progress(job)), job.cells > job.subtasks && `of ${plural(job.cells, "cell")}`, bar),
+    stat("Subtasks done", count(job.subtasks_done), `of ${count(job.subtasks)}`),
+  ];
+}
+
+/** @param {Row} job @param {import("./api.js").Info} info @param {import("./kinds.js").Kind} kind @param {Tiles} [tiles] */
+export function summary(job, info, kind, tiles) {
+  const parent = job.parent && [
+    " of ",
+    info.job ? `job ${job.parent}` : el("a", { href: `#/jobs/${job.parent}` }, `job ${job.parent}`),
+  ];
+  const what = job.step ? `Step ${job.step}` : kind.label !== "Job" && kind.label;
+  const title = [
+    el("h1", {}, job.name || "(no name)"),
+    jobBadge(job),
+    el("span.muted", {}, `Job ${jobNumber(job)}`, (what || parent) && [" · ", what || "Part", parent]),
+  ];
+  const last =
+    job.status != null
+      ? stat("Exit status", job.status, job.ended_unix_ms && `at ${date(job.ended_unix_ms)}`)
+      : job.left_ms != null && !job.batch && stat("Time left", duration(job.left_ms), "estimated");
+  return [
+    el("div.title", {}, title, el("div.buttons", {}, jobButtons(job, info))),
+    cause(job, kind.noun),
+    el("div.stats", {}, progressStats(job, kind.noun, tiles), useStats(job), timeStat(job), last),
+  ];
+}
+
+const code = (/** @type {string | null} */ text) => text && el("code", {}, text);
+
+/** @param {Row} job */
+function requestCard({ requested: it, kind, limit_ms, ranks, queue, account }) {
+  const number = (value) => value > 0 && count(value);
+  const pairs = [
+    ["Nodes", number(it.nodes)],
+    ["Tasks", number(it.tasks)],
+    ["Cores", number(it.cores)],
+    [it.nodes > 1 ? "Memory of a node" : "Memory", it.node_memory_bytes > 0 && bytes(it.node_memory_bytes)],
+    ["GPUs", number(it.gpus)],
+    [kind === "array" ? "Time of a task" : "Time", limit_ms && duration(limit_ms)],
+    ["Tasks at a time", kind === "array" && count(ranks)],
+    ["Queue", queue],
+    ["Account", account],
+  ];
+  return card("Request", null, facts(pairs));
+}
+
+/** @param {Row} items */
+const itemsCard = (items) =>
+  card(
+    "Items",
+    null,
+    facts([
+      ["Read from", code(items.input) ?? "standard input"],
+      ["Answers go to", code(items.output) ?? "standard output"],
+      ["Order", items.ordered ? "as read" : "as answered"],
+      ["Set aside after", plural(items.deaths_max, "lost worker")],
+    ]),
+  );
+
+/** @param {Row} job */
+function detailsCard(job) {
+  const when = (ms) => ms != null && date(ms);
+  const pairs = [
+    ["User", job.user],
+    ["Nodes", job.node_list],
+    ["Ranks", !job.batch && job.ranks > 0 && count(job.ranks)],
+    ["Submitted", when(job.submitted_unix_ms)],
+    ["Started", when(job.started_unix_ms)],
+    ["Ended", when(job.ended_unix_ms)],
+  ];
+  const long = [
+    ["Command", job.command],
+    ["Working directory", job.working_directory],
+    ["Directory", job.directory],
+  ];
+  return card(
+    "Details",
+    null,
+    facts(pairs),
+    facts(
+      long.map(([name, text]) => [name, code(text)]),
+      "long",
+    ),
+  );
+}
+
+/** @param {Row} report */
+function reportCard(report) {
+  const time = (ns) => ns != null && duration(ns / 1e6);
+  const { slowest } = report;
+  const pairs = [
+    ["Wall time", time(report.wall_ns)],
+    ["Predicted", time(report.predicted_ns)],
+    ["Core time", time(report.core_ns)],
+    ["Efficiency", report.efficiency != null && percent(report.efficiency)],
+    ["Balance of cells", report.balance != null && short(report.balance)],
+    ["Balance of time", report.balance_time != null && short(report.balance_time)],
+    ["Runs", report.runs > 1 && report.runs],
+    ["Restarts", count(report.restarts)],
+    ["Lost work", report.attempts_lost > 0 && `${time(report.lost_ns)} in ${plural(report.attempts_lost, "attempt")}`],
+    ["Slowest", slowest && `subtask ${slowest.name || slowest.subtask}, ${time(slowest.ran_ns)}`],
+  ];
+  return card("Report", null, facts(pairs));
+}
+
+/** @param {Row} job */
+export const factCards = (job) => [
+  job.items && itemsCard(job.items),
+  job.report && !ACTIVE.includes(job.state) && reportCard(job.report),
+  job.requested && requestCard(job),
+  detailsCard(job),
+];
