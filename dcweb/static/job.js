@@ -4,7 +4,7 @@ import { act, dialog, jobNumber } from "./actions.js";
 import { ApiError, get, getImage, isExport, queryString } from "./api.js";
 import { el, patch } from "./dom.js";
 import { percent } from "./format.js";
-import { progress } from "./jobs.js";
+import { ACTIVE, progress } from "./jobs.js";
 import { kindOf } from "./kinds.js";
 import { DomainMap } from "./map.js";
 import { Output } from "./output.js";
@@ -95,6 +95,7 @@ export function jobPage(key, address) {
   /** The cards that fetch their own data. @type {Record<string, {root: HTMLElement, refresh: Function}> | null} */
   let fetching = null;
   let noRecords = null;
+  let hasEnded = false;
   root.addEventListener("redraw", () => [subtasks, output].forEach((it) => it?.draw()));
 
   function onSelect() {
@@ -137,6 +138,7 @@ export function jobPage(key, address) {
 
   async function refresh(/** @type {Info} */ info) {
     const { job, stale } = await load(info);
+    hasEnded = !ACTIVE.includes(job.state);
     const kind = kindOf(job, subtasks?.tiles.layout);
     const isCounted = job.state === "running" && kind.cards.includes("map");
     document.title = `${isCounted ? percent(progress(job)) : job.state} · ${job.name || jobNumber(job)} · dc`;
@@ -152,5 +154,5 @@ export function jobPage(key, address) {
     arrange(job, kind.cards);
     return stale;
   }
-  return { root, refresh };
+  return { root, refresh, hasEnded: () => hasEnded };
 }

@@ -69,6 +69,8 @@ function showFailure({ status, message }) {
     showConnection("live", "good");
     instead(REFUSALS[status], message);
     page = null;
+  } else if (status === 0 && isOneJob && page?.hasEnded?.()) {
+    showConnection("final state", "idle");
   } else {
     const hasData = page?.root.isConnected;
     if (status === 0 && isOneJob) message += ": it ends with its dcrun";

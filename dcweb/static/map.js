@@ -7,7 +7,7 @@ import { count } from "./format.js";
 import { card, choice, swatch, tooltip } from "./widgets.js";
 
 const HEIGHT_MAX = 520;
-const GRID_TILE_MAX = 56;
+const GRID_TILE_MAX = innerWidth < 700 ? 40 : 56;
 /** Smaller tiles have no border. */
 const BORDERED_MIN = 6;
 const STEPS = { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] };

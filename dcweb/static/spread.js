@@ -10,7 +10,7 @@ const NODES_MAX = 4;
 /** @param {import("./tiles.js").Tiles} tiles */
 function histogram(tiles) {
   const times = tiles.columns.ran_ms.filter((_, id) => tiles.timePerCell(id) >= 0);
-  if (times.length === 0) return el("p.muted", {}, `No ${tiles.noun} has completed.`);
+  if (times.length === 0) return el("p.muted", {}, `No ${tiles.noun} has been measured.`);
   const longest = times.reduce((a, b) => Math.max(a, b));
   const bins = Array(BINS).fill(0);
   for (const time of times) bins[Math.min(BINS - 1, Math.floor((time / longest) * BINS) || 0)]++;

@@ -4,7 +4,8 @@ import { byId, el, patch } from "./dom.js";
 import { count, percent } from "./format.js";
 
 /** @typedef {import("./dom.js").Child} Child */
-/** @typedef {{root: HTMLElement, refresh: (info: import("./api.js").Info) => Promise<string | null | void>}} Page
+/** @typedef {{root: HTMLElement, refresh: (info: import("./api.js").Info) => Promise<string | null | void>,
+ *   hasEnded?: () => boolean}} Page
  *   `refresh` gives the reason why its data is old, if it is. */
 
 const TONES = {
