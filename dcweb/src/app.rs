@@ -3,6 +3,7 @@
 use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
 use crate::job::WebJobView;
+use crate::job::description::Description;
 use crate::job_list::JobListCache;
 use crate::listings::Listings;
 use crate::local::LocalJobs;
@@ -13,6 +14,7 @@ use crate::watch::JobWatchers;
 use crate::{job_list, lock, now_unix_ms};
 use axum::http::StatusCode;
 use dc_model::cluster::FromClient;
+use dc_model::cluster::query::history::JobOrTask;
 use nix::unistd::geteuid;
 use serde::Serialize;
 use std::collections::HashMap;
@@ -183,8 +185,30 @@ impl WebApp {
         };
         let explanation =
             if job.fields.state == "waiting" { explain().unwrap_or_default() } else { String::new() };
-        let mut detail = JobDetail { job, explanation, ..JobDetail::default() };
-        if let Some(view) = self.watches.get(id) {
+        let view = self.watches.get(id);
+        // A record does not change and may be long, so it is fetched once.
+        let known =
+            recent.get(&id).map(|(_, it)| it.description.clone()).filter(|it| it.working_directory.is_some());
+        let needs_record = job.viewable && self.mode != Mode::Site && view.is_none() && known.is_none();
+        let history = cluster
+            .query_if_supported(|it| it.job_history(JobOrTask::whole(id), needs_record))?
+            .flatten()
+            .unwrap_or_default();
+        let record = history.records.and_then(|records| dc_spool::job::decode(&records.job_record).ok());
+        let description = known
+            .or_else(|| Some(Description::from_record(&record?, job.batch)))
+            .unwrap_or_else(|| Description::from_row(&job));
+        let mut detail = JobDetail {
+            job,
+            explanation,
+            description,
+            node_list: history.entry.nodelist,
+            ..JobDetail::default()
+        };
+        if detail.job.fields.reason.is_empty() {
+            detail.job.fields.reason = history.cause;
+        }
+        if let Some(view) = view {
             detail = lock(&view).describe(detail);
         }
         if recent.len() >= CACHED_DETAILS_MAX {

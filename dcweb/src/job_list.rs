@@ -4,9 +4,11 @@
 use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
 use crate::rows::{Job, JobStateGroup};
+use crate::usage::{Requested, Used};
 use crate::{lock, past_jobs};
 use dc_client::{JobFields, JobState, SchedulerConnection};
 use dc_model::cluster::query::detail::{JobDetail, JobDetailFilter};
+use dc_model::cluster::query::history::JobUsageFilter;
 use dc_model::cluster::{Hold, JobRow};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -71,13 +73,32 @@ impl JobListCache {
     }
 }
 
-/// Fetches these jobs from the scheduler or, if it has forgotten them, from the accounting database.
+/// Fetches these jobs with their use: from the scheduler or, if it has forgotten them, from the accounting database.
 pub fn fetch_jobs(cluster: &WebSchedulerClient, ids: &[u64]) -> Result<HashMap<u64, Job>> {
     let mut jobs = fetch_current_jobs(cluster, ids)?;
-    let forgotten: Vec<_> = ids.iter().copied().filter(|id| !jobs.contains_key(id)).collect();
-    let entries = past_jobs::fetch_entries(cluster, &forgotten)?;
-    let asked = entries.iter().filter(|entry| forgotten.contains(&entry.id));
-    jobs.extend(asked.map(|entry| (entry.id, past_jobs::job_from_entry(cluster, entry))));
+    let in_group = |group| {
+        let group_of = |id| {
+            jobs.get(id).map_or(JobStateGroup::Ended, |job| JobStateGroup::from_state_word(job.fields.state))
+        };
+        ids.iter().filter(|id| group_of(id) == group).copied().collect::<Vec<_>>()
+    };
+    let (running, ended) = (in_group(JobStateGroup::Running), in_group(JobStateGroup::Ended));
+    if !running.is_empty() {
+        let filter = JobUsageFilter { ids: running, ..JobUsageFilter::default() };
+        for row in cluster.query(|connection| connection.job_usage(filter.clone()))? {
+            if let Some(job) = jobs.get_mut(&row.of.job).filter(|_| row.of.task.is_none()) {
+                job.used = Some(Used::while_running(row.usage));
+            }
+        }
+    }
+    for entry in past_jobs::fetch_own_entries(cluster, &ended)? {
+        let booked = past_jobs::job_from_entry(cluster, &entry);
+        let Job { requested, used, started_unix_ms, ended_unix_ms, .. } = booked.clone();
+        let job = jobs.remove(&entry.id).unwrap_or(booked);
+        // The entry of a job that never ran has no cores.
+        let requested = job.requested.clone().filter(|_| entry.cores == 0).or(requested);
+        jobs.insert(entry.id, Job { requested, used, started_unix_ms, ended_unix_ms, ..job });
+    }
     Ok(jobs)
 }
 
@@ -142,6 +163,8 @@ pub fn job_from_row(
         step: step.map(|step| {
             step.task.map_or(String::new(), |task| format!("{task}.")) + &step.number.to_string()
         }),
+        requested: detail.map(Requested::from_detail),
+        used: None,
         actions,
         viewable: is_permitted,
     }

@@ -2,12 +2,15 @@
 
 use crate::error::{HttpError, Result};
 use crate::job::WebJobView;
+use crate::job::description::Description;
+use crate::output::files::{JobOutput, Launch};
 use crate::rows::{Job, JobDetail, JobStateGroup};
 use crate::{lock, now_unix_ms};
 use dc_client::JobFields;
 use dc_client::history::{self, LoggedJob};
 use dc_client::report::JobRunState;
 use dc_model::syntax::shell::quoted;
+use dc_model::{JobUuid, Rank, SubtaskId};
 use dc_spool::journal::JournalTailer;
 use dc_spool::layout;
 use dc_spool::lock::JobLock;
@@ -161,7 +164,7 @@ fn detail_from_job_log(past: &LoggedJob) -> JobDetail {
     };
     JobDetail {
         job: as_local_job(past.uuid.clone(), job),
-        command: Some(past.command.clone()),
+        description: Description { command: Some(past.command.clone()), ..Description::default() },
         ..JobDetail::default()
     }
 }
@@ -276,6 +279,24 @@ impl LocalJobs {
 
     pub fn view(&self, key: &str) -> Result<Arc<Mutex<WebJobView>>> {
         self.with_open_job(key, |open| Arc::clone(&open.view))
+    }
+
+    /// The output files of a job whose directory is gone, as the job log names them.
+    pub fn logged_output(&self, key: &str, user: &str) -> Option<JobOutput> {
+        let (past, detail) = self.cache().logged.get(key).cloned()?;
+        let subtasks = detail.job.fields.subtasks.clamp(1, dc_model::job::SUBTASKS_MAX);
+        // Which rank ran which subtask is not logged, but a job has no more ranks than subtasks.
+        let launch = |id| Launch { subtask: SubtaskId(id), rank: Rank(id), node: 0 };
+        Some(JobOutput {
+            uuid: JobUuid::parse(&past.uuid)?,
+            names: *past.output?,
+            array: None,
+            user: user.to_owned(),
+            subtasks,
+            launches: (0..subtasks).map(launch).collect(),
+            nodes: [(0, (past.host, 0))].into(),
+            reader: Default::default(),
+        })
     }
 
     /// Sends a signal to the job's dcrun.

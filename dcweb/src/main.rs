@@ -22,6 +22,7 @@ mod programs;
 mod routes;
 mod rows;
 mod server;
+mod usage;
 mod watch;
 
 use access::{ProxyUrlPattern, WebAccessPolicy, WebAccessToken};
@@ -174,7 +175,7 @@ fn build_app(cli: &DcwebCli) -> Result<WebApp, CliError> {
         return Ok(WebApp::new(Mode::User, None, LocalJobs::from_job_log(), cluster, cli.allow_submit));
     };
     let app = WebApp::new(Mode::Job, Some(id.to_string()), LocalJobs::default(), cluster, false);
-    // Start watching at once: the timeline only covers the time since then.
+    // Start watching at once: a private scheduler exits with its job.
     app.job_view(&id.to_string())?;
     Ok(app)
 }

@@ -3,9 +3,11 @@
 use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
 use crate::rows::Job;
+use crate::usage::{Requested, Used};
 use crate::{lock, now_unix_ms};
 use dc_client::{JobFields, JobState};
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT_ENDED_MS};
+use dc_model::cluster::query::history::JobHistory;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -64,19 +66,38 @@ pub fn days_ago_ms(days: u32) -> u64 {
     now_unix_ms().saturating_sub(u64::from(days) * 86_400_000)
 }
 
-/// Fetches the entries of these jobs and their steps, without those of single array tasks. A scheduler without an
+/// Fetches the entries of these jobs and, `with_steps`, of their steps, without those of single array tasks. A scheduler without an
 /// accounting database has none.
-pub fn fetch_entries(cluster: &WebSchedulerClient, ids: &[u64]) -> Result<Vec<AccountingEntry>> {
+pub fn fetch_entries(
+    cluster: &WebSchedulerClient,
+    ids: &[u64],
+    with_steps: bool,
+) -> Result<Vec<AccountingEntry>> {
     let ids: Vec<_> = ids.iter().copied().filter(|id| *id < NOT_ENDED_MS).collect();
     if ids.is_empty() {
         return Ok(Vec::new());
     }
-    let query =
-        AccountingQuery { ids, positions: vec![0], until_ms: NOT_ENDED_MS, ..AccountingQuery::default() };
+    let query = AccountingQuery {
+        ids,
+        without_steps: !with_steps,
+        positions: vec![0],
+        until_ms: NOT_ENDED_MS,
+        ..AccountingQuery::default()
+    };
     let mut entries = cluster
         .query_if_supported(|connection| connection.accounting_entries(query.clone()))?
         .unwrap_or_default();
     entries.retain(|entry| entry.position == 0);
+    Ok(entries)
+}
+
+/// Fetches the entries of just these jobs, which may be steps.
+pub fn fetch_own_entries(cluster: &WebSchedulerClient, ids: &[u64]) -> Result<Vec<AccountingEntry>> {
+    let mut entries = fetch_entries(cluster, ids, false)?;
+    let steps: Vec<_> =
+        ids.iter().copied().filter(|id| entries.iter().all(|entry| entry.id != *id)).collect();
+    entries
+        .extend(fetch_entries(cluster, &steps, true)?.into_iter().filter(|entry| steps.contains(&entry.id)));
     Ok(entries)
 }
 
@@ -85,6 +106,11 @@ pub fn state_of(entry: &AccountingEntry) -> &'static str {
 }
 
 pub fn job_from_entry(cluster: &WebSchedulerClient, entry: &AccountingEntry) -> Job {
+    job_from_history(cluster, &JobHistory { entry: entry.clone(), ..JobHistory::default() })
+}
+
+pub fn job_from_history(cluster: &WebSchedulerClient, history: &JobHistory) -> Job {
+    let entry = &history.entry;
     let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
     let known = |number: u64| (number > 0 && number < NOT_ENDED_MS).then_some(number);
     let is_completed = entry.state == "completed";
@@ -96,6 +122,7 @@ pub fn job_from_entry(cluster: &WebSchedulerClient, entry: &AccountingEntry) -> 
         queue: entry.queue.clone(),
         account: entry.account.clone(),
         state: state_of(entry),
+        reason: history.cause.clone(),
         status: known(entry.ended_ms).map(|_| entry.status as u8),
         nodes: small(entry.nodes),
         subtasks: small(entry.subtasks),
@@ -116,7 +143,9 @@ pub fn job_from_entry(cluster: &WebSchedulerClient, entry: &AccountingEntry) -> 
         limit_ms: known(entry.limit_ms),
         parent: known(entry.parent),
         step: Some(entry.step.clone()).filter(|step| !step.is_empty()),
-        batch: !entry.batch_host.is_empty(),
+        batch: entry.kernel == "(script)",
+        requested: Some(Requested::from_history(history)),
+        used: known(entry.ended_ms).and_then(|_| Used::from_entry(entry)),
         ..Job::default()
     }
 }

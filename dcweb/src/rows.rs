@@ -1,6 +1,7 @@
 //! The JSON types in which the REST interface lists jobs.
 
-use crate::job::kind::{Items, JobKind};
+use crate::job::description::Description;
+use crate::usage::{Requested, Used};
 use dc_client::JobFields;
 use dc_client::report::JobRunReport;
 use dc_model::job::JobSubtasks;
@@ -26,6 +27,9 @@ pub struct Job {
     pub parent: Option<u64>,
     /// For an srun its number in the script, as `0`, or `7.0` in task 7 of an array.
     pub step: Option<String>,
+    pub requested: Option<Requested>,
+    /// Null until a scheduler has measured it.
+    pub used: Option<Used>,
     /// The controls that fit its state and this user's rights.
     pub actions: Vec<&'static str>,
     /// Whether its layout, events, subtasks and timeline can be asked for.
@@ -38,10 +42,10 @@ pub struct JobDetail {
     pub job: Job,
     /// The scheduler's account of why it waits.
     pub explanation: String,
-    /// Null for a job of dcrun whose record cannot be read.
-    pub kind: Option<JobKind>,
-    pub items: Option<Items>,
-    pub command: Option<String>,
+    #[serde(flatten)]
+    pub description: Description,
+    /// Its nodes in a cluster, such as `n[1-4]`.
+    pub node_list: String,
     pub directory: Option<String>,
     /// Of a job with a directory, once an attempt has ended.
     pub report: Option<Report>,

@@ -4,9 +4,13 @@ use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
 use crate::job::WebJobView;
 use crate::lock;
+use dc_client::ClusterError;
 use dc_client::follow::{JobSubscription, SubscriptionUpdate};
+use dc_client::job_history::RecordedJob;
 use dc_model::SubtaskId;
 use dc_model::cluster::client::JobRef;
+use dc_model::cluster::query::accounting::NOT_ENDED_MS;
+use dc_model::cluster::query::history::{JobHistory, JobOrTask};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
@@ -38,11 +42,14 @@ impl JobWatchers {
         if let Some(shared) = views.get(&id) {
             let mut view = lock(shared);
             view.last_requested = Instant::now();
-            if view.is_followed || view.status().is_some() && !is_active() {
+            if view.is_followed || (view.is_historic || view.status().is_some()) && !is_active() {
                 return Ok(Arc::clone(shared));
             }
         }
-        let view = start_watching(cluster, id)?;
+        let view = match view_of_ended_job(cluster, id)? {
+            Some(view) => Arc::new(Mutex::new(view)),
+            None => start_watching(cluster, id)?,
+        };
         let oldest = views.iter().min_by_key(|(_, view)| lock(view).last_requested).map(|(id, _)| *id);
         if let Some(oldest) = oldest.filter(|_| views.len() >= WATCHED_JOBS_MAX) {
             views.remove(&oldest);
@@ -52,17 +59,54 @@ impl JobWatchers {
     }
 }
 
+fn fetch_history(cluster: &WebSchedulerClient, id: u64, with_records: bool) -> Result<Option<JobHistory>> {
+    Ok(cluster
+        .query_if_supported(|connection| connection.job_history(JobOrTask::whole(id), with_records))?
+        .flatten())
+}
+
+/// Makes a job's view from its history; `None` if it has not ended, or has no history.
+fn view_of_ended_job(cluster: &WebSchedulerClient, id: u64) -> Result<Option<WebJobView>> {
+    if fetch_history(cluster, id, false)?.is_none_or(|history| history.entry.ended_ms == NOT_ENDED_MS) {
+        return Ok(None);
+    }
+    let Some(JobHistory { request: Some(request), records: Some(records), .. }) =
+        fetch_history(cluster, id, true)?
+    else {
+        return Ok(None);
+    };
+    let invalid = |error| HttpError::internal(format!("the history of job {id} cannot be read: {error}"));
+    let job = RecordedJob::decode(*records).map_err(invalid)?;
+    let mut view = WebJobView::for_cluster_job(job.record.clone(), id, &request).map_err(invalid)?;
+    view.replay(&job);
+    view.on_run_ended(false);
+    view.on_batch_end();
+    (view.is_followed, view.is_historic) = (false, true);
+    Ok(Some(view))
+}
+
 fn start_watching(cluster: &WebSchedulerClient, id: u64) -> Result<Arc<Mutex<WebJobView>>> {
     let mut connection = cluster.connect()?;
-    let attached = connection.watch(JobRef::Id(id))?;
+    let attached = connection.watch(JobRef::Id(id)).map_err(|error| match error {
+        ClusterError::Refused { text, .. } if connection.has_usage() => HttpError::not_found(format!(
+            "job {id} has no history, or it has made room for newer ones: {text}"
+        )),
+        error => error.into(),
+    })?;
     let record = attached.record().map_err(|error| connection.invalid_answer(error))?;
     let uuid = record.uuid;
     let mut view = WebJobView::for_cluster_job(record, id, &attached.resource_request)
         .map_err(|error| connection.invalid_answer(error))?;
     // The scheduler sends the past records before this answer, so the first view includes them.
     view.on_nodes(connection.all_nodes(&())?);
+    // A subscription may begin with a state, which has no times of attempts. The history is at least as new, and has them.
+    let records = fetch_history(cluster, id, true)?.and_then(|history| history.records);
+    if let Some(job) = records.and_then(|records| RecordedJob::decode(*records).ok()) {
+        view.replay(&job);
+    }
+    let replayed = view.seq();
     let mut subscription = JobSubscription::new(connection, Arc::clone(&cluster.target), uuid, attached)?;
-    let is_followed = apply_updates(&mut view, subscription.pump());
+    let is_followed = apply_updates(&mut view, subscription.pump(), replayed);
     view.on_batch_end();
     if view.is_any_running() {
         let rows = cluster.query(|connection| connection.list_subtasks(JobRef::Id(id))).unwrap_or_default();
@@ -74,13 +118,13 @@ fn start_watching(cluster: &WebSchedulerClient, id: u64) -> Result<Arc<Mutex<Web
     if is_followed {
         let weak = Arc::downgrade(&view);
         std::thread::Builder::new()
-            .spawn(move || watch_loop(subscription, &weak))
+            .spawn(move || watch_loop(subscription, &weak, replayed))
             .map_err(HttpError::internal)?;
     }
     Ok(view)
 }
 
-fn watch_loop(mut subscription: JobSubscription, view: &Weak<Mutex<WebJobView>>) {
+fn watch_loop(mut subscription: JobSubscription, view: &Weak<Mutex<WebJobView>>, replayed: u64) {
     loop {
         std::thread::sleep(UPDATE_BATCH_INTERVAL);
         subscription.wait();
@@ -88,7 +132,7 @@ fn watch_loop(mut subscription: JobSubscription, view: &Weak<Mutex<WebJobView>>)
         subscription.flush();
         let Some(view) = view.upgrade() else { break };
         let mut view = lock(&view);
-        let is_followed = apply_updates(&mut view, updates);
+        let is_followed = apply_updates(&mut view, updates, replayed);
         view.on_batch_end();
         if is_followed && !subscription.is_connected() {
             view.stale_reason.get_or_insert_with(|| "the connection to the scheduler is lost".to_owned());
@@ -100,11 +144,13 @@ fn watch_loop(mut subscription: JobSubscription, view: &Weak<Mutex<WebJobView>>)
     subscription.close();
 }
 
-/// Applies the scheduler's subscription updates to a job's view. Returns whether the job should still be followed.
-fn apply_updates(view: &mut WebJobView, updates: Vec<SubscriptionUpdate>) -> bool {
+/// Applies the scheduler's subscription updates to a job's view, which has the records up to `replayed` from the job's
+/// history. Returns whether the job should still be followed.
+fn apply_updates(view: &mut WebJobView, updates: Vec<SubscriptionUpdate>, replayed: u64) -> bool {
     view.is_followed = view.last_requested.elapsed() < WATCH_IDLE_TIMEOUT;
     for update in updates {
         match update {
+            SubscriptionUpdate::Record(seq, _) | SubscriptionUpdate::State(seq, _) if seq <= replayed => {}
             SubscriptionUpdate::Record(_, record) => view.is_followed &= view.on_record(&record),
             SubscriptionUpdate::State(seq, state) => view.is_followed &= view.on_snapshot(&state, seq),
             SubscriptionUpdate::Progress(progress) => view.on_progress(&progress),

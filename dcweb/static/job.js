@@ -21,6 +21,17 @@ import { button, card, empty } from "./widgets.js";
 /** @typedef {import("./api.js").Row} Row */
 /** @typedef {import("./api.js").Info} Info */
 
+/** The page goes on without a card that takes longer, such as the output on a silent node. */
+const CARD_WAIT_MS = 1500;
+
+/** A card that gets no answer keeps what it shows. @param {{refresh: Function, isBusy?: boolean}} part */
+async function refreshCard(part, /** @type {Row} */ job, /** @type {number | null} */ task) {
+  if (part.isBusy) return;
+  part.isBusy = true;
+  await part.refresh(job, task).catch((error) => error instanceof ApiError || reportError(error));
+  part.isBusy = false;
+}
+
 /** @param {string} route @param {number} task */
 async function cancelTask(route, task) {
   const warning = el("p.muted", {}, "The task ends. The other tasks go on.");
@@ -128,7 +139,11 @@ export function jobPage(key, address) {
       job.source === "local" || job.viewable
         ? "The job's records are gone."
         : "They are shown to the job's user, in a dcweb of their own.";
-    noRecords ??= card("Details of the run", null, empty("No subtasks or output", why));
+    noRecords ??= card(
+      "Details of the run",
+      null,
+      empty(fetching.output ? "No subtasks" : "No subtasks or output", why),
+    );
     const all = { ...fetching, ...subtasks?.cards };
     const cards = [...names.map((name) => all[name]?.root), !subtasks && noRecords].filter(Boolean);
     if (cards.length === main.children.length && cards.every((it, at) => it === main.children[at])) return;
@@ -145,12 +160,11 @@ export function jobPage(key, address) {
     patch(head, summary(job, info, kind, subtasks?.tiles));
     patch(facts, factCards(job));
     fetching ??= isExport ? {} : { use, steps: stepsCard(`${route}/steps`, !info.job) };
-    if (subtasks && !isExport && !fetching.output)
+    if ((subtasks || job.source === "local") && !isExport && !fetching.output)
       Object.assign(fetching, { output, script: scriptCard(`${route}/history`) });
     const task = subtasks?.tiles.selectedTask() ?? null;
-    // Without a scheduler, the cards keep what they show.
-    const keep = (error) => (error instanceof ApiError && error.status >= 404 ? null : Promise.reject(error));
-    await Promise.all(kind.cards.map((name) => fetching[name]?.refresh(job, task).catch(keep)));
+    const refreshed = kind.cards.map((name) => fetching[name] && refreshCard(fetching[name], job, task));
+    await Promise.race([Promise.all(refreshed), new Promise((resolve) => setTimeout(resolve, CARD_WAIT_MS))]);
     arrange(job, kind.cards);
     return stale;
   }

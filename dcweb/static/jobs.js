@@ -52,7 +52,7 @@ function status(job) {
 function columns(info) {
   const name = (job) => [
     el("a", { href: `#/jobs/${job.key}` }, job.name || "(no name)"),
-    job.parent && el("span.muted", {}, ` in job ${job.parent}`),
+    job.parent && el("span.muted", {}, ` in\u00a0job\u00a0${job.parent}`),
     el("small.muted.phone.clipped", {}, [job.user, causeOf(job)].filter(Boolean).join(" · ")),
   ];
   const queue = (job) => (job.source === "local" ? el("span.muted", {}, "this machine") : job.queue || NONE);
@@ -65,7 +65,7 @@ function columns(info) {
     { title: "State", sort: "state", cell: jobBadge },
     { title: "Progress or cause", kind: "text minor", cell: status },
     { title: "Cores", sort: "cores", kind: "number minor", cell: coresCell },
-    { title: "Memory", kind: "number minor", cell: memoryCell },
+    { title: "Peak memory", kind: "number minor", cell: memoryCell },
     { title: "Submitted", kind: "wide", cell: (job) => date(job.submitted_unix_ms) },
     { title: "Ran", sort: "ran_ms", kind: "number", cell: (job) => [duration(job.ran_ms), left(job)] },
     ...(info.can.control ? [{ title: "Actions", kind: "actions wide", cell: (job) => jobButtons(job, info) }] : []),

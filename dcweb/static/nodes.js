@@ -150,9 +150,7 @@ export function nodesPage(address) {
   async function refresh(/** @type {import("./api.js").Info} */ info) {
     const answer = await get("nodes", { ...filter, limit: PAGE_SIZE });
     const shown = answer.nodes.find((node) => node.name === chosen) ?? answer.nodes[0];
-    const [detail, use] = shown
-      ? await Promise.all([get(routeOf(shown.name)), get(`${routeOf(shown.name)}/use`).catch(() => null)])
-      : [];
+    const [detail, use] = shown ? await Promise.all([get(routeOf(shown.name)), get(`${routeOf(shown.name)}/use`)]) : [];
     patch(
       groups,
       choice("State", GROUPS, filter.state, (state) => change({ state })),
@@ -174,7 +172,7 @@ export function nodesPage(address) {
       shown ? rows : none,
       pager(answer, PAGE_SIZE, (offset) => change({ offset })),
     );
-    patch(cores, detail && [use && useOfNode(detail, use), topology(detail)]);
+    patch(cores, detail && [useOfNode(detail, use), topology(detail)]);
     return answer.stale;
   }
   return { root, refresh };

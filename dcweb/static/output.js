@@ -3,7 +3,7 @@
 import { toast } from "./actions.js";
 import { ApiError, get, getBlob } from "./api.js";
 import { el, patch } from "./dom.js";
-import { bytes, plural } from "./format.js";
+import { bytes, capital, plural } from "./format.js";
 import { LogPart } from "./log.js";
 import { refreshNow } from "./poll.js";
 import { renderLine } from "./terminal.js";
@@ -126,7 +126,7 @@ export class Output {
       el(
         "span.muted.lead",
         {},
-        file.path && [el("code", {}, file.path), " · "],
+        [file.path ? el("code", {}, file.path) : `The copy on ${file.node}`, " · "],
         isWhole || `${bytes(part.next - part.from)} of `,
         bytes(part.bytes),
       ),
@@ -136,8 +136,8 @@ export class Output {
     );
   }
 
-  /** @param {Row} job @param {number | null} task Shows only this task of an array. */
-  async refresh(job, task) {
+  /** @param {Row} _job @param {number | null} task Shows only this task of an array. */
+  async refresh(_job, task) {
     if (task !== this.task) Object.assign(this, { task, offset: 0, file: null });
     try {
       const answer = await get(this.route, { task, offset: this.offset, limit: PAGE_SIZE });
@@ -158,9 +158,7 @@ export class Output {
       patch(this.tools, this.file && button("Download", () => this.download()));
       this.box.hidden = !this.file;
       if (this.file) return await (this.showsMatches ? this.showMatches() : this.showPart());
-      this.explain(
-        job.state === "waiting" ? "The job has not started." : (answer.missing ?? "The job has written none."),
-      );
+      this.explain(`${capital(answer.missing ?? "none was found")}.`);
     } catch (error) {
       // A removed or unreadable file must not take the job's page with it.
       if (!(error instanceof ApiError) || error.status === 0) throw error;

@@ -50,9 +50,10 @@ export function scriptCard(route) {
   let isLoaded = false;
   async function refresh() {
     if (isLoaded) return;
-    const { script } = await get(route);
+    const { script, command } = await get(route);
     isLoaded = true;
-    root.hidden = !script;
+    // The details already have the one line of --wrap.
+    root.hidden = !script || (script.trim() === command && !command.includes("\n"));
     const isComment = (line) => /^\s*#(?!SBATCH|DC)/.test(line);
     patch(
       text,

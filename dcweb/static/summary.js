@@ -103,9 +103,11 @@ function requestCard({ requested: it, kind, limit_ms, ranks, queue, account }) {
   const number = (value) => value > 0 && count(value);
   const pairs = [
     ["Nodes", number(it.nodes)],
-    ["Tasks", number(it.tasks)],
-    ["Cores", number(it.cores)],
-    [it.nodes > 1 ? "Memory of a node" : "Memory", it.node_memory_bytes > 0 && bytes(it.node_memory_bytes)],
+    [kind === "array" ? "Cores at a time" : "Cores", number(it.cores)],
+    [
+      it.memory_per === "node" && it.nodes <= 1 ? "Memory" : `Memory of a ${it.memory_per}`,
+      it.memory_bytes > 0 && bytes(it.memory_bytes),
+    ],
     ["GPUs", number(it.gpus)],
     [kind === "array" ? "Time of a task" : "Time", limit_ms && duration(limit_ms)],
     ["Tasks at a time", kind === "array" && count(ranks)],

@@ -3,7 +3,7 @@
 import { get } from "./api.js";
 import { useCharts } from "./charts.js";
 import { el, patch } from "./dom.js";
-import { NONE, bytes, count, duration, plural, short } from "./format.js";
+import { NONE, bytes, count, duration, plural } from "./format.js";
 import { card, gauge, meter, stat, table } from "./widgets.js";
 
 /** @typedef {import("./api.js").Row} Row */
@@ -14,55 +14,62 @@ const rounded = (/** @type {number} */ cores) => (cores < 10 ? cores.toFixed(1) 
 
 /** @param {Row} job */
 export function coresCell({ requested, used, cores }) {
-  const asked = cores || requested?.cores;
+  const asked = requested?.cores || cores;
   if (used?.cores == null || !asked) return asked ? count(asked) : NONE;
   return gauge(used.cores / asked, rounded(used.cores), count(asked), "good");
 }
 
+/** The peak that the requested memory had to cover. @param {Row} job */
+const comparedPeak = ({ requested, used }) =>
+  requested?.memory_bytes && requested.memory_per !== "node" ? used?.rank_peak_bytes : used?.peak_bytes;
+
 /** @param {Row} job */
-export function memoryCell({ requested, used }) {
-  const [peak, limit] = [used?.peak_bytes, requested?.node_memory_bytes];
-  if (!peak || !limit) return bytes(peak || limit || null);
+export function memoryCell(job) {
+  const [peak, limit] = [comparedPeak(job), job.requested?.memory_bytes];
+  if (!peak) return limit ? [NONE, el("span.muted", {}, ` / ${bytes(limit)}`)] : NONE;
+  if (!limit) return bytes(peak);
   return gauge(peak / limit, bytes(peak), bytes(limit), fullness(peak / limit));
 }
 
 /** @param {Row} job */
-export function useStats({ requested, used, status, cores: held, report }) {
-  const [cores, limit] = [held || requested?.cores || report?.cores, requested?.node_memory_bytes];
-  const bar = (part, whole, color) => whole > 0 && meter(part / whole, "", color);
-  const when = status == null ? "" : " on average";
+export function useStats(job) {
+  const { requested, used, status } = job;
+  const [cores, limit, peak] = [
+    requested?.cores || job.cores || job.report?.cores,
+    requested?.memory_bytes,
+    comparedPeak(job),
+  ];
+  const unit =
+    limit > 0 && requested.memory_per !== "node" ? ` a ${requested.memory_per}` : requested?.nodes > 1 ? " a node" : "";
   if (!used)
     return [
-      stat("Cores", count(cores || null), status == null && !held && cores > 0 && "requested"),
-      limit > 0 && stat("Memory", bytes(limit), "requested"),
+      cores > 0 && stat("Cores", count(cores), requested && "requested"),
+      limit > 0 && stat("Memory", bytes(limit), `requested${unit && ` for${unit}`}`),
     ];
+  const busy = (label, part, whole) =>
+    stat(
+      label,
+      rounded(part),
+      whole > 0 && `of ${count(whole)}${status == null ? "" : ", on average"}`,
+      whole > 0 && meter(part / whole, "", "good"),
+    );
   return [
-    stat(
-      "Busy cores",
-      used.cores == null ? NONE : rounded(used.cores),
-      cores > 0 && `of ${count(cores)}${when}`,
-      bar(used.cores, cores, "good"),
-    ),
-    stat(
-      "Peak memory",
-      bytes(used.peak_bytes || null),
-      [limit > 0 ? `of ${bytes(limit)}` : "no limit", requested?.nodes > 1 && " on a node"],
-      bar(used.peak_bytes, limit, fullness(used.peak_bytes / limit)),
-    ),
-    requested?.gpus > 0 &&
-      used.gpus != null &&
-      stat("Busy GPUs", rounded(used.gpus), `of ${requested.gpus}${when}`, bar(used.gpus, requested.gpus, "good")),
+    busy("Busy cores", used.cores, cores),
+    limit > 0
+      ? stat("Peak memory", bytes(peak), `of ${bytes(limit)}${unit}`, meter(peak / limit, "", fullness(peak / limit)))
+      : stat("Peak memory", bytes(peak), unit ? "on a node, no limit" : "no limit"),
+    used.gpus != null && busy("Busy GPUs", used.gpus, requested?.gpus),
   ];
 }
 
 const NODE_COLUMNS = [
   { title: "Node", cell: (row) => el("a", { href: `#/nodes?node=${encodeURIComponent(row.node)}` }, row.node) },
-  { title: "Busy cores", kind: "number", cell: (row) => short(row.cores) },
-  { title: "CPU time", kind: "number minor", cell: (row) => duration(row.cpu_ms) },
-  { title: "Memory", kind: "number", cell: (row) => bytes(row.memory_bytes) },
-  { title: "Peak", kind: "number", cell: (row) => bytes(row.peak_bytes) },
-  { title: "Read", kind: "number minor", cell: (row) => bytes(row.read_bytes) },
-  { title: "Written", kind: "number minor", cell: (row) => bytes(row.written_bytes) },
+  { title: "Busy cores", kind: "number", cell: (row) => rounded(row.used.cores) },
+  { title: "CPU time", kind: "number minor", cell: (row) => duration(row.used.cpu_ms) },
+  { title: "Memory", kind: "number", cell: (row) => bytes(row.used.memory_bytes) },
+  { title: "Peak", kind: "number", cell: (row) => bytes(row.used.peak_bytes) },
+  { title: "Read", kind: "number minor", cell: (row) => bytes(row.used.read_bytes) },
+  { title: "Written", kind: "number minor", cell: (row) => bytes(row.used.written_bytes) },
 ];
 
 /** The charts, and the advice for the next submission. @param {string} route */
@@ -72,14 +79,15 @@ export function useCard(route) {
   async function refresh(/** @type {Row} */ job, /** @type {number | null} */ task) {
     const answer = job.source === "cluster" ? await get(route, { task }) : { advice: [] };
     const { used, series, nodes, requested } = answer;
-    const lines = (task == null || job.status == null ? answer : await get(route)).advice.map((line) =>
-      el("p", {}, line),
-    );
+    const options = job.status == null ? [] : (task == null ? answer : await get(route)).advice;
+    const asked = options.map((option, at) => [
+      at > 0 && ", ",
+      option.startsWith("--") ? el("code", {}, option) : option,
+    ]);
     patch(
       advice,
-      job.status != null &&
-        lines.length > 0 &&
-        el("div.notice.good", { "aria-label": "Advice" }, el("strong", {}, "Next time"), lines),
+      asked.length > 0 &&
+        el("p.notice.good", { "aria-label": "Advice" }, el("strong", {}, "Next time ask for "), asked),
     );
     root.hidden = !(series?.unix_ms.length > 1);
     if (root.hidden) return;
@@ -97,7 +105,7 @@ export function useCard(route) {
     );
     patch(
       body,
-      useCharts(series, requested ?? {}, "requested"),
+      useCharts(series, { ...requested, memory_bytes: answer.memory_limit_bytes }, "requested"),
       nodes.length > 1 &&
         el(
           "div.nodes",

@@ -1,30 +1,29 @@
 //! The displayed state of one job, kept up to date from the records of its journal or from a scheduler.
 
-pub mod kind;
+pub mod description;
 mod mask;
-pub mod output;
 pub mod subtasks;
 pub mod timeline;
 mod timeline_rows;
 
+use crate::output::files::{JobOutput, Launch};
+use crate::output::source::OutputReader;
 use crate::rows::{Job, JobDetail, Report};
 use dc_client::JobFields;
+use dc_client::job_history::RecordedJob;
+use dc_client::log::OutputNames;
 use dc_client::replica::JobReplica;
 use dc_client::report::{JobReportBuilder, JobRunState};
 use dc_model::cluster::{NodeRow, RankProgress, ResourceRequest};
-use dc_model::codec::DecodeError;
+use dc_model::codec::{ByteReader, DecodeError};
 use dc_model::job::JobRecord;
-use dc_model::syntax::shell::quoted;
 use dc_model::{CpuSet, Record, SubtaskId, Topology};
 use dcsched_core::cost::CostModel;
-use dcsched_core::job::{JobPhase, JobSpec, SubtaskPhase};
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
+use dcsched_core::job::{DurableJobState, JobPhase, JobSpec, SubtaskPhase};
+use description::Description;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use timeline::{Timeline, TimelineBarKind, TimelineBuilder, TimelineWindow};
-
-const COMMAND_CHARS_MAX: usize = 2000;
 
 /// What dcweb tracks about a subtask beyond its durable state: its last change, its lost attempts and its run time.
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,9 +59,12 @@ pub struct WebJobView {
     has_succeeded: bool,
     created_at: Instant,
     mask: OnceLock<Option<Vec<u8>>>,
+    output_reader: OutputReader,
     pub last_requested: Instant,
     /// Whether more journal records are expected for this job.
     pub is_followed: bool,
+    /// Whether the view was made from the history of an ended job, which may lack the end.
+    pub is_historic: bool,
     /// Why the view is not being updated at the moment, such as a lost connection to the scheduler.
     pub stale_reason: Option<String>,
 }
@@ -94,6 +96,27 @@ impl WebJobView {
         Ok(view)
     }
 
+    /// Applies the records of a job's history, which the view must not have had any of.
+    pub fn replay(&mut self, job: &RecordedJob) {
+        let is_unnamed = |(number, _): &&(u32, String)| self.replica.node(*number).is_none();
+        let row = |(number, name): &(u32, String)| NodeRow {
+            number: *number,
+            name: name.clone(),
+            ..NodeRow::default()
+        };
+        self.on_nodes(job.nodes.iter().filter(is_unnamed).map(row).collect());
+        let is_whole = job.decisions.iter().all(|record| self.on_record(record)) && !job.is_truncated;
+        self.timeline_builder.is_partial |= !is_whole;
+        if let Ok(state) = DurableJobState::decode(&mut ByteReader::new(&job.state)) {
+            self.on_snapshot(&job.state, state.seq);
+        }
+    }
+
+    /// The number of the last record that the view has.
+    pub fn seq(&self) -> u64 {
+        self.replica.seq()
+    }
+
     fn new(job_spec: JobSpec, record: JobRecord) -> Self {
         Self {
             id: None,
@@ -111,8 +134,10 @@ impl WebJobView {
             has_succeeded: false,
             created_at: Instant::now(),
             mask: OnceLock::new(),
+            output_reader: OutputReader::default(),
             last_requested: Instant::now(),
             is_followed: true,
+            is_historic: false,
             stale_reason: None,
         }
     }
@@ -279,7 +304,7 @@ impl WebJobView {
         self.replica.is_any_running()
     }
 
-    /// Marks a local job's run as ended, once no dcrun holds the job's directory any more.
+    /// Marks a job's run as ended: its history is read, or no dcrun holds its directory any more.
     pub fn on_run_ended(&mut self, has_succeeded: bool) {
         self.timeline_builder.on_clock_stopped();
         if has_succeeded {
@@ -315,9 +340,26 @@ impl WebJobView {
         }
     }
 
-    pub fn command(&self) -> String {
-        let words: Vec<_> = self.record.argv.iter().map(|word| quoted(OsStr::from_bytes(word))).collect();
-        words.join(" ").chars().take(COMMAND_CHARS_MAX).collect()
+    pub fn output(&self, user: &str) -> JobOutput {
+        let durable = self.replica.durable();
+        // In a cluster, an attempt that is only granted has no node.
+        let launched = (0..)
+            .map(SubtaskId)
+            .zip(&durable.subtasks)
+            .filter(|(_, it)| it.attempt.0 > 0 && (self.id.is_none() || it.node != 0));
+        let node = |node: &u32| (*node, (self.node_name(*node), durable.node_index(*node).unwrap_or(0)));
+        JobOutput {
+            uuid: self.record.uuid,
+            names: OutputNames::new(&self.record, self.id, self.step),
+            array: self.record.options.array.clone(),
+            user: user.to_owned(),
+            subtasks: durable.subtasks.len() as u32,
+            launches: launched
+                .map(|(subtask, it)| Launch { subtask, rank: it.rank, node: it.node })
+                .collect(),
+            nodes: self.nodes.iter().map(node).collect(),
+            reader: self.output_reader.clone(),
+        }
     }
 
     pub fn mask_png(&self) -> Option<&[u8]> {
@@ -339,14 +381,15 @@ impl WebJobView {
         true
     }
 
-    /// Adds to a job's details what only its record tells.
-    pub fn describe(&self, detail: JobDetail) -> JobDetail {
-        JobDetail {
-            command: detail.command.or_else(|| Some(self.command()).filter(|command| !command.is_empty())),
-            kind: Some(kind::JobKind::of(&self.record, detail.job.batch)),
-            items: self.record.options.items.as_ref().map(kind::Items::from_options),
-            ..detail
+    /// Adds to a job's details what only its records tell.
+    pub fn describe(&self, mut detail: JobDetail) -> JobDetail {
+        // The accounting database has neither the uuid of a job nor its progress.
+        if detail.job.fields.uuid.is_empty() {
+            let JobFields { uuid, ranks, subtasks_done, cells, cells_done, .. } = self.summary().job.fields;
+            detail.job.fields =
+                JobFields { uuid, ranks, subtasks_done, cells, cells_done, ..detail.job.fields };
         }
+        JobDetail { description: Description::from_record(&self.record, detail.job.batch), ..detail }
     }
 
     /// Builds the job's details (state, progress and report) from its journal records.

@@ -104,7 +104,9 @@ impl WebJobView {
     fn subtask_state(&self, index: usize) -> SubtaskState {
         match self.replica.durable().subtasks[index].phase {
             _ if self.has_succeeded => SubtaskState::Completed,
-            SubtaskPhase::Computing if self.id.is_some() || self.is_followed => SubtaskState::Computing,
+            SubtaskPhase::Computing if self.id.is_some() && !self.is_historic || self.is_followed => {
+                SubtaskState::Computing
+            }
             SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Computing => SubtaskState::Split,
             SubtaskPhase::Computed if self.replica.spec().has_merge() && self.status() != Some(0) => {
                 SubtaskState::Computed
@@ -144,12 +146,12 @@ impl WebJobView {
     }
 
     /// The index of the array task that a subtask is.
-    pub fn task_index(&self, id: SubtaskId) -> Option<u32> {
+    fn task_index(&self, id: SubtaskId) -> Option<u32> {
         self.record.options.array.as_ref()?.index(id)
     }
 
     /// Whether a subtask is one of these array tasks. Without a selection, all are.
-    pub fn is_among(&self, id: SubtaskId, tasks: Option<&Array>) -> bool {
+    fn is_among(&self, id: SubtaskId, tasks: Option<&Array>) -> bool {
         tasks.is_none_or(|tasks| self.task_index(id).and_then(|index| tasks.subtask(index)).is_some())
     }
 

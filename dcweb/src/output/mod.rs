@@ -1,6 +1,7 @@
 //! A job's output as a viewer needs it: in pieces, searched, or whole.
 
 pub mod download;
+pub mod files;
 pub mod search;
 pub mod source;
 

@@ -119,8 +119,7 @@ fn past_entries(app: &WebApp, filter: &Filter, stale: bool) -> Result<[Arc<Vec<A
     let user = non_empty_filter(filter.user.as_ref()).and_then(|name| User::from_name(name).ok().flatten());
     let search = filter.days.map(|days| PastJobSearch { days, uid: user.map(|user| user.uid.as_raw()) });
     let number = Vec::from_iter(filter.search.as_ref().and_then(|text| text.parse().ok()));
-    let mut numbered = past_jobs::fetch_entries(cluster, &number)?;
-    numbered.retain(|entry| number.contains(&entry.id));
+    let numbered = past_jobs::fetch_own_entries(cluster, &number)?;
     let recent = search.map(|search| app.past_jobs.search(cluster, search)).transpose()?;
     Ok([Arc::new(numbered), recent.unwrap_or_default()])
 }
@@ -298,12 +297,12 @@ pub async fn steps(app: SharedWebApp, Path(key): Path<Key>, Query(query): Query<
         let Some((cluster, id)) = app.resolve_job_key(&key.job)? else {
             return Ok(Steps::of(page, Vec::new(), Some));
         };
-        let mut entries = past_jobs::fetch_entries(cluster, &[id])?;
-        entries.retain(|entry| entry.parent == id);
-        entries.sort_by_key(|entry| entry.id);
-        Ok(Steps::of(page, entries, |entry| {
-            Some(app.restrict_to_mode(past_jobs::job_from_entry(cluster, &entry)))
-        }))
+        let entries = past_jobs::fetch_entries(cluster, &[id], true)?;
+        let ids: BTreeSet<_> =
+            entries.iter().filter(|entry| entry.parent == id).map(|entry| entry.id).collect();
+        let ids = Vec::from_iter(ids);
+        let mut jobs = job_list::fetch_jobs(cluster, &Vec::from_iter(page.of(ids.clone())))?;
+        Ok(Steps::of(page, ids, |id| Some(app.restrict_to_mode(jobs.remove(&id)?))))
     })
     .await
 }

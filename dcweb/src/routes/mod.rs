@@ -4,6 +4,7 @@
 mod paging;
 mod control;
 pub mod events;
+mod history;
 mod job;
 mod jobs;
 mod nodes;
@@ -49,6 +50,8 @@ pub fn router(app: WebApp, access: WebAccessPolicy) -> Router {
         .routes(routes!(jobs::jobs, control::submit))
         .routes(routes!(jobs::job))
         .routes(routes!(jobs::steps))
+        .routes(routes!(history::job_use))
+        .routes(routes!(history::job_history))
         .routes(routes!(job::layout))
         .routes(routes!(job::mask))
         .routes(routes!(job::job_events))
@@ -65,6 +68,7 @@ pub fn router(app: WebApp, access: WebAccessPolicy) -> Router {
         .routes(routes!(control::signal))
         .routes(routes!(nodes::nodes))
         .routes(routes!(nodes::node))
+        .routes(routes!(nodes::node_use))
         .routes(routes!(nodes::drain))
         .routes(routes!(nodes::resume))
         .routes(routes!(nodes::join_token))

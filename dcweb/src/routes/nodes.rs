@@ -6,6 +6,7 @@ use super::{SharedWebApp, respond_blocking, respond_json};
 use crate::app::WebApp;
 use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
+use crate::usage::{Series, from_thousandths};
 use crate::{job_list, programs};
 use axum::Json;
 use axum::extract::{Path, Query};
@@ -13,7 +14,9 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use dc_model::GresCounts;
 use dc_model::cluster::query::cores::{CoreOccupant, NodeCores};
+use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::{FromClient, NodeRow, NodeState};
+use dc_model::usage::CurrentUsage;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use utoipa::{IntoParams, ToSchema};
@@ -27,7 +30,12 @@ struct Node {
     address: String,
     cores: u32,
     cores_used: u32,
+    /// The cores that its jobs keep busy; null if the scheduler measures nothing.
+    cores_busy: Option<f64>,
     memory_bytes: u64,
+    /// The memory that is given to jobs, and that their processes hold.
+    memory_used_bytes: u64,
+    memory_resident_bytes: Option<u64>,
     ranks: u32,
     subtasks_done: u64,
     heartbeats: u64,
@@ -40,10 +48,14 @@ struct Node {
 }
 
 impl Node {
-    fn from_row(row: NodeRow) -> Self {
+    fn from_row(row: NodeRow, usage: &BTreeMap<String, CurrentUsage>) -> Self {
         let by_name =
             |counts: &GresCounts| counts.iter().map(|(name, count)| (name.to_string(), count)).collect();
+        let usage = usage.get(&row.name);
         Self {
+            cores_busy: usage.map(|it| from_thousandths(it.cores_milli)),
+            memory_used_bytes: row.added.memory_used_bytes,
+            memory_resident_bytes: usage.map(|it| it.mem_bytes),
             resources: by_name(&row.resources),
             resources_used: by_name(&row.resources_used),
             name: row.name,
@@ -94,6 +106,8 @@ struct Work {
     name: String,
     user: String,
     subtask: u32,
+    /// In an array, the task's index.
+    task: Option<u32>,
 }
 
 sortable_parameters!(Filter {
@@ -125,7 +139,8 @@ pub async fn nodes(app: SharedWebApp, Query(filter): Query<Filter>) -> Response 
             (states.is_empty() || states.contains(&row.state.as_str())) && row.name.contains(search)
         });
         rows.sort_by_cached_key(|row| name_order(&row.name));
-        Ok(Nodes::of(page, filter.sorted(rows.into_iter().map(Node::from_row))?, Some))
+        let usage = current_usage(app.scheduler_client()?, &[])?;
+        Ok(Nodes::of(page, filter.sorted(rows.into_iter().map(|row| Node::from_row(row, &usage)))?, Some))
     })
     .await
 }
@@ -133,6 +148,37 @@ pub async fn nodes(app: SharedWebApp, Query(filter): Query<Filter>) -> Response 
 fn find_node(cluster: &WebSchedulerClient, name: &str) -> Result<NodeRow> {
     let row = cluster.query(|connection| connection.all_nodes(&()))?.into_iter().find(|row| row.name == name);
     row.ok_or_else(|| HttpError::not_found(format!("there is no node {}", name.escape_debug())))
+}
+
+/// Fetches the use of these nodes, or of all.
+fn current_usage(cluster: &WebSchedulerClient, names: &[String]) -> Result<BTreeMap<String, CurrentUsage>> {
+    let rows = cluster.query(|connection| connection.node_usage(names.to_vec(), false))?;
+    Ok(rows.into_iter().map(|row| (row.name, row.current)).collect())
+}
+
+/// Finds the index of each array task on a node, by job and subtask. The scheduler lists tasks by index and occupants by
+/// subtask, which have the same order.
+fn task_indices(
+    cluster: &WebSchedulerClient,
+    node: &str,
+    ids: Vec<u64>,
+    running: &[CoreOccupant],
+) -> Result<BTreeMap<(u64, u32), u32>> {
+    let (filter, mut found) = (JobDetailFilter { ids, ..JobDetailFilter::default() }, BTreeMap::new());
+    if filter.ids.is_empty() {
+        return Ok(found);
+    }
+    for job in cluster.query(|connection| connection.job_details(filter.clone()))? {
+        let here = job.runs.iter().filter(|run| run.nodes.first().is_some_and(|first| first == node));
+        let indices: Vec<_> = here.filter_map(|run| run.tasks.as_ref()?.indices().next()).collect();
+        let subtasks: BTreeSet<_> =
+            running.iter().filter(|it| it.job == job.id).map(|it| (it.job, it.subtask.0)).collect();
+        // A task may have started or ended between the two answers.
+        if subtasks.len() == indices.len() {
+            found.extend(subtasks.into_iter().zip(indices));
+        }
+    }
+    Ok(found)
 }
 
 fn node_detail(cluster: &WebSchedulerClient, name: &str) -> Result<NodeDetail> {
@@ -145,6 +191,8 @@ fn node_detail(cluster: &WebSchedulerClient, name: &str) -> Result<NodeDetail> {
     })?;
     let ids: BTreeSet<_> = running.iter().map(|occupant| occupant.job).collect();
     let jobs = job_list::fetch_current_jobs(cluster, &Vec::from_iter(ids))?;
+    let arrays = jobs.values().filter(|job| job.batch).filter_map(|job| job.fields.id).collect();
+    let tasks = task_indices(cluster, name, arrays, &running)?;
     let work = |occupant: &CoreOccupant| {
         let job = jobs.get(&occupant.job)?;
         Some(Work {
@@ -152,6 +200,7 @@ fn node_detail(cluster: &WebSchedulerClient, name: &str) -> Result<NodeDetail> {
             name: job.fields.name.clone(),
             user: job.fields.user.clone(),
             subtask: occupant.subtask.0,
+            task: tasks.get(&(occupant.job, occupant.subtask.0)).copied(),
         })
     };
     let mut domains = BTreeMap::new();
@@ -167,13 +216,37 @@ fn node_detail(cluster: &WebSchedulerClient, name: &str) -> Result<NodeDetail> {
         domains.entry((core.package, core.numa)).or_insert(new).cores.push(shown);
     }
     let unpinned = running.iter().filter(|occupant| occupant.cpus.is_empty()).filter_map(work).collect();
-    Ok(NodeDetail { node: Node::from_row(row), domains: domains.into_values().collect(), unpinned })
+    Ok(NodeDetail {
+        node: Node::from_row(row, &current_usage(cluster, &[name.to_owned()])?),
+        domains: domains.into_values().collect(),
+        unpinned,
+    })
 }
 
 /// One node, with its cores by NUMA domain and what runs on each.
 #[utoipa::path(get, path = "/nodes/{node}", params(Name), responses((status = OK, body = NodeDetail)))]
 pub async fn node(app: SharedWebApp, Path(name): Path<Name>) -> Response {
     respond_json(app, move |app| node_detail(app.scheduler_client()?, &name.node)).await
+}
+
+#[derive(Serialize, ToSchema)]
+struct NodeUse {
+    series: Series,
+}
+
+/// What the jobs on a node have used together lately.
+#[utoipa::path(get, path = "/nodes/{node}/use", params(Name), responses((status = OK, body = NodeUse)))]
+pub async fn node_use(app: SharedWebApp, Path(name): Path<Name>) -> Response {
+    respond_json(app, move |app| {
+        let cluster = app.scheduler_client()?;
+        let usage =
+            match cluster.query(|connection| connection.node_usage(vec![name.node.clone()], true))?.pop() {
+                Some(usage) => usage,
+                None => find_node(cluster, &name.node).map(|_| Default::default())?,
+            };
+        Ok(NodeUse { series: Series::new(&usage.series) })
+    })
+    .await
 }
 
 #[derive(Deserialize, ToSchema)]

@@ -5,34 +5,48 @@ use super::paging::parse_tasks;
 use super::{SharedWebApp, respond_blocking, respond_json};
 use crate::app::WebApp;
 use crate::error::{HttpError, Result};
-use crate::job::WebJobView;
-use crate::job::output::{OutputFile, OutputFileCandidate};
 use crate::lock;
+use crate::output::files::{JobOutput, OutputFile};
 use crate::output::search::{OutputMatches, search};
 use crate::output::source::OutputSource;
 use crate::output::{OutputText, download, read_text};
 use axum::extract::{Path, Query};
 use axum::response::Response;
-use serde::Deserialize;
-use std::sync::{Arc, Mutex};
-use utoipa::IntoParams;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
 
 const DEFAULT_TEXT_BYTES: u64 = 64 << 10;
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 
-/// Returns a job's view only to its owner. Another user could name any file as a job's output, so an operator's dcweb
+/// Returns a job's output only to its owner. Another user could name any file as a job's output, so an operator's dcweb
 /// must not open it.
-fn owner_only_view(app: &WebApp, key: &str) -> Result<Arc<Mutex<WebJobView>>> {
-    let view = app.job_view(key)?;
-    let is_own = app.detail_or_last_known(key)?.0.job.fields.uid == nix::unistd::geteuid().as_raw();
-    if is_own { Ok(view) } else { Err(HttpError::forbidden("only a job's owner may read its output")) }
+fn own_output(app: &WebApp, key: &str) -> Result<JobOutput> {
+    let view = match app.job_view(key) {
+        Ok(view) => view,
+        Err(error) => return app.local_jobs.logged_output(key, &app.user).ok_or(error),
+    };
+    if app.detail_or_last_known(key)?.0.job.fields.uid != nix::unistd::geteuid().as_raw() {
+        return Err(HttpError::forbidden("only a job's owner may read its output"));
+    }
+    let output = lock(&view).output(&app.user);
+    app.resolve_job_key(key)?.iter().for_each(|(cluster, _)| output.reader.find_nodes(cluster));
+    Ok(output)
 }
 
 parameters!(FilePage {
     /// Indices of an array's tasks, such as `7` or `1,5-20:5`.
     task: Option<String>,
 });
-page!(OutputFiles { files: OutputFile });
+
+#[derive(Serialize, ToSchema)]
+struct OutputFiles {
+    /// Paths of all pages.
+    total: usize,
+    offset: usize,
+    files: Vec<OutputFile>,
+    /// Why some output cannot be read, or none was found.
+    missing: Option<String>,
+}
 
 /// Lists the files of a job's output. A page lacks those that do not exist.
 #[utoipa::path(get, path = "/jobs/{job}/output", params(Key, FilePage), responses((status = OK, body = OutputFiles)))]
@@ -42,9 +56,20 @@ pub async fn output_files(
     Query(query): Query<FilePage>,
 ) -> Response {
     respond_json(app, move |app| {
-        let tasks = parse_tasks(query.task.as_ref())?;
-        let files = lock(&*owner_only_view(app, &key.job)?).output_files(&app.user, tasks.as_ref());
-        Ok(OutputFiles::of(query.page()?, files, OutputFileCandidate::into_existing_file))
+        let (page, tasks) = (query.page()?, parse_tasks(query.task.as_ref())?);
+        let output = own_output(app, &key.job)?;
+        let candidates = output.candidates(tasks.as_ref());
+        let (total, mut files, mut missing) = (candidates.len(), Vec::new(), None);
+        for candidate in page.of(candidates) {
+            files.extend(
+                output
+                    .existing_files(&candidate)
+                    .map_err(|error| missing = Some(error.message))
+                    .unwrap_or_default(),
+            );
+        }
+        let missing = missing.or_else(|| files.is_empty().then(|| output.whereabouts().to_owned()));
+        Ok(OutputFiles { total, offset: page.offset, files, missing })
     })
     .await
 }
@@ -62,9 +87,7 @@ pub struct FileKey {
 
 impl FileKey {
     fn open(&self, app: &WebApp) -> Result<OutputSource> {
-        let path = lock(&*owner_only_view(app, &self.job)?).output_path(self.index, &app.user);
-        path.map(OutputSource)
-            .ok_or_else(|| HttpError::not_found(format!("the job has no output file {}", self.index)))
+        own_output(app, &self.job)?.open(self.index)
     }
 }
 

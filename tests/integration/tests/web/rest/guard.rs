@@ -102,7 +102,7 @@ fn site_mode_is_read_only_and_served_below_its_prefix() {
     cluster.configure("users = \"everyone\"");
     fs::set_permissions(cluster.path(""), Permissions::from_mode(0o755)).unwrap();
     cluster.start_dcsched();
-    assert_eq!(cluster.run_captured("dcbatch", &["--parsable", "-H", "--wrap", "true"]).1, "1\n");
+    assert_eq!(cluster.run_captured("dcbatch", &["--parsable", "-H", "--wrap", "true secret"]).1, "1\n");
     let home = tempfile::tempdir().unwrap();
     fs::set_permissions(home.path(), Permissions::from_mode(0o777)).unwrap();
     let (program, socket) = (home.path().join("dcweb"), home.path().join("socket"));
@@ -135,6 +135,15 @@ fn site_mode_is_read_only_and_served_below_its_prefix() {
             "GET /a/dc/api/v1/jobs/1/output",
         ] {
             assert_eq!(ask(line).status, 403, "{line}");
+        }
+        for line in ["GET /api/v1/jobs/1", "GET /api/v1/jobs/1/history"] {
+            let job = ask(line).json();
+            assert!(
+                job["kind"] == "script"
+                    && job["working_directory"].is_null()
+                    && !job.to_string().contains("secret"),
+                "{job}"
+            );
         }
         assert!(ask("GET /a/dc").head.contains("location: /a/dc/"));
     });

@@ -81,6 +81,10 @@ fn a_users_job_is_signalled_cancelled_resumed_and_exported() {
     job.finish().assert_status(0);
     // The success comes from the log: the journal was removed without its last records.
     assert_eq!(wait_for_value(&web, &key, "/state", "completed")["subtasks_done"], 1);
+    scratch.dcrun("-n 2 -J sh -o ebb.%T").shell_kernel("echo $DC_SUBTASK").run().assert_status(0);
+    let listed = wait_for_value(&web, "jobs?search=sh", "/total", 1);
+    let route = format!("jobs/{}/output/2", listed["jobs"][0]["key"].as_str().unwrap());
+    wait_for_value(&web, &route, "/text", "1\n");
     server.signal(nix::sys::signal::Signal::SIGTERM);
     server.finish().assert_status(0);
 }

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod guard;
+mod history;
 mod lists;
 mod local;
 mod openapi;

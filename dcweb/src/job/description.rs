@@ -1,0 +1,96 @@
+//! What only a job's record tells: its kind, its command and its paths.
+
+use dc_model::job::{ItemOptions, JobRecord};
+use dc_model::syntax::shell::quoted;
+use serde::Serialize;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use utoipa::ToSchema;
+
+const COMMAND_CHARS_MAX: usize = 2000;
+
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
+pub struct Description {
+    /// Null for a job of dcrun whose record cannot be read.
+    pub kind: Option<JobKind>,
+    /// Of a batch script, its name and arguments, or the command of `--wrap`.
+    pub command: Option<String>,
+    pub working_directory: Option<String>,
+    pub items: Option<Items>,
+}
+
+impl Description {
+    pub fn from_record(record: &JobRecord, is_batch: bool) -> Self {
+        let join = |words: &[Vec<u8>]| {
+            words.iter().map(|word| quoted(OsStr::from_bytes(word))).collect::<Vec<_>>().join(" ")
+        };
+        let command = match record.submitted_script() {
+            Some(script) if script.is_wrapped => String::from_utf8_lossy(&script.text).trim().to_owned(),
+            Some(script) => join(&[vec![script.name], script.args].concat()),
+            None => join(&record.argv),
+        };
+        Self {
+            kind: Some(JobKind::of(record, is_batch)),
+            command: (!command.is_empty()).then(|| command.chars().take(COMMAND_CHARS_MAX).collect()),
+            working_directory: Some(record.cwd.components().as_path().display().to_string()),
+            items: record.options.items.as_ref().map(Items::from_options),
+        }
+    }
+
+    /// What anyone may know of a job.
+    pub fn from_row(job: &crate::rows::Job) -> Self {
+        let of_batch = if job.fields.subtasks > 1 { JobKind::Array } else { JobKind::Script };
+        Self {
+            kind: job.batch.then_some(of_batch).or(job.step.as_ref().map(|_| JobKind::Step)),
+            ..Self::default()
+        }
+    }
+}
+
+/// An MPI job may have a domain too. `subtasks` is any other job of dcrun: a list, files, or plain ranks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum JobKind {
+    Script,
+    Array,
+    Step,
+    Mpi,
+    Items,
+    Domain,
+    Subtasks,
+}
+
+impl JobKind {
+    fn of(record: &JobRecord, is_batch: bool) -> Self {
+        let options = &record.options;
+        match () {
+            () if options.array.is_some() => Self::Array,
+            () if is_batch => Self::Script,
+            () if options.is_step => Self::Step,
+            () if options.items.is_some() => Self::Items,
+            () if options.mpi.is_some() => Self::Mpi,
+            () if record.domain.is_some() => Self::Domain,
+            () => Self::Subtasks,
+        }
+    }
+}
+
+/// The options of a job whose subtasks are workers that answer items.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub struct Items {
+    /// Null for dcrun's standard input.
+    input: Option<String>,
+    /// Null for dcrun's standard output.
+    output: Option<String>,
+    ordered: bool,
+    /// An item is set aside once it has killed a worker this many times.
+    deaths_max: u32,
+}
+
+impl Items {
+    fn from_options(options: &ItemOptions) -> Self {
+        let [input, output] =
+            [&options.input, &options.output].map(|path| Some(path.as_ref()?.display().to_string()));
+        Self { input, output, ordered: !options.is_unordered, deaths_max: options.deaths_max }
+    }
+}

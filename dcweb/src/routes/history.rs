@@ -1,0 +1,157 @@
+//! The routes for the use and the history of a cluster's job, or of one task of an array.
+
+use super::job::Key;
+use super::{SharedWebApp, respond_json};
+use crate::app::WebApp;
+use crate::cluster::WebSchedulerClient;
+use crate::error::{HttpError, Result};
+use crate::job::description::Description;
+use crate::past_jobs;
+use crate::rows::Job;
+use crate::usage::{Requested, Series, Used};
+use axum::extract::{Path, Query};
+use axum::response::Response;
+use dc_client::report::JobEfficiency;
+use dc_model::JobEndState;
+use dc_model::cluster::query::history::{JobHistory, JobOrTask, JobUsageFilter};
+use dc_model::job::OutputTarget;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+#[derive(Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub struct OneTask {
+    /// The index of a task of an array; default: the whole job.
+    task: Option<u32>,
+}
+
+fn fetch_history<'a>(
+    app: &'a WebApp,
+    key: &str,
+    task: Option<u32>,
+    with_records: bool,
+) -> Result<(&'a WebSchedulerClient, JobHistory)> {
+    let Some((cluster, job)) = app.resolve_job_key(key)? else {
+        app.job_detail(key)?;
+        return Err(HttpError::not_found("only a scheduler measures jobs over time and keeps their history"));
+    };
+    let history =
+        cluster.query(|connection| connection.job_history(JobOrTask { job, task }, with_records))?;
+    let name = task.map_or(key.to_owned(), |task| format!("{key}_{task}"));
+    Ok((cluster, history.ok_or_else(|| HttpError::job_not_found(&name))?))
+}
+
+#[derive(Serialize, ToSchema)]
+struct JobUse {
+    requested: Requested,
+    /// The most memory that it was allowed at once, on all nodes; 0 without a limit.
+    memory_limit_bytes: u64,
+    /// Null until it was measured.
+    used: Option<Used>,
+    /// While it runs, its use on each node.
+    nodes: Vec<UseOnNode>,
+    series: Series,
+    /// Once it has ended, what to ask for instead next time, such as `--mem=500M`.
+    advice: Vec<String>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct UseOnNode {
+    node: String,
+    used: Used,
+}
+
+fn use_by_node(cluster: &WebSchedulerClient, of: JobOrTask) -> Result<Vec<UseOnNode>> {
+    let filter = JobUsageFilter { ids: vec![of.job], is_detailed: true, ..JobUsageFilter::default() };
+    let mut sums = std::collections::BTreeMap::<_, dc_model::usage::Usage>::new();
+    for part in cluster.query(|connection| connection.job_usage(filter.clone()))? {
+        let Some(details) =
+            part.details.filter(|it| of.task.is_none() || part.of == of || it.parent == Some(of))
+        else {
+            continue;
+        };
+        for (node, usage) in details.nodes {
+            let sum = sums.entry(super::paging::name_order(&node)).or_default();
+            *sum = sum.plus(usage);
+            sum.totals.peak_bytes = sum.totals.peak_bytes.max(sum.current.mem_bytes);
+        }
+    }
+    Ok(sums
+        .into_iter()
+        .map(|((.., node), usage)| UseOnNode { node, used: Used::while_running(usage) })
+        .collect())
+}
+
+/// What a job uses against what it has requested, over time and by node.
+#[utoipa::path(get, path = "/jobs/{job}/use", params(Key, OneTask), responses((status = OK, body = JobUse)))]
+pub async fn job_use(app: SharedWebApp, Path(key): Path<Key>, Query(query): Query<OneTask>) -> Response {
+    respond_json(app, move |app| {
+        let (cluster, history) = fetch_history(app, &key.job, query.task, false)?;
+        let (entry, efficiency) = (&history.entry, JobEfficiency::from_history(&history));
+        let end = JobEndState::ALL.into_iter().find(|end| end.as_str() == entry.state);
+        let (used, nodes) = match end {
+            Some(_) => (Used::from_entry(entry), Vec::new()),
+            None => (
+                (history.usage.totals.peak_bytes > 0).then(|| Used::while_running(history.usage)),
+                use_by_node(cluster, JobOrTask::of_entry(entry))?,
+            ),
+        };
+        Ok(JobUse {
+            requested: Requested::from_history(&history),
+            memory_limit_bytes: if efficiency.requested_bytes > 0 { entry.mem_bytes } else { 0 },
+            used,
+            nodes,
+            series: Series::new(&history.series),
+            advice: end.map(|end| efficiency.advice(end)).unwrap_or_default(),
+        })
+    })
+    .await
+}
+
+/// Script, command and paths are null for others than the owner and operators.
+#[derive(Serialize, ToSchema)]
+struct History {
+    #[serde(flatten)]
+    job: Job,
+    #[serde(flatten)]
+    description: Description,
+    task: Option<u32>,
+    /// Its nodes, such as `n[1-4]`.
+    node_list: String,
+    restarts: u64,
+    /// The text of a batch script.
+    script: Option<String>,
+    /// The patterns of its output files, relative to its working directory.
+    stdout: Option<String>,
+    stderr: Option<String>,
+}
+
+/// What the accounting database has of a job, also long after its end.
+#[utoipa::path(get, path = "/jobs/{job}/history", params(Key, OneTask), responses((status = OK, body = History)))]
+pub async fn job_history(app: SharedWebApp, Path(key): Path<Key>, Query(query): Query<OneTask>) -> Response {
+    respond_json(app, move |app| {
+        let (cluster, history) = fetch_history(app, &key.job, query.task, true)?;
+        let job = app.restrict_to_mode(past_jobs::job_from_history(cluster, &history));
+        let records = history.records.filter(|_| job.viewable);
+        let record = records.and_then(|records| dc_spool::job::decode(&records.job_record).ok());
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let pattern = |to: &Option<OutputTarget>| {
+            if let Some(OutputTarget::File(it)) = to { Some(text(it)) } else { None }
+        };
+        Ok(History {
+            description: record
+                .as_ref()
+                .map(|record| Description::from_record(record, job.batch))
+                .unwrap_or_else(|| Description::from_row(&job)),
+            job,
+            task: query.task,
+            node_list: history.entry.nodelist,
+            restarts: history.entry.restarts,
+            script: record.as_ref().and_then(|record| Some(text(&record.submitted_script()?.text))),
+            stdout: record.as_ref().and_then(|record| pattern(&record.options.streams.stdout)),
+            stderr: record.as_ref().and_then(|record| pattern(&record.options.streams.stderr)),
+        })
+    })
+    .await
+}
