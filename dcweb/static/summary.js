@@ -22,16 +22,24 @@ const ENDS = {
 
 /** @param {Row} job */
 function cause(job, /** @type {string} */ noun) {
-  const [title, why] =
-    job.state === "waiting"
-      ? ["The job waits", job.explanation || job.reason]
-      : [ENDS[job.state], causeOf(job).replace(/^subtask(?= \d)/, noun)];
-  const color = job.state === "waiting" ? "busy" : tone(job.state);
-  return title && el(`div.notice.${color}`, { "aria-label": "Cause" }, el("strong", {}, title), el("p", {}, why));
+  const [title, color] = job.state === "waiting" ? ["The job waits", "busy"] : [ENDS[job.state], tone(job.state)];
+  const why = causeOf(job).replace(/^subtask(?= \d)/, noun);
+  const more = job.explanation?.replace(job.reason, "").trim();
+  return (
+    title &&
+    el(
+      `div.notice.${color}`,
+      { "aria-label": "Cause" },
+      el("strong", {}, title),
+      el("p", {}, why),
+      more && el("pre.muted", {}, more),
+    )
+  );
 }
 
 /** @param {Row} job */
 function timeStat({ ran_ms, limit_ms, kind }) {
+  if (ran_ms == null) return limit_ms && stat("Time", duration(limit_ms), "requested");
   if (kind === "array") return stat("Ran", duration(ran_ms), limit_ms && `limit ${duration(limit_ms)} a task`);
   const fraction = ran_ms / limit_ms;
   return stat(
@@ -51,7 +59,10 @@ function progressStats(job, noun, tiles) {
   if (job.kind === "script") return [];
   if (noun === "rank" || job.kind === "step") return stat(`${capital(noun)}s`, count(job.subtasks), onNodes);
   if (noun === "worker") {
-    const died = tiles?.columns.lost.reduce((sum, lost) => sum + lost, 0);
+    const died = tiles?.columns.lost.reduce(
+      (sum, lost, id) => sum + (tiles.hasEnded && tiles.state(id) === "waiting" ? Math.max(0, lost - 1) : lost),
+      0,
+    );
     const working = tiles && job.status == null ? inState("computing") : job.ranks;
     return [stat("Workers", count(working), onNodes), tiles && stat("Lost workers", count(died))];
   }
@@ -123,11 +134,16 @@ const itemsCard = (items) =>
     "Items",
     null,
     facts([
-      ["Read from", code(items.input) ?? "standard input"],
-      ["Answers go to", code(items.output) ?? "standard output"],
       ["Order", items.ordered ? "as read" : "as answered"],
       ["Set aside after", plural(items.deaths_max, "lost worker")],
     ]),
+    facts(
+      [
+        ["Read from", code(items.input) ?? "standard input"],
+        ["Answers go to", code(items.output) ?? "standard output"],
+      ],
+      "long",
+    ),
   );
 
 /** @param {Row} job */
@@ -136,7 +152,7 @@ function detailsCard(job) {
   const pairs = [
     ["User", job.user],
     ["Nodes", job.node_list],
-    ["Ranks", !job.batch && job.ranks > 0 && count(job.ranks)],
+    ["Ranks", !job.batch && !job.items && job.ranks > 0 && count(job.ranks)],
     ["Submitted", when(job.submitted_unix_ms)],
     ["Started", when(job.started_unix_ms)],
     ["Ended", when(job.ended_unix_ms)],
