@@ -102,7 +102,7 @@ impl OpenLocalJob {
         let detail = view.summary();
         let job = Job {
             submitted_unix_ms: Some(self.started_unix_ms),
-            actions: if is_locked { vec!["cancel", "signal"] } else { Vec::new() },
+            actions: if is_locked && view.status().is_none() { vec!["cancel", "signal"] } else { Vec::new() },
             viewable: true,
             ..as_local_job(detail.job.fields.uuid.clone(), detail.job)
         };

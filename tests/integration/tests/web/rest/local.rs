@@ -36,6 +36,7 @@ fn dcrun_shows_its_job_with_a_restart_and_to_its_end() {
         (&ended["subtasks"]["state"], &ended["job"]["report"]["restarts"]),
         (&json!([4, 4, 4, 4]), &json!(1))
     );
+    assert_eq!(ended["job"]["actions"], json!([]));
     let bars = get(&web, &format!("{key}/timeline?width=20000"))["bars"].clone();
     assert!(bars["kind"] == json!([2, 1, 1, 1, 1]) && bars["lost_ms"][0].as_f64() > Some(0.0), "{bars}");
     job.finish().assert_status(0);
