@@ -5,6 +5,8 @@ use dc_model::codec::DecodeError;
 use dc_model::exit;
 use dc_model::syntax::size;
 use dc_net::{FrameSendError, KeyFileError, LinkError, LocalSocketError, PeersFileError, UntrustedFileError};
+use dc_sys::files::escaped;
+use nix::errno::Errno;
 use std::io;
 use thiserror::Error;
 
@@ -22,7 +24,7 @@ pub enum ClusterError {
     /// `DC_ALLOCATION` is not a job number.
     #[error("DC_ALLOCATION={}: not a batch job's number; unset it to use the whole cluster", given.escape_debug())]
     Allocation { given: String },
-    #[error(transparent)]
+    #[error("{}{}", .0, config_remedy(.0))]
     Config(#[from] ConfigError),
     #[error("{source}{}", enrolment_hint(is_key_missing(.source)))]
     Key {
@@ -38,22 +40,27 @@ pub enum ClusterError {
     #[error("this user has no key, which nodes on other hosts require: {0}")]
     Enrol(String),
     /// The Unix socket of a scheduler on this host cannot be used.
-    #[error("the scheduler: {0}")]
+    #[error("the scheduler: {}", describe_socket_error(.0))]
     Local(#[from] LocalSocketError),
     /// The scheduler's host is unknown or unreachable.
-    #[error("the scheduler at {place}: {source}")]
+    #[error("the scheduler at {place}: {source}; {}", dial_remedy(.source))]
     Dial { place: String, source: io::Error },
     /// The connection to the scheduler failed.
-    #[error("the scheduler at {place}: {source}")]
+    #[error("the scheduler at {place}: {source}{}", link_remedy(.source))]
     Link { place: String, source: LinkError },
+    /// The other side closed a new connection without a word.
+    #[error("the scheduler at {place} closed the connection at once: {}", refusal_causes(*.is_local))]
+    TurnedAway { place: String, is_local: bool },
     /// The scheduler ended the connection on purpose.
     #[error("the scheduler at {place} ended the connection: {text}")]
     Ended { place: String, text: String },
     /// The scheduler did not answer in time.
-    #[error("the scheduler at {place} does not answer")]
+    #[error(
+        "the scheduler at {place} does not answer: it is overloaded or stopped; try again, or see its log"
+    )]
     NoAnswer { place: String },
     /// None of several schedulers answered as the leader. `why` is the most informative failure.
-    #[error("no scheduler leads, after {} s: {why}", dc_leader::LEADER_SEARCH_TIMEOUT.as_secs())]
+    #[error("no scheduler leads, after {} s: {why}; dcsched failover status on a head shows more", dc_leader::LEADER_SEARCH_TIMEOUT.as_secs())]
     NoLeader { why: String },
     /// The scheduler on this host is not the leader (`here` is the message about that), and this client cannot use TLS
     /// to reach the other schedulers.
@@ -83,7 +90,9 @@ pub enum ClusterError {
         source: DecodeError,
     },
     /// An invalid message from the scheduler.
-    #[error("the scheduler at {place} sent a message that {source}")]
+    #[error(
+        "the scheduler at {place} sent a message that {source}: check that both sides run the same release"
+    )]
     InvalidMessage {
         place: String,
         /// Why the message could not be decoded.
@@ -116,6 +125,64 @@ pub enum ClusterError {
     System { what: &'static str, source: io::Error },
 }
 
+fn config_remedy(error: &ConfigError) -> &'static str {
+    match error {
+        ConfigError::Read { .. } => "; it should be a readable dc.toml: check DC_CONFIG and the file's mode",
+        _ => "",
+    }
+}
+
+fn describe_socket_error(error: &LocalSocketError) -> String {
+    match error {
+        LocalSocketError::NotListening(path) => format!(
+            "nobody listens at {}: start dcsched, or name another with --sched or DC_SCHED",
+            escaped(path)
+        ),
+        LocalSocketError::Os { path, errno: Errno::EACCES } => format!(
+            "you may not open {}: it is another user's own scheduler, or a directory above it is closed to you",
+            escaped(path)
+        ),
+        LocalSocketError::Os { errno: Errno::EAGAIN, .. } => format!("{error}: it is overloaded; try again"),
+        LocalSocketError::User { path, uid, .. } => format!(
+            "{} belongs to a process of user {uid}, who is neither you, root nor dc: name another with --sched",
+            escaped(path)
+        ),
+        _ => error.to_string(),
+    }
+}
+
+fn dial_remedy(error: &io::Error) -> &'static str {
+    use io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+    match error.kind() {
+        ConnectionRefused => "start dcsched there, or check the port against its listen in dc.toml",
+        TimedOut | HostUnreachable | NetworkUnreachable => "the host is down, or a firewall is in the way",
+        _ => "check the address in --sched, DC_SCHED or dc.toml",
+    }
+}
+
+fn link_remedy(error: &LinkError) -> &'static str {
+    match error {
+        LinkError::Lost { .. } | LinkError::Io(_) => {
+            "; it has ended or restarted, or the network has failed (dcctl ping tries it)"
+        }
+        LinkError::Tls(_) | LinkError::Hello => "; check that the address is dcsched's",
+        _ => "",
+    }
+}
+
+/// Why a scheduler closes a connection before its greeting. It does not talk to those whom it refuses.
+fn refusal_causes(is_local: bool) -> &'static str {
+    /// Also the uid of every user who is unknown in a user namespace.
+    const NOBODY: u32 = 65_534;
+    match is_local {
+        true if nix::unistd::geteuid().as_raw() == NOBODY => {
+            "it refuses the user nobody (uid 65534); use an account of your own"
+        }
+        true => "it refuses this user, has too many connections, or is ending; its log says which",
+        false => "it has too many connections, is ending, or is not dcsched; check the address, and its log",
+    }
+}
+
 /// Whether the key file is missing, perhaps with its directory.
 fn is_key_missing(error: &KeyFileError) -> bool {
     match error {
@@ -135,7 +202,7 @@ fn is_peers_file_missing(error: &PeersFileError) -> bool {
 
 fn enrolment_hint(is_missing: bool) -> &'static str {
     if is_missing {
-        "; a host without the scheduler needs a token (dcsched token --role client, then dcd join --client), or the service \
+        "; this user has no key for a scheduler's port: a host without the scheduler needs a token (dcsched token --role client, then dcd join --client), or the service \
          that vouches for its users (dcsched vouch)"
     } else {
         ""
@@ -190,6 +257,7 @@ impl ClusterError {
             Self::LeadsElsewhere { source, .. } => source.is_transient(),
             Self::Dial { .. }
             | Self::Send { source: FrameSendError::NotUp, .. }
+            | Self::TurnedAway { .. }
             | Self::Ended { .. }
             | Self::NoAnswer { .. }
             | Self::NoLeader { .. }

@@ -64,7 +64,7 @@ pub(crate) fn connect_to_leader(
             Err(LeaderSearchError::At(place, failure)) if is_several && failure.is_transient() => {
                 ClusterError::NoLeader { why: LeaderSearchError::<String>::At(place, failure).to_string() }
             }
-            Err(LeaderSearchError::At(place, failure)) => to_cluster_error(place.to_string(), failure),
+            Err(LeaderSearchError::At(place, failure)) => to_cluster_error(&place, failure),
         });
     }
 }
@@ -77,10 +77,14 @@ fn is_transient_search_error(missed: &LeaderSearchError<ClusterError>) -> bool {
     }
 }
 
-fn to_cluster_error(place: String, failure: SchedulerDialError) -> ClusterError {
+fn to_cluster_error(endpoint: &ServiceEndpoint, failure: SchedulerDialError) -> ClusterError {
+    let place = endpoint.to_string();
     match failure {
         SchedulerDialError::Local(error) => error.into(),
         SchedulerDialError::Connect(source) => ClusterError::Dial { place, source },
+        SchedulerDialError::Link(LinkError::Lost { .. } | LinkError::Io(_)) => {
+            ClusterError::TurnedAway { place, is_local: endpoint.tcp().is_none() }
+        }
         SchedulerDialError::Link(source) => ClusterError::Link { place, source },
         SchedulerDialError::Silent | SchedulerDialError::StaleEpoch { .. } => {
             ClusterError::NoAnswer { place }

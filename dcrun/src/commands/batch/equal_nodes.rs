@@ -6,6 +6,7 @@ use super::shape::{COUNT_MAX, ScriptResources};
 use dc_model::cluster::{
     AllocationRequest, MemoryRequest, NodeRequest, NodeRow, ResourceRequest, ShapeRequest,
 };
+use dc_model::format::count_with_noun;
 use dc_model::node::gres::{GPU_KIND, GresCounts};
 use dc_model::slurm::{format_per_node_counts, spread_tasks};
 use dc_model::syntax::size;
@@ -182,11 +183,13 @@ impl EqualNodes {
             format!(" and {}", size::format_size(it.mem_bytes))
         };
         Err(format!(
-            "{} tasks of {} cores{memory}{} do not fit: there are {} nodes for it, the largest with {most} cores; see dcinfo -o name,cores,memory,resources",
-            it.tasks,
-            it.cores_per_task,
+            "{} of {}{memory}{} {} not fit: it may use {}, the largest with {}; see dcinfo -o name,cores,memory,resources",
+            count_with_noun(it.tasks.into(), "task", "tasks"),
+            count_with_noun(it.cores_per_task.into(), "core", "cores"),
             format_resources_suffix(&it.allocation.resources),
-            allowed.len()
+            if it.tasks == 1 { "does" } else { "do" },
+            count_with_noun(allowed.len() as u64, "node", "nodes"),
+            count_with_noun(most.into(), "core", "cores")
         ))
     }
 }

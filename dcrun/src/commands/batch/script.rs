@@ -44,7 +44,8 @@ pub fn read_script(file: Option<&Path>) -> Result<Vec<u8>, CliError> {
         Some(path) => Box::new(File::open(path).map_err(|error| {
             let status =
                 if error.kind() == io::ErrorKind::NotFound { exit::NOT_FOUND } else { exit::DC_ERROR };
-            CliError::WithStatus(status, format!("{}: {error}", escaped(path)))
+            let text = format!("cannot open the script {}: {error}; --wrap submits a command", escaped(path));
+            CliError::WithStatus(status, text)
         })?),
         None if io::stdin().is_terminal() => {
             return Err(CliError::message("say which script, or --wrap COMMAND; --help lists the options"));
@@ -53,7 +54,12 @@ pub fn read_script(file: Option<&Path>) -> Result<Vec<u8>, CliError> {
     };
     let mut text = Vec::new();
     let read = source.take(SCRIPT_READ_BYTES_MAX).read_to_end(&mut text);
-    read.map_err(|error| CliError::message(format!("{}: {error}", escaped(&script_name(file)))))?;
+    read.map_err(|error| {
+        CliError::message(format!(
+            "cannot read the script {}: {error}",
+            escaped(file.unwrap_or(Path::new("-")))
+        ))
+    })?;
     Ok(text)
 }
 

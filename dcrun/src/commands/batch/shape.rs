@@ -255,7 +255,9 @@ impl ScriptResources {
         let mut only = parse_hosts("-w", options.nodelist.as_deref(), known)?;
         let except = parse_hosts("-x", options.exclude.as_deref(), known)?;
         if !only.is_empty() && only.iter().all(|name| except.contains(name)) {
-            return Err("no node is available for the job: -x excludes those of -w".to_owned());
+            return Err(
+                "no node is available for the job: -x excludes those of -w; leave one of them out".to_owned()
+            );
         }
         if options.is_slurm && require_nodes(&mut shape, &only, options.is_distribution_arbitrary())? {
             only.clear();
@@ -277,7 +279,7 @@ fn check_gpu_options(shape: &ShapeRequest) -> Result<(), String> {
     Err(match shape.gres_per_task.iter().find(is_twice) {
         Some((name, _)) => format!("--gres and --tres-per-task both ask for {name}: name it in one of them"),
         _ if shape.cpus_per_gpu > 0 && shape.cpus_per_task > 0 => {
-            "--cpus-per-gpu and --cpus-per-task exclude each other".to_owned()
+            "--cpus-per-gpu and --cpus-per-task exclude each other: give one of them".to_owned()
         }
         _ if has_gpus => return Ok(()),
         _ if shape.cpus_per_gpu > 0 => "--cpus-per-gpu needs GPUs: add --gpus or --gres".to_owned(),

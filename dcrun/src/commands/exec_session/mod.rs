@@ -61,7 +61,7 @@ impl ExecTargetHost {
             BlockingConnError::Link(_) | BlockingConnError::Ended(_) if self.node.is_none() => {
                 exec_session::JOB_ENDED_MESSAGE.to_owned()
             }
-            error => format!("the connection is lost: {error}"),
+            error => format!("the connection is lost: {error}; dcinfo shows whether the node is up"),
         })
     }
 

@@ -44,7 +44,7 @@ pub enum JobSetupError {
     #[error("cannot read {}: {source}", escaped(path))]
     Read { path: PathBuf, source: io::Error },
     /// `-i` names a rank that does not exist.
-    #[error("-i {rank}: there are {total} subtasks, numbered from 0; give a smaller number, all or none")]
+    #[error("-i {rank}: the last subtask is {}; give a number from 0 to that, all or none", total.saturating_sub(1))]
     InputRank { rank: u32, total: u32 },
     /// `DC_STDIN_KEEP` is not a number of bytes.
     #[error("DC_STDIN_KEEP={}: not a number of bytes, with or without K, M or G", given.escape_debug())]
@@ -112,12 +112,14 @@ pub enum JobSetupError {
     #[error("no node may run this job: -w and -x leave none; dcinfo lists the nodes")]
     NoNodes,
     #[error(
-        "{} has {weights} weights, and -n asks for {ranks} ranks: give a line for each rank",
-        escaped(path)
+        "{} has {}, and -n asks for {}: give a line for each rank",
+        escaped(path),
+        count_with_noun((*weights).into(), "weight", "weights"),
+        count_with_noun((*ranks).into(), "rank", "ranks")
     )]
     Weights { path: PathBuf, weights: u32, ranks: u32 },
     /// `-N` asks for more nodes than exist.
-    #[error("-N {min}: there are {nodes} nodes for this job; ranks a node are --ntasks-per-node, ranks -n")]
+    #[error("-N {min}: this job can have only {}: lower -N; it counts nodes, -n ranks, and --ntasks-per-node the ranks of a node", count_with_noun(*nodes as u64, "node", "nodes"))]
     TooFewNodes { min: u32, nodes: usize },
     /// A subtask needs more cores than any node has.
     #[error("{what} needs {}, and no node for this job has more than {most}; ask for fewer with -c", count_with_noun(u64::from(*cores), "core", "cores"))]

@@ -110,16 +110,16 @@ pub enum RequestError {
     #[error("--subtasks - reads the list from standard input, which -i cannot give to ranks as well")]
     InputIsList,
     /// Two merges into one file.
-    #[error("--merge is given twice with the file {}", dc_sys::files::escaped(file))]
+    #[error("--merge is given twice with the file {}: give each its own", dc_sys::files::escaped(file))]
     MergeTwice { file: std::path::PathBuf },
     /// A grid merge without `--domain`, which defines the grid's shape.
-    #[error("--merge grid: needs --domain, whose shape the grid has")]
+    #[error("--merge grid: needs --domain, which gives the grid its shape")]
     GridWithoutDomain,
     /// `--fill` without a grid merge.
     #[error("--fill is for --merge grid: only; leave it out")]
     FillWithoutGrid,
     /// `--fill` is not a number.
-    #[error("--fill {}: not a number", given.escape_debug())]
+    #[error("--fill {}: not a number; give one such as 0, -999 or NaN", given.escape_debug())]
     Fill { given: String },
     /// An invalid job name.
     #[error(
@@ -214,7 +214,9 @@ pub enum RequestError {
     /// An option that needs a scheduler, where there is none.
     #[error("{option} needs a scheduler, and none is named: set DC_SCHED, give --sched, or write a dc.toml")]
     NeedsScheduler { option: &'static str },
-    #[error("-N {min}: there is one node here, this machine; ranks are -n, ranks a node --ntasks-per-node")]
+    #[error(
+        "-N {min}: there is one node here, this machine; -N counts nodes, -n ranks, and --ntasks-per-node the ranks of a node"
+    )]
     OneNode { min: u32 },
     /// A list of hosts that leaves this machine out.
     #[error(

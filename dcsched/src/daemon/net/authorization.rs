@@ -62,6 +62,18 @@ impl Permission {
             Self::Enrol => "have this user's key recorded",
         }
     }
+
+    /// Says who has this permission, as the end of a refusal.
+    #[must_use]
+    pub fn holders_phrase(self) -> &'static str {
+        match self {
+            Self::Attach | Self::Stop | Self::Change | Self::Signal => ": only its owner and operators may",
+            Self::Merge => ": only its owner may",
+            Self::Drain | Self::Reload | Self::ControlFailover => ": only root and the scheduler's user may",
+            Self::Register => ": run dcd as the scheduler's user, or give it a node's key with dcd join",
+            Self::Submit | Self::List | Self::Enrol => "",
+        }
+    }
 }
 
 /// The authenticated origin of a request.

@@ -94,15 +94,16 @@ impl Daemon {
         }
         let Some(owner) = &peer.owner else {
             return Err(format!(
-                "the key of {} has no owner= in the peers file, so it has no rights",
+                "the key of {} has no owner= in the peers file, so it has no rights: an operator must trust it again with --owner USER",
                 peer.name
             ));
         };
         match nix::unistd::User::from_name(owner.as_str()) {
             Ok(Some(user)) => Ok(user.uid.as_raw()),
-            Ok(None) => {
-                Err(format!("the key of {} belongs to user {owner}, whom this host does not know", peer.name))
-            }
+            Ok(None) => Err(format!(
+                "the key of {} belongs to user {owner}, whom this host does not know: the account must exist on the scheduler's host",
+                peer.name
+            )),
             Err(errno) => Err(format!("user {owner} cannot be looked up: {}", errno.desc())),
         }
     }

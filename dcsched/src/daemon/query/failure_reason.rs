@@ -59,6 +59,7 @@ impl Daemon {
         };
         let others = match failed.count() {
             0 => String::new(),
+            1 => "; 1 more has failed".to_owned(),
             others => format!("; {others} more have failed"),
         };
         if let Some(index) = record.options.array.and_then(|array| array.index(SubtaskId(subtask))) {

@@ -77,7 +77,7 @@ impl Daemon {
             self.refuse_request(
                 connection,
                 request,
-                &format!("there is no allocation {allocation} any more"),
+                &format!("there is no allocation {allocation} any more: its script has ended; unset DC_ALLOCATION to submit a job of its own"),
             );
             return;
         }

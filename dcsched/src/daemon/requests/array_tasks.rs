@@ -52,7 +52,7 @@ impl Daemon {
     }
 
     fn unfinished_tasks(&self, job: JobId, tasks: &Array) -> Result<Vec<SubtaskId>, &'static str> {
-        let array = self.job_cache.arrays.get(&job).ok_or("it is not an array")?;
+        let array = self.job_cache.arrays.get(&job).ok_or("it is not an array: give its number without _")?;
         let view = self.core.job(job).filter(|view| view.status().is_none()).ok_or("it has ended already")?;
         let is_unfinished = |subtask: &SubtaskId| {
             let entry = view.job().and_then(|job| job.durable().subtasks.get(subtask.index()));

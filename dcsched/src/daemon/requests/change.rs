@@ -35,7 +35,7 @@ impl Daemon {
             let held = self.core.job(*id).map(|view| view.resource_request().waits.held);
             let checked = match held {
                 Some(Hold::ByOperator) if change.held.is_some() && !is_operator => {
-                    Err(format!("job {id} is held by an operator"))
+                    Err(format!("job {id} is held by an operator: ask one to release it"))
                 }
                 _ if !is_operator && change.priority.is_some() => {
                     Err("only an operator may change a job's priority".to_owned())
@@ -64,6 +64,8 @@ impl Daemon {
             }
             info!(job = id, uid = principal.uid(), ?change, "change");
             let is_held = change.held.is_some_and(|held| held != Hold::No);
+            let was_free =
+                self.core.job(*id).is_some_and(|view| view.resource_request().waits.held == Hold::No);
             let running = change.tasks.as_ref().map(|tasks| self.core.running_tasks(*id, tasks));
             if change.requeue {
                 self.record_self_stop(connection, *id, running.as_deref())?;
@@ -74,6 +76,7 @@ impl Daemon {
                 _ if tasks > 1 => format!("{tasks} tasks of job {id} are being stopped and requeued"),
                 (true, _) => format!("job {id} is being stopped and requeued"),
                 (false, Some(_)) if is_held => format!("job {id} is held"),
+                (false, Some(_)) if was_free => format!("job {id} was not held: see dcctl explain {id}"),
                 (false, Some(_)) => format!("job {id} is released"),
                 (false, None) => format!("job {id} is changed"),
             });

@@ -211,7 +211,11 @@ impl Daemon {
         }
         let uid = principal.uid().map_or_else(|| "a node".to_owned(), |uid| format!("user {uid}"));
         info!(%uid, "refused to {}", verb.action_phrase());
-        self.refuse_request(connection, request, &format!("{uid} may not {}", verb.action_phrase()));
+        self.refuse_request(
+            connection,
+            request,
+            &format!("{uid} may not {}{}", verb.action_phrase(), verb.holders_phrase()),
+        );
         false
     }
 
@@ -268,7 +272,9 @@ impl Daemon {
         if id.is_none() {
             let text = match which {
                 JobRef::Id(id) => {
-                    format!("no job has the number {id}: it never existed, or ended too long ago")
+                    format!(
+                        "no job has the number {id}: it never existed, or ended too long ago; try dcacct -j {id}"
+                    )
                 }
                 JobRef::Uuid(uuid) => {
                     format!("no job is called {uuid} here: it never existed, or ended too long ago")
@@ -301,7 +307,7 @@ impl Daemon {
                 self.refuse_request(
                     connection,
                     request,
-                    &format!("{} is neither a job nor a node here", escaped(what)),
+                    &format!("{} is neither a job nor a node here: dcqueue -a and dcinfo list them, and dcacct older jobs", escaped(what)),
                 );
                 return;
             }

@@ -138,7 +138,10 @@ impl Daemon {
                 return Ok(());
             }
         };
-        Err(format!("a user may have {max} connections ({key} in dc.toml): end other commands first"))
+        Err(format!(
+            "a user may have {max} {} ({key} in dc.toml): end other commands first",
+            dc_model::format::plural(max, "connection", "connections")
+        ))
     }
 
     /// Warns the submitting client if the job will not end in time, will get no mail, or gets a shorter grace period.

@@ -7,6 +7,7 @@ use crate::daemon::query::rows;
 use crate::daemon::{Daemon, DaemonError};
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{CancelOutcome, ToClient};
+use dc_model::format::count_with_noun;
 use dc_model::wire::ToStarter;
 use dc_model::{JobUuid, StopReason, SubtaskId};
 use dcsched_core::cluster::{ClusterEvent, JobId, NodeId};
@@ -129,7 +130,11 @@ impl Daemon {
         let message = ToStarter::Signal { signal, only, leaders_only, wants_checkpoint };
         if let Some(subtask) = subtask {
             let Some(node) = only.and_then(|only| self.node_of_subtask(id, only)) else {
-                self.refuse_request(connection, request, &format!("subtask {subtask} does not run now"));
+                self.refuse_request(
+                    connection,
+                    request,
+                    &format!("subtask {subtask} does not run now: dcqueue -s {id} shows which do"),
+                );
                 return;
             };
             let Some(uuid) = self.core.job(id).map(|view| view.uuid()) else { return };
@@ -148,7 +153,13 @@ impl Daemon {
             _ => {}
         }
         let nodes = self.send_to_job_starters(id, &message);
-        let text = format!("signal {signal} is sent to job {id} on {nodes} nodes");
+        let text = match nodes {
+            0 => format!("signal {signal} reaches no process: job {id} does not run"),
+            _ => format!(
+                "signal {signal} is sent to job {id} on {}",
+                count_with_noun(nodes as u64, "node", "nodes")
+            ),
+        };
         self.send_to_client(connection, &ToClient::Text { request, text });
     }
 

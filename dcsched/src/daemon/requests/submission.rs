@@ -153,7 +153,7 @@ pub fn check_subtask_count(subtasks: u64, limits: SubmissionLimits) -> Result<()
     }
     Err(format!(
         "the job has {subtasks} subtasks, and the scheduler has room for only {} more \
-         (scheduler.subtasks_max in dc.toml)",
+         (scheduler.subtasks_max in dc.toml): submit a smaller one, or try again when others have ended",
         limits.subtasks_left
     ))
 }
@@ -175,7 +175,11 @@ pub fn validate_submission(
              submit_bytes_max in the scheduler's dc.toml"
         ));
     }
-    let mut record = record.map_err(|error| format!("the job record cannot be read: {error}"))?;
+    let mut record = record.map_err(|error| {
+        format!(
+            "the job record cannot be read: {error}; submit it with the commands of the scheduler's release"
+        )
+    })?;
     // A resubmission of a known job gets its old answer, regardless of the limit.
     check_subtask_count(u64::from(record.subtasks.len()), limits)
         .or_else(|why| if is_known(record.uuid) { Ok(()) } else { Err(why) })?;
@@ -193,7 +197,10 @@ pub fn validate_submission(
         resource_request.own_allocation.iter().map(|holds| &holds.nodes).chain([&resource_request.nodes]);
     let names: usize = lists.map(|nodes| nodes.only.len() + nodes.except.len()).sum();
     if resource_request.inputs.len() > RUN_INPUTS_BYTES_MAX || names > NODE_NAMES_MAX {
-        return Err("the job's resource request is too long".to_owned());
+        return Err(
+            "the job's resource request is too long: name fewer nodes with -w and -x, or fewer jobs with -d"
+                .to_owned(),
+        );
     }
     let inputs = RunInputs::decode(&resource_request.inputs)
         .map_err(|error| format!("the job's launch options cannot be read: {error}"))?;
@@ -219,7 +226,7 @@ fn check_open_message_size(record: &JobRecord, inputs: &RunInputs) -> Result<(),
     let open_bytes = dc_spool::job::encode(&record.abridged_for_node()).len() + hello_bytes;
     if open_bytes + OPEN_MESSAGE_OVERHEAD_BYTES > OPEN_MESSAGE_BYTES_MAX {
         return Err(format!(
-            "the job's environment takes {open_bytes} bytes, and at most {OPEN_MESSAGE_BYTES_MAX} can be sent to nodes"
+            "the job's environment takes {open_bytes} bytes, and at most {OPEN_MESSAGE_BYTES_MAX} can be sent to nodes: unset long variables"
         ));
     }
     Ok(())
@@ -227,7 +234,11 @@ fn check_open_message_size(record: &JobRecord, inputs: &RunInputs) -> Result<(),
 
 fn check_job_record_lengths(record: &JobRecord) -> Result<(), String> {
     let too_long = |what: &str, bytes: usize, max: usize| {
-        if bytes > max { Err(format!("{what} has {bytes} bytes; the limit is {max}")) } else { Ok(()) }
+        if bytes > max {
+            Err(format!("{what} has {bytes} bytes; the limit is {max}: shorten it"))
+        } else {
+            Ok(())
+        }
     };
     let path = |path: &Path| path.as_os_str().len();
     too_long("the job's name", record.name.len(), NAME_BYTES_MAX)?;

@@ -46,7 +46,7 @@ impl Daemon {
             self.refuse_request(
                 connection,
                 request,
-                "the scheduler's disk is full: no new jobs are taken until there is space",
+                "the scheduler's disk is full: no new jobs are taken until there is space; try again later",
             );
             return Ok(());
         }

@@ -117,7 +117,7 @@ fn licenses_queues_and_gpus_outlast_a_restart() {
         output_of(&cluster, "dcctl explain 3").contains("lab: 3 of 3 are in use").then_some(())
     });
     assert_eq!(output_of(&cluster, "dcctl licenses"), "LICENSE TOTAL USED FREE lab 3 3 0");
-    assert_output_contains(&cluster, "dcctl explain 4", "a user may have 1 GPUs");
+    assert_output_contains(&cluster, "dcctl explain 4", "a user may have 1 GPU ");
     assert_eq!(cluster.json_rows("dcctl", &["queues"], "queues")[1]["gpus"], 1);
     assert_eq!(output_of(&cluster, "dcqueue -h -j 3 -p b -o queue,state"), "a,b waiting");
 

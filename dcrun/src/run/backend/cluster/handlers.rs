@@ -121,7 +121,10 @@ impl ClusterBackend {
         }
         self.reporter.report_step_waiting();
         if self.pending_reason.as_ref() != Some(&row.reason) {
-            let text = format!("job {} waits: {}", self.id, row.reason);
+            let text = match row.reason.starts_with("waits ") {
+                true => format!("job {} {}", self.id, row.reason),
+                false => format!("job {} waits: {}", self.id, row.reason),
+            };
             match self.reporter.run_options.is_elastic {
                 true => self.reporter.print(text),
                 false => self.reporter.print_unless_quiet(text),

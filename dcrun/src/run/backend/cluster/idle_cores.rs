@@ -18,7 +18,8 @@ pub fn idle_cores_warning(job: &NewJobRequest, at: &ProcessEnv) -> Option<String
     let each = each.min(cores / ranks.max(1));
     (each > 1).then(|| {
         let idle = cores - ranks;
-        format!("{idle} of the allocation's {cores} cores stay idle: a rank has one core, whatever {asked_by} is; -c {each} gives it {each}")
+        let s = if idle == 1 { "s" } else { "" };
+        format!("{idle} of the allocation's {cores} cores stay{s} idle: a rank has one core, whatever {asked_by} is; -c {each} gives it {each}")
     })
 }
 

@@ -79,7 +79,10 @@ impl Reporter {
         });
         if epoch > 1 && self.record.options.items.is_none() {
             let total = self.record.subtasks.len();
-            self.print_unless_quiet(format!("resuming {name}: {completed} of {total} subtasks are done"));
+            self.print_unless_quiet(format!(
+                "resuming {name}: {completed} of {total} {} done",
+                if total == 1 { "subtask is" } else { "subtasks are" }
+            ));
         }
         let id = at_scheduler.map(|(id, _)| id);
         self.emit_event(|| JsonEvent::Job {

@@ -32,11 +32,11 @@ impl Cluster {
             return Err(format!("there is no job {id}"));
         };
         if live.ended_at.is_some() {
-            return Err(format!("job {id} has ended"));
+            return Err(format!("job {id} has ended, and cannot be changed: submit it again"));
         }
         let phase = live.state().map_or(JobPhase::New, |state| state.phase());
         if !matches!(phase, JobPhase::New | JobPhase::Running) {
-            return Err(format!("job {id} is ending"));
+            return Err(format!("job {id} is ending, and cannot be changed any more"));
         }
         if let ranks_max @ Some(_) = change.ranks_max {
             let is_alone = *change == Change { ranks_max, tasks: change.tasks.clone(), ..Change::default() };
@@ -54,7 +54,9 @@ impl Cluster {
             || change.others.is_some()
             || change.name.is_some();
         if is_job_running && needs_waiting && !change.requeue {
-            return Err(format!("job {id} runs already: dcctl requeue {id} stops and requeues it"));
+            return Err(format!(
+                "job {id} runs already, and that is only for a job that waits: dcctl requeue {id} stops and requeues it"
+            ));
         }
         if change.requeue && self.job(id).is_some_and(|view| view.resource_request().is_interactive()) {
             return Err(format!(
@@ -62,7 +64,7 @@ impl Cluster {
             ));
         }
         if !is_job_running && change.requeue {
-            return Err(format!("job {id} waits already"));
+            return Err(format!("job {id} waits already: only a job that runs can be requeued"));
         }
         change
             .time_limit_ns

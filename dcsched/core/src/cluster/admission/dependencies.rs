@@ -74,7 +74,9 @@ impl Cluster {
                 ));
             }
             if other == 0 || other > self.durable.last_job {
-                return Err(format!("{after}: there is no job {other}"));
+                return Err(format!(
+                    "{after}: there is no job {other}; dcqueue -a lists those that can be waited for"
+                ));
             }
             if other >= id {
                 return Err(format!("{after}: job {id} can only wait for jobs with lower numbers"));
@@ -332,7 +334,11 @@ impl Cluster {
         match waits.held {
             Hold::No => {}
             Hold::ByUser => return Some(format!("held: dcctl release {id} lets it begin")),
-            Hold::ByOperator => return Some("held by an operator".to_owned()),
+            Hold::ByOperator => {
+                return Some(format!(
+                    "held by an operator: only an operator's dcctl release {id} lets it begin"
+                ));
+            }
         }
         if let Some((why, keys)) = self.policy_hold_with_update_keys(id) {
             return Some(format!("held: {why}; dcctl update {id} {keys} moves it"));

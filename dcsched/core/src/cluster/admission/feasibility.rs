@@ -1,5 +1,6 @@
 //! Refuses a job that can never run on the nodes that its queue, constraint and reservation allow.
 
+use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::{AllowList, Cluster, DecodedSubmission, JobId, JobSubmission, NodeId};
 use crate::job::{JobSpec, MaxSubtaskNeed};
 use dc_model::cluster::MemoryRequest;
@@ -96,7 +97,7 @@ impl Cluster {
             .find(|need| need.mem_bytes > 0 && need.mem_bytes > allowed(need.cores))
         {
             Some(need) => Err(format!(
-                "a subtask asks for {}, and its queue allows it {} (memory_max in dc.toml)",
+                "a subtask asks for {}, and its queue allows it {} (memory_max in dc.toml): lower --mem, or choose another queue with -p",
                 format_size(need.mem_bytes),
                 format_size(allowed(need.cores))
             )),
@@ -210,19 +211,23 @@ impl Cluster {
                 false => "a subtask runs on one node",
             };
             return Err(format!(
-                "it needs {cores} cores on a node, and the largest{scope_text} has {largest}: {what}"
+                "it needs {} on a node, and the largest{scope_text} has {largest}: {what}; ask for fewer",
+                count(cores, "core")
             ));
         }
         let (memory, there) = (most.mem_bytes, sizes.iter().map(|(_, memory)| *memory).max().unwrap_or(0));
         if memory > there {
             return Err(format!(
-                "a subtask asks for {memory} bytes of memory, and the largest node{scope_text} has {there}"
+                "a subtask asks for {} of memory, and the largest node{scope_text} has {}: lower --mem",
+                format_size(memory),
+                format_size(there)
             ));
         }
         if request.nodes_min as usize > node_count {
             return Err(format!(
-                "it wants {} nodes (-N), and there are {node_count}{scope_text}",
-                request.nodes_min
+                "it wants {} (-N), and {}{scope_text}: lower -N; dcinfo lists the nodes",
+                count(request.nodes_min, "node"),
+                there_are(node_count as u64)
             ));
         }
         if spec.is_gang() {

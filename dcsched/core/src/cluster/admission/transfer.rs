@@ -59,7 +59,9 @@ impl Cluster {
     ) -> Result<JobSubmission, String> {
         let entry = self.durable.jobs.get(&id).ok_or("there is no such job")?;
         if let Some(outer) = self.allocation_of(id).filter(|outer| *outer != id) {
-            return Err(format!("it has the queue and account of its allocation {outer}"));
+            return Err(format!(
+                "it has the queue and account of its allocation {outer}: change that job instead"
+            ));
         }
         let decoded = self.jobs.get(&id).and_then(|live| Some(live.job.as_ref()?.spec().clone()));
         let spec = decoded

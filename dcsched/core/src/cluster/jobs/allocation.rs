@@ -511,7 +511,9 @@ impl Cluster {
             self.awaits_rerun(id) && self.job(id).and_then(|view| view.job()).is_none_or(|job| job.is_idle())
         };
         match self.durable.allocations.get(&id) {
-            Some(allocation) if allocation.uid != uid => Err(format!("allocation {id} is another user's")),
+            Some(allocation) if allocation.uid != uid => Err(format!(
+                "allocation {id} is another user's: unset DC_ALLOCATION to submit a job of its own"
+            )),
             Some(allocation) if !allocation.is_freed && !self.is_being_requeued(id) && !is_between_runs() => {
                 Ok(())
             }
@@ -521,7 +523,9 @@ impl Cluster {
             {
                 Ok(())
             }
-            _ => Err(format!("there is no allocation {id} any more")),
+            _ => Err(format!(
+                "there is no allocation {id} any more: its script has ended; unset DC_ALLOCATION to submit a job of its own"
+            )),
         }
     }
 }

@@ -206,7 +206,7 @@ fn script_waiting_for_nodes_can_be_cancelled() {
     let cancelled = submit_script(&mut world, 3, 2, 1, None);
     assert_eq!((world.nodes_of(before), world.nodes_of(script)), (vec![a], vec![]));
     let reason = world.cluster.pending_reason_text(script);
-    assert!(reason.contains("2 nodes with 1 free cores"), "{reason}");
+    assert!(reason.contains("2 nodes with 1 free core"), "{reason}");
     assert_eq!(submit_script(&mut world, 4, 3, 1, None), 0, "there are two nodes");
     world.step(ClusterEvent::Cancel { jobs: vec![cancelled] });
     world.sync();

@@ -4,6 +4,7 @@ use super::charge::UsageRates;
 use super::policy::JobLimits;
 use super::queue_index::QueueIndex;
 use crate::cluster::query::status::PendingReason;
+use crate::cluster::query::wording::{count, count_is};
 use dc_model::cluster::ResourceRequest;
 
 /// A user may always have this many jobs inside allocations, however low the limit on jobs is.
@@ -34,7 +35,7 @@ impl LimitedResource {
 
     /// The resource's name in messages, and in keys of dc.toml.
     fn unit_and_config_key(self) -> (&'static str, &'static str) {
-        [("cores", "cores"), ("GPUs", "gpus"), ("running jobs", "running")][self as usize]
+        [("core", "cores"), ("GPU", "gpus"), ("running job", "running")][self as usize]
     }
 }
 
@@ -173,7 +174,7 @@ impl QueueIndex {
             LimitScope::Qos(at) => (format!("QOS {}", self.policy.qos[at].name), format!("qos.{what}")),
             LimitScope::Reservation(_) => ("a reservation".to_owned(), what.to_owned()),
         };
-        format!("{whose} may have {max} {unit} ({key} in dc.toml)")
+        format!("{whose} may have {} ({key} in dc.toml)", count(max, unit))
     }
 
     /// Refuses a job that would exceed a limit. The job's cores, GPUs and runs only need to fit while nothing else
@@ -187,9 +188,9 @@ impl QueueIndex {
         for LimitCounter { scope, limits, load } in limit_counters.iter().map(|at| &self.limit_counters[*at])
         {
             for (what, max, has, more) in [
-                (("jobs", "jobs"), limits.jobs, load.jobs + uncounted.jobs, job.jobs),
-                (("subtasks", "subtasks"), limits.subtasks, load.subtasks + uncounted.subtasks, job.subtasks),
-                (("bytes", "bytes"), limits.bytes, load.bytes + uncounted.bytes, job.bytes),
+                (("job", "jobs"), limits.jobs, load.jobs + uncounted.jobs, job.jobs),
+                (("subtask", "subtasks"), limits.subtasks, load.subtasks + uncounted.subtasks, job.subtasks),
+                (("byte", "bytes"), limits.bytes, load.bytes + uncounted.bytes, job.bytes),
                 (LimitedResource::Cores.unit_and_config_key(), limits.cores, 0, job.cores),
                 (LimitedResource::Gpus.unit_and_config_key(), limits.gpus, 0, job.gpus),
                 (LimitedResource::Runs.unit_and_config_key(), limits.runs, 0, job.runs),
@@ -197,9 +198,9 @@ impl QueueIndex {
                 let Some(max) = max.filter(|max| has + more > *max) else { continue };
                 let limit = self.limit_text(*scope, what, max);
                 return Err(if more > max {
-                    format!("the job needs {more} {}, and {limit}: submit a smaller one", what.0)
+                    format!("the job needs {}, and {limit}: submit a smaller one", count(more, what.0))
                 } else {
-                    format!("{limit}, and {has} are in use: submit the job when others have ended")
+                    format!("{limit}, and {} in use: submit the job when others have ended", count_is(has))
                 });
             }
         }
@@ -222,7 +223,7 @@ impl QueueIndex {
             let limit = self.limit_text(counter.scope, kind.unit_and_config_key(), max);
             Some(PendingReason {
                 code: counter.slurm_reason_code(kind),
-                text: format!("{limit}, and {used} are in use"),
+                text: format!("{limit}, and {} in use", count_is(used)),
             })
         })
     }

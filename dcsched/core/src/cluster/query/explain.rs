@@ -1,5 +1,6 @@
 //! Explanations for users: why a job waits, and why a node is in its state.
 
+use super::wording::count;
 use crate::cluster::shape::ShapeDemand;
 use crate::cluster::{Cluster, JobId, NodeId};
 use crate::job::JobPhase;
@@ -19,7 +20,7 @@ impl Cluster {
             return self.held_back_reason(id).unwrap_or_default();
         }
         if live.is_merge_requested {
-            return "waits for its command to merge the results: dcrun --attach".to_owned();
+            return format!("its results wait to be merged: dcrun --attach {id} does that");
         }
         if self.unreconciled_jobs.contains(&id) {
             let names: Vec<_> = self
@@ -28,7 +29,10 @@ impl Cluster {
                 .filter_map(|id| self.durable.nodes.get(id))
                 .map(|node_record| &*node_record.name)
                 .collect();
-            return format!("waits for nodes to report its running subtasks: {}", names.join(" "));
+            return format!(
+                "the scheduler has restarted, and waits for these nodes to report what runs there: {}",
+                names.join(" ")
+            );
         }
         if !self.has_disk_space {
             return "the scheduler's disk is full: nothing new is started until there is space".to_owned();
@@ -44,7 +48,7 @@ impl Cluster {
             && self.durable.nodes.keys().any(|node| self.is_node_usable(*node))
             && let Some(first) = self.job_ahead_of(id)
         {
-            return format!("job {first} and others are before it");
+            return format!("waits for its turn: job {first} and others are before it");
         }
         let demand = live.core_demand();
         if demand.cores == 0 && live.job.is_some() {
@@ -53,7 +57,7 @@ impl Cluster {
         let usable: Vec<NodeId> =
             self.durable.nodes.keys().copied().filter(|node| self.is_node_usable_for(id, *node)).collect();
         if usable.is_empty() {
-            return "no node is up".to_owned();
+            return "no node is up: dcinfo shows their states; dcd must run on each".to_owned();
         }
         let held = self.durable.allocations.get(&id).filter(|allocation| allocation.missing_node_count() > 0);
         let request = held.map_or(&entry.resource_request.nodes, |allocation| &allocation.request.nodes);
@@ -64,7 +68,7 @@ impl Cluster {
             .filter(|node| self.is_node_in_job_queue(id, **node) && self.meets_constraint(id, **node))
             .collect();
         if eligible.is_empty() {
-            return "none of the nodes it wants is up".to_owned();
+            return "none of the nodes that it may use is up: dcinfo shows why; dccancel it, or wait for them".to_owned();
         }
         eligible.retain(|node| !self.has_node_refused(**node, id));
         if eligible.is_empty()
@@ -92,17 +96,22 @@ impl Cluster {
             .backfill_reservation_text(id)
             .or_else(|| Some(format!("; job {} is before it", self.job_ahead_of(id)?)));
         if live.job.as_ref().is_some_and(|job| job.spec().is_gang()) {
-            return format!("waits for {} cores at once{}", demand.cores, entry.unwrap_or_default());
+            return format!("waits for {} at once{}", count(demand.cores, "core"), entry.unwrap_or_default());
         }
         let needed = request.nodes_min.min(self.nodes_needed(id));
         if needed as usize > free {
-            return format!("waits for {needed} nodes with room, {free} have some");
+            return format!(
+                "waits for {} with {}; {free} {} that",
+                count(needed, "node"),
+                count(demand.piece.max(1), "free core"),
+                if free == 1 { "has" } else { "have" }
+            );
         }
         if free == 0 {
-            return format!("waits for {} free cores on a node", demand.piece.max(1));
+            return format!("waits for {} on a node", count(demand.piece.max(1), "free core"));
         }
         match self.job_ahead_of(id) {
-            Some(first) => format!("job {first} is before it"),
+            Some(first) => format!("waits for its turn: job {first} is before it"),
             None => "waits for cores".to_owned(),
         }
     }
@@ -124,14 +133,14 @@ impl Cluster {
                 format!("{} of memory on a node", dc_model::syntax::size::format_size(bytes))
             }
             _ if request.is_exclusive && is_equal => {
-                format!("{} nodes with all cores free", request.nodes_min)
+                format!("{} with all cores free", count(request.nodes_min, "node"))
             }
             MemoryRequest::Default if is_equal && !request.has_gres() => {
                 let cores = request.tasks_per_node.max(1).saturating_mul(request.cpus_per_task.max(1));
                 format!(
-                    "{} nodes with {} free cores",
-                    request.nodes_min,
-                    cores.max(request.cpus_per_node_min)
+                    "{} with {}",
+                    count(request.nodes_min, "node"),
+                    count(cores.max(request.cpus_per_node_min), "free core")
                 )
             }
             _ if request.is_exclusive => format!("whole nodes for {}", demand.describe()),
@@ -155,18 +164,19 @@ impl Cluster {
     #[must_use]
     pub fn explain_job(&self, id: JobId) -> String {
         let Some(live) = self.jobs.get(&id) else { return format!("no job has the number {id}\n") };
+        let nodes = self.nodes_in_use(id);
         let mut text = match live.state().map(|state| state.phase()) {
             None => format!("job {id} has not begun\n"),
             Some(JobPhase::Ended(status)) => format!("job {id} has ended with status {status}\n"),
+            _ if nodes.is_empty() => format!("job {id} has no cores\n"),
             _ => format!(
-                "job {id} has {} cores of {} nodes\n",
-                live.node_shares.cores(),
-                live.node_shares.node_count()
+                "job {id} has {} on {}\n",
+                count(nodes.iter().map(|(_, cores)| cores).sum::<u32>(), "core"),
+                count(nodes.len() as u64, "node")
             ),
         };
-        for (number, node_share) in live.node_shares.iter() {
-            let name = self.durable.nodes.get(&node_share.node).map_or("?", |node_record| &node_record.name);
-            text += &format!("part {number}: {} cores of {name}\n", node_share.held_cores().len());
+        for (node, cores) in &nodes {
+            text += &format!("  {}: {}\n", self.node_name(*node), count(*cores, "core"));
         }
         for (node, (_, why)) in &live.faults().refused_by {
             let name = self.node_name(*node);
@@ -175,8 +185,13 @@ impl Cluster {
             );
         }
         let demand = live.core_demand();
-        if live.ended_at.is_none() && demand.cores > 0 {
-            text += &format!("it could use {} cores more, {} at least\n", demand.cores, demand.piece);
+        // A script's own demand is the one core that it is launched on.
+        if live.ended_at.is_none() && demand.cores > 0 && self.shape_demand(id).is_none() {
+            let cores = count(demand.cores, if nodes.is_empty() { "core" } else { "more core" });
+            text += &match demand.piece {
+                ..2 => format!("it has work for {cores}\n"),
+                piece => format!("it has work for {cores}, and needs {piece} of them on one node\n"),
+            };
         }
         text.extend(self.explain_priority(id));
         text += &self.explain_preemption(id);
@@ -193,17 +208,27 @@ impl Cluster {
     pub fn explain_node(&self, id: NodeId) -> String {
         let Some(node) = self.node(id) else { return format!("no node has the number {id}\n") };
         let (all, used) = node.total_and_used_cores();
-        let mut text =
-            format!("{} is {}: {used} of {all} cores are allocated\n", node.name(), node.state.as_str());
+        let mut text = format!(
+            "{} is {}: jobs have {used} of its {}\n",
+            node.name(),
+            node.state.as_str(),
+            count(all, "core")
+        );
         match node.state {
             NodeState::Up | NodeState::Requested | NodeState::OnDemand => {}
             NodeState::Draining | NodeState::Drained => {
-                text += &format!("nothing new starts there: {}\n", node.closed_reason().unwrap_or_default());
+                let reason =
+                    node.closed_reason().filter(|it| !it.is_empty()).unwrap_or("no reason was given");
+                text += &format!("nothing new starts there: {reason}\n");
+                text.extend(node.drain_reason().map(|_| format!("dcctl resume {} ends that\n", node.name())));
             }
             NodeState::Suspect => {
                 text += "it is not connected; what runs there goes on until its lease ends\n"
             }
-            NodeState::Lost => text += "its lease has ended; what ran there is done again elsewhere\n",
+            NodeState::Lost => {
+                text += "it has been silent for longer than its lease, and what ran there is done again elsewhere\n\
+                 start dcd there; dcd doctor checks the host\n"
+            }
         }
         text += &self.explain_node_reservations(id);
         for job in node.jobs() {
@@ -212,7 +237,7 @@ impl Cluster {
                     .allocation_cores(job)
                     .find(|it| it.0 == id)
                     .map_or(live.node_shares.cores_on(id), |it| it.1);
-                text += &format!("job {job} has {cores} cores there\n");
+                text += &format!("job {job} has {} there\n", count(cores, "core"));
             }
         }
         text + &self.explain_moves_off_node(id)

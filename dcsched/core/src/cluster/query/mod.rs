@@ -5,3 +5,4 @@ pub(super) mod reason_code;
 pub(super) mod status;
 pub(super) mod stuck;
 pub(super) mod view;
+pub(crate) mod wording;

@@ -55,9 +55,14 @@ impl Cluster {
                 .map(|room| room.node)
                 .filter(|node| self.is_node_eligible(id, request, *node));
             let it = free.find_map(|node| self.blocking_maintenance(id, node))?;
-            let why =
-                if it.during.start > self.queue_index.now { "might not end before" } else { "waits for" };
-            Some(format!("{why} {}, which is over in {}", it.title(), self.time_until(it.during.end)))
+            let (why, remedy) = match it.during.start > self.queue_index.now {
+                true => (
+                    "might not end before",
+                    format!("; it may start with a shorter limit: dcctl update {id} time=TIME"),
+                ),
+                false => ("waits for", String::new()),
+            };
+            Some(format!("{why} {}, which is over in {}{remedy}", it.title(), self.time_until(it.during.end)))
         })
     }
 
@@ -101,14 +106,14 @@ impl Cluster {
         let it = self.queue_index.backfill_reservations.iter().find(|it| it.job == id)?;
         let nodes = match it.nodes.len() {
             ..=LISTED_NODES_MAX => {
-                it.nodes.keys().map(|node| self.node_name(*node)).collect::<Vec<_>>().join(" ")
+                it.nodes.keys().map(|node| self.node_name(*node)).collect::<Vec<_>>().join(", ")
             }
             count => format!("{count} nodes"),
         };
         let is_known = (self.queue_index.now + 1..Tick::MAX).contains(&it.start);
         let start =
             if is_known { format!(", expected in {}", self.time_until(it.start)) } else { String::new() };
-        Some(format!("; {nodes} kept for it{start}"))
+        Some(format!("; {nodes} {} kept for it{start}", if it.nodes.len() == 1 { "is" } else { "are" }))
     }
 
     /// Describes a job's queue, priority and predicted time, in several lines.
@@ -165,7 +170,7 @@ impl Cluster {
             text.extend((!value.is_empty()).then(|| format!("{name} {value}\n")));
         }
         if self.priority_key(id)?.is_overdue() && subqueue.pending.contains(&id) {
-            text += "it is overdue, and goes before all priorities\n";
+            text += "it has waited too long, and goes before jobs of any priority\n";
         }
         text.extend(self.time_limit_warning(&entry.resource_request).map(|warning| warning + "\n"));
         Some(text)

@@ -5,6 +5,7 @@ use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
 use super::placement::PlacementResult;
 use crate::auto_cores::max_ranks_on_node;
+use crate::cluster::query::wording::count;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
 use crate::job::{CoreDemand, GangShape, JobEvent, JobSpec, min_gang_shape};
 use dc_model::Tick;
@@ -27,7 +28,8 @@ pub(crate) fn check_gang_layout(
     }
     if nodes > ranks {
         return Err(format!(
-            "it wants {nodes} nodes (-N), and has MPI ranks for {ranks}: raise -n, or lower -N"
+            "it wants {nodes} nodes (-N), and has only {}: raise -n, or lower -N",
+            count(ranks, "MPI rank")
         ));
     }
     let Some(mut left) = Some(spec).filter(|spec| spec.may_span_nodes()).and_then(min_gang_shape) else {
@@ -57,7 +59,7 @@ pub(crate) fn check_gang_layout(
     let limits: Vec<_> = limits.into_iter().filter_map(|(is_set, option)| is_set.then_some(option)).collect();
     let with = if limits.is_empty() { String::new() } else { format!(" with its {}", limits.join(" and ")) };
     Err(format!(
-        "its {ranks} MPI ranks run at once, and all nodes{scope_text} have room for {}{with}",
+        "its {ranks} MPI ranks run at once, and all nodes{scope_text} have room for {}{with}: lower -n",
         ranks - left.rank_count()
     ))
 }

@@ -1,6 +1,7 @@
 //! How jobs and allocations get counted resources (GRES), such as GPUs. A plain job gets a node share for each rank, so
 //! that a rank's devices are free again as soon as its cores are.
 
+use crate::cluster::query::wording::there_are;
 use crate::cluster::state::core_pool::NodeCorePool;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobSubmission, NodeId};
 use crate::core_pool::RankPlacement;
@@ -231,7 +232,7 @@ impl Cluster {
         let shortage = match slots.len() {
             0 => format!("no node {of} has {each}"),
             found if found < nodes => {
-                format!("it wants {nodes} nodes with {each}, and there are {found} {of}")
+                format!("it wants {nodes} nodes with {each}, and {} {of}", there_are(found as u64))
             }
             _ if spec.is_gang() && room < spec.ranks_min() => {
                 format!(

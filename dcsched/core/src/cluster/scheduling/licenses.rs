@@ -6,6 +6,7 @@ use super::eligibility::{BlockedScope, JobEligibility};
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::policy::SchedulingPolicy;
 use crate::cluster::priority::predict::time_limit_ns;
+use crate::cluster::query::wording::there_are;
 use crate::cluster::{Cluster, JobId, NodeId};
 use dc_model::Tick;
 use dc_model::cluster::{LicenseRow, PolicyRequest};
@@ -56,7 +57,7 @@ impl SchedulingPolicy {
             let (lanes, all) = (u64::from(request.array_lanes.max(1)), license.count);
             let tasks = if lanes > 1 { format!(" for {lanes} tasks at a time") } else { String::new() };
             (count * lanes > all).then(|| {
-                format!("the job needs {} of license {name}{tasks}, and there are {all}", count * lanes)
+                format!("the job needs {} of license {name}{tasks}, and {}", count * lanes, there_are(all))
             })
         })
     }
@@ -237,8 +238,9 @@ impl Cluster {
                 (&self.queue_index.policy.licenses[license], count * runs);
             let text = || {
                 format!(
-                    "waits for {needed} of license {name}: {} of {all} are in use",
-                    self.licenses_used(license)
+                    "waits for {needed} of license {name}: {} of {all} {} in use",
+                    self.licenses_used(license),
+                    if self.licenses_used(license) == 1 { "is" } else { "are" }
                 )
             };
             if self.licenses_free(license) < needed {

@@ -2,6 +2,7 @@
 
 use super::need::or_unlimited;
 use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
+use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::{Cluster, JobId, NodeId};
 use dc_model::GresCounts;
 use dc_model::cluster::{MemoryRequest, NodeSize, ResourceRequest, ShapeRequest};
@@ -23,11 +24,6 @@ struct IdleOffers {
     offers: Vec<NodeOffer>,
     /// Whether nodes of an unknown size may yet serve the job.
     is_open: bool,
-}
-
-fn count(number: impl Into<u64>, what: &str) -> String {
-    let number = number.into();
-    format!("{number} {what}{}", if number == 1 { "" } else { "s" })
 }
 
 /// Describes a shape, such as "14 tasks would get 2 nodes with 14 cores in all".
@@ -81,7 +77,10 @@ impl ShapeDemand {
     }
 
     fn memory_max_text(&self) -> String {
-        format!("{}: that is more memory than its queue allows (memory_max in dc.toml)", self.describe())
+        format!(
+            "{}: that is more memory than its queue allows (memory_max in dc.toml); ask for less, or choose another queue with -p",
+            self.describe()
+        )
     }
 
     /// Why no shape was found on these idle nodes.
@@ -96,9 +95,9 @@ impl ShapeDemand {
         }
         if request.nodes_min as usize > offers.len() {
             return format!(
-                "it wants {} nodes (-N), and there are {}{scope}",
-                request.nodes_min,
-                offers.len()
+                "it wants {} (-N), and {}{scope}: lower -N; dcinfo lists the nodes",
+                count(request.nodes_min, "node"),
+                there_are(offers.len() as u64)
             );
         }
         let required: Vec<_> = offers.iter().filter(|it| it.required_tasks.is_some()).cloned().collect();
@@ -107,9 +106,12 @@ impl ShapeDemand {
         let (offers, scope) =
             if required.len() >= nodes_max as usize { (&required[..], " (-w)") } else { (offers, scope) };
         let most = |of: fn(&NodeOffer) -> u64| offers.iter().map(of).max().unwrap_or(0);
+        let gpus = count(most(|it| it.all_gpus.into()), "GPU");
+        let gpus = if request.has_gres() { format!(" and {gpus}") } else { String::new() };
         format!(
-            "{} do not fit: it may use {}{scope}, with up to {} and {}; {HINT}",
+            "{} {} not fit: it may use {}{scope}, with up to {} and {}{gpus}; ask for less, or {HINT}",
             self.describe(),
+            if request.task_count_on(request.nodes_min) == 1 { "does" } else { "do" },
             count(offers.len() as u64, "node"),
             count(most(|it| it.all_cores.into()), "core"),
             format_size(most(|it| it.all_mem_bytes)),

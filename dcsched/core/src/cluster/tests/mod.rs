@@ -240,7 +240,7 @@ fn the_tail_of_one_job_is_filled_by_the_next() {
     let first = world.submit(1, &[1, 1, 1]);
     let second = world.submit(2, &[1, 1]);
     assert_eq!((world.nodes_of(first).len(), world.nodes_of(second).len()), (2, 0));
-    assert_eq!(world.cluster.pending_reason_text(second), "waits for 1 free cores on a node");
+    assert_eq!(world.cluster.pending_reason_text(second), "waits for 1 free core on a node");
     world.end_attempt(first, 0, Outcome::Exited(0));
     assert_eq!((world.nodes_of(first).len(), world.nodes_of(second).len()), (2, 0), "the first one's third");
     world.end_attempt(first, 1, Outcome::Exited(0));

@@ -74,7 +74,10 @@ fn a_detached_job_waits_for_the_first_node() {
     let mut cluster = OneHostCluster::without_nodes();
     let id = submit_detached(&cluster, &["-o", "none", "-w", "n1", "-n", "2", "true"]);
     let waits = job_row(&cluster, &id);
-    assert_eq!((&waits["state"], &waits["reason"]), (&"waiting".into(), &"no node is up".into()));
+    assert_eq!(
+        (&waits["state"], &waits["reason"]),
+        (&"waiting".into(), &"no node is up: dcinfo shows their states; dcd must run on each".into())
+    );
     fs::write(cluster.path("mask.pbm"), "P1\n2 1\n1 1\n").unwrap();
     let (status, _, err) = cluster.run_captured("dcrun", &["--detach", "--domain", "mask.pbm", "true"]);
     assert!(status == 125 && err.contains("-n RANKS"), "{err}");

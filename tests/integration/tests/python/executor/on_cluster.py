@@ -44,7 +44,7 @@ def waiting_is_explained() -> None:
         nodes_of(holder, 6)
         with Executor(1) as waiting:
             call = waiting.submit(abs, -1)
-            until(lambda: "waits: " in said.getvalue())
+            until(lambda: " waits" in said.getvalue())
             call.cancel()
 
 

@@ -136,7 +136,7 @@ fn preempted_work_resumes_from_requested_checkpoints() {
         site.0.command(0, "dcrun").args("-w n1 -n 1 --restarts 0 --items items sh -c").arg(worker).start();
     site.wait_for(|| site.0.net.shared_dir().join("read").exists().then_some(()));
     let urgent = site.submit_urgent("-w n1 -c 2");
-    site.wait_for_explanation(&urgent, "cores of 1 nodes");
+    site.wait_for_explanation(&urgent, " on 1 node\n");
     site.finish(&urgent, "state");
     assert_eq!(dcrun.finish().assert_status(0).stdout, "aa\n");
     site.sh("rm go");
@@ -154,7 +154,7 @@ fn preempted_work_resumes_from_requested_checkpoints() {
     site.wait_for(|| site.0.net.shared_dir().join("ready").exists().then_some(()));
     let urgent = site.submit_urgent("-w n1 -c 2");
     dcrun.wait_for_stderr(&format!("is preempted by job {urgent}; it starts again"));
-    site.wait_for_explanation(&urgent, "cores of 1 nodes");
+    site.wait_for_explanation(&urgent, " on 1 node\n");
     assert!(site.0.net.shared_dir().join("own").exists());
     assert_eq!(site.finish(&job, "state,restarts"), "completed|1");
     let _ = dcrun.finish().assert_status(0);

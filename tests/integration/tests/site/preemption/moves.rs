@@ -28,7 +28,7 @@ fn jobs_that_save_leave_a_drained_node_ahead_of_the_queue() {
     site.sh(&format!("dccancel {blocker}"));
     let again = site.wait_for_logged("start", 2).remove(1);
     assert!(again.1 == saved.1 && saved.1 > 0 && again.2 != first, "{saved:?} {again:?}");
-    site.wait_for_explanation(&older, "waits for 1 nodes with 2 free cores");
+    site.wait_for_explanation(&older, "waits for 1 node with 2 free cores");
     assert_eq!(site.finish(&format!("{stays},{moves}"), "state,preemptions"), "completed|0\ncompleted|0");
     site.clear();
 
