@@ -8,6 +8,8 @@ INCLUDEDIR = $(DESTDIR)$(PREFIX)/include
 PYTHONDIR ?= $(PREFIX)/lib/dc/python
 MANDIR = $(DESTDIR)$(PREFIX)/share/man
 COMPLETIONDIR = $(DESTDIR)$(PREFIX)/share/bash-completion/completions
+ZSHDIR ?= $(PREFIX)/share/zsh/site-functions
+FISHDIR = $(DESTDIR)$(PREFIX)/share/fish/vendor_completions.d
 # Symbols are a seventh of the programs' size. Remove -s to keep them for profiles and backtraces.
 INSTALL_PROGRAM ?= install -s -m 755
 RELEASE = $(or $(CARGO_TARGET_DIR),target)/release
@@ -95,8 +97,12 @@ install:
 	install -D -m 644 -t $(DESTDIR)$(PYTHONDIR)/dc python/dc/*.py python/dc/py.typed
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/dc contrib/prometheus/dc-rules.yml
 	install -D -m 644 -t $(DESTDIR)$(PREFIX)/share/dc/recipes dcrun/recipes/*.toml
-	install -D -m 644 contrib/completion/dcrun $(COMPLETIONDIR)/dcrun
-	for name in dcbatch dcacct dccron dcinfo dclog dcqueue dccancel dcctl dcspool dcsched dcd dcweb; do ln -sf dcrun $(COMPLETIONDIR)/$$name || exit; done
+	install -D -m 644 contrib/completion/dc.bash $(COMPLETIONDIR)/dcrun
+	install -D -m 644 contrib/completion/dc.zsh $(DESTDIR)$(ZSHDIR)/_dcrun
+	install -D -m 644 contrib/completion/dc.fish $(FISHDIR)/dcrun.fish
+	for name in dcmpiexec dcbatch dcacct dccron dcinfo dclog dcqueue dccancel dcctl dcspool dcsched dcd dcweb; do \
+		ln -sf dcrun $(COMPLETIONDIR)/$$name && ln -sf dcrun.fish $(FISHDIR)/$$name.fish || exit; \
+	done
 	for page in man/*.[1-9]; do \
 		install -D -m 644 $$page $(MANDIR)/man$${page##*.}/$${page##*/} || exit; \
 	done

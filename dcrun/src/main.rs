@@ -46,5 +46,12 @@ fn main() -> ExitCode {
     {
         return status;
     }
+    let args: Vec<_> = std::env::args_os().collect();
+    let definition = || run::command_definition(&args);
+    if let Some(status) =
+        dc_cli::completion::answer(&args, definition, |it| commands::candidates::look_up("dcrun", it))
+    {
+        return status.into();
+    }
     run::main(commands::exec_session::overlap)
 }

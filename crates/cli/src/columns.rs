@@ -23,25 +23,49 @@ impl<R> TableColumn<R> {
     }
 }
 
-/// Selects the columns listed in `names` (separated by commas or spaces), in that order.
+#[must_use]
+pub fn names_of<R>(columns: &[TableColumn<R>]) -> Vec<&'static str> {
+    columns.iter().map(|column| column.name).collect()
+}
+
+/// Names that mean the same column in dc's lists and Slurm's. A list that has one of them takes the others too.
+const SYNONYMS: [&[&str]; 12] = [
+    &["id", "jobid", "job", "jobidraw"],
+    &["name", "jobname"],
+    &["queue", "partition"],
+    &["cores", "ncpus", "alloccpus"],
+    &["nodes", "nnodes", "allocnodes"],
+    &["time", "elapsed"],
+    &["limit", "timelimit"],
+    &["started", "start"],
+    &["submitted", "submit"],
+    &["status", "exitcode"],
+    &["features", "constraint"],
+    &["node", "nodelist"],
+];
+
+/// Selects the columns listed in `names` (separated by commas or spaces), in that order. A width, as in `name%30`, is
+/// ignored.
 pub fn select_columns<'a, R>(
     all: &'a [TableColumn<R>],
     names: &str,
 ) -> Result<Vec<&'a TableColumn<R>>, CliError> {
     let words = names.split([',', ' ']).filter(|word| !word.is_empty());
     let chosen = words.map(|word| {
-        all.iter().find(|column| column.name == word.to_ascii_lowercase()).ok_or_else(|| {
-            let known: Vec<_> = all.iter().map(|column| column.name).collect();
+        let name = word.split('%').next().unwrap_or_default().to_ascii_lowercase();
+        let synonyms = SYNONYMS.into_iter().filter(|group| group.contains(&&*name)).flatten().copied();
+        let mut names = std::iter::once(&*name).chain(synonyms);
+        names.find_map(|name| all.iter().find(|column| column.name == name)).ok_or_else(|| {
             CliError::message(format!(
                 "no column is called {}; there are: {}",
                 escaped(word),
-                known.join(", ")
+                names_of(all).join(", ")
             ))
         })
     });
     let chosen = chosen.collect::<Result<Vec<_>, _>>()?;
     if chosen.is_empty() {
-        Err(CliError::message("-o wants names of columns".to_owned()))
+        Err(CliError::message("-o names no column: give names with commas between"))
     } else {
         Ok(chosen)
     }

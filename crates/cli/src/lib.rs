@@ -1,12 +1,15 @@
-//! Functions shared by all commands: argument parsing, error messages and exit statuses.
+//! Functions shared by all commands: argument parsing, help, completion, error messages and exit statuses.
 
 #[cfg(feature = "tables")]
 pub mod columns;
+pub mod completion;
+mod help;
 pub mod slurm;
 #[cfg(feature = "tables")]
 pub mod table;
 #[cfg(feature = "tables")]
 pub mod times;
+pub mod usage;
 
 use clap::Parser;
 use dc_model::exit;
@@ -51,26 +54,15 @@ impl fmt::Display for CliError {
     }
 }
 
-/// Parses a command's arguments. On a usage error, `--help` or `--version`, prints the text and returns the exit code
-/// instead: help and version go to standard output; errors go to standard error, with dc's own status.
+/// Parses a command's arguments. A mistake, or a request for help, the version or completions, is answered here, and
+/// the exit code is returned instead.
 pub fn parse_args<C: Parser>(name: &str, args: impl IntoIterator<Item = OsString>) -> Result<C, ExitCode> {
-    C::try_parse_from(args).map_err(|error| {
-        if !error.use_stderr() {
-            let _ = error.print();
-            return ExitCode::from(exit::OK);
-        }
-        let text = error.render().to_string();
-        let text = text.strip_prefix("error: ").unwrap_or(&text);
-        let mut lines = text.lines().filter(|line| !line.trim().is_empty());
-        if error.kind() == clap::error::ErrorKind::UnknownArgument {
-            let what = lines.next().unwrap_or_default();
-            let tip = lines
-                .find_map(|line| line.trim().strip_prefix("tip: ").filter(|tip| !tip.starts_with("to pass")));
-            print_error_line(name, &format!("{what}; {}", tip.unwrap_or("--help lists the options")));
-        } else {
-            lines.for_each(|line| print_error_line(name, line));
-        }
-        ExitCode::from(exit::DC_ERROR)
+    let args: Vec<_> = args.into_iter().collect();
+    if let Some(status) = completion::answer(&args, C::command, |_| Vec::new()) {
+        return Err(status.into());
+    }
+    C::try_parse_from(&args).map_err(|error| {
+        finish_command(name, &mut io::sink(), usage::answer(&error, C::command(), &args).map(|()| exit::OK))
     })
 }
 

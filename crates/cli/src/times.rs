@@ -1,4 +1,5 @@
-//! Formats times and sizes for listings. Clock times are local in tables, and RFC 3339 in JSON.
+//! Formats times and sizes for listings. Dates are local in tables. JSON has each twice: `NAME` in RFC 3339, and
+//! `NAME_ms` in ms since 1970.
 
 use jiff::{SignedDuration, Timestamp, tz::TimeZone};
 
@@ -43,16 +44,16 @@ impl ListingTime {
         self.format_clock(self.time_ahead(ms))
     }
 
-    /// Formats the time `ms` ago as RFC 3339.
+    /// The date `ms` ago, in ms since 1970.
     #[must_use]
-    pub fn rfc3339_ago(&self, ms: Option<u64>) -> Option<String> {
-        self.time_ago(ms).map(|at| at.to_string())
+    pub fn unix_ms_ago(&self, ms: Option<u64>) -> Option<u64> {
+        self.time_ago(ms)?.as_millisecond().try_into().ok()
     }
 
-    /// Formats the time `ms` from now as RFC 3339.
+    /// The date `ms` from now, in ms since 1970.
     #[must_use]
-    pub fn rfc3339_ahead(&self, ms: Option<u64>) -> Option<String> {
-        self.time_ahead(ms).map(|at| at.to_string())
+    pub fn unix_ms_ahead(&self, ms: Option<u64>) -> Option<u64> {
+        self.time_ahead(ms)?.as_millisecond().try_into().ok()
     }
 
     fn format_clock(&self, at: Option<Timestamp>) -> String {
@@ -72,6 +73,12 @@ impl ListingTime {
     pub fn format_date_time(&self) -> String {
         self.at.to_zoned(self.zone.clone()).strftime("%Y-%m-%d %H:%M:%S").to_string()
     }
+}
+
+/// Formats a date in ms since 1970 as RFC 3339, in UTC and whole seconds.
+#[must_use]
+pub fn format_rfc3339(unix_ms: Option<u64>) -> Option<String> {
+    Some(Timestamp::from_second(i64::try_from(unix_ms? / 1000).ok()?).ok()?.to_string())
 }
 
 /// Formats a duration as squeue does; empty if there is none.
@@ -97,7 +104,7 @@ mod tests {
         assert_eq!(now.format_clock_ago(Some(3_600_000)), "22:59:00");
         assert_eq!(now.format_clock_ahead(Some(60_000)), "2026-03-02T00:00");
         assert_eq!(now.format_clock_ahead(None), "");
-        assert_eq!(now.rfc3339_ahead(Some(1500)).unwrap(), "2026-03-01T22:59:02Z");
+        assert_eq!(format_rfc3339(now.unix_ms_ahead(Some(1500))).unwrap(), "2026-03-01T22:59:02Z");
         assert_eq!(now.format_clock_ahead(Some(u64::MAX)), "", "the end of all days");
     }
 

@@ -22,12 +22,23 @@ use std::process::ExitCode;
 /// The program's name, as it appears in error messages.
 const PROGRAM_NAME: &str = "dcd";
 
+const EXAMPLES: &str = "Examples:
+  dcd join TOKEN             # once; dcsched token makes one
+  dcd doctor                 # check this host
+  dcd run --name n1          # serve as the node n1
+  dcd --print-topology       # draw its cores
+  dcd keygen --client        # a user's key, to be trusted
+  dcd adopt ./daemon         # keep its orphans as children
+  dcd ephemeral --from FILE  # as dcsched starts it
+
+Without a command: run. See dcd(8) and dc.toml(5).";
+
 #[derive(Parser, Debug)]
 #[command(
     name = "dcd",
     version,
     about = "A node of the cluster: runs what the scheduler says, and watches over it",
-    after_help = "Without a command: run. See dcd(8) and dc.toml(5).",
+    after_help = EXAMPLES,
     args_conflicts_with_subcommands = true
 )]
 pub struct DcdCli {

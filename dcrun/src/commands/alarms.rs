@@ -1,9 +1,10 @@
 //! `dcctl alarms`: lists the scheduler's active alarms.
 
-use super::queues_and_shares::print_table_or_json;
+use super::list::CtlListArgs;
 use super::site::format_local_date;
 use super::{CliError, CommandPrinter, SchedulerArgs};
 use dc_cli::columns::TableColumn;
+use dc_cli::times::format_rfc3339;
 use dc_model::cluster::query::alarms::AlarmRow;
 use serde_json::json;
 
@@ -17,18 +18,13 @@ const ALARM_COLUMNS: &[TableColumn<AlarmRow>] = &[
 pub(super) fn list_alarms(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
-    json: bool,
+    list: &CtlListArgs,
 ) -> Result<u8, CliError> {
     let object = |it: &AlarmRow| {
         json!({
             "condition": it.condition, "subject": it.subject, "since_ms": it.since_ms, "text": it.text,
-            "reported": it.is_reported,
+            "reported": it.is_reported, "since": format_rfc3339(Some(it.since_ms)),
         })
     };
-    print_table_or_json(
-        printer,
-        ALARM_COLUMNS,
-        &sched.connect()?.alarms()?,
-        json.then_some(("alarms", object)),
-    )
+    list.print(printer, (ALARM_COLUMNS, &|_| true), &sched.connect()?.alarms()?, ("alarms", object))
 }

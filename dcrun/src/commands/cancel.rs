@@ -1,6 +1,8 @@
 //! `dccancel`: cancels jobs, or sends signals to their ranks.
 
-use super::queue::{job_state_name, parse_job_states};
+use super::labels::LabelFilter;
+use super::queue::job_state_name;
+use super::states::StateNames;
 use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, filter};
 use clap::Parser;
 use dc_client::{ClusterError, SchedulerConnection};
@@ -10,28 +12,41 @@ use dc_model::job::Array;
 use dc_sys::files::escaped;
 use std::collections::{BTreeMap, BTreeSet};
 
+const EXAMPLES: &str = "Examples:
+  dccancel 12               # stop a job
+  dccancel '12_[3-9]'       # some tasks of an array
+  dccancel --me -t waiting  # all of yours that have not begun
+  dccancel -s USR1 12       # send a signal, and let it go on
+
+See dccancel(1).";
+
 #[derive(Parser, Debug)]
 #[command(
     name = "dccancel",
     version,
     about = "Stops jobs of a cluster, or sends signals to their ranks",
-    after_help = "See dccancel(1)."
+    after_help = EXAMPLES
 )]
 pub struct DccancelCli {
     /// Jobs, by their numbers; tasks of an array, as 7_3 or 7_[3-9]; with -s also one subtask, as 7.12
     #[arg(value_name = "JOB")]
     jobs: Vec<String>,
+    /// The same, as in dcqueue
+    #[arg(short = 'j', long = "jobs", alias = "job", value_name = "JOBS")]
+    listed_jobs: Vec<String>,
     /// Only jobs of these users
-    #[arg(short, long, value_name = "USERS")]
+    #[arg(short, long, alias = "users", value_name = "USERS")]
     user: Option<String>,
     /// Only your own jobs
     #[arg(long)]
     me: bool,
     /// Only jobs of this name
-    #[arg(short, long, value_name = "NAME")]
+    #[arg(short, long, alias = "job-name", value_name = "NAME")]
     name: Option<String>,
+    #[command(flatten)]
+    labels: LabelFilter,
     /// Only jobs in these states: waiting, running, stopping, merging
-    #[arg(short = 't', long, value_name = "STATES")]
+    #[arg(short = 't', long, alias = "states", value_name = "STATES")]
     state: Option<String>,
     /// Send this signal to the first process of each rank, and let the jobs go on
     #[arg(short, long, value_name = "SIGNAL")]
@@ -49,7 +64,7 @@ pub struct DccancelCli {
 /// Fails if no job could be cancelled or signalled.
 pub fn run(cli: DccancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let (mut given, mut arrays) = (Vec::new(), Vec::new());
-    for word in cli.jobs.iter().flat_map(|list| filter::split_comma_list(list)) {
+    for word in cli.jobs.iter().chain(&cli.listed_jobs).flat_map(|list| filter::split_comma_list(list)) {
         match filter::parse_array_tasks(word)? {
             None => given.push(parse_cancel_target(word)?),
             Some(tasks) => arrays.push(tasks),
@@ -58,32 +73,41 @@ pub fn run(cli: DccancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     let numbers: Vec<u64> =
         given.iter().map(|(job, _)| *job).chain(arrays.iter().map(|(job, _)| *job)).collect();
     let users = filter::parse_users(cli.user.as_deref(), cli.me)?;
-    let states = cli.state.as_deref().map(parse_job_states).transpose()?;
-    let signal =
-        match cli.signal.as_deref() {
-            None => None,
-            Some(given) => Some(dc_client::signal::parse_signal(given).ok_or_else(|| {
-                CliError::message(format!("-s {}: there is no such signal", escaped(given)))
-            })?),
-        };
+    let states = cli.state.as_deref().map(|given| StateNames::of_jobs().parse(given)).transpose()?;
+    let signal = match cli.signal.as_deref() {
+        None => None,
+        Some(given) => Some(dc_client::signal::parse_signal(given).ok_or_else(|| {
+            CliError::message(format!("-s {}: there is no such signal; kill -l lists them", escaped(given)))
+        })?),
+    };
     if let (Some((job, Some(subtask))), None) = (given.iter().find(|(_, subtask)| subtask.is_some()), signal)
     {
         return Err(CliError::message(format!(
             "{job}.{subtask}: a job is cancelled as a whole; -s SIGNAL {job}.{subtask} reaches that subtask alone"
         )));
     }
-    if numbers.is_empty() && users.is_none() && cli.name.is_none() && states.is_none() {
+    if numbers.is_empty()
+        && users.is_none()
+        && cli.name.is_none()
+        && states.is_none()
+        && cli.labels.is_empty()
+    {
         return Err(CliError::message(
-            "say which jobs: their numbers, or --me, -u USER, -n NAME or -t STATE (dcqueue lists them)"
+            "say which jobs: their numbers, or --me, -u USER, -n NAME, -p QUEUE or -t STATE (dcqueue lists them)"
                 .to_owned(),
         ));
     }
     let mut connection = cli.sched.connect()?;
     crate::signals::block_sigterm_inside_job();
     let rows = connection.list_jobs(numbers.clone(), !numbers.is_empty(), &())?;
+    let labels = connection.job_queues_and_accounts(if cli.labels.is_empty() { &[] } else { &rows })?;
+    cli.labels.warn_about_unknown(&mut connection, labels.iter().map(<[_; 2]>::each_ref), printer)?;
+    let excluded = rows.iter().zip(&labels).filter(|(_, labels)| !cli.labels.accepts(labels));
+    let excluded: BTreeSet<u64> = excluded.map(|(row, _)| row.id).collect();
     let rows: BTreeMap<u64, JobRow> = rows.into_iter().map(|row| (row.id, row)).collect();
     let is_wanted = |row: &JobRow| {
         users.as_ref().is_none_or(|users| users.contains(&row.uid))
+            && !excluded.contains(&row.id)
             && cli.name.as_ref().is_none_or(|name| *name == row.name)
             && states.as_ref().is_none_or(|states| states.contains(job_state_name(row)))
     };
@@ -110,7 +134,7 @@ pub fn run(cli: DccancelCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
     done.success_lines.iter().try_for_each(|line| printer.print_line(line))?;
     done.failures.iter().try_for_each(|(why, jobs)| printer.print_error(&why.message(jobs)))?;
     if done.success_lines.is_empty() && done.failures.is_empty() {
-        printer.print_error("no job matches: nothing was done")?;
+        printer.print_error("no job matches: nothing was done; dcqueue lists the jobs")?;
         return Ok(EXIT_PARTIAL_FAILURE);
     }
     Ok(if done.failures.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE })
@@ -122,8 +146,9 @@ type CancelTarget = (u64, Option<SubtaskId>);
 /// Parses a job (`7`) or a subtask of a job (`7.12`).
 fn parse_cancel_target(given: &str) -> Result<CancelTarget, CliError> {
     let Some((job, subtask)) = given.split_once('.') else { return Ok((filter::parse_job_id(given)?, None)) };
-    let subtask =
-        subtask.parse().map_err(|_| CliError::message(format!("{} is not a subtask", escaped(given))))?;
+    let subtask = subtask.parse().map_err(|_| {
+        CliError::message(format!("{} is not a subtask: wanted JOB.SUBTASK, as in 7.12", escaped(given)))
+    })?;
     Ok((filter::parse_job_id(job)?, Some(SubtaskId(subtask))))
 }
 
@@ -147,7 +172,10 @@ impl CancelFailure {
         let (numbers, is_one) = (number_ranges(jobs.iter().copied()), jobs.len() == 1);
         let s = if is_one { "" } else { "s" };
         match self {
-            Self::UnknownJob => format!("there {} no job{s} {numbers}", if is_one { "is" } else { "are" }),
+            Self::UnknownJob => format!(
+                "there {} no job{s} {numbers} in the queue: dcqueue lists them",
+                if is_one { "is" } else { "are" }
+            ),
             Self::AlreadyEnded(status) => {
                 let have = if is_one { "has" } else { "have" };
                 format!("job{s} {numbers} {have} ended already, with status {status}")
@@ -213,7 +241,9 @@ fn cancel_jobs(
             // The job ended after it was listed, which is what the user wanted.
             CancelOutcome::AlreadyEnded(_) if !is_named => continue,
             CancelOutcome::AlreadyEnded(status) => CancelFailure::AlreadyEnded(status),
-            CancelOutcome::NotOwner => CancelFailure::Refused(format!("user {uid} may not stop this job")),
+            CancelOutcome::NotOwner => CancelFailure::Refused(format!(
+                "user {uid} may not stop this job: only its owner and operators may"
+            )),
             CancelOutcome::UnknownJob => CancelFailure::UnknownJob,
         };
         done.failures.entry(why).or_default().push(id);
@@ -273,7 +303,10 @@ mod tests {
         let refused = CancelFailure::Refused("no".to_owned());
         assert_eq!(refused.message(&[4]), "job 4: no");
         assert_eq!(refused.message(&[1, 2, 3, 7, 9, 10]), "jobs 1-3,7,9-10: no");
-        assert_eq!(CancelFailure::UnknownJob.message(&[3]), "there is no job 3");
+        assert_eq!(
+            CancelFailure::UnknownJob.message(&[3]),
+            "there is no job 3 in the queue: dcqueue lists them"
+        );
         assert_eq!(
             CancelFailure::AlreadyEnded(7).message(&[3, 5]),
             "jobs 3,5 have ended already, with status 7"

@@ -1,6 +1,7 @@
 //! `dcctl`: an operator's commands to the scheduler.
 
 use super::forget::{self, ForgetArgs};
+use super::list::CtlListArgs;
 use super::{
     CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, change, exec_session, filter, members,
     queues_and_shares, site,
@@ -11,12 +12,35 @@ use dc_model::cluster::client::DRAIN_REASON_BYTES_MAX;
 use dc_model::cluster::{FromClient, Hold};
 use std::time::Instant;
 
+const EXAMPLES: &str = "Examples:
+  dcctl explain 12                     # why job 12 waits
+  dcctl update 12 time=2h              # change a job that waits
+  dcctl drain n3 -r 'bad disk'         # start nothing new there
+  dcctl queues                         # the queues and their limits
+  dcctl resume 'n[1-4]'                # use drained nodes again
+  dcctl forget n9                      # it is gone for good
+  dcctl stacks 12                      # where its ranks hang
+  dcctl hold 12 13                     # keep two jobs from starting
+  dcctl release 12                     # let it begin
+  dcctl requeue --hold 12              # stop it, to run it again later
+  dcctl shares -o account,user,factor  # fair share
+  dcctl qos                            # what --qos can name
+  dcctl licenses                       # how many are free
+  dcctl reservations                   # who has which nodes when
+  dcctl alarms --json                  # for a monitoring system
+  dcctl members                        # which scheduler leads
+  dcctl handover head2                 # before the leader's host reboots
+  dcctl reload                         # after a change of dc.toml
+  dcctl ping                           # whether the scheduler answers
+
+See dcctl(8).";
+
 #[derive(Parser, Debug)]
 #[command(
     name = "dcctl",
     version,
     about = "Runs a cluster: its nodes, its configuration, and why it does what it does",
-    after_help = "See dcctl(8)."
+    after_help = EXAMPLES
 )]
 pub struct DcctlCli {
     #[command(flatten)]
@@ -89,47 +113,19 @@ enum DcctlSubcommand {
         settings: Vec<String>,
     },
     /// List the queues
-    Queues {
-        /// One JSON document
-        #[arg(long)]
-        json: bool,
-    },
+    Queues(CtlListArgs),
     /// List accounts and users with their core-hours and fair share
-    Shares {
-        /// One JSON document
-        #[arg(long)]
-        json: bool,
-    },
+    Shares(CtlListArgs),
     /// List the qualities of service
-    Qos {
-        /// One JSON document
-        #[arg(long)]
-        json: bool,
-    },
+    Qos(CtlListArgs),
     /// List the licenses, and how many are in use
-    Licenses {
-        /// One JSON document
-        #[arg(long)]
-        json: bool,
-    },
+    Licenses(CtlListArgs),
     /// List the reservations of nodes
-    Reservations {
-        /// One JSON document
-        #[arg(long)]
-        json: bool,
-    },
+    Reservations(CtlListArgs),
     /// List the alarms that have begun and not ended
-    Alarms {
-        /// One JSON document
-        #[arg(long)]
-        json: bool,
-    },
+    Alarms(CtlListArgs),
     /// List the schedulers of a fail-over, and how far the standbys lag
-    Members {
-        /// One JSON document
-        #[arg(long)]
-        json: bool,
-    },
+    Members(CtlListArgs),
     /// Give the leadership to a standby, and wait until it leads
     Handover {
         /// [default: the standby that lags least]
@@ -163,13 +159,13 @@ pub fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliErr
         DcctlSubcommand::Update { jobs, settings } => {
             change::update_jobs(&cli.sched, printer, &[jobs], &settings)
         }
-        DcctlSubcommand::Queues { json } => queues_and_shares::list_queues(&cli.sched, printer, json),
-        DcctlSubcommand::Shares { json } => queues_and_shares::list_shares(&cli.sched, printer, json),
-        DcctlSubcommand::Qos { json } => site::list_qos(&cli.sched, printer, json),
-        DcctlSubcommand::Licenses { json } => site::list_licenses(&cli.sched, printer, json),
-        DcctlSubcommand::Reservations { json } => site::list_reservations(&cli.sched, printer, json),
-        DcctlSubcommand::Alarms { json } => super::alarms::list_alarms(&cli.sched, printer, json),
-        DcctlSubcommand::Members { json } => members::list_members(&cli.sched, printer, json),
+        DcctlSubcommand::Queues(list) => queues_and_shares::list_queues(&cli.sched, printer, &list),
+        DcctlSubcommand::Shares(list) => queues_and_shares::list_shares(&cli.sched, printer, &list),
+        DcctlSubcommand::Qos(list) => site::list_qos(&cli.sched, printer, &list),
+        DcctlSubcommand::Licenses(list) => site::list_licenses(&cli.sched, printer, &list),
+        DcctlSubcommand::Reservations(list) => site::list_reservations(&cli.sched, printer, &list),
+        DcctlSubcommand::Alarms(list) => super::alarms::list_alarms(&cli.sched, printer, &list),
+        DcctlSubcommand::Members(list) => members::list_members(&cli.sched, printer, &list),
         DcctlSubcommand::Handover { to } => members::hand_over_leadership(&cli.sched, printer, to),
         DcctlSubcommand::Reload => {
             let answer = cli.sched.connect()?.request_text(|request| FromClient::Reload { request });

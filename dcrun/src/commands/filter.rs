@@ -1,4 +1,4 @@
-//! Parses the options that select rows: host lists, states, users, jobs and array tasks.
+//! Parses the options that select rows: host lists, users, jobs and array tasks.
 
 use super::CliError;
 use dc_model::job::Array;
@@ -21,27 +21,6 @@ pub(crate) fn expand_hosts<'a>(lists: impl IntoIterator<Item = &'a String>) -> R
     Ok(names)
 }
 
-/// Parses a comma-separated list of states, each of which must be in `known`. `kind` is used in the error message.
-pub(super) fn parse_state_list(
-    given: &str,
-    kind: &str,
-    known: &[&str],
-) -> Result<BTreeSet<String>, CliError> {
-    let mut found = BTreeSet::new();
-    for word in given.split(',').filter(|word| !word.is_empty()) {
-        let lower = word.to_ascii_lowercase();
-        if !known.contains(&lower.as_str()) {
-            return Err(CliError::message(format!(
-                "{} is not a {kind} state; there are: {}",
-                escaped(word),
-                known.join(", ")
-            )));
-        }
-        found.insert(lower);
-    }
-    Ok(found)
-}
-
 /// Parses a comma-separated list of user names or uids. Returns `None` if no user filter is set.
 pub(crate) fn parse_users(given: Option<&str>, me: bool) -> Result<Option<BTreeSet<u32>>, CliError> {
     if given.is_none() && !me {
@@ -52,7 +31,12 @@ pub(crate) fn parse_users(given: Option<&str>, me: bool) -> Result<Option<BTreeS
         let uid = match (User::from_name(name), name.parse()) {
             (Ok(Some(user)), _) => user.uid.as_raw(),
             (_, Ok(number)) => number,
-            _ => return Err(CliError::message(format!("no user is called {}", escaped(name)))),
+            _ => {
+                return Err(CliError::message(format!(
+                    "no user is called {}: give login names or uids",
+                    escaped(name)
+                )));
+            }
         };
         uids.insert(uid);
     }
@@ -72,8 +56,22 @@ pub(super) fn parse_job_ids(given: &str) -> Result<Vec<u64>, CliError> {
 }
 
 pub(super) fn parse_job_id(given: &str) -> Result<u64, CliError> {
-    let hint = if given.contains('_') { "; dcacct -j shows single tasks of an array" } else { "" };
+    let hint = if given.contains('_') {
+        "; dcacct -j shows single tasks of an array"
+    } else {
+        ": dcqueue lists the numbers"
+    };
     given.parse().map_err(|_| CliError::message(format!("{} is not a job number{hint}", escaped(given))))
+}
+
+/// Whether `--name` selects a job: by the whole text, or by one of its parts between commas.
+pub(super) fn is_name_listed(given: &str, name: &str) -> bool {
+    given == name || given.split(',').any(|part| part == name)
+}
+
+/// Says that the scheduler knows no job of this number.
+pub(super) fn unknown_job_message(id: u64) -> String {
+    format!("there is no job {id} in the queue: dcacct -j {id} shows it if it has ended")
 }
 
 /// Splits a list at the commas outside of brackets.
@@ -126,10 +124,6 @@ mod tests {
             CliError::Other(text) => text.to_string(),
             _ => String::new(),
         };
-        assert!(
-            message_of(parse_state_list("up,broken", "node", &["up", "lost"]).unwrap_err())
-                .contains("broken")
-        );
         assert!(
             message_of(parse_users(Some("no-such-user-here"), false).unwrap_err())
                 .contains("no-such-user-here")

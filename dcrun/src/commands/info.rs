@@ -1,27 +1,28 @@
 //! `dcinfo`: lists the cluster's nodes.
 
+use super::labels::LabelFilter;
+use super::list::ColumnPresets;
+use super::states::StateNames;
 use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, ListOutputArgs, SchedulerArgs, filter, watch};
 use clap::Parser;
-use dc_cli::columns::{TableColumn, select_columns};
+use dc_cli::columns::{TableColumn, names_of};
 use dc_cli::table;
 use dc_cli::times::{fixed_point_to_f64, format_optional_clock};
 use dc_model::cluster::{NodeRow, NodeState};
-use dc_model::format::format_short_memory;
+use dc_model::format::{count_with_noun, format_short_memory, plural};
 use dc_model::node::gres::{GPU_KIND, GresCounts};
 use dc_model::wire::EnforcedLimits;
 use dc_sys::files::escaped;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
-const NODE_STATES: [NodeState; 7] = [
-    NodeState::Up,
-    NodeState::Draining,
-    NodeState::Drained,
-    NodeState::Suspect,
-    NodeState::Lost,
-    NodeState::Requested,
-    NodeState::OnDemand,
-];
+const EXAMPLES: &str = "Examples:
+  dcinfo                           # all nodes
+  dcinfo -p gpu -o name,resources  # a queue's nodes, and their GPUs
+  dcinfo -t drain,lost             # what is out of service, and why
+  dcinfo -n 'n[1-4]' -l            # more about four nodes
+
+See dcinfo(1).";
 
 #[derive(Parser, Debug)]
 #[command(
@@ -29,21 +30,21 @@ const NODE_STATES: [NodeState; 7] = [
     version,
     about = "Lists the nodes of a cluster",
     disable_help_flag = true,
-    after_help = "See dcinfo(1)."
+    after_help = EXAMPLES
 )]
 pub struct DcinfoCli {
-    /// Only these nodes, such as n[1-4],n9
-    #[arg(short, long, value_name = "NODES")]
+    /// Only these nodes, such as n[1-4],n9 [also: -w, --nodelist]
+    #[arg(short, long, short_alias = 'w', alias = "nodelist", value_name = "NODES")]
     nodes: Option<String>,
+    /// Only the nodes of these queues [also: --partition]
+    #[arg(short = 'p', long, aliases = ["partition", "queues"], value_name = "QUEUES", value_delimiter = ',')]
+    queue: Vec<String>,
     /// Only nodes in these states: up, draining, drained, suspect, lost, requested, on-demand
-    #[arg(short = 't', long, value_name = "STATES")]
+    #[arg(short = 't', long, alias = "state", value_name = "STATES")]
     states: Option<String>,
     /// One line for each node (always on)
     #[arg(short = 'N', long = "Node")]
     each: bool,
-    /// More columns
-    #[arg(short, long)]
-    long: bool,
     #[command(flatten)]
     list: ListOutputArgs,
     #[command(flatten)]
@@ -97,6 +98,16 @@ const NODE_COLUMNS: &[TableColumn<NodeWithFeatures>] = &[
 ];
 const DEFAULT_COLUMNS: &str = "name,state,address,cores,ranks,done,heartbeats,load";
 const LONG_COLUMNS: &str = "name,state,address,cores,ranks,done,heartbeats,load,memory,speed,silent,reason";
+const PRESETS: ColumnPresets = ColumnPresets {
+    piped: DEFAULT_COLUMNS,
+    long: LONG_COLUMNS,
+    terminal: "name,state,address,cores,ranks,done,heartbeats,load,reason",
+    optional: &["reason", "load", "ranks", "address", "done", "heartbeats"],
+};
+
+pub(super) fn column_names() -> Vec<&'static str> {
+    names_of(NODE_COLUMNS)
+}
 
 /// The output of `dcinfo --json`, as dcinfo(1) documents it.
 #[derive(Serialize)]
@@ -161,33 +172,38 @@ impl<'a> DcinfoNodeJson<'a> {
 /// # Errors
 /// Fails if the nodes cannot be listed.
 pub fn run(cli: DcinfoCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-    let names = cli.list.output.as_deref().unwrap_or(if cli.long { LONG_COLUMNS } else { DEFAULT_COLUMNS });
-    let columns = select_columns(NODE_COLUMNS, names)?;
+    let layout = cli.list.layout(NODE_COLUMNS, &PRESETS)?;
     let wanted = filter::expand_hosts(&cli.nodes)?;
-    let known = NODE_STATES.map(NodeState::as_str);
-    let states =
-        cli.states.as_deref().map(|given| filter::parse_state_list(given, "node", &known)).transpose()?;
+    let states = cli.states.as_deref().map(|given| StateNames::of_nodes().parse(given)).transpose()?;
     watch::show(&cli.list, printer, |printer| {
         let mut connection = cli.sched.connect()?;
         let (mut nodes, site) = (connection.all_nodes(&())?, connection.site_policy()?);
         let absent = unknown_node_names(&wanted, &nodes);
-        absent
-            .iter()
-            .try_for_each(|name| printer.print_error(&format!("no node is called {}", escaped(name))))?;
+        absent.iter().try_for_each(|name| {
+            printer.print_error(&format!("no node is called {}: dcinfo lists them", escaped(name)))
+        })?;
         let is_wanted = |node: &NodeRow| {
             (cli.nodes.is_none() || wanted.contains(&node.name))
                 && states.as_ref().is_none_or(|states| states.contains(node.state.as_str()))
         };
         nodes.retain(is_wanted);
+        if !cli.queue.is_empty() {
+            let labels = LabelFilter { queue: cli.queue.clone(), account: Vec::new() };
+            labels.warn_about_unknown(&mut connection, std::iter::empty(), printer)?;
+            let queues =
+                connection.queues_and_shares()?.0.into_iter().filter(|it| cli.queue.contains(&it.name));
+            let members: BTreeSet<_> = queues.flat_map(|queue| queue.nodes).collect();
+            nodes.retain(|node| members.contains(&node.name));
+        }
         nodes.sort_by_cached_key(|node| filter::natural_sort_key(&node.name));
         let listed = |row: NodeRow| NodeWithFeatures { features: site.features_of(&row.name).to_vec(), row };
         let nodes: Vec<_> = nodes.into_iter().map(listed).collect();
         let status = if absent.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE };
-        if cli.list.json {
+        if cli.list.form.json {
             return Ok((nodes_to_json(&nodes)?, status));
         }
-        let mut text = table::render_table(&columns, &nodes, !cli.list.noheader);
-        if !cli.list.noheader {
+        let mut text = layout.render(&nodes)?;
+        if layout.has_summary() {
             text += &format_node_summary(&nodes);
         }
         Ok((text, status))
@@ -206,33 +222,40 @@ fn nodes_to_json(nodes: &[NodeWithFeatures]) -> Result<String, CliError> {
 /// Formats the summary line with the totals of all nodes.
 fn format_node_summary(nodes: &[NodeWithFeatures]) -> String {
     let count = |state: NodeState| nodes.iter().filter(|node| node.state == state).count();
-    let states = NODE_STATES.map(|state| (count(state), state.as_str()));
+    let states = NodeState::ALL.map(|state| (count(state), state.as_str()));
     let (cores, used): (u64, u64) =
         nodes.iter().filter(|node| !node.state.is_placeholder()).fold((0, 0), |(cores, used), node| {
             (cores + u64::from(node.cores), used + u64::from(node.cores_used))
         });
     let ranks: u64 = nodes.iter().map(|node| u64::from(node.ranks)).sum();
     let mut line = format!(
-        "{}; {used} of {cores} cores used, {ranks} ranks run",
-        super::format_state_summary("node", nodes.len(), &states)
+        "{}; {used} of {cores} {} used, {}",
+        super::format_state_summary("node", nodes.len(), &states),
+        plural(cores, "core", "cores"),
+        format_args!("{ranks} {}", plural(ranks, "rank runs", "ranks run"))
     );
     let gpus = |of: fn(&NodeRow) -> &GresCounts| {
         nodes.iter().filter_map(|node| of(node).get(GPU_KIND)).map(u64::from).sum::<u64>()
     };
     if let all @ 1.. = gpus(|node| &node.resources) {
-        line += &format!("; {} of {all} GPUs used", gpus(|node| &node.resources_used));
+        line += &format!(
+            "; {} of {} used",
+            gpus(|node| &node.resources_used),
+            count_with_noun(all, "GPU", "GPUs")
+        );
     }
     if let loose @ 1.. =
         nodes.iter().filter(|node| node.enforced.is_some_and(|it| !(it.cores && it.scripts))).count()
     {
         line += &format!("; cores or memory not enforced on {loose} (-o name,enforced)");
     }
-    line + "\n"
+    table::render_note(&line)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dc_cli::columns::select_columns;
 
     fn nodes() -> Vec<NodeWithFeatures> {
         let node = |name: &str, state, cores_used| NodeRow {
@@ -255,7 +278,7 @@ mod tests {
     fn dcinfo_prints_default_columns_and_summary() {
         let columns = select_columns(NODE_COLUMNS, DEFAULT_COLUMNS).ok().unwrap();
         assert_eq!(
-            table::render_table(&columns, &nodes()[..1], true) + &format_node_summary(&nodes()),
+            table::render_table(&columns, &nodes()[..1], true, &[]) + &format_node_summary(&nodes()),
             "NAME  STATE  ADDRESS  CORES  RANKS  DONE  HEARTBEATS  LOAD\n\
              n1    up     -          8/8      8     0           0  1.25\n\
              3 nodes: 2 up, 1 lost; 9 of 24 cores used, 9 ranks run\n"

@@ -1,6 +1,6 @@
 //! `dcctl members` and `dcctl handover`.
 
-use super::queues_and_shares::print_table_or_json;
+use super::list::CtlListArgs;
 use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, ctl};
 use dc_cli::columns::TableColumn;
 use dc_model::cluster::query::members::FailoverMemberRow;
@@ -24,7 +24,7 @@ const MEMBER_COLUMNS: &[TableColumn<FailoverMemberRow>] = &[
 pub(super) fn list_members(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
-    json: bool,
+    list: &CtlListArgs,
 ) -> Result<u8, CliError> {
     let object = |it: &FailoverMemberRow| {
         json!({
@@ -32,11 +32,11 @@ pub(super) fn list_members(
             "version": it.version, "config": it.settings_label(),
         })
     };
-    print_table_or_json(
+    list.print(
         printer,
-        MEMBER_COLUMNS,
+        (MEMBER_COLUMNS, &|_| true),
         &sched.connect()?.failover_members()?,
-        json.then_some(("members", object)),
+        ("members", object),
     )
 }
 
@@ -47,7 +47,10 @@ pub(super) fn hand_over_leadership(
 ) -> Result<u8, CliError> {
     let to = to.unwrap_or_default();
     if !to.is_empty() && dc_net::PeerName::parse(&to).is_err() {
-        return Err(CliError::message(format!("{} is not a member's name", dc_sys::files::escaped(&to))));
+        return Err(CliError::message(format!(
+            "{} is not a member's name: dcctl members lists them",
+            dc_sys::files::escaped(&to)
+        )));
     }
     let next = match sched.connect()?.hand_over(to) {
         Ok(next) => next,

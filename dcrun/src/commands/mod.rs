@@ -6,6 +6,7 @@ mod alarms;
 pub mod batch;
 pub(crate) mod begin_time;
 pub mod cancel;
+pub(crate) mod candidates;
 pub(crate) mod change;
 pub mod cron;
 pub mod ctl;
@@ -13,11 +14,15 @@ pub mod exec_session;
 pub(crate) mod filter;
 mod forget;
 pub mod info;
+mod labels;
+mod list;
 mod log;
 mod members;
 pub mod queue;
 mod queues_and_shares;
+mod requests;
 mod site;
+mod states;
 mod watch;
 
 use clap::Parser;
@@ -25,6 +30,7 @@ use dc_cli::{CliError, print_error_line};
 use dc_client::{SchedulerAddressSource, SchedulerConnection, SchedulerTarget};
 use dc_config::UserDirs;
 use dc_model::syntax::escape::escape_controls;
+use list::ListOutputArgs;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
 
@@ -83,29 +89,16 @@ impl SchedulerArgs {
     }
 }
 
-/// How a list is shown.
-#[derive(clap::Args, Clone, Debug)]
-struct ListOutputArgs {
-    /// Columns, with commas between
-    #[arg(short = 'o', long, value_name = "COLUMNS")]
-    output: Option<String>,
-    /// Only rows: no header, no summary
-    #[arg(short = 'h', long)]
-    noheader: bool,
-    /// Show it again every so many seconds, until a signal ends it
-    #[arg(short = 'i', long, value_name = "SECONDS", value_parser = watch::parse_interval_seconds)]
-    iterate: Option<std::time::Duration>,
-    /// One JSON document
-    #[arg(long, conflicts_with_all = ["output", "noheader"])]
-    json: bool,
-}
-
 /// Parses a command's arguments, runs `work`, and turns the result into an exit code.
 fn run_command<C: Parser>(
     name: &'static str,
     work: impl FnOnce(C, &mut CommandPrinter<'_>) -> Result<u8, CliError>,
 ) -> ExitCode {
-    let cli = match dc_cli::parse_args(name, std::env::args_os()) {
+    let args: Vec<_> = std::env::args_os().collect();
+    if let Some(status) = dc_cli::completion::answer(&args, C::command, |it| candidates::look_up(name, it)) {
+        return status.into();
+    }
+    let cli = match dc_cli::parse_args(name, args) {
         Ok(cli) => cli,
         Err(status) => return status,
     };

@@ -1,12 +1,12 @@
 //! `dcctl queues` and `dcctl shares`.
 
-use super::{CliError, CommandPrinter, SchedulerArgs, filter, to_json_line};
+use super::list::CtlListArgs;
+use super::{CliError, CommandPrinter, SchedulerArgs, filter};
 use dc_cli::columns::TableColumn;
-use dc_cli::table;
 use dc_cli::times::format_optional_clock;
 use dc_config::policy::format_memory_rule;
 use dc_model::cluster::{BudgetRow, BudgetUsage, ChargeWeights, QueueRow, QueueRulesRow, ShareRow};
-use serde_json::{Value, json};
+use serde_json::json;
 
 struct ListedQueue {
     row: QueueRow,
@@ -75,16 +75,14 @@ pub(super) fn abbreviate_node_list(nodes: &[String]) -> String {
     }
 }
 
-/// Returns the columns to show: the fixed ones, the next if GPUs are used, and the others unless they are empty.
-fn visible_columns<'a, R>(
-    columns: &'a [TableColumn<R>],
-    rows: &[R],
-    uses_gpus: bool,
-) -> Vec<&'a TableColumn<R>> {
-    let others = columns[FIXED_COLUMNS + 1..]
-        .iter()
-        .filter(|it| rows.iter().any(|row| !(it.format_cell)(row).is_empty()));
-    columns[..FIXED_COLUMNS + usize::from(uses_gpus)].iter().chain(others).collect()
+/// Whether the column at this place is shown: the fixed ones are, the next if GPUs are used, and the others unless they
+/// are empty.
+fn is_usual<R>(columns: &[TableColumn<R>], rows: &[R], uses_gpus: bool, at: usize) -> bool {
+    match at {
+        ..FIXED_COLUMNS => true,
+        FIXED_COLUMNS => uses_gpus,
+        _ => rows.iter().any(|row| !(columns[at].format_cell)(row).is_empty()),
+    }
 }
 
 fn cores_per_gpu(rules: &QueueRulesRow) -> Option<u32> {
@@ -128,7 +126,7 @@ fn fair_share_factor(row: &ShareRow) -> Option<f64> {
 pub(super) fn list_queues(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
-    json: bool,
+    list: &CtlListArgs,
 ) -> Result<u8, CliError> {
     let mut connection = sched.connect()?;
     let mut rows = connection.queues_and_shares()?.0;
@@ -150,18 +148,18 @@ pub(super) fn list_queues(
             "charge_per_gib": milli_to_cores(weights.per_gib), "charge_per_gpu": weights.per_gpu.map(milli_to_cores),
         })
     };
-    print_table_or_json(
+    list.print(
         printer,
-        visible_columns(QUEUE_COLUMNS, &rows, rows.iter().any(|it| it.gpus > 0)),
+        (QUEUE_COLUMNS, &|at| is_usual(QUEUE_COLUMNS, &rows, rows.iter().any(|it| it.gpus > 0), at)),
         &rows,
-        json.then_some(("queues", object)),
+        ("queues", object),
     )
 }
 
 pub(super) fn list_shares(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
-    json: bool,
+    list: &CtlListArgs,
 ) -> Result<u8, CliError> {
     let mut connection = sched.connect()?;
     let (rows, site) = (connection.queues_and_shares()?.1, connection.site_policy()?);
@@ -181,25 +179,10 @@ pub(super) fn list_shares(
             "used": ms_to_hours(budget.used.charge_ms), "gpu_used": ms_to_hours(budget.used.gpu_ms),
         })
     };
-    print_table_or_json(
+    list.print(
         printer,
-        visible_columns(SHARE_COLUMNS, &rows, rows.iter().any(|it| it.gpu_ms > 0)),
+        (SHARE_COLUMNS, &|at| is_usual(SHARE_COLUMNS, &rows, rows.iter().any(|it| it.gpu_ms > 0), at)),
         &rows,
-        json.then_some(("shares", object)),
+        ("shares", object),
     )
-}
-
-pub(super) fn print_table_or_json<'a, R: 'a>(
-    printer: &mut CommandPrinter<'_>,
-    columns: impl IntoIterator<Item = &'a TableColumn<R>>,
-    rows: &[R],
-    json: Option<(&str, impl Fn(&R) -> Value)>,
-) -> Result<u8, CliError> {
-    printer.print_raw(&match json {
-        Some((name, object)) => {
-            to_json_line(&json!({ "v": 1, name: rows.iter().map(object).collect::<Vec<_>>() }))?
-        }
-        None => table::render_table(&columns.into_iter().collect::<Vec<_>>(), rows, true),
-    })?;
-    Ok(0)
 }

@@ -1,9 +1,10 @@
 //! `dcctl qos`, `dcctl licenses` and `dcctl reservations`.
 
-use super::queues_and_shares::{abbreviate_node_list, print_table_or_json};
+use super::list::CtlListArgs;
+use super::queues_and_shares::abbreviate_node_list;
 use super::{CliError, CommandPrinter, SchedulerArgs};
 use dc_cli::columns::TableColumn;
-use dc_cli::times::format_optional_clock;
+use dc_cli::times::{format_optional_clock, format_rfc3339};
 use dc_model::cluster::{LicenseRow, QosRow, ReservationRow};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
@@ -59,7 +60,7 @@ fn reservation_state(row: &ReservationRow) -> &'static str {
 pub(super) fn list_qos(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
-    json: bool,
+    list: &CtlListArgs,
 ) -> Result<u8, CliError> {
     let object = |it: &QosRow| {
         json!({
@@ -67,43 +68,39 @@ pub(super) fn list_qos(
             "cores": it.cores, "gpus": it.gpus, "limits": it.limits.iter().cloned().collect::<BTreeMap<_, _>>(),
         })
     };
-    print_table_or_json(
-        printer,
-        QOS_COLUMNS,
-        &sched.connect()?.site_policy()?.qos,
-        json.then_some(("qos", object)),
-    )
+    list.print(printer, (QOS_COLUMNS, &|_| true), &sched.connect()?.site_policy()?.qos, ("qos", object))
 }
 
 pub(super) fn list_licenses(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
-    json: bool,
+    list: &CtlListArgs,
 ) -> Result<u8, CliError> {
     let object = |it: &LicenseRow| json!({ "name": it.name, "total": it.total, "used": it.used });
-    print_table_or_json(
+    list.print(
         printer,
-        LICENSE_COLUMNS,
+        (LICENSE_COLUMNS, &|_| true),
         &sched.connect()?.site_policy()?.licenses,
-        json.then_some(("licenses", object)),
+        ("licenses", object),
     )
 }
 
 pub(super) fn list_reservations(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
-    json: bool,
+    list: &CtlListArgs,
 ) -> Result<u8, CliError> {
     let object = |it: &ReservationRow| {
         json!({
             "name": it.name, "state": reservation_state(it), "from_ms": it.from_ms, "until_ms": it.until_ms, "jobs": it.jobs,
             "users": it.users, "accounts": it.accounts, "nodes": it.nodes,
+            "from": format_rfc3339(Some(it.from_ms)), "until": format_rfc3339(Some(it.until_ms)),
         })
     };
-    print_table_or_json(
+    list.print(
         printer,
-        RESERVATION_COLUMNS,
+        (RESERVATION_COLUMNS, &|_| true),
         &sched.connect()?.site_policy()?.reservations,
-        json.then_some(("reservations", object)),
+        ("reservations", object),
     )
 }

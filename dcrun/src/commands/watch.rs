@@ -34,7 +34,7 @@ pub(super) fn show(
     };
     let is_terminal = std::io::stdout().is_terminal();
     loop {
-        let head = match (args.json, is_terminal) {
+        let head = match (args.form.json, is_terminal) {
             (true, _) => String::new(),
             (false, true) => format!("{CLEAR_SCREEN}{}\n", ListingTime::now_local().format_date_time()),
             (false, false) => format!("{}\n", ListingTime::now_local().format_date_time()),

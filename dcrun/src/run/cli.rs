@@ -8,12 +8,20 @@ use clap::{ArgAction, Parser, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+const EXAMPLES: &str = "Examples:
+  dcrun -n 8 -c 2 -t 1h ./app     # eight ranks of two cores, MPI or not
+  dcrun --commands list.txt       # each line as a command
+  dcrun --domain sea.pbm ./model  # a grid in blocks of equal cost
+  dcrun --resume                  # go on after an interruption
+
+Pages: dcrun(1), dc-tutorial(7), dc-kernel(7), dc-mpi(7).";
+
 #[derive(Parser, Debug, Default)]
 #[command(
     name = "dcrun",
     version,
     about = "Runs a program over the pieces of a large computation, so that every core finishes at the same moment",
-    after_help = "Pages: dcrun(1), dc-tutorial(7), dc-kernel(7), dc-mpi(7).",
+    after_help = EXAMPLES,
     override_usage = "dcrun [OPTIONS] [--] KERNEL [ARGS]...\n       dcrun --commands FILE [OPTIONS]\n       dcrun --items FILE [OPTIONS] WORKER [ARGS]...\n       dcrun --plan [OPTIONS] [KERNEL [ARGS]...]\n       \
                       dcrun --resume [DIR] [OPTIONS]\n       dcrun --report [DIR|JOB] [--json[=FILE]]\n       dcrun --list [--json[=FILE]]\n       dcrun --attach JOB [OPTIONS]\n       \
                       dcrun --overlap JOB [-w HOSTS] [--pty] COMMAND [ARGS]...",
@@ -175,35 +183,35 @@ pub struct DcrunArgs {
     pub plan: Option<Option<PlanFormat>>,
 
     /// The queue [also: --partition] [default: the first that you may use]
-    #[arg(short = 'p', long, alias = "partition", value_name = "NAME", help_heading = "Cluster")]
+    #[arg(short = 'p', long, alias = "partition", value_name = "QUEUE", help_heading = "Cluster")]
     pub queue: Option<String>,
 
     /// The account that is charged [default: the first that you belong to]
-    #[arg(short = 'A', long, value_name = "NAME", help_heading = "Cluster")]
+    #[arg(short = 'A', long, value_name = "ACCOUNT", help_heading = "Cluster")]
     pub account: Option<String>,
 
     /// Only nodes with these features: a&b, a|b, (a|b)&c, [a|b]
-    #[arg(long, value_name = "FEATURES", help_heading = "Cluster")]
+    #[arg(short = 'C', long, value_name = "FEATURES", help_heading = "Cluster")]
     pub constraint: Option<String>,
 
     /// The quality of service
-    #[arg(long, value_name = "NAME", help_heading = "Cluster")]
+    #[arg(long, value_name = "QOS", help_heading = "Cluster")]
     pub qos: Option<String>,
 
     /// Run on the nodes of this reservation
-    #[arg(long, value_name = "NAME", help_heading = "Cluster")]
+    #[arg(long, value_name = "RESERVATION", help_heading = "Cluster")]
     pub reservation: Option<String>,
 
     /// Hold these licenses while the job has cores: matlab:2,ansys
-    #[arg(long, value_name = "LIST", help_heading = "Cluster")]
+    #[arg(short = 'L', long, value_name = "LICENSES", help_heading = "Cluster")]
     pub licenses: Option<String>,
 
     /// Number of nodes, or a minimum and a maximum, as in 2-4
-    #[arg(short = 'N', long, value_name = "NODES", help_heading = "Cluster")]
+    #[arg(short = 'N', long, value_name = "COUNT", help_heading = "Cluster")]
     pub nodes: Option<String>,
 
     /// Maximum ranks per node [also: --ppn]
-    #[arg(long, alias = "ppn", value_name = "N", allow_negative_numbers = true, help_heading = "Cluster")]
+    #[arg(long, aliases = ["ppn", "tasks-per-node"], value_name = "N", allow_negative_numbers = true, help_heading = "Cluster")]
     pub ntasks_per_node: Option<String>,
 
     /// Only these nodes, such as n[001-008,12]
@@ -219,7 +227,7 @@ pub struct DcrunArgs {
     pub exclusive: bool,
 
     /// Begin after other jobs: afterok:ID, afterany:ID, afternotok:ID, after:ID, singleton
-    #[arg(short = 'd', long, value_name = "JOBS", help_heading = "Cluster")]
+    #[arg(short = 'd', long, value_name = "CONDITIONS", help_heading = "Cluster")]
     pub dependency: Option<String>,
 
     /// Give each node a copy of this file; may be repeated
@@ -430,7 +438,7 @@ pub struct DcrunArgs {
     #[arg(short = 'q', long, help_heading = "Messages")]
     pub quiet: bool,
 
-    /// Print help
+    /// Print help: one screen with -h, all with --help
     #[arg(short = 'h', long, action = ArgAction::HelpShort, help_heading = "Messages")]
     pub help: Option<bool>,
 

@@ -28,13 +28,15 @@ pub mod web;
 use crate::error::{self, DcrunError};
 use crate::signals::SignalReceiver;
 use crate::{abort, messages, trace};
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::CommandFactory;
 use cli::DcrunArgs;
+use dc_cli::CliError;
 use dc_model::exit;
 use event_loop::DcrunSession;
 use prepare::{JobSetupError, LocalMachine, ProcessEnv, ResumeOutcome, ResumeOverrides};
 use request::{DcrunRequest, DcrunTask, RequestError, RunOptions, SchedulerChoice, Verbosity};
 use script_step::ScriptStep;
+use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Instant;
 use ui::console::{EventFile, EventSink};
@@ -50,7 +52,7 @@ pub fn main(overlap: OverlapHandler) -> ExitCode {
     pty::restore_terminal();
     let status = match ended {
         Ok(status) => status,
-        Err(DcrunError::Usage(error)) => print_usage_error(&error),
+        Err(DcrunError::Usage(error)) => print_usage_error(&error, &std::env::args_os().collect::<Vec<_>>()),
         Err(error) => {
             messages::print_message(&error.to_string());
             error::map_exit_status(error.exit_status())
@@ -244,34 +246,18 @@ fn prepare_local_session<'a>(
     Ok(session)
 }
 
-/// Prints clap's message and returns dc's exit status for it.
-fn print_usage_error(error: &clap::Error) -> u8 {
-    match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            // A closed stdout is not an error for `--help`.
-            let _ = error.print();
-            exit::OK
-        }
-        _ => {
-            let text = error.render().to_string();
-            // Print only clap's first paragraph, which names the error, and omit the long usage text.
-            let what: Vec<&str> = text.lines().map(str::trim).take_while(|line| !line.is_empty()).collect();
-            let what =
-                what.join(" ").replace("the following required arguments were not provided:", "also needed:");
-            let given = match error.get(ContextKind::InvalidArg) {
-                Some(ContextValue::String(given)) => given.as_str(),
-                _ => "",
-            };
-            let tip = match error.get(ContextKind::SuggestedArg) {
-                // srun and mpirun give these options different meanings.
-                _ if ["-N", "--nodes", "--ppn", "--ntasks-per-node"].contains(&given) => {
-                    "; there is one node: -n is all ranks".to_owned()
-                }
-                Some(ContextValue::String(like)) => format!("; did you mean {like}?"),
-                _ => String::new(),
-            };
-            messages::print_message(&format!("{}{tip}", what.trim_start_matches("error: ")));
-            messages::print_message("dcrun --help lists the options");
+/// The definition of the command that this process was started as, for help and completion.
+pub fn command_definition(args: &[OsString]) -> clap::Command {
+    if mpiexec::is_invoked_as_mpiexec(args) { mpiexec::command() } else { DcrunArgs::command() }
+}
+
+/// Prints the help, the version or the mistake that `error` stands for, and returns the exit status.
+fn print_usage_error(error: &clap::Error, args: &[OsString]) -> u8 {
+    match dc_cli::usage::answer(error, command_definition(args), args) {
+        Ok(()) => exit::OK,
+        Err(CliError::Output(error)) if error.kind() == std::io::ErrorKind::BrokenPipe => exit::BROKEN_PIPE,
+        Err(error) => {
+            messages::print_message(&error.to_string());
             error::map_exit_status(exit::DC_ERROR)
         }
     }

@@ -25,12 +25,35 @@ use std::process::ExitCode;
 
 const PROGRAM_NAME: &str = "dcsched";
 
+const EXAMPLES: &str = "Examples:
+  dcsched init                         # once, for a new cluster
+  dcsched --check-config               # check dc.toml
+  dcsched token                        # for a node that joins
+  dcsched backup dc.tar                # while it runs
+  dcsched run --config dc.toml         # the daemon
+  dcsched relay --listen 0.0.0.0:7300  # on a gateway
+  dcsched vouch                        # on a login node
+  dcsched private end                  # end this allocation's daemons
+  dcsched restore dc.tar               # into an empty state directory
+  dcsched failover status              # the members, also without a leader
+  dcsched failover forget head3        # it is gone for good
+  dcsched failover off                 # go on with one scheduler
+  dcsched fsck DIR                     # check a state directory
+  dcsched dump --json DIR              # its journal, for a program
+  dcsched simulate trace.swf           # replay a workload
+  dcsched trust node n1 FINGERPRINT    # as dcd keygen has printed it
+  dcsched untrust n1                   # revoke its key
+  dcsched peers                        # the keys that count
+  dcsched mail -s Test root <text      # try mail_server
+
+Without a command it is the daemon. See dcsched(8), dc.toml(5) and dc-journal(5).";
+
 #[derive(Parser, Debug)]
 #[command(
     name = "dcsched",
     version,
     about = "The scheduler of a cluster: the daemon, its state directory, and its keys",
-    after_help = "Without a command it is the daemon. See dcsched(8), dc.toml(5) and dc-journal(5).",
+    after_help = EXAMPLES,
     args_conflicts_with_subcommands = true
 )]
 pub struct DcschedCli {

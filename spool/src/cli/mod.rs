@@ -21,12 +21,24 @@ use std::process::ExitCode;
 /// The program's name in its messages.
 const PROGRAM_NAME: &str = "dcspool";
 
+const EXAMPLES: &str = "Examples:
+  dcspool save --step 10 <state  # in a kernel: write a checkpoint
+  dcspool restore >state         # read the newest one back
+  dcspool result <answer         # commit the subtask's result
+  dcspool ls DIR                 # where the job in DIR stands
+  dcspool progress 500           # 500 cells are done
+  dcspool indices                # the cells of this subtask
+  dcspool verify DIR             # check every file
+  dcspool dump --json DIR        # the journal, for a program
+
+See dcspool(1) and dc-spool(5).";
+
 #[derive(Parser, Debug)]
 #[command(
     name = "dcspool",
     version,
     about = "Save and restore checkpoints and results of a kernel, and look into a job's directory",
-    after_help = "See dcspool(1) and dc-spool(5)."
+    after_help = EXAMPLES
 )]
 pub struct DcspoolCli {
     #[command(subcommand)]

@@ -58,6 +58,8 @@ pub const JOB_COLUMNS: &[TableColumn<AccountingEntry>] = &[
 ];
 pub const DEFAULT_JOB_COLUMNS: &str =
     "jobid,parent,jobname,user,account,ncpus,elapsed,totalcpu,maxrss,state,exitcode";
+/// The default columns that give way on a narrow terminal, the most useful first.
+pub const OPTIONAL_JOB_COLUMNS: &[&str] = &["parent", "ncpus", "maxrss", "totalcpu", "user", "account"];
 pub const BRIEF_JOB_COLUMNS: &str = "jobid,state,exitcode";
 
 pub const SUM_COLUMNS: &[TableColumn<AccountingTotals>] = &[
@@ -79,21 +81,7 @@ pub const SUM_COLUMNS: &[TableColumn<AccountingTotals>] = &[
     TableColumn::numeric("charge", |it| format_hours(it.billing_ms)),
 ];
 pub const DEFAULT_SUM_COLUMNS: &str = "jobs,failed,corehours,cpuhours,losthours,savedhours";
-
-/// Normalizes the column list of `dcacct -o`: drops widths, and replaces sacct's and dcqueue's synonyms with dcacct's
-/// names.
-pub fn normalize_column_names(given: &str) -> String {
-    let given = given.to_ascii_lowercase();
-    let names = given.split([',', ' ']).map(|word| match word.split('%').next().unwrap_or_default() {
-        "id" | "jobidraw" => "jobid",
-        "name" => "jobname",
-        "partition" => "queue",
-        "cores" | "alloccpus" => "ncpus",
-        "nodes" | "allocnodes" => "nnodes",
-        name => name,
-    });
-    names.collect::<Vec<_>>().join(",")
-}
+pub const OPTIONAL_SUM_COLUMNS: &[&str] = &["failed", "losthours", "savedhours"];
 
 pub fn cells_per_s(job: &AccountingEntry) -> Option<f64> {
     (job.elapsed_ms > 0).then(|| job.cells as f64 * 1e3 / job.elapsed_ms as f64)

@@ -6,42 +6,61 @@ mod selection;
 
 pub use query::parse_query_time;
 
+use super::labels::LabelFilter;
+use super::list::{ListLayout, TableForm};
+use super::requests::fetch_requests;
 use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, to_json_line};
 use clap::Parser;
-use dc_cli::columns::{TableColumn, select_columns};
-use dc_cli::table;
-use dc_model::cluster::query::accounting::{AccountingEntry, AccountingRow, AccountingTotals, NOT_ENDED_MS};
-use dc_model::syntax::escape::escape_controls;
+use dc_cli::columns::{TableColumn, names_of, select_columns};
+use dc_cli::times::format_rfc3339;
+use dc_client::{JobState, SchedulerConnection};
+use dc_model::cluster::JobRow;
+use dc_model::cluster::query::accounting::{
+    AccountingEntry, AccountingQuery, AccountingRow, AccountingTotals, FILTER_VALUES_MAX, NOT_ENDED_MS,
+};
+use dc_model::cluster::query::detail::JobDetailFilter;
 use serde_json::{Map, Value, json};
+use std::collections::BTreeSet;
+
+const EXAMPLES: &str = "Examples:
+  dcacct                              # your jobs since midnight
+  dcacct -j 12 -o jobid,maxrss,state  # one job, with its steps
+  dcacct -S now-7days -s failed       # what has failed this week
+  dcacct --by account -S 2026-03      # sums since March
+
+See dcacct(1).";
 
 #[derive(Parser, Debug)]
 #[command(
     name = "dcacct",
     version,
     about = "Shows what the jobs of a cluster have used",
-    after_help = "See dcacct(1)."
+    after_help = EXAMPLES
 )]
 pub struct DcacctCli {
     /// These jobs with their steps and tasks, or tasks such as 12_3, of any user and time
-    #[arg(short, long, value_name = "JOBS")]
+    #[arg(short, long, alias = "job", value_name = "JOBS")]
     jobs: Option<String>,
     /// Jobs of these users [default: your own]
-    #[arg(short, long, value_name = "USERS")]
+    #[arg(short, long, alias = "users", value_name = "USERS")]
     user: Option<String>,
+    /// Your own jobs, also with -j and --by
+    #[arg(long, conflicts_with = "allusers")]
+    me: bool,
     /// Jobs of all users
     #[arg(short, long, conflicts_with = "user")]
     allusers: bool,
     /// Jobs of these accounts
     #[arg(short = 'A', long, alias = "account", value_name = "ACCOUNTS", value_delimiter = ',')]
     accounts: Vec<String>,
-    /// Jobs of these queues
-    #[arg(short = 'r', long, alias = "partition", value_name = "QUEUES", value_delimiter = ',')]
+    /// Jobs of these queues [also: --partition]
+    #[arg(short = 'r', long, aliases = ["partition", "queues"], value_name = "QUEUES", value_delimiter = ',')]
     queue: Vec<String>,
     /// Jobs of these names
-    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    #[arg(long, alias = "job-name", value_name = "NAMES", value_delimiter = ',')]
     name: Vec<String>,
-    /// Jobs in these states
-    #[arg(short, long, value_name = "STATES")]
+    /// Jobs in these states [also: -t, --states]
+    #[arg(short, long, short_alias = 't', alias = "states", value_name = "STATES")]
     state: Option<String>,
     /// From this time on: 2026-03-01, 2026-03, 08:00, now-7days [default: midnight]
     #[arg(short = 'S', long, value_name = "TIME")]
@@ -55,8 +74,8 @@ pub struct DcacctCli {
     /// Sums instead of jobs, of all users and times unless named
     #[arg(long, value_name = "KEYS", value_delimiter = ',', value_parser = AccountingTotals::TEXT_FIELDS.to_vec())]
     by: Vec<String>,
-    /// Columns, with commas between
-    #[arg(short = 'o', long, value_name = "COLUMNS")]
+    /// Columns, with commas between [also: --output]
+    #[arg(short = 'o', long, alias = "output", value_name = "COLUMNS")]
     format: Option<String>,
     /// All columns
     #[arg(short, long, conflicts_with = "format")]
@@ -90,6 +109,7 @@ pub struct DcacctCli {
 pub fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
     let named = cli.jobs.as_deref().map(selection::AcctJobSelection::parse).transpose()?.unwrap_or_default();
     let query = query::build_accounting_query(&cli, &named, &jiff::Zoned::now())?;
+    let labels = LabelFilter { queue: cli.queue.clone(), account: cli.accounts.clone() };
     let dial = || {
         cli.sched
             .connect()
@@ -97,24 +117,28 @@ pub fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
     };
     if !cli.by.is_empty() {
         let keys = cli.by.join(",");
-        let columns =
-            cli.selected_columns(columns::SUM_COLUMNS, &format!("{keys},{}", columns::DEFAULT_SUM_COLUMNS))?;
+        let names = format!("{keys},{}", columns::DEFAULT_SUM_COLUMNS);
+        let layout = cli.layout(columns::SUM_COLUMNS, &names, columns::OPTIONAL_SUM_COLUMNS)?;
+        let mut connection = dial()?;
         let (mut sums, keys) =
-            (dial()?.accounting_sums(query)?, select_columns(columns::SUM_COLUMNS, &keys)?);
+            (connection.accounting_sums(query)?, select_columns(columns::SUM_COLUMNS, &keys)?);
+        if sums.is_empty() {
+            labels.warn_about_unknown(&mut connection, std::iter::empty(), printer)?;
+        }
         sums.sort_by_cached_key(|sum| keys.iter().map(|key| (key.format_cell)(sum)).collect::<Vec<_>>());
         let all = || {
             to_json_line(
                 &json!({"v": 1, "sums": sums.iter().map(accounting_row_to_json).collect::<Vec<_>>()}),
             )
         };
-        printer.print_raw(&if cli.json { all()? } else { cli.render_rows(&columns, &sums)? })?;
+        printer.print_raw(&if cli.json { all()? } else { layout.render(&sums)? })?;
         return Ok(0);
     }
-    let columns = cli.selected_columns(
-        columns::JOB_COLUMNS,
-        if cli.brief { columns::BRIEF_JOB_COLUMNS } else { columns::DEFAULT_JOB_COLUMNS },
-    )?;
-    let (mut jobs, missing) = named.filter_entries(dial()?.accounting_entries(query)?);
+    let names = if cli.brief { columns::BRIEF_JOB_COLUMNS } else { columns::DEFAULT_JOB_COLUMNS };
+    let layout = cli.layout(columns::JOB_COLUMNS, names, columns::OPTIONAL_JOB_COLUMNS)?;
+    let mut connection = dial()?;
+    let (mut jobs, missing) = named.filter_entries(fetch_entries(&mut connection, &query)?);
+    labels.warn_about_unknown(&mut connection, jobs.iter().map(|job| [&job.queue, &job.account]), printer)?;
     // Sort tasks and steps directly after their script.
     jobs.sort_by_key(|job| (if job.parent == 0 { job.id } else { job.parent }, job.id, job.position));
     if cli.json {
@@ -125,63 +149,88 @@ pub fn run(cli: DcacctCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
         }
         printer.print_raw("]}\n")?;
     } else {
-        printer.print_raw(&cli.render_rows(&columns, &jobs)?)?;
+        if layout.has_any(&["ncpus", "nnodes"]) {
+            show_requests_of_waiting(&mut connection, &query, &mut jobs)?;
+        }
+        printer.print_raw(&layout.render(&jobs)?)?;
     }
     let mut status = 0;
     for id in missing {
         printer.print_error(&format!(
-            "job {id} is not in the accounting database, or other options exclude it"
+            "job {id} is not in the accounting database, or other options exclude it; check the number, or give -j alone"
         ))?;
         status = EXIT_PARTIAL_FAILURE;
     }
     Ok(status)
 }
 
+/// Fetches the entries that the query selects. The scheduler gives those of waiting jobs only if it names them.
+fn fetch_entries(
+    connection: &mut SchedulerConnection,
+    query: &AccountingQuery,
+) -> Result<Vec<AccountingEntry>, CliError> {
+    let waiting = JobState::Waiting.word();
+    let mut ids = BTreeSet::new();
+    if query.ids.is_empty() && (query.states.is_empty() || query.states.iter().any(|state| state == waiting))
+    {
+        let rows = connection.list_jobs(Vec::new(), false, &())?.into_iter();
+        let is_wanted = |row: &JobRow| query.uids.is_empty() || query.uids.contains(&row.uid.into());
+        ids.extend(rows.filter(|row| row.state == waiting && is_wanted(row)).map(|row| row.id));
+    }
+    let mut entries = connection.accounting_entries(query.clone())?;
+    entries.iter().for_each(|entry| _ = ids.remove(&entry.id));
+    for ids in Vec::from_iter(ids).chunks(FILTER_VALUES_MAX) {
+        let named = connection.accounting_entries(AccountingQuery { ids: ids.to_vec(), ..query.clone() })?;
+        entries.extend(named.into_iter().filter(|entry| ids.binary_search(&entry.id).is_ok()));
+    }
+    Ok(entries)
+}
+
+/// Gives the jobs that have never had cores the numbers of cores and nodes that they wait for.
+fn show_requests_of_waiting(
+    connection: &mut SchedulerConnection,
+    query: &AccountingQuery,
+    jobs: &mut [AccountingEntry],
+) -> Result<(), CliError> {
+    let is_waiting = |job: &AccountingEntry| job.cores == 0 && job.state == JobState::Waiting.word();
+    if !jobs.iter().any(is_waiting) {
+        return Ok(());
+    }
+    let uids = query.uids.iter().filter_map(|uid| u32::try_from(*uid).ok()).collect();
+    let selection =
+        JobDetailFilter { ids: query.ids.clone(), uids, include_steps: true, ..Default::default() };
+    let requests = fetch_requests(connection, selection)?;
+    for job in jobs.iter_mut().filter(|job| is_waiting(job)) {
+        if let Some(request) = requests.get(&job.id) {
+            (job.cores, job.nodes) = (request.resources.cores.into(), request.resources.nodes.into());
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn column_names(is_of_sums: bool) -> Vec<&'static str> {
+    if is_of_sums { names_of(columns::SUM_COLUMNS) } else { names_of(columns::JOB_COLUMNS) }
+}
+
 impl DcacctCli {
-    fn selected_columns<'a, R>(
+    fn layout<'a, R>(
         &self,
         all: &'a [TableColumn<R>],
         default_names: &str,
-    ) -> Result<Vec<&'a TableColumn<R>>, CliError> {
-        if self.long {
-            return Ok(all.iter().collect());
-        }
-        select_columns(
-            all,
-            &self.format.as_deref().map_or_else(|| default_names.to_owned(), columns::normalize_column_names),
-        )
-    }
-
-    fn render_rows<R>(&self, columns: &[&TableColumn<R>], rows: &[R]) -> Result<String, CliError> {
-        if !(self.csv || self.parsable || self.parsable2) {
-            return Ok(table::render_table(columns, rows, !self.noheader));
-        }
-        let header = (!self.noheader).then(|| columns.iter().map(|column| column.name.to_owned()).collect());
-        let cells = |row| {
-            columns
-                .iter()
-                .map(|column| escape_controls(&(column.format_cell)(row)).to_string())
-                .collect::<Vec<_>>()
+        optional: &'static [&'static str],
+    ) -> Result<ListLayout<'a, R>, CliError> {
+        let (columns, optional) = match &self.format {
+            _ if self.long => (all.iter().collect(), &[][..]),
+            Some(names) => (select_columns(all, names)?, &[][..]),
+            None => (select_columns(all, default_names)?, optional),
         };
-        let lines = header.into_iter().chain(rows.iter().map(cells));
-        if self.csv {
-            // A spreadsheet would run another user's job name as a formula.
-            let escape_formula =
-                |cell: String| if cell.starts_with(['=', '+', '-', '@']) { format!("'{cell}") } else { cell };
-            let mut csv = csv::Writer::from_writer(Vec::new());
-            for line in lines {
-                csv.write_record(line.into_iter().map(escape_formula))?;
-            }
-            csv.flush()?;
-            return Ok(String::from_utf8_lossy(csv.get_ref()).into_owned());
-        }
-        let escaped = self.delimiter.escape_unicode().to_string();
-        let end = if self.parsable { self.delimiter.as_str() } else { "" };
-        let line = |cells: Vec<String>| {
-            let cells: Vec<_> = cells.iter().map(|cell| cell.replace(&self.delimiter, &escaped)).collect();
-            cells.join(&self.delimiter) + end + "\n"
+        let form = match (self.csv, self.parsable, self.parsable2) {
+            (true, ..) => TableForm::Csv,
+            (_, true, _) => TableForm::Delimited(self.delimiter.clone(), self.delimiter.clone()),
+            (.., true) => TableForm::Delimited(self.delimiter.clone(), String::new()),
+            _ => TableForm::Aligned,
         };
-        Ok(lines.map(line).collect())
+        Ok(ListLayout { columns, optional, form, has_header: !self.noheader })
     }
 }
 
@@ -206,6 +255,9 @@ fn job_to_json(job: &AccountingEntry) -> Value {
     }
     if job.ended_ms == NOT_ENDED_MS {
         (object["ended_ms"], object["status"]) = (Value::Null, Value::Null);
+    }
+    for name in ["submitted", "started", "ended"] {
+        object[name] = format_rfc3339(object[format!("{name}_ms")].as_u64()).into();
     }
     if job.tasks.is_empty() {
         object["tasks"] = Value::Null;

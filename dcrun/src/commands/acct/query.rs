@@ -2,7 +2,8 @@
 
 use super::DcacctCli;
 use super::selection::AcctJobSelection;
-use crate::commands::{CliError, begin_time, filter, queue};
+use crate::commands::states::StateNames;
+use crate::commands::{CliError, begin_time, filter};
 use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
 use dc_sys::files::escaped;
 use jiff::civil::{DateTime, Time};
@@ -17,7 +18,8 @@ pub fn build_accounting_query(
         return Err(CliError::message("--by sums whole jobs: name the array without tasks"));
     }
     let is_list = cli.jobs.is_none() && cli.by.is_empty();
-    let users = filter::parse_users(cli.user.as_deref(), is_list && cli.user.is_none() && !cli.allusers)?;
+    let users =
+        filter::parse_users(cli.user.as_deref(), cli.me || is_list && cli.user.is_none() && !cli.allusers)?;
     let ms = |option: &str, given: &str| {
         let wanted = "wanted 2026-03-01, 2026-03-01T08:00, 2026-03, 08:00, yesterday or now-7days";
         let at = parse_query_time(given, now)
@@ -37,29 +39,12 @@ pub fn build_accounting_query(
         names: cli.name.clone(),
         accounts: cli.accounts.clone(),
         queues: cli.queue.clone(),
-        states: parse_states(cli.state.as_deref().unwrap_or_default())?,
+        states: StateNames::of_jobs().parse(cli.state.as_deref().unwrap_or_default())?.into_iter().collect(),
         without_steps: cli.allocations,
         start_key: [from_ms, 0, 0],
         until_ms,
         group_by: cli.by.clone(),
     })
-}
-
-fn parse_states(given: &str) -> Result<Vec<String>, CliError> {
-    let given = given.to_ascii_lowercase();
-    let own = given.split(',').map(|word| match word {
-        "pd" | "pending" => "waiting",
-        "r" => "running",
-        "cd" => "completed",
-        "f" => "failed",
-        "ca" => "cancelled",
-        "to" => "timeout",
-        "oom" | "out_of_memory" => "out-of-memory",
-        "nf" | "node_fail" => "node-failed",
-        "pr" => "preempted",
-        word => word,
-    });
-    Ok(queue::parse_job_states(&own.collect::<Vec<_>>().join(","))?.into_iter().collect())
 }
 
 pub fn parse_query_time(given: &str, now: &Zoned) -> Option<Timestamp> {

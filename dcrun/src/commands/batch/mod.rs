@@ -32,12 +32,20 @@ use script::BatchScript;
 use std::ffi::OsString;
 use std::path::Path;
 
+const EXAMPLES: &str = "Examples:
+  dcbatch -n 64 -t 2h job.sh            # 64 tasks for two hours
+  dcbatch -c 4 --mem 8G --wrap './fit'  # a command instead of a script
+  dcbatch -a 1-100 task.sh              # an array; see $DC_ARRAY_TASK_ID
+  dcbatch -d afterok:12 next.sh         # after job 12 has succeeded
+
+Options can also stand in the script, on lines that begin with #DC or #SBATCH. See dcbatch(1).";
+
 #[derive(Parser, Debug)]
 #[command(
     name = "dcbatch",
     version,
     about = "Submits a script to a cluster: it runs once, with cores for the dcruns in it",
-    after_help = "See dcbatch(1).",
+    after_help = EXAMPLES,
     args_override_self = true,
     infer_long_args = true
 )]
@@ -169,11 +177,10 @@ pub(crate) fn submit_script(
     }
     let BatchRequest { record, resource_request, equal_nodes } = request;
     if cli.test_only {
-        let times = record
-            .options
-            .array
-            .as_ref()
-            .map(|array| format!(", {} times, at most {} at once", array.count(), record.options.ranks));
+        let times = record.options.array.as_ref().map(|array| match array.count() {
+            1 => ", once".to_owned(),
+            count => format!(", {count} times, at most {} at once", record.options.ranks),
+        });
         let text = connection.test_submission(resource_request, record)?.unwrap_or_default();
         let described = equal_nodes.map(|it| it.describe());
         let (shape, warning) = match &described {

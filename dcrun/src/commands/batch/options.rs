@@ -13,18 +13,18 @@ pub struct BatchOptions {
     #[arg(short = 'J', long, value_name = "NAME")]
     pub job_name: Option<String>,
     /// The queue [also: --partition]
-    #[arg(short = 'p', long, alias = "partition", value_name = "NAME")]
+    #[arg(short = 'p', long, alias = "partition", value_name = "QUEUE")]
     pub queue: Option<String>,
     /// The account that is charged
-    #[arg(short = 'A', long, value_name = "NAME")]
+    #[arg(short = 'A', long, value_name = "ACCOUNT")]
     pub account: Option<String>,
     #[command(flatten)]
     pub policy: super::policy::PolicyOptions,
     /// Number of tasks to allocate cores for
     #[arg(short, long, value_name = "COUNT")]
     pub ntasks: Option<String>,
-    /// Nodes
-    #[arg(short = 'N', long, value_name = "NODES")]
+    /// Number of nodes, or MIN-MAX
+    #[arg(short = 'N', long, value_name = "COUNT")]
     pub nodes: Option<String>,
     /// Cores of each task
     #[arg(short, long, value_name = "COUNT")]
@@ -50,8 +50,8 @@ pub struct BatchOptions {
     /// The file of its standard input
     #[arg(short, long, value_name = "FILE")]
     pub input: Option<String>,
-    /// Whether each run appends to these files or empties them: append, truncate
-    #[arg(long, value_name = "MODE", value_parser = |text: &str| OutputOpenMode::parse(text).ok_or("wanted append or truncate"))]
+    /// Whether each run appends to these files or empties them
+    #[arg(long, value_name = "append|truncate", value_parser = |text: &str| OutputOpenMode::parse(text).ok_or("wanted append or truncate"))]
     pub open_mode: Option<OutputOpenMode>,
     /// The script's working directory
     #[arg(short = 'D', long, alias = "ch", value_name = "DIRECTORY")]
@@ -134,7 +134,7 @@ pub struct BatchOptions {
     #[arg(short, long, value_name = "TASKS")]
     pub array: Option<String>,
     /// Begin after other jobs: afterok:ID, afterany:ID, afternotok:ID, aftercorr:ID, after:ID, singleton
-    #[arg(short, long, value_name = "JOBS")]
+    #[arg(short, long, value_name = "CONDITIONS")]
     pub dependency: Option<String>,
     /// With no: go on waiting if that can never be
     #[arg(long, value_name = "yes|no", value_parser = ["yes", "no"], hide_possible_values = true)]

@@ -9,13 +9,13 @@ pub struct PolicyOptions {
     #[arg(short = 'C', long, value_name = "FEATURES")]
     pub constraint: Option<String>,
     /// The quality of service
-    #[arg(short = 'q', long, value_name = "NAME")]
+    #[arg(short = 'q', long, value_name = "QOS")]
     pub qos: Option<String>,
     /// Run on the nodes of this reservation
-    #[arg(long, alias = "res", value_name = "NAME")]
+    #[arg(long, alias = "res", value_name = "RESERVATION")]
     pub reservation: Option<String>,
     /// Hold these licenses while it runs: matlab:2,ansys
-    #[arg(short = 'L', long, value_name = "LIST")]
+    #[arg(short = 'L', long, value_name = "LICENSES")]
     pub licenses: Option<String>,
 }
 

@@ -31,12 +31,19 @@ const INHERITED_VARIABLES: [&str; 9] = [
     "XDG_STATE_HOME",
 ];
 
+const EXAMPLES: &str = "Examples:
+  dccron -e                                  # edit your table
+  echo '30 2 * * * ./nightly.sh' | dccron -  # replace it: daily at 2:30
+  dccron -l                                  # print it
+
+dcqueue --cron lists the next runs. See dccron(1).";
+
 #[derive(Parser, Debug)]
 #[command(
     name = "dccron",
     version,
     about = "Keeps your table of recurring jobs in a cluster's scheduler",
-    after_help = "See dccron(1).",
+    after_help = EXAMPLES,
     group = clap::ArgGroup::new("verb").required(true)
 )]
 pub struct DccronCli {
@@ -66,7 +73,7 @@ pub fn run(cli: DccronCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
         return installed.map(|()| 0).map_err(|why| CliError::message(format!("{}: {why}", escaped(file))));
     }
     let uid = match filter::parse_users(cli.user.as_deref(), false)? {
-        Some(users) if users.len() != 1 => return Err(CliError::message("-u wants one user")),
+        Some(users) if users.len() != 1 => return Err(CliError::message("-u wants one user, not a list")),
         users => users.and_then(|users| users.first().copied()),
     };
     let text = cli.send_cron_request(if cli.remove {
@@ -77,8 +84,10 @@ pub fn run(cli: DccronCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
     if cli.edit {
         edit::edit_table(&cli, &text, printer)?;
     } else if text.is_empty() {
-        printer
-            .print_error(&format!("no table for {}", filter::user_name(uid.unwrap_or(getuid().as_raw()))))?;
+        printer.print_error(&format!(
+            "no table for {}: dccron -e makes one",
+            filter::user_name(uid.unwrap_or(getuid().as_raw()))
+        ))?;
         return Ok(EXIT_PARTIAL_FAILURE);
     } else if cli.list && uid.is_some() {
         text.lines().try_for_each(|line| printer.print_line(&line.replace('\t', " ")))?;
@@ -97,7 +106,9 @@ fn read_cron_table(file: &Path) -> Result<String, CliError> {
     } else {
         File::open(file).and_then(|mut it| take(&mut it))
     };
-    if read.map_err(|error| CliError::message(error.to_string()))? > CRON_TEXT_BYTES_MAX {
+    if read.map_err(|error| CliError::message(format!("cannot read the table: {error}")))?
+        > CRON_TEXT_BYTES_MAX
+    {
         return Err(CliError::message(format!(
             "a table has at most {CRON_TEXT_BYTES_MAX} bytes: move long commands into scripts"
         )));

@@ -1,6 +1,7 @@
 //! dcqueue's list of the next runs of recurring jobs.
 
 use super::DcqueueCli;
+use crate::commands::list::ColumnPresets;
 use crate::commands::{CliError, CommandPrinter, filter, to_json_line, watch};
 use dc_cli::columns::{TableColumn, select_columns};
 use dc_cli::table;
@@ -13,7 +14,7 @@ use serde_json::json;
 /// The maximum number of upcoming runs of recurring jobs that dcqueue shows below its job list.
 const FOOTER_RUNS_MAX: u32 = 5;
 
-const NEXT_RUN_COLUMNS: &[TableColumn<NextCronRun>] = &[
+pub(super) const NEXT_RUN_COLUMNS: &[TableColumn<NextCronRun>] = &[
     TableColumn::left_aligned("next", |it| {
         next_run_time(it)
             .map(|at| ListingTime::now_local().format_clock_at(at.as_second()))
@@ -28,6 +29,12 @@ const NEXT_RUN_COLUMNS: &[TableColumn<NextCronRun>] = &[
     TableColumn::left_aligned("note", |it| it.note.clone()),
 ];
 const DEFAULT_COLUMNS: &str = "next,name,user,schedule,zone,line,last,note";
+const PRESETS: ColumnPresets = ColumnPresets {
+    piped: DEFAULT_COLUMNS,
+    long: DEFAULT_COLUMNS,
+    terminal: DEFAULT_COLUMNS,
+    optional: &["note", "last", "zone", "line"],
+};
 
 fn next_run_time(run: &NextCronRun) -> Option<Timestamp> {
     Timestamp::from_second(run.next_s as i64).ok().filter(|_| run.next_s > 0)
@@ -56,12 +63,18 @@ pub(super) fn next_runs_footer(
     cli: &DcqueueCli,
     connection: &mut SchedulerConnection,
 ) -> Result<String, CliError> {
-    let is_narrowed = [&cli.jobs, &cli.name, &cli.states, &cli.list.output].iter().any(|it| it.is_some());
+    let is_narrowed =
+        [&cli.jobs, &cli.name, &cli.states, &cli.list.form.output].iter().any(|it| it.is_some());
     if is_narrowed || connection.require_batch_support().is_err() {
         return Ok(String::new());
     }
     let runs = fetch_next_runs(cli, connection, FOOTER_RUNS_MAX)?;
-    let table = table::render_table(&select_columns(NEXT_RUN_COLUMNS, DEFAULT_COLUMNS)?, &runs, true);
+    let table = table::render_table(
+        &select_columns(NEXT_RUN_COLUMNS, DEFAULT_COLUMNS)?,
+        &runs,
+        true,
+        PRESETS.optional,
+    );
     Ok(if runs.is_empty() {
         String::new()
     } else {
@@ -70,19 +83,20 @@ pub(super) fn next_runs_footer(
 }
 
 pub(super) fn run(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-    let columns = select_columns(NEXT_RUN_COLUMNS, cli.list.output.as_deref().unwrap_or(DEFAULT_COLUMNS))?;
+    let layout = cli.list.layout(NEXT_RUN_COLUMNS, &PRESETS)?;
     watch::show(&cli.list, printer, |_| {
         let mut connection = cli.sched.connect()?;
         connection.require_batch_support()?;
         let mut runs = fetch_next_runs(cli, &mut connection, u32::MAX)?;
-        runs.retain(|run| cli.name.as_ref().is_none_or(|name| *name == run.name));
-        if !cli.list.json {
-            return Ok((table::render_table(&columns, &runs, !cli.list.noheader), 0));
+        runs.retain(|run| cli.name.as_ref().is_none_or(|given| filter::is_name_listed(given, &run.name)));
+        if !cli.list.form.json {
+            return Ok((layout.render(&runs)?, 0));
         }
         let object = |it: &NextCronRun| {
             json!({
                 "next": next_run_time(it).map(|at| at.to_string()), "name": it.name, "user": owner_name(it), "uid": it.uid,
                 "schedule": it.schedule, "zone": it.zone, "line": it.line, "last": last_job_id(it), "note": it.note,
+                "next_ms": next_run_time(it).map(Timestamp::as_millisecond),
             })
         };
         Ok((to_json_line(&json!({"v": 1, "runs": runs.iter().map(object).collect::<Vec<_>>()}))?, 0))

@@ -4,31 +4,19 @@ use super::super::{
     CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, filter, format_state_summary, to_json_line, watch,
 };
 use super::DcqueueCli;
-use dc_cli::columns::{TableColumn, select_columns};
+use crate::commands::list::ColumnPresets;
+use crate::commands::requests::{JobRequest, RequestedResources, fetch_requests};
+use crate::commands::states::StateNames;
+use dc_cli::columns::TableColumn;
 use dc_cli::table;
-use dc_cli::times::{ListingTime, format_optional_clock};
+use dc_cli::times::{ListingTime, format_optional_clock, format_rfc3339};
 use dc_client::{JobFields, JobState, SchedulerConnection};
 use dc_model::JobEndState;
 use dc_model::cluster::JobRow;
-
+use dc_model::cluster::query::detail::JobDetailFilter;
+use dc_model::format::format_short_memory;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
-
-fn all_job_state_names() -> Vec<&'static str> {
-    JobState::all().map(JobState::word).collect()
-}
-
-/// Parses a comma-separated list of job states. `failed` also selects `out-of-memory`, `node-failed` and `preempted`.
-pub(in crate::commands) fn parse_job_states(given: &str) -> Result<BTreeSet<String>, CliError> {
-    let mut states = filter::parse_state_list(given, "job", &all_job_state_names())?;
-    if states.contains(JobEndState::Failed.as_str()) {
-        states.extend(
-            [JobEndState::OutOfMemory, JobEndState::NodeFailed, JobEndState::Preempted]
-                .map(|state| state.as_str().to_owned()),
-        );
-    }
-    Ok(states)
-}
 
 pub(in crate::commands) fn job_state_name(row: &JobRow) -> &'static str {
     JobState::from_row(row).word()
@@ -40,17 +28,33 @@ pub(super) struct DcqueueJobRow {
     user: String,
     queue: String,
     account: String,
+    request: Option<JobRequest>,
     now: ListingTime,
 }
 
-const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
+impl DcqueueJobRow {
+    fn requested(&self) -> Option<RequestedResources> {
+        self.request.map(|request| request.resources)
+    }
+
+    /// The request of a job that has nothing else to show.
+    fn awaited(&self) -> Option<RequestedResources> {
+        self.requested().filter(|_| is_waiting(&self.row))
+    }
+}
+
+fn is_waiting(row: &JobRow) -> bool {
+    row.cores == 0 && JobState::from_row(row) == JobState::Waiting
+}
+
+pub(super) const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
     TableColumn::numeric("id", |l| l.row.id.to_string()),
     TableColumn::left_aligned("name", |l| l.row.name.clone()),
     TableColumn::left_aligned("user", |l| l.user.clone()),
     TableColumn::left_aligned("state", |l| job_state_name(&l.row).to_owned()),
     TableColumn::numeric("ranks", |l| l.row.ranks.to_string()),
-    TableColumn::numeric("cores", |l| l.row.cores.to_string()),
-    TableColumn::numeric("nodes", |l| l.row.nodes.to_string()),
+    TableColumn::numeric("cores", |l| l.awaited().map_or(l.row.cores, |it| it.cores).to_string()),
+    TableColumn::numeric("nodes", |l| l.awaited().map_or(l.row.nodes, |it| it.nodes).to_string()),
     TableColumn::numeric("cells", |l| format!("{}/{}", l.row.cells_done, l.row.cells)),
     TableColumn::numeric("subtasks", |l| format!("{}/{}", l.row.subtasks_done, l.row.subtasks)),
     TableColumn::numeric("time", |l| format_optional_clock(l.row.ran_ms)),
@@ -63,12 +67,26 @@ const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
     TableColumn::numeric("status", |l| l.row.status.map(|status| status.to_string()).unwrap_or_default()),
     TableColumn::left_aligned("queue", |l| l.queue.clone()),
     TableColumn::left_aligned("account", |l| l.account.clone()),
+    TableColumn::numeric("limit", |l| format_optional_clock(l.requested().and_then(|it| it.limit_ms))),
+    TableColumn::numeric("reqmem", |l| {
+        l.requested().and_then(|it| it.memory_bytes).map(format_short_memory).unwrap_or_default()
+    }),
+    TableColumn::numeric("gpus", |l| {
+        l.requested().filter(|it| it.gpus > 0).map(|it| it.gpus.to_string()).unwrap_or_default()
+    }),
+    TableColumn::left_aligned("submitted", |l| {
+        l.request.map(|it| l.now.format_clock_at((it.submitted_ms / 1000).cast_signed())).unwrap_or_default()
+    }),
     TableColumn::numeric("uid", |l| l.row.uid.to_string()),
     TableColumn::left_aligned("uuid", |l| l.row.uuid.to_string()),
 ];
-const DEFAULT_COLUMNS: &str = "id,name,user,state,ranks,cores,nodes,cells,subtasks,time,end,reason";
-const LONG_COLUMNS: &str =
-    "id,uuid,name,user,state,status,ranks,cores,nodes,cells,subtasks,started,time,left,end,reason";
+const PRESETS: ColumnPresets = ColumnPresets {
+    piped: "id,name,user,state,ranks,cores,nodes,cells,subtasks,time,end,reason",
+    long: "id,uuid,name,user,state,status,ranks,cores,nodes,cells,subtasks,started,time,left,end,reason",
+    terminal: "id,name,user,state,ranks,cores,nodes,gpus,reqmem,cells,subtasks,time,limit,end,reason",
+    optional: &["reason", "reqmem", "gpus", "limit", "nodes", "subtasks", "end", "ranks", "cells"],
+};
+const REQUEST_COLUMNS: [&str; 4] = ["limit", "reqmem", "gpus", "submitted"];
 
 #[derive(Serialize)]
 struct DcqueueJobsJson {
@@ -81,13 +99,34 @@ struct DcqueueJobJson {
     #[serde(flatten)]
     fields: JobFields,
     predicted_end: Option<String>,
+    predicted_end_ms: Option<u64>,
+    submitted: Option<String>,
+    submitted_ms: Option<u64>,
+    started: Option<String>,
+    started_ms: Option<u64>,
+    ended: Option<String>,
+    ended_ms: Option<u64>,
+    requested: Option<RequestedResources>,
 }
 
 impl DcqueueJobJson {
-    fn from_row(DcqueueJobRow { row, user, queue, account, now }: DcqueueJobRow) -> Self {
+    fn from_row(DcqueueJobRow { row, user, queue, account, request, now }: DcqueueJobRow) -> Self {
+        let predicted_end_ms = now.unix_ms_ahead(row.left_ms);
+        let submitted_ms = request.map(|it| it.submitted_ms);
+        let started_ms = request.and_then(|it| it.started_ms);
+        let started_ms = started_ms.or(now.unix_ms_ago(row.ran_ms.filter(|_| row.status.is_none())));
+        let ended_ms = request.and_then(|it| it.ended_ms);
         Self {
             fields: JobFields::from_row(&row, user, [queue, account]),
-            predicted_end: now.rfc3339_ahead(row.left_ms),
+            predicted_end: format_rfc3339(predicted_end_ms),
+            predicted_end_ms,
+            submitted: format_rfc3339(submitted_ms),
+            submitted_ms,
+            started: format_rfc3339(started_ms),
+            started_ms,
+            ended: format_rfc3339(ended_ms),
+            ended_ms,
+            requested: request.map(|it| it.resources),
         }
     }
 }
@@ -103,22 +142,28 @@ pub(super) struct DcqueueJobFilter<'a> {
 impl<'a> DcqueueJobFilter<'a> {
     pub fn from_cli(cli: &'a DcqueueCli, states: Option<&str>) -> Result<Self, CliError> {
         let ids = cli.jobs.as_deref().map(filter::parse_job_ids).transpose()?.unwrap_or_default();
-        let is_all = cli.all || states == Some("all");
-        let states = match states {
-            None | Some("all") => None,
-            Some(given) => Some(self::parse_job_states(given)?),
-        };
+        let states = states.map(|given| StateNames::of_jobs().parse(given)).transpose()?;
         let names_ended = states
             .as_ref()
             .is_some_and(|states| JobEndState::ALL.iter().any(|state| states.contains(state.as_str())));
         Ok(Self {
             // A job selected by number is shown even if it has ended.
-            includes_ended: is_all || names_ended || !ids.is_empty(),
+            includes_ended: cli.all || names_ended || !ids.is_empty(),
             ids,
             users: filter::parse_users(cli.user.as_deref(), cli.me)?,
             name: cli.name.as_deref(),
             states,
         })
+    }
+
+    fn detail_filter(&self) -> JobDetailFilter {
+        JobDetailFilter {
+            ids: self.ids.clone(),
+            uids: self.users.iter().flatten().copied().collect(),
+            include_ended: self.includes_ended,
+            include_steps: true,
+            ..JobDetailFilter::default()
+        }
     }
 
     /// Fetches the matching jobs. Also returns the requested job numbers that do not exist.
@@ -131,7 +176,7 @@ impl<'a> DcqueueJobFilter<'a> {
         let absent = self.ids.iter().copied().filter(|id| !found.contains(id)).collect();
         rows.retain(|row| {
             self.users.as_ref().is_none_or(|users| users.contains(&row.uid))
-                && self.name.is_none_or(|name| name == row.name)
+                && self.name.is_none_or(|given| filter::is_name_listed(given, &row.name))
                 && self.states.as_ref().is_none_or(|states| states.contains(job_state_name(row)))
         });
         rows.sort_by_key(|row| row.id);
@@ -141,30 +186,39 @@ impl<'a> DcqueueJobFilter<'a> {
 }
 
 pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-    let names = cli.list.output.as_deref().unwrap_or(if cli.long { LONG_COLUMNS } else { DEFAULT_COLUMNS });
-    let columns = select_columns(JOB_COLUMNS, names)?;
+    let (layout, is_json) = (cli.list.layout(JOB_COLUMNS, &PRESETS)?, cli.list.form.json);
     let job_filter = DcqueueJobFilter::from_cli(cli, cli.states.as_deref())?;
     watch::show(&cli.list, printer, |printer| {
         let mut connection = cli.sched.connect()?;
         let (rows, absent) = job_filter.fetch_jobs(&mut connection)?;
-        let labels = connection.job_queues_and_accounts(&rows)?;
-        let has = |list: &Option<String>, names: &str| {
-            list.as_ref().is_none_or(|list| list.split(',').any(|it| names.split(',').any(|name| it == name)))
+        // On a long queue each further question takes as long as the list itself.
+        let labels = match is_json || !cli.labels.is_empty() || layout.has_any(&["queue", "account"]) {
+            true => connection.job_queues_and_accounts(&rows)?,
+            false => vec![Default::default(); rows.len()],
         };
-        absent.iter().try_for_each(|id| printer.print_error(&format!("there is no job {id}")))?;
+        let needs_requests = is_json
+            || layout.has_any(&REQUEST_COLUMNS)
+            || layout.has_any(&["cores", "nodes"]) && rows.iter().any(is_waiting);
+        let requests = match needs_requests {
+            true => fetch_requests(&mut connection, job_filter.detail_filter())?,
+            false => BTreeMap::new(),
+        };
+        absent.iter().try_for_each(|id| printer.print_error(&filter::unknown_job_message(*id)))?;
+        cli.labels.warn_about_unknown(&mut connection, labels.iter().map(<[_; 2]>::each_ref), printer)?;
         let now = ListingTime::now_local();
         let mut users = BTreeMap::new();
         let lines: Vec<DcqueueJobRow> = rows
             .into_iter()
             .zip(labels)
-            .filter(|(_, [queue, account])| has(&cli.queue, queue) && has(&cli.account, account))
+            .filter(|(_, labels)| cli.labels.accepts(labels))
             .map(|(row, [queue, account])| {
                 let user: &String = users.entry(row.uid).or_insert_with(|| filter::user_name(row.uid));
-                DcqueueJobRow { user: user.clone(), queue, account, row, now: now.clone() }
+                let request = requests.get(&row.id).copied();
+                DcqueueJobRow { user: user.clone(), queue, account, request, row, now: now.clone() }
             })
             .collect();
         let status = if absent.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE };
-        if cli.list.json {
+        if is_json {
             return Ok((
                 to_json_line(&DcqueueJobsJson {
                     v: 1,
@@ -173,18 +227,12 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
                 status,
             ));
         }
-        let mut text = table::render_table(&columns, &lines, !cli.list.noheader);
-        if !cli.list.noheader {
+        let mut text = layout.render(&lines)?;
+        if layout.has_summary() {
             let count =
                 |word: &'static str| (lines.iter().filter(|l| job_state_name(&l.row) == word).count(), word);
-            text += &format!(
-                "{}\n",
-                format_state_summary(
-                    "job",
-                    lines.len(),
-                    &all_job_state_names().into_iter().map(count).collect::<Vec<_>>()
-                )
-            );
+            let counts: Vec<_> = JobState::all().map(JobState::word).map(count).collect();
+            text += &table::render_note(&format_state_summary("job", lines.len(), &counts));
             text += &super::cron_runs::next_runs_footer(cli, &mut connection)?;
         }
         Ok((text, status))
@@ -194,6 +242,7 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dc_cli::columns::select_columns;
     use dc_model::JobUuid;
 
     fn line(id: u64, status: Option<u8>) -> DcqueueJobRow {
@@ -220,30 +269,32 @@ mod tests {
             user: "ann".to_owned(),
             queue: String::new(),
             account: String::new(),
+            request: None,
             now: ListingTime::now_local(),
         }
     }
 
     #[test]
     fn job_list_prints_default_columns() {
-        let columns = select_columns(JOB_COLUMNS, DEFAULT_COLUMNS).ok().unwrap();
+        let columns = select_columns(JOB_COLUMNS, PRESETS.piped).ok().unwrap();
         assert_eq!(
-            table::render_table(&columns, &[line(7, None)], true),
+            table::render_table(&columns, &[line(7, None)], true, &[]),
             "ID  NAME     USER  STATE    RANKS  CORES  NODES     CELLS  SUBTASKS  TIME  END  REASON\n \
              7  ocean\\n  ann   running      8      4      2  250/1000      3/16  1:05  -    -\n"
         );
-        assert!(select_columns(JOB_COLUMNS, LONG_COLUMNS).is_ok());
+        assert!(select_columns(JOB_COLUMNS, PRESETS.long).is_ok());
     }
 
     #[test]
     fn job_json_keeps_its_released_fields() {
         let job = DcqueueJobJson::from_row(line(7, None));
+        let text = serde_json::to_string(&job).unwrap().replace(&job.fields.uuid, "U");
         assert_eq!(
-            serde_json::to_string(&job).unwrap().replace(&job.fields.uuid, "U"),
+            text.split(r#","predicted_end_ms""#).next().unwrap(),
             concat!(
                 r#"{"id":7,"uuid":"U","name":"ocean\n","uid":0,"user":"ann","queue":"","account":"","state":"running","#,
                 r#""reason":"","status":null,"ranks":8,"cores":4,"nodes":2,"subtasks":16,"subtasks_done":3,"cells":1000,"#,
-                r#""cells_done":250,"ran_ms":65000,"left_ms":null,"predicted_end":null}"#
+                r#""cells_done":250,"ran_ms":65000,"left_ms":null,"predicted_end":null"#
             )
         );
     }
@@ -253,6 +304,6 @@ mod tests {
         let states = [None, Some(0), Some(3), Some(143), Some(124)]
             .map(|status| job_state_name(&line(1, status).row).to_owned());
         assert_eq!(states, ["running", "completed", "failed", "cancelled", "timeout"]);
-        assert!(states.iter().all(|state| super::parse_job_states(state).is_ok()));
+        assert!(states.iter().all(|state| StateNames::of_jobs().parse(state).is_ok()));
     }
 }

@@ -5,9 +5,11 @@ use super::super::{
 };
 use super::DcqueueCli;
 use super::jobs::DcqueueJobFilter;
-use dc_cli::columns::{TableColumn, select_columns};
+use crate::commands::list::ColumnPresets;
+use crate::commands::states::StateNames;
+use dc_cli::columns::TableColumn;
 use dc_cli::table;
-use dc_cli::times::{ListingTime, format_optional_clock};
+use dc_cli::times::{ListingTime, format_optional_clock, format_rfc3339};
 use dc_client::{ClusterError, SubtaskState};
 use dc_model::JobUuid;
 use dc_model::cluster::SubtaskRow;
@@ -15,13 +17,13 @@ use dc_model::cluster::client::JobRef;
 use dc_sys::files::escaped;
 use serde::Serialize;
 
-struct DcqueueSubtaskRow {
+pub(super) struct DcqueueSubtaskRow {
     job: String,
     row: SubtaskRow,
     now: ListingTime,
 }
 
-const SUBTASK_COLUMNS: &[TableColumn<DcqueueSubtaskRow>] = &[
+pub(super) const SUBTASK_COLUMNS: &[TableColumn<DcqueueSubtaskRow>] = &[
     TableColumn::numeric("job", |l| l.job.clone()),
     TableColumn::numeric("subtask", |l| l.row.subtask.0.to_string()),
     TableColumn::left_aligned("state", |l| l.row.state.clone()),
@@ -38,7 +40,12 @@ const SUBTASK_COLUMNS: &[TableColumn<DcqueueSubtaskRow>] = &[
     TableColumn::numeric("left", |l| format_optional_clock(l.row.left_ms)),
 ];
 const DEFAULT_COLUMNS: &str = "job,subtask,state,cells,done,attempt,rank,node,started,end";
-const LONG_COLUMNS: &str = "job,subtask,state,cells,done,attempt,rank,node,started,time,left,end";
+const PRESETS: ColumnPresets = ColumnPresets {
+    piped: DEFAULT_COLUMNS,
+    long: "job,subtask,state,cells,done,attempt,rank,node,started,time,left,end",
+    terminal: DEFAULT_COLUMNS,
+    optional: &["started", "end", "attempt", "cells", "done", "rank"],
+};
 
 #[derive(Serialize)]
 struct DcqueueSubtasksJson<'a> {
@@ -60,11 +67,15 @@ struct DcqueueSubtaskJson<'a> {
     left_ms: Option<u64>,
     started: Option<String>,
     predicted_end: Option<String>,
+    started_ms: Option<u64>,
+    predicted_end_ms: Option<u64>,
 }
 
 impl<'a> DcqueueSubtaskJson<'a> {
     fn from_row(line: &'a DcqueueSubtaskRow) -> Self {
         let row = &line.row;
+        let (started_ms, predicted_end_ms) =
+            (line.now.unix_ms_ago(row.ran_ms), line.now.unix_ms_ahead(row.left_ms));
         Self {
             job: &line.job,
             subtask: row.subtask.0,
@@ -76,8 +87,10 @@ impl<'a> DcqueueSubtaskJson<'a> {
             node: &row.node,
             ran_ms: row.ran_ms,
             left_ms: row.left_ms,
-            started: line.now.rfc3339_ago(row.ran_ms),
-            predicted_end: line.now.rfc3339_ahead(row.left_ms),
+            started: format_rfc3339(started_ms),
+            predicted_end: format_rfc3339(predicted_end_ms),
+            started_ms,
+            predicted_end_ms,
         }
     }
 }
@@ -87,7 +100,10 @@ fn parse_job_ref(given: &str) -> Result<JobRef, CliError> {
     match (given.parse(), JobUuid::parse(given)) {
         (Ok(id), _) => Ok(JobRef::Id(id)),
         (_, Some(uuid)) => Ok(JobRef::Uuid(uuid)),
-        _ => Err(CliError::message(format!("{} is neither a job's number nor a uuid", escaped(given)))),
+        _ => Err(CliError::message(format!(
+            "{} is neither a job's number nor a uuid: dcqueue lists the numbers",
+            escaped(given)
+        ))),
     }
 }
 
@@ -96,14 +112,8 @@ pub(super) fn list_subtasks(
     job: Option<&str>,
     printer: &mut CommandPrinter<'_>,
 ) -> Result<u8, CliError> {
-    let names = cli.list.output.as_deref().unwrap_or(if cli.long { LONG_COLUMNS } else { DEFAULT_COLUMNS });
-    let columns = select_columns(SUBTASK_COLUMNS, names)?;
-    let states = match cli.states.as_deref() {
-        None | Some("all") => None,
-        Some(given) => {
-            Some(filter::parse_state_list(given, "subtask", &SubtaskState::ALL.map(SubtaskState::word))?)
-        }
-    };
+    let layout = cli.list.layout(SUBTASK_COLUMNS, &PRESETS)?;
+    let states = cli.states.as_deref().map(|given| StateNames::of_subtasks().parse(given)).transpose()?;
     let one = job.map(parse_job_ref).transpose()?;
     let job_filter = DcqueueJobFilter::from_cli(cli, None)?;
     watch::show(&cli.list, printer, |printer| {
@@ -113,7 +123,7 @@ pub(super) fn list_subtasks(
             (Some(which), Some(job)) => vec![(job.to_owned(), which)],
             _ => {
                 let (rows, absent) = job_filter.fetch_jobs(&mut connection)?;
-                absent.iter().try_for_each(|id| printer.print_error(&format!("there is no job {id}")))?;
+                absent.iter().try_for_each(|id| printer.print_error(&filter::unknown_job_message(*id)))?;
                 status = if absent.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE };
                 rows.iter().map(|row| (row.id.to_string(), JobRef::Id(row.id))).collect()
             }
@@ -135,17 +145,20 @@ pub(super) fn list_subtasks(
             let rows = rows.into_iter().filter(is_wanted);
             lines.extend(rows.map(|row| DcqueueSubtaskRow { job: job.clone(), row, now: now.clone() }));
         }
-        if cli.list.json {
+        if cli.list.form.json {
             let subtasks = lines.iter().map(DcqueueSubtaskJson::from_row).collect();
             return Ok((to_json_line(&DcqueueSubtasksJson { v: 1, subtasks })?, status));
         }
-        let mut text = table::render_table(&columns, &lines, !cli.list.noheader);
-        if !cli.list.noheader {
+        let mut text = layout.render(&lines)?;
+        if layout.has_summary() {
             let in_state =
                 |state| lines.iter().filter(|l| SubtaskState::from_row(&l.row) == Some(state)).count();
             let count = |state: SubtaskState| (in_state(state), state.word());
-            text +=
-                &format!("{}\n", format_state_summary("subtask", lines.len(), &SubtaskState::ALL.map(count)));
+            text += &table::render_note(&format_state_summary(
+                "subtask",
+                lines.len(),
+                &SubtaskState::ALL.map(count),
+            ));
         }
         Ok((text, status))
     })
@@ -154,6 +167,7 @@ pub(super) fn list_subtasks(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dc_cli::columns::select_columns;
     use dc_model::{Attempt, Rank, SubtaskId};
 
     #[test]
@@ -172,10 +186,10 @@ mod tests {
         let lines = [DcqueueSubtaskRow { job: "7".to_owned(), row, now: ListingTime::now_local() }];
         let columns = select_columns(SUBTASK_COLUMNS, DEFAULT_COLUMNS).ok().unwrap();
         assert_eq!(
-            table::render_table(&columns, &lines, true),
+            table::render_table(&columns, &lines, true, &[]),
             "JOB  SUBTASK  STATE     CELLS  DONE  ATTEMPT  RANK  NODE  STARTED  END\n  \
              7        4  computed    700   700        2     1  n2    -        -\n"
         );
-        assert!(select_columns(SUBTASK_COLUMNS, LONG_COLUMNS).is_ok());
+        assert!(select_columns(SUBTASK_COLUMNS, PRESETS.long).is_ok());
     }
 }

@@ -1,5 +1,6 @@
 //! dcmpiexec: dcrun with the defaults and the options of an mpiexec. This file turns its command line into dcrun's.
 
+mod help;
 mod hosts;
 mod map_by;
 mod options;
@@ -7,6 +8,7 @@ mod programs;
 mod rank_map;
 mod settings;
 
+pub use help::command;
 pub use rank_map::RankMap;
 
 use super::cli::DcrunArgs;

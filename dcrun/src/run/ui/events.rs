@@ -199,6 +199,10 @@ pub enum JsonEvent<'a> {
         /// Start of the job's last run, in seconds since 1970.
         began_unix_s: i64,
         ended_unix_s: Option<i64>,
+        started: Option<String>,
+        started_ms: u64,
+        ended: Option<String>,
+        ended_ms: Option<u64>,
         directory: &'a str,
         /// The job's directory, if it still exists.
         spool: Option<&'a str>,

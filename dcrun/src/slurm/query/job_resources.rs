@@ -4,31 +4,6 @@ use super::job::SlurmJobRow;
 use super::values;
 use dc_model::cluster::query::detail::ResourceTotals;
 use dc_model::cluster::{MemoryRequest, ShapeRequest};
-use dc_model::node::gres::GPU_KIND;
-
-/// What a request comes to on this many nodes, where it takes this many cores.
-fn requested_totals(shape: &ShapeRequest, nodes: u32, cores: u32) -> ResourceTotals {
-    let tasks = shape.task_count_on(nodes);
-    let gres = (shape.gres_per_node.map_counts(|it| it.saturating_mul(nodes)))
-        .plus(&shape.gres_per_task.map_counts(|it| it.saturating_mul(tasks)))
-        .plus(&shape.gpus);
-    let gpus = gres.get(GPU_KIND).unwrap_or(0);
-    let of_tasks = if shape.overcommits { nodes } else { tasks }.saturating_mul(shape.cpus_per_task.max(1));
-    let cpus = cores.max(of_tasks).max(gpus.saturating_mul(shape.cpus_per_gpu));
-    let mem_bytes = match shape.memory {
-        MemoryRequest::PerNode(bytes) => bytes.saturating_mul(nodes.into()),
-        MemoryRequest::PerCpu(bytes) => bytes.saturating_mul(cpus.into()),
-        MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus.into()),
-        MemoryRequest::Default | MemoryRequest::All => 0,
-    };
-    ResourceTotals {
-        cpus,
-        tasks,
-        mem_bytes,
-        billing: None,
-        gres: gres.iter().map(|(name, count)| (name.to_owned(), count)).collect(),
-    }
-}
 
 impl SlurmJobRow {
     pub fn shape(&self) -> Option<&ShapeRequest> {
@@ -49,7 +24,7 @@ impl SlurmJobRow {
                     .map(|(name, count)| (name.to_owned(), count.saturating_mul(nodes)));
                 ResourceTotals { cpus: self.run.cores, gres: gres.collect(), ..ResourceTotals::default() }
             },
-            |shape| requested_totals(shape, nodes, self.run.cores),
+            |shape| shape.totals_on(nodes, self.run.cores),
         );
         if totals.mem_bytes == 0 {
             totals.mem_bytes = self.detail.resource_request.scheduling.mem_bytes.saturating_mul(nodes.into());

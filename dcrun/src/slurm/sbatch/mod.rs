@@ -44,7 +44,7 @@ pub(super) fn bad_option_error(text: impl std::fmt::Display) -> CliError {
 }
 
 fn sbatch_clap_command() -> Command {
-    with_slurm_only_options(DcbatchCli::command().name(COMMAND_NAME))
+    with_slurm_only_options(DcbatchCli::command().name(COMMAND_NAME).after_help("See dcbatch(1)."))
 }
 
 /// Adds the sbatch options that dcbatch lacks.

@@ -63,10 +63,11 @@ ls /usr/libexec/dc
 printf "#include <dcspool.h>\nint main(void) { return dc_progress(0) != 0; }\n" >k.c
 gcc k.c -ldcspool -o k
 dcrun -n 2 ./k
+test -e /usr/share/zsh/vendor-completions/_dcrun -a -e /usr/share/fish/vendor_completions.d/dcctl.fish
 man -w dcrun dcsched >/dev/null || test ! -e /usr/bin/man
 bash -eu -c ". /usr/share/bash-completion/completions/dcctl
-    COMP_WORDS=(dcctl dr) COMP_CWORD=1; _dc dcctl; echo completes \${COMPREPLY[*]}
-    COMP_WORDS=(dcrun --res) COMP_CWORD=1; _dc dcrun; echo completes \${COMPREPLY[*]}"
+    COMP_LINE=\"dcctl dr\" COMP_POINT=8; _dc dcctl dr; echo completes \${COMPREPLY[*]}
+    COMP_LINE=\"dcrun --res\" COMP_POINT=11; _dc dcrun --res; echo completes \${COMPREPLY[*]}"
 '
 "##;
 
@@ -101,7 +102,7 @@ fn debian_package_works_in_a_clean_root() {
     assert!(done.stdout_text().contains("completes drain\n"), "{done}");
     assert!(
         done.stdout_text()
-            .contains("completes --reservation --restart-on --restart-with --restarts --result --resume\n"),
+            .contains("completes --reservation --result --restarts --restart-on --restart-with --resume\n"),
         "{done}"
     );
 }

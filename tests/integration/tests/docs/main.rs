@@ -1,6 +1,7 @@
 //! The manual pages, the tutorial and the installation steps, typed as they are written.
 
 mod fortran;
+mod help;
 mod installs;
 mod pages;
 mod systemd_guide;

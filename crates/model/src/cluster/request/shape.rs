@@ -2,6 +2,7 @@
 //! the script starts: the nodes, and the tasks, cores, memory and GPUs on each. Since version 7.
 
 use super::resources::AllocationRequest;
+use crate::cluster::query::detail::ResourceTotals;
 use crate::codec::{BoundedList, BoundedText, ByteFormat};
 use crate::node::gres::GPU_KIND;
 use crate::{CpuSet, GresCounts, GresDevice, layouts};
@@ -175,6 +176,31 @@ impl ShapeRequest {
             (0, 0) => nodes.saturating_mul(self.tasks_per_node.max(1)),
             (0, each) => self.gpu_total().saturating_mul(each),
             (tasks, _) => tasks,
+        }
+    }
+
+    /// What the request comes to on this many nodes, where it takes this many cores.
+    #[must_use]
+    pub fn totals_on(&self, nodes: u32, cores: u32) -> ResourceTotals {
+        let tasks = self.task_count_on(nodes);
+        let gres = (self.gres_per_node.map_counts(|it| it.saturating_mul(nodes)))
+            .plus(&self.gres_per_task.map_counts(|it| it.saturating_mul(tasks)))
+            .plus(&self.gpus);
+        let gpus = gres.get(GPU_KIND).unwrap_or(0);
+        let of_tasks = if self.overcommits { nodes } else { tasks }.saturating_mul(self.cpus_per_task.max(1));
+        let cpus = cores.max(of_tasks).max(gpus.saturating_mul(self.cpus_per_gpu));
+        let mem_bytes = match self.memory {
+            MemoryRequest::PerNode(bytes) => bytes.saturating_mul(nodes.into()),
+            MemoryRequest::PerCpu(bytes) => bytes.saturating_mul(cpus.into()),
+            MemoryRequest::PerGpu(bytes) => bytes.saturating_mul(gpus.into()),
+            MemoryRequest::Default | MemoryRequest::All => 0,
+        };
+        ResourceTotals {
+            cpus,
+            tasks,
+            mem_bytes,
+            billing: None,
+            gres: gres.iter().map(|(name, count)| (name.to_owned(), count)).collect(),
         }
     }
 

@@ -5,7 +5,7 @@ use crate::run::ui::events;
 use crate::run::ui::events::JsonEvent;
 use dc_cli::columns::TableColumn;
 use dc_cli::table::render_table;
-use dc_cli::times::ListingTime;
+use dc_cli::times::{ListingTime, format_rfc3339};
 use dc_client::report::JobRunProgress;
 use dc_model::syntax::shell::quoted;
 
@@ -48,13 +48,15 @@ pub fn job_list_table(jobs: &[LoggedJob], now: &ListingTime) -> String {
     ];
     let rows: Vec<JobListRow<'_>> =
         jobs.iter().map(|past| (past, now.format_clock_at(past.started_unix_s))).collect();
-    render_table(&columns.iter().collect::<Vec<_>>(), &rows, true)
+    render_table(&columns.iter().collect::<Vec<_>>(), &rows, true, &["done", "files", "directory"])
 }
 
 #[must_use]
 pub fn job_list_events(jobs: &[LoggedJob]) -> Vec<u8> {
     let line = |past: &LoggedJob| {
         let spool = past.has_files.then(|| past.spool.to_string_lossy());
+        let to_ms = |unix_s: i64| unix_s.max(0).cast_unsigned().saturating_mul(1000);
+        let (started_ms, ended_ms) = (to_ms(past.started_unix_s), past.ended_unix_s.map(to_ms));
         let event = JsonEvent::Past {
             uuid: &past.uuid,
             state: state_name(past),
@@ -62,6 +64,10 @@ pub fn job_list_events(jobs: &[LoggedJob]) -> Vec<u8> {
             subtasks_total: known_subtask_counts(past).map(|progress| progress.total),
             began_unix_s: past.started_unix_s,
             ended_unix_s: past.ended_unix_s,
+            started: format_rfc3339(Some(started_ms)),
+            started_ms,
+            ended: format_rfc3339(ended_ms),
+            ended_ms,
             directory: &past.cwd.to_string_lossy(),
             spool: spool.as_deref(),
             command: &past.command,

@@ -1,6 +1,7 @@
 //! dcinfo, dcqueue, dccancel and dcctl with a dcsched and two dcds of one user on this host; and reloading
 //! dc.toml during a job.
 
+mod family;
 mod queues;
 
 use dc_integration::{OneHostCluster, built_path, until, workspace_root};
@@ -68,10 +69,8 @@ fn listings_show_current_nodes_jobs_and_subtasks() {
     assert!(cluster.json_rows("dcqueue", &[], "jobs").is_empty());
     let ended = cluster.json_rows("dcqueue", &["-t", "all"], "jobs");
     assert_eq!((&ended[0]["state"], &ended[0]["status"]), (&"completed".into(), &0.into()));
-    assert!(
-        ended == cluster.json_rows("dcqueue", &["-j", "1"], "jobs") && ended[0]["cells_done"] == 2100,
-        "{ended:?}"
-    );
+    let named = cluster.json_rows("dcqueue", &["-j", "1"], "jobs");
+    assert!(ended[0]["uuid"] == named[0]["uuid"] && ended[0]["cells_done"] == 2100, "{ended:?}");
     let done: u64 = cluster
         .json_rows("dcinfo", &[], "nodes")
         .iter()
@@ -91,7 +90,7 @@ fn jobs_are_cancelled_and_signalled() {
     cluster.wait_for_two_ranks("2");
     let (status, out, err) = cluster.run_captured("dccancel", &["99", "1"]);
     assert_eq!((status, out.as_str()), (1, "job 1 is being stopped\n"));
-    assert_eq!(err, "dccancel: there is no job 99\n");
+    assert_eq!(err, "dccancel: there is no job 99 in the queue: dcqueue lists them\n");
     assert_eq!(one.wait().unwrap().code(), Some(143));
     let (status, out, err) = cluster.run_captured("dccancel", &["1"]);
     assert_eq!((status, out.as_str()), (1, ""));
@@ -109,7 +108,10 @@ fn jobs_are_cancelled_and_signalled() {
     assert_eq!(cluster.run_captured("dccancel", &["-s", "NONE", "2"]).0, 125);
     assert_eq!(cluster.run_captured("dccancel", &[]).0, 125);
     let (status, _, err) = cluster.run_captured("dccancel", &["-n", "three"]);
-    assert_eq!((status, err.as_str()), (1, "dccancel: no job matches: nothing was done\n"));
+    assert_eq!(
+        (status, err.as_str()),
+        (1, "dccancel: no job matches: nothing was done; dcqueue lists the jobs\n")
+    );
     assert_eq!(
         cluster.run_captured("dccancel", &["--me"]),
         (0, "job 2 is being stopped\n".into(), String::new())
@@ -161,7 +163,10 @@ fn nodes_are_drained_and_explained() {
     fs::write(cluster.path("go"), "").unwrap();
     assert!(job.wait().unwrap().success());
     let (status, out, err) = cluster.run_captured("dcinfo", &["-n", "n2,n3", "-h", "-o", "name,state"]);
-    assert_eq!((status, out.as_str(), err.as_str()), (1, "n2  drained\n", "dcinfo: no node is called n3\n"));
+    assert_eq!(
+        (status, out.as_str(), err.as_str()),
+        (1, "n2  drained\n", "dcinfo: no node is called n3: dcinfo lists them\n")
+    );
 }
 
 #[test]

@@ -1,0 +1,71 @@
+//! What listed jobs have asked for, and their dates.
+
+use dc_client::{ClusterError, SchedulerConnection};
+use dc_model::cluster::query::detail::{JobDetail, JobDetailFilter};
+use dc_model::node::gres::GPU_KIND;
+use serde::Serialize;
+use std::collections::BTreeMap;
+
+/// The request of a job; for an array that of each task.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct RequestedResources {
+    pub cores: u32,
+    pub nodes: u32,
+    pub memory_bytes: Option<u64>,
+    pub gpus: u32,
+    pub limit_ms: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct JobRequest {
+    pub resources: RequestedResources,
+    pub submitted_ms: u64,
+    pub started_ms: Option<u64>,
+    pub ended_ms: Option<u64>,
+}
+
+/// Fetches the requests of the selected jobs. There are none if the scheduler is too old to tell them.
+pub fn fetch_requests(
+    connection: &mut SchedulerConnection,
+    selection: JobDetailFilter,
+) -> Result<BTreeMap<u64, JobRequest>, ClusterError> {
+    if connection.version() < dc_model::VERSION_6 {
+        return Ok(BTreeMap::new());
+    }
+    Ok(connection.job_details(selection)?.iter().map(|job| (job.id, request_of(job))).collect())
+}
+
+fn unless_zero(value: u64) -> Option<u64> {
+    Some(value).filter(|value| *value > 0)
+}
+
+fn request_of(job: &JobDetail) -> JobRequest {
+    let (request, run) = (&job.resource_request, job.runs.first().filter(|_| !job.is_array));
+    let size = &request.scheduling;
+    let is_script = job.is_array || request.own_allocation.is_some();
+    let lanes = match job.is_array && request.own_allocation.is_some() {
+        true => request.policy().array_lanes_or(job.ranks).max(1),
+        false => 1,
+    };
+    let nodes = (request.node_request().nodes_min / if request.shape.is_none() { lanes } else { 1 }).max(1);
+    let (cores, parts) = if is_script { (size.cores_min / lanes, nodes) } else { (size.cores, job.ranks) };
+    let totals = request.shape.as_ref().map(|shape| shape.totals_on(nodes, cores));
+    let gpus = match &totals {
+        Some(totals) => totals.gres.iter().find(|(kind, _)| kind == GPU_KIND).map_or(0, |(_, count)| *count),
+        None => job.resources.get(GPU_KIND).unwrap_or(0).saturating_mul(parts),
+    };
+    let memory_bytes = totals.and_then(|totals| unless_zero(totals.mem_bytes));
+    let memory_bytes = memory_bytes.or(unless_zero(size.mem_bytes.saturating_mul(parts.into())));
+    JobRequest {
+        resources: RequestedResources {
+            cores,
+            nodes,
+            memory_bytes,
+            gpus,
+            limit_ms: unless_zero(job.limit_ms),
+        },
+        submitted_ms: job.submitted_ms,
+        started_ms: run.and_then(|run| unless_zero(run.started_ms)),
+        ended_ms: run.and_then(|run| unless_zero(run.ended_ms)),
+    }
+}
