@@ -3,6 +3,7 @@
 use super::labels::LabelFilter;
 use super::list::ColumnPresets;
 use super::states::StateNames;
+use super::usage::{UsageJson, format_busy, format_bytes, format_memory_use};
 use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, ListOutputArgs, SchedulerArgs, filter, watch};
 use clap::Parser;
 use dc_cli::columns::{TableColumn, names_of};
@@ -11,6 +12,7 @@ use dc_cli::times::{fixed_point_to_f64, format_optional_clock};
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::format::{count_with_noun, format_short_memory, plural};
 use dc_model::node::gres::{GPU_KIND, GresCounts};
+use dc_model::usage::CurrentUsage;
 use dc_model::wire::EnforcedLimits;
 use dc_sys::files::escaped;
 use serde::Serialize;
@@ -54,13 +56,14 @@ pub struct DcinfoCli {
     help: Option<bool>,
 }
 
-/// A node as the scheduler lists it, with the features that the scheduler's dc.toml gives it.
-struct NodeWithFeatures {
+/// A node as the scheduler lists it, with the features that dc.toml gives it, and what its jobs use.
+struct ListedNode {
     row: NodeRow,
     features: Vec<String>,
+    usage: Option<CurrentUsage>,
 }
 
-impl std::ops::Deref for NodeWithFeatures {
+impl std::ops::Deref for ListedNode {
     type Target = NodeRow;
 
     fn deref(&self) -> &NodeRow {
@@ -68,7 +71,7 @@ impl std::ops::Deref for NodeWithFeatures {
     }
 }
 
-const NODE_COLUMNS: &[TableColumn<NodeWithFeatures>] = &[
+const NODE_COLUMNS: &[TableColumn<ListedNode>] = &[
     TableColumn::left_aligned("name", |n| n.name.clone()),
     TableColumn::left_aligned("state", |n| n.state.as_str().to_owned()),
     TableColumn::left_aligned("address", |n| n.address.clone()),
@@ -79,6 +82,17 @@ const NODE_COLUMNS: &[TableColumn<NodeWithFeatures>] = &[
     TableColumn::numeric("load", |n| format!("{:.2}", fixed_point_to_f64(n.load_centi, 100))),
     TableColumn::numeric("memory", |n| format_short_memory(n.memory_bytes)),
     TableColumn::numeric("allocmem", |n| format_short_memory(n.added.memory_used_bytes)),
+    TableColumn::numeric("cpu", |n| format_busy(n.usage.map(|it| it.cores_milli), n.cores_used.into())),
+    TableColumn::numeric("mem", |n| {
+        let given = Some(n.added.memory_used_bytes).filter(|bytes| *bytes > 0);
+        format_memory_use(n.usage.map(|it| it.mem_bytes).filter(|_| n.cores_used > 0), given)
+    }),
+    TableColumn::numeric("read", |n| format_bytes(n.usage.map(|it| it.read_bytes_per_s))),
+    TableColumn::numeric("written", |n| format_bytes(n.usage.map(|it| it.written_bytes_per_s))),
+    TableColumn::numeric("gpu", |n| {
+        format_busy(n.usage.map(|it| it.gpus_milli), n.resources_used.get(GPU_KIND).unwrap_or(0).into())
+    }),
+    TableColumn::numeric("gpumem", |n| format_bytes(n.usage.map(|it| it.gpu_bytes).filter(|it| *it > 0))),
     TableColumn::numeric("speed", |n| format!("{:.2}", fixed_point_to_f64(n.speed_permille, 1000))),
     TableColumn::numeric("silent", |n| format_optional_clock(Some(n.silent_ms))),
     TableColumn::numeric("number", |n| n.number.to_string()),
@@ -101,9 +115,11 @@ const LONG_COLUMNS: &str = "name,state,address,cores,ranks,done,heartbeats,load,
 const PRESETS: ColumnPresets = ColumnPresets {
     piped: DEFAULT_COLUMNS,
     long: LONG_COLUMNS,
-    terminal: "name,state,address,cores,ranks,done,heartbeats,load,reason",
-    optional: &["reason", "load", "ranks", "address", "done", "heartbeats"],
+    terminal: "name,state,address,cores,cpu,mem,gpu,ranks,done,heartbeats,load,reason",
+    optional: &["reason", "cpu", "mem", "gpu", "load", "ranks", "address", "done", "heartbeats"],
 };
+
+const USAGE_COLUMNS: [&str; 6] = ["cpu", "mem", "read", "written", "gpu", "gpumem"];
 
 pub(super) fn column_names() -> Vec<&'static str> {
     names_of(NODE_COLUMNS)
@@ -138,10 +154,11 @@ struct DcinfoNodeJson<'a> {
     resources: BTreeMap<&'a str, u32>,
     resources_used: BTreeMap<&'a str, u32>,
     features: &'a [String],
+    used: Option<UsageJson>,
 }
 
 impl<'a> DcinfoNodeJson<'a> {
-    fn from_node(NodeWithFeatures { row, features }: &'a NodeWithFeatures) -> Self {
+    fn from_node(ListedNode { row, features, usage }: &'a ListedNode) -> Self {
         Self {
             name: &row.name,
             number: row.number,
@@ -163,6 +180,7 @@ impl<'a> DcinfoNodeJson<'a> {
             resources: row.resources.iter().collect(),
             resources_used: row.resources_used.iter().collect(),
             features,
+            used: usage.map(|it| UsageJson::new(it, None)),
         }
     }
 }
@@ -196,7 +214,17 @@ pub fn run(cli: DcinfoCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
             nodes.retain(|node| members.contains(&node.name));
         }
         nodes.sort_by_cached_key(|node| filter::natural_sort_key(&node.name));
-        let listed = |row: NodeRow| NodeWithFeatures { features: site.features_of(&row.name).to_vec(), row };
+        let mut usages = BTreeMap::new();
+        if cli.list.form.json || layout.has_any(&USAGE_COLUMNS) {
+            usages.extend(
+                connection.node_usage(Vec::new(), false)?.into_iter().map(|it| (it.name, it.current)),
+            );
+        }
+        let listed = |row: NodeRow| ListedNode {
+            features: site.features_of(&row.name).to_vec(),
+            usage: usages.get(&row.name).copied(),
+            row,
+        };
         let nodes: Vec<_> = nodes.into_iter().map(listed).collect();
         let status = if absent.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE };
         if cli.list.form.json {
@@ -215,12 +243,12 @@ fn unknown_node_names<'a>(wanted: &'a [String], nodes: &[NodeRow]) -> Vec<&'a St
     wanted.iter().filter(|name| !known.contains(name.as_str())).collect()
 }
 
-fn nodes_to_json(nodes: &[NodeWithFeatures]) -> Result<String, CliError> {
+fn nodes_to_json(nodes: &[ListedNode]) -> Result<String, CliError> {
     super::to_json_line(&DcinfoJson { v: 1, nodes: nodes.iter().map(DcinfoNodeJson::from_node).collect() })
 }
 
 /// Formats the summary line with the totals of all nodes.
-fn format_node_summary(nodes: &[NodeWithFeatures]) -> String {
+fn format_node_summary(nodes: &[ListedNode]) -> String {
     let count = |state: NodeState| nodes.iter().filter(|node| node.state == state).count();
     let states = NodeState::ALL.map(|state| (count(state), state.as_str()));
     let (cores, used): (u64, u64) =
@@ -257,7 +285,7 @@ mod tests {
     use super::*;
     use dc_cli::columns::select_columns;
 
-    fn nodes() -> Vec<NodeWithFeatures> {
+    fn nodes() -> Vec<ListedNode> {
         let node = |name: &str, state, cores_used| NodeRow {
             name: name.to_owned(),
             state,
@@ -271,7 +299,7 @@ mod tests {
         };
         let rows =
             [node("n1", NodeState::Up, 8), node("n2", NodeState::Up, 1), node("n3", NodeState::Lost, 0)];
-        rows.map(|row| NodeWithFeatures { row, features: Vec::new() }).into()
+        rows.map(|row| ListedNode { row, features: Vec::new(), usage: None }).into()
     }
 
     #[test]

@@ -23,6 +23,7 @@ mod queues_and_shares;
 mod requests;
 mod site;
 mod states;
+mod usage;
 mod watch;
 
 use clap::Parser;

@@ -1,7 +1,7 @@
 //! What listed jobs have asked for, and their dates.
 
 use dc_client::{ClusterError, SchedulerConnection};
-use dc_model::cluster::query::detail::{JobDetail, JobDetailFilter};
+use dc_model::cluster::query::detail::{JobDetail, JobDetailFilter, ResourceTotals};
 use dc_model::node::gres::GPU_KIND;
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -19,6 +19,10 @@ pub struct RequestedResources {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct JobRequest {
     pub resources: RequestedResources,
+    /// What its running script or tasks hold together; else as in `resources`.
+    pub held_memory_bytes: Option<u64>,
+    pub held_gpus: u32,
+    pub is_step: bool,
     pub submitted_ms: u64,
     pub started_ms: Option<u64>,
     pub ended_ms: Option<u64>,
@@ -39,6 +43,10 @@ fn unless_zero(value: u64) -> Option<u64> {
     Some(value).filter(|value| *value > 0)
 }
 
+fn gpus_of(totals: &ResourceTotals) -> u32 {
+    totals.gres.iter().find(|(kind, _)| kind == GPU_KIND).map_or(0, |(_, count)| *count)
+}
+
 fn request_of(job: &JobDetail) -> JobRequest {
     let (request, run) = (&job.resource_request, job.runs.first().filter(|_| !job.is_array));
     let size = &request.scheduling;
@@ -50,12 +58,11 @@ fn request_of(job: &JobDetail) -> JobRequest {
     let nodes = (request.node_request().nodes_min / if request.shape.is_none() { lanes } else { 1 }).max(1);
     let (cores, parts) = if is_script { (size.cores_min / lanes, nodes) } else { (size.cores, job.ranks) };
     let totals = request.shape.as_ref().map(|shape| shape.totals_on(nodes, cores));
-    let gpus = match &totals {
-        Some(totals) => totals.gres.iter().find(|(kind, _)| kind == GPU_KIND).map_or(0, |(_, count)| *count),
-        None => job.resources.get(GPU_KIND).unwrap_or(0).saturating_mul(parts),
-    };
+    let gpus =
+        totals.as_ref().map_or(job.resources.get(GPU_KIND).unwrap_or(0).saturating_mul(parts), gpus_of);
     let memory_bytes = totals.and_then(|totals| unless_zero(totals.mem_bytes));
     let memory_bytes = memory_bytes.or(unless_zero(size.mem_bytes.saturating_mul(parts.into())));
+    let held = || job.runs.iter().filter_map(|run| run.held.as_ref());
     JobRequest {
         resources: RequestedResources {
             cores,
@@ -64,6 +71,10 @@ fn request_of(job: &JobDetail) -> JobRequest {
             gpus,
             limit_ms: unless_zero(job.limit_ms),
         },
+        held_memory_bytes: memory_bytes
+            .map(|asked| unless_zero(held().map(|it| it.mem_bytes).sum()).unwrap_or(asked)),
+        held_gpus: held().map(gpus_of).sum::<u32>().max(gpus),
+        is_step: request.allocation.is_some(),
         submitted_ms: job.submitted_ms,
         started_ms: run.and_then(|run| unless_zero(run.started_ms)),
         ended_ms: run.and_then(|run| unless_zero(run.ended_ms)),

@@ -50,7 +50,8 @@ pub fn expand_pty_option(mut cli: DcrunArgs) -> Result<DcrunArgs, RequestError> 
 /// Wraps a command so that it runs on a pseudo-terminal connected to this process's terminal. `before`: shell commands
 /// that run first.
 pub fn wrap_in_pty(command: &mut Vec<OsString>, before: &str) -> Result<(), RequestError> {
-    let mode = tcgetattr(io::stdin()).map_err(|_| RequestError::Pty("needs a terminal as standard input"))?;
+    let mode = tcgetattr(io::stdin())
+        .map_err(|_| RequestError::Pty("needs a terminal as standard input: leave it out, or use ssh -t"))?;
     *lock_terminal_state() = Some(TerminalState { mode, window_size: None });
     // The rank's parent is the starter, so this finds the starter's executable on any node.
     let line = format!("{before}exec /proc/$PPID/exe {STARTER_ROLE_ARG} {PTY_ROLE_ARG} \"$@\"");

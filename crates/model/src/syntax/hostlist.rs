@@ -8,7 +8,7 @@ pub enum HostListError {
     /// A name, a bracket or a range is missing or unexpected.
     #[error("not a list of hosts: wanted names such as n1,n[001-008,12]")]
     Syntax,
-    #[error("the range {0}-{1} counts down")]
+    #[error("the range {0}-{1} counts down: write the smaller number first")]
     DescendingRange(u64, u64),
     /// More names than allowed.
     #[error("these are more than {0} hosts")]

@@ -7,6 +7,7 @@ use super::DcqueueCli;
 use crate::commands::list::ColumnPresets;
 use crate::commands::requests::{JobRequest, RequestedResources, fetch_requests};
 use crate::commands::states::StateNames;
+use crate::commands::usage::{UsageJson, format_busy, format_bytes, format_memory_use};
 use dc_cli::columns::TableColumn;
 use dc_cli::table;
 use dc_cli::times::{ListingTime, format_optional_clock, format_rfc3339};
@@ -14,7 +15,8 @@ use dc_client::{JobFields, JobState, SchedulerConnection};
 use dc_model::JobEndState;
 use dc_model::cluster::JobRow;
 use dc_model::cluster::query::detail::JobDetailFilter;
-use dc_model::format::format_short_memory;
+use dc_model::cluster::query::history::JobUsageFilter;
+use dc_model::usage::Usage;
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,6 +31,7 @@ pub(super) struct DcqueueJobRow {
     queue: String,
     account: String,
     request: Option<JobRequest>,
+    usage: Option<Usage>,
     now: ListingTime,
 }
 
@@ -68,14 +71,31 @@ pub(super) const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
     TableColumn::left_aligned("queue", |l| l.queue.clone()),
     TableColumn::left_aligned("account", |l| l.account.clone()),
     TableColumn::numeric("limit", |l| format_optional_clock(l.requested().and_then(|it| it.limit_ms))),
-    TableColumn::numeric("reqmem", |l| {
-        l.requested().and_then(|it| it.memory_bytes).map(format_short_memory).unwrap_or_default()
-    }),
+    TableColumn::numeric("reqmem", |l| format_bytes(l.requested().and_then(|it| it.memory_bytes))),
     TableColumn::numeric("gpus", |l| {
         l.requested().filter(|it| it.gpus > 0).map(|it| it.gpus.to_string()).unwrap_or_default()
     }),
     TableColumn::left_aligned("submitted", |l| {
         l.request.map(|it| l.now.format_clock_at((it.submitted_ms / 1000).cast_signed())).unwrap_or_default()
+    }),
+    TableColumn::numeric("cpu", |l| {
+        format_busy(l.usage.map(|it| it.current.cores_milli), l.row.cores.into())
+    }),
+    TableColumn::numeric("mem", |l| {
+        format_memory_use(
+            l.usage.map(|it| it.current.mem_bytes),
+            l.request.and_then(|it| it.held_memory_bytes),
+        )
+    }),
+    TableColumn::numeric("peak", |l| format_bytes(l.usage.map(|it| it.totals.peak_bytes))),
+    TableColumn::numeric("totalcpu", |l| format_optional_clock(l.usage.map(|it| it.totals.cpu_us / 1000))),
+    TableColumn::numeric("read", |l| format_bytes(l.usage.map(|it| it.totals.read_bytes))),
+    TableColumn::numeric("written", |l| format_bytes(l.usage.map(|it| it.totals.written_bytes))),
+    TableColumn::numeric("gpu", |l| {
+        format_busy(l.usage.map(|it| it.current.gpus_milli), l.request.map_or(0, |it| it.held_gpus.into()))
+    }),
+    TableColumn::numeric("gpumem", |l| {
+        format_bytes(l.usage.map(|it| it.current.gpu_bytes).filter(|it| *it > 0))
     }),
     TableColumn::numeric("uid", |l| l.row.uid.to_string()),
     TableColumn::left_aligned("uuid", |l| l.row.uuid.to_string()),
@@ -83,10 +103,11 @@ pub(super) const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
 const PRESETS: ColumnPresets = ColumnPresets {
     piped: "id,name,user,state,ranks,cores,nodes,cells,subtasks,time,end,reason",
     long: "id,uuid,name,user,state,status,ranks,cores,nodes,cells,subtasks,started,time,left,end,reason",
-    terminal: "id,name,user,state,ranks,cores,nodes,gpus,reqmem,cells,subtasks,time,limit,end,reason",
-    optional: &["reason", "reqmem", "gpus", "limit", "nodes", "subtasks", "end", "ranks", "cells"],
+    terminal: "id,name,user,state,ranks,cores,nodes,gpus,cpu,mem,gpu,cells,subtasks,time,limit,end,reason",
+    optional: &["reason", "cpu", "mem", "gpus", "gpu", "limit", "nodes", "subtasks", "end", "ranks", "cells"],
 };
 const REQUEST_COLUMNS: [&str; 4] = ["limit", "reqmem", "gpus", "submitted"];
+const USAGE_COLUMNS: [&str; 8] = ["cpu", "mem", "peak", "totalcpu", "read", "written", "gpu", "gpumem"];
 
 #[derive(Serialize)]
 struct DcqueueJobsJson {
@@ -107,10 +128,11 @@ struct DcqueueJobJson {
     ended: Option<String>,
     ended_ms: Option<u64>,
     requested: Option<RequestedResources>,
+    used: Option<UsageJson>,
 }
 
 impl DcqueueJobJson {
-    fn from_row(DcqueueJobRow { row, user, queue, account, request, now }: DcqueueJobRow) -> Self {
+    fn from_row(DcqueueJobRow { row, user, queue, account, request, usage, now }: DcqueueJobRow) -> Self {
         let predicted_end_ms = now.unix_ms_ahead(row.left_ms);
         let submitted_ms = request.map(|it| it.submitted_ms);
         let started_ms = request.and_then(|it| it.started_ms);
@@ -127,6 +149,7 @@ impl DcqueueJobJson {
             ended: format_rfc3339(ended_ms),
             ended_ms,
             requested: request.map(|it| it.resources),
+            used: usage.map(|it| UsageJson::new(it.current, Some(it.totals))),
         }
     }
 }
@@ -196,13 +219,22 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
             true => connection.job_queues_and_accounts(&rows)?,
             false => vec![Default::default(); rows.len()],
         };
-        let needs_requests = is_json
+        let needs_usage = is_json || layout.has_any(&USAGE_COLUMNS);
+        let needs_requests = needs_usage
             || layout.has_any(&REQUEST_COLUMNS)
             || layout.has_any(&["cores", "nodes"]) && rows.iter().any(is_waiting);
         let requests = match needs_requests {
             true => fetch_requests(&mut connection, job_filter.detail_filter())?,
             false => BTreeMap::new(),
         };
+        let mut usages = BTreeMap::new();
+        if needs_usage && rows.iter().any(|row| row.cores > 0) {
+            let has_steps = rows.iter().any(|row| requests.get(&row.id).is_some_and(|it| it.is_step));
+            let selection =
+                JobUsageFilter { ids: job_filter.ids.clone(), is_detailed: has_steps, ..Default::default() };
+            let of_jobs = connection.job_usage(selection)?.into_iter().filter(|it| it.of.task.is_none());
+            usages.extend(of_jobs.map(|it| (it.of.job, it.usage)));
+        }
         absent.iter().try_for_each(|id| printer.print_error(&filter::unknown_job_message(*id)))?;
         cli.labels.warn_about_unknown(&mut connection, labels.iter().map(<[_; 2]>::each_ref), printer)?;
         let now = ListingTime::now_local();
@@ -213,8 +245,8 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
             .filter(|(_, labels)| cli.labels.accepts(labels))
             .map(|(row, [queue, account])| {
                 let user: &String = users.entry(row.uid).or_insert_with(|| filter::user_name(row.uid));
-                let request = requests.get(&row.id).copied();
-                DcqueueJobRow { user: user.clone(), queue, account, request, row, now: now.clone() }
+                let (request, usage) = (requests.get(&row.id).copied(), usages.get(&row.id).copied());
+                DcqueueJobRow { user: user.clone(), queue, account, request, usage, row, now: now.clone() }
             })
             .collect();
         let status = if absent.is_empty() { 0 } else { EXIT_PARTIAL_FAILURE };
@@ -270,6 +302,7 @@ mod tests {
             queue: String::new(),
             account: String::new(),
             request: None,
+            usage: None,
             now: ListingTime::now_local(),
         }
     }

@@ -178,7 +178,7 @@ impl ItemPump {
         } {}
         let counts = self.dispatcher.counts();
         if self.is_closed && !self.is_ending && counts.read > counts.answered {
-            self.fail("the job's ranks have ended before its items were answered".to_owned());
+            self.fail("the job's ranks have ended before its items were answered: a worker must answer until its input ends".to_owned());
         }
         let total = if counts.has_input_ended { counts.read } else { self.source.estimated_total() };
         *self.item_progress.lock().unwrap_or_else(PoisonError::into_inner) = ItemProgress { counts, total };

@@ -316,7 +316,7 @@ fn check_nodes_suffice(record: &JobRecord, node_of_rank: &[u32], nodes: &[NodeRo
         ];
         if let Some((_, what)) = lacking.iter().find(|(lacks, _)| *lacks) {
             return Err(format!(
-                "{} has not enough {what} for its ranks: ask for less, or give it fewer",
+                "{} has too few {what} for its ranks: ask for less, or give it fewer",
                 node.name
             ));
         }

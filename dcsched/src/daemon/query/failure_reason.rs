@@ -55,6 +55,10 @@ impl Daemon {
             }
             // Only a batch script has --no-requeue from its user.
             Outcome::NODE_FAILED if !view.resource_request().detached => "the node failed".to_owned(),
+            Outcome::Signalled(_) => format!("killed by {outcome}"),
+            Outcome::Exited(exit::NOT_FOUND) if view.is_script() || record.options.array.is_some() => {
+                format!("{outcome}, as for a command that is not found")
+            }
             outcome => outcome.to_string(),
         };
         let others = match failed.count() {
@@ -69,6 +73,7 @@ impl Daemon {
                 node => format!("task {index} on {}: {how}{others}", self.node_name(node)),
             });
         }
-        Some(format!("subtask {subtask} on {}: {how}{others}", self.node_name(entry.node)))
+        let what = if view.is_script() { "the script".to_owned() } else { format!("subtask {subtask}") };
+        Some(format!("{what} on {}: {how}{others}", self.node_name(entry.node)))
     }
 }

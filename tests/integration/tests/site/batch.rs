@@ -351,7 +351,10 @@ fn a_shell_on_a_node_has_a_terminal() {
         assert_eq!(terminal.wait_for_exit(), 0, "the mode is restored");
     }
     let (status, _, err) = cluster.run_captured("dcrun", &["--pty", "bash"]);
-    assert_eq!((status, err.as_str()), (125, "dcrun: --pty needs a terminal as standard input\n"));
+    assert_eq!(
+        (status, err.as_str()),
+        (125, "dcrun: --pty needs a terminal as standard input: leave it out, or use ssh -t\n")
+    );
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 pub const HOSTS_MAX: usize = 4096;
 /// Size limit of a host file.
 pub const HOSTFILE_BYTES_MAX: u64 = 4 << 20;
-pub const NO_HOSTS_ERROR: &str = "the file lists no hosts";
+pub const NO_HOSTS_ERROR: &str = "the file lists no hosts: write one on each line";
 const HOST_NAME_BYTES_MAX: usize = 64;
 const HOST_SLOTS_MAX: u32 = 1 << 20;
 

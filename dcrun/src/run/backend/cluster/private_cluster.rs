@@ -53,7 +53,7 @@ pub fn start_from_hostfile(
     let count = file.hosts.len();
     let min = if hosts.hosts_min == 0 { count } else { hosts.hosts_min as usize };
     if min > count {
-        return Err(format!("-N asks for {min} nodes, and {shown} names {count}"));
+        return Err(format!("-N asks for {min} nodes, and {shown} names {count}: lower -N, or add hosts"));
     }
     let agent = hosts.agent.as_deref().or_else(|| at.var("DC_AGENT")?.to_str()).unwrap_or(DEFAULT_AGENT);
     launch_daemons(&file, agent, min, &required_host_paths(job, at))

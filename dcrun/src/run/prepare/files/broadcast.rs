@@ -44,7 +44,10 @@ pub(crate) fn add_files_to_record(
             broadcast_error(format!("{} is not a valid name for a file on nodes", escaped(path)))
         })?;
         if list.iter().any(|file| file.name == name) {
-            return Err(broadcast_error(format!("two files are called {}", escaped(Path::new(name)))));
+            return Err(broadcast_error(format!(
+                "two files are called {}, and would have the same name on the nodes: rename one",
+                escaped(Path::new(name))
+            )));
         }
         let hash = dc_client::broadcast::hash(path).map_err(broadcast_error)?;
         list.push(JobFile {

@@ -74,13 +74,13 @@ fn check_target(target: &MergeTarget) -> Result<bool, String> {
         return Err("an array can only be written to a regular file".to_owned());
     }
     match kind {
-        None => Err("there is no such open file".to_owned()),
+        None => Err("there is no such open file; give a file's name".to_owned()),
         // An own descriptor is written as it is open.
         Some(_) if is_own => Ok(true),
         Some(kind) if is_stream(kind) => access(path, AccessFlags::W_OK)
             .map(|()| true)
             .map_err(|errno| format!("it cannot be written: {}", errno.desc())),
-        Some(_) => Err("this is not a file, pipe or terminal".to_owned()),
+        Some(_) => Err("this is not a file, pipe or terminal; give a file's name".to_owned()),
     }
 }
 

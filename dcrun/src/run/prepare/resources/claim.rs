@@ -129,7 +129,7 @@ impl HostClaim {
         });
         own.truncate(ranks as usize * each as usize);
         if own.len() > free as usize {
-            self.verbose_lines.push("too few GPUs are free: some are shared with other dcruns".to_owned());
+            self.verbose_lines.push("too few GPUs are free: some are shared with other dcruns; ask for fewer with --gpus, or wait for those".to_owned());
         }
         self.own_claim.gpus = own.iter().map(id).cloned().collect();
         spec.devices.extend(own);

@@ -112,6 +112,24 @@ fn the_lists_take_each_others_names_and_show_requests() {
 }
 
 #[test]
+fn dcqueue_and_dcinfo_show_use_against_request() {
+    let cluster = start();
+    let script = "kept=$(head -c 30000000 /dev/zero | tr '\\0' x); sh wait";
+    assert!(cluster.run("dcbatch", &["--mem", "200M", "--wrap", script]).status.success());
+    for (command, args, list) in [("dcqueue", &["-j", "4"][..], "jobs"), ("dcinfo", &[], "nodes")] {
+        let used = || cluster.json_rows(command, args, list)[0]["used"]["memory_bytes"].as_u64();
+        until("the script's memory", || used().filter(|bytes| *bytes > 30_000_000));
+    }
+    let shown = output_of(&cluster, "dcqueue -hP -j 2,4 -o cpu,mem");
+    assert!(
+        shown.starts_with("|-/20.0M\n") && shown.contains("%|") && shown.ends_with("M/200.0M\n"),
+        "{shown}"
+    );
+    let shown = output_of(&cluster, "dcinfo -hP -o cpu,mem");
+    assert!(shown.contains("%|") && shown.contains("M/"), "{shown}");
+}
+
+#[test]
 fn messages_name_cause_and_remedy() {
     let cluster = start();
     output_of(&cluster, "dcbatch -n 2 wait");
@@ -132,6 +150,10 @@ fn messages_name_cause_and_remedy() {
         let (_, out, err) = run(&cluster, line);
         assert!(format!("{out}{err}").contains(wanted), "{line}: {out}{err}");
     }
+    output_of(&cluster, "dccancel --me");
+    assert_eq!(run(&cluster, "dcbatch -W --wrap no-such-command").0, 127);
+    let reason = output_of(&cluster, "dcqueue -h -j 6 -o reason");
+    assert_eq!(reason, "the script on n1: exit status 127, as for a command that is not found\n");
     // A scheduler refuses a user by closing the connection before its greeting.
     let listener = UnixListener::bind(cluster.path("refuses")).unwrap();
     let refusal = std::thread::spawn(move || drop(listener.accept().unwrap().0.read(&mut [0])));
