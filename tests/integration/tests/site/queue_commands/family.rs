@@ -114,7 +114,7 @@ fn the_lists_take_each_others_names_and_show_requests() {
 #[test]
 fn dcqueue_and_dcinfo_show_use_against_request() {
     let cluster = start();
-    let script = "kept=$(head -c 30000000 /dev/zero | tr '\\0' x); sh wait";
+    let script = "kept=$(head -c 30000000 /dev/zero | tr '\\0' x); sh wait; echo ${#kept}";
     assert!(cluster.run("dcbatch", &["--mem", "200M", "--wrap", script]).status.success());
     for (command, args, list) in [("dcqueue", &["-j", "4"][..], "jobs"), ("dcinfo", &[], "nodes")] {
         let used = || cluster.json_rows(command, args, list)[0]["used"]["memory_bytes"].as_u64();
