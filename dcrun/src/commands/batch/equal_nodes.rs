@@ -251,12 +251,12 @@ mod tests {
             ("-n 13", "13 tasks"),
             ("-N 4", "3 nodes"),
             ("-N 2 -n 12", "do not fit"),
-            ("--gres gpu:1", "and gpu:1 do not fit"),
+            ("--gres gpu:1", "and gpu:1 does not fit"),
             ("-N 2 -G 3", "and gpu:2 do not fit"),
             ("-n 2 --gpus-per-task 2", "and gpu:4 do not fit"),
-            ("-N 1 --gpus-per-node a100:1 -G 2", "and gpu:a100:2 do not fit"),
-            ("--mem 9G", "cores and 9"),
-            ("-n 4 --mem-per-cpu 5G", "cores and 20"),
+            ("-N 1 --gpus-per-node a100:1 -G 2", "and gpu:a100:2 does not fit"),
+            ("--mem 9G", "core and 9"),
+            ("-n 4 --mem-per-cpu 5G", "core and 20"),
         ] {
             let message = layout(line).unwrap_err();
             assert!(message.contains(why), "{line}: {message}");

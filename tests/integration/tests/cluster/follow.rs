@@ -144,7 +144,7 @@ fn job_that_fits_no_node_is_refused_before_submission() {
         ("-c 5 -- true", "a subtask needs 5 cores, and no node for this job has more than 4"),
         ("-c 9 -- true", "a subtask needs 9 cores, and no node for this job has more than 4"),
         ("--mem 2G -- true", "no node for this job has more than 1G"),
-        ("-N 3 -- true", "-N 3: there are 2 nodes for this job; ranks a node are --ntasks-per-node"),
+        ("-N 3 -- true", "-N 3: this job can have only 2 nodes: lower -N; it counts nodes"),
         ("-w n9 -- true", "-w: there is no node n9"),
         ("-x n1,n2 -- true", "no node may run this job"),
         ("-- ./not-there", "not-there"),
@@ -424,7 +424,7 @@ fn missing_scheduler_is_reported_and_local_still_runs() {
     let nobody = scratch.path("nobody");
     let finished = scratch.dcrun("").env("DC_SCHED", &nobody).args("-- true").run();
     let finished = finished.assert_status(125);
-    assert!(finished.stderr_text().contains("is the daemon running?"), "{}", finished.stderr_text());
+    assert!(finished.stderr_text().contains("start dcsched"), "{}", finished.stderr_text());
     let _ = scratch.dcrun("").env("DC_SCHED", &nobody).args("--local -- true").run().assert_status(0);
     let finished = scratch.dcrun("").env("DC_SCHED", "nonsense").args("-- true").run();
     let finished = finished.assert_status(125);
@@ -461,7 +461,7 @@ fn options_of_nodes_on_one_machine() {
     }
     let _ = scratch.dcrun("").arg("-w").arg(&host).args("-- true").run().assert_status(0);
     for (line, says) in [
-        ("-N 4", "-N 4: there is one node here, this machine; ranks are -n, ranks a node --ntasks-per-node"),
+        ("-N 4", "-N 4: there is one node here, this machine; -N counts nodes, -n ranks"),
         ("-w other", "which the list leaves out"),
         ("-x localhost", "which the list leaves out"),
         ("-n 3 --ppn 2", "--ntasks-per-node 2: 3 ranks (-n) do not fit on one node"),

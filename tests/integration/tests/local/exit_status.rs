@@ -191,9 +191,9 @@ fn usage_errors_exit_with_125() {
 #[test]
 fn help_and_version_exit_with_0() {
     let test_dir = TestDir::new();
-    for option in ["-h", "--help"] {
+    for (option, shown) in [("-h", "--ntasks"), ("--help", "--keep-going")] {
         let done = test_dir.dcrun(option).run().assert_status(0);
-        assert!(done.stdout_text().contains("--keep-going") && done.stderr.is_empty(), "{done}");
+        assert!(done.stdout_text().contains(shown) && done.stderr.is_empty(), "{done}");
     }
     let done = test_dir.dcrun("-V").run().assert_status(0);
     assert!(done.stdout_text().starts_with("dcrun "), "{done}");

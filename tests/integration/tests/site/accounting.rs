@@ -70,9 +70,11 @@ fn accounting_records_job_resource_usage() {
         |form| output_of(&cluster, "dcacct", &["-j", "3", "--format=JobIDRaw,JobName%30,ExitCode", form]);
     assert_eq!(shown("-nP"), "3|=a\\u{7c}\"b|0:0\n");
     assert_eq!(shown("--csv"), "jobid,jobname,exitcode\n3,\"'=a|\"\"b\",0:0\n");
-    for other in [["-s", "F,TO"], ["-A", "other"], ["-u", "54321"], ["-E", "now-30minutes"]] {
+    for other in [["-s", "F,TO"], ["-u", "54321"], ["-E", "now-30minutes"]] {
         assert!(accounting_rows(&cluster, &other).is_empty(), "{other:?}");
     }
+    let (status, out, err) = cluster.run_captured("dcacct", &["-n", "-A", "other"]);
+    assert!(status == 0 && out.is_empty() && err.contains("no account is called other"), "{out}{err}");
     assert_eq!([["-j", "9"], ["-S", "soon"]].map(|args| cluster.run_captured("dcacct", &args).0), [1, 125]);
 }
 

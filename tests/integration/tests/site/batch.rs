@@ -75,7 +75,7 @@ fn dcrun_in_multi_node_task_uses_its_nodes_and_ends_with_it() {
         })
     });
     assert!(
-        fs::read_to_string(cluster.path("refused.1")).unwrap().contains("there are 2 nodes for this job")
+        fs::read_to_string(cluster.path("refused.1")).unwrap().contains("this job can have only 2 nodes")
     );
     // The third task needs other nodes, which must not be reserved for the second.
     assert_eq!(cluster.run_captured("dcctl", &["drain", "n4"]).0, 0);

@@ -114,7 +114,7 @@ fn jobs_are_cancelled_together() {
     until("four ranks", || (begun() == 4).then_some(()));
     let (status, out, err) = cluster.run_captured("dccancel", &[&ids[..10].join(","), "77", "78"]);
     assert_eq!((status, out.lines().count()), (1, 10));
-    assert_eq!(err, "dccancel: there are no jobs 77-78\n");
+    assert_eq!(err, "dccancel: there are no jobs 77-78 in the queue: dcqueue lists them\n");
     // The last two jobs were not cancelled, and get the cores.
     until("the last two", || (begun() == 6).then_some(()));
     assert_eq!(cluster.run_captured("dccancel", &["--me"]).1.lines().count(), 2);
