@@ -61,8 +61,6 @@ impl Requested {
 
     pub fn from_history(history: &JobHistory) -> Self {
         let (entry, efficiency) = (&history.entry, JobEfficiency::from_history(history));
-        // Without its request, an entry does not tell a limit from the share of memory that goes with its cores.
-        let is_limited = history.request.is_some() || entry.asked_bytes.max(entry.batch_bytes) > 0;
         let memory_per = match efficiency.memory_scope {
             MemoryScope::Node if entry.tasks.is_empty() && entry.subtasks > 1 => MemoryUnit::Task,
             MemoryScope::Node => MemoryUnit::Node,
@@ -72,7 +70,7 @@ impl Requested {
             cores: entry.cores,
             nodes: entry.nodes,
             gpus: entry.gpus,
-            memory_bytes: if is_limited { efficiency.requested_bytes } else { 0 },
+            memory_bytes: efficiency.requested_bytes,
             memory_per,
         }
     }
@@ -118,19 +116,9 @@ impl Used {
 
     /// The use of an ended job; `None` if it never ran.
     pub fn from_entry(entry: &AccountingEntry) -> Option<Self> {
-        let mean = |ms: u64| from_thousandths(ms.saturating_mul(1000) / entry.elapsed_ms.max(1));
-        (entry.peak_bytes > 0).then(|| Self {
-            cores: mean(entry.cpu_ms),
-            cpu_ms: entry.cpu_ms,
-            memory_bytes: 0,
-            peak_bytes: entry.peak_bytes,
-            // Entries of earlier releases have only the peak of a rank.
-            rank_peak_bytes: if entry.rank_peak_bytes > 0 { entry.rank_peak_bytes } else { entry.peak_bytes },
-            read_bytes: entry.read_bytes,
-            written_bytes: entry.written_bytes,
-            gpus: (entry.gpu_peak_bytes > 0).then(|| mean(entry.gpu_busy_ms)),
-            gpu_peak_bytes: entry.gpu_peak_bytes,
-        })
+        let totals = entry.usage_with_steps();
+        let current = CurrentUsage::from_growth(totals, entry.elapsed_ms);
+        (totals.peak_bytes > 0).then(|| Self::while_running(Usage { totals, current }))
     }
 }
 

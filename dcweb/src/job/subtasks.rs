@@ -157,6 +157,9 @@ impl WebJobView {
 
     fn subtask_cause(&self, index: usize) -> Option<String> {
         let outcome = self.replica.durable().subtasks[index].last_outcome;
+        if outcome == Some(Outcome::CANCELLED) && self.record.options.array.is_some() {
+            return Some("cancelled".to_owned());
+        }
         outcome
             .filter(|outcome| *outcome != Outcome::Exited(0) && !self.is_done(index))
             .map(|it| it.to_string())

@@ -94,7 +94,9 @@ impl JobEfficiency {
             Some(MemoryRequest::PerNode(bytes)) if is_whole_array => bytes,
             _ if is_whole_array || !is_script => entry.asked_bytes,
             _ if entry.batch_bytes > 0 && entry.nodes <= 1 => entry.batch_bytes,
+            // Without a request, `mem_bytes` is the share that goes with the cores, and no limit.
             Some(MemoryRequest::Default) if entry.batch_bytes == 0 => 0,
+            None if entry.batch_bytes == 0 => entry.asked_bytes,
             _ => entry.mem_bytes / entry.nodes.max(1),
         };
         Self {

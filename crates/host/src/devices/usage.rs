@@ -17,7 +17,7 @@ const NVML: LibrarySpec = LibrarySpec {
     purpose: "measuring GPUs",
     name: "libnvidia-ml",
     versions: &[1],
-    variable: "DC_NVML",
+    variable: "DC_NVML_LIBRARY",
     install: "it comes with NVIDIA's driver",
     dependency: None,
 };

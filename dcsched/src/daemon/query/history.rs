@@ -7,7 +7,7 @@ use dc_model::cluster::ResourceRequest;
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::query::history::{JobHistory, JobHistoryRecords, JobOrTask};
 use dc_model::job::Array;
-use dc_model::usage::{CurrentUsage, Usage, UsageTotals};
+use dc_model::usage::{CurrentUsage, Usage};
 use dcsched_accounting::database::{AccountingDbError, AccountingReader};
 use dcsched_accounting::history::{JOB_RECORD_BYTES_MAX, StoredHistory};
 use std::sync::Arc;
@@ -37,13 +37,6 @@ fn is_entry_of(entry: &AccountingEntry, of: JobOrTask) -> bool {
         }
         None => JobOrTask::of_entry(entry) == of,
     }
-}
-
-fn totals_of_entry(entry: &AccountingEntry) -> UsageTotals {
-    let AccountingEntry { read_bytes, written_bytes, peak_bytes, rank_peak_bytes, gpu_peak_bytes, .. } =
-        *entry;
-    let [cpu_us, gpu_us] = [entry.cpu_ms, entry.gpu_busy_ms].map(|ms| ms.saturating_mul(1000));
-    UsageTotals { cpu_us, read_bytes, written_bytes, gpu_us, peak_bytes, rank_peak_bytes, gpu_peak_bytes }
 }
 
 impl Daemon {
@@ -147,7 +140,7 @@ impl HistoryQuery {
         let of_job = whole.as_ref().filter(|_| of.task.is_none());
         let cause = own.as_ref().or(of_job).map(|it| it.cause.clone()).unwrap_or_default();
         let StoredHistory { totals, series, .. } = own.unwrap_or_default();
-        let usage = Usage { totals: totals.max(totals_of_entry(&entry)), current };
+        let usage = Usage { totals: totals.max(entry.usage_with_steps()), current };
         let mut request =
             whole.as_ref().and_then(|it| ResourceRequest::from_bytes(&it.request).ok()).map(Box::new);
         let mut records =

@@ -85,6 +85,7 @@ impl Daemon {
         let (of, histories) = (JobOrTask::of_entry(&entry), &self.aux_state.histories);
         let own = self.usage.own_usage(histories, of).totals;
         let with_steps = self.usage.usage_with_steps(histories, of).totals;
+        let of_steps = with_steps.since(own);
         let peak_node = histories.recorded_usage(of).filter(|it| it.own.peak_bytes == with_steps.peak_bytes);
         AccountingEntry {
             cpu_ms: entry.cpu_ms.max(own.cpu_us / 1000),
@@ -93,6 +94,10 @@ impl Daemon {
             read_bytes: own.read_bytes,
             written_bytes: own.written_bytes,
             gpu_busy_ms: own.gpu_us / 1000,
+            steps_cpu_ms: of_steps.cpu_us / 1000,
+            steps_read_bytes: of_steps.read_bytes,
+            steps_written_bytes: of_steps.written_bytes,
+            steps_gpu_busy_ms: of_steps.gpu_us / 1000,
             gpu_peak_bytes: with_steps.gpu_peak_bytes,
             peak_host: peak_node
                 .filter(|it| it.peak_node != 0)
@@ -123,7 +128,7 @@ impl Daemon {
             series: histories.recorded_usage(of).map(|it| it.series.clone()).unwrap_or_default(),
             ..HistoryClosing::default()
         };
-        closing.totals.cpu_us = closing.totals.cpu_us.max(entry.cpu_ms.saturating_mul(1000));
+        closing.totals = closing.totals.max(entry.usage_with_steps());
         self.usage.on_closed(of);
         if entry.started_ms == 0 && (closing.cause.is_empty() || !entry.cause.is_empty()) {
             // A whole queue may end at once, by a cancellation or a dependency.
@@ -133,10 +138,7 @@ impl Daemon {
             closing.state = state.filter(|it| it.len() <= STATE_BYTES_MAX).unwrap_or_default();
             (closing.parent, closing.nodes) =
                 (measured_job(&view, None).parent, self.used_node_names(of.job));
-        } else if closing.cause.is_empty()
-            && closing.series.is_empty()
-            && closing.totals.cpu_us / 1000 == entry.cpu_ms
-        {
+        } else if closing.cause.is_empty() && closing.series.is_empty() {
             // The task's accounting entry tells all.
             self.aux_state.histories.forget_usage(of);
             return Ok(());

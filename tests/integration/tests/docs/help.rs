@@ -2,7 +2,7 @@
 
 use dc_integration::TestDir;
 
-const PROGRAMS: [&str; 12] = [
+const PROGRAMS: [&str; 13] = [
     "dcrun",
     "dcmpiexec",
     "dcbatch",
@@ -15,6 +15,7 @@ const PROGRAMS: [&str; 12] = [
     "dcd",
     "dcqueue",
     "dcinfo",
+    "dclog",
 ];
 
 /// The words that completion offers after `line`, which ends with the word that is being typed.

@@ -73,6 +73,7 @@ fn processes_of_a_script_and_its_step_are_added_up() {
     assert_near(history.entry.rank_peak_bytes, 100 * MIB, 50 * MIB);
     assert_near(history.usage.totals.written_bytes, 80 * MIB, 0);
     assert_near(history.entry.written_bytes, 40 * MIB, 0);
+    assert_near(history.entry.steps_written_bytes, 40 * MIB, 0);
     assert!(history.usage.totals.cpu_us / 1000 >= history.entry.cpu_ms + 200 && history.entry.cpu_ms >= 200);
     let advice = JobEfficiency::from_history(&history).advice(dc_model::JobEndState::Completed);
     assert!(advice[0].starts_with("--mem=2") || advice[0].starts_with("--mem=3"), "{advice:?}");
@@ -112,7 +113,7 @@ fn gpus_are_measured_whole_or_by_process() {
     let mut cluster = OneHostCluster::without_nodes();
     let config = fs::read_to_string(cluster.path("dc.toml")).unwrap() + "resources = 'gpu:2,shard:4'\n";
     fs::write(cluster.path("dc.toml"), config).unwrap();
-    cluster.env = vec![("DC_NVML", library_fixture("nvml")), ("NVML_PID_FILE", cluster.path("pid"))];
+    cluster.env = vec![("DC_NVML_LIBRARY", library_fixture("nvml")), ("NVML_PID_FILE", cluster.path("pid"))];
     cluster.spawn("dcd", &["--name", "n1"]);
     until("the node", || cluster.json_rows("dcinfo", &["-t", "up"], "nodes").pop());
     let wait = "while [ ! -e go ]; do sleep 0.05; done";

@@ -1,6 +1,7 @@
 //! Accounting: what a job used, sums over jobs, and queries for both (docs/design/accounting.md).
 
 use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, TruncatedText};
+use crate::usage::UsageTotals;
 
 /// The maximum length of a text field of an accounting row, in bytes.
 pub const ROW_TEXT_BYTES_MAX: usize = 1024;
@@ -123,7 +124,7 @@ row! {
             subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms,
             lost_ms, saved_ms, preemptions, preempted_by, gpus, gpu_ms, signal, mem_bytes, weighted, billing_milli, billing_ms,
             cpus, batch_cpus, batch_bytes, batch_gpus, rank_peak_bytes, read_bytes, written_bytes, gpu_busy_ms,
-            gpu_peak_bytes;
+            gpu_peak_bytes, steps_cpu_ms, steps_read_bytes, steps_written_bytes, steps_gpu_busy_ms;
         texts: name, user, account, queue, kernel, state, nodelist, tasks, qos, reservation, licenses, features, comment,
             wckey, step, cause, batch_host, peak_host;
         first: (23, 8);
@@ -138,6 +139,21 @@ impl AccountingEntry {
             return Self { weighted: 0, billing_milli: 0, billing_ms: 0, ..self };
         }
         Self { weighted: 1, billing_milli, billing_ms, ..self }
+    }
+
+    /// What the job and its steps have used.
+    #[must_use]
+    pub fn usage_with_steps(&self) -> UsageTotals {
+        UsageTotals {
+            cpu_us: self.cpu_ms.saturating_add(self.steps_cpu_ms).saturating_mul(1000),
+            read_bytes: self.read_bytes.saturating_add(self.steps_read_bytes),
+            written_bytes: self.written_bytes.saturating_add(self.steps_written_bytes),
+            gpu_us: self.gpu_busy_ms.saturating_add(self.steps_gpu_busy_ms).saturating_mul(1000),
+            peak_bytes: self.peak_bytes,
+            // Entries of earlier releases have only the peak of a process.
+            rank_peak_bytes: if self.rank_peak_bytes > 0 { self.rank_peak_bytes } else { self.peak_bytes },
+            gpu_peak_bytes: self.gpu_peak_bytes,
+        }
     }
 
     /// The job's CPUs as Slurm's commands count them.
