@@ -5,9 +5,11 @@ use crate::job::WebJobView;
 use crate::job::description::Description;
 use crate::output::files::{JobOutput, Launch};
 use crate::rows::{Job, JobDetail, JobStateGroup};
+use crate::usage::{Requested, Used};
 use crate::{lock, now_unix_ms};
 use dc_client::JobFields;
 use dc_client::history::{self, LoggedJob};
+use dc_client::local_usage::{LocalJobUsage, UsageFile};
 use dc_client::report::JobRunState;
 use dc_model::syntax::shell::quoted;
 use dc_model::{JobUuid, Rank, SubtaskId};
@@ -18,7 +20,7 @@ use dc_sys::files::OpenDir;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, geteuid};
 use std::collections::HashMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -116,11 +118,28 @@ fn is_this_host(host: &str) -> bool {
     own.to_string_lossy().split('.').next() == host.split('.').next()
 }
 
+fn state_directory() -> Option<PathBuf> {
+    history::state_directory(|name| std::env::var_os(name))
+}
+
 fn read_job_log() -> Vec<LoggedJob> {
-    let state = history::state_directory(|name| std::env::var_os(name));
-    let text =
-        state.and_then(|state| std::fs::read(state.join(history::JOB_LOG_FILE)).ok()).unwrap_or_default();
-    history::parse_job_log(&String::from_utf8_lossy(&text))
+    let text = state_directory().and_then(|state| std::fs::read(state.join(history::JOB_LOG_FILE)).ok());
+    history::parse_job_log(&String::from_utf8_lossy(&text.unwrap_or_default()))
+}
+
+pub fn read_usage(uuid: &str) -> Option<LocalJobUsage> {
+    UsageFile::new(&state_directory()?, uuid).read()
+}
+
+/// Fills in what the job has requested and used.
+fn with_usage(job: Job) -> Job {
+    let Some(usage) = read_usage(&job.fields.uuid) else { return job };
+    let has_ended = JobStateGroup::from_state_word(job.fields.state) == JobStateGroup::Ended;
+    Job {
+        requested: Some(Requested::from_local(&usage)),
+        used: Some(Used::from_local(&usage, has_ended)),
+        ..job
+    }
 }
 
 fn is_logged_as_done(uuid: &str) -> bool {
@@ -255,7 +274,7 @@ impl LocalJobs {
         let closed = cache.logged.iter().filter(|(uuid, _)| !cache.open.contains_key(*uuid));
         let details =
             closed.map(|(_, (_, detail))| detail).chain(cache.open.values().map(|open| &open.detail));
-        details.map(|detail| detail.job.clone()).collect()
+        details.map(|detail| with_usage(detail.job.clone())).collect()
     }
 
     fn with_open_job<T>(&self, key: &str, take: impl FnOnce(&OpenLocalJob) -> T) -> Result<T> {
@@ -271,10 +290,11 @@ impl LocalJobs {
     }
 
     pub fn detail(&self, key: &str) -> Result<JobDetail> {
-        self.with_open_job(key, |open| open.detail.clone()).or_else(|error| {
+        let detail = self.with_open_job(key, |open| open.detail.clone()).or_else(|error| -> Result<_> {
             let (_, detail) = self.cache().logged.get(key).cloned().ok_or(error)?;
             Ok(JobDetail { job: Job { viewable: false, ..detail.job }, ..detail })
-        })
+        })?;
+        Ok(JobDetail { job: with_usage(detail.job), ..detail })
     }
 
     pub fn view(&self, key: &str) -> Result<Arc<Mutex<WebJobView>>> {

@@ -42,8 +42,16 @@ use std::str::FromStr;
 
 const COMMAND_NAME: &str = "dcweb";
 
+const EXAMPLES: &str = "Examples:
+  dcweb                          # prints a link to your jobs
+  dcweb --job 12                 # only this job
+  dcweb --listen 127.0.0.1:8080  # on a fixed port, for an ssh tunnel
+  dcweb --export run.html ./job  # a job's directory as one file
+
+See dcweb(1).";
+
 #[derive(Debug, Parser)]
-#[command(name = COMMAND_NAME, version, about = "Shows jobs on a web page, and serves a REST interface", after_help = "Page: dcweb(1).")]
+#[command(name = COMMAND_NAME, version, about = "Shows jobs on a web page, and serves a REST interface", after_help = EXAMPLES)]
 struct DcwebCli {
     /// Show only the job in this directory, without a scheduler
     #[arg(conflicts_with_all = ["job", "sched", "site", "allow_submit"])]

@@ -1,11 +1,12 @@
 //! What jobs have requested, and what jobs and nodes use, as the REST interface gives it.
 
+use dc_client::local_usage::LocalJobUsage;
 use dc_client::report::{JobEfficiency, MemoryScope};
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::query::detail::JobDetail;
 use dc_model::cluster::query::history::JobHistory;
 use dc_model::node::gres::GPU_KIND;
-use dc_model::usage::{CurrentUsage, Usage, UsageSeries};
+use dc_model::usage::{CurrentUsage, Usage, UsageSeries, UsageTotals};
 use serde::Serialize;
 use utoipa::ToSchema;
 
@@ -57,6 +58,11 @@ impl Requested {
             memory_bytes: held_bytes.unwrap_or(request.scheduling.mem_bytes),
             memory_per,
         }
+    }
+
+    pub fn from_local(usage: &LocalJobUsage) -> Self {
+        let (memory_bytes, memory_per) = (usage.efficiency.requested_bytes, MemoryUnit::Rank);
+        Self { cores: usage.cores, nodes: 1, gpus: usage.gpus, memory_bytes, memory_per }
     }
 
     pub fn from_history(history: &JobHistory) -> Self {
@@ -112,6 +118,21 @@ impl Used {
             gpus: (totals.gpu_peak_bytes > 0).then(|| from_thousandths(current.gpus_milli)),
             gpu_peak_bytes: totals.gpu_peak_bytes,
         }
+    }
+
+    pub fn from_local(LocalJobUsage { efficiency: it, series, .. }: &LocalJobUsage, has_ended: bool) -> Self {
+        let totals = UsageTotals {
+            cpu_us: it.cpu_ms.saturating_mul(1000),
+            read_bytes: it.read_bytes,
+            written_bytes: it.written_bytes,
+            gpu_us: it.gpu_busy_ms.saturating_mul(1000),
+            peak_bytes: it.peak_bytes,
+            rank_peak_bytes: it.rank_peak_bytes,
+            gpu_peak_bytes: it.gpu_peak_bytes,
+        };
+        let latest = series.points().last().and_then(|(_, point)| point).filter(|_| !has_ended);
+        let current = latest.unwrap_or_else(|| CurrentUsage::from_growth(totals, it.elapsed_ms));
+        Self::while_running(Usage { totals, current })
     }
 
     /// The use of an ended job; `None` if it never ran.

@@ -77,7 +77,7 @@ export function useCard(route) {
   const [totals, body, advice] = [el("span.muted"), el("div"), el("div")];
   const root = Object.assign(card("Use", totals, body), { hidden: true });
   async function refresh(/** @type {Row} */ job, /** @type {number | null} */ task) {
-    const answer = job.source === "cluster" ? await get(route, { task }) : { advice: [] };
+    const answer = await get(route, { task });
     const { used, series, nodes, requested } = answer;
     const options = job.status == null ? [] : (task == null ? answer : await get(route)).advice;
     const asked = options.map((option, at) => [
@@ -89,7 +89,7 @@ export function useCard(route) {
       asked.length > 0 &&
         el("p.notice.good", { "aria-label": "Advice" }, el("strong", {}, "Next time ask for "), asked),
     );
-    root.hidden = !(series?.unix_ms.length > 1);
+    root.hidden = series.unix_ms.length < 2;
     if (root.hidden) return;
     const sums = used && [
       `CPU time ${duration(used.cpu_ms)}`,

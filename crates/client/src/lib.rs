@@ -24,6 +24,7 @@ pub mod history;
 mod job;
 mod job_fields;
 pub mod job_history;
+pub mod local_usage;
 pub mod log;
 pub mod nodes;
 pub mod output;

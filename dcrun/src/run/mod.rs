@@ -23,6 +23,7 @@ pub mod request;
 mod script_step;
 pub mod slurm_job;
 pub mod ui;
+mod usage_recorder;
 pub mod web;
 
 use crate::error::{self, DcrunError};

@@ -1,4 +1,4 @@
-//! The routes for the use and the history of a cluster's job, or of one task of an array.
+//! The routes for the use and the history of a job, or of one task of an array.
 
 use super::job::Key;
 use super::{SharedWebApp, respond_json};
@@ -34,7 +34,7 @@ fn fetch_history<'a>(
 ) -> Result<(&'a WebSchedulerClient, JobHistory)> {
     let Some((cluster, job)) = app.resolve_job_key(key)? else {
         app.job_detail(key)?;
-        return Err(HttpError::not_found("only a scheduler measures jobs over time and keeps their history"));
+        return Err(HttpError::not_found("only a scheduler keeps the history of jobs"));
     };
     let history =
         cluster.query(|connection| connection.job_history(JobOrTask { job, task }, with_records))?;
@@ -83,10 +83,25 @@ fn use_by_node(cluster: &WebSchedulerClient, of: JobOrTask) -> Result<Vec<UseOnN
         .collect())
 }
 
+fn use_of_local_job(job: Job) -> JobUse {
+    let usage = crate::local::read_usage(&job.fields.uuid).unwrap_or_default();
+    JobUse {
+        requested: Requested::from_local(&usage),
+        memory_limit_bytes: usage.efficiency.requested_bytes.saturating_mul(usage.ranks),
+        used: job.used,
+        nodes: Vec::new(),
+        series: Series::new(&usage.series),
+        advice: usage.advice,
+    }
+}
+
 /// What a job uses against what it has requested, over time and by node.
 #[utoipa::path(get, path = "/jobs/{job}/use", params(Key, OneTask), responses((status = OK, body = JobUse)))]
 pub async fn job_use(app: SharedWebApp, Path(key): Path<Key>, Query(query): Query<OneTask>) -> Response {
     respond_json(app, move |app| {
+        if app.resolve_job_key(&key.job)?.is_none() {
+            return Ok(use_of_local_job(app.job_detail(&key.job)?.job));
+        }
         let (cluster, history) = fetch_history(app, &key.job, query.task, false)?;
         let (entry, efficiency) = (&history.entry, JobEfficiency::from_history(&history));
         let end = JobEndState::ALL.into_iter().find(|end| end.as_str() == entry.state);

@@ -22,6 +22,7 @@ use super::request::{RunOptions, Verbosity};
 use super::ui::console::EventSink;
 use super::ui::reporter::{Reporter, ReporterMessage};
 use super::ui::{console, reporter, show};
+use super::usage_recorder::UsageRecorder;
 use super::{items, slurm_job};
 use crate::error::DcrunError;
 use crate::messages;
@@ -135,6 +136,7 @@ pub fn run_job_to_end<B: Backend>(
     let begin_log = || HistoryWriter::record_start(&record, &spool, id.filter(|_| directory.is_none()), at);
     let log = run_options.step.is_none().then(begin_log).flatten();
     let _page = run_options.web.then(|| super::web::show(directory.as_deref(), at_scheduler.as_ref()));
+    let usage_recorder = (log.is_some() && id.is_none()).then(|| UsageRecorder::new(&record, slots, at));
     let notify = NotifyCommand::new(&run_options, &record, id);
     let is_stdin_missed = account.next_run() > 1 && is_stdin_missed(&record, &inputs.stdin);
     let (stdin, predicted_ns) = ((inputs.stdin, stdin_buffer_bytes), prediction.predicted_ns);
@@ -152,6 +154,7 @@ pub fn run_job_to_end<B: Backend>(
     };
     let with_items = |mut reporter: Reporter| {
         reporter.items = ItemPumpHandle::start(&reporter, directory.as_deref())?;
+        reporter.usage_recorder = usage_recorder.flatten();
         make(reporter)
     };
     let mut backend =

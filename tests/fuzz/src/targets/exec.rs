@@ -6,13 +6,19 @@ use dc_exec::{
     Stage,
 };
 
-/// Each request has exactly one encoding, and a name never leads out of its directory.
+/// Each request has exactly one encoding, and a relative name never leads out of its directory.
 pub fn request(data: &[u8]) {
     if let Ok(request) = DcExecRequest::decode(data) {
         assert_eq!(request.encode(), data);
         let bad = |part: &str| part.is_empty() || part.starts_with('.');
-        assert!(request.name.is_empty() || !request.name.split('/').any(bad));
-        assert_eq!(request.name.is_empty(), !matches!(request.verb, DcExecVerb::Open | DcExecVerb::Devices));
+        match request.verb {
+            DcExecVerb::Read => assert!(request.name.starts_with('/')),
+            DcExecVerb::Start if request.name.is_empty() => {}
+            DcExecVerb::Start | DcExecVerb::Open | DcExecVerb::Devices => {
+                assert!(!request.name.split('/').any(bad));
+            }
+            _ => assert!(request.name.is_empty()),
+        }
         assert_eq!(request.job_uuid_text().len(), 36);
     }
     if let Ok(reply) = DcExecReply::decode(data) {

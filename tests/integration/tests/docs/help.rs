@@ -2,7 +2,7 @@
 
 use dc_integration::TestDir;
 
-const PROGRAMS: [&str; 13] = [
+const PROGRAMS: [&str; 14] = [
     "dcrun",
     "dcmpiexec",
     "dcbatch",
@@ -16,6 +16,7 @@ const PROGRAMS: [&str; 13] = [
     "dcqueue",
     "dcinfo",
     "dclog",
+    "dcweb",
 ];
 
 /// The words that completion offers after `line`, which ends with the word that is being typed.

@@ -149,7 +149,9 @@ impl LocalBackend {
                 let footprint = FileFootprint::LaunchedMpi;
                 self.events.push_back(JobEvent::Footprint { subtask, attempt, footprint });
             }
-            FromStarter::Usage(_) => {}
+            FromStarter::Usage(sample) => {
+                self.reporter.usage_recorder.iter_mut().for_each(|it| it.on_sample(&sample));
+            }
             FromStarter::Work { attempt, ranks } => {
                 self.events.push_back(JobEvent::RankWork { attempt, ranks })
             }

@@ -118,7 +118,7 @@ pub fn check_device_inventory(record: &JobRecord) -> Result<DeviceInventory, Mac
             found: GresCounts::from_devices(&devices),
         });
     }
-    Ok(DeviceInventory { devices, host: StarterHost { enforced, ..host } })
+    Ok(DeviceInventory { devices, host: StarterHost { enforced, reports_usage: true, ..host } })
 }
 
 /// Sets the memory limit in the job's spec, and checks that every subtask would fit on the idle machine.

@@ -366,7 +366,7 @@ impl Reporter {
 
     /// Prints the job's report. If all subtasks cost the same, as in four times `hostname`, prints it only on request.
     /// Saves it in `log` for `--report`.
-    pub fn print_final_report(&self, status: u8, log: Option<&HistoryWriter>) {
+    pub fn print_final_report(&mut self, status: u8, log: Option<&HistoryWriter>) {
         self.items.iter().for_each(|items| items.report_summary(self));
         let wants_lines = match self.run_options.verbosity {
             Verbosity::Quiet => false,
@@ -382,6 +382,9 @@ impl Reporter {
         }
         let Some(report) = self.account.report() else { return };
         let usage = self.measured_run(&report, status);
+        if let Some((recorder, usage)) = self.usage_recorder.as_mut().zip(usage.as_ref()) {
+            recorder.on_run_ended(usage);
+        }
         let formatted = FormattedReport::of_run(&self.record, &report, usage.as_ref(), &|node| {
             self.job.node_name(node).to_owned()
         });

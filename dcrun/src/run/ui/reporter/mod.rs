@@ -72,6 +72,8 @@ pub struct Reporter {
     /// Accumulates the figures for the job's final report.
     pub account: JobReportBuilder,
     usage: usage::RunUsage,
+    /// Only for a job on this machine that is in the job log.
+    pub usage_recorder: Option<crate::run::usage_recorder::UsageRecorder>,
     pub progress_timers: ProgressTimers,
     pub ctrl_c: CtrlCCounter,
     pub role: AttachRole,
@@ -189,6 +191,7 @@ impl Reporter {
             repeats: repeats::RepeatedMessages::default(),
             stdout_failed: None,
             usage: usage::RunUsage::default(),
+            usage_recorder: None,
             pending_ends: BTreeMap::new(),
             held_notices: Vec::new(),
             stop_reason: None,

@@ -55,7 +55,7 @@ impl Cluster {
             || change.name.is_some();
         if is_job_running && needs_waiting && !change.requeue {
             return Err(format!(
-                "job {id} runs already, and that is only for a job that waits: dcctl requeue {id} stops and requeues it"
+                "job {id} is running, and only a waiting job can be changed in this way: dcctl requeue {id} stops and requeues it"
             ));
         }
         if change.requeue && self.job(id).is_some_and(|view| view.resource_request().is_interactive()) {

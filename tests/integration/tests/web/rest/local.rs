@@ -29,6 +29,10 @@ fn dcrun_shows_its_job_with_a_restart_and_to_its_end() {
     let files = wait_for_value(&web, &format!("{key}/output"), "/files/3/bytes", 8);
     assert_eq!(get(&web, &format!("{key}/output/{}", files["files"][3]["index"]))["text"], "block 3\n");
 
+    let usage = wait_for_value(&web, &format!("{key}/use"), "/requested/cores", 4);
+    assert!(usage["series"]["memory_bytes"][0].as_u64() > Some(0), "{usage}");
+    assert!(get(&web, &key)["used"]["memory_bytes"].as_u64() > Some(0));
+
     scratch.write("go", "");
     // Only the job's last records show its end, and its directory is removed at once.
     let ended = wait_for_value(&web, &format!("{key}/events"), "/job/state", "completed");
