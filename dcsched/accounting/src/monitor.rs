@@ -8,8 +8,9 @@ use dc_model::cluster::query::history::JobOrTask;
 use dc_model::usage::{CurrentUsage, Usage, UsageSample, UsageSeries, UsageTotals};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A running job's series is journalled this often, or after [`SAVED_INTERVALS`] of its intervals if that is later.
-const SAVE_INTERVAL_MS: u64 = 60_000;
+/// A running job's series is journalled when its length has doubled, within these bounds; or after
+/// [`SAVED_INTERVALS`] of its intervals if that is later.
+const SAVE_INTERVALS_MS: [u64; 2] = [10_000, 60_000];
 const SAVED_INTERVALS: u64 = 4;
 /// How far back a later sample may change a series, unless sampling is unusually expensive.
 const SAMPLE_REACH_MS: u64 = 48_000;
@@ -125,7 +126,10 @@ impl UsageMonitor {
         let add_to_series = |of| {
             let (live, recorded) = (self.jobs.get_mut(&of)?, histories.usage.entry(of).or_default());
             recorded.series.add(from_ms, now_ms, with_memory_of(live.current));
-            let pause_ms = SAVE_INTERVAL_MS.max(SAVED_INTERVALS.saturating_mul(recorded.series.step_ms()));
+            let start_ms = recorded.series.points().next().map_or(now_ms, |(start_ms, _)| start_ms);
+            let [shortest_ms, longest_ms] = SAVE_INTERVALS_MS;
+            let pause_ms = live.saved_ms.saturating_sub(start_ms).clamp(shortest_ms, longest_ms);
+            let pause_ms = pause_ms.max(SAVED_INTERVALS.saturating_mul(recorded.series.step_ms()));
             (now_ms.abs_diff(live.saved_ms) >= pause_ms).then(|| {
                 let saved_ms = std::mem::replace(&mut live.saved_ms, now_ms);
                 let series_tail = recorded.series.tail(saved_ms.saturating_sub(SAMPLE_REACH_MS));

@@ -82,7 +82,7 @@ fn new_leader_continues_the_series_and_counts_nothing_twice() {
     let series = next.monitor.complete_series(&next.histories, SCRIPT.of);
     let full = series.points().filter(|(_, usage)| usage.is_some_and(|it| it.cores_milli == 2000)).count();
     assert!(
-        full as u64 * series.step_ms() >= 880_000 - SAVE_INTERVAL_MS - 2 * series.step_ms(),
+        full as u64 * series.step_ms() >= 880_000 - SAVE_INTERVALS_MS[1] - 2 * series.step_ms(),
         "{series:?}"
     );
     assert!(next.figures(SCRIPT.of)[1] >= 92);

@@ -92,6 +92,26 @@ pub fn cgroup_memory_bytes(stat_file: &Path) -> Option<u64> {
     Some(either("total_rss ", "anon ")? + shared.unwrap_or(0))
 }
 
+/// A number from the file beside a control group's `memory.stat` that has one of these names, in version 2 or 1.
+fn cgroup_counter(stat_file: &Path, names: [&str; 2]) -> Option<u64> {
+    names
+        .into_iter()
+        .find_map(|name| named_number(read_into(stat_file.with_file_name(name), &mut [0; 32])?, ""))
+}
+
+/// The most memory that a control group has ever had, with file cache and the kernel's own.
+#[must_use]
+pub fn cgroup_high_water_bytes(stat_file: &Path) -> Option<u64> {
+    cgroup_counter(stat_file, ["memory.peak", "memory.max_usage_in_bytes"])
+}
+
+/// The file cache and kernel memory of a control group: what [`cgroup_memory_bytes`] leaves out.
+#[must_use]
+pub fn cgroup_cache_bytes(stat_file: &Path) -> Option<u64> {
+    let all = cgroup_counter(stat_file, ["memory.current", "memory.usage_in_bytes"])?;
+    Some(all.saturating_sub(cgroup_memory_bytes(stat_file)?))
+}
+
 /// Reaps a child that has ended, and returns its I/O and that of the children that it waited for. Only root can read
 /// a zombie's counters, but reaping adds them to this process's.
 #[must_use]

@@ -64,7 +64,8 @@ impl UsageSeries {
     }
 
     /// Adds a sample that covers the time from `from_ms` to `until_ms`. Its rates add to those of other samples for
-    /// that time. Its memory must be that of all processes.
+    /// that time. Its memory must be that of all processes at `until_ms`, and is interpolated from the
+    /// previous sample's.
     pub fn add(&mut self, from_ms: u64, until_ms: u64, usage: CurrentUsage) {
         self.add_in_window(from_ms, until_ms, usage, u64::MAX);
     }
@@ -90,11 +91,20 @@ impl UsageSeries {
         );
         self.points.resize(self.points.len().max(last + 1), Point::default());
         self.end_ms = self.end_ms.max(until_ms);
-        for index in self.index_at(from_ms)..=last {
-            let overlap_ms = until_ms.min(self.start_of(index + 1)) - from_ms.max(self.start_of(index));
-            let share = overlap_ms as f32 / self.step_ms as f32;
-            for (at, (sum, value)) in self.points[index].iter_mut().zip(values).enumerate() {
-                *sum = if at < RATE_COUNT { *sum + value as f32 * share } else { sum.max(value as f32) };
+        let first = self.index_at(from_ms);
+        let before = Some(self.points[self.index_at(from_ms.saturating_sub(1))]);
+        let before = before.filter(|it| *it != Point::default());
+        for index in first..=last {
+            let end_ms = until_ms.min(self.start_of(index + 1));
+            let share = (end_ms - from_ms.max(self.start_of(index))) as f32 / self.step_ms as f32;
+            let remaining = (until_ms - end_ms) as f32 / (until_ms - from_ms) as f32;
+            for (at, (sum, value)) in
+                self.points[index].iter_mut().zip(values.map(|it| it as f32)).enumerate()
+            {
+                *sum = match at < RATE_COUNT {
+                    true => *sum + value * share,
+                    false => sum.max(value + before.map_or(0.0, |it| (it[at] - value) * remaining)),
+                };
             }
         }
     }
@@ -192,6 +202,16 @@ mod tests {
     fn cpu_ms(series: &UsageSeries) -> u64 {
         let covered = |start: u64| (series.end_ms - start).min(series.step_ms);
         series.points().filter_map(|(start, usage)| Some(usage?.cores_milli * covered(start) / 1000)).sum()
+    }
+
+    #[test]
+    fn memory_is_drawn_at_the_time_of_its_sample() {
+        let mut series = UsageSeries::default();
+        for (from_ms, until_ms, mem_bytes) in [(1000, 1500, 100), (1500, 3500, 500)] {
+            series.add(from_ms, until_ms, CurrentUsage { mem_bytes, ..CurrentUsage::default() });
+        }
+        let memory: Vec<_> = series.points().map(|(_, point)| point.unwrap().mem_bytes).collect();
+        assert_eq!(memory, [100, 200, 300, 400, 500]);
     }
 
     #[test]

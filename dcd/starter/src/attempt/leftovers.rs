@@ -11,6 +11,7 @@ use crate::timers::StarterTimer;
 use dc_host::process::activity::ProcessActivity;
 use dc_host::process::syscalls::{signal_group, signal_process};
 use dc_host::process::tree;
+use dc_host::process::usage::ProcessTreeUsage;
 use dc_model::LaunchStage;
 use dc_model::usage::UsageTotals;
 use dc_sys::files::escaped;
@@ -64,14 +65,15 @@ impl Starter {
         leader.into_iter().chain(self.leftover_pids(key)).collect()
     }
 
-    /// Records the CPU time and peak memory of an attempt that is about to be signalled. A shell that dies does not
-    /// wait for its children, so its own usage lacks theirs.
+    /// Records the usage of an attempt whose processes are about to be signalled. A shell that dies does not wait for
+    /// its children, and killed leftovers may be reaped after the attempt's end.
     pub(crate) fn sample_usage(&mut self, key: AttemptKey) {
-        let usage = ProcessActivity::measure(&self.attempt_processes(key)).usage();
-        if let Some(meter) = self.table.get_mut(key).map(|entry| &mut entry.meter) {
-            let totals =
-                UsageTotals { cpu_us: usage.cpu_us, rank_peak_bytes: usage.peak_bytes, ..Default::default() };
-            meter.on_measured(totals.plus(meter.reaped()));
+        let roots = self.attempt_processes(key);
+        let usage = ProcessActivity::measure(&roots).usage();
+        let io = ProcessTreeUsage::measure(&roots).totals;
+        if let Some(entry) = self.table.get_mut(key) {
+            let totals = UsageTotals { cpu_us: usage.cpu_us, rank_peak_bytes: usage.peak_bytes, ..io };
+            entry.meter.on_measured(totals.plus(entry.reaped_usage(&roots)));
         }
     }
 

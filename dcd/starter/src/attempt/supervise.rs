@@ -117,8 +117,14 @@ impl Starter {
             }
             AttemptAction::Reap => self.reap_main_process(key),
             AttemptAction::Watch => self.watch_leftovers(key),
-            AttemptAction::ReportIdle => self.report_idle_leftovers(key),
-            AttemptAction::ReportOverdue => self.report_overdue_leftovers(key),
+            AttemptAction::ReportIdle => {
+                self.sample_usage(key);
+                self.report_idle_leftovers(key);
+            }
+            AttemptAction::ReportOverdue => {
+                self.sample_usage(key);
+                self.report_overdue_leftovers(key);
+            }
             AttemptAction::CleanUp => self.clean_up_attempt(key),
             AttemptAction::LookUp => return self.collect_outcome(key),
             AttemptAction::Revoke => self.kill_prelaunched(key),
@@ -375,10 +381,11 @@ impl Starter {
         }
         self.table.forget_group(process.pid, key);
         self.kill_hosted_processes(key);
-        self.release_cgroup(key);
         if let Some(entry) = self.table.get_mut(key) {
+            entry.memory_stat_file().iter().for_each(|file| entry.meter.add_cgroup_peak(file));
             entry.stderr = None;
         }
+        self.release_cgroup(key);
         self.unblock_successor(key);
         self.orphans.request_scan();
         let now = Instant::now();
@@ -467,6 +474,8 @@ impl Starter {
         let Some(mut entry) = self.table.remove(key) else { return };
         self.file_watches.remove(key);
         self.sampler.on_attempt_ended(self.is_script().then_some(key), &mut entry);
+        let sample = self.table.is_empty().then(|| self.sampler.final_sample());
+        self.report_sample(sample.flatten());
         if let Some((hello, job)) = self.hello.as_ref().zip(self.job.as_ref()) {
             self.block_times.on_attempt_ended(hello, &entry, !job.gang_subtasks.is_empty());
         }
@@ -662,13 +671,7 @@ impl Starter {
             }
             HelperEvent::Sampled(result) => {
                 let sample = self.sampler.on_sampled(result, &mut self.table);
-                // Samples must not pile up while dcd does not read.
-                let is_wanted = self.hello.as_ref().is_some_and(|hello| hello.host.reports_usage)
-                    && !self.control.is_backed_up();
-                sample
-                    .filter(|_| is_wanted)
-                    .into_iter()
-                    .for_each(|it| self.control.send(&FromStarter::Usage(it)));
+                self.report_sample(sample);
             }
             HelperEvent::Notice(text) => self.control.send_notice(text),
         }

@@ -123,6 +123,19 @@ impl AttemptEntry {
         self.meter.totals(self.report.map(|report| report.usage).unwrap_or_default())
     }
 
+    #[must_use]
+    pub fn memory_stat_file(&self) -> Option<std::path::PathBuf> {
+        self.cgroup.as_ref()?.memory_stat_file()
+    }
+
+    /// The usage of the attempt's reaped processes. `roots` are the starter's children that are left of it.
+    #[must_use]
+    pub fn reaped_usage(&self, roots: &[Pid]) -> UsageTotals {
+        let main = self.report.filter(|_| self.process.is_some_and(|it| !roots.contains(&it.pid)));
+        let cpu_us = main.map_or(0, |report| report.usage.cpu_us);
+        self.meter.reaped().plus(UsageTotals { cpu_us, ..UsageTotals::default() })
+    }
+
     /// Reaps the main process, which has ended.
     pub fn reap_main_process(&mut self, pid: Pid) {
         self.meter.reap_main_process(pid, self.report.map_or(0, |report| report.ran_ns));

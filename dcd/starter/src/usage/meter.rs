@@ -1,11 +1,12 @@
 //! Combines the measurements of one attempt: samples of its processes, and what Linux reports of each that is reaped.
 
 use dc_host::process::syscalls::{WaitTarget, child_usage, reap};
-use dc_host::process::usage::reap_and_count_io;
+use dc_host::process::usage::{cgroup_cache_bytes, cgroup_high_water_bytes, reap_and_count_io};
 use dc_model::usage::UsageTotals;
 use dc_model::wire::AttemptUsage;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::unistd::Pid;
+use std::path::Path;
 
 /// A rank that ends sooner is not measured beyond its rusage, which would slow a flood of them.
 const MEASURED_RUN_NS_MIN: u64 = 20_000_000;
@@ -20,6 +21,8 @@ pub struct AttemptMeter {
     before: UsageTotals,
     /// A process's rusage starts with the peak of the starter, so only a higher one says anything.
     inherited_peak_bytes: u64,
+    /// The high-water mark of the control group at the first sample. Earlier attempts may have set it.
+    first_high_water_bytes: Option<u64>,
     is_script: bool,
 }
 
@@ -36,6 +39,23 @@ impl AttemptMeter {
 
     pub fn on_measured(&mut self, totals: UsageTotals) {
         self.sampled = self.sampled.max(totals);
+    }
+
+    pub fn watch_cgroup(&mut self, memory_stat: &Path) {
+        self.first_high_water_bytes =
+            self.first_high_water_bytes.or_else(|| cgroup_high_water_bytes(memory_stat));
+    }
+
+    /// Adds a peak that lay between two samples. The group's high-water mark includes its file cache, so all that the
+    /// attempt may have brought into the cache is taken off.
+    pub fn add_cgroup_peak(&mut self, memory_stat: &Path) {
+        let has_risen = |first| cgroup_high_water_bytes(memory_stat).filter(|bytes| *bytes > first);
+        let Some(high_water_bytes) = self.first_high_water_bytes.and_then(has_risen) else { return };
+        let Some(cache_bytes) = cgroup_cache_bytes(memory_stat) else { return };
+        let UsageTotals { read_bytes, written_bytes, .. } = self.reaped.max(self.sampled);
+        let bytes =
+            high_water_bytes.saturating_sub(cache_bytes.max(read_bytes.saturating_add(written_bytes)));
+        self.on_measured(UsageTotals { rank_peak_bytes: bytes, ..UsageTotals::default() });
     }
 
     pub fn add(&mut self, totals: UsageTotals) {
@@ -72,7 +92,7 @@ impl AttemptMeter {
         let UsageTotals { cpu_us, read_bytes, written_bytes, .. } =
             self.process_totals(AttemptUsage { cpu_us, ..AttemptUsage::default() });
         let before = UsageTotals { cpu_us, read_bytes, written_bytes, ..UsageTotals::default() };
-        Self { sampled: before, before, ..*self }
+        Self { sampled: before, before, first_high_water_bytes: None, ..*self }
     }
 
     fn process_totals(&self, main: AttemptUsage) -> UsageTotals {

@@ -13,7 +13,7 @@ use crate::checkpoint::lookups::{HelperEvent, HelperMailbox};
 use dc_host::devices::usage::GpuMeter;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::usage::{CurrentUsage, Usage, UsageSample, UsageTotals};
-use dc_model::wire::StarterHost;
+use dc_model::wire::{FromStarter, StarterHost};
 use measure::{AttemptProcesses, SampleRequest, SharedPageEstimate, take_sample};
 use nix::time::{ClockId, clock_gettime};
 use std::collections::{BTreeMap, HashMap};
@@ -55,8 +55,9 @@ struct SampledGroup {
     /// `None` while a sample is taken, or nothing runs.
     due: Option<Instant>,
     is_sampling: bool,
-    /// The totals of the last sample.
+    /// The totals and the current usage of the last sample.
     totals: UsageTotals,
+    current: CurrentUsage,
     /// The sum of what the reports of ended attempts have stated.
     ended: UsageTotals,
     shared_pages: SharedPageEstimate,
@@ -83,6 +84,7 @@ impl UsageSampler {
             due: None,
             is_sampling: false,
             totals: UsageTotals::default(),
+            current: CurrentUsage::default(),
             ended: UsageTotals::default(),
             shared_pages: SharedPageEstimate::default(),
         });
@@ -104,6 +106,18 @@ impl UsageSampler {
         if script.is_some() {
             self.groups.remove(&script);
         }
+    }
+
+    /// Covers the time since the last sample of a job's ranks, once all have ended.
+    pub(crate) fn final_sample(&mut self) -> Option<UsageSample> {
+        let group = self.groups.get_mut(&None).filter(|it| it.current.mem_bytes > 0 && !it.is_sampling)?;
+        let interval = Some(group.sampled_at.elapsed()).filter(|it| *it >= INTERVAL_MIN)?;
+        let (totals, interval_ms) = (group.totals.max(group.ended), interval.as_millis() as u64);
+        let CurrentUsage { mem_bytes, gpu_bytes, .. } = std::mem::take(&mut group.current);
+        let rates = CurrentUsage::from_growth(totals.since(group.totals), interval_ms);
+        (group.totals, group.sampled_at) = (totals, group.sampled_at + interval);
+        let usage = Usage { totals, current: CurrentUsage { mem_bytes, gpu_bytes, ..rates } };
+        Some(UsageSample { script: None, interval_ms, usage })
     }
 
     #[must_use]
@@ -148,7 +162,9 @@ impl UsageSampler {
         let SampleResult { script, attempts, current, shared_pages, cost } = result;
         let (group, now) = (self.groups.get_mut(&script)?, Instant::now());
         for (key, totals) in attempts {
-            table.get_mut(key).into_iter().for_each(|entry| entry.meter.on_measured(totals));
+            let Some(entry) = table.get_mut(key) else { continue };
+            entry.meter.on_measured(totals);
+            entry.memory_stat_file().iter().for_each(|file| entry.meter.watch_cgroup(file));
         }
         let interval_ms = now.saturating_duration_since(group.sampled_at).as_millis() as u64;
         let members = || running_members(table, script).filter_map(|key| table.get(key));
@@ -163,6 +179,7 @@ impl UsageSampler {
         let current = CurrentUsage { mem_bytes: current.mem_bytes, gpu_bytes: current.gpu_bytes, ..rates };
         (group.totals, group.sampled_at, group.shared_pages, group.is_sampling) =
             (totals, now, shared_pages, false);
+        group.current = current;
         let cores = members().map(|entry| entry.launch.cores).sum();
         // After the last attempt, one more sample reports that nothing runs.
         if members().next().is_some() || current != CurrentUsage::default() {
@@ -194,16 +211,20 @@ fn gpus_of<'a>(
 }
 
 impl Starter {
+    /// Drops the sample while dcd does not read, so that none pile up.
+    pub(crate) fn report_sample(&mut self, sample: Option<UsageSample>) {
+        let is_wanted = self.hello.as_ref().is_some_and(|hello| hello.host.reports_usage);
+        if let Some(sample) = sample.filter(|_| is_wanted && !self.control.is_backed_up()) {
+            self.control.send(&FromStarter::Usage(sample));
+        }
+    }
+
     pub(crate) fn request_due_samples(&mut self, now: Instant) {
         for script in self.sampler.take_due_groups(now) {
             let keys: Vec<_> = running_members(&self.table, script).collect();
             let attempts = keys.iter().filter_map(|key| {
                 let (roots, entry) = (self.attempt_processes(*key), self.table.get(*key)?);
-                // A rank's main process may be reaped while others are left.
-                let main = entry.report.filter(|_| entry.process.is_some_and(|it| !roots.contains(&it.pid)));
-                let cpu_us = main.map_or(0, |report| report.usage.cpu_us);
-                let reaped = entry.meter.reaped().plus(UsageTotals { cpu_us, ..UsageTotals::default() });
-                let memory_stat = entry.cgroup.as_ref().and_then(|group| group.memory_stat_file());
+                let (reaped, memory_stat) = (entry.reaped_usage(&roots), entry.memory_stat_file());
                 Some(AttemptProcesses { key: *key, roots, reaped, memory_stat })
             });
             let attempts = attempts.collect();
