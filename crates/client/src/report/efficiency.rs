@@ -56,6 +56,9 @@ pub struct JobEfficiency {
     /// The option that requested memory for each CPU or GPU, and its amount.
     #[serde(skip)]
     memory_per_unit: Option<(&'static str, u64)>,
+    /// A script needs a core on each of its nodes.
+    #[serde(skip)]
+    cores_min: u64,
 }
 
 /// Rounds up to two digits in MiB or GiB.
@@ -102,6 +105,7 @@ impl JobEfficiency {
         Self {
             core_ms: entry.core_ms,
             requested_cores: if is_script && !is_whole_array { entry.cores } else { 0 },
+            cores_min: if is_script { entry.nodes } else { 1 },
             requested_bytes,
             memory_scope: if is_script { MemoryScope::Node } else { MemoryScope::Rank },
             gpu_ms: entry.gpu_ms,
@@ -176,10 +180,12 @@ impl JobEfficiency {
             }
             JobEndState::Timeout if self.limit_ms > 0 => vec![time_option(self.limit_ms.saturating_mul(2))],
             JobEndState::Completed if self.peak_bytes > 0 => {
-                [self.memory_advice(), self.core_advice(), self.gpu_advice(), self.time_advice()]
-                    .into_iter()
-                    .flatten()
-                    .collect()
+                let (cores, gpus) = (self.core_advice(), self.gpu_advice());
+                let memory = match self.requested_bytes > 0 && (cores.is_some() || gpus.is_some()) {
+                    true => Some(self.memory_advice_for_smaller_job()),
+                    false => self.memory_advice(),
+                };
+                [memory, cores, gpus, self.time_advice()].into_iter().flatten().collect()
             }
             _ => Vec::new(),
         }
@@ -204,9 +210,19 @@ impl JobEfficiency {
         format!("{option}={}", format_size(round_memory(bytes)))
     }
 
-    fn memory_advice(&self) -> Option<String> {
+    fn needed_bytes(&self) -> u64 {
         let peak = self.compared_peak_bytes();
-        let needed = (peak + peak * MEMORY_MARGIN_PERCENT / 100).max(ADVISED_BYTES_MIN);
+        peak.saturating_add(peak / 100 * MEMORY_MARGIN_PERCENT).max(ADVISED_BYTES_MIN)
+    }
+
+    /// Memory that goes with cores or GPUs, also by a queue's default, would shrink with them.
+    fn memory_advice_for_smaller_job(&self) -> String {
+        let replaced = self.memory_per_unit.map(|(option, _)| format!(" instead of {option}"));
+        format!("--mem={}{}", format_size(round_memory(self.needed_bytes())), replaced.unwrap_or_default())
+    }
+
+    fn memory_advice(&self) -> Option<String> {
+        let (peak, needed) = (self.compared_peak_bytes(), self.needed_bytes());
         let is_worth = match self.requested_bytes {
             0 => peak >= UNREQUESTED_BYTES_MIN,
             asked => needed <= asked / 3 * 2 || peak >= asked / 10 * 9,
@@ -216,7 +232,7 @@ impl JobEfficiency {
 
     fn core_advice(&self) -> Option<String> {
         let busy_cores = self.requested_cores as f64 * self.cpu_ms as f64 / self.core_ms.max(1) as f64;
-        let needed = ((busy_cores * 0.95).ceil() as u64).max(1);
+        let needed = ((busy_cores * 0.95).ceil() as u64).max(self.cores_min).max(1);
         let each = if self.memory_scope == MemoryScope::Rank { " for each rank" } else { "" };
         (self.elapsed_ms >= LOAD_MS_MIN && needed * 2 <= self.requested_cores).then(|| {
             format!("{} instead of {}{each}", count_with_noun(needed, "core", "cores"), self.requested_cores)
@@ -271,8 +287,13 @@ mod tests {
             (script(1, 313), Completed, "--mem=400M, 1 core instead of 8, --time=01:30:00"),
             (fitting(script(7, 12_000)), Completed, ""),
             (fitting(script(8, 16_000)), Completed, "--mem=20G"),
+            (
+                fitting(JobEfficiency { cpu_ms: 1, cores_min: 2, ..per_cpu }),
+                Completed,
+                "--mem=5G instead of --mem-per-cpu, 2 cores instead of 8",
+            ),
             (fitting(per_cpu), Completed, "--mem-per-cpu=630M"),
-            (fitting(idle_gpu), Completed, "no GPU (it was idle in every sample)"),
+            (fitting(idle_gpu), Completed, "--mem=15G, no GPU (it was idle in every sample)"),
             (script(1, 313), Failed, ""),
             (script(1, 313), OutOfMemory, "--mem=32G"),
             (script(1, 313), Timeout, "--time=1-00:00:00"),

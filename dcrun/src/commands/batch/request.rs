@@ -108,7 +108,8 @@ fn parse_retry_mem(options: &BatchOptions, asked: &ScriptResources, version: u16
         ..=1000 => Ok(0),
         _ if asked.shape.memory.bytes().is_none() => Err(RequestError::RetryWithoutMemory.to_string()),
         _ if options.no_requeue => {
-            Err("--retry-mem runs the script again, which --no-requeue forbids: leave one out".to_owned())
+            Err("--retry-mem runs a batch script again: it cannot go with --no-requeue, srun or salloc"
+                .to_owned())
         }
         _ if version < dc_model::VERSION_7 => {
             Err("the scheduler must be upgraded for --retry-mem of a script".to_owned())

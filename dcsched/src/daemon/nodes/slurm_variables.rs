@@ -67,6 +67,23 @@ fn shape_variables(shape: &ShapeRequest, nodes: &[ScriptNode], default: MemoryRe
     variables
 }
 
+/// The variable with the requested memory, where it may differ from the submission's: `--retry-mem` raises it, and a
+/// queue's maximum for each CPU may have given the job more CPUs for the same memory.
+fn requested_memory_variable(shape: &ShapeRequest, first: &ScriptNode) -> Option<(&'static str, String)> {
+    let held_per_cpu = first.mem_bytes.checked_div(first.cpus.into()).unwrap_or(0);
+    let (name, bytes) = match shape.memory {
+        MemoryRequest::PerCpu(asked) if (1..asked).contains(&held_per_cpu) => {
+            ("SLURM_MEM_PER_CPU", held_per_cpu)
+        }
+        _ if shape.retry_mem_permille == 0 => return None,
+        MemoryRequest::PerNode(bytes) => ("SLURM_MEM_PER_NODE", bytes),
+        MemoryRequest::PerCpu(bytes) => ("SLURM_MEM_PER_CPU", bytes),
+        MemoryRequest::PerGpu(bytes) => ("SLURM_MEM_PER_GPU", bytes),
+        MemoryRequest::Default | MemoryRequest::All => return None,
+    };
+    Some((name, (bytes >> 20).to_string()))
+}
+
 /// Adds environment variables at the front of a launch's entries, because the entry with an array task's index must
 /// stay last.
 fn prepend_variables(launch: &mut AttemptLaunch, variables: &SlurmVariables) {
@@ -121,13 +138,9 @@ impl Daemon {
             ]);
         }
         variables.retain(|(name, text)| !text.is_empty() && job_env_value(record, name).is_none());
-        // A queue's maximum for each CPU may have given the job more CPUs for the same memory.
-        if let Some((MemoryRequest::PerCpu(asked), first)) = shape.map(|it| it.memory).zip(nodes.first())
-            && let Some(each) =
-                first.mem_bytes.checked_div(first.cpus.into()).filter(|each| (1..asked).contains(each))
-        {
-            variables.push(("SLURM_MEM_PER_CPU", (each >> 20).to_string()));
-        }
+        let memory =
+            shape.zip(nodes.first()).and_then(|(shape, first)| requested_memory_variable(shape, first));
+        variables.extend(memory.filter(|(name, text)| job_env_value(record, name) != Some(text)));
         variables
     }
 

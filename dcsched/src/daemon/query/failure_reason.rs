@@ -31,15 +31,18 @@ impl Daemon {
             return view.end_reason().to_owned();
         }
         let by_command = || "its dcrun has stopped it after an error, and has printed the cause".to_owned();
-        self.first_failure(view).or_else(|| (status == exit::DC_ERROR).then(by_command)).unwrap_or_default()
+        self.first_failure(view, status)
+            .or_else(|| (status == exit::DC_ERROR).then(by_command))
+            .unwrap_or_default()
     }
 
-    fn first_failure(&self, view: &JobView<'_>) -> Option<String> {
+    /// Describes the first failed subtask that has the job's status, or else the first of all.
+    fn first_failure(&self, view: &JobView<'_>, status: u8) -> Option<String> {
         let archived = view.archived().and_then(|it| it.decode().ok());
         let durable = archived.as_ref().or(view.job().map(|job| job.durable()))?;
-        let mut failed =
-            (0u32..).zip(&durable.subtasks).filter(|(_, entry)| entry.phase == SubtaskPhase::Failed);
-        let (subtask, entry) = failed.next()?;
+        let failed = (0u32..).zip(&durable.subtasks).filter(|(_, entry)| entry.phase == SubtaskPhase::Failed);
+        let (subtask, entry) =
+            failed.clone().min_by_key(|(_, it)| it.last_outcome.map(Outcome::exit_status) != Some(status))?;
         let outcome = entry.last_outcome.or_else(|| durable.gang.as_ref()?.last_outcome)?;
         let record = dc_spool::job::decode(&view.record()).ok()?;
         let how = match outcome {
@@ -61,7 +64,7 @@ impl Daemon {
             }
             outcome => outcome.to_string(),
         };
-        let others = match failed.count() {
+        let others = match failed.count() - 1 {
             0 => String::new(),
             1 => "; 1 more has failed".to_owned(),
             others => format!("; {others} more have failed"),

@@ -5,7 +5,7 @@ use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::query::history::JobOrTask;
 use dc_model::usage::{UsageSample, UsageTotals};
 use dc_model::wire::AttemptUsage;
-use dc_model::{JobUuid, SubtaskId};
+use dc_model::{JobEndState, JobUuid, SubtaskId};
 use dcsched_accounting::history::HistoryClosing;
 use dcsched_accounting::monitor::MeasuredJob;
 use dcsched_accounting::record::HistoryRecord;
@@ -130,8 +130,10 @@ impl Daemon {
         };
         closing.totals = closing.totals.max(entry.usage_with_steps());
         self.usage.on_closed(of);
-        if entry.started_ms == 0 && (closing.cause.is_empty() || !entry.cause.is_empty()) {
-            // A whole queue may end at once, by a cancellation or a dependency.
+        if entry.started_ms == 0
+            && (closing.cause.is_empty() || entry.state == JobEndState::Cancelled.as_str())
+        {
+            // A whole queue may be cancelled at once.
             return Ok(());
         } else if of.task.is_none() {
             let state = histories.lacks_decisions_of(of.job).then(|| view.encoded_state()).flatten();

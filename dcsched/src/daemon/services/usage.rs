@@ -240,9 +240,16 @@ impl Daemon {
         if self.core.is_gather(job) {
             used.charged_ms = 0;
         }
+        let mut nodes: Vec<NodeId> = self.aux_state.ledger.nodes_used_by(job).collect();
         if wants.own_allocation.is_some() && !self.job_cache.arrays.contains_key(&job) {
             let first = view.job().and_then(|it| it.durable().subtasks.first()).map_or(0, |it| it.node);
             used = self.with_script_nodes(used, None, first);
+            // As in Slurm, a script that ran again has the nodes of its last run.
+            if first != 0 && view.rerun_count() > 0 {
+                let last_run = self.core.nodes_of_script(job, None, first);
+                nodes.retain(|node| last_run.iter().any(|it| it.node == *node));
+                used.nodes = nodes.len() as u64;
+            }
         }
         // Behind an interpreter or a wrapper the kernel is the program that it runs.
         let program = record.programs.first().unwrap_or(&record.kernel).path.file_name().unwrap_or_default();
@@ -279,9 +286,7 @@ impl Daemon {
                 program.to_string_lossy().into_owned()
             },
             state: rows::job_state_name(&view).to_owned(),
-            nodelist: format_node_list(
-                self.aux_state.ledger.nodes_used_by(job).map(|node| self.node_name(node)),
-            ),
+            nodelist: format_node_list(nodes.into_iter().map(|node| self.node_name(node))),
             comment: wants.annotations.as_ref().map(|notes| notes.comment.clone()).unwrap_or_default(),
             wckey: wants.annotations.as_ref().map(|notes| notes.wckey.clone()).unwrap_or_default(),
             step: wants.step.as_ref().map_or_else(String::new, |step| match step.task {

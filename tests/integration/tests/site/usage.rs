@@ -109,6 +109,21 @@ fn ranks_are_added_up_and_pages_shared_by_forks_count_once() {
 }
 
 #[test]
+fn a_script_that_ran_again_has_the_nodes_of_its_last_run() {
+    for (count, later_nodes) in [("1", 1), ("2", 2)] {
+        let cluster = OneHostCluster::start();
+        let script =
+            "[ -n \"$SLURM_RESTART_COUNT\" ] && exit; echo $SLURMD_NODENAME >new; mv new node; exec sleep 60";
+        let job = submit(&cluster, "dcbatch", &["--parsable", "-N", count, "--wrap", script]);
+        let first = until("the first run", || fs::read_to_string(cluster.path("node")).ok());
+        assert!(later_nodes == 2 || cluster.run("dcctl", &["drain", first.trim()]).status.success());
+        assert!(cluster.run("dcctl", &["requeue", &job.job.to_string()]).status.success());
+        let entry = ended_history(&cluster, job).entry;
+        assert_eq!((entry.nodes, entry.nodelist.contains(first.trim())), (later_nodes, later_nodes == 2));
+    }
+}
+
+#[test]
 fn gpus_are_measured_whole_or_by_process() {
     let mut cluster = OneHostCluster::without_nodes();
     let config = fs::read_to_string(cluster.path("dc.toml")).unwrap() + "resources = 'gpu:2,shard:4'\n";
@@ -141,7 +156,10 @@ fn history_outlasts_the_schedulers_memory() {
     let text = "#!/bin/sh\necho 'it''s' : dc-script; exit 3\n";
     fs::write(cluster.path("job.sh"), text).unwrap();
     fs::write(cluster.path("mask.pbm"), "P1 4 2\n1 1 0 1\n1 1 0 1\n").unwrap();
-    let script = submit(&cluster, "dcbatch", &["--parsable", "job.sh", "a b"]);
+    let script = submit(&cluster, "dcbatch", &["--parsable", "-H", "job.sh", "a b"]);
+    let after = format!("afterok:{}", script.job);
+    let dependent = submit(&cluster, "dcbatch", &["--parsable", "-d", &after, "--wrap", "true"]);
+    assert!(cluster.run("dcctl", &["release", &script.job.to_string()]).status.success());
     let array =
         submit(&cluster, "dcbatch", &["--parsable", "-a", "3,7", "--wrap", "exit $((DC_ARRAY_TASK_ID - 3))"]);
     let domain =
@@ -152,12 +170,13 @@ fn history_outlasts_the_schedulers_memory() {
             (cluster.path("scheduler/books.sqlite"), cluster.json_rows("dcqueue", &["-a"], "jobs"));
         let reader = dcsched_accounting::database::AccountingReader::open(&database, []).ok()?;
         let is_written = |of: &JobOrTask| reader.history_of(*of).is_ok_and(|it| it.is_some());
-        (forgotten.is_empty() && [script, array, domain].iter().all(is_written)).then_some(())
+        (forgotten.is_empty() && [script, array, domain, dependent].iter().all(is_written)).then_some(())
     });
     cluster.kill_dcsched();
     cluster.start_dcsched();
     assert_eq!([script, array, domain].map(|of| ended_history(&cluster, of)), before);
 
+    assert!(ended_history(&cluster, dependent).cause.contains(&after));
     let recorded = |of| RecordedJob::decode(*ended_history(&cluster, of).records.unwrap()).unwrap();
     let submitted = recorded(script).record.submitted_script().unwrap();
     assert_eq!((&submitted.text[..], &submitted.args[..]), (text.as_bytes(), &[b"a b".to_vec()][..]));

@@ -56,7 +56,10 @@ pub(super) fn prepare_resumed_job(
     let attached = connection.attach(JobRef::Id(id), &session.signals)?;
     let mut record = attached.record().map_err(|error| connection.invalid_answer(error))?;
     if record.is_abridged() {
-        return refused(exit::DC_ERROR, "has no saved state to resume from: submit it again");
+        return refused(
+            exit::DC_ERROR,
+            "has no saved state to resume from, and can only start from the beginning",
+        );
     }
     let state = DurableJobState::decode(&mut ByteReader::new(&attached.state))
         .map_err(|error| connection.invalid_answer(error))?;

@@ -405,7 +405,9 @@ impl Reporter {
         let gpus = self.record.options.resources.get(dc_model::node::gres::GPU_KIND).unwrap_or(0);
         // The times of a resumed job are those of several runs.
         let limit = self.run_options.time_limit.filter(|_| report.runs == 1).unwrap_or_default();
-        let efficiency = self.usage.efficiency(gpus, report.wall_ns / 1_000_000, limit.as_millis() as u64);
+        let mut efficiency =
+            self.usage.efficiency(gpus, report.wall_ns / 1_000_000, limit.as_millis() as u64);
+        efficiency.requested_bytes = efficiency.requested_bytes.max(report.resized.mem_most_bytes);
         let state =
             self.job.end_state().map_or(dc_model::JobEndState::from_exit_status(status), |(_, state)| state);
         (efficiency.peak_bytes > 0 && report.usable > 0).then(|| MeasuredRun::new(efficiency, Some(state)))

@@ -84,6 +84,28 @@ fn a_memory_kill_inside_a_script_does_not_release_afterok() {
 }
 
 #[test]
+fn a_peak_between_two_samples_is_taken_from_the_control_group() {
+    if !dc_host::cgroup::parents::enforceable_on_node(EnforcedLimits::ALL, false).scripts {
+        dc_test_support::skip!("no control groups with limits can be made here");
+        return;
+    }
+    let (one_host, load) = (cluster(""), dc_integration::fixture("load").display().to_string());
+    let script = format!(
+        "until [ -e start ]; do sleep 0.02; done; {load} 4 30 0 0 &
+        until set -- ready.*; [ $# = 4 ]; do :; done; : >go; wait"
+    );
+    let job = submit(&one_host, "--mem 1G", &script);
+    let is_sampled =
+        || one_host.json_rows("dcqueue", &[], "jobs")[0]["used"]["memory_bytes"].as_u64() > Some(0);
+    dc_integration::until("a sample", || is_sampled().then_some(()));
+    std::fs::write(one_host.path("start"), "").unwrap();
+    assert!(wait_for_job_end(&one_host, &job).starts_with("completed"));
+    let peak_mib =
+        one_host.json_rows("dcacct", &["-j", &job], "jobs")[0]["peak_bytes"].as_u64().unwrap() >> 20;
+    assert!((114..=128).contains(&peak_mib), "{peak_mib}");
+}
+
+#[test]
 fn retry_mem_raises_the_request_up_to_the_queues_limit() {
     if !dc_host::cgroup::parents::enforceable_on_node(EnforcedLimits::ALL, false).scripts {
         dc_test_support::skip!("no control groups with limits can be made here");
@@ -95,6 +117,7 @@ fn retry_mem_raises_the_request_up_to_the_queues_limit() {
         ("--mem 20M", take("", 50), "completed", "--mem=80M"),
         ("--mem-per-cpu 40M -a 1-3", take("", 50), "completed", "--mem-per-cpu=80M"),
         ("--mem 40M", take("dcrun -n 1", 50), "completed", "--mem=80M"),
+        ("--mem 40M", take("dcrun --mem ${SLURM_MEM_PER_NODE}M -n 1", 50), "completed", "--mem=80M"),
         ("--mem 40M", take("", 200), "out-of-memory", "--mem=100M"),
     ];
     for (at, (options, script, state, last)) in jobs.into_iter().enumerate() {
