@@ -27,6 +27,7 @@ pub mod job_history;
 pub mod local_usage;
 pub mod log;
 pub mod nodes;
+pub mod numbered_job;
 pub mod output;
 pub mod replica;
 pub mod report;

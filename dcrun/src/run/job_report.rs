@@ -8,6 +8,7 @@ use super::ui::events::{self, JsonEvent};
 use super::ui::show::report as show;
 use crate::error::DcrunError;
 use dc_client::job_history::RecordedJob;
+use dc_client::numbered_job::NumberedJob;
 use dc_client::report::{JobEfficiency, JobReportBuilder, JobRunReport};
 use dc_client::{ClusterError, SchedulerConnection};
 use dc_model::cluster::query::history::{JobHistory, JobOrTask};
@@ -66,12 +67,7 @@ impl MeasuredRun {
     }
 }
 
-fn parse_job_or_task(text: &str) -> Option<JobOrTask> {
-    let (job, task) = text.split_once('_').map_or((text, None), |(job, task)| (job, Some(task)));
-    Some(JobOrTask { job: job.parse().ok()?, task: task.map(str::parse).transpose().ok()? })
-}
-
-/// `named` is a job's directory or its number; by default the latest job that was started here.
+/// `named` is a job's directory, uuid or number; by default the latest job that was started here.
 pub fn find_report(
     named: Option<&Path>,
     sched: &SchedulerChoice,
@@ -85,16 +81,26 @@ pub fn find_report(
         );
     };
     let path = at.cwd.join(named);
-    if let Some(of) =
-        named.to_str().and_then(parse_job_or_task).filter(|_| !path.join(dc_spool::layout::JOB_FILE).exists())
+    if let Some(past) = history::list_jobs(at).into_iter().rfind(|past| named == Path::new(&past.uuid)) {
+        return report_of_logged_job(&past, sched, at);
+    }
+    if let Some(job) =
+        NumberedJob::parse(named.as_os_str()).filter(|_| !path.join(dc_spool::layout::JOB_FILE).exists())
     {
-        let connection = connect(sched, at)?.ok_or(JobSetupError::NoJobToReport { dir: path })?;
+        let mut connection = connect(sched, at)?.ok_or(JobSetupError::NoJobToReport { dir: path })?;
         let unknown = || {
             let text = format!(
                 "job {} is unknown to the scheduler: dcacct lists the jobs that have ended",
                 named.display()
             );
             ClusterError::Refused { exit_status: dc_model::exit::DC_ERROR, text }
+        };
+        let of = match job.step {
+            None => JobOrTask { job: job.id, task: job.task },
+            Some(_) => {
+                let entries = connection.accounting_entries(job.accounting_query())?;
+                JobOrTask::whole(job.find_step(&entries).ok_or_else(unknown)?)
+            }
         };
         return Ok(report_of_history(fetch_history(connection, of)?.ok_or_else(unknown)?));
     }
@@ -199,7 +205,6 @@ fn report_of_history(mut history: JobHistory) -> FormattedReport {
         efficiency.requested_cores = job.record.subtasks.iter().map(|it| it.cores).max().unwrap_or(0).into();
     }
     let state = JobEndState::ALL.into_iter().find(|it| it.as_str() == entry.state);
-    let usage = MeasuredRun::new(efficiency, state);
     let id =
         if entry.tasks.is_empty() { entry.id.to_string() } else { format!("{}_{}", entry.id, entry.tasks) };
     let because = if cause.is_empty() { String::new() } else { format!(": {cause}") };
@@ -207,6 +212,9 @@ fn report_of_history(mut history: JobHistory) -> FormattedReport {
         escape_controls(&format!("job {id} ({}): {}{because}", entry.name, entry.state)).to_string();
     let resume_state = request.as_ref().map_or(&[][..], |it| &it.resume_state);
     let replayed = job.as_mut().and_then(|job| Some((replay(job, resume_state, state.is_none())?, job)));
+    let raised_bytes = replayed.as_ref().map_or(0, |(report, _)| report.resized.mem_most_bytes);
+    efficiency.requested_bytes = efficiency.requested_bytes.max(raised_bytes);
+    let usage = MeasuredRun::new(efficiency, state);
     let Some((report, job)) = replayed else {
         let status = state.map(|_| entry.status);
         let event = JsonEvent::JobReport {

@@ -31,6 +31,15 @@ fn step_number(request: &ResourceRequest) -> u32 {
     request.step.as_ref().map_or(0, |step| step.number)
 }
 
+fn refuse_interactive(id: u64, request: &ResourceRequest) -> Result<(), LogError> {
+    if !request.is_interactive() {
+        return Ok(());
+    }
+    Err(LogError::NoSuchJob(format!(
+        "job {id} belongs to an srun or salloc, and only its steps have output: name one, as in {id}.0"
+    )))
+}
+
 fn new_replica(
     record: &JobRecord,
     request: &ResourceRequest,
@@ -66,6 +75,7 @@ pub(super) fn open_job(
         }
     }
     let attached = connection.watch(job)?;
+    refuse_interactive(attached.id, &attached.resource_request)?;
     let (id, step) = (attached.id, step_number(&attached.resource_request));
     let record = attached.record().map_err(|error| connection.invalid_answer(error))?;
     let replica = new_replica(&record, &attached.resource_request, nodes)
@@ -91,6 +101,7 @@ fn from_history(
             )));
         }
     };
+    refuse_interactive(id, &request)?;
     let recorded = RecordedJob::decode(*records).map_err(|error| connection.invalid_answer(error))?;
     let RecordedJob { record, decisions, is_truncated, state, nodes: names } = recorded;
     // A node may have been removed since, or have another number.

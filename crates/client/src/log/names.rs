@@ -54,6 +54,12 @@ pub struct OutputNames {
     pub(super) ranks: u32,
 }
 
+/// A name such as `/dev/stdout` would lead a reader to a stream of its own.
+fn is_device(pattern: &[u8]) -> bool {
+    let path = Path::new(OsStr::from_bytes(pattern));
+    path.starts_with("/proc") || path.starts_with("/dev") && !path.starts_with("/dev/shm")
+}
+
 impl OutputNames {
     /// `id` is the job's number at a scheduler, and `step` its number as a step of a script.
     #[must_use]
@@ -62,6 +68,7 @@ impl OutputNames {
         let target = |to: &Option<OutputTarget>| match to {
             None => StreamTarget::Dcrun,
             Some(OutputTarget::Nowhere) => StreamTarget::Nowhere,
+            Some(OutputTarget::File(pattern)) if is_device(pattern) => StreamTarget::Nowhere,
             Some(OutputTarget::File(pattern)) => {
                 StreamTarget::File(Path::new(OsStr::from_bytes(pattern)).into())
             }

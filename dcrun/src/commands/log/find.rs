@@ -6,12 +6,12 @@ use super::failure;
 use crate::run::history::{self, LoggedJob};
 use crate::run::prepare::ProcessEnv;
 use dc_client::log::{JobLog, LogError};
+use dc_client::numbered_job::NumberedJob;
 use dc_client::{ClusterError, SchedulerConnection, SchedulerTarget};
 use dc_config::UserDirs;
 use dc_model::JobUuid;
 use dc_model::cluster::client::JobRef;
-use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
-use dc_model::slurm::split_job_id;
+use dc_model::cluster::query::accounting::NOT_ENDED_MS;
 use dc_model::syntax::shell::quoted;
 use dc_sys::files::OpenDir;
 use std::ffi::OsStr;
@@ -20,35 +20,6 @@ use std::time::Duration;
 
 /// How often the scheduler is asked for a step that has not begun.
 const STEP_POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-/// A job by its number, as in `7`, `7_3`, `7.0` and `7_3.0`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct NumberedJob {
-    pub id: u64,
-    pub task: Option<u32>,
-    pub step: Option<u32>,
-}
-
-impl NumberedJob {
-    pub fn parse(word: &OsStr) -> Option<Self> {
-        let text = word.to_str()?;
-        let (job, step) = match text.split_once('.') {
-            Some((job, "batch")) => (job, None),
-            Some((job, step)) => (job, Some(step.parse().ok()?)),
-            None => (text, None),
-        };
-        let (id, task) = match job.split_once('_') {
-            Some((id, task)) => (id.parse().ok()?, Some(task.parse().ok()?)),
-            None => split_job_id(job.parse().ok()?),
-        };
-        Some(Self { id, task, step })
-    }
-
-    /// The name of the job or task without the step.
-    pub fn script_name(&self) -> String {
-        self.task.map_or_else(|| self.id.to_string(), |task| format!("{}_{task}", self.id))
-    }
-}
 
 /// Opens the output of the job with this number, uuid or directory. With `waits`, waits for a step to begin.
 pub(super) fn open_log(word: &OsStr, sched: &SchedulerArgs, waits: bool) -> Result<JobLog, CliError> {
@@ -139,15 +110,9 @@ fn open_numbered(target: &SchedulerTarget, job: NumberedJob, waits: bool) -> Res
     let Some(step) = job.step else {
         return JobLog::of_cluster_job(target, connection, JobRef::Id(job.id), job.task);
     };
-    let name = job.task.map_or_else(|| step.to_string(), |task| format!("{task}.{step}"));
     loop {
-        let query =
-            AccountingQuery { ids: vec![job.id], until_ms: NOT_ENDED_MS, ..AccountingQuery::default() };
-        let entries = connection.accounting_entries(query)?;
-        // A script that runs again has its steps again.
-        if let Some(id) =
-            entries.iter().filter(|it| it.parent == job.id && it.step == name).map(|it| it.id).max()
-        {
+        let entries = connection.accounting_entries(job.accounting_query())?;
+        if let Some(id) = job.find_step(&entries) {
             return JobLog::of_cluster_job(target, connection, JobRef::Id(id), None);
         }
         let scripts = || entries.iter().filter(|it| it.id == job.id);
@@ -177,19 +142,5 @@ pub(super) fn to_cli_error(error: LogError) -> CliError {
     match error {
         LogError::NoSuchJob(text) | LogError::Cluster(ClusterError::Refused { text, .. }) => failure(text),
         error => error.into(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn jobs_tasks_and_steps_are_parsed() {
-        let parse = |word: &str| NumberedJob::parse(word.as_ref()).map(|it| (it.id, it.task, it.step));
-        assert_eq!(parse("7_3.0"), Some((7, Some(3), Some(0))));
-        assert_eq!(parse("7.batch"), Some((7, None, None)));
-        assert_eq!(parse(&dc_model::slurm::job_id(7, Some(3)).to_string()), Some((7, Some(3), None)));
-        assert_eq!(["", "7_", "7.", "7_[1-2]", "-7", "./7"].map(parse), [None; 6]);
     }
 }

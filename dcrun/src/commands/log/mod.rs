@@ -5,12 +5,16 @@ mod find;
 use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs};
 use clap::Parser;
 use dc_client::log::{JobLog, LogEvent, LogFile, OutputStream, StreamTarget};
+use dc_client::numbered_job::NumberedJob;
 use dc_model::exit;
 use dc_sys::files::escaped;
-use find::{NumberedJob, open_log, to_cli_error};
+use find::{open_log, to_cli_error};
+use nix::poll::{PollFd, PollFlags, poll};
+use nix::sys::stat::{FileStat, fstat, stat};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::Write;
+use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -53,6 +57,22 @@ fn failure(text: impl Into<String>) -> CliError {
     CliError::WithStatus(EXIT_PARTIAL_FAILURE, text.into())
 }
 
+/// Whether dclog would read what it prints, without end.
+fn is_own_output(file: &LogFile) -> bool {
+    let id = |it: FileStat| (it.st_dev, it.st_ino);
+    let own = [fstat(std::io::stdout()), fstat(std::io::stderr())].map(|it| it.map(id));
+    stat(&file.path).is_ok_and(|it| own.contains(&Ok(id(it))))
+}
+
+/// Fails as a write would if standard output is a pipe whose reader has gone.
+fn check_reader_exists() -> std::io::Result<()> {
+    let stdout = std::io::stdout();
+    let mut fds = [PollFd::new(stdout.as_fd(), PollFlags::empty())];
+    let _ = poll(&mut fds, 0u8);
+    let is_broken = fds[0].revents().is_some_and(|it| it.contains(PollFlags::POLLERR));
+    if is_broken { Err(std::io::ErrorKind::BrokenPipe.into()) } else { Ok(()) }
+}
+
 /// What was printed last on one of dclog's own streams.
 #[derive(Default)]
 struct StreamState {
@@ -80,7 +100,11 @@ impl LogPrinter<'_, '_> {
         let state = &mut self.streams[stream as usize];
         let mut header = String::new();
         if let Some(new) = file.as_ref().filter(|_| file != state.file) {
-            header.extend(state.is_within_line.then_some('\n'));
+            if is_own_output(new) {
+                let name = escaped(&new.path);
+                return Err(failure(format!("{name} is also dclog's own output: redirect dclog elsewhere")));
+            }
+            header.extend((state.is_within_line && self.names_files).then_some('\n'));
             if self.names_files && (has_several_files || new.node.is_some()) {
                 let node = new.node.as_ref().map(|node| format!("{}:", escaped(node))).unwrap_or_default();
                 header += &format!("==> {node}{} <==\n", escaped(&new.path));
@@ -125,6 +149,7 @@ impl LogPrinter<'_, '_> {
                 }
             }
             log.wait();
+            check_reader_exists()?;
         }
     }
 }
@@ -134,7 +159,7 @@ fn unavailable_output(log: &JobLog) -> Option<&'static str> {
     let names = log.names();
     match (&names.stdout, &names.stderr) {
         (StreamTarget::Nowhere, StreamTarget::Nowhere) => {
-            Some("the job's output is discarded: it has -o /dev/null")
+            Some("the job's output is discarded: its -o is /dev/null or another device")
         }
         (StreamTarget::Results, _) => {
             Some("the job's standard output is its result, which only its dcrun gets")

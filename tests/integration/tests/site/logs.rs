@@ -88,7 +88,15 @@ fn dclog_prints_tasks_and_says_what_is_missing() {
     assert_fails(&cluster, "99", "no job has the number 99");
     assert_fails(&cluster, "nonsense", "is not the number, uuid or directory of a job");
     assert_fails(&cluster, &submit(&cluster, "-o /dev/null", "true"), "is discarded");
+    assert_fails(&cluster, &submit(&cluster, "-o /dev/stdout", "true"), "is discarded");
+    let mut feeding = cluster.command("dclog", &["-f", &fifth]);
+    let fed =
+        feeding.stdout(File::options().append(true).open(cluster.path("o5")).unwrap()).output().unwrap();
+    assert!(fed.status.code() == Some(1) && fs::read(cluster.path("o5")).unwrap() == b"out 5\n", "{fed:?}");
     let held = submit(&cluster, "-H", "true");
+    let mut unread = cluster.command("dclog", &["-f", &held]).stdout(Stdio::piped()).spawn().unwrap();
+    drop(unread.stdout.take());
+    assert_eq!(Follower(unread, "/dev/null".into()).finish().0, Some(141));
     assert!(cluster.run("dccancel", &[&held]).status.success());
     assert_fails(&cluster, &held, "has ended without starting");
 }
@@ -118,6 +126,7 @@ fn dclog_prints_a_step_alone() {
     assert_eq!(cluster.run_captured("dclog", &["-f", &id]).1, "script\nfirst\n");
     assert_eq!(cluster.run_captured("dclog", &[&format!("{id}.0")]), (0, "first\n".into(), String::new()));
     assert_fails(&cluster, &format!("{id}.2"), "has had no step 2");
+    assert!(cluster.run_captured("dcrun", &["--report", &format!("{id}.0")]).1.contains("(echo): completed"));
     (0..2).for_each(|_| cluster.kill("dcd"));
     assert_fails(&cluster, &format!("{id}.0"), &format!("among the script's: dclog {id}"));
 }
