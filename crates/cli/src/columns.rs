@@ -29,7 +29,7 @@ pub fn names_of<R>(columns: &[TableColumn<R>]) -> Vec<&'static str> {
 }
 
 /// Names that mean the same column in dc's lists and Slurm's. A list that has one of them takes the others too.
-const SYNONYMS: [&[&str]; 12] = [
+const SYNONYMS: [&[&str]; 13] = [
     &["id", "jobid", "job", "jobidraw"],
     &["name", "jobname"],
     &["queue", "partition"],
@@ -40,6 +40,7 @@ const SYNONYMS: [&[&str]; 12] = [
     &["started", "start"],
     &["submitted", "submit"],
     &["status", "exitcode"],
+    &["peak", "maxrss"],
     &["features", "constraint"],
     &["node", "nodelist"],
 ];

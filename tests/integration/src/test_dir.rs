@@ -139,8 +139,7 @@ impl TestDir {
     pub fn job_dirs(&self) -> Vec<PathBuf> {
         let entries =
             fs::read_dir(self.state_dir().join("dc")).into_iter().flatten().map(|e| e.unwrap().path());
-        // The learned costs and the job list are not jobs, and are meant to remain.
-        let is_job = |path: &PathBuf| !path.ends_with("cost") && !path.ends_with("jobs");
+        let is_job = |path: &PathBuf| !["cost", "jobs", "usage"].iter().any(|kept| path.ends_with(kept));
         let mut jobs: Vec<_> = entries.filter(is_job).collect();
         jobs.sort();
         jobs

@@ -22,7 +22,11 @@ fn piped_stdin_goes_to_the_first_subtask() {
     let ask = test_dir.dcrun("-q --subtasks list -n 1 -i 2");
     let done = ask.shell_kernel("sed s/^/$DC_SUBTASK:/").run_with_stdin(b"x\n").assert_status(0);
     assert_eq!(done.stdout_text(), "2:x\n");
-    test_dir.dcrun("-n 2 -i 2 true").run().assert_status(125).assert_stderr(&["-i 2", "2 subtasks"]);
+    test_dir
+        .dcrun("-n 2 -i 2 true")
+        .run()
+        .assert_status(125)
+        .assert_stderr(&["-i 2", "the last subtask is 1"]);
     test_dir.assert_no_leftovers();
 }
 

@@ -210,7 +210,7 @@ fn jobs_are_held_changed_and_requeued() {
     assert!(reason(&cluster).contains("--begin"));
     assert_eq!(dcctl(&cluster, "update 1 begin=now").0, 0);
     wait_for_file_text(&cluster, "runs", "ocean 1\n");
-    assert!(dcctl(&cluster, "update 1 name=sea").2.contains("runs already"));
+    assert!(dcctl(&cluster, "update 1 name=sea").2.contains("only a waiting job"));
     assert_eq!(dcctl(&cluster, "requeue --hold 1").0, 0);
     submit(&cluster, &["-W", "-n", "4", "--wrap", "echo other >>runs; touch go"]);
     assert_eq!(dcctl(&cluster, "release 1").0, 0);

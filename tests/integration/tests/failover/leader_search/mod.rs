@@ -200,6 +200,6 @@ fn without_a_leader_a_command_gives_the_best_reason_in_one_line() {
     assert!(err.ends_with("standby: this is standby\n"), "{err}");
     let (status, _, err) = run("./absent,./standby,./cut-off");
     let reason =
-        format!("no scheduler leads, after 15 s: {}: this is cut-off\n", cluster.path("cut-off").display());
-    assert!(status != 0 && err.ends_with(&reason) && err.lines().count() == 1, "{err}");
+        format!("no scheduler leads, after 15 s: {}: this is cut-off; ", cluster.path("cut-off").display());
+    assert!(status != 0 && err.contains(&reason) && err.lines().count() == 1, "{err}");
 }

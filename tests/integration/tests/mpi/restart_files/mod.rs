@@ -252,7 +252,8 @@ fn scripts_go_on_in_an_array_after_a_cancel_and_after_a_lost_node() {
     };
     let assert_goes_on = |cluster: &TestCluster, name: &str, start: &str| {
         let file = cluster.net.shared_dir().join(name).join("out");
-        let has_restarted = |out: &String| out.contains("is done") || out.matches("starts at 0").count() > 1;
+        let has_restarted =
+            |out: &String| out.contains("rank 0 is done") || out.matches("starts at 0").count() > 1;
         let out = until(name, || fs::read_to_string(&file).ok().filter(has_restarted));
         assert!(out.contains("starts at 0") && out.contains(start), "{name}: {out}");
     };

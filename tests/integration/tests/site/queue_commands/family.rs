@@ -172,7 +172,7 @@ fn installed_completion_works_in_bash_zsh_and_fish() {
     for (shell, set_up) in [
         ("bash --norc", ". ~/.local/share/bash-completion/completions/dcqueue"),
         ("zsh -f", "bindkey -e; fpath+=(~/.local/share/zsh/site-functions); autoload compinit; compinit -uD"),
-        ("fish -N", "set -a fish_complete_path ~/.local/share/fish/vendor_completions.d"),
+        ("fish -N", "set -p fish_complete_path ~/.local/share/fish/vendor_completions.d"),
     ] {
         let command = installed.sh(&format!("exec {shell} -i")).env("DC_CONFIG", cluster.path("dc.toml"));
         let mut terminal = PtySession::start(&command);
