@@ -305,6 +305,7 @@ fn cluster_command_man_page_examples_run() {
             let (here, shown) = match here.as_str() {
                 // The running job is no MPI job.
                 "dcctl stacks 13" => ("dcctl stacks 12".into(), "job 12 (sh): 1 rank on n2".into()),
+                "dcctl explain 12" => (here, "job 12 has 1 core on 1 node".into()),
                 _ => (here, shown),
             };
             let ended = as_user(site.head(), user).arg(&here).run();
