@@ -51,12 +51,8 @@ fn request_of(job: &JobDetail) -> JobRequest {
     let (request, run) = (&job.resource_request, job.runs.first().filter(|_| !job.is_array));
     let size = &request.scheduling;
     let is_script = job.is_array || request.own_allocation.is_some();
-    let lanes = match job.is_array && request.own_allocation.is_some() {
-        true => request.policy().array_lanes_or(job.ranks).max(1),
-        false => 1,
-    };
-    let nodes = (request.node_request().nodes_min / if request.shape.is_none() { lanes } else { 1 }).max(1);
-    let (cores, parts) = if is_script { (size.cores_min / lanes, nodes) } else { (size.cores, job.ranks) };
+    let [cores, nodes] = request.cores_and_nodes(job.is_array, job.ranks);
+    let parts = if is_script { nodes } else { job.ranks };
     let totals = request.shape.as_ref().map(|shape| shape.totals_on(nodes, cores));
     let gpus =
         totals.as_ref().map_or(job.resources.get(GPU_KIND).unwrap_or(0).saturating_mul(parts), gpus_of);

@@ -129,9 +129,12 @@ impl SchedulerConnection {
         let read = |connection: &mut Self, request| {
             let mut all = Vec::new();
             loop {
-                let ToClient::Jobs { jobs, last, .. } = connection.wait_for_answer(request, signals)? else {
+                let ToClient::Jobs { mut jobs, last, requested, .. } =
+                    connection.wait_for_answer(request, signals)?
+                else {
                     return connection.unexpected_answer();
                 };
+                jobs.iter_mut().zip(requested).for_each(|(job, requested)| job.requested = requested);
                 all.extend(jobs);
                 if last {
                     return Ok(all);

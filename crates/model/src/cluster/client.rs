@@ -336,6 +336,8 @@ pub enum ToClient {
         /// The jobs; a long list is split over several answers.
         jobs: Vec<JobRow>,
         last: bool,
+        /// That field of each job, or nothing.
+        requested: Vec<[u32; 2]>,
     },
     Subtasks {
         request: u64,

@@ -227,7 +227,7 @@ layouts! { WireFormat;
         0x64 => Merge { job },
         0x65 => Ended { job, status },
         0x66 => Nodes { request, nodes: NodeRowsLayout },
-        0x67 => Jobs { request, jobs, last },
+        0x67 => Jobs { request, jobs, last; requested: BoundedList<FixedArray<WireFormat>> },
         0x68 => Subtasks { request, subtasks, last },
         0x69 => Text { request, text: BoundedText<{ 1 << 20 }> },
         0x6a => Attached { request, id, resource_request: LengthPrefixed<WireFormat>, record, seq, state },
@@ -267,7 +267,7 @@ layouts! { WireFormat;
     }
     struct JobRow {
         id, uuid, name: BoundedText<4096>, uid, state: StateText, reason: ReasonText, status, ranks, cores, nodes, subtasks,
-        subtasks_done, cells, cells_done, ran_ms, left_ms,
+        subtasks_done, cells, cells_done, ran_ms, left_ms, requested: crate::codec::NotEncoded,
     }
     struct SubtaskRow {
         subtask, state: StateText, cells, cells_done, attempt, rank, node: NodeName, ran_ms, left_ms,

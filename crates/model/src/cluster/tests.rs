@@ -235,6 +235,7 @@ fn sample_to_client_messages() -> Vec<ToClient> {
         ranks: 4,
         cores: 5,
         nodes: 6,
+        requested: [0; 2],
         subtasks: 7,
         subtasks_done: 8,
         cells: 9,
@@ -262,7 +263,7 @@ fn sample_to_client_messages() -> Vec<ToClient> {
         ToClient::Merge { job: JOB },
         ToClient::Ended { job: JOB, status: 2 },
         ToClient::Nodes { request: 1, nodes: vec![node] },
-        ToClient::Jobs { request: 1, jobs: vec![job], last: true },
+        ToClient::Jobs { request: 1, jobs: vec![job], last: true, requested: Vec::new() },
         ToClient::Subtasks { request: 1, subtasks: vec![subtask], last: false },
         ToClient::QueueStatus {
             request: 1,

@@ -8,7 +8,6 @@ pub use query::parse_query_time;
 
 use super::labels::LabelFilter;
 use super::list::{ListLayout, TableForm};
-use super::requests::fetch_requests;
 use super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, to_json_line};
 use clap::Parser;
 use dc_cli::columns::{TableColumn, names_of, select_columns};
@@ -18,9 +17,8 @@ use dc_model::cluster::JobRow;
 use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, AccountingRow, AccountingTotals, FILTER_VALUES_MAX, NOT_ENDED_MS,
 };
-use dc_model::cluster::query::detail::JobDetailFilter;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const EXAMPLES: &str = "Examples:
   dcacct                              # your jobs since midnight
@@ -196,13 +194,11 @@ fn show_requests_of_waiting(
     if !jobs.iter().any(is_waiting) {
         return Ok(());
     }
-    let uids = query.uids.iter().filter_map(|uid| u32::try_from(*uid).ok()).collect();
-    let selection =
-        JobDetailFilter { ids: query.ids.clone(), uids, include_steps: true, ..Default::default() };
-    let requests = fetch_requests(connection, selection)?;
+    let rows = connection.list_jobs(query.ids.clone(), false, &())?;
+    let requests: BTreeMap<_, _> = rows.iter().map(|row| (row.id, row.requested)).collect();
     for job in jobs.iter_mut().filter(|job| is_waiting(job)) {
-        if let Some(request) = requests.get(&job.id) {
-            (job.cores, job.nodes) = (request.resources.cores.into(), request.resources.nodes.into());
+        if let Some(requested) = requests.get(&job.id) {
+            [job.cores, job.nodes] = requested.map(u64::from);
         }
     }
     Ok(())

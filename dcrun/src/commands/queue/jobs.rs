@@ -40,14 +40,11 @@ impl DcqueueJobRow {
         self.request.map(|request| request.resources)
     }
 
-    /// The request of a job that has nothing else to show.
-    fn awaited(&self) -> Option<RequestedResources> {
-        self.requested().filter(|_| is_waiting(&self.row))
+    /// The cores and nodes that the job has, or waits for.
+    fn size(&self) -> [u32; 2] {
+        let is_waiting = self.row.cores == 0 && JobState::from_row(&self.row) == JobState::Waiting;
+        if is_waiting { self.row.requested } else { [self.row.cores, self.row.nodes] }
     }
-}
-
-fn is_waiting(row: &JobRow) -> bool {
-    row.cores == 0 && JobState::from_row(row) == JobState::Waiting
 }
 
 pub(super) const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
@@ -56,8 +53,8 @@ pub(super) const JOB_COLUMNS: &[TableColumn<DcqueueJobRow>] = &[
     TableColumn::left_aligned("user", |l| l.user.clone()),
     TableColumn::left_aligned("state", |l| job_state_name(&l.row).to_owned()),
     TableColumn::numeric("ranks", |l| l.row.ranks.to_string()),
-    TableColumn::numeric("cores", |l| l.awaited().map_or(l.row.cores, |it| it.cores).to_string()),
-    TableColumn::numeric("nodes", |l| l.awaited().map_or(l.row.nodes, |it| it.nodes).to_string()),
+    TableColumn::numeric("cores", |l| l.size()[0].to_string()),
+    TableColumn::numeric("nodes", |l| l.size()[1].to_string()),
     TableColumn::numeric("cells", |l| format!("{}/{}", l.row.cells_done, l.row.cells)),
     TableColumn::numeric("subtasks", |l| format!("{}/{}", l.row.subtasks_done, l.row.subtasks)),
     TableColumn::numeric("time", |l| format_optional_clock(l.row.ran_ms)),
@@ -220,9 +217,7 @@ pub(super) fn list_jobs(cli: &DcqueueCli, printer: &mut CommandPrinter<'_>) -> R
             false => vec![Default::default(); rows.len()],
         };
         let needs_usage = is_json || layout.has_any(&USAGE_COLUMNS);
-        let needs_requests = needs_usage
-            || layout.has_any(&REQUEST_COLUMNS)
-            || layout.has_any(&["cores", "nodes"]) && rows.iter().any(is_waiting);
+        let needs_requests = needs_usage || layout.has_any(&REQUEST_COLUMNS);
         let requests = match needs_requests {
             true => fetch_requests(&mut connection, job_filter.detail_filter())?,
             false => BTreeMap::new(),
@@ -289,6 +284,7 @@ mod tests {
             ranks: 8,
             cores: 4,
             nodes: 2,
+            requested: [0; 2],
             subtasks: 16,
             subtasks_done: 3,
             cells: 1000,

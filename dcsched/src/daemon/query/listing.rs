@@ -100,17 +100,22 @@ impl Daemon {
         let asked: Vec<JobId> = asked.into_iter().filter(is_asked).collect();
         let mut left = asked.len();
         if left == 0 {
-            self.send_to_client(connection, &ToClient::Jobs { request, jobs: Vec::new(), last: true });
+            self.send_to_client(
+                connection,
+                &ToClient::Jobs { request, jobs: Vec::new(), last: true, requested: Vec::new() },
+            );
         }
         for (i, chunk) in asked.chunks(ROWS_PER_MESSAGE_MAX).enumerate() {
             let rows = chunk.iter().enumerate();
-            let jobs = rows
+            let jobs: Vec<_> = rows
                 .filter_map(|(j, id)| {
                     self.job_row(*id, i * ROWS_PER_MESSAGE_MAX + j < PENDING_REASON_LOOKUPS_MAX)
                 })
                 .collect();
             left -= chunk.len();
-            self.send_to_client(connection, &ToClient::Jobs { request, jobs, last: left == 0 });
+            let has_requests = self.protocol_version(connection) >= dc_model::VERSION_7;
+            let requested = jobs.iter().filter(|_| has_requests).map(|job| job.requested).collect();
+            self.send_to_client(connection, &ToClient::Jobs { request, jobs, last: left == 0, requested });
         }
     }
 

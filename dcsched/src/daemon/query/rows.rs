@@ -131,6 +131,9 @@ impl Daemon {
             ranks: outline.ranks,
             cores,
             nodes,
+            requested: view
+                .resource_request()
+                .cores_and_nodes(self.job_cache.arrays.contains_key(&id), outline.ranks),
             subtasks: self.job_cache.subtask_count(&view),
             subtasks_done: tally.done,
             cells: tally.cells,

@@ -364,6 +364,7 @@ fn pending_reason_is_printed() {
             assert_eq!(ids, &[7]);
             let uuid = job.lock().unwrap().unwrap();
             let row = dc_model::cluster::JobRow {
+                requested: [0; 2],
                 id: 7,
                 uuid,
                 name: "true".to_owned(),
@@ -381,7 +382,12 @@ fn pending_reason_is_printed() {
                 ran_ms: None,
                 left_ms: None,
             };
-            answer.send(ToClient::Jobs { request: *request, jobs: vec![row], last: true });
+            answer.send(ToClient::Jobs {
+                request: *request,
+                jobs: vec![row],
+                last: true,
+                requested: Vec::new(),
+            });
             answer.send(records(uuid, 1, &all, all.len() as u64));
         }
         _ => {}

@@ -116,6 +116,16 @@ impl ResourceRequest {
         !self.detached && self.no_requeue && self.own_allocation.is_some()
     }
 
+    /// The cores and nodes that a job with this many ranks asks for; for an array, those of each task.
+    #[must_use]
+    pub fn cores_and_nodes(&self, is_array: bool, ranks: u32) -> [u32; 2] {
+        let has_allocation = self.own_allocation.is_some();
+        let lanes = if is_array && has_allocation { self.policy().array_lanes_or(ranks).max(1) } else { 1 };
+        let nodes = self.node_request().nodes_min / if self.shape.is_none() { lanes } else { 1 };
+        let size = &self.scheduling;
+        [if is_array || has_allocation { size.cores_min / lanes } else { size.cores }, nodes.max(1)]
+    }
+
     /// Clears the fields that a peer of version 6 cannot read.
     pub fn downgrade_to_version_6(&mut self) {
         (self.no_kill, self.array_task, self.shape, self.step_layout) = (false, None, None, None);
