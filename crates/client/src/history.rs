@@ -3,7 +3,10 @@
 
 use crate::log::OutputNames;
 use crate::report::{JobRunProgress, JobRunState};
+use dc_model::SubtaskId;
+use dc_model::job::JobRecord;
 pub use dc_spool::cost::state_directory;
+use dcsched_core::job::{DurableJobState, SubtaskPhase};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ffi::OsString;
@@ -51,6 +54,8 @@ pub enum JobLogLine {
         spool: JobLogPath,
         cwd: JobLogPath,
         command: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        name: Option<String>,
         /// The job's number, if a scheduler holds its state.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         id: Option<u64>,
@@ -71,7 +76,23 @@ pub enum JobLogLine {
         /// Whether the scheduler has kept the job's finished work, so that the job can be resumed.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_kept: bool,
+        /// dcrun's exit status.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        status: Option<u8>,
+        #[serde(default, skip_serializing_if = "String::is_empty")]
+        cause: String,
     },
+}
+
+/// Names the first subtask of a job that has failed for good, and why. Empty if none has.
+#[must_use]
+pub fn cause_of_failure(record: &JobRecord, state: &DurableJobState) -> String {
+    let mut subtasks = (0..).map(SubtaskId).zip(&state.subtasks);
+    let failed = subtasks.find(|(_, subtask)| subtask.phase == SubtaskPhase::Failed);
+    let line = failed.and_then(|(id, subtask)| {
+        Some(format!("subtask {}: {}", record.subtasks.get(id)?.display_name(id), subtask.last_outcome?))
+    });
+    line.unwrap_or_default()
 }
 
 /// A job as the job log describes it.
@@ -89,6 +110,11 @@ pub struct LoggedJob {
     pub cwd: PathBuf,
     /// The job's command, quoted for a shell.
     pub command: String,
+    /// `None` in the lines of earlier releases, like `status`.
+    pub name: Option<String>,
+    /// The exit status of the last run, and its [`cause_of_failure`].
+    pub status: Option<u8>,
+    pub cause: String,
     /// The job's state at the end of the last run, or its current state.
     pub progress: Option<JobRunProgress>,
     /// Whether the job's directory exists.
@@ -118,7 +144,7 @@ pub fn parse_job_log(lines: &str) -> Vec<LoggedJob> {
     let mut jobs: HashMap<String, (usize, LoggedJob)> = HashMap::new();
     for (at, line) in lines.lines().enumerate() {
         match serde_json::from_str(line) {
-            Ok(JobLogLine::Began { uuid, unix_s, host, spool, cwd, command, id, pid, output }) => {
+            Ok(JobLogLine::Began { uuid, unix_s, host, spool, cwd, command, name, id, pid, output }) => {
                 let past = LoggedJob {
                     uuid: uuid.clone(),
                     started_unix_s: unix_s,
@@ -127,6 +153,9 @@ pub fn parse_job_log(lines: &str) -> Vec<LoggedJob> {
                     spool: spool.into(),
                     cwd: cwd.into(),
                     command,
+                    name,
+                    status: None,
+                    cause: String::new(),
                     progress: None,
                     has_files: false,
                     id,
@@ -136,9 +165,10 @@ pub fn parse_job_log(lines: &str) -> Vec<LoggedJob> {
                 };
                 jobs.insert(uuid, (at, past));
             }
-            Ok(JobLogLine::Ended { uuid, unix_s, state, done, failed, subtasks, is_kept }) => {
+            Ok(JobLogLine::Ended { uuid, unix_s, state, done, failed, subtasks, is_kept, status, cause }) => {
                 if let Some((_, past)) = jobs.get_mut(&uuid) {
                     (past.ended_unix_s, past.has_resumable_work) = (Some(unix_s), is_kept);
+                    (past.status, past.cause) = (status, cause);
                     past.progress = Some(JobRunProgress { state, done, failed, total: subtasks });
                 }
             }
@@ -174,6 +204,7 @@ mod tests {
         let cwd = Path::new(std::ffi::OsStr::from_bytes(cwd)).into();
         let (host, command) = ("h".to_owned(), "./k 'a b'".to_owned());
         line(&JobLogLine::Began {
+            name: None,
             id: None,
             pid: None,
             output: None,
@@ -189,6 +220,8 @@ mod tests {
     fn ended(uuid: &str, state: JobRunState) -> String {
         line(&JobLogLine::Ended {
             is_kept: false,
+            status: None,
+            cause: String::new(),
             uuid: uuid.to_owned(),
             unix_s: 9,
             state,

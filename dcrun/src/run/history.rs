@@ -85,6 +85,7 @@ impl HistoryWriter {
             spool: spool.into(),
             cwd: at.cwd.as_path().into(),
             command,
+            name: Some(record.name.clone()),
             id,
             pid: id.map(|_| std::process::id()),
             output: id
@@ -97,10 +98,20 @@ impl HistoryWriter {
 
     /// Records the end of the run in the job history. `is_kept` says whether the scheduler keeps work that can be
     /// resumed.
-    pub fn record_end(&self, progress: JobRunProgress, is_kept: bool) {
+    pub fn record_end(&self, progress: JobRunProgress, is_kept: bool, status: u8, cause: String) {
         let JobRunProgress { state, done, failed, total } = progress;
         let (uuid, unix_s) = (self.uuid.clone(), now_unix_s());
-        self.append_line(&JobLogLine::Ended { uuid, unix_s, state, done, failed, subtasks: total, is_kept });
+        self.append_line(&JobLogLine::Ended {
+            uuid,
+            unix_s,
+            state,
+            done,
+            failed,
+            subtasks: total,
+            is_kept,
+            status: Some(status),
+            cause,
+        });
     }
 
     pub fn save_report(&self, report: FormattedReport, runs: u64, usage: Option<MeasuredRun>) {

@@ -5,6 +5,7 @@ use super::{Backend, OutputDrainState, RunEnd, RunExitSummary, RunLoop};
 use crate::messages;
 use crate::run::input::StdinForwarder;
 use crate::signals::{SignalAction, suspend_self, with_signals_unblocked};
+use dc_client::history::cause_of_failure;
 use dc_model::exit;
 use nix::libc::SIGKILL;
 use std::time::Duration;
@@ -78,9 +79,10 @@ impl<B: Backend> RunLoop<B> {
             Some(of_step) => (of_step, None),
             None => (status, advice),
         };
-        self.log
-            .iter()
-            .for_each(|log| log.record_end(reporter.account.progress(false), is_kept && self.is_resumable));
+        if let Some(log) = &self.log {
+            let cause = cause_of_failure(&reporter.record, reporter.job.durable());
+            log.record_end(reporter.account.progress(false), is_kept && self.is_resumable, status, cause);
+        }
         reporter.print_final_report(status, self.log.as_ref());
         report_saved_times(reporter, &saved);
         reporter.emit_end_event(status, is_kept);
