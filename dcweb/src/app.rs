@@ -7,14 +7,13 @@ use crate::job::description::Description;
 use crate::job_list::JobListCache;
 use crate::listings::Listings;
 use crate::local::LocalJobs;
-use crate::past_jobs::PastJobCache;
+use crate::past_jobs::{self, ForgottenJobs, PastJobCache};
 use crate::routes::events::StateChangeFeed;
 use crate::rows::{Job, JobDetail, JobStateGroup};
 use crate::watch::JobWatchers;
 use crate::{job_list, lock, now_unix_ms};
 use axum::http::StatusCode;
 use dc_model::cluster::FromClient;
-use dc_model::cluster::query::history::JobOrTask;
 use nix::unistd::geteuid;
 use serde::Serialize;
 use std::collections::HashMap;
@@ -74,6 +73,7 @@ pub struct WebApp {
     pub local_jobs: LocalJobs,
     pub job_list: JobListCache,
     pub past_jobs: PastJobCache,
+    pub forgotten_jobs: ForgottenJobs,
     pub listings: Listings,
     pub event_feed: StateChangeFeed,
     cluster: Option<WebSchedulerClient>,
@@ -99,6 +99,7 @@ impl WebApp {
             local_jobs,
             job_list: JobListCache::default(),
             past_jobs: PastJobCache::default(),
+            forgotten_jobs: ForgottenJobs::default(),
             listings: Listings::default(),
             event_feed: StateChangeFeed::default(),
             cluster,
@@ -176,7 +177,7 @@ impl WebApp {
         {
             return Ok(detail.clone());
         }
-        let job = job_list::fetch_jobs(cluster, &[id])?
+        let job = job_list::fetch_jobs(cluster, &self.forgotten_jobs, &[id])?
             .remove(&id)
             .ok_or_else(|| HttpError::job_not_found(&id.to_string()))?;
         let explain = || {
@@ -187,19 +188,18 @@ impl WebApp {
             if job.fields.state == "waiting" { explain().unwrap_or_default() } else { String::new() };
         let view = self.watches.get(id);
         // A record does not change and may be long, so it is fetched once.
-        let known =
-            recent.get(&id).map(|(_, it)| it.description.clone()).filter(|it| it.working_directory.is_some());
+        let known = recent
+            .get(&id)
+            .map(|(_, it)| it.description.clone())
+            .filter(|it| it.working_directory.is_some() || it.is_allocation());
         let needs_record = job.viewable && self.mode != Mode::Site && view.is_none() && known.is_none();
-        let history = cluster
-            .query_if_supported(|it| it.job_history(JobOrTask::whole(id), needs_record))?
-            .flatten()
-            .unwrap_or_default();
+        let history = past_jobs::fetch_history(cluster, id, needs_record)?.unwrap_or_default();
         let record = history.records.and_then(|records| dc_spool::job::decode(&records.job_record).ok());
         let description = known
-            .or_else(|| Some(Description::from_record(&record?, job.batch)))
+            .or_else(|| Some(Description::from_record(&record?, &job)))
             .unwrap_or_else(|| Description::from_row(&job));
         let mut detail = JobDetail {
-            job,
+            job: Job { interactive: description.is_allocation(), ..job },
             explanation,
             description,
             node_list: history.entry.nodelist,

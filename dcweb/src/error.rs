@@ -56,10 +56,19 @@ impl HttpError {
     }
 
     pub fn job_not_found(key: &str) -> Self {
-        Self::not_found(format!(
-            "there is no job {}: it never existed, or ended too long ago",
-            key.escape_debug()
-        ))
+        let is_number = |text: &str| text.parse::<u64>().is_ok();
+        Self::not_found(match key.split_once('_') {
+            Some((job, task)) if is_number(job) && is_number(task) => format!(
+                "{key} names a task, and routes take the number of a job: search the jobs for {key}, or ask for \
+                 jobs/{job}/history?task={task}"
+            ),
+            _ if key.contains('.') && key.split(['_', '.']).all(is_number) => {
+                format!(
+                    "{key} names a step, which routes know by a number of its own: jobs?search={key} gives it"
+                )
+            }
+            _ => format!("there is no job {}: it never existed, or ended too long ago", key.escape_debug()),
+        })
     }
 }
 

@@ -3,10 +3,12 @@
 
 use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
-use crate::rows::{Job, JobStateGroup};
+use crate::past_jobs::ForgottenJobs;
+use crate::rows::{Job, JobFigures, JobStateGroup};
 use crate::usage::{Requested, Used};
 use crate::{lock, past_jobs};
 use dc_client::{JobFields, JobState, SchedulerConnection};
+use dc_model::cluster::query::accounting::{AccountingEntry, FILTER_VALUES_MAX};
 use dc_model::cluster::query::detail::{JobDetail, JobDetailFilter};
 use dc_model::cluster::query::history::JobUsageFilter;
 use dc_model::cluster::{Hold, JobRow};
@@ -43,14 +45,38 @@ struct CachedJobList {
     expires_at: Option<Instant>,
 }
 
+type FiguresById = Arc<HashMap<u64, JobFigures>>;
+
 #[derive(Default)]
-pub struct JobListCache(Mutex<CachedJobList>);
+pub struct JobListCache {
+    list: Mutex<CachedJobList>,
+    figures: Mutex<Option<(Instant, FiguresById)>>,
+}
+
+fn expiry_of_fetch(started_at: Instant) -> Instant {
+    Instant::now() + (started_at.elapsed() * LIST_TTL_FACTOR).clamp(LIST_TTL_MIN, LIST_TTL_MAX)
+}
 
 impl JobListCache {
+    /// Returns the figures of the jobs in `list`, to sort them. Those of the newest jobs may be missing.
+    pub fn figures(&self, cluster: &WebSchedulerClient, list: &ClusterJobList) -> Result<FiguresById> {
+        let (mut cached, started_at) = (lock(&self.figures), Instant::now());
+        if let Some((_, figures)) = cached.as_ref().filter(|(expires_at, _)| *expires_at > started_at) {
+            return Ok(Arc::clone(figures));
+        }
+        let mut figures = HashMap::new();
+        for rows in list.rows.chunks(FILTER_VALUES_MAX) {
+            let ids: Vec<_> = rows.iter().map(|(row, _)| row.id).collect();
+            let jobs = fetch_jobs_or(cluster, &ids, |entry| Ok(past_jobs::job_from_entry(cluster, entry)))?;
+            figures.extend(jobs.iter().map(|(id, job)| (*id, JobFigures::of(job))));
+        }
+        Ok(Arc::clone(&cached.insert((expiry_of_fetch(started_at), Arc::new(figures))).1))
+    }
+
     /// Returns all jobs of the cluster, fetching them again if the cache has expired. If that fails, returns the last
     /// fetched list with the error.
     pub fn list(&self, cluster: &WebSchedulerClient) -> (Arc<ClusterJobList>, Option<HttpError>) {
-        let mut cached = lock(&self.0);
+        let mut cached = lock(&self.list);
         let started_at = Instant::now();
         if cached.expires_at.is_none_or(|due| due <= started_at) {
             let rows = match cluster.query(|connection| connection.list_jobs(Vec::new(), true, &())) {
@@ -61,28 +87,34 @@ impl JobListCache {
                 rows: rows.map(|(state, row)| (row, state)).collect(),
                 ..ClusterJobList::default()
             });
-            cached.expires_at = Some(
-                Instant::now() + (started_at.elapsed() * LIST_TTL_FACTOR).clamp(LIST_TTL_MIN, LIST_TTL_MAX),
-            );
+            cached.expires_at = Some(expiry_of_fetch(started_at));
         }
         (Arc::clone(&cached.list), None)
     }
 
     pub fn invalidate(&self) {
-        lock(&self.0).expires_at = None;
+        lock(&self.list).expires_at = None;
     }
 }
 
-/// Fetches these jobs with their use: from the scheduler or, if it has forgotten them, from the accounting database.
-pub fn fetch_jobs(cluster: &WebSchedulerClient, ids: &[u64]) -> Result<HashMap<u64, Job>> {
+/// Fetches these jobs with their use: from the scheduler or, if it has forgotten them, from their histories.
+pub fn fetch_jobs(
+    cluster: &WebSchedulerClient,
+    forgotten: &ForgottenJobs,
+    ids: &[u64],
+) -> Result<HashMap<u64, Job>> {
+    fetch_jobs_or(cluster, ids, |entry| forgotten.job(cluster, entry))
+}
+
+fn fetch_jobs_or(
+    cluster: &WebSchedulerClient,
+    ids: &[u64],
+    forgotten_job: impl Fn(&AccountingEntry) -> Result<Job>,
+) -> Result<HashMap<u64, Job>> {
     let mut jobs = fetch_current_jobs(cluster, ids)?;
-    let in_group = |group| {
-        let group_of = |id| {
-            jobs.get(id).map_or(JobStateGroup::Ended, |job| JobStateGroup::from_state_word(job.fields.state))
-        };
-        ids.iter().filter(|id| group_of(id) == group).copied().collect::<Vec<_>>()
-    };
-    let (running, ended) = (in_group(JobStateGroup::Running), in_group(JobStateGroup::Ended));
+    let group = |job: &Job| JobStateGroup::from_state_word(job.fields.state);
+    let running: Vec<_> =
+        jobs.iter().filter(|(_, job)| group(job) == JobStateGroup::Running).map(|(id, _)| *id).collect();
     if !running.is_empty() {
         let filter = JobUsageFilter { ids: running, ..JobUsageFilter::default() };
         for row in cluster.query(|connection| connection.job_usage(filter.clone()))? {
@@ -91,13 +123,23 @@ pub fn fetch_jobs(cluster: &WebSchedulerClient, ids: &[u64]) -> Result<HashMap<u
             }
         }
     }
-    for entry in past_jobs::fetch_own_entries(cluster, &ended)? {
+    let is_new =
+        |job: &Job| group(job) == JobStateGroup::Waiting && job.fields.ran_ms.is_none() && job.restarts == 0;
+    let booked: Vec<_> = ids.iter().filter(|id| !jobs.get(id).is_some_and(is_new)).copied().collect();
+    for entry in past_jobs::fetch_own_entries(cluster, &booked)? {
+        let Some(job) = jobs.get_mut(&entry.id) else {
+            jobs.insert(entry.id, forgotten_job(&entry)?);
+            continue;
+        };
         let booked = past_jobs::job_from_entry(cluster, &entry);
-        let Job { requested, used, started_unix_ms, ended_unix_ms, .. } = booked.clone();
-        let job = jobs.remove(&entry.id).unwrap_or(booked);
-        // The entry of a job that never ran has no cores.
-        let requested = job.requested.clone().filter(|_| entry.cores == 0).or(requested);
-        jobs.insert(entry.id, Job { requested, used, started_unix_ms, ended_unix_ms, ..job });
+        // The scheduler's row counts the time between two runs as well.
+        (job.fields.ran_ms, job.restarts) = (booked.fields.ran_ms.or(job.fields.ran_ms), booked.restarts);
+        if group(job) == JobStateGroup::Ended {
+            // The entry of a job that never ran has no cores.
+            job.requested = job.requested.take().filter(|_| entry.cores == 0).or(booked.requested);
+            (job.used, job.started_unix_ms, job.ended_unix_ms) =
+                (booked.used, booked.started_unix_ms, booked.ended_unix_ms);
+        }
     }
     Ok(jobs)
 }
@@ -140,9 +182,12 @@ pub fn job_from_row(
     let is_permitted = cluster.may_watch(row.uid);
     let held = detail.is_some_and(|detail| detail.resource_request.waits.held != Hold::No);
     let is_script = detail.is_some_and(|detail| detail.resource_request.own_allocation.is_some());
+    let interactive = detail.is_some_and(|detail| detail.resource_request.is_interactive());
     let actions = match JobStateGroup::from_state_word(fields.state) {
         JobStateGroup::Waiting if is_permitted => vec!["cancel", if held { "release" } else { "hold" }],
-        JobStateGroup::Running if is_permitted && is_script => vec!["cancel", "requeue", "signal"],
+        JobStateGroup::Running if is_permitted && is_script && !interactive => {
+            vec!["cancel", "requeue", "signal"]
+        }
         JobStateGroup::Running if is_permitted => vec!["cancel", "signal"],
         _ => Vec::new(),
     };
@@ -159,6 +204,8 @@ pub fn job_from_row(
         started_unix_ms: run.map(|run| run.started_ms).filter(|ms| *ms > 0),
         ended_unix_ms: run.map(|run| run.ended_ms).filter(|ms| *ms > 0),
         batch: is_script || detail.is_some_and(|detail| detail.is_array),
+        interactive,
+        restarts: run.map_or(0, |run| run.restarts.into()),
         parent: request.and_then(|request| request.allocation),
         step: step.map(|step| {
             step.task.map_or(String::new(), |task| format!("{task}.")) + &step.number.to_string()

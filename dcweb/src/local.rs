@@ -167,9 +167,10 @@ fn detail_from_job_log(past: &LoggedJob) -> JobDetail {
         _ => "interrupted",
     };
     let fields = JobFields {
-        name: record.as_ref().map_or_else(program, |record| record.name.clone()),
+        name: past.name.clone().or_else(|| Some(record.as_ref()?.name.clone())).unwrap_or_else(program),
         state,
-        status: (state == "completed").then_some(0),
+        reason: past.cause.clone(),
+        status: past.status.or((state == "completed").then_some(0)),
         subtasks: past.progress.map_or(0, |progress| progress.total as u32),
         subtasks_done: past.progress.map_or(0, |progress| progress.done as u32),
         ran_ms: past.ended_unix_s.and_then(|ended| ms(ended.saturating_sub(past.started_unix_s))),
@@ -178,12 +179,17 @@ fn detail_from_job_log(past: &LoggedJob) -> JobDetail {
     let job = Job {
         fields,
         submitted_unix_ms: ms(past.started_unix_s),
+        ended_unix_ms: past.ended_unix_s.and_then(ms),
         viewable: record.is_some(),
         ..Job::default()
     };
     JobDetail {
         job: as_local_job(past.uuid.clone(), job),
-        description: Description { command: Some(past.command.clone()), ..Description::default() },
+        description: Description {
+            command: Some(past.command.clone()),
+            working_directory: Some(past.cwd.display().to_string()),
+            ..Description::default()
+        },
         ..JobDetail::default()
     }
 }
@@ -294,7 +300,9 @@ impl LocalJobs {
             let (_, detail) = self.cache().logged.get(key).cloned().ok_or(error)?;
             Ok(JobDetail { job: Job { viewable: false, ..detail.job }, ..detail })
         })?;
-        Ok(JobDetail { job: with_usage(detail.job), ..detail })
+        // A journal has no dates.
+        let ended_unix_ms = self.cache().logged.get(key).and_then(|(_, logged)| logged.job.ended_unix_ms);
+        Ok(JobDetail { job: with_usage(Job { ended_unix_ms, ..detail.job }), ..detail })
     }
 
     pub fn view(&self, key: &str) -> Result<Arc<Mutex<WebJobView>>> {

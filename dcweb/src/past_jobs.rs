@@ -2,12 +2,14 @@
 
 use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
+use crate::job::WebJobView;
 use crate::rows::Job;
 use crate::usage::{Requested, Used};
 use crate::{lock, now_unix_ms};
 use dc_client::{JobFields, JobState};
 use dc_model::cluster::query::accounting::{AccountingEntry, AccountingQuery, NOT_ENDED_MS};
-use dc_model::cluster::query::history::JobHistory;
+use dc_model::cluster::query::history::{JobHistory, JobOrTask};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -16,6 +18,7 @@ const SEARCHES_MAX: usize = 4;
 /// The result of a search is reused this many times as long as it took, but at least for [`SEARCH_TTL_MIN`].
 const SEARCH_TTL_FACTOR: u32 = 50;
 const SEARCH_TTL_MIN: Duration = Duration::from_secs(1);
+const FORGOTTEN_JOBS_MAX: usize = 10_000;
 
 /// Selects the jobs that ended within `days`.
 #[derive(Clone, PartialEq, Eq)]
@@ -62,6 +65,38 @@ impl PastJobCache {
     }
 }
 
+/// The rows of jobs that the scheduler has forgotten, by number and date of their end. A history may be long and does
+/// not change, so each is fetched once.
+#[derive(Default)]
+pub struct ForgottenJobs(Mutex<HashMap<(u64, u64), Job>>);
+
+impl ForgottenJobs {
+    pub fn job(&self, cluster: &WebSchedulerClient, entry: &AccountingEntry) -> Result<Job> {
+        let key = (entry.id, entry.ended_ms);
+        if let Some(job) = lock(&self.0).get(&key) {
+            return Ok(job.clone());
+        }
+        let history = fetch_history(cluster, entry.id, true)?.unwrap_or_default();
+        let job = job_from_history(cluster, JobHistory { entry: entry.clone(), ..history });
+        let mut jobs = lock(&self.0);
+        if jobs.len() >= FORGOTTEN_JOBS_MAX {
+            jobs.clear();
+        }
+        jobs.extend((entry.ended_ms != NOT_ENDED_MS).then(|| (key, job.clone())));
+        Ok(job)
+    }
+}
+
+pub fn fetch_history(
+    cluster: &WebSchedulerClient,
+    id: u64,
+    with_records: bool,
+) -> Result<Option<JobHistory>> {
+    Ok(cluster
+        .query_if_supported(|connection| connection.job_history(JobOrTask::whole(id), with_records))?
+        .flatten())
+}
+
 pub fn days_ago_ms(days: u32) -> u64 {
     now_unix_ms().saturating_sub(u64::from(days) * 86_400_000)
 }
@@ -106,14 +141,11 @@ pub fn state_of(entry: &AccountingEntry) -> &'static str {
 }
 
 pub fn job_from_entry(cluster: &WebSchedulerClient, entry: &AccountingEntry) -> Job {
-    job_from_history(cluster, &JobHistory { entry: entry.clone(), ..JobHistory::default() })
-}
-
-pub fn job_from_history(cluster: &WebSchedulerClient, history: &JobHistory) -> Job {
-    let entry = &history.entry;
     let small = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
     let known = |number: u64| (number > 0 && number < NOT_ENDED_MS).then_some(number);
-    let is_completed = entry.state == "completed";
+    let (is_completed, is_batch) = (entry.state == "completed", entry.kernel == "(script)");
+    // A script, and each task of an array, is one cell.
+    let tasks_done = if is_batch { entry.cells.min(entry.subtasks) } else { 0 };
     let fields = JobFields {
         id: Some(entry.id),
         name: entry.name.clone(),
@@ -122,13 +154,24 @@ pub fn job_from_history(cluster: &WebSchedulerClient, history: &JobHistory) -> J
         queue: entry.queue.clone(),
         account: entry.account.clone(),
         state: state_of(entry),
-        reason: history.cause.clone(),
         status: known(entry.ended_ms).map(|_| entry.status as u8),
         nodes: small(entry.nodes),
         subtasks: small(entry.subtasks),
-        subtasks_done: if is_completed { small(entry.subtasks) } else { 0 },
-        cells: if is_completed { entry.cells } else { 0 },
-        cells_done: if is_completed { entry.cells } else { 0 },
+        subtasks_done: small(if is_completed { entry.subtasks } else { tasks_done }),
+        cells: if is_batch {
+            entry.subtasks
+        } else if is_completed {
+            entry.cells
+        } else {
+            0
+        },
+        cells_done: if is_batch {
+            tasks_done
+        } else if is_completed {
+            entry.cells
+        } else {
+            0
+        },
         ran_ms: known(entry.started_ms).map(|_| entry.elapsed_ms),
         ..JobFields::default()
     };
@@ -143,9 +186,40 @@ pub fn job_from_history(cluster: &WebSchedulerClient, history: &JobHistory) -> J
         limit_ms: known(entry.limit_ms),
         parent: known(entry.parent),
         step: Some(entry.step.clone()).filter(|step| !step.is_empty()),
-        batch: entry.kernel == "(script)",
-        requested: Some(Requested::from_history(history)),
+        batch: is_batch,
+        restarts: entry.restarts,
+        requested: Some(Requested::from_history(&JobHistory {
+            entry: entry.clone(),
+            ..JobHistory::default()
+        })),
         used: known(entry.ended_ms).and_then(|_| Used::from_entry(entry)),
         ..Job::default()
     }
+}
+
+/// Adds to a job's entry what its history tells. Only owner and operators get the records, which tell most.
+pub fn job_from_history(cluster: &WebSchedulerClient, history: JobHistory) -> Job {
+    let (mut job, is_task) = (job_from_entry(cluster, &history.entry), history.entry.position > 0);
+    job.fields.reason.clone_from(&history.cause);
+    let request = history.request.as_deref();
+    job.interactive = request.is_some_and(|it| it.is_interactive());
+    let changed_limit_s = request.and_then(|it| it.task_time_s);
+    if let Some(request) = request.filter(|it| !is_task && it.scheduling.cells > 0) {
+        (job.fields.cells, job.fields.cells_done) =
+            (request.scheduling.cells, history.entry.cells.min(request.scheduling.cells));
+    }
+    let Ok(Some(view)) = WebJobView::from_history(history) else { return job };
+    let (recorded, options) = (view.summary().job, &view.record().options);
+    (job.fields.uuid, job.fields.ranks) = (recorded.fields.uuid, recorded.fields.ranks);
+    job.interactive |= recorded.interactive;
+    if options.array.is_some() {
+        let limit_s = changed_limit_s.or(options.failure.subtask_time_s).filter(|seconds| *seconds > 0);
+        job.limit_ms = job.limit_ms.or(limit_s.map(|seconds| u64::from(seconds) * 1000));
+    }
+    // The records of a very large job lack its end.
+    if !is_task && recorded.fields.status.is_some() {
+        let JobFields { subtasks_done, cells, cells_done, .. } = recorded.fields;
+        job.fields = JobFields { subtasks_done, cells, cells_done, ..job.fields };
+    }
+    job
 }

@@ -23,6 +23,10 @@ pub struct Job {
     pub limit_ms: Option<u64>,
     /// Whether it is a batch script, or an array of them.
     pub batch: bool,
+    /// Whether it is the allocation of an salloc, or of an srun outside of a job. `batch` is true then too.
+    pub interactive: bool,
+    /// How often a script or its tasks have run again; of another job, its repeated attempts.
+    pub restarts: u64,
     /// The script in which it runs.
     pub parent: Option<u64>,
     /// For an srun its number in the script, as `0`, or `7.0` in task 7 of an array.
@@ -96,6 +100,30 @@ impl Report {
             attempts_lost: it.attempts_lost,
             restarts: it.restarts,
             slowest,
+        }
+    }
+}
+
+/// The figures of a job that lists show and are sorted by, and that a scheduler's row lacks.
+#[derive(Clone, Copy, Default)]
+pub struct JobFigures {
+    /// The job's cores, and the thousandths that are busy.
+    pub cores: (u64, u64),
+    pub peak_bytes: u64,
+    pub submitted_unix_ms: Option<u64>,
+    pub ran_ms: Option<u64>,
+}
+
+impl JobFigures {
+    pub fn of(job: &Job) -> Self {
+        let (requested, used) = (job.requested.as_ref(), job.used.as_ref());
+        let cores =
+            requested.map(|it| it.cores).filter(|cores| *cores > 0).unwrap_or(job.fields.cores.into());
+        Self {
+            cores: (cores, used.map_or(0, |it| (it.cores * 1000.0) as u64)),
+            peak_bytes: used.map_or(0, |it| it.compared_peak_bytes(requested)),
+            submitted_unix_ms: job.submitted_unix_ms,
+            ran_ms: job.fields.ran_ms,
         }
     }
 }

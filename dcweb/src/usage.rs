@@ -13,7 +13,7 @@ use utoipa::ToSchema;
 /// What a job holds or has held; while it waits, the least that it starts with. 0 is nothing, or unknown.
 #[derive(Clone, Debug, Serialize, ToSchema)]
 pub struct Requested {
-    cores: u64,
+    pub cores: u64,
     nodes: u64,
     gpus: u64,
     memory_bytes: u64,
@@ -87,7 +87,7 @@ impl Requested {
 #[schema(as = Measurements)]
 pub struct Used {
     /// Busy cores: lately while it runs, and the mean once it has ended.
-    cores: f64,
+    pub cores: f64,
     cpu_ms: u64,
     /// What it holds on all nodes; 0 once it has ended.
     memory_bytes: u64,
@@ -106,6 +106,12 @@ pub fn from_thousandths(milli: u64) -> f64 {
 }
 
 impl Used {
+    /// The peak that the requested memory had to cover.
+    pub fn compared_peak_bytes(&self, requested: Option<&Requested>) -> u64 {
+        let is_per_rank = |it: &Requested| it.memory_bytes > 0 && !matches!(it.memory_per, MemoryUnit::Node);
+        if requested.is_some_and(is_per_rank) { self.rank_peak_bytes } else { self.peak_bytes }
+    }
+
     pub fn while_running(Usage { totals, current }: Usage) -> Self {
         Self {
             cores: from_thousandths(current.cores_milli),

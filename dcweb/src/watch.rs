@@ -4,13 +4,13 @@ use crate::cluster::WebSchedulerClient;
 use crate::error::{HttpError, Result};
 use crate::job::WebJobView;
 use crate::lock;
+use crate::past_jobs::fetch_history;
 use dc_client::ClusterError;
 use dc_client::follow::{JobSubscription, SubscriptionUpdate};
 use dc_client::job_history::RecordedJob;
 use dc_model::SubtaskId;
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::query::accounting::NOT_ENDED_MS;
-use dc_model::cluster::query::history::{JobHistory, JobOrTask};
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
@@ -59,30 +59,14 @@ impl JobWatchers {
     }
 }
 
-fn fetch_history(cluster: &WebSchedulerClient, id: u64, with_records: bool) -> Result<Option<JobHistory>> {
-    Ok(cluster
-        .query_if_supported(|connection| connection.job_history(JobOrTask::whole(id), with_records))?
-        .flatten())
-}
-
 /// Makes a job's view from its history; `None` if it has not ended, or has no history.
 fn view_of_ended_job(cluster: &WebSchedulerClient, id: u64) -> Result<Option<WebJobView>> {
     if fetch_history(cluster, id, false)?.is_none_or(|history| history.entry.ended_ms == NOT_ENDED_MS) {
         return Ok(None);
     }
-    let Some(JobHistory { request: Some(request), records: Some(records), .. }) =
-        fetch_history(cluster, id, true)?
-    else {
-        return Ok(None);
-    };
-    let invalid = |error| HttpError::internal(format!("the history of job {id} cannot be read: {error}"));
-    let job = RecordedJob::decode(*records).map_err(invalid)?;
-    let mut view = WebJobView::for_cluster_job(job.record.clone(), id, &request).map_err(invalid)?;
-    view.replay(&job);
-    view.on_run_ended(false);
-    view.on_batch_end();
-    (view.is_followed, view.is_historic) = (false, true);
-    Ok(Some(view))
+    fetch_history(cluster, id, true)?
+        .map_or(Ok(None), WebJobView::from_history)
+        .map_err(|error| HttpError::internal(format!("the history of job {id} cannot be read: {error}")))
 }
 
 fn start_watching(cluster: &WebSchedulerClient, id: u64) -> Result<Arc<Mutex<WebJobView>>> {

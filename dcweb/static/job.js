@@ -145,7 +145,7 @@ export function jobPage(key, address) {
       empty(fetching.output ? "No subtasks" : "No subtasks or output", why),
     );
     const all = { ...fetching, ...subtasks?.cards };
-    const cards = [...names.map((name) => all[name]?.root), !subtasks && noRecords].filter(Boolean);
+    const cards = [...names.map((name) => all[name]?.root), !subtasks && !job.interactive && noRecords].filter(Boolean);
     if (cards.length === main.children.length && cards.every((it, at) => it === main.children[at])) return;
     main.replaceChildren(...cards);
     root.dispatchEvent(new Event("redraw"));

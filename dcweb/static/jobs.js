@@ -3,14 +3,14 @@
 import { jobButtons, jobNumber } from "./actions.js";
 import { ApiError, get, queryString } from "./api.js";
 import { el, patch } from "./dom.js";
-import { NONE, count, date, duration } from "./format.js";
+import { NONE, count, date, duration, plural } from "./format.js";
 import { refreshNow } from "./poll.js";
 import { coresCell, memoryCell } from "./use.js";
 import { badge, card, choice, empty, meter, pager, searchBox, sortable, table, tone } from "./widgets.js";
 
 const PAGE_SIZE = 50;
 export const ACTIVE = ["waiting", "running", "stopping", "merging"];
-const FAILED = ["failed", "timeout", "out-of-memory", "node-failed", "interrupted"];
+export const FAILED = ["failed", "timeout", "out-of-memory", "node-failed", "interrupted"];
 /** Labels, values of the filter, and the states that they count. @type {[string, string, (state: string) => boolean][]} */
 const GROUPS = [
   ["All", "", () => true],
@@ -36,22 +36,33 @@ export const jobBadge = (job) => badge(job.held && job.state === "waiting" ? "he
 
 /** Why a job waits, or has not completed. @param {import("./api.js").Row} job */
 export const causeOf = (job) =>
+  (job.interactive && /^the script on \S+: exit status 1$/.test(job.reason) ? "its command has failed" : "") ||
   job.reason.replace(/^subtask 0 on (?=\S+:)/, job.subtasks === 1 ? "on " : "$&") ||
   (job.state === "timeout" && job.limit_ms ? `the limit was ${duration(job.limit_ms)}` : "") ||
   (job.state === "failed" && job.status ? `exit status ${job.status}` : "");
+
+/** @param {import("./api.js").Row} job */
+export function restartNote({ restarts, batch, subtasks }) {
+  if (!restarts) return null;
+  if (!batch || subtasks > 1) return plural(restarts, batch ? "task restart" : "restart");
+  return restarts === 1 ? "requeued once" : `requeued ${count(restarts)} times`;
+}
 
 /** @param {import("./api.js").Row} job */
 function status(job) {
   if (causeOf(job)) return el("span.muted.clipped", { title: causeOf(job) }, causeOf(job));
   if (job.subtasks > 1 && job.step == null && (job.subtasks_done > 0 || job.subtasks > job.ranks))
     return meter(progress(job), `${count(job.subtasks_done)} / ${count(job.subtasks)}`, tone(job.state));
-  return null;
+  return el("span.muted", {}, restartNote(job));
 }
 
-/** @param {import("./api.js").Info} info */
-function columns(info) {
+/** @param {import("./api.js").Info} info @param {string} search May name a task of an array. */
+function columns(info, search) {
+  const [, array, task] = /^(\d+)_(\d+)$/.exec(search) ?? [];
   const name = (job) => [
-    el("a", { href: `#/jobs/${job.key}` }, job.name || "(no name)"),
+    job.key === array
+      ? el("a", { href: `#/jobs/${job.key}?task=${task}` }, `${job.name}, task ${task}`)
+      : el("a", { href: `#/jobs/${job.key}` }, job.name || "(no name)"),
     job.parent && el("span.muted", {}, ` in\u00a0job\u00a0${job.parent}`),
     el("small.muted.phone.clipped", {}, [job.user, causeOf(job)].filter(Boolean).join(" · ")),
   ];
@@ -65,8 +76,8 @@ function columns(info) {
     { title: "State", sort: "state", cell: jobBadge },
     { title: "Progress or cause", kind: "text minor", cell: status },
     { title: "Cores", sort: "cores", kind: "number minor", cell: coresCell },
-    { title: "Peak memory", kind: "number minor", cell: memoryCell },
-    { title: "Submitted", kind: "wide", cell: (job) => date(job.submitted_unix_ms) },
+    { title: "Peak memory", sort: "peak_bytes", kind: "number minor", cell: memoryCell },
+    { title: "Submitted", sort: "submitted_unix_ms", kind: "wide", cell: (job) => date(job.submitted_unix_ms) },
     { title: "Ran", sort: "ran_ms", kind: "number", cell: (job) => [duration(job.ran_ms), left(job)] },
     ...(info.can.control ? [{ title: "Actions", kind: "actions wide", cell: (job) => jobButtons(job, info) }] : []),
   ];
@@ -129,7 +140,7 @@ export function jobsPage(address) {
         );
     const sort = ({ sort, descending }) => change({ sort, descending: descending ? "true" : "" });
     const rows = answer.jobs.length
-      ? table(sortable(columns(info), filter, sort), answer.jobs, (job) => ({ key: job.key }))
+      ? table(sortable(columns(info, filter.search), filter, sort), answer.jobs, (job) => ({ key: job.key }))
       : none;
     patch(
       list,

@@ -5,6 +5,7 @@
 /** @type {Record<string, Kind>} */
 const KINDS = {
   script: { label: "Batch script", noun: "subtask", cards: ["use", "steps", "output", "script"] },
+  allocation: { label: "Interactive allocation", noun: "subtask", cards: ["use", "steps"] },
   array: { label: "Array", noun: "task", cards: ["map", "output", "use", "table", "steps", "timeline", "script"] },
   step: { label: "Step", noun: "task", cards: ["use", "table", "output"] },
   mpi: { label: "MPI job", noun: "rank", cards: ["use", "table", "output", "timeline"] },

@@ -3,7 +3,8 @@
 import { toast } from "./actions.js";
 import { ApiError, get, getBlob } from "./api.js";
 import { el, patch } from "./dom.js";
-import { bytes, capital, plural } from "./format.js";
+import { bytes, capital, date, plural } from "./format.js";
+import { FAILED } from "./jobs.js";
 import { LogPart } from "./log.js";
 import { refreshNow } from "./poll.js";
 import { renderLine } from "./terminal.js";
@@ -12,13 +13,32 @@ import { button, card, empty, pager, searchBox } from "./widgets.js";
 /** @typedef {import("./api.js").Row} Row */
 
 const PAGE_SIZE = 20;
+/** Clocks differ, and a file may get its last lines a little after the job's end. */
+const LATE_WRITE_MS = 60_000;
 const baseName = (/** @type {Row} */ file) => file.path.split("/").at(-1) || `output-${file.node}`;
 
 /** @param {Row} file @param {Row[]} all */
 function fileLabel(file, all) {
   if (!file.path) return `Sent to dcrun from ${file.node}`;
   const isTwice = all.some((other) => other !== file && other.path === file.path);
-  return [file.task != null && `Task ${file.task}`, baseName(file), isTwice && file.node].filter(Boolean).join(" · ");
+  const stream = file.stream === "stderr" && "standard error";
+  return [file.task != null && `Task ${file.task}`, baseName(file), stream, isTwice && file.node]
+    .filter(Boolean)
+    .join(" · ");
+}
+
+/** @param {Row} file */
+const fileName = (file) => (file.path ? el("code", {}, file.path) : `the copy on ${file.node}`);
+
+/** @param {Row} job @param {Row} [file] */
+function lateWriteNotice(job, file) {
+  if (job.status == null || !job.ended_unix_ms || !(file?.modified_unix_ms > job.ended_unix_ms + LATE_WRITE_MS)) return;
+  const when = date(file.modified_unix_ms);
+  return el(
+    "p.notice.busy",
+    {},
+    `This file was changed at ${when}, after the job's end: another job may have written it.`,
+  );
 }
 
 export class Output {
@@ -34,16 +54,19 @@ export class Output {
   wantsMore = false;
   /** @type {number | null} */
   task = null;
+  /** Whether the user has chosen the file. */
+  isChosen = false;
 
   /** @param {string} route */
   constructor(route) {
     this.route = route;
     [this.files, this.tools, this.body, this.foot] = [el("div.files"), el("div"), el("div"), el("div.pager")];
+    this.notice = el("div");
     this.matches = el("div.log.matches", { "aria-label": "Matching lines" });
     this.box = searchBox("Search the output", "", (search) =>
       this.change({ search, found: null, showsMatches: search !== "" }),
     );
-    this.root = card("Output", [this.files, this.box, this.tools], this.body, this.foot);
+    this.root = card("Output", [this.files, this.box, this.tools], this.notice, this.body, this.foot);
   }
 
   change(/** @type {Partial<Output>} */ values) {
@@ -98,7 +121,10 @@ export class Output {
         el("span.muted", {}, match.line),
         el("span", {}, renderLine({ text: match.text, styles: [] }, search)),
       );
-    patch(this.matches, matches.length ? matches.map(line) : el("span.muted", {}, "No line has this text."));
+    patch(
+      this.matches,
+      matches.length ? matches.map(line) : el("span.muted", {}, "No line of this file has the text."),
+    );
     this.show(this.matches);
     patch(
       this.foot,
@@ -106,7 +132,8 @@ export class Output {
         "span.muted.lead",
         {},
         plural(matches.length, "matching line"),
-        next != null && ` in the first ${bytes(next)}`,
+        next == null ? " in " : ` in the first ${bytes(next)} of `,
+        fileName(file),
       ),
       button("Search again", () => this.change({ found: null })),
       next != null && button("Search on", () => this.change({ wantsMore: true })),
@@ -136,14 +163,21 @@ export class Output {
     );
   }
 
-  /** @param {Row} _job @param {number | null} task Shows only this task of an array. */
-  async refresh(_job, task) {
-    if (task !== this.task) Object.assign(this, { task, offset: 0, file: null });
+  /** @param {Row} job @param {number | null} task Shows only this task of an array. */
+  async refresh(job, task) {
+    if (task !== this.task) Object.assign(this, { task, offset: 0, file: null, isChosen: false });
     try {
       const answer = await get(this.route, { task, offset: this.offset, limit: PAGE_SIZE });
       const { files } = answer;
-      if (!files.some((file) => file.index === this.file?.index)) this.open(files[0] ?? null);
-      const choose = (event) => refreshNow(this.open(files.find((file) => String(file.index) === event.target.value)));
+      const current = () => files.find((file) => file.index === this.file?.index);
+      const errors = FAILED.includes(job.state) && files.find((file) => file.stream === "stderr" && file.bytes > 0);
+      const isKept = current() && (this.isChosen || this.search || !errors || errors === current());
+      if (!isKept) this.open(errors || (files[0] ?? null));
+      patch(this.notice, lateWriteNotice(job, current()));
+      const choose = (event) => {
+        this.open(files.find((file) => String(file.index) === event.target.value));
+        this.change({ isChosen: true });
+      };
       const option = (file) =>
         el(
           "option",
@@ -155,6 +189,8 @@ export class Output {
         files.length > 1 && el("select", { "aria-label": "File", onchange: choose }, files.map(option)),
         pager(answer, PAGE_SIZE, (offset) => this.change({ offset })),
       );
+      // Once the user has chosen an option, the attribute `selected` has no effect.
+      if (files.length > 1) this.files.firstChild.value = this.file.index;
       patch(this.tools, this.file && button("Download", () => this.download()));
       this.box.hidden = !this.file;
       if (this.file) return await (this.showsMatches ? this.showMatches() : this.showPart());
@@ -170,6 +206,7 @@ export class Output {
 
   explain(/** @type {string} */ why) {
     this.show(empty("No output", why));
+    patch(this.notice);
     patch(this.foot);
   }
 }

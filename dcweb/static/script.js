@@ -15,6 +15,7 @@ export function stepsCard(route, hasLinks) {
   let offset = 0;
   const list = el("div");
   const root = Object.assign(card("Steps", null, list), { hidden: true });
+  root.classList.add("steps");
   const columns = [
     { title: "Step", cell: (step) => el("span.muted", {}, step.step ?? `job ${step.key}`) },
     {

@@ -3,7 +3,7 @@
 import { jobButtons, jobNumber } from "./actions.js";
 import { el } from "./dom.js";
 import { bytes, capital, count, date, duration, percent, plural, short } from "./format.js";
-import { ACTIVE, causeOf, jobBadge, progress } from "./jobs.js";
+import { ACTIVE, causeOf, jobBadge, progress, restartNote } from "./jobs.js";
 import { fullness, useStats } from "./use.js";
 import { card, facts, meter, stat, tone } from "./widgets.js";
 
@@ -38,9 +38,11 @@ function cause(job, /** @type {string} */ noun) {
 }
 
 /** @param {Row} job */
-function timeStat({ ran_ms, limit_ms, kind }) {
+function timeStat({ ran_ms, limit_ms, kind, batch, restarts }) {
   if (ran_ms == null) return limit_ms && stat("Time", duration(limit_ms), "requested");
   if (kind === "array") return stat("Ran", duration(ran_ms), limit_ms && `limit ${duration(limit_ms)} a task`);
+  if (batch && restarts > 0)
+    return stat("Ran", duration(ran_ms), ["in all runs", limit_ms && `, limit ${duration(limit_ms)} each`]);
   const fraction = ran_ms / limit_ms;
   return stat(
     "Ran",
@@ -56,15 +58,11 @@ function progressStats(job, noun, tiles) {
   const bar = meter(progress(job), "", job.state === "running" ? "busy" : "good");
   const nodes = job.nodes || job.requested?.nodes;
   const onNodes = nodes > 0 && `on ${plural(nodes, "node")}`;
-  if (job.kind === "script") return [];
+  if (["script", "allocation"].includes(job.kind)) return [];
   if (noun === "rank" || job.kind === "step") return stat(`${capital(noun)}s`, count(job.subtasks), onNodes);
   if (noun === "worker") {
-    const died = tiles?.columns.lost.reduce(
-      (sum, lost, id) => sum + (tiles.hasEnded && tiles.state(id) === "waiting" ? Math.max(0, lost - 1) : lost),
-      0,
-    );
     const working = tiles && job.status == null ? inState("computing") : job.ranks;
-    return [stat("Workers", count(working), onNodes), tiles && stat("Lost workers", count(died))];
+    return stat("Workers", count(working), onNodes);
   }
   if (noun === "task") {
     return [
@@ -73,7 +71,10 @@ function progressStats(job, noun, tiles) {
         stat(
           "Tasks failed",
           count(inState("failed")),
-          job.status == null && `${count(inState("computing"))} running, ${count(inState("waiting"))} waiting`,
+          ["computing", "waiting", "cancelled"]
+            .filter((state) => inState(state) > 0)
+            .map((state) => `${count(inState(state))} ${tiles.word(state)}`)
+            .join(", "),
         ),
     ];
   }
@@ -94,6 +95,7 @@ export function summary(job, info, kind, tiles) {
   const title = [
     el("h1", {}, job.name || "(no name)"),
     jobBadge(job),
+    job.restarts > 0 && el("span.badge.busy", {}, restartNote(job)),
     el("span.muted", {}, `Job ${jobNumber(job)}`, (what || parent) && [" · ", what || "Part", parent]),
   ];
   const last =
@@ -109,23 +111,37 @@ export function summary(job, info, kind, tiles) {
 
 const code = (/** @type {string | null} */ text) => text && el("code", {}, text);
 
-/** @param {Row} job */
-function requestCard({ requested: it, kind, limit_ms, ranks, queue, account }) {
-  const number = (value) => value > 0 && count(value);
+const number = (/** @type {number} */ value) => value > 0 && count(value);
+
+/** Nodes, cores and GPUs are those of the request only until the job starts. @param {Row} job */
+function requestCard({ requested: it, kind, batch, limit_ms, ran_ms, ranks, queue, account }) {
+  const least = ran_ms == null ? it : {};
   const pairs = [
-    ["Nodes", number(it.nodes)],
-    [kind === "array" ? "Cores at a time" : "Cores", number(it.cores)],
+    [{ step: "Tasks", items: "Workers" }[kind] ?? "Ranks", !batch && number(ranks)],
+    ["Nodes, at least", number(least.nodes)],
+    ["Cores, at least", number(least.cores)],
     [
       it.memory_per === "node" && it.nodes <= 1 ? "Memory" : `Memory of a ${it.memory_per}`,
       it.memory_bytes > 0 && bytes(it.memory_bytes),
     ],
-    ["GPUs", number(it.gpus)],
+    ["GPUs", number(least.gpus)],
     [kind === "array" ? "Time of a task" : "Time", limit_ms && duration(limit_ms)],
-    ["Tasks at a time", kind === "array" && count(ranks)],
+    ["Tasks at a time", kind === "array" && number(ranks)],
     ["Queue", queue],
     ["Account", account],
   ];
-  return card("Request", null, facts(pairs));
+  return pairs.some(([, value]) => value) && card("Request", null, facts(pairs));
+}
+
+/** @param {Row} job */
+function allocatedCard({ requested: it, status, source }) {
+  const isPeak = status != null || source === "local";
+  const pairs = [
+    [isPeak ? "Nodes used" : "Nodes", source !== "local" && number(it.nodes)],
+    [isPeak ? "Most cores at a time" : "Cores", number(it.cores)],
+    [isPeak ? "Most GPUs at a time" : "GPUs", number(it.gpus)],
+  ];
+  return pairs.some(([, value]) => value) && card("Allocated", null, facts(pairs));
 }
 
 /** @param {Row} items */
@@ -144,6 +160,7 @@ const itemsCard = (items) =>
       ],
       "long",
     ),
+    el("p.muted.footnote", {}, "Only the job's dcrun counts the items and the workers that die."),
   );
 
 /** @param {Row} job */
@@ -152,7 +169,7 @@ function detailsCard(job) {
   const pairs = [
     ["User", job.user],
     ["Nodes", job.node_list],
-    ["Ranks", !job.batch && !job.items && job.ranks > 0 && count(job.ranks)],
+    ["Ranks", !job.requested && !job.batch && number(job.ranks)],
     ["Submitted", when(job.submitted_unix_ms)],
     ["Started", when(job.started_unix_ms)],
     ["Ended", when(job.ended_unix_ms)],
@@ -197,5 +214,6 @@ export const factCards = (job) => [
   job.items && itemsCard(job.items),
   job.report && !ACTIVE.includes(job.state) && reportCard(job.report),
   job.requested && requestCard(job),
+  job.requested && job.ran_ms != null && job.state !== "waiting" && allocatedCard(job),
   detailsCard(job),
 ];

@@ -30,22 +30,27 @@ export class Tiles {
     this.cursor = null;
     this.selected = -1;
     this.hasEnded = false;
+    this.isStep = false;
   }
 
   /** @param {Row} events @returns {boolean} Whether a subtask changed. */
   apply({ cursor, whole, states, nodes, causes, subtasks, job }) {
     const hadEnded = this.hasEnded;
     this.hasEnded = job.status != null;
+    this.isStep = job.kind === "step";
     this.cursor = cursor;
     this.nodes = nodes;
     this.states = states.map((state) => (state === "split" ? "waiting" : state));
+    if (this.layout.tasks) this.states.push("cancelled");
     for (const name of COLUMNS) {
       if (whole) this.columns[name] = subtasks[name];
       else subtasks.id.forEach((id, at) => (this.columns[name][id] = subtasks[name][at]));
     }
     subtasks.cause.forEach((cause, at) => {
       const id = whole ? at : subtasks.id[at];
-      if (cause < 0) this.causes.delete(id);
+      const isCancelled = this.layout.tasks && causes[cause] === "cancelled";
+      if (isCancelled) this.columns.state[id] = states.length;
+      if (cause < 0 || isCancelled) this.causes.delete(id);
       else this.causes.set(id, causes[cause]);
     });
     return whole || subtasks.id.length > 0 || hadEnded !== this.hasEnded;
@@ -80,7 +85,11 @@ export class Tiles {
 
   /** A state in the words of the job's kind. @param {string} state */
   word(state) {
-    if (state === "waiting" && this.hasEnded) return ["rank", "worker"].includes(this.noun) ? "stopped" : "not done";
+    if (state === "waiting" && this.hasEnded) {
+      // Tasks and ranks that start together count as done only if all succeed.
+      if (this.isStep || this.noun === "rank") return this.nodes.length ? "ended" : "not started";
+      return this.noun === "worker" ? "stopped" : "not done";
+    }
     return state === "computing" && this.noun !== "subtask" ? "running" : state;
   }
 
@@ -101,15 +110,15 @@ export class Tiles {
 
   /** Whether a subtask has lost an attempt besides the one with which it ended. @param {number} id */
   wasRestarted(id) {
-    return (
-      this.columns.lost[id] > (this.state(id) === "failed" || (this.hasEnded && this.state(id) === "waiting") ? 1 : 0)
-    );
+    const state = this.state(id);
+    const isLastLost = ["failed", "cancelled"].includes(state) || (this.hasEnded && state === "waiting");
+    return this.columns.lost[id] > Number(isLastLost);
   }
 
   /** In ms; -1 until the subtask is computed. @param {number} id */
   timePerCell(id) {
     const [ran, cells, state] = [this.columns.ran_ms[id], this.layout.cells[id], this.state(id)];
-    return ran < 0 || !cells || state === "computing" || state === "waiting" || state === "failed" ? -1 : ran / cells;
+    return ran < 0 || !cells || ["computing", "waiting", "failed", "cancelled"].includes(state) ? -1 : ran / cells;
   }
 
   /** The number of subtasks for each value of a column. @param {"state" | "node"} column */

@@ -43,7 +43,7 @@ export function useStats(job) {
     limit > 0 && requested.memory_per !== "node" ? ` a ${requested.memory_per}` : requested?.nodes > 1 ? " a node" : "";
   if (!used)
     return [
-      cores > 0 && stat("Cores", count(cores), requested && "requested"),
+      cores > 0 && stat("Cores", count(cores), requested && (job.ran_ms == null ? "requested" : "allocated")),
       limit > 0 && stat("Memory", bytes(limit), `requested${unit && ` for${unit}`}`),
     ];
   const busy = (label, part, whole) =>

@@ -1,5 +1,6 @@
 //! What only a job's record tells: its kind, its command and its paths.
 
+use crate::rows::Job;
 use dc_model::job::{ItemOptions, JobRecord};
 use dc_model::syntax::shell::quoted;
 use serde::Serialize;
@@ -8,6 +9,8 @@ use std::os::unix::ffi::OsStrExt;
 use utoipa::ToSchema;
 
 const COMMAND_CHARS_MAX: usize = 2000;
+/// The beginning of the script with which salloc and srun hold an allocation.
+const PLACEHOLDER_START: &[u8] = b"trap : HUP INT USR1 USR2; trap 'kill $!; exit 0' URG;";
 
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct Description {
@@ -20,17 +23,22 @@ pub struct Description {
 }
 
 impl Description {
-    pub fn from_record(record: &JobRecord, is_batch: bool) -> Self {
+    pub fn from_record(record: &JobRecord, job: &Job) -> Self {
+        let script = record.submitted_script();
+        // The request of `salloc --no-shell` is like that of a batch script.
+        if job.interactive || script.as_ref().is_some_and(|it| it.text.starts_with(PLACEHOLDER_START)) {
+            return Self { kind: Some(JobKind::Allocation), ..Self::default() };
+        }
         let join = |words: &[Vec<u8>]| {
             words.iter().map(|word| quoted(OsStr::from_bytes(word))).collect::<Vec<_>>().join(" ")
         };
-        let command = match record.submitted_script() {
+        let command = match script {
             Some(script) if script.is_wrapped => String::from_utf8_lossy(&script.text).trim().to_owned(),
             Some(script) => join(&[vec![script.name], script.args].concat()),
             None => join(&record.argv),
         };
         Self {
-            kind: Some(JobKind::of(record, is_batch)),
+            kind: Some(JobKind::of(record, job.batch)),
             command: (!command.is_empty()).then(|| command.chars().take(COMMAND_CHARS_MAX).collect()),
             working_directory: Some(record.cwd.components().as_path().display().to_string()),
             items: record.options.items.as_ref().map(Items::from_options),
@@ -38,20 +46,30 @@ impl Description {
     }
 
     /// What anyone may know of a job.
-    pub fn from_row(job: &crate::rows::Job) -> Self {
-        let of_batch = if job.fields.subtasks > 1 { JobKind::Array } else { JobKind::Script };
+    pub fn from_row(job: &Job) -> Self {
+        let of_batch = match job.fields.subtasks {
+            _ if job.interactive => JobKind::Allocation,
+            ..=1 => JobKind::Script,
+            _ => JobKind::Array,
+        };
         Self {
             kind: job.batch.then_some(of_batch).or(job.step.as_ref().map(|_| JobKind::Step)),
             ..Self::default()
         }
     }
+
+    pub fn is_allocation(&self) -> bool {
+        self.kind == Some(JobKind::Allocation)
+    }
 }
 
-/// An MPI job may have a domain too. `subtasks` is any other job of dcrun: a list, files, or plain ranks.
+/// `allocation` is that of an salloc, or of an srun outside of a job. An MPI job may have a domain too.
+/// `subtasks` is any other job of dcrun: a list, files, or plain ranks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum JobKind {
     Script,
+    Allocation,
     Array,
     Step,
     Mpi,

@@ -10,14 +10,16 @@ use crate::output::files::{JobOutput, Launch};
 use crate::output::source::OutputReader;
 use crate::rows::{Job, JobDetail, Report};
 use dc_client::JobFields;
+use dc_client::history::cause_of_failure;
 use dc_client::job_history::RecordedJob;
 use dc_client::log::OutputNames;
 use dc_client::replica::JobReplica;
 use dc_client::report::{JobReportBuilder, JobRunState};
+use dc_model::cluster::query::history::JobHistory;
 use dc_model::cluster::{NodeRow, RankProgress, ResourceRequest};
 use dc_model::codec::{ByteReader, DecodeError};
 use dc_model::job::JobRecord;
-use dc_model::{CpuSet, Record, SubtaskId, Topology};
+use dc_model::{CpuSet, LaunchStage, Outcome, Record, SubtaskId, Topology};
 use dcsched_core::cost::CostModel;
 use dcsched_core::job::{DurableJobState, JobPhase, JobSpec, SubtaskPhase};
 use description::Description;
@@ -96,6 +98,24 @@ impl WebJobView {
         Ok(view)
     }
 
+    /// Makes the view of an ended job; `None` if its history has no records.
+    pub fn from_history(history: JobHistory) -> Result<Option<Self>, DecodeError> {
+        let JobHistory { entry, request: Some(request), records: Some(records), .. } = history else {
+            return Ok(None);
+        };
+        let job = RecordedJob::decode(*records)?;
+        let mut view = Self::for_cluster_job(job.record.clone(), entry.id, &request)?;
+        view.replay(&job);
+        view.on_run_ended(false);
+        view.on_batch_end();
+        (view.is_followed, view.is_historic) = (false, true);
+        Ok(Some(view))
+    }
+
+    pub fn record(&self) -> &JobRecord {
+        &self.record
+    }
+
     /// Applies the records of a job's history, which the view must not have had any of.
     pub fn replay(&mut self, job: &RecordedJob) {
         let is_unnamed = |(number, _): &&(u32, String)| self.replica.node(*number).is_none();
@@ -164,7 +184,9 @@ impl WebJobView {
                 self.timeline_builder.on_epoch();
                 self.all_changed_version = self.version;
             }
-            Record::Merging | Record::Merged => self.all_changed_version = self.version,
+            Record::Merging | Record::Merged | Record::Ended { .. } => {
+                self.all_changed_version = self.version
+            }
             Record::Node { ref host, .. } => self.host.clone_from(host),
             Record::Launched { subtask, attempt, rank, ref cpus, node } => {
                 let cores = self.replica.spec().needs[subtask.index()].cores;
@@ -186,7 +208,15 @@ impl WebJobView {
                 self.subtask_states[subtask.index()].ran_ms =
                     self.timeline_builder.on_ended(subtask, TimelineBarKind::Done)
             }
-            Record::AttemptFailed { subtask, .. } => {
+            Record::AttemptFailed { subtask, outcome: Outcome::CANCELLED, .. }
+                if self.record.options.array.is_some() =>
+            {
+                self.record_lost_attempt(subtask, TimelineBarKind::Abandoned)
+            }
+            Record::AttemptFailed { subtask, outcome, .. } => {
+                if let Outcome::NotLaunched { stage: LaunchStage::Time, errno: limit_s } = outcome {
+                    self.timeline_builder.on_timed_out(subtask, f64::from(limit_s) * 1000.0, self.clock_ms());
+                }
                 self.record_lost_attempt(subtask, TimelineBarKind::Failed)
             }
             Record::GivenUp { subtask, .. } => self.record_lost_attempt(subtask, TimelineBarKind::Abandoned),
@@ -383,13 +413,9 @@ impl WebJobView {
 
     /// Adds to a job's details what only its records tell.
     pub fn describe(&self, mut detail: JobDetail) -> JobDetail {
-        // The accounting database has neither the uuid of a job nor its progress.
-        if detail.job.fields.uuid.is_empty() {
-            let JobFields { uuid, ranks, subtasks_done, cells, cells_done, .. } = self.summary().job.fields;
-            detail.job.fields =
-                JobFields { uuid, ranks, subtasks_done, cells, cells_done, ..detail.job.fields };
-        }
-        JobDetail { description: Description::from_record(&self.record, detail.job.batch), ..detail }
+        let description = Description::from_record(&self.record, &detail.job);
+        detail.job.interactive = description.is_allocation();
+        JobDetail { description, ..detail }
     }
 
     /// Builds the job's details (state, progress and report) from its journal records.
@@ -413,7 +439,7 @@ impl WebJobView {
             uuid: self.record.uuid.to_string(),
             name: self.record.name.clone(),
             state,
-            reason: if state == "failed" { self.cause_of_failure() } else { String::new() },
+            reason: if state == "failed" { cause_of_failure(&self.record, durable) } else { String::new() },
             status: self.status(),
             ranks: self.record.options.ranks,
             cores: self
@@ -431,10 +457,9 @@ impl WebJobView {
             left_ms: (state == "running" && cells_done > 0).then_some(left_ms as u64),
             ..JobFields::default()
         };
-        let job = Job { fields, ..Job::default() };
-        let report = self
-            .report_builder
-            .report()
+        let report = self.report_builder.report();
+        let job = Job { fields, restarts: report.as_ref().map_or(0, |it| it.restarts), ..Job::default() };
+        let report = report
             .filter(|_| !self.has_succeeded)
             .map(|report| Report::from_figures(&report, &self.record.subtasks));
         self.describe(JobDetail { job, report, ..JobDetail::default() })

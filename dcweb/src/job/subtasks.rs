@@ -75,7 +75,7 @@ pub struct Subtask {
     task: Option<u32>,
     name: String,
     state: &'static str,
-    /// Why its last attempt failed.
+    /// Why its last attempt failed; `cancelled` for such a task of an array.
     cause: Option<String>,
     cells: u64,
     cells_done: u64,
@@ -156,28 +156,18 @@ impl WebJobView {
     }
 
     fn subtask_cause(&self, index: usize) -> Option<String> {
-        let outcome = self.replica.durable().subtasks[index].last_outcome;
-        if outcome == Some(Outcome::CANCELLED) && self.record.options.array.is_some() {
-            return Some("cancelled".to_owned());
+        let (entry, options) = (&self.replica.durable().subtasks[index], &self.record.options);
+        let is_left_over = self.status().is_some() && self.subtask_state(index) == SubtaskState::Split;
+        match entry.last_outcome {
+            outcome if options.array.is_some() && (is_left_over || outcome == Some(Outcome::CANCELLED)) => {
+                Some("cancelled".to_owned())
+            }
+            // Unless all tasks of a step succeed, its records have the end of only the first that has failed.
+            None if options.is_step && is_left_over && entry.node != 0 => {
+                Some("its exit status is not recorded".to_owned())
+            }
+            outcome => outcome.filter(|it| !it.is_success() && !self.is_done(index)).map(|it| it.to_string()),
         }
-        outcome
-            .filter(|outcome| *outcome != Outcome::Exited(0) && !self.is_done(index))
-            .map(|it| it.to_string())
-    }
-
-    /// Names the first subtask that has failed for good, and why.
-    pub(super) fn cause_of_failure(&self) -> String {
-        let failed =
-            (0..self.subtask_states.len()).find(|index| self.subtask_state(*index) == SubtaskState::Failed);
-        let describe = |index| {
-            let id = SubtaskId(index as u32);
-            Some(format!(
-                "subtask {}: {}",
-                self.record.subtasks.get(id)?.display_name(id),
-                self.subtask_cause(index)?
-            ))
-        };
-        failed.and_then(describe).unwrap_or_default()
     }
 
     pub fn layout(&self) -> Layout {

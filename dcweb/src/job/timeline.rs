@@ -182,7 +182,17 @@ impl TimelineBuilder {
         if std::mem::take(&mut self.needs_rebase) {
             self.base = now + self.skew - ended;
         }
-        let end = self.base + ended;
+        self.set_times(subtask, [self.base + ended, ran, saved], now);
+    }
+
+    /// Notes that an attempt has run for its time limit. A scheduler records no times of such an attempt.
+    pub fn on_timed_out(&mut self, subtask: SubtaskId, limit: f64, now: f64) {
+        let Some(running) = self.running.get(&subtask).filter(|it| it.measured.is_none()) else { return };
+        let end = self.last_end.max(self.estimated_start(running) + limit);
+        self.set_times(subtask, [end, limit, 0.0], now);
+    }
+
+    fn set_times(&mut self, subtask: SubtaskId, [end, ran, saved]: [f64; 3], now: f64) {
         // A record arrives after its time, so the job's clock is at least that far.
         if !std::mem::replace(&mut self.is_calibrated, true) || end > now + self.skew {
             self.skew = end - now;

@@ -52,6 +52,20 @@ fn timeline_continues_across_scheduler_restart() {
 }
 
 #[test]
+fn an_attempt_that_times_out_has_run_for_its_limit() {
+    let mut bars = TimelineBuilder::new(false);
+    (0..2).for_each(|subtask| launch(&mut bars, subtask, 1, None));
+    end(&mut bars, 0, [1000.0, 1000.0, 0.0], TimelineBarKind::Done, 0.0);
+    launch(&mut bars, 2, 1, None);
+    for subtask in [1, 2].map(SubtaskId) {
+        bars.on_timed_out(subtask, 4000.0, 0.0);
+        assert_eq!(bars.on_ended(subtask, TimelineBarKind::Failed), Some(4000.0));
+    }
+    let all = rendered(&bars, 1000, 0.0);
+    assert_eq!((all.start_ms, all.end_ms), (vec![0.0, 0.0, 1000.0], vec![1000.0, 4000.0, 5000.0]));
+}
+
+#[test]
 fn gang_rank_subtask_bars_do_not_overlap() {
     let mut bars = TimelineBuilder::new(true);
     (0..2).for_each(|subtask| launch(&mut bars, subtask, 1, None));

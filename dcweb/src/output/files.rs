@@ -29,6 +29,8 @@ pub struct OutputFile {
     /// That subtask's index, in an array.
     task: Option<u32>,
     bytes: u64,
+    /// Null unless dcweb's host sees the file itself.
+    modified_unix_ms: Option<u64>,
 }
 
 /// Where a subtask has run last.
@@ -121,6 +123,7 @@ impl JobOutput {
                 subtask,
                 task: subtask.and_then(|id| self.task_of(SubtaskId(id))),
                 bytes,
+                modified_unix_ms: id.and_then(|id| source.modified_unix_ms(id)),
             });
             ids.extend(id);
             // A file system that nodes share has no disk.

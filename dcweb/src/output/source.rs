@@ -12,7 +12,7 @@ use nix::unistd::geteuid;
 use std::cell::OnceCell;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 /// How long the addresses and states of nodes are used before the scheduler is asked again.
 const NODES_TTL: Duration = Duration::from_secs(5);
@@ -132,12 +132,25 @@ impl OutputSource {
         })
     }
 
+    /// When a file was last written, in ms since 1970. Nodes do not tell, so this host must see the same file.
+    pub fn modified_unix_ms(&self, id: SharedFileId) -> Option<u64> {
+        let OutputPlace::File(path) = &self.place else { return None };
+        let here =
+            self.reader.with_node(self.node, |reader, _| reader.read_file(None, path, 0, 0)).ok()??;
+        let modified = here.piece.file.is_same_file(id).then(|| path.metadata().ok()?.modified().ok())??;
+        Some(modified.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64)
+    }
+
     pub fn size(&self) -> Result<u64> {
+        Ok(self.size_and_id()?.0)
+    }
+
+    pub fn size_and_id(&self) -> Result<(u64, Option<SharedFileId>)> {
         let missing = || match &self.place {
             OutputPlace::File(path) => HttpError::not_found(format!("{} does not exist", path.display())),
             OutputPlace::Held(_) => HttpError::not_found("the node has no copy of the job's output"),
         };
-        Ok(self.find()?.ok_or_else(missing)?.0)
+        self.find()?.ok_or_else(missing)
     }
 
     /// Reads `limit` bytes from `offset`, or fewer at the end.

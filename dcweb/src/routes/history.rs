@@ -38,8 +38,13 @@ fn fetch_history<'a>(
     };
     let history =
         cluster.query(|connection| connection.job_history(JobOrTask { job, task }, with_records))?;
-    let name = task.map_or(key.to_owned(), |task| format!("{key}_{task}"));
-    Ok((cluster, history.ok_or_else(|| HttpError::job_not_found(&name))?))
+    let missing = || match task {
+        Some(task) => HttpError::not_found(format!(
+            "there is no task {job}_{task}: it never existed, or ended too long ago"
+        )),
+        None => HttpError::job_not_found(key),
+    };
+    Ok((cluster, history.ok_or_else(missing)?))
 }
 
 #[derive(Serialize, ToSchema)]
@@ -134,7 +139,6 @@ struct History {
     task: Option<u32>,
     /// Its nodes, such as `n[1-4]`.
     node_list: String,
-    restarts: u64,
     /// The text of a batch script.
     script: Option<String>,
     /// The patterns of its output files, relative to its working directory.
@@ -147,22 +151,25 @@ struct History {
 pub async fn job_history(app: SharedWebApp, Path(key): Path<Key>, Query(query): Query<OneTask>) -> Response {
     respond_json(app, move |app| {
         let (cluster, history) = fetch_history(app, &key.job, query.task, true)?;
-        let job = app.restrict_to_mode(past_jobs::job_from_history(cluster, &history));
+        let requested = Some(Requested::from_history(&history));
+        let job =
+            app.restrict_to_mode(Job { requested, ..past_jobs::job_from_history(cluster, history.clone()) });
         let records = history.records.filter(|_| job.viewable);
         let record = records.and_then(|records| dc_spool::job::decode(&records.job_record).ok());
+        let description = record
+            .as_ref()
+            .map_or_else(|| Description::from_row(&job), |it| Description::from_record(it, &job));
+        // The script and the files of an allocation are dc's own.
+        let record = record.filter(|_| !description.is_allocation());
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let pattern = |to: &Option<OutputTarget>| {
             if let Some(OutputTarget::File(it)) = to { Some(text(it)) } else { None }
         };
         Ok(History {
-            description: record
-                .as_ref()
-                .map(|record| Description::from_record(record, job.batch))
-                .unwrap_or_else(|| Description::from_row(&job)),
+            description,
             job,
             task: query.task,
             node_list: history.entry.nodelist,
-            restarts: history.entry.restarts,
             script: record.as_ref().and_then(|record| Some(text(&record.submitted_script()?.text))),
             stdout: record.as_ref().and_then(|record| pattern(&record.options.streams.stdout)),
             stderr: record.as_ref().and_then(|record| pattern(&record.options.streams.stderr)),

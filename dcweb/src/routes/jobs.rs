@@ -4,17 +4,19 @@ use super::job::Key;
 use super::paging::{name_order, non_empty_filter, parse_known_words};
 use super::{SharedWebApp, respond_json};
 use crate::app::WebApp;
+use crate::cluster::WebSchedulerClient;
 use crate::error::Result;
 use crate::job_list::ClusterJobList;
 use crate::listings::{JobKey, Listing};
 use crate::past_jobs::PastJobSearch;
-use crate::rows::{Job, JobDetail, JobStateGroup};
+use crate::rows::{Job, JobDetail, JobFigures, JobStateGroup};
 use crate::{job_list, past_jobs};
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use dc_client::JobState;
 use dc_model::JobUuid;
 use dc_model::cluster::query::accounting::AccountingEntry;
+use dc_model::cluster::query::history::JobOrTask;
 use nix::unistd::User;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -27,7 +29,8 @@ parameters!(Filter {
     state: Option<String>,
     user: Option<String>,
     queue: Option<String>,
-    /// Text in the name, or the beginning of the key. A whole number also finds a job that ended long ago.
+    /// Text in the name, or the beginning of the key. A whole number also finds a job that ended long ago, `3_20` the
+    /// array with that task, and `2.0` or `3_20.0` a step.
     search: Option<String>,
     /// `local` or `cluster`.
     source: Option<String>,
@@ -48,8 +51,18 @@ enum JobSort {
     User,
     Queue,
     State,
+    /// Those in `requested`, and then the busy ones.
     Cores,
+    /// The peak that the requested memory had to cover.
+    PeakBytes,
+    SubmittedUnixMs,
     RanMs,
+}
+
+impl JobSort {
+    fn needs_figures(self) -> bool {
+        matches!(self, Self::Cores | Self::PeakBytes | Self::SubmittedUnixMs | Self::RanMs)
+    }
 }
 
 #[derive(Serialize, ToSchema)]
@@ -103,8 +116,7 @@ struct ListedJob<'a> {
     uid: u32,
     queues: &'a str,
     state: &'static str,
-    cores: u32,
-    ran_ms: Option<u64>,
+    figures: JobFigures,
     /// Rises with the time of submission. Local jobs count as newer than a cluster's.
     number: u64,
 }
@@ -113,15 +125,32 @@ fn key_of(job: &Job) -> Option<JobKey> {
     job.fields.id.map(JobKey::Cluster).or_else(|| JobUuid::parse(&job.fields.uuid).map(JobKey::Local))
 }
 
-/// Fetches the accounting entries that the filter adds to the scheduler's jobs.
+/// Fetches the entry of the job that a text names: `3`, the array of the task `3_20`, or the step `2.0` or `3_20.0`.
+fn entries_named(cluster: &WebSchedulerClient, text: &str) -> Result<Vec<AccountingEntry>> {
+    let (number, rest) = text.split_at(text.find(['_', '.']).unwrap_or(text.len()));
+    let Ok(job) = number.parse() else { return Ok(Vec::new()) };
+    let Some(part) = rest.get(1..) else { return past_jobs::fetch_own_entries(cluster, &[job]) };
+    if rest.contains('.') {
+        let mut steps = past_jobs::fetch_entries(cluster, &[job], true)?;
+        steps.retain(|it| it.parent == job && !part.is_empty() && it.step == part);
+        return Ok(steps);
+    }
+    let Ok(index) = part.parse() else { return Ok(Vec::new()) };
+    let task = JobOrTask { job, task: Some(index) };
+    match cluster.query_if_supported(|connection| connection.job_history(task, false))?.flatten() {
+        Some(_) => past_jobs::fetch_own_entries(cluster, &[job]),
+        None => Ok(Vec::new()),
+    }
+}
+
+/// Fetches the accounting entries that the filter adds to the scheduler's jobs: those that it names, and recent ones.
 fn past_entries(app: &WebApp, filter: &Filter, stale: bool) -> Result<[Arc<Vec<AccountingEntry>>; 2]> {
     let Some(cluster) = app.scheduler_client().ok().filter(|_| !stale) else { return Ok(Default::default()) };
     let user = non_empty_filter(filter.user.as_ref()).and_then(|name| User::from_name(name).ok().flatten());
     let search = filter.days.map(|days| PastJobSearch { days, uid: user.map(|user| user.uid.as_raw()) });
-    let number = Vec::from_iter(filter.search.as_ref().and_then(|text| text.parse().ok()));
-    let numbered = past_jobs::fetch_own_entries(cluster, &number)?;
+    let named = entries_named(cluster, filter.search.as_deref().unwrap_or_default())?;
     let recent = search.map(|search| app.past_jobs.search(cluster, search)).transpose()?;
-    Ok([Arc::new(numbered), recent.unwrap_or_default()])
+    Ok([Arc::new(named), recent.unwrap_or_default()])
 }
 
 fn select_jobs(app: &WebApp, filter: &Filter, visible: &VisibleJobs) -> Result<Listing> {
@@ -138,6 +167,12 @@ fn select_jobs(app: &WebApp, filter: &Filter, visible: &VisibleJobs) -> Result<L
         _ => &[],
     };
     let past = past_entries(app, filter, visible.stale.is_some())?;
+    let with_figures = app
+        .scheduler_client()
+        .ok()
+        .filter(|_| filter.sort.is_some_and(JobSort::needs_figures) && visible.stale.is_none());
+    let figures =
+        with_figures.map(|it| app.job_list.figures(it, &visible.cluster)).transpose()?.unwrap_or_default();
     let complete = visible.complete.iter().filter_map(|job| {
         let it = &job.fields;
         let number = u64::MAX / 2 + job.submitted_unix_ms.unwrap_or(0);
@@ -147,8 +182,7 @@ fn select_jobs(app: &WebApp, filter: &Filter, visible: &VisibleJobs) -> Result<L
             uid: it.uid,
             queues: &it.queue,
             state: it.state,
-            cores: it.cores,
-            ran_ms: it.ran_ms,
+            figures: JobFigures::of(job),
             number,
         })
     });
@@ -160,22 +194,25 @@ fn select_jobs(app: &WebApp, filter: &Filter, visible: &VisibleJobs) -> Result<L
             uid: it.uid,
             queues,
             state,
-            cores: it.cores,
-            ran_ms: it.ran_ms,
+            figures: figures.get(&it.id).copied().unwrap_or(JobFigures {
+                cores: (it.cores.into(), 0),
+                peak_bytes: 0,
+                submitted_unix_ms: Some(u64::MAX),
+                ran_ms: it.ran_ms,
+            }),
             number: it.id,
         }
     });
     let mut ids: HashSet<_> = visible.cluster.rows.iter().map(|(row, _)| row.id).collect();
     let forgotten = past.iter().flat_map(|entries| entries.iter()).filter(|it| ids.insert(it.id)).map(|it| {
-        let (state, ran_ms) = (past_jobs::state_of(it), Some(it.elapsed_ms));
+        let job = with_figures.map(|cluster| past_jobs::job_from_entry(cluster, it));
         ListedJob {
             key: JobKey::Cluster(it.id),
             name: &it.name,
             uid: it.uid as u32,
             queues: &it.queue,
-            state,
-            cores: 0,
-            ran_ms,
+            state: past_jobs::state_of(it),
+            figures: job.as_ref().map(JobFigures::of).unwrap_or_default(),
             number: it.id,
         }
     });
@@ -197,7 +234,9 @@ fn select_jobs(app: &WebApp, filter: &Filter, visible: &VisibleJobs) -> Result<L
             && user.is_none_or(|user| user == users[&job.uid])
             && queue.is_none_or(|queue| job.queues.split(',').any(|name| name == queue))
             && search.as_ref().is_none_or(|text| {
-                job.name.to_lowercase().contains(text) || key.to_string().starts_with(text)
+                job.name.to_lowercase().contains(text)
+                    || key.to_string().starts_with(text)
+                    || past[0].iter().any(|named| job.key == JobKey::Cluster(named.id))
             })
     });
 
@@ -230,8 +269,10 @@ fn sort_jobs(jobs: &mut [ListedJob<'_>], by: Option<JobSort>, users: &HashMap<u3
         Some(JobSort::State) => {
             jobs.sort_by_cached_key(|job| (JobStateGroup::from_state_word(job.state), job.state))
         }
-        Some(JobSort::Cores) => jobs.sort_by_key(|job| job.cores),
-        Some(JobSort::RanMs) => jobs.sort_by_key(|job| job.ran_ms),
+        Some(JobSort::Cores) => jobs.sort_by_key(|job| job.figures.cores),
+        Some(JobSort::PeakBytes) => jobs.sort_by_key(|job| job.figures.peak_bytes),
+        Some(JobSort::SubmittedUnixMs) => jobs.sort_by_key(|job| job.figures.submitted_unix_ms),
+        Some(JobSort::RanMs) => jobs.sort_by_key(|job| job.figures.ran_ms),
     }
 }
 
@@ -254,7 +295,7 @@ fn list_jobs(app: &WebApp, filter: &Filter) -> Result<Jobs> {
     let ids: Vec<_> =
         shown().filter_map(|key| if let JobKey::Cluster(id) = key { Some(*id) } else { None }).collect();
     let (cluster, mut stale) = (app.scheduler_client().ok(), visible.stale.clone());
-    let current = cluster.map(|cluster| job_list::fetch_jobs(cluster, &ids)).transpose();
+    let current = cluster.map(|cluster| job_list::fetch_jobs(cluster, &app.forgotten_jobs, &ids)).transpose();
     let mut current = current.map_err(|error| stale = Some(error.message)).ok().flatten().unwrap_or_default();
     let job = |key: &JobKey| match (key, cluster) {
         (JobKey::Cluster(id), Some(cluster)) => current.remove(id).or_else(|| {
@@ -301,7 +342,8 @@ pub async fn steps(app: SharedWebApp, Path(key): Path<Key>, Query(query): Query<
         let ids: BTreeSet<_> =
             entries.iter().filter(|entry| entry.parent == id).map(|entry| entry.id).collect();
         let ids = Vec::from_iter(ids);
-        let mut jobs = job_list::fetch_jobs(cluster, &Vec::from_iter(page.of(ids.clone())))?;
+        let mut jobs =
+            job_list::fetch_jobs(cluster, &app.forgotten_jobs, &Vec::from_iter(page.of(ids.clone())))?;
         Ok(Steps::of(page, ids, |id| Some(app.restrict_to_mode(jobs.remove(&id)?))))
     })
     .await

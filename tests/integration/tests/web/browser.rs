@@ -1,6 +1,6 @@
 //! dcweb's pages in Chromium. The tests are in browser/test_pages.py.
 
-use dc_integration::{TestDir, workspace_root};
+use dc_integration::{TestDir, built_path, workspace_root};
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ fn dcweb_pages_work_in_chromium() {
     let test_dir = TestDir::new();
     let tests = test_dir
         .command(PYTHON)
+        .env("DCRUN", built_path("dcrun"))
         .arg("-B")
         .arg(workspace_root().join("tests/integration/tests/web/browser/test_pages.py"));
     tests.start().finish_within(Duration::from_secs(600)).assert_status(0);

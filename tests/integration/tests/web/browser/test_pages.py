@@ -1,8 +1,10 @@
 """dcweb's pages as a user sees them. Run by browser.rs, in an empty directory."""
 
 import os
+import re
 import signal
 import subprocess
+import time
 import unittest
 from contextlib import ExitStack
 from pathlib import Path
@@ -18,6 +20,7 @@ LEFT, RIGHT, LAND = (0.15, 0.3, 0.3, 0.6), (0.55, 0.3, 0.3, 0.6), (0.02, 0.04, 0
 TWO_TILES = ["dcrun", "-q", "--local", "--oversubscribe", "-n", "2", "--split", "4x4", "--domain", "sea.pbm"]
 WAIT_FOR_GO = "echo $$ >pid.$DC_SUBTASK.$DC_ATTEMPT; until [ -e go ]; do sleep 0.1; done"
 MAP, SUBTASKS, REPORT = '[aria-label="Map"]', '[aria-label="Subtasks"]', '[aria-label="Report"]'
+OUTPUT = '[aria-label="Output"]'
 # In a tab that has been hidden for minutes, the page's own timers hardly fire.
 HIDE_TAB = """
     Object.defineProperty(document, "hidden", {value: true});
@@ -131,6 +134,7 @@ class InACluster(PageTest):
         cls.addClassCleanup(stack.close)
         cls.cluster = Cluster(stack)
         cls.link = start_dcweb(stack)[1]
+        os.symlink(os.environ["DCRUN"], "srun")
 
     def submit(self, *options: str, script: str = "exec sleep 600") -> str:
         job = run("dcbatch", "--parsable", *options, "--wrap", script)
@@ -175,16 +179,60 @@ class InACluster(PageTest):
         browser.find(".matches button mark").click()
         browser.shows("#output", "Needle 1 2 3")
 
+    def test_a_rewritten_log_is_shown_anew(self) -> None:
+        job = self.submit("-o", "run.out", "-e", "run.err", script="echo out; echo old >&2; exit 1")
+        log = Path("run.err")
+        browser.open(self.link)
+        browser.find(f'tr[data-key="{job}"] a').click()
+        browser.shows("#output", "old")
+        log.write_text("new and longer\n")
+        until("the new text alone", lambda: browser.text("#output") == "new and longer")
+        Path("moved").write_text("x" * 10_000_000 + "end\n")
+        os.utime("moved", (time.time() + 3600,) * 2)
+        os.rename("moved", log)
+        browser.shows(OUTPUT, "xxend", "another job may have written it")
+        browser.find('[aria-label="Search the output"]').send_keys("out")
+        browser.shows(f"{OUTPUT} .lead", "0 matching lines in", "run.err")
+
+    def test_an_srun_is_an_allocation_with_a_step(self) -> None:
+        srun = subprocess.run(["./srun", "-n3", "-J", "long-name-" * 4, "sh", "-c", "exit $((SLURM_PROCID == 1))"])
+        self.assertEqual(srun.returncode, 1)
+        self.stack.callback(browser.driver.execute_cdp_cmd, "Emulation.clearDeviceMetricsOverride", {})
+        browser.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {**PHONE, "width": 1200})
+        browser.open(self.link)
+        browser.find('[aria-label="Name or number"]').send_keys("long-name")
+        until("the allocation and its step", lambda: browser.count("tbody tr") == 2)
+        job = browser.text("tbody tr:last-child td")
+        browser.find(f'tr[data-key="{job}"] a').click()
+        browser.shows("main", "Interactive allocation", "its command has failed", "Steps", "Most cores at a time 3")
+        self.assertNotRegex(browser.text("main"), "trap|Working directory|script")
+        self.assertEqual(browser.driver.execute_script(TOO_WIDE), [])
+        browser.driver.execute_script(f"location.hash = '#/jobs?search={job}.0'")
+        browser.find('[aria-label="Jobs"] tbody a').click()
+        browser.shows('[aria-label="Tasks"]', "ended 2", "failed 1", "exit status is not recorded")
+        self.assertEqual(browser.text('[aria-label="Request"]'), "Request Tasks 3")
+
+    def test_items_have_no_count_of_dead_workers(self) -> None:
+        Path("items").write_text("1\n")
+        run("dcrun", "-q", "-J", "answers", "-n", "1", "--items", "items", "cat")
+        browser.open(self.link)
+        browser.click("answers")
+        browser.shows("main", "Workers 1", "dcrun counts the items")
+        self.assertNotIn("Lost", browser.text(".stats"))
+
     def test_an_array_goes_by_its_indices_and_fits_a_phone(self) -> None:
-        job = self.submit("-J", "a" * 60, "--array", "10-30:10", script="echo of $DC_ARRAY_TASK_ID; [ $DC_ARRAY_TASK_ID != 20 ]")
+        job = self.submit("-J", "a" * 60, "--array", "10-40:10", "--hold", script="echo of $DC_ARRAY_TASK_ID; [ $DC_ARRAY_TASK_ID != 20 ]")
+        run("dccancel", f"{job}_10")
+        run("dcctl", "release", job)
         self.stack.callback(browser.driver.execute_cdp_cmd, "Emulation.clearDeviceMetricsOverride", {})
         browser.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", PHONE)
         browser.open(self.link)
         browser.click("Name")
-        browser.shows(f'tr[data-key="{job}"]', "failed")
+        until("the array's end", lambda: re.search("failed|cancelled", browser.text(f'tr[data-key="{job}"] .badge')))
         self.assertEqual(browser.driver.execute_script(TOO_WIDE), [])
         browser.find(f'tr[data-key="{job}"] a').click()
         browser.shows("#inspector", "Task 20", "exit status 1")
+        browser.shows(".stats", "Tasks failed 1 1 cancelled")
         browser.shows("#output", "of 20")
         browser.click("Select task 30")
         browser.shows("#output", "of 30")
@@ -201,6 +249,7 @@ class InACluster(PageTest):
         browser.click(f"Requeue job {first}")
         browser.click("Requeue job")
         until("the second start", lambda: Path("starts").read_text() == "\n\n")
+        browser.shows(f'tr[data-key="{first}"]', "requeued once")
         browser.click("Waiting")
         until("the filter", lambda: browser.count("tbody tr") == 1)
         browser.shows("tbody", "held")

@@ -51,3 +51,37 @@ fn a_forgotten_job_keeps_map_timeline_script_cause_and_output() {
         assert_eq!(web.request("GET", route, "").unwrap().status, 404, "{route}");
     }
 }
+
+#[test]
+fn a_job_is_listed_alike_before_and_after_it_is_forgotten() {
+    let mut cluster = OneHostCluster::start();
+    let submit = |args: &[&str]| assert_eq!(cluster.run_captured("dcbatch", args).0, 0);
+    let web = WebServer::start(&mut cluster.command("dcweb", &[])).unwrap();
+    submit(&["--wrap", "[ -e once ] || { touch once; exec sleep 600; }; kill -SEGV $$"]);
+    submit(&["-a", "1-3", "-t", "1s", "--wrap", "[ $DC_ARRAY_TASK_ID != 2 ] || exec sleep 600"]);
+    until("the first run", || cluster.path("once").exists().then_some(()));
+    assert_eq!(cluster.run_captured("dcctl", &["requeue", "1"]).0, 0);
+    assert_eq!(cluster.run_captured("dcrun", &["-n", "2", "sh", "-c", "exit $DC_SUBTASK"]).0, 1);
+    wait_for_value(&web, "jobs?state=ended", "/total", 3);
+    assert_eq!(get(&web, "jobs/2/subtasks?task=2")["subtasks"][0]["ran_ms"], 1000.0);
+
+    let list = |web: &WebServer| {
+        let mut jobs = get(web, "jobs?days=1&sort=id")["jobs"].clone();
+        // The scheduler counts the nodes that a job still has, and takes the date of submission from another clock.
+        for job in jobs.as_array_mut().unwrap() {
+            (job["nodes"], job["submitted_unix_ms"]) = (json!(0), json!(0));
+        }
+        jobs
+    };
+    let known = list(&web);
+    assert_eq!(
+        json!([known[0]["restarts"], known[1]["subtasks_done"], known[1]["limit_ms"]]),
+        json!([1, 2, 1000])
+    );
+    assert!(known[0]["reason"].as_str().unwrap().contains("signal 11"), "{known}");
+    cluster.kill_dcsched();
+    cluster.configure("ended_jobs_max = 0");
+    cluster.start_dcsched();
+    wait_for_value(&web, "jobs", "/counts", json!({}));
+    assert_eq!(list(&web), known);
+}

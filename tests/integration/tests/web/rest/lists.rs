@@ -64,4 +64,28 @@ fn array_tasks_are_selected_by_their_indices() {
         assert_eq!(web.request("POST", route, "").unwrap().status, status, "{route}");
     }
     assert_eq!(wait_for_value(&web, "jobs/1", "/state", "cancelled")["kind"], "array");
+
+    assert_eq!(
+        [get(&web, "jobs?search=1_20"), get(&web, "jobs?search=1_21")].map(|it| it["total"].clone()),
+        [1, 0]
+    );
+    for (route, hint) in [("jobs/1_20", "jobs/1/history?task=20"), ("jobs/1.0", "jobs?search=1.0")] {
+        assert!(web.request("GET", route, "").unwrap().json().to_string().contains(hint), "{route}");
+    }
+}
+
+#[test]
+fn jobs_are_sorted_by_the_figures_that_they_show() {
+    let cluster = OneHostCluster::start();
+    let web = WebServer::start(&mut cluster.command("dcweb", &[])).unwrap();
+    let large = "x=$(head -c 30000000 /dev/zero | tr '\\0' x)";
+    for job in [["-n2", "-Jwide", "true"], ["-n1", "-Jlarge", large], ["--local", "-Jlocal", "true"]] {
+        assert_eq!(cluster.run_captured("dcrun", &[job[0], job[1], "sh", "-c", job[2]]).0, 0);
+    }
+    assert_eq!(cluster.run_captured("dcbatch", &["-H", "-n3", "-Jheld", "--wrap", "true"]).0, 0);
+    let names = |query: &str| column(&get(&web, &format!("jobs?descending=true&{query}"))["jobs"], "name");
+    assert_eq!(names("source=cluster&sort=cores"), json!(["held", "wide", "large"]));
+    assert_eq!(names("sort=peak_bytes")[0], "large");
+    let submitted = column(&get(&web, "jobs?sort=submitted_unix_ms")["jobs"], "submitted_unix_ms");
+    assert!(submitted.as_array().unwrap().iter().map(|ms| ms.as_u64().unwrap()).is_sorted(), "{submitted}");
 }

@@ -86,8 +86,15 @@ fn a_users_job_is_signalled_cancelled_resumed_and_exported() {
     job.finish().assert_status(0);
     // The success comes from the log: the journal was removed without its last records.
     assert_eq!(wait_for_value(&web, &key, "/state", "completed")["subtasks_done"], 1);
-    scratch.dcrun("-n 2 -J sh -o ebb.%T").shell_kernel("echo $DC_SUBTASK").run().assert_status(0);
-    let listed = wait_for_value(&web, "jobs?search=sh", "/total", 1);
+    let kernel = "echo $DC_SUBTASK; [ $DC_SUBTASK = 0 ] || exit 5";
+    scratch.dcrun("-n 2 -J low -o ebb.%T").shell_kernel(kernel).run().assert_status(5);
+    // This server has never seen the job's directory.
+    let later = scratch.command(built_path("dcweb")).start();
+    let listed = get(&WebServer::from_link(&later.wait_for_stdout("#token=")).unwrap(), "jobs?search=low");
+    later.signal(nix::sys::signal::Signal::SIGTERM);
+    later.finish().assert_status(0);
+    let job = &listed["jobs"][0];
+    assert_eq!(json!([job["status"], job["reason"]]), json!([5, "subtask 1: exit status 5"]));
     let route = format!("jobs/{}/output/2", listed["jobs"][0]["key"].as_str().unwrap());
     wait_for_value(&web, &route, "/text", "1\n");
     server.signal(nix::sys::signal::Signal::SIGTERM);
