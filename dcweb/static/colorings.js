@@ -17,7 +17,7 @@ const counted = (label, number) => [label, el("b", {}, count(number))];
 
 /** @param {Tiles} tiles @returns {Coloring} */
 function byState(tiles) {
-  const palette = tiles.states.map((state) => themed(tone(state)));
+  const palette = tiles.states.map((state) => themed(state === "cancelled" ? "muted" : tone(state)));
   const legend = tiles
     .tally("state")
     .map((number, at) => swatch(css(palette[at]), counted(tiles.word(tiles.states[at]), number)));

@@ -10,6 +10,8 @@ import { badge, card, pager, table } from "./widgets.js";
 
 const PAGE_SIZE = 10;
 
+const stepCause = (step) => causeOf(step).replace(/^subtask(?= \d)/, step.step ? "task" : "$&");
+
 /** @param {string} route @param {boolean} hasLinks Whether this dcweb shows other jobs. */
 export function stepsCard(route, hasLinks) {
   let offset = 0;
@@ -24,7 +26,7 @@ export function stepsCard(route, hasLinks) {
       cell: (step) => (hasLinks ? el("a", { href: `#/jobs/${step.key}` }, step.name) : step.name),
     },
     { title: "State", cell: (step) => badge(step.state) },
-    { title: "Cause", kind: "text minor", cell: (step) => el("span.muted", {}, causeOf(step)) },
+    { title: "Cause", kind: "text minor", cell: (step) => el("span.muted", {}, stepCause(step)) },
     { title: "Tasks", kind: "number minor", cell: (step) => count(step.subtasks) },
     { title: "Busy cores", kind: "number minor", cell: coresCell },
     { title: "Peak memory", kind: "number minor", cell: memoryCell },

@@ -105,7 +105,7 @@ export function useCard(route) {
     );
     patch(
       body,
-      useCharts(series, { ...requested, memory_bytes: answer.memory_limit_bytes }, "requested"),
+      useCharts(series, { ...requested, memory_bytes: answer.memory_limit_bytes }, "allocated"),
       nodes.length > 1 &&
         el(
           "div.nodes",
