@@ -191,18 +191,18 @@ class InACluster(PageTest):
         os.utime("moved", (time.time() + 3600,) * 2)
         os.rename("moved", log)
         browser.shows(OUTPUT, "xxend", "another job may have written it")
-        browser.find('[aria-label="Search the output"]').send_keys("out")
+        log.write_text("short\n")
+        browser.find('[aria-label="Search the output"]').send_keys("u")
         browser.shows(f"{OUTPUT} .lead", "0 matching lines in", "run.err")
 
-    def test_an_srun_is_an_allocation_with_a_step(self) -> None:
-        srun = subprocess.run(["./srun", "-n3", "-J", "long-name-" * 4, "sh", "-c", "exit $((SLURM_PROCID == 1))"])
+    def test_an_allocation_its_step_and_items_show_only_what_is_known(self) -> None:
+        task = "echo $SLURM_JOB_ID >allocation; exit $((SLURM_PROCID == 1))"
+        srun = subprocess.run(["./srun", "-n3", "-J", "long-name-" * 4, "sh", "-c", task])
         self.assertEqual(srun.returncode, 1)
         self.stack.callback(browser.driver.execute_cdp_cmd, "Emulation.clearDeviceMetricsOverride", {})
         browser.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", {**PHONE, "width": 1200})
         browser.open(self.link)
-        browser.find('[aria-label="Name or number"]').send_keys("long-name")
-        until("the allocation and its step", lambda: browser.count("tbody tr") == 2)
-        job = browser.text("tbody tr:last-child td")
+        job = Path("allocation").read_text().strip()
         browser.find(f'tr[data-key="{job}"] a').click()
         browser.shows("main", "Interactive allocation", "its command has failed", "Steps", "Most cores at a time 3")
         self.assertNotRegex(browser.text("main"), "trap|Working directory|script")
@@ -212,10 +212,9 @@ class InACluster(PageTest):
         browser.shows('[aria-label="Tasks"]', "ended 2", "failed 1", "exit status is not recorded")
         self.assertEqual(browser.text('[aria-label="Request"]'), "Request Tasks 3")
 
-    def test_items_have_no_count_of_dead_workers(self) -> None:
         Path("items").write_text("1\n")
         run("dcrun", "-q", "-J", "answers", "-n", "1", "--items", "items", "cat")
-        browser.open(self.link)
+        browser.click("Jobs")
         browser.click("answers")
         browser.shows("main", "Workers 1", "dcrun counts the items")
         self.assertNotIn("Lost", browser.text(".stats"))
