@@ -10,6 +10,7 @@ use crate::commands::{SchedulerArgs, filter};
 use crate::run::prepare::ProcessEnv;
 use crate::signals::SignalReceiver;
 use dc_cli::{CliError, print_error_line};
+use dc_client::PLACEHOLDER_SCRIPT;
 use dc_client::environment::is_script_job_variable;
 use dc_client::follow::{JobSubscription, SubscriptionUpdate};
 use dc_client::{
@@ -28,10 +29,6 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The script of the placeholder job that holds an allocation. SIGURG ends it with success, SIGWINCH with failure. Both
-/// are ignored until their traps are set, so they can be sent repeatedly.
-const PLACEHOLDER_SCRIPT: &str = "trap : HUP INT USR1 USR2; trap 'kill $!; exit 0' URG; trap 'kill $!; exit 1' WINCH; \
-                      while :; do sleep 86400 & wait; kill $!; done";
 const SIGNAL_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a job may wait for cores before the user is told that it is queued.
 const QUEUED_NOTICE_DELAY: Duration = Duration::from_secs(1);

@@ -1,6 +1,7 @@
 //! What only a job's record tells: its kind, its command and its paths.
 
 use crate::rows::Job;
+use dc_client::PLACEHOLDER_SCRIPT;
 use dc_model::job::{ItemOptions, JobRecord};
 use dc_model::syntax::shell::quoted;
 use serde::Serialize;
@@ -9,8 +10,6 @@ use std::os::unix::ffi::OsStrExt;
 use utoipa::ToSchema;
 
 const COMMAND_CHARS_MAX: usize = 2000;
-/// The beginning of the script with which salloc and srun hold an allocation.
-const PLACEHOLDER_START: &[u8] = b"trap : HUP INT USR1 USR2; trap 'kill $!; exit 0' URG;";
 
 #[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct Description {
@@ -26,7 +25,9 @@ impl Description {
     pub fn from_record(record: &JobRecord, job: &Job) -> Self {
         let script = record.submitted_script();
         // The request of `salloc --no-shell` is like that of a batch script.
-        if job.interactive || script.as_ref().is_some_and(|it| it.text.starts_with(PLACEHOLDER_START)) {
+        if job.interactive
+            || script.as_ref().is_some_and(|it| it.text.starts_with(PLACEHOLDER_SCRIPT.as_bytes()))
+        {
             return Self { kind: Some(JobKind::Allocation), ..Self::default() };
         }
         let join = |words: &[Vec<u8>]| {

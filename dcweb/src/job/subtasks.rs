@@ -166,7 +166,10 @@ impl WebJobView {
             None if options.is_step && is_left_over && entry.node != 0 => {
                 Some("its exit status is not recorded".to_owned())
             }
-            outcome => outcome.filter(|it| !it.is_success() && !self.is_done(index)).map(|it| it.to_string()),
+            outcome => {
+                let cause = outcome.filter(|it| !it.is_success() && !self.is_done(index))?.to_string();
+                Some(if options.array.is_some() { cause.replace("--subtask-time", "-t") } else { cause })
+            }
         }
     }
 
