@@ -69,6 +69,7 @@ impl SitePolicy {
         let limits = |jobs, cores, gpus| JobLimits { jobs, cores, gpus, ..JobLimits::default() };
         let queues = order.queues.iter().map(|it| QueuePolicy {
             name: it.name.clone(),
+            state: it.state,
             nodes: node_allow_list(it.nodes.as_deref()),
             users: user_allow_list(it.users.as_deref(), &mut unknown),
             accounts: to_allow_list(it.accounts.clone()),
@@ -252,6 +253,7 @@ impl SitePolicy {
             budget_periods: periods.into_iter().map(starts_of).collect(),
             open_windows: self.hours.iter().map(|hours| hours.as_ref().map(windows)).collect(),
             maintenance: maintenance.filter(|it| it.during.end > now).collect(),
+            ..SiteCalendar::default()
         };
         ClusterEvent::Policy(Box::new((self.policy.clone(), calendar)))
     }

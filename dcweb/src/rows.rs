@@ -139,7 +139,7 @@ pub enum JobStateGroup {
 impl JobStateGroup {
     pub fn from_state_word(state: &str) -> Self {
         match state {
-            "running" | "stopping" | "merging" => Self::Running,
+            "running" | "suspended" | "stopping" | "merging" => Self::Running,
             "waiting" => Self::Waiting,
             _ => Self::Ended,
         }

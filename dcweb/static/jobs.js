@@ -9,12 +9,12 @@ import { coresCell, memoryCell } from "./use.js";
 import { badge, card, choice, empty, meter, pager, searchBox, sortable, table, tone } from "./widgets.js";
 
 const PAGE_SIZE = 50;
-export const ACTIVE = ["waiting", "running", "stopping", "merging"];
+export const ACTIVE = ["waiting", "running", "suspended", "stopping", "merging"];
 export const FAILED = ["failed", "timeout", "out-of-memory", "node-failed", "interrupted"];
 /** Labels, values of the filter, and the states that they count. @type {[string, string, (state: string) => boolean][]} */
 const GROUPS = [
   ["All", "", () => true],
-  ["Running", "running,stopping,merging", (state) => ACTIVE.includes(state) && state !== "waiting"],
+  ["Running", "running,suspended,stopping,merging", (state) => ACTIVE.includes(state) && state !== "waiting"],
   ["Waiting", "waiting", (state) => state === "waiting"],
   ["Ended", "ended", (state) => !ACTIVE.includes(state)],
   ["Failed", FAILED.join(), (state) => FAILED.includes(state)],

@@ -116,7 +116,7 @@ const queueColumns = () => [
     title: "Open",
     sort: "opens_ms",
     kind: "minor",
-    cell: (row) => (row.opens_ms ? `in ${duration(row.opens_ms)}` : "now"),
+    cell: (row) => (row.state !== "up" ? row.state : row.opens_ms ? `in ${duration(row.opens_ms)}` : "now"),
   },
   number("Priority", "priority"),
   number("Jobs", "jobs", count, ""),

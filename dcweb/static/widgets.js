@@ -9,11 +9,11 @@ import { count, percent } from "./format.js";
  *   `refresh` gives the reason why its data is old, if it is. */
 
 const TONES = {
-  busy: ["running", "computing", "stopping", "draining", "suspect"],
+  busy: ["running", "computing", "stopping", "draining", "suspect", "rebooting"],
   good: ["completed", "up"],
   computed: ["computed"],
   merging: ["merging"],
-  bad: ["failed", "timeout", "out-of-memory", "node-failed", "interrupted", "lost"],
+  bad: ["failed", "timeout", "out-of-memory", "node-failed", "interrupted", "lost", "down"],
 };
 
 /** The name of a state's colour in style.css. @param {string} state */

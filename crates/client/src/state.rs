@@ -7,6 +7,7 @@ use dc_model::cluster::{JobRow, SubtaskRow};
 pub enum JobState {
     Waiting,
     Running,
+    Suspended,
     Stopping,
     Merging,
     Ended(JobEndState),
@@ -15,7 +16,7 @@ pub enum JobState {
 impl JobState {
     /// Returns all states, in the order of a job's life.
     pub fn all() -> impl Iterator<Item = Self> {
-        [Self::Waiting, Self::Running, Self::Stopping, Self::Merging]
+        [Self::Waiting, Self::Running, Self::Suspended, Self::Stopping, Self::Merging]
             .into_iter()
             .chain(JobEndState::ALL.map(Self::Ended))
     }
@@ -35,6 +36,7 @@ impl JobState {
         match self {
             Self::Waiting => "waiting",
             Self::Running => "running",
+            Self::Suspended => "suspended",
             Self::Stopping => "stopping",
             Self::Merging => "merging",
             Self::Ended(end) => end.as_str(),

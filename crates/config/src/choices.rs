@@ -22,6 +22,10 @@ impl KeywordValue for SocketUsers {
     const ALL: &'static [(&'static str, Self)] = &[("own", Self::Own), ("everyone", Self::Everyone)];
 }
 
+impl KeywordValue for dc_model::cluster::control::QueueState {
+    const ALL: &'static [(&'static str, Self)] = &Self::KEYWORDS;
+}
+
 impl KeywordValue for LeaseExpiryAction {
     const ALL: &'static [(&'static str, Self)] =
         &[("pause", Self::Pause), ("run", Self::Run), ("kill", Self::Kill)];

@@ -75,6 +75,8 @@ pub struct SchedulerSettings {
     pub on_lease_end: dc_model::lease::LeaseExpiryAction,
     /// How long ranks may outlive their lease.
     pub outage_max: Duration,
+    /// How long a node may take to come back from `dcctl reboot`.
+    pub reboot_timeout: Duration,
     /// How long the scheduler waits for a client that lost its connection.
     pub client_lost: Duration,
     /// The longest time between the signal that stops a job and SIGKILL.
@@ -155,6 +157,7 @@ pub struct SiteConfig {
     pub scheduler: SchedulerSettings,
     pub failover: Option<crate::FailoverSettings>,
     pub providers: Vec<crate::ProviderSettings>,
+    pub command_providers: Vec<crate::CommandProviderSettings>,
     pub policy: PolicySettings,
     pub checkpoints: CheckpointSettings,
     pub streams: StreamSettings,
@@ -213,7 +216,7 @@ impl SiteConfig {
         let policy = PolicySettings::read(&mut reader);
         let node = read_node_table(&mut reader);
         let nodes = read_nodes_tables(&mut reader);
-        let providers = crate::provider::read_provider_tables(&mut reader, &scheduler);
+        let (providers, command_providers) = crate::provider::read_provider_tables(&mut reader, &scheduler);
         let checkpoints = read_checkpoints_table(&mut reader);
         let streams = read_streams_table(&mut reader);
         let alarms = crate::operation::read_alarms_table(&mut reader);
@@ -234,6 +237,7 @@ impl SiteConfig {
             scheduler,
             failover,
             providers,
+            command_providers,
             policy,
             checkpoints,
             streams,
@@ -303,6 +307,7 @@ fn read_scheduler_table(reader: &mut ConfigReader<'_>, base: &Path, is_system: b
         on_lease_end: section.value(&keys::ON_LEASE_END),
         outage_max: ms(section.value(&keys::OUTAGE_MAX)),
         client_lost: ms(section.value(&keys::CLIENT_LOST_TIMEOUT)),
+        reboot_timeout: ms(section.value(&keys::REBOOT_TIMEOUT)),
         grace_max: ms(section.value(&keys::GRACE_MAX)),
         jobs_max: section.value(&keys::JOBS_MAX),
         subtasks_max: section.value(&keys::SUBTASKS_MAX),

@@ -12,6 +12,7 @@ use crate::kinds::{
 };
 use crate::operation::{RemoteDirKind, ShellCommandKind};
 use crate::policy::keys as order;
+use crate::policy::kinds::{HostListKind, KeywordOrKind};
 use crate::provider::{LongOptionsKind, ProviderKind};
 use dc_model::GresCounts;
 use dc_model::lease::LeaseExpiryAction;
@@ -176,6 +177,12 @@ pub static OUTAGE_MAX: ConfigKey<DurationKind> = reloadable_key(
 );
 pub static CLIENT_LOST_TIMEOUT: ConfigKey<DurationKind> =
     reloadable_key("scheduler", "client_lost", DurationKind { min_ms: 0, max_ms: DAY_MS }, MINUTE_MS);
+pub static REBOOT_TIMEOUT: ConfigKey<DurationKind> = reloadable_key(
+    "scheduler",
+    "reboot_timeout",
+    DurationKind { min_ms: SECOND_MS, max_ms: DAY_MS },
+    20 * MINUTE_MS,
+);
 pub static GRACE_MAX: ConfigKey<DurationKind> =
     reloadable_key("scheduler", "grace_max", DurationKind { min_ms: 0, max_ms: DAY_MS }, 30 * SECOND_MS);
 pub static JOBS_MAX: ConfigKey<CountKind> =
@@ -271,6 +278,7 @@ pub static NODE_PARTNER: ConfigKey<PartnerKind> =
     reloadable_key("node", "partner", PartnerKind, PartnerSetting::Auto);
 pub static NODE_RETRY_MAX: ConfigKey<DurationKind> =
     reloadable_key("node", "retry_max", DurationKind { min_ms: 100, max_ms: 10 * MINUTE_MS }, 10 * SECOND_MS);
+pub static NODE_REBOOT: ConfigKey<NodePathKind> = hook_key("reboot");
 pub static NODE_PROLOG: ConfigKey<NodePathKind> = hook_key("prolog");
 pub static NODE_EPILOG: ConfigKey<NodePathKind> = hook_key("epilog");
 pub static NODE_HEALTH: ConfigKey<NodePathKind> = hook_key("health");
@@ -366,6 +374,23 @@ pub static PROVIDER_IDLE_TIME: ConfigKey<DurationKind> =
     restart_key("provider", "idle", DurationKind { min_ms: SECOND_MS, max_ms: DAY_MS }, 5 * MINUTE_MS);
 pub static PROVIDER_POLL_INTERVAL: ConfigKey<DurationKind> =
     restart_key("provider", "poll", DurationKind { min_ms: SECOND_MS, max_ms: HOUR_MS }, 30 * SECOND_MS);
+pub static PROVIDER_NODES: ConfigKey<KeywordOrKind<HostListKind>> =
+    restart_key("provider", "nodes", KeywordOrKind("none", HostListKind), None);
+pub static PROVIDER_START: ConfigKey<PathKind> = path_key("provider", "start", "none");
+pub static PROVIDER_STOP: ConfigKey<PathKind> = path_key("provider", "stop", "none");
+pub static PROVIDER_START_FAILED: ConfigKey<PathKind> = path_key("provider", "start_failed", "none");
+pub static PROVIDER_START_TIMEOUT: ConfigKey<DurationKind> = restart_key(
+    "provider",
+    "start_timeout",
+    DurationKind { min_ms: SECOND_MS, max_ms: DAY_MS },
+    10 * MINUTE_MS,
+);
+pub static PROVIDER_STOP_TIMEOUT: ConfigKey<DurationKind> =
+    restart_key("provider", "stop_timeout", DurationKind { min_ms: SECOND_MS, max_ms: DAY_MS }, MINUTE_MS);
+pub static PROVIDER_THREADS: ConfigKey<CountKind> =
+    restart_key("provider", "threads_per_core", CountKind { min: 1, max: 8 }, 1);
+pub static PROVIDER_RESOURCES: ConfigKey<ResourcesKind> =
+    restart_key("provider", "resources", ResourcesKind, GresCounts::NONE);
 
 /// The key of `[[nodes]]` that names one node, or several as a host list. Not in the list of all keys, because it has
 /// no default.
@@ -392,6 +417,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &ON_LEASE_END,
     &OUTAGE_MAX,
     &CLIENT_LOST_TIMEOUT,
+    &REBOOT_TIMEOUT,
     &GRACE_MAX,
     &JOBS_MAX,
     &SUBTASKS_MAX,
@@ -445,6 +471,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &NODE_EXEC,
     &NODE_PARTNER,
     &NODE_RETRY_MAX,
+    &NODE_REBOOT,
     &NODE_PROLOG,
     &NODE_EPILOG,
     &NODE_HEALTH,
@@ -462,6 +489,14 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &PROVIDER_WAIT_TIME,
     &PROVIDER_IDLE_TIME,
     &PROVIDER_POLL_INTERVAL,
+    &PROVIDER_NODES,
+    &PROVIDER_START,
+    &PROVIDER_STOP,
+    &PROVIDER_START_FAILED,
+    &PROVIDER_START_TIMEOUT,
+    &PROVIDER_STOP_TIMEOUT,
+    &PROVIDER_THREADS,
+    &PROVIDER_RESOURCES,
     &CHECKPOINTS_KEEP,
     &SHARED_DIR,
     &STREAM_BUFFER,

@@ -10,6 +10,7 @@
 //! - [`diff_configs`]: which changes a running daemon applies on reload, and which need a restart.
 
 mod choices;
+mod command_provider;
 mod config;
 pub mod diff;
 mod endpoint;
@@ -33,6 +34,7 @@ mod user_dirs;
 pub use choices::{
     CheckpointStorage, GpuIdSetting, KillSetting, PartnerSetting, RelaySetting, SocketUsers, TopologySetting,
 };
+pub use command_provider::CommandProviderSettings;
 pub use config::{
     CheckpointSettings, ClientSettings, ClusterSettings, EffectiveSetting, SchedulerSettings, SiteConfig,
     StreamSettings, SubmitHostPaths,

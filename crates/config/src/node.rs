@@ -44,6 +44,7 @@ pub(crate) struct NodeTable {
     exec: Option<Option<PathBuf>>,
     pub(crate) partner: Option<PartnerSetting>,
     retry_max: Option<u64>,
+    reboot: Option<Option<PathBuf>>,
     prolog: Option<Option<PathBuf>>,
     epilog: Option<Option<PathBuf>>,
     health: Option<Option<PathBuf>>,
@@ -74,6 +75,7 @@ impl NodeTable {
             kill: section.take(&keys::NODE_KILL),
             exec: section.take(&keys::NODE_EXEC),
             retry_max: section.take(&keys::NODE_RETRY_MAX),
+            reboot: section.take(&keys::NODE_REBOOT),
             prolog: section.take(&keys::NODE_PROLOG),
             epilog: section.take(&keys::NODE_EPILOG),
             health: section.take(&keys::NODE_HEALTH),
@@ -116,6 +118,7 @@ impl NodeTable {
         push_if_set(&mut out, &keys::NODE_EXEC, self.exec.as_ref());
         push_if_set(&mut out, &keys::NODE_PARTNER, self.partner.as_ref());
         push_if_set(&mut out, &keys::NODE_RETRY_MAX, self.retry_max.as_ref());
+        push_if_set(&mut out, &keys::NODE_REBOOT, self.reboot.as_ref());
         push_if_set(&mut out, &keys::NODE_PROLOG, self.prolog.as_ref());
         push_if_set(&mut out, &keys::NODE_EPILOG, self.epilog.as_ref());
         push_if_set(&mut out, &keys::NODE_HEALTH, self.health.as_ref());
@@ -128,6 +131,7 @@ impl NodeTable {
 /// The operator's programs that a node runs before a job, after it, and at intervals.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct NodeHookSettings {
+    pub reboot: Option<PathBuf>,
     pub prolog: Option<PathBuf>,
     pub epilog: Option<PathBuf>,
     pub health: Option<PathBuf>,
@@ -233,6 +237,7 @@ impl SiteConfig {
             partner: said!(partner).unwrap_or_else(|| keys::NODE_PARTNER.default_value.clone()),
             retry_max: Duration::from_millis(said!(retry_max).unwrap_or(keys::NODE_RETRY_MAX.default_value)),
             hooks: NodeHookSettings {
+                reboot: said!(reboot).flatten().map(fill),
                 prolog: said!(prolog).flatten().map(fill),
                 epilog: said!(epilog).flatten().map(fill),
                 health: said!(health).flatten().map(fill),
@@ -296,6 +301,7 @@ fn effective_node_settings(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
         exec: Some(node.exec.clone()),
         partner: Some(node.partner.clone()),
         retry_max: Some(u64::try_from(node.retry_max.as_millis()).unwrap_or(u64::MAX)),
+        reboot: Some(node.hooks.reboot.clone()),
         prolog: Some(node.hooks.prolog.clone()),
         epilog: Some(node.hooks.epilog.clone()),
         health: Some(node.hooks.health.clone()),

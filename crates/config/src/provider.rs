@@ -1,6 +1,7 @@
 //! `[[provider]]`: where the scheduler gets nodes on demand.
 
 use crate::choices::KeywordValue;
+use crate::command_provider::{CommandProviderSettings, CommandProviders};
 use crate::error::quote_for_message;
 use crate::kinds::{ValueKind, expect_string, toml_string, wrong_type_error};
 use crate::reader::ConfigReader;
@@ -9,10 +10,10 @@ use std::path::Path;
 use std::time::Duration;
 use toml::de::DeValue;
 
-/// Limit on the number of `[[provider]]` tables, so that the nodes of all providers fit into one list.
+/// Limit on the number of Slurm providers, so that the nodes of all providers fit into one list.
 const PROVIDERS_MAX: usize = 8;
 
-/// A `[[provider]]` table; see dc.toml(5).
+/// A `[[provider]]` table of the kind "slurm"; see dc.toml(5).
 #[derive(Clone, PartialEq, Debug)]
 pub struct ProviderSettings {
     pub name: String,
@@ -32,10 +33,11 @@ pub struct ProviderSettings {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ProviderKind {
     Slurm,
+    Command,
 }
 
 impl KeywordValue for ProviderKind {
-    const ALL: &'static [(&'static str, Self)] = &[("slurm", Self::Slurm)];
+    const ALL: &'static [(&'static str, Self)] = &[("slurm", Self::Slurm), ("command", Self::Command)];
 }
 
 /// Value kind of dc.toml: a list of long options for a provider's submit command, each one argument. Any other word
@@ -69,12 +71,24 @@ impl ValueKind for LongOptionsKind {
 pub(crate) fn read_provider_tables(
     reader: &mut ConfigReader<'_>,
     scheduler: &SchedulerSettings,
-) -> Vec<ProviderSettings> {
-    let mut providers: Vec<ProviderSettings> = Vec::new();
-    for (at, table) in reader.take_table_list("provider").into_iter().take(PROVIDERS_MAX + 1) {
+) -> (Vec<ProviderSettings>, Vec<CommandProviderSettings>) {
+    let (mut providers, mut commands) = (Vec::new(), CommandProviders::default());
+    for (at, table) in reader.take_table_list("provider") {
         let first_entry = reader.entries.len();
         let mut section = reader.list_section("provider", at, table);
-        let ProviderKind::Slurm = section.value(&keys::PROVIDER_KIND);
+        if section.value(&keys::PROVIDER_KIND) == ProviderKind::Command {
+            let read = commands.read_table(&mut section);
+            section.finish();
+            let entries = reader.entries.split_off(first_entry);
+            match read {
+                Ok(provider) => commands.all.push(CommandProviderSettings { entries, ..provider }),
+                Err(what) => reader.add_problem(at, what),
+            }
+            continue;
+        }
+        if providers.len() > PROVIDERS_MAX {
+            break;
+        }
         let provider = ProviderSettings {
             name: section.value_or(&keys::PROVIDER_NAME, "slurm".to_owned()),
             cores: section.value(&keys::PROVIDER_CORES) as u32,
@@ -95,7 +109,7 @@ pub(crate) fn read_provider_tables(
         }
         providers.push(ProviderSettings { entries: reader.entries.split_off(first_entry), ..provider });
     }
-    providers
+    (providers, commands.all)
 }
 
 fn check_provider(

@@ -35,11 +35,13 @@ impl SiteConfig {
                 (None, _) => writeln!(out, "{} = {} # default", entry.key.name(), entry.value),
             };
         }
-        for provider in self.providers.iter().filter(|_| node.is_none()) {
+        let providers = self.providers.iter().map(|it| &it.entries);
+        for entries in
+            providers.chain(self.command_providers.iter().map(|it| &it.entries)).filter(|_| node.is_none())
+        {
             out += "\n[[provider]]\n";
-            out.extend(
-                provider.entries.iter().map(|entry| format!("{} = {}\n", entry.key.name(), entry.value)),
-            );
+            let set = entries.iter().filter(|entry| !entry.value.is_empty());
+            out.extend(set.map(|entry| format!("{} = {}\n", entry.key.name(), entry.value)));
         }
         for (table, entries) in self.policy.tables.iter().filter(|_| node.is_none()) {
             let _ = writeln!(out, "\n[[{table}]]");

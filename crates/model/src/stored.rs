@@ -54,7 +54,7 @@ layouts! { StoredFormat;
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
         requeue, held, begin_ns, others, time_limit_ns, name: FlaggedOption<BoundedText<1024>>, ticket; priority | task_time_s,
-        policy, tasks, ranks_max, memory,
+        policy, tasks, ranks_max, memory, size,
     }
     struct UsageTotals { cpu_us, read_bytes, written_bytes, gpu_us, peak_bytes, rank_peak_bytes, gpu_peak_bytes }
     struct JobOrTask { job, task }

@@ -216,6 +216,7 @@ impl NodeDaemon {
                 }
                 WorkerMessage::FromPeerPort(ask) => self.on_peer_port_event(ask),
                 WorkerMessage::HookEnded(purpose, ended) => self.on_hook_ended(purpose, ended, now),
+                WorkerMessage::RebootEnded(ended) => self.on_reboot_ended(ended, now),
                 WorkerMessage::SchedulerSearched(searched) => {
                     let mut events = Vec::new();
                     self.system.uplink.on_search_done(

@@ -76,7 +76,7 @@ impl NodeDaemon {
 }
 
 impl NodeSystem {
-    fn hook_command(&self, name: String, program: Option<&PathBuf>) -> Option<HookCommand> {
+    pub(super) fn hook_command(&self, name: String, program: Option<&PathBuf>) -> Option<HookCommand> {
         Some(HookCommand {
             name,
             program: program?.clone(),

@@ -16,6 +16,7 @@ mod hook_process;
 mod hooks;
 mod job_files;
 mod job_setup;
+mod reboot;
 mod reload;
 mod settings;
 mod state_dir;
@@ -74,6 +75,8 @@ enum WorkerMessage {
     GpusScanned(Box<hardware::GpuScan>),
     /// A hook has ended; an error is the reason to drain the node.
     HookEnded(hooks::HookKind, Result<(), String>),
+    /// The reboot program has ended, or could not be run.
+    RebootEnded(Result<(), String>),
     /// The search for checkpoints on other nodes has finished.
     CheckpointsFetched {
         job: JobUuid,

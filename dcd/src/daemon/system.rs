@@ -113,6 +113,7 @@ impl AgentHost for NodeSystem {
         hello.host.enforced.memory |= asked.enforced.memory;
         hello.host.is_script = asked.is_script;
         hello.host.linger_ms = asked.linger_ms;
+        hello.host.throttled_tasks = asked.throttled_tasks;
         hello.host.reports_usage = asked.reports_usage;
         if hello.host.enforced.scripts {
             hello.host.enforced.memory |= asked.enforced.scripts;
@@ -130,6 +131,8 @@ impl AgentHost for NodeSystem {
     }
 
     fn open(&mut self, uuid: JobUuid, open: PreparedNodeJob, number: u64) -> NodeJobDir {
+        // A node that gets jobs is not going down after all.
+        self.copies.store().set_leaving(false);
         if self.streams.is_attached(uuid) {
             self.create_reader_marker(uuid);
         }
@@ -220,6 +223,7 @@ impl AgentHost for NodeSystem {
                     debug!("{error}");
                 }
             }
+            (ToNode::Reboot, _) => self.reboot_host(),
             (ToNode::FetchCheckpoints { job }, _) => drop(self.deferred_launches.resumed.insert(job)),
             (ToNode::Peers { mut nodes }, _) => {
                 if let Some(guest) = &mut self.ephemeral_host {

@@ -81,6 +81,9 @@ fn handle_request(
         {
             Err(BlockingConnError::Refused("only nodes may exchange checkpoint copies".to_owned()))
         }
+        DataRequest::PutCopy { .. } | DataRequest::PutResult { .. } if serving.copies.is_leaving() => {
+            channel.send(&DataReply::Refused("it is about to reboot".to_owned()))
+        }
         DataRequest::PutCopy { job, subtask, restart, bytes, from, retained, is_forwarded } => {
             if !retained.is_empty()
                 && let Err(error) = serving.copies.hold_checkpoints(job, subtask, retained, is_forwarded)

@@ -81,7 +81,7 @@ impl StarterJob {
         // The working directory is entered once here. If that fails, each rank tries, and reports the error.
         let entered = nix::unistd::chdir(cwd.as_c_str()).is_ok();
         let spool = PathBuf::from(OsString::from_vec(hello.spool.clone()));
-        let slots = ProgressSlots::from_fd(progress, hello.ranks).map_err(|e| {
+        let slots = ProgressSlots::from_fd(progress, hello.rank_slots()).map_err(|e| {
             missing.push(format!("the ranks' progress cannot be tracked: the progress file {e}"))
         });
         let mut env = RankEnvironment::new(hello, host, std::process::id(), allowed)?;
@@ -103,7 +103,7 @@ impl StarterJob {
         if hello.options.mpi_time {
             missing.extend(env.preload_mpi_time_library().err());
         }
-        let rank_nofile_limits = raise_nofile_limit(hello.ranks, &hello.streams, false);
+        let rank_nofile_limits = raise_nofile_limit(hello.rank_slots(), &hello.streams, false);
         let (program, argv) = super::items::rank_command(hello)?;
         Ok(Self {
             uuid: hello.job,

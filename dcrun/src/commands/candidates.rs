@@ -12,8 +12,8 @@ use std::time::Duration;
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most jobs that are offered, the latest first.
 const JOBS_MAX: usize = 1000;
-const UPDATE_KEYS: &str =
-    "time= begin= dependency= name= priority= queue= account= qos= reservation= constraint= licenses=";
+const UPDATE_KEYS: &str = "time= begin= dependency= name= priority= queue= account= qos= reservation= constraint= licenses= \
+     nodes= tasks= tasks-per-node= cpus-per-task= mem= mem-per-cpu= gres= throttle=";
 
 /// Returns the candidates for a value of the command `name`. There are none if the scheduler does not answer.
 pub fn look_up(name: &'static str, wanted: &WantedValue<'_>) -> Vec<Candidate> {
@@ -39,7 +39,7 @@ fn ask_scheduler(name: &'static str, wanted: &WantedValue<'_>) -> Vec<Candidate>
         "JOB" | "JOBS" => jobs,
         "NODE" | "NODES" | "HOSTS" => |connection, _| {
             Ok(connection
-                .all_nodes(&())?
+                .listed_nodes()?
                 .into_iter()
                 .map(|it| (it.name, it.state.as_str().to_owned()))
                 .collect())

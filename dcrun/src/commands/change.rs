@@ -1,11 +1,15 @@
 //! `dcctl hold`, `release`, `requeue` and `update`: commands that change submitted jobs.
 
+use super::batch::shape::{COUNT_MAX, parse_node_count_range};
 use super::ctl::print_scheduler_answer;
 use super::{CliError, CommandPrinter, SchedulerArgs, begin_time, filter};
 use dc_client::SchedulerConnection;
-use dc_model::cluster::{Change, FromClient, Hold, PolicyOptionTexts, SchedulingInfo, Waits};
+use dc_model::cluster::{
+    Change, FromClient, Hold, MemoryRequest, PolicyOptionTexts, SchedulingInfo, SizeChange, Waits,
+};
 use dc_model::job::Array;
 use dc_model::syntax::timespec;
+use dc_model::{GresCounts, VERSION_6, VERSION_7};
 use dc_sys::files::escaped;
 use jiff::Zoned;
 
@@ -85,25 +89,28 @@ fn send_job_change(
 }
 
 /// Fails if the scheduler's protocol version is too old for this job change, which it would misread.
-pub(super) fn require_change_support(
+pub(crate) fn require_change_support(
     connection: &mut SchedulerConnection,
     change: &Change,
 ) -> Result<(), CliError> {
     connection.require_policy_support(change.policy.is_some())?;
     let new = [
-        ("priority", change.priority.is_some()),
-        ("a single task", change.tasks.is_some()),
-        ("this dependency", change.others.as_ref().is_some_and(Waits::needs_version_6)),
+        ("priority", change.priority.is_some(), VERSION_6),
+        ("a single task", change.tasks.is_some(), VERSION_6),
+        ("this dependency", change.others.as_ref().is_some_and(Waits::needs_version_6), VERSION_6),
+        ("a new size", change.size.is_some(), VERSION_7),
+        ("throttle", change.ranks_max.is_some(), VERSION_7),
     ];
-    match new.into_iter().find(|(_, is_used)| *is_used && connection.version() < dc_model::VERSION_6) {
-        Some((what, _)) => Err(CliError::message(format!("{what}: the scheduler must be upgraded for it"))),
+    match new.into_iter().find(|(_, is_used, since)| *is_used && connection.version() < *since) {
+        Some((what, ..)) => Err(CliError::message(format!("{what}: the scheduler must be upgraded for it"))),
         None => Ok(()),
     }
 }
 
 /// Parses one KEY=VALUE argument of `dcctl update` and adds it to `change`. The error is a one-line message.
 pub(crate) fn parse_update_setting(mut change: Change, setting: &String) -> Result<Change, String> {
-    const KEYS_HINT: &str = "the keys are time, begin, dependency, name, priority, queue, account, qos, reservation, constraint and licenses";
+    const KEYS_HINT: &str = "the keys are time, begin, dependency, name, priority, queue, account, qos, reservation, constraint, licenses, \
+        nodes, tasks, tasks-per-node, cpus-per-task, mem, mem-per-cpu, gres and throttle";
     let (key, value) = setting
         .split_once('=')
         .ok_or_else(|| format!("{}: wanted KEY=VALUE; {KEYS_HINT}", escaped(setting)))?;
@@ -159,7 +166,48 @@ pub(crate) fn parse_update_setting(mut change: Change, setting: &String) -> Resu
             change.ticket.get_or_insert_default().account =
                 SchedulingInfo::from_names(None, Some(value))?.account
         }
-        _ => return Err(wrong(format!("there is no such key; {KEYS_HINT}"))),
+        "throttle" | "arraytaskthrottle" => {
+            change.ranks_max = Some(
+                value.parse().map_err(|_| wrong("wanted a number of tasks, or 0 for no limit".to_owned()))?,
+            )
+        }
+        key => {
+            change.ticket.get_or_insert_default();
+            match parse_size_setting(change.size.get_or_insert_default(), key, value) {
+                Some(parsed) => parsed.map_err(wrong)?,
+                None => return Err(wrong(format!("there is no such key; {KEYS_HINT}"))),
+            }
+        }
     }
     Ok(change)
+}
+
+/// Parses a setting of a job's size, by dcbatch's name or Slurm's. Returns `None` for another key.
+fn parse_size_setting(size: &mut SizeChange, key: &str, value: &str) -> Option<Result<(), String>> {
+    let count = || {
+        let number = value.parse().ok().filter(|number| (1..=COUNT_MAX).contains(number));
+        number.map(Some).ok_or_else(|| format!("wanted a number from 1 to {COUNT_MAX}"))
+    };
+    let memory = |per: fn(u64) -> MemoryRequest| {
+        let bytes = dc_model::syntax::size::parse(value).map_err(|error| error.to_string())?;
+        Ok(Some(if bytes == 0 { MemoryRequest::All } else { per(bytes) }))
+    };
+    Some(match &*key.replace(['-', '_'], "") {
+        "nodes" | "numnodes" | "reqnodes" => {
+            let range =
+                parse_node_count_range(value).map_err(|_| "wanted a number of nodes, or MIN-MAX".to_owned());
+            range.map(|it| size.nodes = Some(it))
+        }
+        "tasks" | "ntasks" | "numtasks" => count().map(|it| size.tasks = it),
+        "taskspernode" | "ntaskspernode" => count().map(|it| size.tasks_per_node = it),
+        "cpuspertask" => count().map(|it| size.cpus_per_task = it),
+        "cpus" | "numcpus" => count().map(|it| size.cpus = it),
+        "mem" | "minmemorynode" => memory(MemoryRequest::PerNode).map(|it| size.memory = it),
+        "mempercpu" | "minmemorycpu" => memory(MemoryRequest::PerCpu).map(|it| size.memory = it),
+        "gres" | "trespernode" => {
+            let listed = Some(value).filter(|it| !["", "none"].contains(it));
+            GresCounts::from_options(None, listed).map(|it| size.gres = Some(it))
+        }
+        _ => return None,
+    })
 }

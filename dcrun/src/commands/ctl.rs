@@ -2,6 +2,7 @@
 
 use super::forget::{self, ForgetArgs};
 use super::list::CtlListArgs;
+use super::orders::OrderSubcommand;
 use super::{
     CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs, change, exec_session, filter, members,
     queues_and_shares, site,
@@ -18,6 +19,12 @@ const EXAMPLES: &str = "Examples:
   dcctl drain n3 -r 'bad disk'         # start nothing new there
   dcctl queues                         # the queues and their limits
   dcctl resume 'n[1-4]'                # use drained nodes again
+  dcctl down n3 -r 'it burns'          # and requeue its jobs
+  dcctl reboot --all --at-once 4       # for a new kernel
+  dcctl stop gpu                       # start no more jobs in this queue
+  dcctl start gpu                      # start them again
+  dcctl suspend 12                     # pause it
+  dcctl continue 12                    # let it go on
   dcctl forget n9                      # it is gone for good
   dcctl stacks 12                      # where its ranks hang
   dcctl hold 12 13                     # keep two jobs from starting
@@ -63,12 +70,14 @@ enum DcctlSubcommand {
         #[arg(long = "move")]
         moves_jobs: bool,
     },
-    /// Use nodes again that were drained
+    /// Use nodes again that were drained or down
     Resume {
         /// Such as n[1-4],n9
         #[arg(required = true, value_name = "NODES")]
         nodes: Vec<String>,
     },
+    #[command(flatten)]
+    Order(OrderSubcommand),
     /// Take nodes that are gone for good out of all lists
     Forget(ForgetArgs),
     /// Explain why a job waits, or a node's state
@@ -104,7 +113,7 @@ enum DcctlSubcommand {
         #[arg(long)]
         hold: bool,
     },
-    /// Change jobs that wait: time=2h begin=16:00 dependency=afterok:7 name=NAME queue=NAME account=NAME qos=NAME
+    /// Change jobs that wait: time=2h begin=16:00 dependency=afterok:7 queue=NAME nodes=2 mem=4G throttle=10
     Update {
         /// Job numbers, with commas between
         #[arg(value_name = "JOBS")]
@@ -150,6 +159,7 @@ pub fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliErr
         DcctlSubcommand::Resume { nodes } => {
             set_nodes_drained(&cli.sched, printer, &nodes, false, String::new(), false)
         }
+        DcctlSubcommand::Order(order) => order.run(&cli.sched, printer),
         DcctlSubcommand::Forget(given) => forget::forget_nodes(&cli.sched, printer, &given),
         DcctlSubcommand::Explain { what } => explain_jobs_or_nodes(&cli.sched, printer, what),
         DcctlSubcommand::Stacks { job } => exec_session::stacks(&cli.sched, printer, job),
@@ -184,6 +194,15 @@ pub fn run(cli: DcctlCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliErr
     }
 }
 
+pub(crate) fn check_reason(reason: String) -> Result<String, CliError> {
+    match reason.len() {
+        ..=DRAIN_REASON_BYTES_MAX => Ok(reason),
+        bytes => Err(CliError::message(format!(
+            "--reason: the text has {bytes} bytes; {DRAIN_REASON_BYTES_MAX} is the most"
+        ))),
+    }
+}
+
 fn set_nodes_drained(
     sched: &SchedulerArgs,
     printer: &mut CommandPrinter<'_>,
@@ -192,13 +211,7 @@ fn set_nodes_drained(
     reason: String,
     moves_jobs: bool,
 ) -> Result<u8, CliError> {
-    if reason.len() > DRAIN_REASON_BYTES_MAX {
-        let bytes = reason.len();
-        return Err(CliError::message(format!(
-            "--reason: the text has {bytes} bytes; {DRAIN_REASON_BYTES_MAX} is the most"
-        )));
-    }
-    let nodes = filter::expand_hosts(lists)?;
+    let (reason, nodes) = (check_reason(reason)?, filter::expand_hosts(lists)?);
     let mut connection = sched.connect()?;
     if moves_jobs && connection.version() < dc_model::VERSION_7 {
         return Err(CliError::message(

@@ -41,7 +41,7 @@ pub struct DcinfoCli {
     /// Only the nodes of these queues [also: --partition]
     #[arg(short = 'p', long, aliases = ["partition", "queues"], value_name = "QUEUES", value_delimiter = ',')]
     queue: Vec<String>,
-    /// Only nodes in these states: up, draining, drained, suspect, lost, requested, on-demand
+    /// Only nodes in these states: up, draining, drained, down, rebooting, suspect, lost, requested, on-demand
     #[arg(short = 't', long, alias = "state", value_name = "STATES")]
     states: Option<String>,
     /// One line for each node (always on)
@@ -195,7 +195,7 @@ pub fn run(cli: DcinfoCli, printer: &mut CommandPrinter<'_>) -> Result<u8, CliEr
     let states = cli.states.as_deref().map(|given| StateNames::of_nodes().parse(given)).transpose()?;
     watch::show(&cli.list, printer, |printer| {
         let mut connection = cli.sched.connect()?;
-        let (mut nodes, site) = (connection.all_nodes(&())?, connection.site_policy()?);
+        let (mut nodes, site) = (connection.listed_nodes()?, connection.site_policy()?);
         let absent = unknown_node_names(&wanted, &nodes);
         absent.iter().try_for_each(|name| {
             printer.print_error(&format!("no node is called {}: dcinfo lists them", escaped(name)))

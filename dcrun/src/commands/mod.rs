@@ -18,6 +18,7 @@ mod labels;
 mod list;
 mod log;
 mod members;
+pub(crate) mod orders;
 pub mod queue;
 mod queues_and_shares;
 mod requests;

@@ -5,6 +5,7 @@ use super::{CliError, CommandPrinter, SchedulerArgs, filter};
 use dc_cli::columns::TableColumn;
 use dc_cli::times::format_optional_clock;
 use dc_config::policy::format_memory_rule;
+use dc_model::cluster::control::QueueState;
 use dc_model::cluster::{BudgetRow, BudgetUsage, ChargeWeights, QueueRow, QueueRulesRow, ShareRow};
 use serde_json::json;
 
@@ -26,6 +27,7 @@ const FIXED_COLUMNS: usize = 8;
 const QUEUE_COLUMNS: &[TableColumn<ListedQueue>] = &[
     TableColumn::left_aligned("queue", |it| it.row.name.clone()),
     TableColumn::left_aligned("state", |it| match it.row.opens_ms {
+        _ if it.rules.state != QueueState::Up => it.rules.state.as_str().to_owned(),
         0 => "open".to_owned(),
         ms => format!("opens in {}", format_optional_clock(Some(ms))),
     }),
@@ -141,7 +143,7 @@ pub(super) fn list_queues(
     let object = |ListedQueue { row: it, gpus, rules }: &ListedQueue| {
         let weights = rules.charge_weights;
         json!({
-            "name": it.name, "opens_ms": it.opens_ms, "priority": it.priority, "time_ms": it.time_default_ms,
+            "name": it.name, "state": rules.state.as_str(), "opens_ms": it.opens_ms, "priority": it.priority, "time_ms": it.time_default_ms,
             "time_max_ms": it.time_max_ms, "jobs": it.jobs, "cores": it.cores, "nodes": it.nodes, "gpus": gpus,
             "memory_default": format_memory_rule(rules.memory_default), "memory_max": format_memory_rule(rules.memory_max),
             "cores_per_gpu": cores_per_gpu(rules), "charge_per_core": milli_to_cores(weights.per_core),

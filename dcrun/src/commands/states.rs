@@ -19,6 +19,7 @@ impl StateNames {
         let others: &[(&[&str], &str)] = &[
             (&["pd", "pending"], "waiting"),
             (&["r"], "running"),
+            (&["s"], "suspended"),
             (&["cg", "completing"], "stopping"),
             (&["cg", "completing"], "merging"),
             (&["cd", "done"], "completed"),
@@ -46,6 +47,7 @@ impl StateNames {
         let others: &[(&[&str], &str)] = &[
             (&["drain", "drng"], "draining"),
             (&["drain"], "drained"),
+            (&["reboot", "boot"], "rebooting"),
             (&["no-respond"], "suspect"),
             (&["down", "no-respond"], "lost"),
         ];
@@ -87,7 +89,7 @@ mod tests {
         );
         assert_eq!(parsed(StateNames::of_jobs(), "F"), "failed node-failed out-of-memory preempted");
         assert_eq!(parsed(StateNames::of_subtasks(), "running,waiting"), "computing split");
-        assert_eq!(parsed(StateNames::of_nodes(), "drain,DOWN"), "drained draining lost");
+        assert_eq!(parsed(StateNames::of_nodes(), "drain,DOWN"), "down drained draining lost");
         for names in [StateNames::of_jobs(), StateNames::of_subtasks(), StateNames::of_nodes()] {
             assert_eq!(names.parse("ALL").unwrap().len(), names.own.len());
             assert!(names.others.iter().all(|(_, state)| names.own.contains(state)));

@@ -158,6 +158,13 @@ impl Daemon {
             ClusterAction::RequestCheckpoint { node, job, subtask, attempt, within_ns } => {
                 self.request_checkpoint(node, job, (subtask, attempt), within_ns)
             }
+            ClusterAction::Suspend { node, job, is_suspended } => {
+                self.queue_for_starter(node, job, &ToStarter::Suspend { is_suspended })
+            }
+            ClusterAction::Reboot { node } => self.send_reboot(node),
+            ClusterAction::RunProvider { provider, command, nodes } => {
+                self.run_provider_command(provider, command, &nodes)
+            }
             ClusterAction::Acknowledge { node, job, starter, seq } => {
                 self.send_to_node(node, &ToNode::Acknowledge { job, starter, seq });
             }
@@ -209,7 +216,9 @@ impl Daemon {
                 self.subscribers.changed_nodes.insert(*node);
             }
             ClusterRecord::NodeLost { node } => {
-                warn!(node = self.node_name(*node), "lost: its lease has ended, its work goes to others");
+                if self.core.shown_node_state(*node).is_none() {
+                    warn!(node = self.node_name(*node), "lost: its lease has ended, its work goes to others");
+                }
                 // A merge must not wait for results that were there.
                 self.subscribers.changed_nodes.insert(*node);
             }
@@ -230,6 +239,7 @@ impl Daemon {
                 self.replan_time_limit_warnings(*job);
                 self.notify_preempted(*job, *subtask, *by);
             }
+            ClusterRecord::Control { record } => self.on_control_record(record),
             ClusterRecord::MoveNoted { job, note } => self.on_move_noted(*job, *note),
             ClusterRecord::Submitted { .. }
             | ClusterRecord::MoveOrdered { .. }

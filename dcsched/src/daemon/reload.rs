@@ -73,7 +73,9 @@ impl Daemon {
                 diff.needs_restart.join(" ")
             ));
         }
-        if config.providers != self.config.providers {
+        if config.providers != self.config.providers
+            || config.command_providers != self.config.command_providers
+        {
             lines.push("takes effect when dcsched is started again: [[provider]]".to_owned());
         }
         let lease = (self.settings.lease_ms(), self.settings.core.lease_terms);

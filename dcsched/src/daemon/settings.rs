@@ -109,6 +109,7 @@ impl DaemonSettings {
                 ended_bytes_max: it.ended_jobs_bytes_max,
                 ended_retention_ns: duration_ns(it.ended_jobs_keep),
                 jobs_max: saturating_usize(it.jobs_max),
+                reboot_timeout_ns: duration_ns(it.reboot_timeout),
                 allows_mpi_gather: it.allows_mpi_gather,
                 ..cluster::ClusterConfig::default()
             },

@@ -186,6 +186,7 @@ impl DaemonStartup {
         let journal = SchedulerJournal::new(store, last_record, snapshot_bytes);
         let listeners = SchedulerListeners::open(&settings, settings::cluster_id(cluster))
             .map_err(DaemonError::Startup)?;
+        super::providers::commands::add_command_providers(&config.command_providers, &mut core);
         let providers =
             super::providers::NodeProviders::new(&config.providers, &cluster.to_string(), &mut core);
         let poller = EventPoller::new().map_err(system_error)?;

@@ -120,6 +120,7 @@ fn sample_decisions() -> Vec<ClusterRecord> {
         record: [job].into(),
     });
     let change = Change {
+        size: None,
         ranks_max: None,
         memory: None,
         requeue: true,

@@ -134,7 +134,7 @@ pub async fn nodes(app: SharedWebApp, Query(filter): Query<Filter>) -> Response 
             parse_known_words("state", filter.state.as_deref(), &NodeState::ALL.map(NodeState::as_str))?,
         );
         let search = non_empty_filter(filter.search.as_ref()).unwrap_or_default();
-        let mut rows = app.scheduler_client()?.query(|connection| connection.all_nodes(&()))?;
+        let mut rows = app.scheduler_client()?.query(|connection| connection.listed_nodes())?;
         rows.retain(|row| {
             (states.is_empty() || states.contains(&row.state.as_str())) && row.name.contains(search)
         });
@@ -146,7 +146,7 @@ pub async fn nodes(app: SharedWebApp, Query(filter): Query<Filter>) -> Response 
 }
 
 fn find_node(cluster: &WebSchedulerClient, name: &str) -> Result<NodeRow> {
-    let row = cluster.query(|connection| connection.all_nodes(&()))?.into_iter().find(|row| row.name == name);
+    let row = cluster.query(|connection| connection.listed_nodes())?.into_iter().find(|row| row.name == name);
     row.ok_or_else(|| HttpError::not_found(format!("there is no node {}", name.escape_debug())))
 }
 

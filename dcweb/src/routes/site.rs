@@ -7,7 +7,7 @@ use axum::response::Response;
 use dc_model::cluster::cron::NextCronRun;
 use dc_model::cluster::query::accounting;
 use dc_model::cluster::query::accounting::AccountingTotals;
-use dc_model::cluster::{QueueRow, ShareRow};
+use dc_model::cluster::{QueueRow, QueueRulesRow, ShareRow};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -17,6 +17,8 @@ sortable_parameters!(Paging {});
 #[derive(Serialize, ToSchema)]
 struct Queue {
     name: String,
+    /// `up`, `down`, `drain` or `inactive`.
+    state: &'static str,
     nodes: Vec<String>,
     priority: u64,
     opens_ms: u64,
@@ -30,22 +32,22 @@ page!(Queues { queues: Queue });
 /// Lists queues.
 #[utoipa::path(get, path = "/queues", params(Paging), responses((status = OK, body = Queues)))]
 pub async fn queues(app: SharedWebApp, Query(query): Query<Paging>) -> Response {
-    let row = |QueueRow {
-                   name,
-                   nodes,
-                   priority,
-                   opens_ms,
-                   jobs,
-                   cores,
-                   time_default_ms,
-                   time_max_ms,
-                   ..
-               }| {
-        Some(Queue { name, nodes, priority, opens_ms, jobs, cores, time_ms: time_default_ms, time_max_ms })
+    let queue = |(row, rules): (QueueRow, QueueRulesRow)| Queue {
+        name: row.name,
+        state: rules.state.as_str(),
+        nodes: row.nodes,
+        priority: row.priority,
+        opens_ms: row.opens_ms,
+        jobs: row.jobs,
+        cores: row.cores,
+        time_ms: row.time_default_ms,
+        time_max_ms: row.time_max_ms,
     };
     respond_json(app, move |app| {
-        let (rows, _) = app.scheduler_client()?.query(|it| it.queues_and_shares())?;
-        Ok(Queues::of(query.page()?, query.sorted(rows.into_iter().filter_map(row))?, Some))
+        let (rows, site) =
+            app.scheduler_client()?.query(|it| Ok((it.queues_and_shares()?.0, it.site_policy()?)))?;
+        let rules = site.queue_rules.into_iter().chain(std::iter::repeat(QueueRulesRow::default()));
+        Ok(Queues::of(query.page()?, query.sorted(rows.into_iter().zip(rules).map(queue))?, Some))
     })
     .await
 }

@@ -29,6 +29,8 @@ pub struct FaultRates {
     pub disk_full: u32,
     /// An operator drains a node, resumes one, or forgets one.
     pub drained: u32,
+    /// An operator reboots the nodes, stops the queue, or changes an array.
+    pub operated: u32,
     /// Another node has the name of the first one; per thousand runs.
     pub duplicate_node: u32,
     /// A rank dies; per thousand launches.
@@ -62,6 +64,7 @@ impl FaultRates {
         link_cut: 0,
         disk_full: 0,
         drained: 0,
+        operated: 0,
         duplicate_node: 0,
         rank_killed: 0,
         isolated: 0,
@@ -95,6 +98,7 @@ impl FaultRates {
         link_cut: 30,
         disk_full: 5,
         drained: 10,
+        operated: 0,
         duplicate_node: 300,
         rank_killed: 30,
         isolated: 3,
@@ -161,7 +165,7 @@ impl ClusterSimulation {
         }
         self.schedule_within(4 * SECOND, SimEvent::FaultChance);
         let (at, rates) = (self.random.below(self.nodes.len() as u64) as usize, self.faults);
-        let faults: [(u32, FaultInjector); 12] = [
+        let faults: [(u32, FaultInjector); 13] = [
             (rates.scheduler_killed, |world, _| world.kill_scheduler()),
             (rates.handed_over, |world, _| world.hand_over()),
             (rates.isolated, |world, _| world.isolate_scheduler()),
@@ -174,6 +178,7 @@ impl ClusterSimulation {
             (rates.node_paused, Self::suspend_node),
             (rates.link_cut, Self::cut_link),
             (rates.drained, Self::drain),
+            (rates.operated, |world, _| world.give_random_order()),
         ];
         let mut drawn = self.random.below(1000) as u32;
         for (rate, fault) in faults {

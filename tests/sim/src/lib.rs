@@ -17,6 +17,7 @@ mod link;
 mod machine;
 mod node;
 pub mod one_machine;
+mod operators;
 mod orders;
 mod preempt;
 mod queue;

@@ -152,6 +152,7 @@ impl ClusterSimulation {
             (SimNodeEvent::SimWakeup(SimWakeup::DcdReads(job)), Some(agent)) => {
                 agent.on_starter_messages(&mut node.machine, job, clock)
             }
+            (SimNodeEvent::Message(on, Some(ToNode::Reboot)), Some(_)) if link == Some(on) => self.reboot(at),
             (SimNodeEvent::Message(on, Some(message)), Some(agent))
                 if link == Some(on) || is_late(&message) =>
             {

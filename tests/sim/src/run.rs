@@ -246,6 +246,7 @@ impl ClusterSimulation {
             SimEvent::Crash(at) => self.crash(at),
             SimEvent::Inspect => {
                 self.release_some_held_jobs();
+                self.maybe_start_queue();
                 self.repair_nodes();
                 self.queue.schedule_after(2 * SECOND, SimEvent::Inspect);
             }

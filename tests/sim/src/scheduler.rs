@@ -180,6 +180,10 @@ impl ClusterSimulation {
                 self.queue_order(node, job, &ToStarter::Stop { subtask, attempt, signal })
             }
             ClusterAction::DismissWorker { .. } => unreachable!("no simulated kernel calls dc_next"),
+            ClusterAction::Suspend { .. } | ClusterAction::RunProvider { .. } => {
+                unreachable!("it is not simulated")
+            }
+            ClusterAction::Reboot { node } => self.send_to_node(node, ToNode::Reboot),
             ClusterAction::RequestCheckpoint { node, job, subtask, attempt, within_ns } => {
                 self.queue_order(node, job, &ToStarter::Save { subtask, attempt, within_ms: within_ns / MS })
             }
@@ -343,7 +347,10 @@ impl ClusterSimulation {
             FromNode::CannotOpen { job, why, .. } => {
                 self.step(ClusterEvent::NodeRefusedJob { node, job, why })
             }
-            FromNode::Register(_) | FromNode::Unhealthy { .. } | FromNode::Progress { .. } => {}
+            FromNode::Register(_)
+            | FromNode::Unhealthy { .. }
+            | FromNode::RebootFailed { .. }
+            | FromNode::Progress { .. } => {}
         }
     }
 }

@@ -84,7 +84,11 @@ impl ClusterSimulation {
     pub fn release_some_held_jobs(&mut self) {
         for at in 0..self.jobs.len() {
             let view = self.jobs[at].id.and_then(|id| self.scheduler.as_ref()?.cluster.job(id));
-            if view.is_some_and(|view| view.resource_request().waits.held != Hold::No)
+            let has_held_task = |id| {
+                self.scheduler.as_ref().is_some_and(|it| it.cluster.task_holds(id, None).next().is_some())
+            };
+            if view
+                .is_some_and(|view| view.resource_request().waits.held != Hold::No || has_held_task(view.id))
                 && self.random.chance(100)
             {
                 self.change(at, Change { held: Some(Hold::No), ..Change::default() });
@@ -92,7 +96,7 @@ impl ClusterSimulation {
         }
     }
 
-    fn change(&mut self, at: usize, change: Change) -> bool {
+    pub fn change(&mut self, at: usize, change: Change) -> bool {
         let (Some(job), Some(scheduler)) = (self.jobs[at].id, &self.scheduler) else { return false };
         let is_allowed = scheduler.cluster.check_change(job, &change).is_ok();
         if is_allowed {

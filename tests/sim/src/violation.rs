@@ -56,6 +56,8 @@ pub enum ClusterViolation {
     NeedlessHangUp(usize, String),
     /// The scheduler drained a node on which no start had failed.
     WronglyDrained(u32),
+    /// The node with this index was ordered to reboot while it ran an attempt.
+    RebootedWhileBusy(usize),
     /// A job was acknowledged before it was on disk.
     JobLost(usize),
     /// A job succeeded although this subtask was not committed.

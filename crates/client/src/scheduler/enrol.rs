@@ -22,7 +22,7 @@ pub fn enrol_for_nodes(
     target: &SchedulerTarget,
 ) -> Result<(), ClusterError> {
     let needs_key = |node: &NodeRow| {
-        node.state.is_placeholder() || !node.address.is_empty() && !node.address.starts_with('/')
+        node.shown_state().is_placeholder() || !node.address.is_empty() && !node.address.starts_with('/')
     };
     if connection.is_local() && nodes.iter().any(needs_key) { enrol(connection, target) } else { Ok(()) }
 }

@@ -21,6 +21,11 @@ impl SchedulerConnection {
         self.request_node_rows(|request| FromClient::ListNodes { request }, signals)
     }
 
+    /// Fetches all nodes with the states that lists show.
+    pub fn listed_nodes(&mut self) -> Result<Vec<NodeRow>, ClusterError> {
+        Ok(self.all_nodes(&())?.into_iter().map(|row| NodeRow { state: row.shown_state(), ..row }).collect())
+    }
+
     /// Fetches the nodes that a job may use. Inside an allocation, those are its nodes with the cores that it holds;
     /// inside an array task, only that task's.
     pub fn usable_nodes(&mut self, signals: &impl InterruptSource) -> Result<Vec<NodeRow>, ClusterError> {

@@ -1,6 +1,7 @@
 //! Blocking requests to the scheduler, and their retry after a lost connection.
 
 use crate::{ClusterError, SchedulerConnection, SchedulerTarget};
+use dc_model::cluster::control::OperatorOrder;
 use dc_model::cluster::query::members::FailoverRequest;
 use dc_model::cluster::{FromClient, ToClient, cron};
 use dc_model::codec::DecodeError;
@@ -107,6 +108,18 @@ impl SchedulerConnection {
         own_job.map_or(Ok(()), |(job, task)| self.send(&InJob { job, task }))
     }
 
+    /// Sends an operator's order, and returns the scheduler's account of it.
+    ///
+    /// # Errors
+    /// Fails if the scheduler refuses the order, is too old for it, or does not answer.
+    pub fn send_order(&mut self, order: OperatorOrder) -> Result<String, ClusterError> {
+        if self.version() < dc_model::VERSION_7 {
+            let text = "the scheduler must be upgraded for this command".to_owned();
+            return Err(ClusterError::Refused { exit_status: 1, text });
+        }
+        self.request_text(|request| FromClient::Operate { request, order })
+    }
+
     /// Returns the error for an answer of the wrong kind.
     pub(crate) fn unexpected_answer<T>(&self) -> Result<T, ClusterError> {
         Err(self.invalid_answer(DecodeError::Unknown("answer")))
@@ -195,6 +208,9 @@ impl SchedulerConnection {
 /// Whether sending a request twice has the effect of sending it once.
 fn is_repeatable(question: &FromClient) -> bool {
     use FromClient as It;
+    if let It::Operate { order, .. } = question {
+        return !matches!(order, OperatorOrder::Reboot { .. });
+    }
     matches!(
         question,
         It::Attach { .. }

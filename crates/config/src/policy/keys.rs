@@ -8,6 +8,7 @@ use crate::key::{AnyConfigKey, ConfigKey};
 use crate::keys::{DAY_MS, SECOND_MS, reloadable_key};
 use crate::kinds::{ByteSizeKind, CountKind, DurationKind, KeywordKind, NameKind, ValueKind};
 use dc_model::cluster::BudgetPeriod;
+use dc_model::cluster::control::QueueState;
 use jiff::civil::DateTime;
 use std::marker::PhantomData;
 
@@ -76,6 +77,8 @@ pub static QUEUE_ACCOUNTS: ConfigKey<KeywordOrKind<ListKind<NameKind>>> =
     reloadable_key("queues", "accounts", KeywordOrKind("all", ListKind(NameKind::ANY)), None);
 pub static QUEUE_HOURS: ConfigKey<KeywordOrKind<ListKind<WeeklyHoursKind>>> =
     reloadable_key("queues", "hours", KeywordOrKind("all", ListKind(WeeklyHoursKind)), None);
+pub static QUEUE_STATE: ConfigKey<crate::kinds::KeywordKind<QueueState>> =
+    reloadable_key("queues", "state", crate::kinds::KeywordKind(std::marker::PhantomData), QueueState::Up);
 pub static QUEUE_PRIORITY: ConfigKey<CountKind> = reloadable_key("queues", "priority", WEIGHT_RANGE, 0);
 pub static QUEUE_TIME_DEFAULT: ConfigKey<KeywordOrKind<DurationKind>> =
     reloadable_key("queues", "time_default", KeywordOrKind("none", DURATION_RANGE), None);
@@ -199,6 +202,7 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &QUEUE_USERS,
     &QUEUE_ACCOUNTS,
     &QUEUE_HOURS,
+    &QUEUE_STATE,
     &QUEUE_PRIORITY,
     &QUEUE_TIME_DEFAULT,
     &QUEUE_TIME_MAX,

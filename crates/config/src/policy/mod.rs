@@ -2,7 +2,7 @@
 //! as "all".
 
 pub(crate) mod keys;
-mod kinds;
+pub(crate) mod kinds;
 mod site;
 
 pub use kinds::{WeeklyHours, format_memory_rule};
@@ -68,6 +68,7 @@ pub struct QueueSettings {
     pub users: Option<Vec<String>>,
     pub accounts: Option<Vec<String>>,
     pub hours: Option<Vec<WeeklyHours>>,
+    pub state: dc_model::cluster::control::QueueState,
     pub priority: u64,
     pub time_default: Option<u64>,
     pub time_max: Option<u64>,
@@ -304,6 +305,7 @@ fn read_queue_table(
         users: section.value(&keys::QUEUE_USERS),
         accounts,
         hours,
+        state: section.value(&keys::QUEUE_STATE),
         priority: section.value(&keys::QUEUE_PRIORITY),
         time_default,
         time_max,

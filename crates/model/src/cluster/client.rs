@@ -36,6 +36,7 @@ pub const FROM_CLIENT_KINDS: &[MessageKindSpec] = &[
     (0x4f, "list held nodes", 16),
     (ENROL_KIND, "enrol", 256),
     (0x51, "change", 8 << 20),
+    (0x52, "operate", 8 << 20),
     (0x55, "watch", 64),
     (0x56, "fail-over", 256),
     (0x57, "inquire", 8 << 20),
@@ -234,6 +235,11 @@ pub enum FromClient {
         reason: String,
         /// Whether the jobs there that can save continue on other nodes. Since version 7.
         moves_jobs: bool,
+    },
+    /// Since version 7.
+    Operate {
+        request: u64,
+        order: super::control::OperatorOrder,
     },
     /// Removes nodes that are gone for good from the scheduler's records.
     ForgetNodes {

@@ -84,6 +84,7 @@ layouts! { WireFormat;
         0x15 => Closed { job, asked; is_unused },
         0x16 => CannotOpen { job, why: ReasonText, is_user_refused },
         0x17 => Progress { job, ranks: ProgressList; polls_for_checkpoints },
+        0x1b => RebootFailed { reason: ReasonText },
         0x1c => Unhealthy { reason: ReasonText },
     }
     enum ToNode: u8, "message" {
@@ -95,6 +96,7 @@ layouts! { WireFormat;
         0x25 => Close { job, remove },
         0x26 => Peers { nodes: BoundedList<WireFormat, FORWARD_NODES_MAX> },
         0x27 => Keys { all, revoked: KeyLines, lines: KeyLines },
+        0x2d => Reboot,
         0x28 => Terms(terms),
         0x29 => Position(position),
         0x2a => FetchCheckpoints { job },
@@ -151,6 +153,7 @@ layouts! { WireFormat;
         0x4f => ListAllocationNodes { request, allocation },
         ENROL_KIND => Enrol(enrol),
         0x51 => Change { request, jobs, change },
+        0x52 => Operate { request, order },
         0x56 => Failover { request, order },
         0x57 => Query { request, query },
         0x58 => Accounting { request, query },
@@ -189,7 +192,7 @@ layouts! { WireFormat;
     enum Hold: u8, "hold" { 0 => No, 1 => ByUser, 2 => ByOperator }
     struct Change {
         requeue, held, begin_ns, others, time_limit_ns, name: FlaggedOption<BoundedText<1024>>, ticket; priority | task_time_s,
-        policy, tasks, ranks_max, memory: crate::codec::NotEncoded,
+        policy, tasks, ranks_max, memory: crate::codec::NotEncoded, size,
     }
     struct EnrolRequest { request, user: BoundedText<64>, known_cluster, public_key, signature, job }
     enum SchedulerQuery: u8, "inquiry" {
@@ -261,9 +264,10 @@ layouts! { WireFormat;
         ranks, memory_bytes, done, heartbeats, silent_ms, load_centi, speed_permille, enforced, resources,
         resources_used, added: crate::codec::NotEncoded,
     }
-    struct NodeRowAdditions { memory_used_bytes, threads_per_core, weight }
+    struct NodeRowAdditions { memory_used_bytes, threads_per_core, weight, shown_state }
     enum NodeState: u8, "node state" {
-        1 => Up, 2 => Draining, 3 => Drained, 4 => Suspect, 5 => Lost, 6 => Requested, 7 => OnDemand,
+        1 => Up, 2 => Draining, 3 => Drained, 4 => Suspect, 5 => Lost, 6 => Requested, 7 => OnDemand, 8 => Down,
+        9 => Rebooting,
     }
     struct JobRow {
         id, uuid, name: BoundedText<4096>, uid, state: StateText, reason: ReasonText, status, ranks, cores, nodes, subtasks,
@@ -274,7 +278,7 @@ layouts! { WireFormat;
     }
     struct QueueRow { name: LabelLayout, nodes: NodeNames, priority, opens_ms, jobs, cores, time_default_ms, time_max_ms }
     struct SiteStatus { features, qos, licenses, reservations, queue_gpus, share_gpu_ms; queue_rules, share_budgets }
-    struct QueueRulesRow { memory_default, memory_max, cores_per_gpu, charge_weights }
+    struct QueueRulesRow { memory_default, memory_max, cores_per_gpu, charge_weights, state }
     struct BudgetRow { gpu_budget, period, used }
     struct QosRow { name: LabelLayout, priority, time_max_ms, limits, jobs, cores, gpus }
     struct LicenseRow { name: LabelLayout, total, used }

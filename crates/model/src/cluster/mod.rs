@@ -9,6 +9,7 @@
 mod cancel_outcome;
 mod charge;
 pub mod client;
+pub mod control;
 pub mod cron;
 pub mod data;
 mod enrol;
@@ -51,6 +52,7 @@ pub use request::scheduling_info::SchedulingInfo;
 pub use request::shape::{
     HoldingShare, MemoryRequest, NodeHolding, NodeSize, RequiredNode, ShapeRequest, StepLayout,
 };
+pub use request::size_change::{ExpectedShape, SizeChange};
 pub use request::step::StepRequest;
 
 /// A kind of message: its number, its name, and the longest body it may have, in bytes.

@@ -23,6 +23,7 @@ pub const FROM_NODE_KINDS: &[MessageKindSpec] = &[
     (0x15, "closed", 64),
     (0x16, "cannot open", 8 << 10),
     (0x17, "progress", 512 << 10),
+    (0x1b, "reboot failed", 8 << 10),
     (0x1c, "unfit", 8 << 10),
 ];
 
@@ -36,6 +37,7 @@ pub const TO_NODE_KINDS: &[MessageKindSpec] = &[
     (0x25, "close", 64),
     (0x26, "peers", 8 << 20),
     (0x27, "keys", 15 << 20),
+    (0x2d, "reboot", 0),
     (0x28, "terms", 64),
     (0x29, "position", 64),
     (0x2a, "fetch", 64),
@@ -181,6 +183,10 @@ pub enum FromNode {
     Unhealthy {
         reason: String,
     },
+    /// The node cannot follow [`ToNode::Reboot`]. Since version 7.
+    RebootFailed {
+        reason: String,
+    },
     /// Progress reported by ranks of a job, only for ranks with news: a hint, sent with heartbeats.
     Progress {
         job: JobUuid,
@@ -209,6 +215,8 @@ pub enum ToNode {
     Position(SchedulerPosition),
     /// The job was preempted: its next launches need the checkpoints that other nodes have. Since version 6.
     FetchCheckpoints { job: JobUuid },
+    /// The node passes its copies of checkpoints on, and runs its reboot program. May be repeated. Since version 7.
+    Reboot,
     /// Starts a starter for this job, unless it has one.
     Open {
         job: JobUuid,

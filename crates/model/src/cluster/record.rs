@@ -175,6 +175,8 @@ pub enum ClusterRecord {
     MoveOrdered { node: u32 },
     /// A step in a job's move to other nodes, or to a later time.
     MoveNoted { job: u64, note: MoveNote },
+    /// A change of what operators or power saving have set for a queue, a node or a job.
+    Control { record: super::control::ControlRecord },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -204,6 +204,7 @@ fn sample_from_client_messages() -> Vec<FromClient> {
             request: 1,
             jobs: vec![2],
             change: Box::new(Change {
+                size: None,
                 memory: None,
                 ranks_max: None,
                 priority: None,

@@ -40,6 +40,7 @@ layouts! { WireFormat;
         0x26 => Resume,
         0x27 => StderrNotice { subtask, attempt, text: LossyText },
         0x28 => TimeLimit { seconds },
+        0x38 => Suspend { is_suspended },
         0x29 => LeaseTerms(terms),
         0x2d => Dismiss { subtask, attempt },
         0x2b => Save { subtask, attempt, within_ms },
@@ -56,7 +57,7 @@ layouts! { WireFormat;
     struct StarterPlacement { job, host, node, ranks_max }
     struct StarterHost {
         enforced, step_bytes, gpus, are_gpus_amd, hides_gpus;
-        is_script: LenientFlagLayout, linger_ms, script_memory, gpu_details, prefers_gpu_uuids, reports_usage,
+        is_script: LenientFlagLayout, linger_ms, script_memory, gpu_details, prefers_gpu_uuids, reports_usage, throttled_tasks,
     }
     struct ScriptMemory { script, task_key, bytes }
     struct HostGpuDetails { number, capabilities }

@@ -90,6 +90,8 @@ pub struct StarterHost {
     pub prefers_gpu_uuids: bool,
     /// Whether the scheduler reads [`super::FromStarter::Usage`].
     pub reports_usage: bool,
+    /// The number of tasks of an array with a throttle; else 0.
+    pub throttled_tasks: u32,
 }
 
 impl StarterHost {

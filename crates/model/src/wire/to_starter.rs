@@ -191,13 +191,25 @@ pub enum ToStarter {
     },
     /// The GPUs of the host, which may have changed since `Hello`.
     Gpus(Box<StarterHost>),
+    /// Pauses all ranks and their clocks for an operator, or lets them continue.
+    Suspend {
+        is_suspended: bool,
+    },
+}
+
+impl StarterHello {
+    /// The number of ranks that the job can come to have: the throttle of an array may be raised.
+    #[must_use]
+    pub fn rank_slots(&self) -> u32 {
+        self.ranks.max(self.host.throttled_tasks)
+    }
 }
 
 impl ToStarter {
     /// Whether a starter or dcd of this version can read the message.
     #[must_use]
     pub fn is_supported_by(&self, version: u16) -> bool {
-        if matches!(self, Self::Gpus(_)) {
+        if matches!(self, Self::Gpus(_) | Self::Suspend { .. }) {
             return version >= crate::VERSION_7;
         }
         version >= crate::VERSION_6

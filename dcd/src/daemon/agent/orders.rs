@@ -38,6 +38,7 @@ pub fn decode_orders(frames: &[u8]) -> Result<Vec<ToStarter>, StarterOrderError>
             | ToStarter::StderrNotice { .. }
             | ToStarter::Save { .. }
             | ToStarter::TimeLimit { .. }
+            | ToStarter::Suspend { .. }
             | ToStarter::KillAll) => orders.push(order),
             _ => return Err(StarterOrderError::NotAllowed),
         }

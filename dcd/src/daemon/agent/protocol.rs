@@ -156,6 +156,7 @@ impl<H: AgentHost> NodeAgent<H> {
             }
             ToNode::Close { job, remove } => self.on_close(host, job, remove, now),
             ToNode::Position(_)
+            | ToNode::Reboot
             | ToNode::FetchCheckpoints { .. }
             | ToNode::Peers { .. }
             | ToNode::Keys { .. } => {

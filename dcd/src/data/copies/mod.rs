@@ -31,11 +31,15 @@ use dc_starter::transfer::receive_checkpoint_changes;
 use dc_sys::mailbox::Mailbox;
 use partners::PartnerNodes;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc;
 use std::time::Duration;
 use tracing::debug;
 
 /// Delay before connecting to another user's starter for its checkpoint reports: short jobs go without that.
 const CHECKPOINT_SUBSCRIBE_DELAY: Duration = Duration::from_millis(500);
+
+/// How long a reboot waits for the copies to be passed on.
+const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Limit of queued checkpoint reports; above it the reporting starters have to wait.
 const QUEUED_REPORTS_MAX: usize = 4096;
@@ -69,6 +73,8 @@ pub(crate) enum ReplicatorMessage {
     Result(JobUuid, FinishedResult),
     /// The job was closed; `true`: its files are no longer needed.
     JobClosed(JobUuid, bool),
+    /// The node is about to reboot. The channel is closed when other nodes have what is here.
+    HandOver(mpsc::Sender<()>),
 }
 
 #[derive(Clone, Debug)]
@@ -207,6 +213,19 @@ impl CopyService {
     /// Handles a closed job; `remove`: its files are no longer needed.
     pub fn on_closed(&self, job: JobUuid, remove: bool) {
         self.notify_replicator(ReplicatorMessage::JobClosed(job, remove));
+    }
+
+    /// Waits until other nodes have been offered all checkpoints and results that are here, own ones and copies.
+    pub fn hand_over(&self) -> Result<(), String> {
+        let (sender, done) = mpsc::channel();
+        self.notify_replicator(ReplicatorMessage::HandOver(sender));
+        match done.recv_timeout(HAND_OVER_TIMEOUT) {
+            Err(mpsc::RecvTimeoutError::Timeout) => Err(format!(
+                "its checkpoints have not reached other nodes within {} s",
+                HAND_OVER_TIMEOUT.as_secs()
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// Returns a fetcher of checkpoints from other nodes; `None` if copies are disabled, unless `always`.

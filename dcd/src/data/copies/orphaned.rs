@@ -44,7 +44,18 @@ impl OrphanedCopies {
         if self.due_at_ns.take_if(|at| now_ns >= *at).is_none() || ring.is_empty() {
             return;
         }
-        for ((job, lost), copies) in store.take_unpaired(|name| ring.iter().any(|node| node.name == name)) {
+        self.pass_on(store, partners, ring, |name| ring.iter().any(|node| node.name == name));
+    }
+
+    /// Sends the copies on whose other holder is not among those that `stays` accepts.
+    pub fn pass_on(
+        &mut self,
+        store: &CopyStore,
+        partners: &PartnerNodes,
+        ring: &[NodeAddress],
+        stays: impl Fn(&str) -> bool,
+    ) {
+        for ((job, lost), copies) in store.take_unpaired(stays) {
             let items =
                 copies.into_iter().flat_map(|copy| copy_items_of(store, job, copy)).map(|item| (job, item));
             for (_, item, outcome) in partners.send(ring, items.collect(), Some(store)) {

@@ -20,7 +20,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use tracing::debug;
 
 /// How many nodes at most are tried as the destination of one copy.
-const PARTNERS_TRIED_MAX: usize = 4;
+pub(super) const PARTNERS_TRIED_MAX: usize = 4;
 
 /// Which node gets the copies of this node's checkpoints and results.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,11 +50,13 @@ pub(super) struct PartnerNodes {
     known_nodes: KnownNodes,
     job_dirs: NodeJobDirs,
     target: CopyTarget,
+    /// How many nodes a copy is offered to.
+    pub tried_max: usize,
 }
 
 impl PartnerNodes {
     pub fn new(known_nodes: KnownNodes, job_dirs: NodeJobDirs, target: CopyTarget) -> Self {
-        Self { known_nodes, job_dirs, target }
+        Self { known_nodes, job_dirs, target, tried_max: PARTNERS_TRIED_MAX }
     }
 
     pub fn are_disabled(&self) -> bool {
@@ -82,7 +84,7 @@ impl PartnerNodes {
     ) -> Vec<(JobUuid, CopyItem, CopyOutcome)> {
         let (tried, untried) = match self.target {
             CopyTarget::Nowhere(why) => (0, CopyOutcome::Refused(why.to_owned())),
-            _ => (PARTNERS_TRIED_MAX, CopyOutcome::Unanswered(String::new())),
+            _ => (self.tried_max, CopyOutcome::Unanswered(String::new())),
         };
         let mut all: Vec<_> = items.into_iter().map(|(job, item)| (job, item, untried.clone())).collect();
         for node in ring.iter().take(tried) {

@@ -4,7 +4,7 @@
 use super::backlog::{CopyItem, JobCopyBacklog};
 use super::held::HeldCheckpointSets;
 use super::orphaned::OrphanedCopies;
-use super::partners::{CopyOutcome, PartnerNodes};
+use super::partners::{CopyOutcome, PARTNERS_TRIED_MAX, PartnerNodes};
 use super::reported::ReportedCheckpoints;
 use super::{CopyEvent, CopyEventSender, CopyStore, ReplicatorMessage};
 use dc_model::JobUuid;
@@ -209,7 +209,18 @@ impl CopyReplicator {
                 self.with_open_job(job, |job| job.backlog.add_result(result))
             }
             ReplicatorMessage::JobClosed(job, remove) => self.on_closed(job, remove),
+            ReplicatorMessage::HandOver(_done) => self.hand_over(),
         }
+    }
+
+    /// Sends what is due, and passes the copies of other nodes on. The nearest nodes may be about to reboot too.
+    fn hand_over(&mut self) {
+        self.poll_checkpoint_changes();
+        let ring = self.ring.clone();
+        self.partners.tried_max = ring.len();
+        self.send_due_copies(true);
+        self.orphaned.pass_on(&self.store, &self.partners, &ring, |_| false);
+        self.partners.tried_max = PARTNERS_TRIED_MAX;
     }
 
     fn on_closed(&mut self, job: JobUuid, remove: bool) {

@@ -10,6 +10,7 @@ use dc_sys::files::{AtomicFile, FileError, OpenDir};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
@@ -43,12 +44,23 @@ pub(crate) struct CopyStore {
     root: PathBuf,
     /// The copies received since dcd was started.
     paired: Arc<Mutex<PairedCopies>>,
+    /// The node is about to reboot, and takes no more copies.
+    is_leaving: Arc<AtomicBool>,
 }
 
 impl CopyStore {
     /// Returns the store of copies in a state directory; creates nothing on disk.
     pub fn new(state: &Path) -> Self {
-        Self { root: state.join("copies"), paired: Arc::default() }
+        Self { root: state.join("copies"), paired: Arc::default(), is_leaving: Arc::default() }
+    }
+
+    /// Returns the previous value.
+    pub fn set_leaving(&self, is_leaving: bool) -> bool {
+        self.is_leaving.swap(is_leaving, Ordering::SeqCst)
+    }
+
+    pub fn is_leaving(&self) -> bool {
+        self.is_leaving.load(Ordering::SeqCst)
     }
 
     fn paired(&self) -> MutexGuard<'_, PairedCopies> {

@@ -69,6 +69,7 @@ impl Starter {
                 }
                 ToStarter::Lease { until_boottime_ns } => self.renew_lease(until_boottime_ns),
                 ToStarter::LeaseTerms(terms) => self.on_lease_terms(terms),
+                ToStarter::Suspend { is_suspended } => self.set_suspended(is_suspended),
                 ToStarter::Resume => self.on_resume(),
                 ToStarter::StderrNotice { subtask, attempt, text } => {
                     self.on_stderr_message(subtask, attempt, text)
@@ -135,7 +136,7 @@ impl Starter {
             self.control.send(&FromStarter::Ready { pid: std::process::id() });
             return Ok(());
         }
-        self.create_progress_file(hello.ranks)
+        self.create_progress_file(hello.rank_slots())
             .map_err(|e| self.reject_client(format!("the ranks' progress file cannot be made: {e}")))?;
         let mut missing = Vec::new();
         let Ok(job) =

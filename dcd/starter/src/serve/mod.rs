@@ -121,7 +121,9 @@ impl Starter {
                 lease::StarterLeaseAction::SetTimer => {
                     serve.lease.arm_for_expiry();
                     // The watchdog may have stopped the ranks a moment ago.
-                    serve.lease.freezer().thaw();
+                    if !serve.pause.is_suspended {
+                        serve.lease.freezer().thaw();
+                    }
                 }
                 lease::StarterLeaseAction::Pause => {
                     serve.lease.arm_for_outage_limit();
@@ -154,6 +156,7 @@ impl Starter {
         kill_descendants_once();
         self.orphans.request_scan();
         self.cancel_all_deferred();
+        self.set_suspended(false);
     }
 
     pub(super) fn stop_all_attempts(&mut self, signal: u8) {
@@ -171,6 +174,7 @@ impl Starter {
     /// Records a SIGTERM. Returns whether this is a serving starter whose lease still allows the ranks their grace
     /// period.
     pub(super) fn record_sigterm(&mut self) -> bool {
+        self.set_suspended(false);
         self.serve.as_mut().is_some_and(|serve| {
             serve.is_terminated = true;
             !serve.lease.is_over()

@@ -1,4 +1,5 @@
-//! Pauses the ranks from the lease's expiry until the scheduler has decided on each of them.
+//! Pauses the ranks from the lease's expiry until the scheduler has decided on each of them, and while an operator has
+//! suspended their job.
 
 use super::lease::boottime_ns;
 use crate::Starter;
@@ -16,6 +17,8 @@ pub struct LeasePause {
     current: Option<(Instant, StarterTimers)>,
     /// Start and end of the latest pause, by CLOCK_BOOTTIME.
     latest: Option<(u64, Option<u64>)>,
+    /// The pause lasts whatever becomes of the lease.
+    pub(super) is_suspended: bool,
 }
 
 impl Starter {
@@ -39,13 +42,32 @@ impl Starter {
         self.cancel_all_deferred();
     }
 
+    pub(crate) fn set_suspended(&mut self, is_suspended: bool) {
+        let Some(serve) = self.serve.as_mut().filter(|it| it.pause.is_suspended != is_suspended) else {
+            return;
+        };
+        serve.pause.is_suspended = is_suspended;
+        if is_suspended {
+            self.is_frozen = true;
+            return self.pause_ranks();
+        }
+        if !serve.lease.has_lapsed() {
+            self.resume_ranks();
+            // Attempts that were launched meanwhile have got SIGSTOP.
+            self.forward_signal(nix::libc::SIGCONT as u8, None, false, false);
+        }
+        self.is_frozen = false;
+    }
+
     pub(super) fn pause_ranks(&mut self) {
         let ranks = || self.table.values().filter(|entry| entry.state.holds_cores());
-        let Some(serve) = self.serve.as_mut().filter(|_| ranks().next().is_some()) else { return };
-        serve.pause = LeasePause {
-            current: Some((Instant::now(), self.timers.suspend())),
-            latest: Some((boottime_ns(), None)),
+        let Some(serve) =
+            self.serve.as_mut().filter(|it| it.pause.current.is_none() && ranks().next().is_some())
+        else {
+            return;
         };
+        serve.pause.current = Some((Instant::now(), self.timers.suspend()));
+        serve.pause.latest = Some((boottime_ns(), None));
         let mut freezer = serve.lease.freezer();
         let is_frozen = match &self.group {
             Some(group) => group.leave().is_ok() && freezer.freeze(group.dir()),
@@ -59,7 +81,7 @@ impl Starter {
 
     /// Resumes the ranks, and shifts their clocks past the pause.
     pub(super) fn resume_ranks(&mut self) {
-        let Some(serve) = &mut self.serve else { return };
+        let Some(serve) = self.serve.as_mut().filter(|it| !it.pause.is_suspended) else { return };
         serve.lease.freezer().thaw();
         let Some((since, timers)) = serve.pause.current.take() else { return };
         serve.pause.latest = serve.pause.latest.map(|(start, _)| (start, Some(boottime_ns())));

@@ -12,6 +12,7 @@ mod sacct_fields;
 mod sacctmgr;
 mod scancel;
 mod scontrol;
+mod scontrol_orders;
 mod seff;
 mod show;
 mod sinfo;

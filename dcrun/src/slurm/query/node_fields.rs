@@ -5,6 +5,7 @@ use super::values::{NULL_TEXT, format_host_list, text_or};
 use dc_cli::CliError;
 use dc_client::SchedulerConnection;
 use dc_model::GresCounts;
+use dc_model::cluster::control::QueueState;
 use dc_model::cluster::query::detail::ClusterInfo;
 use dc_model::cluster::{NodeRow, NodeState, QueueRow, QueueRulesRow};
 use dc_model::format::format_clock;
@@ -56,7 +57,7 @@ pub fn fetch_partitions(
     connection: &mut SchedulerConnection,
     setup: ClusterInfo,
 ) -> Result<(Vec<SinfoNodeGroup>, Vec<Rc<SinfoNode>>), CliError> {
-    let mut rows = connection.all_nodes(&())?;
+    let mut rows = connection.listed_nodes()?;
     rows.sort_by(|a, b| natural_sort_key(&a.name).cmp(&natural_sort_key(&b.name)));
     let site = connection.site_policy()?;
     let node = |row: NodeRow| Rc::new(SinfoNode { features: site.features_of(&row.name).join(","), row });
@@ -67,8 +68,8 @@ pub fn fetch_partitions(
     let group = |(position, queue): (usize, QueueRow)| {
         let mut own: Vec<usize> =
             queue.nodes.iter().filter_map(|name| index_by_name.get(&**name).copied()).collect();
-        // The nodes of providers belong to the queues that have all nodes.
-        if own.len() == nodes.iter().filter(|node| !node.row.state.is_placeholder()).count() {
+        // The nodes that Slurm may lend belong to the queues that have all nodes.
+        if own.len() == nodes.iter().filter(|node| node.row.number != 0).count() {
             own = (0..nodes.len()).collect();
         }
         own.sort_unstable();
@@ -80,8 +81,9 @@ pub fn fetch_partitions(
 }
 
 /// Slurm's node states as short and long names, in the order of sinfo's lines.
-pub const SLURM_NODE_STATES: [(&str, &str); 6] = [
+pub const SLURM_NODE_STATES: [(&str, &str); 7] = [
     ("down", "down"),
+    ("boot", "reboot"),
     ("drng", "draining"),
     ("drain", "drained"),
     ("mix", "mixed"),
@@ -93,7 +95,7 @@ impl SinfoNode {
     /// The node's Slurm state, ignoring a drain.
     pub fn base_state(&self) -> &'static str {
         match self.row.cores_used {
-            _ if self.row.state == NodeState::Lost => "down",
+            _ if matches!(self.row.state, NodeState::Lost | NodeState::Down | NodeState::Rebooting) => "down",
             0 => "idle",
             used if used < self.row.cores => "mixed",
             _ => "allocated",
@@ -105,6 +107,7 @@ impl SinfoNode {
         let long = match self.row.state {
             NodeState::Draining => "draining",
             NodeState::Drained => "drained",
+            NodeState::Rebooting => "reboot",
             _ => self.base_state(),
         };
         SLURM_NODE_STATES.iter().position(|state| state.1 == long).unwrap_or(0)
@@ -113,7 +116,8 @@ impl SinfoNode {
     /// The suffix of the node's state, such as `*`, and the name of that flag.
     pub fn state_flag(&self) -> (&'static str, Option<&'static str>) {
         match self.row.state {
-            NodeState::Up => ("", None),
+            NodeState::Up | NodeState::Down => ("", None),
+            NodeState::Rebooting => ("^", Some("reboot_issued")),
             NodeState::Draining | NodeState::Drained => ("", Some("drain")),
             NodeState::Suspect | NodeState::Lost => ("*", Some("not_responding")),
             NodeState::Requested => ("#", Some("powering_up")),
@@ -127,7 +131,7 @@ impl SinfoNode {
     }
 
     pub fn is_out_of_service(&self) -> bool {
-        matches!(self.row.state, NodeState::Draining | NodeState::Drained | NodeState::Lost)
+        matches!(self.row.state, NodeState::Draining | NodeState::Drained) || self.base_state() == "down"
     }
 
     pub fn reason(&self) -> String {
@@ -162,6 +166,14 @@ pub fn format_load(centi: u64) -> String {
 impl SinfoNodeGroup {
     pub fn partition_name(&self) -> &str {
         super::partition_name(&self.queue.name)
+    }
+
+    /// A queue outside its hours is down.
+    pub fn state(&self) -> QueueState {
+        match self.rules.state {
+            QueueState::Up if self.queue.opens_ms > 0 => QueueState::Down,
+            state => state,
+        }
     }
 
     pub fn is_default(&self) -> bool {
@@ -225,7 +237,10 @@ fn format_features(group: &SinfoNodeGroup) -> String {
 }
 
 pub const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
-    field('a', "Available", "AVAIL", |it| if it.queue.opens_ms == 0 { "up" } else { "down" }.to_owned()),
+    field('a', "Available", "AVAIL", |it| match it.state() {
+        QueueState::Inactive => "inact".to_owned(),
+        state => state.as_str().to_owned(),
+    }),
     field('b', "features_act", "ACTIVE_FEATURES", format_features),
     field('c', "CPUs", "CPUS", |it| it.format_minimum(|row| row.cpus().into())),
     field('d', "Disk", "TMP_DISK", |_| "0".to_owned()),

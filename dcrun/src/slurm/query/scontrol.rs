@@ -2,16 +2,18 @@
 
 use super::ids::{SlurmJobIdFilter, SlurmJobSpec};
 use super::job::{self, SlurmJobRow};
+use super::scontrol_orders::{self, UpdateSettings};
 use super::state::PENDING;
 use super::{
     SLURM_EXIT_ERROR, SlurmQueryArgs, failed_call_message, json, node_fields, print_unprefixed_error,
     report_outage, show, values,
 };
-use crate::commands::{CommandPrinter, change, filter};
+use crate::commands::{CommandPrinter, change, ctl, filter, orders};
 use crate::slurm::outage::{LONG_OUTAGE_TIMEOUT, OUTAGE_TIMEOUT};
 use clap::Parser;
 use dc_cli::CliError;
 use dc_client::{ClusterError, SchedulerConnection};
+use dc_model::cluster::control::OperatorOrder;
 use dc_model::cluster::query::detail::JobDetailFilter;
 use dc_model::cluster::{Change, FromClient, Hold};
 use dc_model::job::Array;
@@ -32,6 +34,10 @@ const SCONTROL_COMMANDS: &[&str] = &[
     "update",
     "ping",
     "reconfigure",
+    "suspend",
+    "resume",
+    "reboot_nodes",
+    "cancel_reboot",
     "create",
     "delete",
 ];
@@ -57,7 +63,7 @@ const SHOW_ENTITIES: &[&str] = &[
     about = "Shows and changes jobs and nodes of a dc cluster, as Slurm's scontrol does"
 )]
 pub struct ScontrolCli {
-    /// show hostnames|hostlist|job|node|partition|reservation|licenses|config, hold, release, requeue, update, ping
+    /// show hostnames|hostlist|job|node|partition|reservation|licenses|config, hold, release, requeue, update, suspend, resume, reboot, cancel_reboot, ping
     #[arg(value_name = "COMMAND", required = true)]
     words: Vec<String>,
     #[arg(short, long, alias = "hide", hide = true)]
@@ -100,6 +106,19 @@ pub fn run(cli: ScontrolCli, printer: &mut CommandPrinter<'_>) -> Result<u8, Cli
         Some("requeue") => change(printer, "", Change { requeue: true, ..Change::default() }),
         Some("requeuehold") => change(printer, "", Change { requeue: true, ..held(Hold::ByUser) }),
         Some("update") => cli.run_update(rest, printer),
+        Some(command @ ("suspend" | "resume")) => {
+            let order = OperatorOrder::Suspend {
+                jobs: orders::whole_jobs(rest)?,
+                is_suspended: command == "suspend",
+            };
+            cli.send_order(printer, "slurm_suspend error", order)
+        }
+        Some("reboot_nodes") => {
+            cli.send_order(printer, "scontrol_reboot_nodes error", scontrol_orders::reboot_order(rest)?)
+        }
+        Some("cancel_reboot") => {
+            cli.send_order(printer, "slurm_update error", scontrol_orders::cancel_reboot_order(rest)?)
+        }
         Some("ping") => cli.ping(printer),
         Some("reconfigure") => {
             cli.send_request(printer, "slurm_reconfigure error", |request| FromClient::Reload { request })
@@ -177,6 +196,16 @@ impl ScontrolCli {
     ) -> Result<u8, CliError> {
         let sent =
             self.common.connect().and_then(|(mut connection, _)| Ok(connection.request_text(request)?));
+        report_outage(sent.map(|_| 0), printer, failed_call_message(call))
+    }
+
+    fn send_order(
+        &self,
+        printer: &mut CommandPrinter<'_>,
+        call: &str,
+        order: OperatorOrder,
+    ) -> Result<u8, CliError> {
+        let sent = self.common.connect().and_then(|(mut connection, _)| Ok(connection.send_order(order)?));
         report_outage(sent.map(|_| 0), printer, failed_call_message(call))
     }
 
@@ -391,52 +420,64 @@ impl ScontrolCli {
         Ok(status)
     }
 
+    fn update_nodes(
+        &self,
+        nodes: String,
+        mut settings: UpdateSettings,
+        printer: &mut CommandPrinter<'_>,
+    ) -> Result<u8, CliError> {
+        let (state, reason) =
+            (settings.take(&["state"]).unwrap_or_default().to_lowercase(), settings.take(&["reason"]));
+        let drain = match (state.as_str(), &reason) {
+            ("drain" | "down", None) => {
+                return print_unprefixed_error(
+                    printer,
+                    "You must specify a reason when DOWNING or DRAINING a node. Request denied",
+                );
+            }
+            ("drain" | "down", _) if settings.0.is_empty() => true,
+            ("resume" | "undrain" | "idle", _) if settings.0.is_empty() => false,
+            _ => {
+                return Err(CliError::message(
+                    "a node takes only State=DRAIN or DOWN with Reason=TEXT, or State=RESUME",
+                ));
+            }
+        };
+        let (nodes, reason) =
+            (filter::expand_hosts([&nodes])?, ctl::check_reason(reason.unwrap_or_default())?);
+        if state == "down" {
+            return self.send_order(
+                printer,
+                "slurm_update error",
+                OperatorOrder::SetNodesDown { nodes, reason },
+            );
+        }
+        self.send_request(printer, "slurm_update error", |request| FromClient::Drain {
+            request,
+            nodes,
+            drain,
+            reason,
+            moves_jobs: false,
+        })
+    }
+
     fn run_update(&self, words: &[String], printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
-        let (mut settings, mut words) = (Vec::new(), words.iter());
-        while let Some(word) = words.next() {
-            // `update job 12 …` is read as `job=12`.
-            let pair = word.split_once('=').or_else(|| Some((word.as_str(), words.next()?.as_str())));
-            let (key, value) =
-                pair.ok_or_else(|| CliError::message(format!("Invalid input: {}", escaped(word))))?;
-            settings.push(match key.strip_suffix(['+', '-']) {
-                Some(bare) => (bare.to_lowercase(), format!("{}{value}", &key[bare.len()..])),
-                None => (key.to_lowercase(), value.to_owned()),
-            });
+        let mut settings = UpdateSettings::parse(words)?;
+        if let Some(nodes) = settings.take(&["nodename", "node"]) {
+            return self.update_nodes(nodes, settings, printer);
         }
-        let mut take = |keys: &[&str]| {
-            settings.iter().position(|(key, _)| keys.contains(&key.as_str())).map(|at| settings.remove(at).1)
+        let Some(jobs) = settings.take(&["jobid", "job"]) else {
+            let wanted =
+                "update wants JobId=ID, NodeName=NODES or PartitionName=NAME; all else is set in dc.toml";
+            let name =
+                settings.take(&["partitionname", "partition"]).ok_or_else(|| CliError::message(wanted))?;
+            return self.send_order(
+                printer,
+                "slurm_update error",
+                scontrol_orders::partition_order(name, settings)?,
+            );
         };
-        if let Some(nodes) = take(&["nodename", "node"]) {
-            let (state, reason) = (take(&["state"]).unwrap_or_default().to_lowercase(), take(&["reason"]));
-            let drain = match (state.as_str(), &reason) {
-                ("drain", Some(_)) if settings.is_empty() => true,
-                ("drain", None) => {
-                    return print_unprefixed_error(
-                        printer,
-                        "You must specify a reason when DOWNING or DRAINING a node. Request denied",
-                    );
-                }
-                ("resume" | "undrain" | "idle", _) if settings.is_empty() => false,
-                _ => {
-                    return Err(CliError::message(
-                        "a node takes only State=DRAIN with Reason=TEXT, or State=RESUME",
-                    ));
-                }
-            };
-            let (nodes, reason) = (filter::expand_hosts([&nodes])?, reason.unwrap_or_default());
-            return self.send_request(printer, "slurm_update error", |request| FromClient::Drain {
-                request,
-                nodes,
-                drain,
-                reason,
-                moves_jobs: false,
-            });
-        }
-        let Some(jobs) = take(&["jobid", "job"]) else {
-            return Err(CliError::message(
-                "update wants JobId=ID or NodeName=NODES; all else is set in dc.toml",
-            ));
-        };
+        let settings = settings.0;
         if settings.is_empty() {
             return print_unprefixed_error(printer, "No changes specified");
         }
@@ -466,7 +507,9 @@ fn apply_job_change(
         let (job, id) = (&rows[0], rows[0].detail.id);
         let change = match change_of(job) {
             Ok(change)
-                if change.held == Some(Hold::No) && job.detail.resource_request.waits.held == Hold::No =>
+                if change.held == Some(Hold::No)
+                    && job.detail.resource_request.waits.held == Hold::No
+                    && !rows.iter().any(|row| row.run.cause.starts_with("JobHeld")) =>
             {
                 continue;
             }
@@ -476,12 +519,13 @@ fn apply_job_change(
             Ok(change) if change.requeue && rows.iter().all(|row| row.state == PENDING) => {
                 Err("Job is pending execution".to_owned())
             }
-            Ok(change) if ids.selects_only_some_tasks(id) => {
+            Ok(change) if ids.selects_only_some_tasks(id) && change.ranks_max.is_none() => {
                 let tasks = rows.iter().flat_map(|row| &row.run.tasks).flat_map(Array::indices);
                 Ok(Change { tasks: Array::from_indices(tasks.collect()).ok(), ..change })
             }
             change => change,
         };
+        change.iter().try_for_each(|change| change::require_change_support(connection, change))?;
         let sent = change.map(|mut change| {
             change.begin_ns = change
                 .begin_ns

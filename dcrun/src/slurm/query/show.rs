@@ -191,10 +191,7 @@ pub fn partition_record(it: &SinfoNodeGroup) -> ScontrolRecord {
         format!("MaxNodes=UNLIMITED MaxTime={max} MinNodes=0 LLN=NO MaxCPUsPerNode=UNLIMITED"),
         format!("Nodes={}", text_or(&it.node_list(), NULL_TEXT)),
         format!("PriorityJobFactor={} RootOnly=NO ReqResv=NO OverSubscribe=NO", queue.priority),
-        format!(
-            "State={} TotalCPUs={cores} TotalNodes={count}",
-            if queue.opens_ms == 0 { "UP" } else { "DOWN" }
-        ),
+        format!("State={} TotalCPUs={cores} TotalNodes={count}", it.state().as_str().to_uppercase()),
         format!("Def{} Max{}", memory_setting(it.rules.memory_default), memory_setting(it.rules.memory_max)),
         format!("TRES={}", partition_tres(it)),
     ]

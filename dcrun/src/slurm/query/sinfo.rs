@@ -28,7 +28,7 @@ const EXTRA_FILTER_STATES: &[&str] = &[
     "powered_down",
     "powering_down",
     "powering_up",
-    "reboot",
+    "reboot_issued",
     "reserved",
     "resv",
     "unk",

@@ -1,7 +1,7 @@
 //! Slurm's job states and reasons.
 
 use super::comma_list_items;
-use dc_model::cluster::query::detail::NEVER_SATISFIED_REASON;
+use dc_model::cluster::query::detail::{NEVER_SATISFIED_REASON, SUSPENDED_CAUSE};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SlurmJobState {
@@ -25,6 +25,7 @@ const fn define_job_state(
 pub const PENDING: SlurmJobState = define_job_state("PENDING", "PD", &["waiting"], None);
 pub const RUNNING: SlurmJobState = define_job_state("RUNNING", "R", &["running", "merging"], None);
 pub const STOPPED: SlurmJobState = define_job_state("STOPPED", "ST", &["suspended"], None);
+pub const SUSPENDED: SlurmJobState = define_job_state("SUSPENDED", "S", &[], None);
 pub const COMPLETING: SlurmJobState = define_job_state("COMPLETING", "CG", &["stopping"], None);
 pub const CANCELLED: SlurmJobState = define_job_state("CANCELLED", "CA", &["cancelled"], Some("None"));
 pub const COMPLETED: SlurmJobState = define_job_state("COMPLETED", "CD", &["completed"], Some("None"));
@@ -58,7 +59,7 @@ const ALL_JOB_STATES: &[SlurmJobState] = &[
     define_job_state("SIGNALING", "SI", &[], None),
     define_job_state("SPECIAL_EXIT", "SE", &[], None),
     define_job_state("STAGE_OUT", "SO", &[], None),
-    define_job_state("SUSPENDED", "S", &[], None),
+    SUSPENDED,
 ];
 
 impl SlurmJobState {
@@ -66,6 +67,9 @@ impl SlurmJobState {
     pub fn from_dc_state(word: &str, cause: &str) -> Self {
         if word == "failed" && cause == NEVER_SATISFIED_REASON {
             return CANCELLED;
+        }
+        if word == "suspended" && cause == SUSPENDED_CAUSE {
+            return SUSPENDED;
         }
         ALL_JOB_STATES.iter().copied().find(|state| state.dc_states.contains(&word)).unwrap_or(FAILED)
     }
@@ -89,7 +93,7 @@ impl SlurmJobState {
 
     /// Returns the job's reason as a single word, since tools split lines at spaces.
     pub fn reason(self, cause: &str) -> &str {
-        if cause.is_empty() { self.end_reason.unwrap_or("None") } else { cause }
+        if ["", SUSPENDED_CAUSE].contains(&cause) { self.end_reason.unwrap_or("None") } else { cause }
     }
 
     /// Formats the exit code as `STATUS:SIGNAL`.

@@ -251,6 +251,7 @@ pub enum ClusterEvent {
     MoveJobs {
         nodes: Vec<NodeId>,
     },
+    Control(super::ControlEvent),
     /// Remove a node for good. Ignored unless the node is lost.
     ForgetNode {
         node: NodeId,
@@ -371,6 +372,21 @@ pub enum ClusterAction {
         subtask: SubtaskId,
         attempt: Attempt,
         within_ns: u64,
+    },
+    /// Have a job's starter pause its ranks for an operator, or let them continue.
+    Suspend {
+        node: NodeId,
+        job: JobUuid,
+        is_suspended: bool,
+    },
+    Reboot {
+        node: NodeId,
+    },
+    /// Run a program of the provider of the kind "command" with this index.
+    RunProvider {
+        provider: usize,
+        command: super::ProviderCommand,
+        nodes: Vec<NodeId>,
     },
     /// Acknowledge a starter's reports up to this number: they are on disk, or need not be.
     Acknowledge {

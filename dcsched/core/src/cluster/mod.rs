@@ -7,10 +7,12 @@
 //! register, and cores are assigned anew after a restart.
 
 mod admission;
+mod control;
 mod event;
 mod jobs;
 mod moves;
 mod nodes;
+mod power;
 mod preemption;
 mod priority;
 mod query;
@@ -25,6 +27,8 @@ pub use admission::change::RenameJobFn;
 pub use admission::dependencies::JobNameFn;
 pub use admission::dependencies::UNMET_DEPENDENCY_PREFIX;
 pub use admission::undecoded::DecodeSpecFn;
+pub use control::ControlEvent;
+pub(crate) use control::state::HeldTasks;
 pub use event::{
     AllocationSubmission, ClientRequestId, ClusterAction, ClusterEvent, DecodedSubmission, JobSubmission,
     NodeRegistration, is_large_job,
@@ -32,6 +36,7 @@ pub use event::{
 pub use jobs::ended::ShortenRecordFn;
 pub use jobs::holdings::ScriptNode;
 pub use nodes::duplicate::DuplicateNode;
+pub use power::{PowerRules, ProviderCommand};
 pub use priority::budgets::BudgetPeriodStart;
 pub use priority::charge::JobMeter;
 pub use priority::policy::{
@@ -98,6 +103,8 @@ pub struct ClusterConfig {
     pub decode_ahead_jobs: usize,
     /// Whether a job may have a gather.
     pub allows_mpi_gather: bool,
+    /// How long a node may take to reboot, in ns.
+    pub reboot_timeout_ns: u64,
 }
 
 impl Default for ClusterConfig {
@@ -117,6 +124,7 @@ impl Default for ClusterConfig {
             jobs_max: 1_000_000,
             decode_ahead_jobs: 64,
             allows_mpi_gather: true,
+            reboot_timeout_ns: 1200 * SECOND,
         }
     }
 }
@@ -164,6 +172,10 @@ pub struct Cluster {
     aftercorr: admission::aftercorr::AftercorrTracker,
     preemption: preemption::claims::PreemptionState,
     moves: moves::MoveState,
+    reboot_timers: control::reboot::RebootTimers,
+    power: power::PowerSaving,
+    /// When the nodes that are down, reboot or have a provider are next examined.
+    next_node_check: Tick,
     decode_spec: Option<DecodeSpecFn>,
     shorten_record: Option<ShortenRecordFn>,
     /// Free capacity or demand changed since the last scheduling pass.
@@ -229,6 +241,9 @@ impl Cluster {
             aftercorr: admission::aftercorr::AftercorrTracker::default(),
             preemption: preemption::claims::PreemptionState::default(),
             moves: moves::MoveState::default(),
+            reboot_timers: Default::default(),
+            power: Default::default(),
+            next_node_check: 0,
             decode_spec: None,
             shorten_record: None,
             needs_pass: false,
@@ -367,6 +382,7 @@ impl Cluster {
             }
             ClusterEvent::Drain { node, drain, reason } => self.on_drain(now, node, drain, reason, out),
             ClusterEvent::MoveJobs { nodes } => self.on_move_jobs(&nodes, out),
+            ClusterEvent::Control(event) => self.on_control(now, event, out),
             ClusterEvent::ForgetNode { node } => self.on_forget_node(node, out),
         }
         if is_refused {
@@ -388,6 +404,7 @@ impl Cluster {
             self.resolve_dependencies(now, out);
             self.move_scripts_off_bad_nodes(now, out);
             self.expire_ended_jobs(now, out);
+            self.check_controlled_nodes(now, out);
             self.run_scheduling_pass(now, out);
             self.request_sync_if_awaited(out);
         }
@@ -411,7 +428,7 @@ impl Cluster {
             begin,
         ]
         .into_iter()
-        .chain([self.preemption.next_deadline(), self.downtime.next_check])
+        .chain([self.preemption.next_deadline(), self.downtime.next_check, self.node_check_due()])
         .flatten()
         .chain(self.next_reservation_end().map(|(end, _)| end))
         .min()

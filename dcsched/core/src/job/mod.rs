@@ -77,6 +77,7 @@ pub struct Job {
     is_finished: bool,
     is_paused: bool,
     rules: JobRules,
+    held: control::hold::HeldSubtasks,
     /// The highest attempt number used by each subtask whose earlier attempt was reinstated.
     superseded_attempts: std::collections::BTreeMap<SubtaskId, dc_model::Attempt>,
     /// The latest attempt of each subtask that was stopped by [`JobEvent::Requeue`].
@@ -162,6 +163,7 @@ impl Job {
             is_finished: false,
             is_paused: false,
             rules: JobRules::default(),
+            held: Default::default(),
             stop_reason: None,
             superseded_attempts: Default::default(),
             requeued: Default::default(),
@@ -417,6 +419,6 @@ impl Job {
     }
 }
 
-fn is_unfinished(phase: SubtaskPhase) -> bool {
+pub(crate) fn is_unfinished(phase: SubtaskPhase) -> bool {
     matches!(phase, SubtaskPhase::Waiting | SubtaskPhase::Granted | SubtaskPhase::Computing)
 }

@@ -196,6 +196,11 @@ impl SlotAllocator {
         self.rank_slots.free_count()
     }
 
+    /// Adds ranks until there are this many. Returns whether any were added.
+    pub fn raise_rank_count(&mut self, count: u32) -> bool {
+        self.rank_slots.raise_count(count)
+    }
+
     /// Marks a rank as used by an attempt that is known to have it, even if another attempt has it too.
     pub fn hold_rank(&mut self, rank: Rank) {
         self.rank_slots.take_shared(rank.0);

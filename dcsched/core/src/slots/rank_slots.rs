@@ -51,6 +51,15 @@ impl RankSlots {
         self.count
     }
 
+    pub fn raise_count(&mut self, count: u32) -> bool {
+        let added = self.count..if self.is_one_per_subtask { 0 } else { count };
+        for rank in added.clone() {
+            self.count += 1;
+            self.free(rank);
+        }
+        !added.is_empty()
+    }
+
     pub fn is_one_per_subtask(&self) -> bool {
         self.is_one_per_subtask
     }

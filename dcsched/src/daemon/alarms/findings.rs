@@ -48,10 +48,11 @@ impl Daemon {
         self.core.nodes().filter(|node| !self.providers.supplies_node(node.name()))
     }
 
-    /// Whether a node is lost without being drained or in maintenance, when it may be switched off.
+    /// Whether a node is lost without being drained, switched off, rebooted or in maintenance.
     pub(in crate::daemon) fn is_unexpectedly_lost(&self, node: &NodeView<'_>) -> bool {
         node.state == NodeState::Lost
             && node.drain_reason().is_none()
+            && self.core.shown_node_state(node.id).is_none()
             && !self.core.is_in_maintenance(node.id, clock::now())
     }
 

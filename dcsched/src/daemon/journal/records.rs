@@ -70,6 +70,7 @@ layouts! { DecisionFormat;
         88 => PeriodBegan { period, first_day },
         89 => MoveOrdered { node },
         90 => MoveNoted { job, note },
+        93 => Control { record: StoredFormat },
     }
     enum MoveNote: u8, "note on a move" {
         1 => GapTaken { length_ns }, 2 => CanSave, 3 => Stopped { subtask, cause, at, cores }, 4 => Arrived,
@@ -248,6 +249,9 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
         ),
         Ok(ClusterRecord::StopNoted { job, note }) => {
             named("stop-noted", vec![("job", json!(job)), ("note", json!(format!("{note:?}")))])
+        }
+        Ok(ClusterRecord::Control { record }) => {
+            named("control", vec![("record", json!(format!("{record:?}")))])
         }
         Ok(ClusterRecord::MoveOrdered { node }) => named("move-ordered", vec![("node", json!(node))]),
         Ok(ClusterRecord::MoveNoted { job, note }) => {

@@ -1,6 +1,7 @@
 //! Tests that the encoding of decisions is stable, and that arbitrary bytes never cause a panic.
 
 use super::*;
+use dc_model::cluster::control::{ControlRecord, PowerState};
 use dc_model::cluster::{
     AccountUsage, After, AllocationRequest, Change, Hold, NodeRequest, ResourceRequest, Waits, When,
 };
@@ -141,6 +142,8 @@ fn sample_records() -> Vec<ClusterRecord> {
             job: 7,
             note: MoveNote::Stopped { subtask: None, cause: MoveCause::GapEnd, at: 9, cores: 4 },
         },
+        ClusterRecord::Control { record: ControlRecord::Power { node: 2, state: PowerState::Off } },
+        ClusterRecord::Control { record: ControlRecord::Suspended { job: 7, since: Some(9) } },
     ]
 }
 
@@ -184,6 +187,11 @@ fn record_encoding_matches_documentation() {
         let encoded = encode(&record);
         let [(kind, payload)] = &encoded[..] else { panic!("{record:?} is several") };
         assert_eq!(decode(*kind, payload).unwrap(), record);
+        assert_eq!(
+            crate::daemon::journal::aux_state::aux_record_name(*kind),
+            None,
+            "type {kind} has two meanings"
+        );
         for (i, line) in payload.chunks(16).enumerate() {
             let kind = if i == 0 { format!("{kind}:") } else { "   ".into() };
             made.push(format!("{kind} {}", to_spaced_hex(line)).trim().to_owned());

@@ -25,11 +25,13 @@ pub enum Permission {
     Register,
     /// Add a user's key to the peers file.
     Enrol,
+    /// Stop and start queues, set nodes down, reboot them, and suspend jobs.
+    Operate,
 }
 
 impl Permission {
     #[cfg(test)]
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Submit,
         Self::Attach,
         Self::Stop,
@@ -42,6 +44,7 @@ impl Permission {
         Self::ControlFailover,
         Self::Register,
         Self::Enrol,
+        Self::Operate,
     ];
 
     /// Returns this permission as a phrase that completes the error message "user 7 may not …".
@@ -56,6 +59,7 @@ impl Permission {
             Self::Merge => "merge this job",
             Self::List => "look at this cluster",
             Self::Drain => "drain, resume or forget nodes",
+            Self::Operate => "give an operator's orders",
             Self::Reload => "reload the configuration",
             Self::ControlFailover => "direct the fail-over",
             Self::Register => "be a node of this cluster",
@@ -69,7 +73,9 @@ impl Permission {
         match self {
             Self::Attach | Self::Stop | Self::Change | Self::Signal => ": only its owner and operators may",
             Self::Merge => ": only its owner may",
-            Self::Drain | Self::Reload | Self::ControlFailover => ": only root and the scheduler's user may",
+            Self::Drain | Self::Operate | Self::Reload | Self::ControlFailover => {
+                ": only root and the scheduler's user may"
+            }
             Self::Register => ": run dcd as the scheduler's user, or give it a node's key with dcd join",
             Self::Submit | Self::List | Self::Enrol => "",
         }
@@ -124,7 +130,9 @@ pub fn is_authorized(own: u32, principal: Principal, permission: Permission, own
         }
         // The merged files belong to the owner and must be written as the owner.
         Permission::Merge => owner == Some(uid),
-        Permission::Drain | Permission::Reload | Permission::ControlFailover => is_operator,
+        Permission::Drain | Permission::Operate | Permission::Reload | Permission::ControlFailover => {
+            is_operator
+        }
         // Remote nodes connect with a node's key instead.
         Permission::Register => matches!(principal, Principal::Local(_)) && is_operator,
         // A stolen key must not be able to enrol others.
@@ -142,18 +150,19 @@ mod tests {
         const OWN: u32 = 990;
         const ANN: u32 = 1000;
         const BOB: u32 = 1001;
-        // Submit, Attach, Stop, Change, Signal, Merge, Look, Drain, Reload, Lead, Register, Enrol: of a job or key of Ann's.
+        // Submit, Attach, Stop, Change, Signal, Merge, Look, Drain, Reload, Lead, Register, Enrol, Operate:
+        // of a job or key of Ann's.
         let table = [
-            (Principal::Local(0), "yes yes yes yes yes no yes yes yes yes yes no"),
-            (Principal::Local(OWN), "yes yes yes yes yes no yes yes yes yes yes no"),
-            (Principal::Local(ANN), "yes yes yes yes yes yes yes no no no no yes"),
-            (Principal::Local(BOB), "yes no no no no no yes no no no no no"),
-            (Principal::Remote(0), "yes yes yes yes yes no yes yes yes yes no no"),
-            (Principal::Remote(OWN), "yes yes yes yes yes no yes yes yes yes no no"),
-            (Principal::Remote(ANN), "yes yes yes yes yes yes yes no no no no no"),
-            (Principal::Remote(BOB), "yes no no no no no yes no no no no no"),
-            (Principal::Node, "no no no no no no no no no no yes no"),
-            (Principal::SubmitHost, "no no no no no no yes no no no no yes"),
+            (Principal::Local(0), "yes yes yes yes yes no yes yes yes yes yes no yes"),
+            (Principal::Local(OWN), "yes yes yes yes yes no yes yes yes yes yes no yes"),
+            (Principal::Local(ANN), "yes yes yes yes yes yes yes no no no no yes no"),
+            (Principal::Local(BOB), "yes no no no no no yes no no no no no no"),
+            (Principal::Remote(0), "yes yes yes yes yes no yes yes yes yes no no yes"),
+            (Principal::Remote(OWN), "yes yes yes yes yes no yes yes yes yes no no yes"),
+            (Principal::Remote(ANN), "yes yes yes yes yes yes yes no no no no no no"),
+            (Principal::Remote(BOB), "yes no no no no no yes no no no no no no"),
+            (Principal::Node, "no no no no no no no no no no yes no no"),
+            (Principal::SubmitHost, "no no no no no no yes no no no no yes no"),
         ];
         for (principal, row) in table {
             for (permission, wanted) in Permission::ALL.into_iter().zip(row.split_whitespace()) {

@@ -118,6 +118,13 @@ impl Daemon {
                     self.step_core(ClusterEvent::Drain { node, drain: true, reason })?;
                 }
             }
+            FromNode::RebootFailed { reason } => {
+                let reason = super::requests::dispatch::sanitize_line(&reason).chars().take(200).collect();
+                self.step_core(ClusterEvent::Control(dcsched_core::cluster::ControlEvent::RebootFailed {
+                    node,
+                    reason,
+                }))?;
+            }
             FromNode::Closed { job, asked, is_unused } => {
                 self.forget_starter(node, job);
                 self.step_core(match is_unused {

@@ -84,6 +84,27 @@ fn requested_memory_variable(shape: &ShapeRequest, first: &ScriptNode) -> Option
     Some((name, (bytes >> 20).to_string()))
 }
 
+/// The variables that the submitting command sets from its options, by a job's present size. Empty: not requested.
+fn request_variables(shape: &ShapeRequest) -> SlurmVariables {
+    let count = |count: u32| if count > 0 { count.to_string() } else { String::new() };
+    let gpus = |of: &dc_model::GresCounts| count(of.get(GPU_KIND).unwrap_or(0));
+    let megabytes = |kind: fn(u64) -> MemoryRequest| {
+        let bytes = shape.memory.bytes().filter(|bytes| shape.memory == kind(*bytes));
+        bytes.map(|bytes| (bytes >> 20).to_string()).unwrap_or_default()
+    };
+    let gres = if shape.gres_per_node.is_empty() { String::new() } else { shape.gres_per_node.to_string() };
+    vec![
+        ("SLURM_CPUS_PER_TASK", count(shape.cpus_per_task)),
+        ("SLURM_NTASKS_PER_NODE", count(shape.tasks_per_node)),
+        ("SLURM_MEM_PER_NODE", megabytes(MemoryRequest::PerNode)),
+        ("SLURM_MEM_PER_CPU", megabytes(MemoryRequest::PerCpu)),
+        ("SLURM_GPUS", gpus(&shape.gpus)),
+        ("SLURM_GPUS_PER_NODE", gpus(&shape.gres_per_node)),
+        ("SLURM_GPUS_PER_TASK", gpus(&shape.gres_per_task)),
+        (dc_model::slurm::JOB_GRES_VARIABLE, gres),
+    ]
+}
+
 /// Adds environment variables at the front of a launch's entries, because the entry with an array task's index must
 /// stay last.
 fn prepend_variables(launch: &mut AttemptLaunch, variables: &SlurmVariables) {
@@ -101,15 +122,16 @@ impl Daemon {
     ) -> SlurmVariables {
         let (nodes, number) = (self.core.nodes_of_script(id, task, node), job_id(id, task).to_string());
         let list = hostlist::compress(nodes.iter().map(|it| self.node_name(it.node)));
-        let each: u32 =
-            job_env_value(record, "SLURM_CPUS_PER_TASK").and_then(|it| it.parse().ok()).unwrap_or(1);
+        let shape = self.core.job(id).and_then(|view| view.resource_request().shape.as_deref());
+        let resized = shape.filter(|_| self.core.is_resized(id));
+        let submitted = || job_env_value(record, "SLURM_CPUS_PER_TASK")?.parse().ok();
+        let each: u32 = resized.map(|it| it.cpus_per_task).or_else(submitted).unwrap_or(1);
         let mut variables = vec![("SLURM_CLUSTER_NAME", self.settings.name.clone())];
         variables
             .extend(["SLURM_JOB_ID", "SLURM_JOBID", DC_JOB_ID_VARIABLE].map(|name| (name, number.clone())));
         variables.extend(
             ["SLURM_JOB_NODELIST", "SLURM_NODELIST", "DC_JOB_NODELIST"].map(|name| (name, list.clone())),
         );
-        let shape = self.core.job(id).and_then(|view| view.resource_request().shape.as_deref());
         // As in Slurm, a script without a number of tasks is told how many its CPUs have room for.
         let tasks = nodes.iter().map(|it| match shape.is_some_and(ShapeRequest::has_task_count) {
             true => it.tasks,
@@ -138,6 +160,12 @@ impl Daemon {
             ]);
         }
         variables.retain(|(name, text)| !text.is_empty() && job_env_value(record, name).is_none());
+        if let Some(shape) = resized {
+            let changed = request_variables(shape).into_iter();
+            let changed =
+                changed.filter(|(name, text)| job_env_value(record, name).unwrap_or_default() != text);
+            variables.extend(changed);
+        }
         let memory =
             shape.zip(nodes.first()).and_then(|(shape, first)| requested_memory_variable(shape, first));
         variables.extend(memory.filter(|(name, text)| job_env_value(record, name) != Some(text)));

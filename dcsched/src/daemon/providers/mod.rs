@@ -1,5 +1,6 @@
 //! Nodes on demand: carries out what [`Provider`] decides. Slurm's commands run in a thread, one at a time.
 
+pub(super) mod commands;
 mod keys;
 mod show;
 mod slurm;

@@ -6,9 +6,9 @@ use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::{Daemon, clock};
 use dc_model::cluster::query::detail::{
     ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED_REASON,
-    ResourceTotals,
+    ResourceTotals, SUSPENDED_CAUSE,
 };
-use dc_model::cluster::{BilledResources, ResourceRequest, ToClient};
+use dc_model::cluster::{BilledResources, Hold, ResourceRequest, ToClient};
 use dc_model::job::{Array, SUBTASKS_MAX};
 use dc_model::{GresCounts, SubtaskId, Tick};
 use dcsched_core::cluster::{JobId, JobMeter, JobView, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job};
@@ -56,6 +56,10 @@ fn sum_resources(nodes: &[ScriptNode], billed: Option<BilledResources>) -> Optio
 /// Returns Slurm's reason for a job's end, where the job's state does not show it.
 pub(crate) fn cause_of_end(view: &JobView<'_>) -> &'static str {
     if view.end_reason().starts_with(UNMET_DEPENDENCY_PREFIX) { NEVER_SATISFIED_REASON } else { "" }
+}
+
+fn cause_of_state(view: &JobView<'_>) -> &'static str {
+    if view.suspended_since().is_some() { SUSPENDED_CAUSE } else { cause_of_end(view) }
 }
 
 impl Daemon {
@@ -125,7 +129,7 @@ impl Daemon {
             .filter(|it| it.has_task_allocations)
             .map(|it| &it.gres_per_node)
             .or(resources);
-        let ranks = self.job_cache.job_size(id).ranks;
+        let ranks = wants.ranks_max.filter(|_| array.is_some()).unwrap_or(self.job_cache.job_size(id).ranks);
         let mut shown = ResourceRequest { inputs: Vec::new(), resume_state: Vec::new(), ..wants.clone() };
         if !wants.policy().queues.is_empty() {
             [shown.scheduling.queue, _] = self.queue_and_account_labels(id).unwrap_or_default();
@@ -159,7 +163,7 @@ impl Daemon {
         match view.phase() {
             _ if view.resource_request().waits.is_requeued => "stopping",
             JobPhase::Stopping(_) => "stopping",
-            _ if self.suspended_jobs.contains(&view.id) => "suspended",
+            _ if self.suspended_jobs.contains(&view.id) || view.suspended_since().is_some() => "suspended",
             _ => "running",
         }
     }
@@ -184,7 +188,7 @@ impl Daemon {
             }),
             tasks: None,
             state: state.to_owned(),
-            cause: if waits { self.core.slurm_reason_code(view.id) } else { cause_of_end(view) }.to_owned(),
+            cause: if waits { self.core.slurm_reason_code(view.id) } else { cause_of_state(view) }.to_owned(),
             signal: 0,
             status: view.status().unwrap_or(0),
             cores: match nodes.iter().map(|(_, cores)| cores).sum() {
@@ -194,8 +198,7 @@ impl Daemon {
             nodes: nodes.into_iter().map(|(node, _)| self.node_name(node)).collect(),
             started_ms: started.map_or(0, |tick| now.to_unix_ms(tick)),
             ended_ms: view.status().and(view.ended_at()).map_or(0, |tick| now.to_unix_ms(tick)),
-            elapsed_ms: started
-                .map_or(0, |at| view.ended_at().unwrap_or(now.tick).saturating_sub(at) / 1_000_000),
+            elapsed_ms: started.map_or(0, |at| view.run_time_end(now.tick).saturating_sub(at) / 1_000_000),
             restarts: u32::try_from(view.rerun_count()).unwrap_or(u32::MAX),
         }
     }
@@ -210,12 +213,15 @@ impl Daemon {
         let wants = view.resource_request();
         let at_once = wants.policy().array_lanes_or(at_once);
         let cores = wants.scheduling.cores_min / if wants.own_allocation.is_some() { at_once } else { 1 };
-        let (mut runs, mut waiting) = (Vec::new(), Vec::new());
+        let (mut runs, mut waiting, mut held) = (Vec::new(), Vec::new(), [Vec::new(), Vec::new()]);
         let entries = view.job().into_iter().flat_map(|job| &job.durable().subtasks);
         for ((subtask, index), entry) in (0..).map(SubtaskId).zip(array.indices()).zip(entries) {
             let state = match entry.phase {
                 SubtaskPhase::Waiting | SubtaskPhase::Granted => {
-                    waiting.push(index);
+                    match self.core.task_hold(view.id, subtask) {
+                        Hold::No => waiting.push(index),
+                        hold => held[usize::from(hold == Hold::ByOperator)].push(index),
+                    }
                     continue;
                 }
                 SubtaskPhase::Computing if view.is_cancelled(subtask) => "stopping",
@@ -233,31 +239,34 @@ impl Daemon {
                     .filter(|_| wants.shape.is_some()),
                 tasks: Array::from_indices(vec![index]).ok(),
                 state: state.to_owned(),
+                cause: cause_of_state(view).to_owned(),
                 nodes: self.node_names_of_task((view.id, index), entry.node),
                 cores: if wants.shape.is_some() { own.iter().map(|it| it.cores).sum() } else { cores },
                 started_ms: now.to_unix_ms(since),
-                elapsed_ms: now.tick.saturating_sub(since) / 1_000_000,
+                elapsed_ms: view.run_time_end(now.tick).saturating_sub(since) / 1_000_000,
                 restarts: view.interruption(subtask).map_or(0, |lost| lost.reruns),
                 ..JobRunDetail::default()
             });
         }
         let tasks =
             if view.job().is_some() { Array::from_indices(waiting).ok() } else { Some(array.clone()) };
-        if tasks.is_some() {
-            let is_at_limit = runs.len() >= at_once as usize;
-            let cause = match self.core.slurm_reason_code(view.id) {
-                "Priority" | "Resources" if is_at_limit => "JobArrayTaskLimit",
-                cause => cause,
-            };
-            let state = if matches!(view.phase(), JobPhase::Stopping(_)) { "cancelled" } else { "waiting" };
-            runs.push(JobRunDetail {
-                tasks,
+        let is_at_limit = runs.len() >= at_once as usize;
+        let cause = || match self.core.slurm_reason_code(view.id) {
+            "Priority" | "Resources" if is_at_limit => "JobArrayTaskLimit",
+            cause => cause,
+        };
+        let held = held.into_iter().zip(["JobHeldUser", "JobHeldAdmin"]);
+        let held = held.filter_map(|(indices, cause)| Some((Array::from_indices(indices).ok()?, cause)));
+        let state = if matches!(view.phase(), JobPhase::Stopping(_)) { "cancelled" } else { "waiting" };
+        runs.extend(tasks.map(|tasks| (tasks, cause())).into_iter().chain(held).map(|(tasks, cause)| {
+            JobRunDetail {
+                tasks: Some(tasks),
                 state: state.to_owned(),
                 cause: cause.to_owned(),
                 cores,
                 ..JobRunDetail::default()
-            });
-        }
+            }
+        }));
         runs
     }
 

@@ -23,6 +23,7 @@ pub(crate) fn truncate_text(text: &str) -> String {
 pub(crate) fn job_state_name(view: &JobView<'_>) -> &'static str {
     match view.phase() {
         JobPhase::New => "waiting",
+        JobPhase::Running if view.suspended_since().is_some() => "suspended",
         JobPhase::Running if view.cores_and_nodes().0 > 0 => "running",
         JobPhase::Running => "waiting",
         JobPhase::Stopping(_) => "stopping",
@@ -54,8 +55,8 @@ impl Daemon {
         let policy = &self.settings.site_policy.policy;
         let remark = self
             .core
-            .maintenance_texts(view.id)
-            .next()
+            .node_control_text(view.id)
+            .or_else(|| self.core.maintenance_texts(view.id).next())
             .or_else(|| self.providers.describe_node_origin(view.name()));
         NodeRow {
             added: dc_model::cluster::NodeRowAdditions {
@@ -65,6 +66,7 @@ impl Daemon {
                     .filter(|_| policy.counts_threads)
                     .map_or(0, |size| size.threads_per_core),
                 weight: policy.node_weights.of(view.name()),
+                shown_state: self.core.shown_node_state(view.id),
             },
             number: view.id,
             name: view.name().to_owned(),
@@ -102,7 +104,7 @@ impl Daemon {
         let phase = view.phase();
         let has_ended = matches!(phase, JobPhase::Ended(_));
         let ran_ms = view.first_launch().map(|at| {
-            let until = view.ended_at().unwrap_or_else(clock::now);
+            let until = view.run_time_end(clock::now());
             ns_to_ms(until.saturating_sub(at))
         });
         let cells_done = tally.cells_done.saturating_add(self.progress.job_cells_done(id));
@@ -128,7 +130,11 @@ impl Daemon {
             state: job_state_name(&view).to_owned(),
             reason,
             status: view.status(),
-            ranks: outline.ranks,
+            ranks: view
+                .resource_request()
+                .ranks_max
+                .filter(|_| self.job_cache.arrays.contains_key(&id))
+                .unwrap_or(outline.ranks),
             cores,
             nodes,
             requested: view

@@ -23,6 +23,10 @@ impl Daemon {
         let is_operator = authorization::is_authorized(self.own_uid, principal, Permission::Drain, None);
         let others = if jobs.len() > 1 { "; nothing was changed" } else { "" };
         change.task_time_s = None;
+        if let Some(size) = &mut change.size {
+            size.expected = None;
+            change.ticket.get_or_insert_default();
+        }
         if let Some(begin_ns) = &mut change.begin_ns {
             *begin_ns = if *begin_ns > 0 { clock::tick_from_begin_time(*begin_ns) } else { 0 };
         }
@@ -33,7 +37,18 @@ impl Daemon {
                 return Ok(());
             }
             let held = self.core.job(*id).map(|view| view.resource_request().waits.held);
+            let is_task_held_by_operator = || {
+                let concerns_tasks = change.tasks.is_some() || change.held == Some(Hold::No);
+                concerns_tasks
+                    && self
+                        .core
+                        .task_holds(*id, change.tasks.as_ref())
+                        .any(|(_, held)| held == Hold::ByOperator)
+            };
             let checked = match held {
+                _ if change.held.is_some() && !is_operator && is_task_held_by_operator() => {
+                    Err(format!("a task of job {id} is held by an operator: ask one to release it"))
+                }
                 Some(Hold::ByOperator) if change.held.is_some() && !is_operator => {
                     Err(format!("job {id} is held by an operator: ask one to release it"))
                 }
@@ -65,8 +80,20 @@ impl Daemon {
             info!(job = id, uid = principal.uid(), ?change, "change");
             let is_held = change.held.is_some_and(|held| held != Hold::No);
             let was_free =
-                self.core.job(*id).is_some_and(|view| view.resource_request().waits.held == Hold::No);
-            let running = change.tasks.as_ref().map(|tasks| self.core.running_tasks(*id, tasks));
+                self.core.job(*id).is_some_and(|view| view.resource_request().waits.held == Hold::No)
+                    && self.core.task_holds(*id, change.tasks.as_ref()).next().is_none();
+            let job = match change.tasks.as_ref().filter(|_| change.ranks_max.is_none()) {
+                Some(tasks) if tasks.count() == 1 => {
+                    format!("job {id}_{}", tasks.indices().next().unwrap_or(0))
+                }
+                Some(_) => format!("each named task of job {id}"),
+                None => format!("job {id}"),
+            };
+            let running = change
+                .tasks
+                .as_ref()
+                .filter(|_| change.requeue)
+                .map(|tasks| self.core.running_tasks(*id, tasks));
             if change.requeue {
                 self.record_self_stop(connection, *id, running.as_deref())?;
             }
@@ -75,9 +102,9 @@ impl Daemon {
                 _ if tasks == 1 => format!("1 task of job {id} is being stopped and requeued"),
                 _ if tasks > 1 => format!("{tasks} tasks of job {id} are being stopped and requeued"),
                 (true, _) => format!("job {id} is being stopped and requeued"),
-                (false, Some(_)) if is_held => format!("job {id} is held"),
-                (false, Some(_)) if was_free => format!("job {id} was not held: see dcctl explain {id}"),
-                (false, Some(_)) => format!("job {id} is released"),
+                (false, Some(_)) if is_held => format!("{job} is held"),
+                (false, Some(_)) if was_free => format!("{job} was not held: see dcctl explain {id}"),
+                (false, Some(_)) => format!("{job} is released"),
                 (false, None) => format!("job {id} is changed"),
             });
             let name = change.name.clone();

@@ -170,6 +170,9 @@ impl Daemon {
             FromClient::Drain { request, nodes, drain, reason, moves_jobs } => {
                 self.on_drain_nodes(connection, principal, request, &nodes, (drain, &reason), moves_jobs)?;
             }
+            FromClient::Operate { request, order } => {
+                self.on_operator_order(connection, principal, request, order)?
+            }
             FromClient::ForgetNodes { request, nodes } => {
                 self.on_forget_nodes(connection, principal, request, &nodes)?
             }

@@ -3,6 +3,7 @@
 pub(super) mod array_tasks;
 pub(super) mod background_validation;
 pub(super) mod change;
+mod control;
 pub(super) mod dispatch;
 pub(super) mod grace;
 pub(super) mod operator;

@@ -12,7 +12,7 @@ use tracing::info;
 /// A list of node names longer than this is replaced by their number in a reply.
 const NODE_NAME_LIST_BYTES_MAX: usize = 4096;
 /// Keeps the list of jobs that move or stay within the size of a reply.
-const MOVE_LINES_MAX: usize = 4096;
+pub(super) const MOVE_LINES_MAX: usize = 4096;
 
 impl Daemon {
     pub(crate) fn on_drain_nodes(
@@ -58,7 +58,10 @@ impl Daemon {
     /// Builds the reply to an operator's request to resume nodes. It lists nodes without a connected dcd separately,
     /// since nothing starts there.
     fn resume_reply_text(&self, names: &[String], nodes: &[NodeId]) -> String {
-        let is_connected = |node: &NodeId| self.core.node(*node).is_some_and(|view| view.is_connected());
+        let is_connected = |node: &NodeId| {
+            self.core.node(*node).is_some_and(|view| view.is_connected())
+                || self.core.shown_node_state(*node).is_some_and(NodeState::is_placeholder)
+        };
         let (there, away): (Vec<_>, Vec<_>) =
             names.iter().zip(nodes).partition(|(_, node)| is_connected(node));
         let names = |of: Vec<(&String, &NodeId)>| {
@@ -131,7 +134,7 @@ impl Daemon {
     }
 }
 
-fn format_node_names(names: &[String]) -> String {
+pub(super) fn format_node_names(names: &[String]) -> String {
     let text = names.join(" ");
     if text.len() <= NODE_NAME_LIST_BYTES_MAX { text } else { format!("{} nodes", names.len()) }
 }

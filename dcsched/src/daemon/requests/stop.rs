@@ -126,6 +126,12 @@ impl Daemon {
             self.refuse_request(connection, request, &format!("{signal} is not a signal"));
             return;
         }
+        if self.core.is_suspended(id) {
+            let text = format!(
+                "job {id} is suspended, and gets no signal: cancel it, or have an operator continue it"
+            );
+            return self.refuse_request(connection, request, &text);
+        }
         let only = subtask.and_then(|shown| self.subtask_from_user_number(id, shown));
         let message = ToStarter::Signal { signal, only, leaders_only, wants_checkpoint };
         if let Some(subtask) = subtask {

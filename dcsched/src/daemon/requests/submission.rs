@@ -311,6 +311,8 @@ pub fn encode_starter_hello(
     }
     hello.limits = record.limits.clone();
     hello.host.reports_usage = true;
+    let tasks = record.options.array.as_ref().map_or(0, dc_model::job::Array::count);
+    hello.host.throttled_tasks = if tasks > hello.ranks { tasks } else { 0 };
     let mut frame = Vec::new();
     dc_model::wire::ToStarter::Hello(Box::new(hello)).encode(&mut frame);
     frame

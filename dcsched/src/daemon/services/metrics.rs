@@ -139,7 +139,8 @@ impl Daemon {
             NodeState::ALL.iter().filter(|it| !it.is_placeholder()).map(|it| (it.as_str(), 0)).collect();
         let (mut used, mut idle, mut unavailable) = (0, 0, 0);
         for node in self.core.nodes() {
-            *nodes.entry(node.state.as_str()).or_default() += 1;
+            *nodes.entry(self.core.shown_node_state(node.id).unwrap_or(node.state).as_str()).or_default() +=
+                1;
             let (all, taken) = node.total_and_used_cores();
             used += u64::from(taken);
             *(if node.state == NodeState::Up { &mut idle } else { &mut unavailable }) +=

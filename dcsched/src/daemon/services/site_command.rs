@@ -74,7 +74,7 @@ impl SiteCommand {
     }
 
     /// Runs the site's command and waits for it. After `limit` it is killed with its process group.
-    fn run_with_timeout(&self, limit: Duration) -> Result<(), String> {
+    pub fn run_with_timeout(&self, limit: Duration) -> Result<(), String> {
         let program = self.argv.first().map(|word| word.to_string_lossy()).unwrap_or_default();
         let pid = self.spawn().map_err(|error| format!("cannot run {program}: {error}"))?;
         let started = Instant::now();

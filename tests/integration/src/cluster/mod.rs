@@ -55,7 +55,7 @@ impl TestCluster {
     }
 
     /// Enrols all hosts, starts the dcds, and waits until the journal records them as up.
-    fn start_nodes(&mut self) {
+    pub fn start_nodes(&mut self) {
         enrolment::join(self);
         let nodes = self.spec.first_node..self.len();
         for index in nodes.clone() {

@@ -7,6 +7,7 @@ mod batch_hosts;
 mod cron_days;
 mod huge_array;
 mod logs;
+mod power;
 mod preemption;
 mod queue_commands;
 mod real_sites;

@@ -126,6 +126,23 @@ fn invariants_hold_with_preemption_under_all_faults() {
 }
 
 #[test]
+fn operators_orders_lose_no_work() {
+    let expected = ["nodes rebooted", "tasks held", "throttles changed"];
+    check_seeds(
+        "with operators and outages",
+        seeds(30),
+        FaultRates { operated: 200, ..FaultRates::OUTAGES },
+        &expected,
+    );
+    check_seeds(
+        "with operators and all faults",
+        seeds(30),
+        FaultRates { operated: 200, ..FaultRates::ALL },
+        &expected,
+    );
+}
+
+#[test]
 fn same_seed_gives_same_run() {
     assert_eq!(
         run_simulation(1, FaultRates::ALL, PlantedClusterBug::Nothing),

@@ -7,6 +7,8 @@ use crate::layouts;
 use crate::wire::WireFormat;
 
 pub const NEVER_SATISFIED_REASON: &str = "DependencyNeverSatisfied";
+/// The cause of the state "suspended" if an operator, and not a signal, has suspended the job.
+pub const SUSPENDED_CAUSE: &str = "Suspended";
 
 /// Selects the jobs that are listed in detail. An empty list accepts every value.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

@@ -22,13 +22,25 @@ pub enum NodeState {
     Requested = 6,
     /// The node can be requested from a provider.
     OnDemand = 7,
+    /// An operator has taken the node out of service, and its jobs are stopped.
+    Down = 8,
+    Rebooting = 9,
 }
 
 impl NodeState {
-    pub const ALL: [Self; 7] =
-        [Self::Up, Self::Draining, Self::Drained, Self::Suspect, Self::Lost, Self::Requested, Self::OnDemand];
+    pub const ALL: [Self; 9] = [
+        Self::Up,
+        Self::Draining,
+        Self::Drained,
+        Self::Suspect,
+        Self::Lost,
+        Self::Requested,
+        Self::OnDemand,
+        Self::Down,
+        Self::Rebooting,
+    ];
 
-    /// Whether the row stands for a node that a provider may supply: it has no number and no address.
+    /// Whether the row stands for a node that a provider may supply, and that does not run.
     #[must_use]
     pub fn is_placeholder(self) -> bool {
         matches!(self, Self::Requested | Self::OnDemand)
@@ -44,6 +56,8 @@ impl NodeState {
             Self::Lost => "lost",
             Self::Requested => "requested",
             Self::OnDemand => "on-demand",
+            Self::Down => "down",
+            Self::Rebooting => "rebooting",
         }
     }
 }
@@ -82,6 +96,12 @@ pub struct NodeRow {
 }
 
 impl NodeRow {
+    /// The state in lists. `state` says only whether the node can be reached and takes work, as older commands expect.
+    #[must_use]
+    pub fn shown_state(&self) -> NodeState {
+        self.added.shown_state.unwrap_or(self.state)
+    }
+
     /// The CPUs that a core counts as in Slurm's commands.
     #[must_use]
     pub fn cpus_per_core(&self) -> u32 {
@@ -107,6 +127,8 @@ pub struct NodeRowAdditions {
     /// The hardware threads of a core at a site that counts them as CPUs; else 0.
     pub threads_per_core: u32,
     pub weight: u32,
+    /// Set for a node that is down, rebooting, switched off or being started.
+    pub shown_state: Option<NodeState>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -116,7 +138,7 @@ pub struct JobRow {
     pub uuid: JobUuid,
     pub name: String,
     pub uid: u32,
-    /// `waiting`, `running`, `stopping`, `merging` or `ended`.
+    /// `waiting`, `running`, `suspended`, `stopping`, `merging` or `ended`.
     pub state: String,
     /// Human-readable reason why the job is pending; otherwise empty.
     pub reason: String,

@@ -27,6 +27,7 @@ pub struct QueueRulesRow {
     /// 0: none.
     pub cores_per_gpu: u32,
     pub charge_weights: ChargeWeights,
+    pub state: crate::cluster::control::QueueState,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -1,6 +1,6 @@
 //! Changes of a job that has not ended.
 
-use crate::cluster::{Hold, MemoryRequest, PolicyChange, ResourceRequest, SchedulingInfo, Waits};
+use crate::cluster::{Hold, MemoryRequest, PolicyChange, ResourceRequest, SchedulingInfo, SizeChange, Waits};
 use crate::job::Array;
 
 /// A partial update of a job; unset fields stay as they are.
@@ -24,12 +24,14 @@ pub struct Change {
     /// A change of the job's policy request. Applied only together with `ticket`, in which the names may be empty.
     /// Since version 6.
     pub policy: Option<Box<PolicyChange>>,
-    /// Only these tasks of an array are requeued; or with `ranks_max`, these subtasks.
+    /// Only these tasks of an array are requeued, held or released; or with `ranks_max`, these subtasks.
     pub tasks: Option<Array>,
     /// A new [`ResourceRequest::ranks_max`]. Since version 7.
     pub ranks_max: Option<u32>,
     /// A script's new memory, with `ticket`. Only the scheduler sets this, for `--retry-mem`.
     pub memory: Option<MemoryRequest>,
+    /// A new size, with `ticket`. Since version 7.
+    pub size: Option<Box<SizeChange>>,
 }
 
 impl Change {
@@ -53,6 +55,7 @@ impl Change {
         if let Some((shape, memory)) = request.shape.as_mut().zip(self.memory) {
             std::sync::Arc::make_mut(shape).memory = memory;
         }
+        self.size.iter().for_each(|size| size.apply(request));
         let waits = &mut request.waits;
         waits.is_requeued |= self.requeue;
         waits.held = self.held.unwrap_or(waits.held);

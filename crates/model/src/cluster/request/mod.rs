@@ -8,4 +8,5 @@ pub(super) mod policy;
 pub(super) mod resources;
 pub(super) mod scheduling_info;
 pub(super) mod shape;
+pub(super) mod size_change;
 pub(super) mod step;

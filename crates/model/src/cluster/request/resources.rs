@@ -72,7 +72,8 @@ pub struct ResourceRequest {
     pub time_min_ns: Option<u64>,
     /// Whether the job is a step that its script resumes when it runs again. Since version 7.
     pub continues_in_rerun: bool,
-    /// The most ranks that a job of `--items` runs at once; with 0 it has done its work. Since version 7.
+    /// The most ranks that a job of `--items` runs at once; with 0 it has done its work. For an array, a changed
+    /// throttle. Since version 7.
     pub ranks_max: Option<u32>,
 }
 

@@ -58,7 +58,9 @@ impl ClusterOffer {
         }
         // Present nodes tell more about what the job will get than those that may come back.
         let is_there = |node: &&&NodeRow| {
-            matches!(node.state, NodeState::Up | NodeState::Suspect) || node.state.is_placeholder()
+            matches!(node.state, NodeState::Up | NodeState::Suspect)
+                || node.shown_state().is_placeholder()
+                || node.shown_state() == NodeState::Rebooting
         };
         let there: Vec<&NodeRow> = allowed.iter().filter(is_there).copied().collect();
         let of = if there.is_empty() { &allowed } else { &there };

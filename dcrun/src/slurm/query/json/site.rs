@@ -68,7 +68,7 @@ pub fn partition(it: &SinfoNodeGroup) -> Value {
         "name" => it.partition_name(),
         "nodes/configured" => it.node_list(),
         "nodes/total" => it.nodes.len(),
-        "partition/state" => [if it.queue.opens_ms == 0 { "UP" } else { "DOWN" }],
+        "partition/state" => [it.state().as_str().to_uppercase()],
         "priority/job_factor" => it.queue.priority,
         "priority/tier" => 1,
         "tres/configured" => partition_tres(it),

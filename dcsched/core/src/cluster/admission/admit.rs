@@ -243,6 +243,7 @@ impl Cluster {
         // Only a job change sets priority and task time, after its own checks.
         (job.resource_request.priority, job.resource_request.task_time_s) = (0, None);
         let options = &job.decoded.spec().options;
+        job.resource_request.ranks_max.take_if(|_| options.items.is_none());
         let has_lanes =
             options.array.is_some() && options.ranks > 1 && job.resource_request.own_allocation.is_some();
         let request = &job.resource_request;
@@ -313,6 +314,7 @@ impl Cluster {
         if outer.is_some() {
             return self.queue_index.check_limits(&[subqueue.step_limit_counter], JobLoad::default(), load);
         }
+        self.check_queue_accepts_jobs(subqueue.queue)?;
         let of_rank = Some(&job.decoded.spec().options.resources);
         let needs_gpus = || load.gpus > 0 || asks_for_shards(&job.resource_request, of_rank);
         if let Some(budget) = self.queue_index.exhausted_budget(subqueue, needs_gpus).map(|it| it.text) {
@@ -416,7 +418,12 @@ impl Cluster {
         let each = if nodes.exclusive { whole_node.max(widest) } else { widest };
         let at_once = if spec.is_gang() && !spec.options.oversubscribe { scheduling.cores } else { 0 };
         scheduling.cores_min = each.saturating_mul(nodes.nodes_min.max(1)).max(at_once);
-        let at_once = if job.resource_request.own_allocation.is_some() { 1 } else { spec.options.ranks };
+        let throttle = job.resource_request.ranks_max.filter(|_| spec.options.array.is_some());
+        let at_once = if job.resource_request.own_allocation.is_some() {
+            1
+        } else {
+            throttle.unwrap_or(spec.options.ranks)
+        };
         self.fill_size_of_shape(&mut job.resource_request, queue, (lanes, at_once));
     }
 

@@ -3,7 +3,7 @@
 use crate::cluster::jobs::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::{Cluster, ClusterAction, JobId};
 use crate::job::{JobEvent, JobPhase};
-use dc_model::cluster::{Change, ClusterRecord};
+use dc_model::cluster::{Change, ClusterRecord, Hold};
 use dc_model::job::Array;
 use dc_model::{SubtaskId, Tick};
 
@@ -38,18 +38,30 @@ impl Cluster {
         if !matches!(phase, JobPhase::New | JobPhase::Running) {
             return Err(format!("job {id} is ending, and cannot be changed any more"));
         }
-        if let ranks_max @ Some(_) = change.ranks_max {
+        if let ranks_max @ Some(most) = change.ranks_max {
+            self.rank_limit(id, most)?;
+            if change.tasks.is_some() && self.spec_of(id).is_some_and(|spec| spec.options.array.is_some()) {
+                return Err(format!("a throttle is that of the whole array: name it, as {id}"));
+            }
             let is_alone = *change == Change { ranks_max, tasks: change.tasks.clone(), ..Change::default() };
-            return if is_alone { Ok(()) } else { Err("the limit on ranks is changed by itself".to_owned()) };
+            return if is_alone {
+                Ok(())
+            } else {
+                Err("the throttle is changed by itself: give the other settings in a second command"
+                    .to_owned())
+            };
         }
         if let Some(tasks) = &change.tasks {
             return self.check_task_change(id, change, tasks);
         }
+        change.size.iter().try_for_each(|_| self.check_size_change(id))?;
         let is_job_running = self.is_job_running(id);
         // A restore from backup holds running jobs of any kind.
         let may_hold = self.is_script(id) || live.is_held_back;
         let needs_waiting = change.held.is_some() && !may_hold
-            || change.ticket.is_some() && self.policy_hold_reason(id).is_none()
+            || change.ticket.is_some()
+                && self.policy_hold_reason(id).is_none()
+                && !self.resizes_waiting_tasks(id, change)
             || change.begin_ns.is_some()
             || change.others.is_some()
             || change.name.is_some();
@@ -75,12 +87,15 @@ impl Cluster {
     }
 
     fn check_task_change(&self, id: JobId, change: &Change, tasks: &Array) -> Result<(), String> {
-        if *change != (Change { requeue: true, tasks: Some(tasks.clone()), ..Change::default() }) {
-            Err(format!("single tasks can only be requeued or cancelled: name the whole array, as {id}"))
-        } else if self.running_tasks(id, tasks).is_empty() {
+        let Change { requeue, held, .. } = *change;
+        if *change != (Change { requeue, held, tasks: Some(tasks.clone()), ..Change::default() }) {
+            Err(format!(
+                "single tasks can only be held, released, requeued or cancelled: name the whole array, as {id}"
+            ))
+        } else if requeue && self.running_tasks(id, tasks).is_empty() {
             Err(format!("no such task of job {id} runs: dcqueue -s {id} lists them"))
         } else {
-            Ok(())
+            held.map_or(Ok(()), |_| self.check_task_hold(id, tasks))
         }
     }
 
@@ -103,7 +118,11 @@ impl Cluster {
         mut change: Box<Change>,
         out: &mut Vec<ClusterAction>,
     ) {
-        if change.ranks_max.is_some() && self.check_change(id, &change).is_ok() {
+        if self.check_change(id, &change).is_err() {
+            return;
+        }
+        if let Some(most) = change.ranks_max {
+            change.ranks_max = self.rank_limit(id, most).ok();
             let count = self.job(id).and_then(|view| view.job()).map_or(0, |job| job.spec().needs.len());
             let released = change.tasks.take();
             let subtasks = released.iter().flat_map(Array::indices).take(count).map(SubtaskId);
@@ -112,20 +131,42 @@ impl Cluster {
             return self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
         }
         if let Some(tasks) = &change.tasks {
-            let subtasks = self.check_change(id, &change).map(|()| self.running_tasks(id, tasks));
-            return self.step_job(now, id, JobEvent::Requeue { subtasks: subtasks.unwrap_or_default() }, out);
+            change.held.into_iter().for_each(|held| self.set_task_holds(now, id, tasks, held, out));
+            let subtasks = if change.requeue { self.running_tasks(id, tasks) } else { Vec::new() };
+            return self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
         }
-        if self.check_change(id, &change).is_ok() && self.transfer_job(id, &mut change, out).is_ok() {
-            self.remove_from_name_index(id);
-            if change.priority.is_some() {
-                self.remove_from_queue_index(id, out);
+        if self.transfer_job(id, &mut change, out).is_ok() {
+            if change.held == Some(Hold::No) {
+                self.release_all_tasks(id, out);
             }
-            self.commit_record(ClusterRecord::Changed { job: id, change }, out);
-            self.hold_back_if_waiting(id);
-            self.set_time_limit_deadline(now, id);
-            self.set_allocation_deadline(id);
-            self.refresh_job_rules(now, id, out);
+            self.commit_change(now, id, change, out);
         }
+    }
+
+    /// Journals a complete change of a whole job, and acts on it.
+    pub(crate) fn commit_change(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        change: Box<Change>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        self.remove_from_name_index(id);
+        if change.priority.is_some() {
+            self.remove_from_queue_index(id, out);
+        }
+        let (is_resized, had_plain_tasks) = (change.size.is_some(), self.is_array_of_subtasks(id));
+        self.commit_record(ClusterRecord::Changed { job: id, change }, out);
+        if is_resized {
+            self.queue_index.backfill_reservations.retain(|it| it.job != id);
+            if had_plain_tasks {
+                self.rebuild_resized_array(now, id, out);
+            }
+        }
+        self.hold_back_if_waiting(id);
+        self.set_time_limit_deadline(now, id);
+        self.set_allocation_deadline(id);
+        self.refresh_job_rules(now, id, out);
     }
 
     /// Lets a decoded job act on its changed rules, such as a hold.
@@ -151,6 +192,7 @@ impl Cluster {
             return false;
         };
         if !job.is_paused() {
+            self.end_suspension(now, id, out);
             self.step_job(now, id, JobEvent::Paused(true), out);
             for job in inside {
                 self.stop_job(now, job, STOPPED_BY_SIGTERM, format!("its script {id} was requeued"), out);

@@ -6,6 +6,7 @@ pub(super) mod change;
 pub(super) mod dependencies;
 pub(super) mod feasibility;
 pub(super) mod multi_queue;
+mod resize;
 pub(super) mod submit;
 pub(super) mod transfer;
 pub(super) mod undecoded;

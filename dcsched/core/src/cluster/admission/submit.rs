@@ -222,6 +222,7 @@ impl Cluster {
         {
             live.faults_mut().failure_reason = why;
         }
+        self.end_suspension(now, id, out);
         self.on_step_stopping(id, out);
         self.step_job(now, id, JobEvent::Stop { reason }, out);
         self.abandon_merge(now, id, out);
@@ -264,6 +265,7 @@ impl Cluster {
             return;
         }
         self.commit_record(ClusterRecord::NodeDrain { node, drain, reason }, out);
+        self.update_node_tier(node);
         self.notify_node_usability(now, node, out);
         self.needs_pass = true;
     }

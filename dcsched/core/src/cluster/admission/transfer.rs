@@ -5,7 +5,7 @@ use crate::cluster::jobs::array_lanes::set_array_lanes;
 use crate::cluster::priority::limits::JobLoad;
 use crate::cluster::priority::predict::time_limit_ns;
 use crate::cluster::{Cluster, ClusterAction, DecodedSubmission, JobId, JobSubmission};
-use dc_model::cluster::{Change, PolicyChange, SchedulingInfo};
+use dc_model::cluster::{Change, ExpectedShape, PolicyChange, SchedulingInfo};
 use std::collections::BTreeMap;
 
 impl Cluster {
@@ -15,9 +15,9 @@ impl Cluster {
         let mut arrived = BTreeMap::new();
         changes.iter().try_for_each(|(id, change)| {
             let Some(named) = &change.ticket else { return Ok(()) };
-            let checked = self
-                .changed_job_as_submission(*id, change, named)
-                .and_then(|job| self.check_destination_limits(*id, &job, &mut arrived));
+            let checked = self.changed_job_as_submission(*id, change, named).and_then(|job| {
+                self.check_destination_limits(*id, &job, change.size.is_some(), &mut arrived)
+            });
             checked.map_err(|why| format!("job {id}: {why}"))
         })
     }
@@ -45,6 +45,7 @@ impl Cluster {
         change.policy = (had_policy || request.policy.is_some())
             .then(|| Box::new(PolicyChange::replacing_all(request.policy())));
         change.time_limit_ns = Some(time_limit_ns(&request).unwrap_or(0));
+        change.size.iter_mut().for_each(|size| size.expected = Some(ExpectedShape::of(&request)));
         change.ticket = Some(request.scheduling);
         self.remove_from_queue_index(id, out);
         Ok(())
@@ -63,10 +64,7 @@ impl Cluster {
                 "it has the queue and account of its allocation {outer}: change that job instead"
             ));
         }
-        let decoded = self.jobs.get(&id).and_then(|live| Some(live.job.as_ref()?.spec().clone()));
-        let spec = decoded
-            .or_else(|| self.decode_spec?(&entry.resource_request, &entry.record.bytes()))
-            .ok_or("its record cannot be read")?;
+        let spec = self.spec_of(id).ok_or("its record cannot be read")?.into_owned();
         let (mut resource_request, old) =
             (entry.resource_request.clone(), &entry.resource_request.scheduling);
         // The new queue has to admit the job's own time limit, and not the length of its gap.
@@ -123,11 +121,19 @@ impl Cluster {
         &mut self,
         id: JobId,
         job: &JobSubmission,
+        is_resized: bool,
         arrived: &mut BTreeMap<usize, JobLoad>,
     ) -> Result<(), String> {
         let load = JobLoad::from_request(&job.resource_request, job.record.len());
         let subqueue = self.queue_index.ensure_subqueue(job.uid, &job.resource_request);
         let subqueue = &self.queue_index.subqueues[subqueue];
+        if self.queue_index.subqueues_of(id).all(|old| old.queue != subqueue.queue) {
+            self.check_queue_accepts_jobs(subqueue.queue)?;
+        }
+        if is_resized {
+            let size = JobLoad { jobs: 0, subtasks: 0, bytes: 0, ..self.load_at_start(job, subqueue.queue) };
+            self.queue_index.check_limits(&subqueue.limit_counters, JobLoad::default(), size)?;
+        }
         for at in subqueue
             .limit_counters
             .iter()

@@ -6,6 +6,7 @@ use crate::cluster::{Cluster, ClusterAction, JobId};
 use crate::job::{Job, JobEvent, JobSpec};
 use dc_model::Tick;
 use dc_model::cluster::ResourceRequest;
+use std::borrow::Cow;
 
 /// Decodes a submitted job into its spec. Must be deterministic.
 pub type DecodeSpecFn = fn(&ResourceRequest, &[u8]) -> Option<JobSpec>;
@@ -48,6 +49,16 @@ impl Cluster {
         }
     }
 
+    /// The spec of a job that has not ended, which is decoded for the caller if need be.
+    pub(crate) fn spec_of(&self, id: JobId) -> Option<Cow<'_, JobSpec>> {
+        if let Some(job) = self.jobs.get(&id).and_then(|live| live.job.as_ref()) {
+            return Some(Cow::Borrowed(job.spec()));
+        }
+        let entry = self.durable.jobs.get(&id)?;
+        let spec = self.decode_spec?(&entry.resource_request, &entry.record.bytes())?;
+        Some(Cow::Owned(self.with_present_size(id, spec)))
+    }
+
     /// Decodes a queued job and starts its state machine, because its turn is near or an event came for it.
     pub(crate) fn ensure_job_decoded(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
         let waits = |live: &LiveJob| live.is_held_back && live.job.is_none() && live.ended_at.is_none();
@@ -56,10 +67,7 @@ impl Cluster {
         }
         self.pending_jobs.remove(&id);
         self.jobs.entry(id).and_modify(|live| live.needs_cores = false);
-        let entry = self.durable.jobs.get(&id);
-        let spec = entry
-            .zip(self.decode_spec)
-            .and_then(|(entry, of)| of(&entry.resource_request, &entry.record.bytes()));
+        let spec = self.spec_of(id).map(Cow::into_owned);
         let (Some(spec), Some(live)) = (spec, self.jobs.get_mut(&id)) else { return };
         live.set_job(Job::new(spec));
         self.step_job(now, id, JobEvent::Begin, out);

@@ -31,16 +31,22 @@ impl Cluster {
         let Some(entry) = self.durable.jobs.get(&id) else { return };
         let awaits_steps = entry.incidents.is_some() && self.has_steps_of_lost_run(id);
         let requeues_script = entry.resource_request.step.is_some() && self.does_step_loss_requeue_script(id);
+        let is_suspended =
+            self.durable.control.suspended_since(id, entry.resource_request.allocation).is_some();
         let Some(live) = self.jobs.get_mut(&id).filter(|live| live.ended_at.is_none()) else { return };
         let Some(job) = live.job.as_mut() else { return };
+        job.set_held_subtasks(self.durable.control.held_tasks.get(&id));
         job.set_rules(JobRules {
             is_script: entry.resource_request.own_allocation.is_some() || job.spec().options.array.is_some(),
             no_requeue: entry.resource_request.no_requeue && !can_move,
             no_kill: entry.resource_request.no_kill,
             requeues_script,
             is_preempted: entry.is_run_preempted(),
-            is_held: live.is_held_back || lacks_nodes || awaits_steps,
-            ranks_max: entry.resource_request.ranks_max.filter(|_| job.spec().options.items.is_some()),
+            is_held: live.is_held_back || lacks_nodes || awaits_steps || is_suspended,
+            ranks_max: entry
+                .resource_request
+                .ranks_max
+                .filter(|_| job.spec().options.items.is_some() || job.spec().options.array.is_some()),
             attempt_min: entry.incidents().attempt_min,
         });
         entry
@@ -432,7 +438,7 @@ impl Cluster {
             }
             Err(open) => *open,
         };
-        let (phase, job) = (durable.phase, Job::from_durable(spec, durable));
+        let (phase, job) = (durable.phase, Job::from_durable(self.with_present_size(id, spec), durable));
         if phase == JobPhase::New {
             return self.start_job(now, id, job, out);
         }

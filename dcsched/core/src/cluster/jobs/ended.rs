@@ -44,6 +44,9 @@ impl Cluster {
         let is_preempted = status != exit::OK && self.is_rerun_forbidden(id) && self.is_preempted_script(id);
         let is_preempted = is_preempted || self.preemptor_that_ended_job(id).is_some();
         let state = if is_preempted { Some(JobEndState::Preempted) } else { state };
+        let is_node_down =
+            status != exit::OK && self.jobs.get(&id).is_some_and(|live| live.faults().is_node_down);
+        let state = if is_node_down { Some(JobEndState::NodeFailed) } else { state };
         let state = state.filter(|state| *state != JobEndState::from_exit_status(status));
         if status == exit::OK {
             self.record_kernel_timing(now, id, out);

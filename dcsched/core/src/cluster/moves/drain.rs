@@ -40,6 +40,7 @@ enum StayReason {
     Interactive,
     NoRequeue,
     Held,
+    Suspended,
     CannotSave,
     StepsBeginAnew,
     HasNotSaved,
@@ -52,6 +53,7 @@ impl StayReason {
             Self::Interactive => "it belongs to an srun or salloc",
             Self::NoRequeue => "it would not run again (--no-requeue)",
             Self::Held => "it is held",
+            Self::Suspended => "it is suspended",
             Self::CannotSave => "it is not known to save",
             Self::StepsBeginAnew => "its steps would begin anew",
             Self::HasNotSaved => "it was asked to save, and has written no checkpoint yet",
@@ -78,18 +80,29 @@ impl Cluster {
             if !node_record.moves_jobs {
                 self.commit_record(ClusterRecord::MoveOrdered { node }, out);
             }
-            self.moves.drains.add(node);
-            self.needs_pass = true;
+            self.start_moving_jobs_off(node);
         }
     }
 
-    fn are_jobs_leaving(&self, node: NodeId) -> bool {
+    pub(crate) fn start_moving_jobs_off(&mut self, node: NodeId) {
+        self.moves.drains.add(node);
+        self.needs_pass = true;
+    }
+
+    /// How many jobs or subtasks on a node would stay there if the others moved.
+    pub(crate) fn work_that_cannot_move(&self, node: NodeId) -> usize {
+        let all = self.jobs_on([node].iter()).into_iter().flat_map(|id| self.possible_victims_of_job(id));
+        all.filter(|(key, nodes)| nodes.contains(&node) && self.reason_not_to_stop(*key).is_some()).count()
+    }
+
+    pub(super) fn are_jobs_leaving(&self, node: NodeId) -> bool {
         self.durable.nodes.get(&node).is_some_and(|node_record| node_record.moves_jobs)
+            || self.is_emptied_for_reboot(node)
     }
 
     pub(super) fn move_jobs_off_drained_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
-        let (drains, nodes) = (&mut self.moves.drains, &self.durable.nodes);
-        drains.nodes.retain(|node| nodes.get(node).is_some_and(|node_record| node_record.moves_jobs));
+        let nodes = std::mem::take(&mut self.moves.drains.nodes);
+        self.moves.drains.nodes = nodes.into_iter().filter(|node| self.are_jobs_leaving(*node)).collect();
         let jobs = self.jobs_on(self.moves.drains.nodes.iter());
         if jobs.is_empty() {
             return;
@@ -128,7 +141,7 @@ impl Cluster {
     }
 
     /// The jobs and allocations with cores on these nodes, without the jobs inside them.
-    fn jobs_on<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>) -> BTreeSet<JobId> {
+    pub(crate) fn jobs_on<'a>(&self, nodes: impl Iterator<Item = &'a NodeId>) -> BTreeSet<JobId> {
         let jobs = nodes.filter_map(|node| self.nodes.get(node)).flat_map(|live| live.jobs.iter().copied());
         jobs.filter(|id| self.allocation_of(*id).is_none_or(|outer| outer == *id)).collect()
     }
@@ -155,6 +168,7 @@ impl Cluster {
             }
             _ if self.is_rerun_forbidden(id) => StayReason::NoRequeue,
             _ if self.jobs.get(&id).is_some_and(|live| live.is_held_back) => StayReason::Held,
+            _ if self.is_suspended(id) => StayReason::Suspended,
             SaveEvidence::None if self.running_steps(id).iter().any(begins_anew) => {
                 StayReason::StepsBeginAnew
             }
@@ -164,20 +178,20 @@ impl Cluster {
         })
     }
 
-    /// Whether a job could start on the nodes that are in service, if they were idle.
+    /// Whether a job could start on the nodes that are in service or will return to it, if they were idle.
     fn fits_on_other_nodes(&self, id: JobId) -> bool {
         let (Some(request), Some(job)) = (self.node_request_of(id), self.job(id).and_then(|view| view.job()))
         else {
             return false;
         };
         let is_open = |node: &NodeId| {
-            self.is_node_usable(*node)
+            (self.is_node_usable(*node) || self.will_node_return(*node))
                 && request.allows_node(self.node_name(*node))
                 && !self.has_node_refused(*node, id)
                 && !self.is_forbidden_by_policy(id, *node)
                 && self.does_node_outlast_job(*node, id)
         };
-        let nodes = self.nodes.keys().copied().filter(is_open);
+        let nodes = self.durable.nodes.keys().copied().filter(is_open);
         match self.whole_shape_request(id) {
             Some(shape) => self.fits_on_idle(&ShapeDemand::new(shape, self.shape_rules_of(id)), nodes),
             None => self.do_ranks_fit_on_idle(job, request, nodes),
@@ -194,14 +208,14 @@ impl Cluster {
         let (spec, need) = (job.spec(), job.max_need());
         let ranks_on_a_node = if spec.is_gang() && !spec.may_span_nodes() { spec.ranks_min() } else { 1 };
         let size = |node: NodeId| {
-            let pool = &self.nodes.get(&node)?.cores;
-            let by_devices = spec.options.resources.times_fitting_in(&pool.device_pool.all);
-            let cores = pool.core_count().min(by_devices.saturating_mul(need.cores.max(1)));
+            let size = self.node_size(node)?;
+            let by_devices = spec.options.resources.times_fitting_in(&size.devices);
+            let cores = size.cores.min(by_devices.saturating_mul(need.cores.max(1)));
             let has_room = (spec.options.oversubscribe
                 || cores >= need.cores.saturating_mul(ranks_on_a_node))
                 && by_devices >= ranks_on_a_node
-                && pool.memory_bytes() >= need.mem_bytes.saturating_mul(ranks_on_a_node.into());
-            has_room.then_some((cores, pool.memory_bytes()))
+                && size.mem_bytes >= need.mem_bytes.saturating_mul(ranks_on_a_node.into());
+            has_room.then_some((cores, size.mem_bytes))
         };
         let sizes: Vec<_> = nodes.filter_map(size).collect();
         match spec.is_gang() {

@@ -39,8 +39,9 @@ impl Cluster {
         for (id, entry) in self.durable.jobs.iter().filter(|(_, entry)| entry.end.is_none()) {
             self.moves.index(*id, &entry.incidents().moves);
         }
-        let ordered = self.durable.nodes.iter().filter(|(_, node_record)| node_record.moves_jobs);
-        ordered.for_each(|(node, _)| self.moves.drains.add(*node));
+        let ordered: Vec<_> =
+            self.durable.nodes.keys().copied().filter(|node| self.are_jobs_leaving(*node)).collect();
+        ordered.into_iter().for_each(|node| self.moves.drains.add(node));
     }
 
     fn move_history(&self, id: JobId) -> &MoveHistory {

@@ -117,6 +117,7 @@ impl Cluster {
     pub fn may_be_stalled(&self, now: Tick, id: JobId) -> bool {
         let opened = self.jobs.get(&id).map(|live| &live.starter_nodes).filter(|opened| !opened.is_empty());
         self.downtime.has_stall(id)
+            || self.is_suspended(id)
             || opened.is_some_and(|opened| opened.iter().all(|node| self.is_node_silent(now, *node)))
     }
 

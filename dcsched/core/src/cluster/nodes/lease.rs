@@ -106,6 +106,7 @@ impl Cluster {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.connection = None;
             self.notify_node_usability(now, id, out);
+            self.lose_node_if_going_down(now, id, out);
         }
     }
 

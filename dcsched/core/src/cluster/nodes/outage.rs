@@ -113,13 +113,15 @@ impl Cluster {
     /// Whether a job's run time is uncertain, so that its time limit cannot be enforced yet.
     pub(crate) fn is_run_time_uncertain(&self, now: Tick, id: JobId) -> bool {
         self.is_outage_length_estimated()
+            || self.is_suspended(id)
             || self.downtime.has_stall(id)
             || self.is_awaiting_node_reports(now, id)
     }
 
-    /// Whether the job may be paused without the scheduler knowing.
+    /// Whether the job is suspended, or may be paused without the scheduler knowing.
     pub(crate) fn may_be_paused(&self, now: Tick, id: JobId) -> bool {
-        self.config.lease_terms.keeps_ranks() && self.is_awaiting_node_reports(now, id)
+        self.is_suspended(id)
+            || self.config.lease_terms.keeps_ranks() && self.is_awaiting_node_reports(now, id)
     }
 
     /// Whether several nodes have fallen silent and none is heard: the fault is then more likely the scheduler's.
@@ -148,7 +150,7 @@ impl Cluster {
         }
     }
 
-    fn restart_orphan_deadline(&mut self, now: Tick, id: JobId) {
+    pub(crate) fn restart_orphan_deadline(&mut self, now: Tick, id: JobId) {
         let due = now.saturating_add(self.config.client_lost_ns);
         self.update_job_deadline(id, |live| live.orphan_deadline = live.orphan_deadline.and(Some(due)));
     }

@@ -48,6 +48,7 @@ impl Cluster {
         }
         self.recover_allocations();
         self.recover_moves();
+        self.recover_power_saving(out);
         self.task_allocations =
             super::super::jobs::task_allocations::TaskAllocations::recover(&self.durable.task_holdings);
         for id in self.durable.jobs.keys().copied().collect::<Vec<_>>() {
@@ -183,6 +184,7 @@ impl Cluster {
         self.ensure_job_decoded(now, id, out);
         self.create_step_pools(id);
         self.set_has_starter(id, node, true);
+        self.repeat_suspension(node, id, out);
         self.reinstate_attempts(now, node, id, &held, out);
         let mut known = BTreeSet::new();
         let mut outstanding = BTreeSet::new();
@@ -359,6 +361,7 @@ impl Cluster {
         }
         self.notify_node_usability(now, node, out);
         self.mark_node_reported(now, node, out);
+        self.repeat_reboot(node);
         self.needs_pass = true;
     }
 

@@ -317,6 +317,10 @@ impl Cluster {
             return;
         }
         let (id, now) = (key.0, self.queue_index.now);
+        if key.1.is_none() {
+            // Suspended processes could not save.
+            self.end_suspension(now, id, out);
+        }
         let grace_ns = grace_end.saturating_sub(now);
         let mut attempts = self.victim_attempts(key);
         let attempt = key.1.and(attempts.first().map(|(_, it)| it.attempt));
@@ -609,7 +613,7 @@ impl Cluster {
         }
     }
 
-    fn requeue_victim(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+    pub(crate) fn requeue_victim(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
         self.on_change(now, id, Box::new(Change { requeue: true, ..Change::default() }), out);
         self.resolve_dependencies(now, out);
     }

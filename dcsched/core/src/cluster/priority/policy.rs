@@ -152,6 +152,7 @@ impl<T: Ord> AllowList<T> {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct QueuePolicy {
     pub name: String,
+    pub state: dc_model::cluster::control::QueueState,
     pub nodes: AllowList<String>,
     pub users: AllowList<u32>,
     /// Admitted accounts, including their descendants.
@@ -193,6 +194,8 @@ pub struct SiteCalendar {
     /// For each queue index, the times at which jobs may start, in rising order. `None` or absent means at any time.
     pub open_windows: Vec<Option<Vec<Range<Tick>>>>,
     pub maintenance: Vec<MaintenanceWindow>,
+    /// The queues whose state lets no job start. The core sets this.
+    pub stopped_queues: BTreeSet<usize>,
     /// The starts of the current and the next periods, of each kind that an account has.
     pub budget_periods: BTreeMap<BudgetPeriod, Vec<BudgetPeriodStart>>,
 }
@@ -232,6 +235,9 @@ impl MaintenanceWindow {
 impl SiteCalendar {
     /// The first time from `at` on at which a queue is open; `Tick::MAX` if none is known.
     pub(crate) fn queue_opens_at(&self, queue: usize, at: Tick) -> Tick {
+        if self.stopped_queues.contains(&queue) {
+            return Tick::MAX;
+        }
         let Some(Some(windows)) = self.open_windows.get(queue) else { return at };
         windows.iter().find(|window| window.end > at).map_or(Tick::MAX, |window| window.start.max(at))
     }

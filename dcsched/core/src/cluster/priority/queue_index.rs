@@ -317,6 +317,7 @@ impl Cluster {
             }
         }
         (self.queue_index.calendar, self.queue_index.next_pass) = (calendar, 0);
+        self.update_stopped_queues(out);
     }
 
     /// Rebuilds the queue index from all unfinished jobs. The first job of each subqueue keeps its waiting time since

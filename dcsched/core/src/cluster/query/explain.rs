@@ -13,6 +13,10 @@ impl Cluster {
         let (Some(live), Some(entry)) = (self.jobs.get(&id), self.durable.jobs.get(&id)) else {
             return String::new();
         };
+        if live.ended_at.is_none() && self.is_suspended(id) {
+            let outer = entry.resource_request.allocation.unwrap_or(id);
+            return format!("suspended: an operator's dcctl continue {outer} lets it go on");
+        }
         if live.ended_at.is_some() || !live.node_shares.is_empty() {
             return String::new();
         }
@@ -43,6 +47,9 @@ impl Cluster {
         if let Some(rule) = self.blocking_rule_text(id) {
             return rule;
         }
+        if let Some(nodes) = self.awaited_nodes_text(id) {
+            return nodes;
+        }
         if self.undecoded_jobs.contains(&id)
             && self.backfill_reservation_text(id).is_none()
             && self.durable.nodes.keys().any(|node| self.is_node_usable(*node))
@@ -52,10 +59,13 @@ impl Cluster {
         }
         let demand = live.core_demand();
         if demand.cores == 0 && live.job.is_some() {
-            return self.aftercorr_wait_text(id).unwrap_or_default();
+            return self.aftercorr_wait_text(id).or_else(|| self.held_tasks_text(id)).unwrap_or_default();
         }
         let usable: Vec<NodeId> =
             self.durable.nodes.keys().copied().filter(|node| self.is_node_usable_for(id, *node)).collect();
+        if usable.is_empty() && self.durable.nodes.keys().any(|node| self.will_node_return(*node)) {
+            return "waits for nodes that are off or reboot: dcinfo shows their states".to_owned();
+        }
         if usable.is_empty() {
             return "no node is up: dcinfo shows their states; dcd must run on each".to_owned();
         }
@@ -208,15 +218,18 @@ impl Cluster {
     pub fn explain_node(&self, id: NodeId) -> String {
         let Some(node) = self.node(id) else { return format!("no node has the number {id}\n") };
         let (all, used) = node.total_and_used_cores();
+        let state = self.shown_node_state(id).unwrap_or(node.state);
         let mut text = format!(
             "{} is {}: jobs have {used} of its {}\n",
             node.name(),
-            node.state.as_str(),
+            state.as_str(),
             count(all, "core")
         );
-        match node.state {
-            NodeState::Up | NodeState::Requested | NodeState::OnDemand => {}
-            NodeState::Draining | NodeState::Drained => {
+        text.extend(self.node_control_text(id).map(|line| line + "\n"));
+        match state {
+            NodeState::Up | NodeState::Requested | NodeState::OnDemand | NodeState::Rebooting => {}
+            NodeState::Draining | NodeState::Drained if node.closed_reason().is_none() => {}
+            NodeState::Draining | NodeState::Drained | NodeState::Down => {
                 let reason =
                     node.closed_reason().filter(|it| !it.is_empty()).unwrap_or("no reason was given");
                 text += &format!("nothing new starts there: {reason}\n");

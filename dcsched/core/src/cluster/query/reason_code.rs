@@ -36,13 +36,16 @@ impl Cluster {
         if self.memory_max_wait_text(id).is_some() {
             return "MaxMemPerLimit";
         }
+        if self.power.is_awaited_by(id) {
+            return "Resources";
+        }
         if self.job_ahead_of(id).is_some() {
             let lacks_node = self.names_unavailable_node(&entry.resource_request);
             return if lacks_node { "ReqNodeNotAvail" } else { "Priority" };
         }
         let request = entry.resource_request.node_request();
         let usable = self.durable.nodes.keys().filter(|node| {
-            self.is_node_usable_for(id, **node)
+            (self.is_node_usable_for(id, **node) || self.will_node_return(**node))
                 && request.allows_node(self.node_name(**node))
                 && self.is_node_in_job_queue(id, **node)
                 && self.meets_constraint(id, **node)
@@ -58,7 +61,11 @@ impl Cluster {
 
     /// Whether a node that a job requires is down or drained, or all nodes that it is restricted to.
     fn names_unavailable_node(&self, request: &ResourceRequest) -> bool {
-        let is_out = |name: &String| !self.node_by_name(name).is_some_and(|it| self.is_node_in_service(it));
+        let is_out = |name: &String| {
+            !self
+                .node_by_name(name)
+                .is_some_and(|it| self.is_node_in_service(it) || self.will_node_return(it))
+        };
         let only = &request.node_request().only;
         request.shape.iter().flat_map(|shape| &shape.required_nodes).any(|node| is_out(&node.name))
             || !only.is_empty() && only.iter().all(is_out)

@@ -67,6 +67,9 @@ impl Cluster {
     }
 
     fn blocking_rule_in(&self, id: JobId, subqueue: &Subqueue) -> Option<PendingReason> {
+        if let reason @ Some(_) = self.stopped_queue_reason(subqueue.queue) {
+            return reason;
+        }
         let order = &self.queue_index;
         let window = subqueue
             .class
@@ -287,9 +290,15 @@ impl Cluster {
                 share_budgets.push(BudgetRow { gpu_budget: None, period, used });
             }
         }
-        let rules = policy.queues.iter().map(|queue| {
+        let rules = policy.queues.iter().enumerate().map(|(at, queue)| {
             let crate::cluster::ShapeRules { memory_default, memory_max, cores_per_gpu } = queue.shape_rules;
-            QueueRulesRow { memory_default, memory_max, cores_per_gpu, charge_weights: queue.charge_weights }
+            QueueRulesRow {
+                memory_default,
+                memory_max,
+                cores_per_gpu,
+                charge_weights: queue.charge_weights,
+                state: self.queue_state(at),
+            }
         });
         SiteStatus {
             features: features.filter(|(_, features)| !features.is_empty()).collect(),

@@ -92,9 +92,9 @@ impl Cluster {
                 count >= nodes_min && sum >= cores_min
             })
         };
-        // A node in maintenance is expected back.
+        // A node in maintenance is expected back, like one that reboots or is off.
         let will_return = |node: NodeId| {
-            self.is_in_maintenance(node, self.queue_index.now)
+            (self.is_in_maintenance(node, self.queue_index.now) || self.will_node_return(node))
                 && request.allows_node(self.node_name(node))
                 && self.is_node_in_job_queue(id, node)
         };

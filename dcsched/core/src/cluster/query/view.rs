@@ -17,6 +17,7 @@ pub struct JobView<'a> {
     pub id: JobId,
     entry: &'a JobEntry,
     live: &'a LiveJob,
+    control: &'a crate::cluster::control::state::ControlState,
 }
 
 impl<'a> JobView<'a> {
@@ -145,6 +146,22 @@ impl<'a> JobView<'a> {
     #[must_use]
     pub fn first_launch(&self) -> Option<Tick> {
         self.entry.started_at
+    }
+
+    /// Since when an operator has suspended the job, or the script that it runs in.
+    #[must_use]
+    pub fn suspended_since(&self) -> Option<Tick> {
+        self.control
+            .suspended_since(self.id, self.entry.resource_request.allocation)
+            .filter(|_| self.entry.end.is_none())
+    }
+
+    /// The time up to which the job's run time counts: its end, its suspension, or `now`.
+    #[must_use]
+    pub fn run_time_end(&self, now: Tick) -> Tick {
+        // The part of a suspension that is credited has moved the job's start.
+        let suspended = || self.suspended_since().map(|since| since.max(self.entry.incidents().paused_until));
+        self.ended_at().or_else(suspended).unwrap_or(now)
     }
 
     /// The failure of an ended job as a node reported it; empty where its subtasks' outcomes say enough.
@@ -288,7 +305,12 @@ impl<'a> NodeView<'a> {
 impl Cluster {
     #[must_use]
     pub fn job(&self, id: JobId) -> Option<JobView<'_>> {
-        Some(JobView { id, entry: self.durable.jobs.get(&id)?, live: self.jobs.get(&id)? })
+        Some(JobView {
+            id,
+            entry: self.durable.jobs.get(&id)?,
+            live: self.jobs.get(&id)?,
+            control: &self.durable.control,
+        })
     }
 
     /// A job's request and encoded record. Unlike [`Self::job`], this also works during a replay.

@@ -74,6 +74,7 @@ impl Cluster {
         let reservation = subqueue.class.reservation;
         // An overdue job of a closed queue gets no cores, but a reservation for the next window.
         if !(can_start_now || priority_key.is_overdue())
+            || order.calendar.stopped_queues.contains(&subqueue.queue)
             || order.exhausted_budget(subqueue, || false).is_some()
             || reservation.is_some_and(|at| !order.calendar.reservation_window(at).contains(&order.now))
         {

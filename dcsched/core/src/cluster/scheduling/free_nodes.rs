@@ -20,13 +20,15 @@ pub(crate) struct NodeTier {
     weight: u32,
     has_gpus: bool,
     memory_class: u8,
+    /// A job that starts there would have to move soon, or would delay the reboot.
+    awaits_reboot: bool,
 }
 
 impl NodeTier {
     pub fn new(weight: u32, size: &NodeSize) -> Self {
         let classes = size.mem_bytes / u64::from(size.cores.max(1)) / MEMORY_CLASS_BYTES;
         let memory_class = classes.checked_ilog2().map_or(0, |log| log as u8 + 1);
-        Self { weight, has_gpus: count_gpus(&size.devices) > 0, memory_class }
+        Self { weight, has_gpus: count_gpus(&size.devices) > 0, memory_class, awaits_reboot: false }
     }
 }
 
@@ -141,6 +143,7 @@ impl Cluster {
     pub(crate) fn update_node_tier(&mut self, id: NodeId) {
         let weight = self.queue_index.policy.node_weights.of(self.node_name(id));
         let tier = self.node_size(id).map(|size| NodeTier::new(weight, size)).unwrap_or_default();
+        let tier = NodeTier { awaits_reboot: self.durable.control.reboots.contains_key(&id), ..tier };
         self.nodes.entry(id).and_modify(|node| node.tier = tier);
         self.update_free_node(id);
     }

@@ -9,6 +9,7 @@ use crate::cluster::preemption::preemptor::PreemptorState;
 use crate::cluster::preemption::stop_notes::AttemptStopNotes;
 use crate::cluster::{JobId, NodeId, RenameJobFn};
 use crate::job::{self, JobSpec};
+use dc_model::cluster::control::ControlRecord;
 use dc_model::cluster::{
     AllocationRequest, Change, ClusterRecord, Hold, HoldingShare, NodeHolding, NodeSize, ResourceRequest,
     StopNote,
@@ -203,6 +204,7 @@ pub(crate) struct DurableClusterState {
     pub nodes: BTreeMap<NodeId, NodeRecord>,
     pub node_by_name: BTreeMap<String, NodeId>,
     pub history: super::history::UsageHistory,
+    pub control: crate::cluster::control::state::ControlState,
     /// The highest job number assigned so far.
     pub last_job: JobId,
     pub last_node: NodeId,
@@ -277,6 +279,7 @@ impl DurableClusterState {
             }
             ClusterRecord::JobBegan { job, at } => self.job_mut(*job)?.started_at = Some(*at),
             ClusterRecord::JobOver { job, at, reason, state } => {
+                self.control.on_job_ended(*job);
                 let entry = self.job_mut(*job)?;
                 entry.end = Some(JobEndInfo { at: *at, reason: reason.clone(), state: *state });
                 let task = entry.resource_request.parent_task();
@@ -475,6 +478,7 @@ impl DurableClusterState {
                 if self.node_mut(*node)?.is_up {
                     return refused("a node is forgotten that may run something");
                 }
+                self.control.on_node_forgotten(*node);
                 let node_record = self.nodes.remove(node);
                 node_record.map(|node_record| self.node_by_name.remove(&node_record.name));
                 self.allocations.values_mut().for_each(|allocation| allocation.drop_node(*node));
@@ -484,6 +488,18 @@ impl DurableClusterState {
                 let node_record = self.node_mut(*node)?;
                 node_record.drain_reason = drain.then(|| reason.clone());
                 node_record.moves_jobs &= *drain;
+                if !drain {
+                    self.control.on_node_resumed(*node);
+                }
+            }
+            ClusterRecord::Control { record } => {
+                if let ControlRecord::NodeDown { node }
+                | ControlRecord::Reboot { node, .. }
+                | ControlRecord::Power { node, .. } = record
+                {
+                    self.node_mut(*node)?;
+                }
+                self.control.apply(record);
             }
             ClusterRecord::MoveOrdered { node } => self.node_mut(*node)?.moves_jobs = true,
         }
@@ -497,6 +513,7 @@ impl DurableClusterState {
             set_array_lanes(&mut entry.resource_request, lanes);
         }
         change.apply(&mut entry.resource_request);
+        self.control.resized.extend(change.size.as_ref().map(|_| id));
         if let Some(renamed) = change.name.as_ref().and_then(|name| self.rename?(&entry.record.bytes(), name))
         {
             entry.record = self.record_bases.store(entry.uid, renamed.into());

@@ -47,6 +47,8 @@ pub(crate) struct JobNodeFaults {
     /// The reason to report should the job fail: why a rank could not be launched.
     pub failure_reason: String,
     pub memory_retries: MemoryRetries,
+    /// The job is stopped because an operator has set one of its nodes down.
+    pub is_node_down: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -102,6 +104,7 @@ impl LiveJob {
             last_notice: String::new(),
             failure_reason: String::new(),
             memory_retries: MemoryRetries::NONE,
+            is_node_down: false,
         };
         self.faults.as_deref().unwrap_or(&NONE)
     }

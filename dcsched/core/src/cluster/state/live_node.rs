@@ -4,6 +4,7 @@ use super::core_pool::NodeCorePool;
 use crate::cluster::scheduling::free_nodes::{FreeNode, NodeTier};
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, NodeRegistration};
 use dc_model::cluster::NodeState;
+use dc_model::cluster::control::RebootStage;
 use dc_model::cluster::node::NodeIncarnation;
 use dc_model::{Attempt, SubtaskId, Tick, Topology};
 use std::collections::{BTreeMap, BTreeSet};
@@ -149,9 +150,14 @@ impl Cluster {
     }
 
     /// Whether a job may start work on a node. Steps may also start on a draining node: their script would never end
-    /// without them.
+    /// without them. Before a reboot, which no operator has to end, that holds for all jobs in an allocation.
     pub(crate) fn is_node_usable_for(&self, job: JobId, id: NodeId) -> bool {
-        self.is_node_usable(id) || self.is_node_ready(id) && self.is_step(job)
+        let delays_reboot = || {
+            self.reboot_stage(id) == Some(RebootStage::Draining)
+                && self.durable.nodes[&id].drain_reason.is_none()
+                && self.allocation_of(job).is_some_and(|outer| outer != job)
+        };
+        self.is_node_usable(id) || self.is_node_ready(id) && (self.is_step(job) || delays_reboot())
     }
 
     /// Whether a node that has registered can be given work: it has listed what it runs, and its record is on disk.
@@ -160,12 +166,13 @@ impl Cluster {
         self.nodes.get(&id).is_some_and(|node| node.is_ready(self.durable_seq))
     }
 
-    /// Whether a node is neither lost nor drained.
+    /// Whether a node is neither lost nor drained, and is not about to go down.
     pub(crate) fn is_node_in_service(&self, id: NodeId) -> bool {
         self.durable
             .nodes
             .get(&id)
             .is_some_and(|node_record| node_record.is_up && node_record.drain_reason.is_none())
+            && !self.durable.control.closes_node(id)
     }
 
     /// Makes nodes usable whose `NodeUp` record has become durable.
@@ -201,8 +208,7 @@ impl Cluster {
             NodeState::Lost
         } else if live.is_none_or(|node| node.connection.is_none()) {
             NodeState::Suspect
-        } else if node_record.drain_reason.is_none() && live.is_some_and(|node| node.next_topology.is_none())
-        {
+        } else if self.is_node_in_service(id) && live.is_some_and(|node| node.next_topology.is_none()) {
             NodeState::Up
         } else if live.is_some_and(|node| node.jobs.is_empty()) {
             NodeState::Drained

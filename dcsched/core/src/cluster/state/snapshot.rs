@@ -58,7 +58,8 @@ impl Cluster {
             }
         }
         StoredFormat::put(&self.durable.allocations, state.writer());
-        let has_periods = !self.durable.history.periods.is_empty();
+        let has_control = self.durable.control != Default::default();
+        let has_periods = !self.durable.history.periods.is_empty() || has_control;
         let has_task_holdings = !self.durable.task_holdings.is_empty() || has_periods;
         let has_axis_check = self.durable.axis_check != Default::default() || has_task_holdings;
         if !self.durable.history.gpu_ms.is_empty() || has_axis_check {
@@ -72,6 +73,9 @@ impl Cluster {
         }
         if has_periods {
             StoredFormat::put(&self.durable.history.periods, state.writer());
+        }
+        if has_control {
+            StoredFormat::put(&self.durable.control, state.writer());
         }
         state
     }
@@ -162,6 +166,16 @@ impl Cluster {
         durable.axis_check = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
         durable.task_holdings = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
         durable.history.periods = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        durable.control = r.read_if_remaining(StoredFormat::get)?.unwrap_or_default();
+        if durable
+            .control
+            .reboots
+            .keys()
+            .chain(durable.control.power.keys())
+            .any(|it| !durable.nodes.contains_key(it))
+        {
+            return Err(DecodeError::Invalid("node"));
+        }
         r.expect_end()?;
         (durable.last_job, durable.last_node) = last;
         Ok(Self::from_durable(config, durable))
@@ -184,6 +198,9 @@ impl Cluster {
         text += &self.durable.history.projection();
         if self.durable.axis_check != Default::default() {
             let _ = writeln!(text, "{:?}", self.durable.axis_check);
+        }
+        if self.durable.control != Default::default() {
+            let _ = writeln!(text, "{:?}", self.durable.control);
         }
         for (id, allocation) in &self.durable.allocations {
             let fields = format!("{allocation:?}").replace(" shares: {}, shape_nodes: None,", "");

@@ -61,6 +61,7 @@ impl DurableClusterState {
                 correct(&mut incidents.preemptions.at);
             }
         }
+        self.control.suspended.values_mut().flatten().for_each(correct);
         self.history.consumed.values_mut().for_each(|consumed| correct(&mut consumed.at));
     }
 }
@@ -140,7 +141,9 @@ impl Cluster {
         let boots = &self.durable.axis_check.boots;
         if self.is_outage_length_estimated()
             && !self.unreported_nodes.iter().any(|node| boots.contains_key(node))
-            && (!self.on_demand.sizes.is_empty() || self.durable.nodes.values().any(|node| node.is_up))
+            && (!self.on_demand.sizes.is_empty()
+                || self.power.has_providers()
+                || self.durable.nodes.values().any(|node| node.is_up))
         {
             self.close_axis_gap(now, 0, out);
         }

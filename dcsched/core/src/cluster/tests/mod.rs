@@ -56,7 +56,16 @@ impl TestCluster {
 
     /// Starts a scheduler on this journal.
     pub fn from_journal(records: Vec<ClusterRecord>, now: u64) -> Self {
+        Self::from_journal_with(records, now, |_| {})
+    }
+
+    pub fn from_journal_with(
+        records: Vec<ClusterRecord>,
+        now: u64,
+        configure: impl FnOnce(&mut Cluster),
+    ) -> Self {
         let mut cluster = Cluster::new(ClusterConfig::default());
+        configure(&mut cluster);
         for record in &records {
             cluster.replay(record, |_, bytes| Some(spec(bytes))).unwrap();
         }
@@ -113,7 +122,13 @@ impl TestCluster {
     }
 
     /// Registers a dcd. Returns whether it is accepted.
-    fn register_as(&mut self, name: &str, cores: u32, incarnation: NodeIncarnation, uptime_ns: u64) -> bool {
+    pub fn register_as(
+        &mut self,
+        name: &str,
+        cores: u32,
+        incarnation: NodeIncarnation,
+        uptime_ns: u64,
+    ) -> bool {
         let before = self.actions.len();
         self.step(ClusterEvent::Registered(Box::new(NodeRegistration {
             name: name.to_owned(),

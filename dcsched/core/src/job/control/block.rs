@@ -15,7 +15,7 @@ impl Job {
             if is_blocked && waits && self.live.blocked.insert(subtask) {
                 self.cutter.iter_mut().for_each(|cutter| cutter.forget(subtask));
                 self.live.queue().remove(&self.spec, subtask);
-            } else if !is_blocked && self.live.blocked.remove(&subtask) {
+            } else if !is_blocked && !self.held.contains(subtask) && self.live.blocked.remove(&subtask) {
                 self.live.enqueue(&self.spec, subtask);
             }
         }

@@ -17,7 +17,7 @@ pub(crate) struct JobRules {
     pub is_preempted: bool,
     /// Nothing is launched and free cores are released; running attempts continue.
     pub is_held: bool,
-    /// The most ranks of `--items` at once. With 0 the job succeeds without the subtasks that wait.
+    /// The most ranks of `--items`, or tasks of an array, at once. With 0 the job succeeds without the subtasks that wait.
     pub ranks_max: Option<u32>,
     /// The lowest attempt number to use. Lower numbers may have been used before a restore.
     pub attempt_min: u32,
@@ -26,13 +26,15 @@ pub(crate) struct JobRules {
 impl Job {
     pub(crate) fn set_rules(&mut self, rules: JobRules) {
         self.rules = rules;
+        if let Some(most) = rules.ranks_max.filter(|_| self.spec.options.array.is_some()) {
+            self.live.raise_rank_count(most);
+        }
     }
 
     /// How many more ranks [`JobRules::ranks_max`] allows.
     pub(crate) fn ranks_left(&self) -> u64 {
-        self.rules
-            .ranks_max
-            .map_or(u64::MAX, |most| u64::from(most).saturating_sub(self.live.running_count() as u64))
+        let running = || self.live.running_count() + self.live.unreported.launched_count();
+        self.rules.ranks_max.map_or(u64::MAX, |most| u64::from(most).saturating_sub(running() as u64))
     }
 
     /// Sets the time limit of each subtask; 0 means no limit.

@@ -124,6 +124,10 @@ impl JobRuntime {
         self.none_fits = false;
     }
 
+    pub(crate) fn raise_rank_count(&mut self, count: u32) {
+        self.none_fits &= !self.allocator.raise_rank_count(count);
+    }
+
     pub(crate) fn on_needs_changed(&mut self) {
         self.allocator.clear_reservation();
         self.none_fits = false;

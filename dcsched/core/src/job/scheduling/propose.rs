@@ -18,6 +18,7 @@ impl Job {
     pub(crate) fn propose_actions(&mut self, out: &mut Vec<JobAction>) {
         if self.durable.phase == JobPhase::Running && !self.is_paused {
             self.hold_second_stage();
+            self.block_held_subtasks(out);
             if self.rules.is_held || self.ranks_left() == 0 {
                 // Only the merge may follow.
             } else if self.gang.is_some() {

@@ -4,6 +4,7 @@ mod changes;
 mod clocks;
 mod failures;
 mod limits;
+mod operators;
 mod states;
 
 use dc_integration::{OneHostCluster, until};

@@ -1,0 +1,131 @@
+//! A new size of a waiting script, or of the waiting tasks of an array. Since version 7.
+
+use super::shape::{MemoryRequest, ShapeRequest};
+use crate::cluster::ResourceRequest;
+use crate::codec::ByteFormat;
+use crate::node::gres::GPU_KIND;
+use crate::{GresCounts, layouts};
+use std::sync::Arc;
+
+/// Unset fields stay as they are.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct SizeChange {
+    /// The fewest and the most nodes.
+    pub nodes: Option<(u32, u32)>,
+    pub tasks: Option<u32>,
+    pub tasks_per_node: Option<u32>,
+    pub cpus_per_task: Option<u32>,
+    /// CPUs in all: those of the only task, or else as many tasks as have them.
+    pub cpus: Option<u32>,
+    pub memory: Option<MemoryRequest>,
+    /// Counted resources on each node, in place of all that the job asks for.
+    pub gres: Option<GresCounts>,
+    /// Set by the scheduler: the new shape on an idle cluster.
+    pub expected: Option<ExpectedShape>,
+}
+
+/// The fields of a [`crate::cluster::AllocationRequest`] that follow from a shape.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct ExpectedShape {
+    pub nodes: u32,
+    pub cores: u32,
+    pub resources: GresCounts,
+}
+
+layouts! { [F: ByteFormat] F;
+    struct SizeChange { nodes, tasks, tasks_per_node, cpus_per_task, cpus, memory, gres, expected }
+    struct ExpectedShape { nodes, cores, resources }
+}
+
+impl ExpectedShape {
+    #[must_use]
+    pub fn of(request: &ResourceRequest) -> Self {
+        let holds = request.own_allocation.as_deref().cloned().unwrap_or_default();
+        Self { nodes: request.node_request().nodes_min, cores: holds.cores, resources: holds.resources }
+    }
+}
+
+impl SizeChange {
+    /// Changes a request that has a shape. Each task of an array gets an allocation from then on.
+    pub fn apply(&self, request: &mut ResourceRequest) {
+        let Some(shape) = request.shape.as_mut().map(Arc::make_mut) else { return };
+        self.apply_counts(shape);
+        self.apply_gres_and_memory(shape);
+        shape.has_task_allocations = request.own_allocation.is_none();
+        let Some(ExpectedShape { nodes, cores, resources }) = self.expected.clone() else { return };
+        match request.own_allocation.as_mut().map(Arc::make_mut) {
+            Some(holds) => (holds.nodes.nodes_min, holds.cores, holds.resources) = (nodes, cores, resources),
+            None => request.nodes.nodes_min = nodes,
+        }
+    }
+
+    fn apply_counts(&self, shape: &mut ShapeRequest) {
+        if let Some((least, most)) = self.nodes {
+            (shape.nodes_min, shape.nodes_max) = (least, most);
+            (shape.prefers_most_nodes, shape.spreads_tasks) = (most > least, true);
+        }
+        shape.tasks_per_node = self.tasks_per_node.unwrap_or(shape.tasks_per_node);
+        let (mut tasks, mut cpus_per_task) = (self.tasks, self.cpus_per_task);
+        if let Some(cpus) = self.cpus {
+            let (count, each) = (
+                tasks.unwrap_or(shape.task_count_on(shape.nodes_min.max(1))).max(1),
+                cpus_per_task.unwrap_or(shape.cpus_per_task).max(1),
+            );
+            if cpus_per_task.is_none() && (tasks.is_some() || count == 1) {
+                cpus_per_task = Some(cpus.div_ceil(count));
+            } else if tasks.is_none() {
+                tasks = Some(cpus.div_ceil(each));
+            }
+        }
+        if let Some(cpus) = cpus_per_task {
+            (shape.cpus_per_task, shape.cpus_per_gpu) = (cpus, 0);
+        }
+        if let Some(tasks) = tasks {
+            (shape.tasks, shape.tasks_per_gpu) = (tasks, 0);
+            if self.nodes.is_none() {
+                shape.nodes_min = shape.nodes_min.min(tasks);
+            }
+        }
+        if shape.tasks > 0 {
+            // Each node needs a task.
+            shape.tasks = shape.tasks.max(shape.nodes_min);
+        }
+    }
+
+    fn apply_gres_and_memory(&self, shape: &mut ShapeRequest) {
+        if let Some(gres) = &self.gres {
+            shape.gres_per_node.clone_from(gres);
+            (shape.gres_per_task, shape.gpus, shape.tasks_per_gpu) = (GresCounts::NONE, GresCounts::NONE, 0);
+            if gres.get(GPU_KIND).is_none() {
+                shape.cpus_per_gpu = 0;
+                if let MemoryRequest::PerGpu(bytes) = shape.memory {
+                    shape.memory = MemoryRequest::PerNode(bytes);
+                }
+            }
+        }
+        shape.memory = self.memory.unwrap_or(shape.memory);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn cpus_in_all_become_cpus_of_a_task_or_tasks() {
+        let change = |nodes, tasks, cpus| SizeChange { nodes, tasks, cpus, ..SizeChange::default() };
+        // Nodes, tasks and CPUs of a task, before and after.
+        for (before, change, after) in [
+            ([1, 0, 8], change(None, None, Some(2)), [1, 0, 2]),
+            ([1, 4, 2], change(None, None, Some(4)), [1, 2, 2]),
+            ([1, 4, 2], change(None, Some(3), Some(12)), [1, 3, 4]),
+            ([4, 4, 1], change(None, Some(2), None), [2, 2, 1]),
+            ([1, 2, 1], change(Some((3, 3)), None, None), [3, 3, 1]),
+        ] {
+            let [nodes_min, tasks, cpus_per_task] = before;
+            let mut shape = ShapeRequest { nodes_min, tasks, cpus_per_task, ..ShapeRequest::default() };
+            change.apply_counts(&mut shape);
+            assert_eq!([shape.nodes_min, shape.tasks, shape.cpus_per_task], after, "{before:?} {change:?}");
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Nodes that an operator has set down: they are drained, and their jobs fare as after the loss of a node, but get their
+//! grace period.
+
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::job::JobEvent;
+use dc_model::cluster::control::ControlRecord;
+use dc_model::{StopReason, SubtaskId, Tick};
+
+impl Cluster {
+    pub(super) fn set_node_down(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        reason: String,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        self.on_drain(now, node, true, reason, out);
+        if self.durable.nodes.contains_key(&node) && !self.durable.control.down.contains(&node) {
+            self.record_control(ControlRecord::NodeDown { node }, out);
+        }
+    }
+
+    /// Also finds the work that a node reports after a restart of the scheduler.
+    pub(super) fn stop_jobs_on_down_nodes(&mut self, now: Tick, out: &mut Vec<ClusterAction>) {
+        for id in self.jobs_on(self.durable.control.down.iter()) {
+            if self.is_being_stopped(id) || self.unreconciled_jobs.contains(&id) {
+                continue;
+            }
+            let mut subtasks = Vec::new();
+            for ((_, subtask), nodes) in self.possible_victims_of_job(id) {
+                let Some(node) = nodes.intersection(&self.durable.control.down).next().copied() else {
+                    continue;
+                };
+                match subtask {
+                    Some(subtask) => subtasks.push(subtask),
+                    None => self.stop_job_of_down_node(now, id, node, out),
+                }
+            }
+            self.stop_subtasks_of_down_node(now, id, subtasks, out);
+        }
+    }
+
+    fn stop_job_of_down_node(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
+        let is_interactive = self.job(id).is_some_and(|view| view.resource_request().is_interactive());
+        if !is_interactive && !self.is_rerun_forbidden(id) {
+            return self.requeue_victim(now, id, out);
+        }
+        self.jobs.entry(id).and_modify(|live| live.faults_mut().is_node_down = true);
+        let why = format!("an operator has set {} down, and the job cannot run again", self.node_name(node));
+        self.stop_job(now, id, StopReason::Error, why, out);
+    }
+
+    fn stop_subtasks_of_down_node(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        mut subtasks: Vec<SubtaskId>,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(job) = self.job(id).and_then(|view| view.job()) else { return };
+        subtasks.retain(|it| {
+            job.can_requeue(*it) && job.running(*it).is_some_and(|run| !job.is_requeued(*it, run.attempt))
+        });
+        if subtasks.is_empty() {
+            return;
+        }
+        if self.is_rerun_forbidden(id) {
+            self.cancel_tasks(now, id, subtasks, out);
+        } else {
+            self.step_job(now, id, JobEvent::Requeue { subtasks }, out);
+        }
+    }
+}

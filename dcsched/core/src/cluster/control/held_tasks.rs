@@ -1,0 +1,106 @@
+//! Holds of single tasks of an array. A task that runs is held when it next waits.
+
+use crate::cluster::{Cluster, ClusterAction, JobId};
+use crate::job::JobEvent;
+use dc_model::cluster::control::ControlRecord;
+use dc_model::cluster::{Change, Hold};
+use dc_model::job::Array;
+use dc_model::{SubtaskId, Tick};
+use std::collections::BTreeSet;
+
+/// Keeps a record within the journal's limit.
+const TASKS_PER_RECORD_MAX: usize = 65_536;
+
+impl Cluster {
+    /// The hold of a task by itself, whatever that of its array.
+    #[must_use]
+    pub fn task_hold(&self, id: JobId, subtask: SubtaskId) -> Hold {
+        self.durable
+            .control
+            .held_tasks
+            .get(&id)
+            .and_then(|held| held.get(&subtask))
+            .copied()
+            .unwrap_or(Hold::No)
+    }
+
+    /// The holds of those single tasks of an array that have one: of all, or of these.
+    pub fn task_holds(&self, id: JobId, tasks: Option<&Array>) -> impl Iterator<Item = (SubtaskId, Hold)> {
+        let held = self.durable.control.held_tasks.get(&id);
+        let named = held.and(tasks).map(|tasks| BTreeSet::from_iter(self.unfinished_tasks(id, Some(tasks))));
+        let all = held.into_iter().flat_map(|held| held.iter()).map(|(subtask, held)| (*subtask, *held));
+        all.filter(move |(subtask, _)| named.as_ref().is_none_or(|named| named.contains(subtask)))
+    }
+
+    /// The tasks of an array that have not ended: all, or those with these indices.
+    fn unfinished_tasks(&self, id: JobId, tasks: Option<&Array>) -> Vec<SubtaskId> {
+        let Some(spec) = self.spec_of(id) else { return Vec::new() };
+        let Some(array) = &spec.options.array else { return Vec::new() };
+        let job = self.job(id).and_then(|view| view.job());
+        let is_unfinished = |subtask: SubtaskId| {
+            job.is_none_or(|job| crate::job::is_unfinished(job.durable().subtasks[subtask.index()].phase))
+        };
+        let all = (0..).map(SubtaskId).zip(array.indices());
+        let named = all.filter(|(_, index)| tasks.is_none_or(|tasks| tasks.subtask(*index).is_some()));
+        named.map(|(subtask, _)| subtask).filter(|subtask| is_unfinished(*subtask)).collect()
+    }
+
+    pub(crate) fn check_task_hold(&self, id: JobId, tasks: &Array) -> Result<(), String> {
+        if self.unfinished_tasks(id, Some(tasks)).is_empty() {
+            Err(format!("no such task of job {id} waits or runs: dcqueue -s {id} lists them"))
+        } else if self.allocation_of(id).is_some() {
+            Err(format!("the tasks of job {id} share an allocation: name the whole array, as {id}"))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Holds or releases tasks. The other tasks of a held array stay held when some are released.
+    pub(crate) fn set_task_holds(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        tasks: &Array,
+        held: Hold,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let of_array = self.job(id).map_or(Hold::No, |view| view.resource_request().waits.held);
+        let splits_hold = held == Hold::No && of_array != Hold::No;
+        if splits_hold {
+            let mut all = self.unfinished_tasks(id, None);
+            all.retain(|subtask| self.task_hold(id, *subtask) != Hold::ByOperator);
+            self.record_task_holds(id, &all, of_array, out);
+        }
+        self.record_task_holds(id, &self.unfinished_tasks(id, Some(tasks)), held, out);
+        self.step_job_with_events(now, id, None::<JobEvent>, out);
+        // Released tasks stay blocked until their dependencies are checked.
+        self.track_aftercorr(id);
+        if splits_hold {
+            self.commit_change(now, id, Box::new(Change { held: Some(Hold::No), ..Change::default() }), out);
+        }
+    }
+
+    /// Releases the single tasks of an array that is released as a whole.
+    pub(crate) fn release_all_tasks(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+        let held: Vec<_> = self.task_holds(id, None).map(|(subtask, _)| subtask).collect();
+        self.record_task_holds(id, &held, Hold::No, out);
+    }
+
+    fn record_task_holds(
+        &mut self,
+        job: JobId,
+        subtasks: &[SubtaskId],
+        held: Hold,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        for subtasks in subtasks.chunks(TASKS_PER_RECORD_MAX).map(<[_]>::to_vec) {
+            self.record_control(ControlRecord::TasksHeld { job, subtasks, held }, out);
+        }
+    }
+
+    pub(crate) fn held_tasks_text(&self, id: JobId) -> Option<String> {
+        self.task_holds(id, None)
+            .next()
+            .map(|_| format!("its waiting tasks are held: dcctl release {id} lets them begin"))
+    }
+}

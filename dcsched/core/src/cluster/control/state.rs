@@ -1,0 +1,92 @@
+//! The journalled state that operators and power saving have set.
+
+use crate::cluster::{JobId, NodeId};
+use dc_model::cluster::Hold;
+use dc_model::cluster::control::{ControlRecord, NodeReboot, PowerState, QueueStateOverride, RebootStage};
+use dc_model::stored::StoredFormat;
+use dc_model::{SubtaskId, Tick, layouts};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// The held tasks of an array. Its state machine shares the map, and so sees by the address whether it has changed.
+pub(crate) type HeldTasks = Arc<BTreeMap<SubtaskId, Hold>>;
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(crate) struct ControlState {
+    pub queues: BTreeMap<String, QueueStateOverride>,
+    pub down: BTreeSet<NodeId>,
+    pub reboots: BTreeMap<NodeId, NodeReboot>,
+    /// The nodes of providers that are not on.
+    pub power: BTreeMap<NodeId, PowerState>,
+    /// Since when a job is suspended; `None` once it continues, which a node may have missed.
+    pub suspended: BTreeMap<JobId, Option<Tick>>,
+    pub held_tasks: BTreeMap<JobId, HeldTasks>,
+    /// Jobs whose records have the size that they were submitted with, and not their present one.
+    pub resized: BTreeSet<JobId>,
+}
+
+layouts! { StoredFormat; struct ControlState { queues, down, reboots, power, suspended, held_tasks, resized } }
+
+fn set_entry<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
+    match value {
+        Some(value) => map.insert(key, value),
+        None => map.remove(&key),
+    };
+}
+
+impl ControlState {
+    pub fn apply(&mut self, record: &ControlRecord) {
+        match record {
+            ControlRecord::QueueState { queue, set } => set_entry(&mut self.queues, queue.clone(), *set),
+            ControlRecord::NodeDown { node } => _ = self.down.insert(*node),
+            ControlRecord::Reboot { node, reboot } => set_entry(&mut self.reboots, *node, reboot.clone()),
+            ControlRecord::Power { node, state } => {
+                set_entry(&mut self.power, *node, Some(*state).filter(|it| *it != PowerState::On))
+            }
+            ControlRecord::Suspended { job, since } => _ = self.suspended.insert(*job, *since),
+            ControlRecord::TasksHeld { job, subtasks, held } => {
+                let tasks = Arc::make_mut(self.held_tasks.entry(*job).or_default());
+                let held = Some(*held).filter(|it| *it != Hold::No);
+                subtasks.iter().for_each(|subtask| set_entry(tasks, *subtask, held));
+            }
+        }
+    }
+
+    pub fn on_node_resumed(&mut self, node: NodeId) {
+        self.down.remove(&node);
+        if matches!(self.reboot_stage(node), Some(RebootStage::Failed(_))) {
+            self.reboots.remove(&node);
+        }
+    }
+
+    pub fn on_node_forgotten(&mut self, node: NodeId) {
+        self.down.remove(&node);
+        self.reboots.remove(&node);
+        self.power.remove(&node);
+    }
+
+    pub fn on_job_ended(&mut self, job: JobId) {
+        self.suspended.remove(&job);
+        self.held_tasks.remove(&job);
+        self.resized.remove(&job);
+    }
+
+    pub fn reboot_stage(&self, node: NodeId) -> Option<RebootStage> {
+        self.reboots.get(&node).map(|it| it.stage)
+    }
+
+    pub fn power_of(&self, node: NodeId) -> PowerState {
+        self.power.get(&node).copied().unwrap_or_default()
+    }
+
+    /// Whether a reboot or a stop keeps new work off a node.
+    pub fn closes_node(&self, node: NodeId) -> bool {
+        self.reboot_stage(node).is_some_and(|stage| stage != RebootStage::Queued)
+            || self.power_of(node) == PowerState::Stopping
+    }
+
+    /// Since when a job, or the script that it runs in, is suspended.
+    pub fn suspended_since(&self, job: JobId, allocation: Option<JobId>) -> Option<Tick> {
+        [job].into_iter().chain(allocation).find_map(|id| *self.suspended.get(&id)?)
+    }
+}

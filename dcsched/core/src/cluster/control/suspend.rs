@@ -1,0 +1,91 @@
+//! Jobs that an operator has suspended. They keep their cores, launch nothing, and their run time stands still.
+
+use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use dc_model::Tick;
+use dc_model::cluster::control::ControlRecord;
+
+impl Cluster {
+    /// Whether a job, or the script that it runs in, is suspended.
+    #[must_use]
+    pub fn is_suspended(&self, id: JobId) -> bool {
+        !self.durable.control.suspended.is_empty()
+            && self.job(id).is_some_and(|it| it.suspended_since().is_some())
+    }
+
+    /// Checks that a job can be suspended, or continued. An error is a one-line message.
+    pub fn check_suspension(&self, id: JobId, is_suspended: bool) -> Result<(), String> {
+        let view = self.job(id).ok_or_else(|| format!("there is no job {id}"))?;
+        Err(match view.resource_request().allocation {
+            _ if view.status().is_some() => format!("job {id} has ended"),
+            Some(outer) => format!("job {id} runs inside job {outer}: name that one"),
+            None if !is_suspended => return Ok(()),
+            None if self.is_being_stopped(id) => format!("job {id} is ending, and cannot be suspended"),
+            None if view.first_launch().is_none() => {
+                format!("job {id} does not run: dcctl hold {id} keeps it from starting")
+            }
+            None => return Ok(()),
+        })
+    }
+
+    pub(super) fn on_suspend(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        is_suspended: bool,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        if !is_suspended {
+            self.end_suspension(now, id, out);
+            self.jobs_suspended_with(id).into_iter().for_each(|job| self.refresh_job_rules(now, job, out));
+        } else if !self.is_suspended(id) && self.check_suspension(id, true).is_ok() {
+            self.record_control(ControlRecord::Suspended { job: id, since: Some(now) }, out);
+            self.order_suspension(id, true, out);
+            self.jobs_suspended_with(id).into_iter().for_each(|job| self.refresh_job_rules(now, job, out));
+        }
+    }
+
+    /// Lets a job's processes continue, also in order to stop them. The caller steps the job.
+    pub(crate) fn end_suspension(&mut self, now: Tick, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(Some(since)) = self.durable.control.suspended.get(&id).copied() else { return };
+        self.record_control(ControlRecord::Suspended { job: id, since: None }, out);
+        self.order_suspension(id, false, out);
+        for job in self.jobs_suspended_with(id) {
+            self.credit_pause(now, job, since..now, out);
+            self.restart_orphan_deadline(now, job);
+        }
+    }
+
+    /// A job, and the unfinished jobs in its allocation or in its tasks.
+    fn jobs_suspended_with(&self, id: JobId) -> Vec<JobId> {
+        let later = self.durable.jobs.range(id..).filter(|(_, entry)| entry.end.is_none());
+        later
+            .filter(|(job, entry)| **job == id || entry.resource_request.allocation == Some(id))
+            .map(|it| *it.0)
+            .collect()
+    }
+
+    fn order_suspension(&self, id: JobId, is_suspended: bool, out: &mut Vec<ClusterAction>) {
+        let mut jobs = self.jobs_suspended_with(id);
+        if !is_suspended {
+            // A script must not wake up before its steps.
+            jobs.reverse();
+        }
+        for id in jobs {
+            let (Some(live), Some(entry)) = (self.jobs.get(&id), self.durable.jobs.get(&id)) else {
+                continue;
+            };
+            let order = |node: &NodeId| ClusterAction::Suspend { node: *node, job: entry.uuid, is_suspended };
+            out.extend(live.starter_nodes.iter().map(order));
+        }
+    }
+
+    /// Repeats the last order for a job's starter, whose node has registered.
+    pub(crate) fn repeat_suspension(&self, node: NodeId, id: JobId, out: &mut Vec<ClusterAction>) {
+        let Some(entry) = self.durable.jobs.get(&id) else { return };
+        if let Some(since) =
+            self.durable.control.suspended.get(&entry.resource_request.allocation.unwrap_or(id))
+        {
+            out.push(ClusterAction::Suspend { node, job: entry.uuid, is_suspended: since.is_some() });
+        }
+    }
+}

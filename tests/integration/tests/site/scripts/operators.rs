@@ -1,0 +1,137 @@
+//! Operators' commands, by dcctl and by scontrol.
+
+use super::*;
+
+/// Runs one of Slurm's commands.
+fn slurm(cluster: &OneHostCluster, command: &str, args: &str) -> String {
+    let _ = std::os::unix::fs::symlink(dc_integration::built_path("dcrun"), cluster.path(command));
+    run_ok(cluster, cluster.path(command).to_str().unwrap(), args)
+}
+
+fn is_stopped(pid: i32) -> bool {
+    fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.contains(") T "))
+}
+
+#[test]
+fn stopped_queue_starts_no_job_and_drained_one_takes_none() {
+    let mut one_host = cluster("[[queues]]\nname = 'main'\n[[queues]]\nname = 'old'\nstate = 'drain'\n");
+    assert_eq!(run_ok(&one_host, "dcctl", "stop main"), "queue main takes jobs, and starts none");
+    let job = submit(&one_host, "", "true");
+    one_host.kill_dcsched();
+    one_host.start_dcsched();
+    assert_eq!(slurm(&one_host, "squeue", "-h -o %T,%r"), "PENDING,PartitionDown");
+    assert_eq!(slurm(&one_host, "sinfo", "-h -o %R,%a"), "main,down\nold,drain");
+    let (status, _, error) = one_host.run_captured("dcbatch", &["-p", "old", "--wrap", "true"]);
+    assert!(status != 0 && error.contains("queue old takes no jobs"), "{error}");
+    slurm(&one_host, "scontrol", "update PartitionName=old State=UP");
+    assert_eq!(wait_for_job_end(&one_host, &submit(&one_host, "-p old", "true")), "completed|0");
+    run_ok(&one_host, "dcctl", "start --all");
+    assert_eq!(wait_for_job_end(&one_host, &job), "completed|0");
+    assert_eq!(one_host.run_captured("dcctl", &["stop", "main,nope"]).0, 1);
+    assert_eq!(run_ok(&one_host, "dcctl", "queues -n -o state"), "open\nopen");
+}
+
+#[test]
+fn script_of_a_down_node_is_requeued() {
+    let mut one_host = cluster("");
+    let [again, once] = ["", "--no-requeue"].map(|options| submit(&one_host, options, WAITS));
+    wait_for_pid(&one_host, "began", 2);
+    add_node(&mut one_host, "n2");
+    slurm(&one_host, "scontrol", "update NodeName=n1 State=DOWN Reason=smoke");
+    wait_for_pid(&one_host, "began", 3);
+    assert_eq!(wait_for_job_end(&one_host, &once), "node-failed|0");
+    assert_eq!(slurm(&one_host, "sinfo", "-hR -o %N,%t,%E"), "n1,down,smoke");
+    release_jobs(&one_host);
+    assert_eq!(wait_for_job_end(&one_host, &again), "completed|1");
+    run_ok(&one_host, "dcctl", "resume n1");
+    wait_for_node_state(&one_host, "n1", "up");
+}
+
+#[test]
+fn suspended_script_and_its_step_stand_still_until_they_continue() {
+    let mut one_host = cluster("");
+    fs::write(one_host.path("step"), WAITS).unwrap();
+    let step = format!("echo $$ >>began; {} -n 1 sh step", dc_integration::built_path("dcrun").display());
+    let (job, cancelled) = (submit(&one_host, "", &step), submit(&one_host, "", WAITS));
+    let pids = [1, 2, 3].map(|count| wait_for_pid(&one_host, "began", count));
+    run_ok(&one_host, "dcctl", &format!("suspend {job},{cancelled}"));
+    until("stopped processes", || pids.into_iter().all(is_stopped).then_some(()));
+    one_host.kill_dcsched();
+    one_host.start_dcsched();
+    one_host.kill("dcd");
+    add_node(&mut one_host, "n1");
+    assert_eq!(slurm(&one_host, "squeue", "-h -t S -o %T,%r"), "SUSPENDED,None\nSUSPENDED,None");
+    assert_eq!(run_ok(&one_host, "dcqueue", &format!("-h -j {job} -o state")), "suspended");
+    run_ok(&one_host, "dccancel", &cancelled);
+    assert_eq!(wait_for_job_end(&one_host, &cancelled), "cancelled|0");
+    release_jobs(&one_host);
+    assert_eq!(pids.into_iter().filter(|pid| is_stopped(*pid)).count(), 2);
+    slurm(&one_host, "scontrol", &format!("resume {job}"));
+    assert_eq!(wait_for_job_end(&one_host, &job), "completed|0");
+}
+
+#[test]
+fn waiting_script_and_array_get_a_new_size() {
+    let mut one_host = cluster("");
+    add_node(&mut one_host, "n2");
+    slurm(&one_host, "srun", "--version");
+    let variables =
+        "echo $SLURM_NNODES,$SLURM_CPUS_PER_TASK,$SLURM_MEM_PER_NODE,$SLURM_MEM_PER_CPU,$SLURM_CPUS_ON_NODE";
+    let script = submit(
+        &one_host,
+        "--hold -o script -n 1 -c 1 --mem-per-cpu 10M",
+        &format!("{variables}; ./srun echo x"),
+    );
+    let array = submit(&one_host, "--hold -o array-%a -a 1-2 -c 2", variables);
+    slurm(
+        &one_host,
+        "scontrol",
+        &format!("update JobId={script} NumNodes=2 CPUsPerTask=2 MinMemoryNode=100"),
+    );
+    run_ok(&one_host, "dcctl", &format!("update {array} cpus-per-task=1 mem=50M"));
+    let (status, _, error) = one_host.run_captured("dcctl", &["update", &script, "cpus-per-task=3"]);
+    assert!(status == 1 && error.contains("core"), "{error}");
+    one_host.kill_dcsched();
+    one_host.start_dcsched();
+    assert_eq!(slurm(&one_host, "squeue", &format!("-h -j {script} -o %D,%C,%m")), "2,4,100M");
+    run_ok(&one_host, "dcctl", &format!("release {script} {array}"));
+    assert_eq!(wait_for_job_end(&one_host, &script), "completed|0");
+    assert_eq!(read(&one_host, "script"), "2,2,100,,2\nx\nx\n");
+    wait_for_job_end(&one_host, &array);
+    assert_eq!(read(&one_host, "array-2"), "1,1,50,,1\n");
+}
+
+#[test]
+fn array_gets_a_new_throttle_and_a_held_task() {
+    for nodes in ["", "-N 1 --exclusive"] {
+        let mut one_host = cluster("");
+        add_node(&mut one_host, "n2");
+        let job = submit(
+            &one_host,
+            &format!("-a 1-3%1 {nodes}"),
+            &format!("echo $SLURM_ARRAY_TASK_ID >>tasks; {WAITS}"),
+        );
+        wait_for_pid(&one_host, "began", 1);
+        run_ok(&one_host, "dcctl", &format!("hold {job}_2"));
+        slurm(&one_host, "scontrol", &format!("update JobId={job} ArrayTaskThrottle=2"));
+        wait_for_pid(&one_host, "began", 2);
+        assert_eq!(read(&one_host, "tasks"), "1\n3\n");
+        release_jobs(&one_host);
+        until("the held task", || {
+            (slurm(&one_host, "squeue", "-hr -o %i,%r") == format!("{job}_2,JobHeldUser")).then_some(())
+        });
+        slurm(&one_host, "scontrol", &format!("release {job}_2"));
+        assert_eq!(wait_for_job_end(&one_host, &job), ["completed|0"; 4].join(" "));
+    }
+}
+
+#[test]
+fn node_without_a_reboot_program_is_drained_with_the_reason() {
+    let one_host = cluster("");
+    assert_ne!(one_host.run_captured("dcctl", &["reboot", ""]).0, 0);
+    slurm(&one_host, "scontrol", "reboot ASAP reason=kernel n1");
+    let reason = "drained|reboot failed: the node has no reboot program";
+    until(reason, || run_ok(&one_host, "dcinfo", "-hP -o state,reason").starts_with(reason).then_some(()));
+    run_ok(&one_host, "dcctl", "resume n1");
+    assert_eq!(wait_for_job_end(&one_host, &submit(&one_host, "", "true")), "completed|0");
+}
