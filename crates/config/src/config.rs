@@ -107,6 +107,9 @@ pub struct SchedulerSettings {
     pub mail_server: Option<HostPort>,
     /// The program that sends the mails of `--mail-type`, instead of an SMTP server.
     pub mail_command: Option<PathBuf>,
+    /// The program that accepts, refuses or changes each job.
+    pub submit_filter: Option<PathBuf>,
+    pub submit_filter_timeout: Duration,
     /// The directory below which job scripts get their temporary directories.
     pub job_tmp_dir: Option<PathBuf>,
 }
@@ -302,6 +305,8 @@ fn read_scheduler_table(reader: &mut ConfigReader<'_>, base: &Path, is_system: b
         metrics: section.value(&keys::METRICS_ENDPOINT),
         mail_server: section.value(&keys::MAIL_SERVER),
         mail_command: section.value(&keys::MAIL_COMMAND),
+        submit_filter: section.value(&keys::SUBMIT_FILTER),
+        submit_filter_timeout: ms(section.value(&keys::SUBMIT_FILTER_TIMEOUT)),
         job_tmp_dir: section.value(&keys::JOB_TMP_DIR),
         lease: ms(section.value(&keys::LEASE_DURATION)),
         on_lease_end: section.value(&keys::ON_LEASE_END),

@@ -164,6 +164,13 @@ pub static METRICS_ENDPOINT: ConfigKey<LocalEndpointKind> = ConfigKey {
 pub static MAIL_SERVER: ConfigKey<ServerAddressKind> =
     optional_key("scheduler", "mail_server", ServerAddressKind);
 pub static MAIL_COMMAND: ConfigKey<PathKind> = reloadable_path_key("scheduler", "mail_command", "none");
+pub static SUBMIT_FILTER: ConfigKey<PathKind> = reloadable_path_key("scheduler", "submit_filter", "none");
+pub static SUBMIT_FILTER_TIMEOUT: ConfigKey<DurationKind> = reloadable_key(
+    "scheduler",
+    "submit_filter_timeout",
+    DurationKind { min_ms: 100, max_ms: 20 * SECOND_MS },
+    10 * SECOND_MS,
+);
 pub static JOB_TMP_DIR: ConfigKey<PathKind> = reloadable_path_key("scheduler", "job_tmp_dir", "/tmp");
 pub static LEASE_DURATION: ConfigKey<DurationKind> =
     reloadable_key("scheduler", "lease", DurationKind { min_ms: SECOND_MS, max_ms: HOUR_MS }, MINUTE_MS);
@@ -412,6 +419,8 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &METRICS_ENDPOINT,
     &MAIL_SERVER,
     &MAIL_COMMAND,
+    &SUBMIT_FILTER,
+    &SUBMIT_FILTER_TIMEOUT,
     &JOB_TMP_DIR,
     &LEASE_DURATION,
     &ON_LEASE_END,

@@ -37,13 +37,14 @@ impl Daemon {
             }
             ClusterAction::Accepted { request, job, uuid } => {
                 if let Some(asked) = self.pending_requests.remove(&request) {
-                    self.warn_submitter(asked.connection, job, asked.grace_warning);
+                    self.warn_submitter(asked.connection, job, asked.remarks.warning);
                     let message = ToClient::Accepted { request: asked.request, id: job, uuid };
                     self.send_to_client(asked.connection, &message);
                 }
             }
             ClusterAction::Refused { request, status, text } => {
                 if let Some(asked) = self.pending_requests.remove(&request) {
+                    let text = text + &asked.remarks.refusal_suffix;
                     // A script learns of its stop from the refusal of a step, so that stop must be on disk.
                     let message = ToClient::Refused { request: asked.request, status, text };
                     self.reply_when_durable(asked.connection, &message);

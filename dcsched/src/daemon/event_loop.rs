@@ -17,6 +17,7 @@ const JOURNAL_POLL_TOKEN: u64 = 0;
 const SIGNALS_POLL_TOKEN: u64 = 1;
 /// Poll tokens of helper threads lie above those of the listeners.
 const VALIDATOR_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 1;
+const SUBMIT_FILTER_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 8;
 const ACCOUNTING_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 2;
 const METRICS_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 3;
 /// The poll token that wakes a private scheduler. It only ends the wait: the private scheduler reads its events after
@@ -126,6 +127,7 @@ impl Daemon {
             match it.token {
                 JOURNAL_POLL_TOKEN => self.on_journal_progress()?,
                 VALIDATOR_POLL_TOKEN => self.on_validation_results()?,
+                SUBMIT_FILTER_POLL_TOKEN => self.on_filter_outcomes()?,
                 ACCOUNTING_POLL_TOKEN => self.on_accounting_results()?,
                 METRICS_POLL_TOKEN => self.serve_monitoring_requests(),
                 PRIVATE_SCHEDULER_POLL_TOKEN => {}
@@ -391,6 +393,9 @@ impl Daemon {
         self.poller.add(&self.signals, SIGNALS_POLL_TOKEN, PollInterest::READ).map_err(system)?;
         self.poller
             .add(self.validator.ready_fd(), VALIDATOR_POLL_TOKEN, PollInterest::READ)
+            .map_err(system)?;
+        self.poller
+            .add(self.submit_filter.ready_fd(), SUBMIT_FILTER_POLL_TOKEN, PollInterest::READ)
             .map_err(system)?;
         self.poller
             .add(self.accounting.ready_fd(), ACCOUNTING_POLL_TOKEN, PollInterest::READ)

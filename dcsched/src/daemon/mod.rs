@@ -23,6 +23,7 @@ pub(crate) mod services;
 mod settings;
 mod signals;
 mod startup;
+mod submit_filter;
 mod subscriptions;
 
 pub use heap::HugePageCollapser;
@@ -108,7 +109,7 @@ impl From<StoreError> for DaemonError {
 struct PendingClientRequest {
     connection: ConnectionId,
     request: u64,
-    grace_warning: Option<String>,
+    remarks: requests::submission::SubmissionRemarks,
 }
 
 /// A reply that is held back until its decision is durable.
@@ -183,6 +184,7 @@ pub struct Daemon {
     /// Connections whose submissions wait for space in the journal.
     parked: VecDeque<ConnectionId>,
     validator: BackgroundValidator,
+    submit_filter: submit_filter::SubmitFilter,
     aux_state: journal::aux_state::AuxiliaryJournalState,
     accounting: services::accounting::AccountingWorker,
     usage: dcsched_accounting::monitor::UsageMonitor,

@@ -1,6 +1,7 @@
 //! The daemon's settings from dc.toml.
 
 use super::services::mail::MailTransport;
+use super::submit_filter::SubmitFilterProgram;
 use crate::site_policy::SitePolicy;
 use dc_config::{SiteConfig, SocketUsers};
 use dc_net::{ConnectionLimits, LocalSocketPolicy, PeersFile};
@@ -33,6 +34,7 @@ pub struct DaemonSettings {
     pub metrics: Option<dc_config::ServiceEndpoint>,
     pub mailer: Option<MailTransport>,
     pub alarms: Option<dc_config::AlarmSettings>,
+    pub(crate) submit_filter: Option<SubmitFilterProgram>,
     pub job_tmp_dir: Option<PathBuf>,
     /// How long squeue and scontrol know an ended job.
     pub min_job_age: Duration,
@@ -91,6 +93,8 @@ impl DaemonSettings {
             metrics: it.metrics.clone(),
             mailer: MailTransport::from_config(it),
             alarms: config.alarms.clone(),
+            submit_filter: (it.submit_filter.clone())
+                .map(|path| SubmitFilterProgram { path, timeout: it.submit_filter_timeout }),
             job_tmp_dir: it.job_tmp_dir.clone(),
             min_job_age: it.min_job_age.min(it.ended_jobs_keep),
             grace_max_ms: duration_ns(it.grace_max) / 1_000_000,
@@ -156,6 +160,7 @@ impl DaemonSettings {
         self.connection_limits = new.connection_limits;
         self.mailer.clone_from(&new.mailer);
         self.alarms.clone_from(&new.alarms);
+        self.submit_filter.clone_from(&new.submit_filter);
         self.job_tmp_dir.clone_from(&new.job_tmp_dir);
         self.min_job_age = new.min_job_age;
         self.grace_max_ms = new.grace_max_ms;

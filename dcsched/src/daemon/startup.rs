@@ -233,6 +233,7 @@ impl DaemonStartup {
             connections_with_input: BTreeSet::new(),
             connections_to_close: Vec::new(),
             parked: VecDeque::new(),
+            submit_filter: super::submit_filter::SubmitFilter::new().map_err(system_error)?,
             validator: BackgroundValidator::start().map_err(system_error)?,
             aux_state,
             accounting: super::services::accounting::AccountingWorker::start(settings.accounting_db.clone())

@@ -70,7 +70,7 @@ impl Daemon {
             self.refuse_request(connection, request, &format!("{why}{others}"));
             return Ok(());
         }
-        let mut lines = Vec::new();
+        let mut lines = self.submit_filter.update_warnings();
         for (id, change) in &changes {
             let owner = self.core.job(*id).map(|view| view.uid());
             let mut change = Box::new(change.clone());
@@ -120,7 +120,7 @@ impl Daemon {
 
     /// Adapts a requested job change to job `id`: for an array, the new time limit applies to each task.
     fn adapt_change_to_job(&self, id: JobId, change: &Change) -> Change {
-        let mut change = change.clone();
+        let mut change = self.submit_filter.amended(id, change);
         if self.job_cache.arrays.contains_key(&id)
             && let Some(ns) = change.time_limit_ns.take()
         {

@@ -121,7 +121,7 @@ impl Daemon {
                 self.connections.get_mut(connection).into_iter().for_each(|it| it.in_job = Some((job, task)));
             }
             FromClient::Change { request, jobs, change } => {
-                self.on_change_jobs(connection, principal, request, &jobs, change)?;
+                self.on_change_request(connection, principal, request, &jobs, change)?;
             }
             FromClient::Signal { request, job, signal, subtask, leaders_only, wants_checkpoint } => {
                 let how = (signal, leaders_only, wants_checkpoint);

@@ -4,6 +4,7 @@
 use super::submission::{self, RawSubmission};
 use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::net::connections::ConnectionId;
+use crate::daemon::submit_filter::{FilterSubject, WaitingClient};
 use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::Tick;
 use dc_model::cluster::ShapeRequest;
@@ -144,11 +145,11 @@ impl Daemon {
         ))
     }
 
-    /// Warns the submitting client if the job will not end in time, will get no mail, or gets a shorter grace period.
-    pub(crate) fn warn_submitter(&mut self, connection: ConnectionId, job: JobId, of_grace: Option<String>) {
+    /// Warns the submitting client if the job will not end in time or will get no mail, and adds the `other` warnings.
+    pub(crate) fn warn_submitter(&mut self, connection: ConnectionId, job: JobId, other: Option<String>) {
         let of_time =
             self.core.job(job).and_then(|view| self.core.time_limit_warning(view.resource_request()));
-        let all = of_time.into_iter().chain(self.mail_warning(job)).chain(of_grace);
+        let all = of_time.into_iter().chain(self.mail_warning(job)).chain(other);
         if let Some(text) = all.reduce(|a, b| a + "; " + &b) {
             self.send_to_client(connection, &ToClient::Text { request: WARNING_REQUEST_ID, text });
         }
@@ -231,9 +232,16 @@ impl Daemon {
                 self.running_script_variables(uid, job, task).map(|text| ToClient::Text { request, text })
             }
             SchedulerQuery::TestSubmit { resource_request, record } => {
-                let warning =
-                    self.dry_run_submission(RawSubmission::new(uid, [0; 16], resource_request, record));
-                warning.map(|text| ToClient::Text { request, text: text.unwrap_or_default() })
+                let sent = RawSubmission::new(uid, [0; 16], resource_request, record);
+                if self.needs_submit_filter(&sent) {
+                    self.send_to_submit_filter(
+                        uid,
+                        FilterSubject::Test(WaitingClient { connection, request }, sent),
+                    );
+                } else {
+                    self.answer_test_submission(connection, request, sent);
+                }
+                return Ok(());
             }
         };
         match answer {
@@ -279,8 +287,29 @@ impl Daemon {
         self.config.policy.reservations.iter().enumerate().map(row).collect()
     }
 
+    pub(crate) fn answer_test_submission(
+        &mut self,
+        connection: ConnectionId,
+        request: u64,
+        sent: RawSubmission,
+    ) {
+        let remarks = sent.remarks.clone();
+        match self.dry_run_submission(sent) {
+            Ok(text) => {
+                let mut text = text.unwrap_or_default();
+                if let Some(warning) = remarks.warning {
+                    // The warnings are the last line, which may be empty.
+                    text += if text.is_empty() || text.ends_with('\n') { "" } else { "; " };
+                    text += &warning;
+                }
+                self.send_to_client(connection, &ToClient::Text { request, text });
+            }
+            Err(why) => self.refuse_request(connection, request, &(why + &remarks.refusal_suffix)),
+        }
+    }
+
     fn dry_run_submission(&mut self, mut sent: RawSubmission) -> Result<Option<String>, String> {
-        self.apply_queue_defaults(&mut sent);
+        sent.apply_queue_defaults(&self.core);
         let record = dc_spool::job::decode(&sent.record);
         if record.as_ref().is_ok_and(|record| record.subtasks.len() > 1) {
             return Err("only a batch script can be checked with --test-only".to_owned());

@@ -10,7 +10,7 @@ use dc_model::syntax::size;
 use dc_model::wire::{StarterHello, StarterPlacement};
 use dc_model::{JobUuid, Subtask, Topology};
 use dc_spool::header::{HeaderError, RecordFileHeader, RecordFileKind};
-use dcsched_core::cluster::{ArrayTaskNeed, DecodedSubmission, JobSubmission, is_large_job};
+use dcsched_core::cluster::{ArrayTaskNeed, Cluster, DecodedSubmission, JobSubmission, is_large_job};
 use dcsched_core::job::JobSpec;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -43,6 +43,20 @@ pub struct RawSubmission {
     pub record: Vec<u8>,
     /// What the scheduler writes into the record's subtasks.
     pub needs: QueueNeeds,
+    pub remarks: SubmissionRemarks,
+}
+
+/// What the user is told together with the core's answer to a submission.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct SubmissionRemarks {
+    pub warning: Option<String>,
+    pub refusal_suffix: String,
+}
+
+impl SubmissionRemarks {
+    pub fn add_warning(&mut self, warning: Option<String>) {
+        self.warning = self.warning.take().into_iter().chain(warning).reduce(|a, b| a + "; " + &b);
+    }
 }
 
 /// The needs of a job's subtasks that follow from its queue.
@@ -57,7 +71,12 @@ pub struct QueueNeeds {
 impl RawSubmission {
     #[must_use]
     pub fn new(uid: u32, key: [u8; 16], wants: Box<ResourceRequest>, record: Vec<u8>) -> Self {
-        Self { uid, key, wants, record, needs: QueueNeeds::default() }
+        Self { uid, key, wants, record, needs: QueueNeeds::default(), remarks: SubmissionRemarks::default() }
+    }
+
+    pub fn apply_queue_defaults(&mut self, core: &Cluster) {
+        self.needs.of_array_task = core.complete_shape(self.uid, &mut self.wants);
+        self.needs.memory_default = core.default_subtask_memory(self.uid, &self.wants);
     }
 }
 
@@ -93,6 +112,7 @@ pub struct ValidatedSubmission {
     pub submission: JobSubmission,
     /// The job's record and inputs, for its launches.
     pub described: DecodedJob,
+    pub remarks: SubmissionRemarks,
 }
 
 /// Decodes a job record, unless it is large in bytes or subtasks.
@@ -166,7 +186,7 @@ pub fn validate_submission(
     record: Result<JobRecord, HeaderError>,
     is_known: impl FnOnce(JobUuid) -> bool,
 ) -> Result<ValidatedSubmission, String> {
-    let RawSubmission { uid, key, wants: mut resource_request, record: mut bytes, needs } = sent;
+    let RawSubmission { uid, key, wants: mut resource_request, record: mut bytes, needs, remarks } = sent;
     if bytes.len() > limits.bytes_max {
         let (has, most) = (size::format_size(bytes.len() as u64), size::format_size(limits.bytes_max as u64));
         return Err(format!(
@@ -217,7 +237,7 @@ pub fn validate_submission(
     resource_request.scheduling.kernel = super::queues::runtime_estimate_key(uid, &resource_request, &record);
     let (uuid, decoded) = (record.uuid, DecodedSubmission::from_spec(spec));
     let submission = JobSubmission { uuid, key, uid, resource_request, record: Arc::from(bytes), decoded };
-    Ok(ValidatedSubmission { submission, described: DecodedJob { record, inputs } })
+    Ok(ValidatedSubmission { submission, described: DecodedJob { record, inputs }, remarks })
 }
 
 fn check_open_message_size(record: &JobRecord, inputs: &RunInputs) -> Result<(), String> {

@@ -21,8 +21,7 @@ fn check_bytes(
     record: Vec<u8>,
     is_known: bool,
 ) -> Result<ValidatedSubmission, String> {
-    let sent =
-        RawSubmission { needs: QueueNeeds::default(), uid: 1000, key: [1; 16], wants: request, record };
+    let sent = RawSubmission::new(1000, [1; 16], request, record);
     let record = dc_spool::job::decode(&sent.record);
     validate_submission(limits, sent, record, |_| is_known)
 }
@@ -39,7 +38,7 @@ fn checked(record: &JobRecord, request: Box<ResourceRequest>) -> Result<Validate
 
 #[test]
 fn valid_submission_is_accepted_unchanged() {
-    let ValidatedSubmission { submission, described } = checked(&record(), request()).unwrap();
+    let ValidatedSubmission { submission, described, .. } = checked(&record(), request()).unwrap();
     assert_eq!((submission.uid, submission.uuid, described.record), (1000, JobUuid([7; 16]), record()));
     let spec = submission.decoded.spec();
     assert_eq!(spec.needs.len(), 3);

@@ -6,6 +6,7 @@ use super::submission;
 use super::submission::{RawSubmission, ValidatedSubmission};
 use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::net::connections::{ConnectionId, ParkedRequest};
+use crate::daemon::submit_filter::{FilterSubject, WaitingClient};
 use crate::daemon::{Daemon, DaemonError, PendingClientRequest, clock};
 use dc_model::JobUuid;
 use dc_model::cluster::{FromClient, ResourceRequest};
@@ -58,9 +59,25 @@ impl Daemon {
         if let Some(begin_ns) = &mut resource_request.waits.begin_ns {
             *begin_ns = clock::tick_from_begin_time(*begin_ns);
         }
-        let mut sent = RawSubmission::new(uid, key, resource_request, record);
-        self.apply_queue_defaults(&mut sent);
-        let limits = self.submission_limits(uid, &sent.wants);
+        let sent = RawSubmission::new(uid, key, resource_request, record);
+        if self.needs_submit_filter(&sent) {
+            self.send_to_submit_filter(
+                uid,
+                FilterSubject::Submission(WaitingClient { connection, request }, sent),
+            );
+            return Ok(());
+        }
+        self.validate_and_submit(connection, request, sent)
+    }
+
+    pub(crate) fn validate_and_submit(
+        &mut self,
+        connection: ConnectionId,
+        request: u64,
+        mut sent: RawSubmission,
+    ) -> Result<(), DaemonError> {
+        sent.apply_queue_defaults(&self.core);
+        let limits = self.submission_limits(sent.uid, &sent.wants);
         let is_known = |uuid: JobUuid| self.core.job_by_uuid(uuid).is_some();
         let Some(record) = submission::decode_job_record_if_small(&sent.record) else {
             if let Some(it) = self.connections.get_mut(connection) {
@@ -97,7 +114,7 @@ impl Daemon {
         let decoded = dc_spool::job::decode(record).map(|record| JobRecord { uuid, ..record });
         let record = decoded.as_ref().map(dc_spool::job::encode).unwrap_or_default();
         let mut sent = RawSubmission::new(uid, key, Box::new(wants), record);
-        self.apply_queue_defaults(&mut sent);
+        sent.apply_queue_defaults(&self.core);
         match submission::validate_submission(self.submission_limits(uid, &sent.wants), sent, decoded, |_| {
             false
         }) {
@@ -105,11 +122,6 @@ impl Daemon {
             Err(why) => return Ok(Err(why)),
         }
         Ok(self.core.job_by_key(uid, key).ok_or(self.internal_submit_error.take().unwrap_or_default()))
-    }
-
-    pub(crate) fn apply_queue_defaults(&self, sent: &mut RawSubmission) {
-        sent.needs.of_array_task = self.core.complete_shape(sent.uid, &mut sent.wants);
-        sent.needs.memory_default = self.core.default_subtask_memory(sent.uid, &sent.wants);
     }
 
     pub(crate) fn submission_limits(
@@ -158,11 +170,11 @@ impl Daemon {
         request: u64,
         checked: ValidatedSubmission,
     ) -> Result<(), DaemonError> {
-        let ValidatedSubmission { submission, described } = checked;
+        let ValidatedSubmission { submission, described, mut remarks } = checked;
         self.last_request += 1;
         let own = self.last_request;
-        let grace_warning = self.grace_warning(&described.record.options);
-        self.pending_requests.insert(own, PendingClientRequest { connection, request, grace_warning });
+        remarks.add_warning(self.grace_warning(&described.record.options));
+        self.pending_requests.insert(own, PendingClientRequest { connection, request, remarks });
         let (uuid, uid) = (submission.uuid, submission.uid);
         let was_known = self.core.job_by_uuid(uuid);
         if was_known.is_some() {

@@ -14,6 +14,7 @@ use dc_model::cluster::{After, ToClient, When};
 use dc_model::job::RunInputs;
 use dcsched_core::cluster::{ClusterEvent, JobId};
 use std::ops::Range;
+use std::task::Poll;
 use tracing::{info, warn};
 
 /// A cron run that is more than this many seconds late counts as missed.
@@ -29,7 +30,7 @@ const CLOCK_SKEW_MAX_MS: u64 = 1000;
 #[derive(Debug)]
 pub struct CronLateness {
     started: Tick,
-    /// The tick since which the cluster's date is known; `None` before that.
+    /// The tick since which runs can be submitted; `None` until the cluster's date is known.
     ready: Option<Tick>,
     /// The seconds that the date has skipped when it was last set forward.
     skipped_s: Range<u64>,
@@ -42,6 +43,11 @@ impl Default for CronLateness {
 }
 
 impl CronLateness {
+    /// Notes the submit filter's answer about a run. Runs that have waited behind that one are not late.
+    pub fn on_filter_answered(&mut self) {
+        self.ready = Some(clock::now());
+    }
+
     fn is_missed(&self, due_s: u64, now_s: u64) -> bool {
         let [started_s, ready_s] =
             [self.started, self.ready.unwrap_or(0)].map(|at| clock::unix_ms_at_tick(at) / 1000);
@@ -155,11 +161,10 @@ impl Daemon {
 
     /// Returns when the scheduler must next submit a job by itself: a cron run or a `--notify` command.
     pub(crate) fn next_internal_submission_due(&self) -> Option<u64> {
-        let run =
-            self.aux_state.cron.next_due_s().filter(|_| !self.core.is_outage_length_estimated()).map(|s| {
-                clock::tick_from_unix_ns(s.saturating_mul(1_000_000_000))
-                    .min(clock::now() + CRON_RECHECK_INTERVAL_NS)
-            });
+        let run = self.aux_state.cron.next_due_s().filter(|_| !self.are_cron_runs_paused()).map(|s| {
+            clock::tick_from_unix_ns(s.saturating_mul(1_000_000_000))
+                .min(clock::now() + CRON_RECHECK_INTERVAL_NS)
+        });
         run.into_iter()
             .chain(self.aux_state.notifications.next_submission_due())
             .min()
@@ -180,8 +185,12 @@ impl Daemon {
             .try_for_each(|note| self.append_aux_record(note))
     }
 
+    fn are_cron_runs_paused(&self) -> bool {
+        self.core.is_outage_length_estimated() || self.submit_filter.is_checking_cron_run()
+    }
+
     pub(crate) fn submit_due_cron_runs(&mut self) -> Result<(), DaemonError> {
-        if self.core.is_outage_length_estimated() {
+        if self.are_cron_runs_paused() {
             return Ok(());
         }
         let now_s = clock::unix_ms() / 1000;
@@ -205,10 +214,21 @@ impl Daemon {
                 Some(_) => PreviousCronJob::Running,
             };
             let is_missed = self.cron_lateness.is_missed(due_s, now_s);
-            let submitted = match tables::decide_cron_run(&entry, is_missed, previous) {
-                CronDecision::Skip(why) => Err(why.to_owned()),
-                CronDecision::Submit => self.submit_cron_run(uid, due_s, past.job, entry)?,
-                CronDecision::AfterPrevious { cancels } => {
+            let mut decision = Ok(tables::decide_cron_run(&entry, is_missed, previous));
+            if !matches!(decision, Ok(CronDecision::Skip(_))) {
+                match self.poll_filtered_cron_run(uid, due_s, &entry) {
+                    Poll::Pending => break,
+                    Poll::Ready(Ok(sent)) => {
+                        (entry.resource_request, entry.record) = (*sent.wants, sent.record)
+                    }
+                    Poll::Ready(Err(why)) => decision = Err(why),
+                }
+            }
+            let submitted = match decision {
+                Err(why) => Err(why),
+                Ok(CronDecision::Skip(why)) => Err(why.to_owned()),
+                Ok(CronDecision::Submit) => self.submit_cron_run(uid, due_s, past.job, entry)?,
+                Ok(CronDecision::AfterPrevious { cancels }) => {
                     entry.resource_request.waits.after.push(After::new(When::AfterAny, past.job));
                     let submitted = self.submit_cron_run(uid, due_s, past.job, entry)?;
                     if cancels && submitted.is_ok() {

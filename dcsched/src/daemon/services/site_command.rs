@@ -3,6 +3,7 @@
 use dc_model::notify::NOTIFY_TIME_LIMIT_S;
 use nix::errno::Errno;
 use nix::fcntl::OFlag;
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_spawn};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use nix::sys::signal::{SigSet, Signal, killpg};
@@ -11,8 +12,8 @@ use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::Pid;
 use std::ffi::{CString, OsString};
 use std::fs::File;
-use std::io;
-use std::os::fd::AsRawFd;
+use std::io::{self, PipeReader, PipeWriter, Read};
+use std::os::fd::{AsFd, AsRawFd};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 use tracing::warn;
 
+const OUTPUT_BYTES_MAX: usize = 64 << 10;
 const QUEUED_TASKS_MAX: usize = 10_000;
 /// How long a background task may run before the next one starts beside it. Together with the time limit of commands,
 /// this bounds the number that run at once.
@@ -39,13 +41,16 @@ pub struct SiteCommand {
 impl SiteCommand {
     /// Starts the site's command with `posix_spawn`. Avoids `Command`, whose child would inherit the signals that the
     /// daemon blocks.
-    fn spawn(&self) -> io::Result<Pid> {
+    fn spawn(&self, output: Option<&PipeWriter>) -> io::Result<Pid> {
         // A file, so that a command that does not read its input blocks nothing.
         let input = File::from(memfd_create(c"input", MFdFlags::MFD_CLOEXEC)?);
         input.write_all_at(self.input.as_bytes(), 0)?;
         let mut actions = PosixSpawnFileActions::init()?;
         actions.add_dup2(input.as_raw_fd(), 0)?;
-        actions.add_open(1, c"/dev/null", OFlag::O_WRONLY, Mode::empty())?;
+        match output {
+            Some(pipe) => actions.add_dup2(pipe.as_raw_fd(), 1)?,
+            None => actions.add_open(1, c"/dev/null", OFlag::O_WRONLY, Mode::empty())?,
+        }
         let mut attributes = PosixSpawnAttr::init()?;
         attributes.set_flags(
             PosixSpawnFlags::POSIX_SPAWN_SETPGROUP
@@ -75,8 +80,31 @@ impl SiteCommand {
 
     /// Runs the site's command and waits for it. After `limit` it is killed with its process group.
     pub fn run_with_timeout(&self, limit: Duration) -> Result<(), String> {
-        let program = self.argv.first().map(|word| word.to_string_lossy()).unwrap_or_default();
-        let pid = self.spawn().map_err(|error| format!("cannot run {program}: {error}"))?;
+        let pid = self.spawn(None).map_err(|error| format!("cannot run {}: {error}", self.program()))?;
+        self.wait(pid, limit, || std::thread::sleep(COMMAND_POLL_INTERVAL))
+    }
+
+    /// Runs the site's command for at most `limit`, and returns its standard output.
+    pub fn output(&self, limit: Duration) -> Result<Vec<u8>, String> {
+        let started = io::pipe().and_then(|(reader, writer)| Ok((self.spawn(Some(&writer))?, reader)));
+        let (pid, pipe) = started.map_err(|error| format!("cannot run {}: {error}", self.program()))?;
+        let mut output = CommandOutput { pipe: Some(pipe), bytes: Vec::new() };
+        let ended = self.wait(pid, limit, || _ = output.read_within(COMMAND_POLL_INTERVAL));
+        // The end of the pipe is not awaited: a process that the command has left behind may keep it open.
+        while output.read_within(Duration::ZERO) {}
+        if output.bytes.len() > OUTPUT_BYTES_MAX {
+            return Err(format!("{} has written more than {OUTPUT_BYTES_MAX} bytes", self.program()));
+        }
+        ended.map(|()| output.bytes)
+    }
+
+    fn program(&self) -> std::borrow::Cow<'_, str> {
+        self.argv.first().map(|word| word.to_string_lossy()).unwrap_or_default()
+    }
+
+    /// Waits for the started command, and calls `pause` between two looks at it.
+    fn wait(&self, pid: Pid, limit: Duration, mut pause: impl FnMut()) -> Result<(), String> {
+        let program = self.program();
         let started = Instant::now();
         loop {
             let is_late = started.elapsed() > limit;
@@ -90,11 +118,40 @@ impl SiteCommand {
                     if is_late {
                         let _ = killpg(pid, Signal::SIGKILL);
                     }
-                    std::thread::sleep(COMMAND_POLL_INTERVAL);
+                    pause();
                     continue;
                 }
             });
         }
+    }
+}
+
+/// The standard output of a running command.
+struct CommandOutput {
+    /// `None` at its end, or once the command has written too much.
+    pipe: Option<PipeReader>,
+    bytes: Vec<u8>,
+}
+
+impl CommandOutput {
+    /// Waits at most `limit` for output, and returns whether there was some.
+    fn read_within(&mut self, limit: Duration) -> bool {
+        let Some(pipe) = &mut self.pipe else {
+            // A command that has closed its output is about to exit.
+            std::thread::sleep(limit / 10);
+            return false;
+        };
+        let timeout = PollTimeout::try_from(limit).unwrap_or(PollTimeout::ZERO);
+        if poll(&mut [PollFd::new(pipe.as_fd(), PollFlags::POLLIN)], timeout) != Ok(1) {
+            return false;
+        }
+        let mut piece = [0; 4096];
+        let count = pipe.read(&mut piece).unwrap_or(0);
+        self.bytes.extend(&piece[..count]);
+        if count == 0 || self.bytes.len() > OUTPUT_BYTES_MAX {
+            self.pipe = None;
+        }
+        count > 0
     }
 }
 

@@ -13,5 +13,6 @@ mod queue_commands;
 mod real_sites;
 mod rules;
 mod scripts;
+mod submit_filter;
 mod two_users;
 mod usage;
