@@ -4,6 +4,7 @@
 mod audit;
 mod clocks;
 mod disk;
+mod jupyterhub;
 mod keys;
 mod load;
 mod log;
