@@ -11,6 +11,7 @@ mod private;
 mod relay;
 mod run;
 mod simulate;
+mod simulate_export;
 mod state_paths;
 mod token;
 mod trust;
@@ -40,7 +41,7 @@ const EXAMPLES: &str = "Examples:
   dcsched failover off                 # go on with one scheduler
   dcsched fsck DIR                     # check a state directory
   dcsched dump --json DIR              # its journal, for a program
-  dcsched simulate trace.swf           # replay a workload
+  dcsched simulate jobs.txt            # replay an export of sacct
   dcsched trust node n1 FINGERPRINT    # as dcd keygen has printed it
   dcsched untrust n1                   # revoke its key
   dcsched peers                        # the keys that count

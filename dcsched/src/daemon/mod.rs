@@ -36,6 +36,9 @@ pub(crate) use clock::now;
 pub(crate) use journal::is_snapshot_due;
 pub(crate) use leadership::DaemonLeadership;
 pub(crate) use net::poller::{EventPoller, PollInterest};
+pub(crate) use requests::submission::{
+    RawSubmission, SubmissionLimits, spec_from_bytes, validate_submission,
+};
 pub(crate) use services::metrics::MetricsServer;
 pub(crate) use settings::cluster_id;
 pub(crate) use signals::{DaemonSignals, SignalAction};

@@ -6,9 +6,11 @@ mod checkpoints;
 pub mod model;
 pub mod preempt;
 pub mod replay;
+mod scripts;
 pub mod swf;
 
 pub use checkpoints::SimCheckpointing;
+pub use scripts::ScriptRun;
 
 use dc_model::cluster::node::NodeIncarnation;
 use dc_model::cluster::{
@@ -170,6 +172,7 @@ pub struct SimSite {
     /// Running attempts, sorted by end time.
     running: BTreeMap<(Tick, JobUuid, SubtaskId), SiteAttempt>,
     pub kernels: checkpoints::SimKernels,
+    pub scripts: scripts::SimScripts,
     forced_outcomes: BTreeMap<JobUuid, Outcome>,
     /// Start reports not yet delivered to the core. Only preemption needs them.
     pending_start_reports: VecDeque<ClusterEvent>,
@@ -190,7 +193,12 @@ fn sim_cluster_config() -> ClusterConfig {
 
 impl Default for SimSite {
     fn default() -> Self {
-        let (core, refusal) = (Cluster::new(sim_cluster_config()).with_spec_decoder(spec_of), String::new());
+        Self::with_core(Cluster::new(sim_cluster_config()).with_spec_decoder(spec_of))
+    }
+}
+
+impl SimSite {
+    fn with_core(core: Cluster) -> Self {
         let mut site = Self {
             core,
             now: 0,
@@ -201,14 +209,13 @@ impl Default for SimSite {
             forced_outcomes: BTreeMap::new(),
             pending_start_reports: VecDeque::new(),
             submissions: 0,
-            refusal,
+            scripts: Default::default(),
+            refusal: String::new(),
         };
         site.step(ClusterEvent::Start);
         site
     }
-}
 
-impl SimSite {
     /// Registers the nodes n1, n2, ... with 16 GiB each.
     pub fn add_nodes(&mut self, count: u32, cores: u32, devices: &[GresDevice]) {
         for node in 1..=count {
@@ -287,6 +294,11 @@ impl SimSite {
             record: work.encode().into(),
             decoded: DecodedSubmission::from_spec(work.spec()),
         };
+        self.submit_to_core(job)
+    }
+
+    fn submit_to_core(&mut self, job: JobSubmission) -> Result<JobId, String> {
+        let uuid = job.uuid;
         self.step(ClusterEvent::Submit { request: 0, job: Box::new(job) });
         self.core.job_by_uuid(uuid).ok_or_else(|| std::mem::take(&mut self.refusal))
     }
@@ -337,6 +349,7 @@ impl SimSite {
                 self.on_checkpoint_request(job, subtask)
             }
             ClusterAction::Ended { job, status } => {
+                self.core.job(job).into_iter().for_each(|view| self.scripts.forget(view.uuid()));
                 self.observations.push((self.now, SiteObservation::Ended(job, status)))
             }
             ClusterAction::Refused { text, .. } => self.refusal = text,
@@ -346,9 +359,13 @@ impl SimSite {
 
     fn launch(&mut self, node: NodeId, job: JobId, subtask: SubtaskId, attempt: Attempt) {
         let Some(view) = self.core.job(job) else { return };
-        let Some(work) = SiteJobWorkload::decode(&view.record()) else { return };
+        let of_record = || {
+            SiteJobWorkload::decode(&view.record())
+                .map(|it| ScriptRun { time_ns: it.run_time_ns, fails: it.fails })
+        };
+        let Some(work) = self.scripts.run_of(view.uuid(), subtask).or_else(of_record) else { return };
         let (run_time_ns, progress) =
-            self.kernels.launch(self.now, (view.uuid(), subtask, attempt), work.run_time_ns);
+            self.kernels.launch(self.now, (view.uuid(), subtask, attempt), work.time_ns);
         let forced_outcome = self.forced_outcomes.get(&view.uuid());
         let (run_time_ns, outcome) =
             forced_outcome.map_or((run_time_ns, Outcome::Exited(work.fails.into())), |it| (0, *it));
@@ -394,6 +411,7 @@ impl SimSite {
             };
             let ((_, job, subtask), running @ SiteAttempt { node, attempt, started_at, outcome, .. }) =
                 ended.remove_entry();
+            self.scripts.on_run_ended(job, subtask, started_at..self.now);
             self.kernels.on_ended(self.now, (job, subtask), &running);
             let report = Box::new(FromStarter::Ended {
                 subtask,

@@ -16,7 +16,7 @@ pub enum VictimRecovery {
 }
 
 /// The assumptions of a preemption replay. Times are in seconds.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PreemptionAssumptions {
     pub urgent_percent: u64,
     /// The percentage of programs that checkpoint.

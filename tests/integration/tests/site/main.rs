@@ -13,6 +13,7 @@ mod queue_commands;
 mod real_sites;
 mod rules;
 mod scripts;
+mod simulate;
 mod submit_filter;
 mod two_users;
 mod usage;
