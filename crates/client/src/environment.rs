@@ -70,6 +70,7 @@ const OUTER_RANK_VARIABLES: &[&str] = &[
     "DC_MPI_TIME",
     "DC_REBALANCE",
     "DC_ITEMS",
+    "DC_X11_NODE",
     "DC_ALLOCATION",
     "DC_VOUCH",
     "DC_RESUMED_JOB",

@@ -6,6 +6,7 @@
 //! - [`output_file`] for the files that a job's output goes to.
 //! - [`pipe`] for the streams of a command that runs beside a job.
 //! - [`duplex`] for items and their answers.
+//! - [`tunnel`] for the clients of a forwarded X display, whose formats are in [`x11`].
 //! - [`dial`] connects, through a [`relay`] if necessary. [`blocking`] carries blocking messages for both sides.
 
 pub mod blocking;
@@ -19,6 +20,8 @@ pub mod pipe;
 pub mod push;
 pub mod relay;
 pub mod tree;
+pub mod tunnel;
+pub mod x11;
 
 use dc_model::cluster::MessageKindSpec;
 use dc_net::{FrameRule, FrameRuleError, FrameRules, FrameSender, FrameSenderSet, LinkSettings};

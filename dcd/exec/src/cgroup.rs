@@ -71,7 +71,7 @@ impl JobCgroupParent {
     }
 
     fn try_enter(&self, request: &DcExecRequest, user: &JobUserAccount) -> Result<(), DcExecRefusal> {
-        let name = cgroup_name(request);
+        let name = request.cgroup_name();
         let refusal = |what: &str| DcExecRefusal::from_errno(Stage::Cgroup, format!("cannot {what} {name}"));
         if request.verb == DcExecVerb::Sweep
             && let Some(group) = self.find(request)?
@@ -136,8 +136,8 @@ impl JobCgroupParent {
 
     /// Like [`Self::find`], with the cgroup's path below this parent.
     fn locate(&self, request: &DcExecRequest) -> Result<Option<(String, OwnedFd)>, DcExecRefusal> {
-        let name = cgroup_name(request);
-        let open = |path: &str| open_owned_cgroup(&self.fd, path, request.uid);
+        let name = request.cgroup_name();
+        let open = |path: &str| open_owned_cgroup(&self.fd, path, request.cgroup_owner());
         if let Some(group) =
             open(&name).map_err(DcExecRefusal::from_errno(Stage::Cgroup, format!("cannot open {name}")))?
         {
@@ -245,10 +245,6 @@ pub fn read_cgroup_file(group: &OwnedFd, file: &str) -> nix::Result<Vec<u8>> {
     let count = read(open_beneath(group.as_fd(), file, OFlag::O_RDONLY)?, &mut bytes)?;
     bytes.truncate(count);
     Ok(bytes)
-}
-
-fn cgroup_name(request: &DcExecRequest) -> String {
-    format!("dc-{}", request.job_uuid_text())
 }
 
 fn remove_child_cgroups(group: OwnedFd, depth: usize) -> nix::Result<()> {

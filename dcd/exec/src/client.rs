@@ -1,4 +1,4 @@
-//! The client side, which dcd links. The privileged program uses nothing of this.
+//! The client side, which dcd links.
 
 use crate::reply::{self, DcExecReply, DcExecReplyStatus, REPLY_BYTES, REPLY_TEXT_OFFSET};
 use crate::request::{self, DcExecRequest, DcExecVerb, NAME_BYTES_MAX, PROOF_NONE, REQUEST_BYTES};

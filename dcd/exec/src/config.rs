@@ -46,6 +46,8 @@ pub struct DcExecConfig {
     pub cgroup: Option<PathBuf>,
     /// Where each job gets a control group in hierarchies of version 1.
     pub cgroups_v1: Vec<PathBuf>,
+    /// Where dcd tells PAM's steps whether a user has a job.
+    pub ssh_socket: Option<PathBuf>,
     /// Resource limits, set before root's rights are dropped.
     pub limits: Vec<StarterResourceLimit>,
 }
@@ -69,10 +71,11 @@ impl fmt::Display for DcExecConfigError {
 
 impl std::error::Error for DcExecConfigError {}
 
-const CONFIG_KEYS: [&str; 11] = [
+const CONFIG_KEYS: [&str; 12] = [
     "caller",
     "starter",
     "jobs",
+    "ssh_socket",
     "uid_min",
     "allow_users",
     "allow_groups",
@@ -140,6 +143,7 @@ impl DcExecConfig {
             caller: parse_name_or_id(must("caller")?)?,
             starter: parse_path(must("starter")?)?,
             jobs: parse_path(must("jobs")?)?,
+            ssh_socket: value("ssh_socket").map(parse_path).transpose()?,
             uid_min: value("uid_min").map_or(Ok(DEFAULT_UID_MIN), parse_uid_min)?,
             allow_users: list("allow_users")?,
             allow_groups: list("allow_groups")?,

@@ -79,7 +79,7 @@ pub fn restrict_devices(
     result
 }
 
-fn set_device_access(group: &OwnedFd, is_v2: bool, list: &[DeviceAccess]) -> nix::Result<()> {
+pub fn set_device_access(group: &OwnedFd, is_v2: bool, list: &[DeviceAccess]) -> nix::Result<()> {
     if is_v2 {
         let denied: Vec<_> = list.iter().filter(|it| !it.is_allowed).map(|it| (it.major, it.minor)).collect();
         return deny_devices(group.as_fd(), &denied);

@@ -84,7 +84,7 @@ fn signal_by_fd(process: BorrowedFd<'_>, signal: i32) -> nix::Result<()> {
 
 /// Kills a cgroup's processes one by one, for Linux before 5.14. Root lists them and the user kills them, so a reused
 /// pid harms no other user.
-fn kill_cgroup_processes(
+pub fn kill_cgroup_processes(
     config: &DcExecConfig,
     user: &JobUserAccount,
     group: &OwnedFd,

@@ -14,6 +14,8 @@ mod devices;
 mod directory;
 mod invoke;
 mod kill;
+mod login;
+mod pam;
 mod pass_fd;
 mod remove;
 mod reply;
@@ -35,6 +37,8 @@ pub use config::{
 pub use devices::{DeviceAccess, deny_devices};
 pub use directory::open_beneath;
 pub use invoke::{DcExecCall, DcExecOutcome};
+pub use login::LoginLimits;
+pub use pam::answer::LoginAnswer;
 pub use reply::{DcExecReply, DcExecReplyStatus, REPLY_BYTES};
 pub use request::{DcExecRequest, DcExecRequestError, DcExecVerb, NAME_BYTES_MAX, REQUEST_BYTES};
 pub use script_cgroup::{SCRIPT_CGROUP_SUFFIX, set_memory_limit};

@@ -5,6 +5,8 @@ use crate::config::{CONFIG_BYTES_MAX, CONFIG_PATH, DcExecConfig};
 use crate::devices::restrict_devices;
 use crate::directory::JobsRootDir;
 use crate::kill::{PIDFD_NUMBER, kill};
+use crate::login::{end_logins, prepare_login_cgroup};
+use crate::pam::PamStep;
 use crate::remove::remove;
 use crate::reply::{DcExecReply, DcExecReplyStatus};
 use crate::request::{DcExecRequest, DcExecVerb, NAME_BYTES_MAX, REQUEST_BYTES};
@@ -23,8 +25,10 @@ use std::path::Path;
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: dc-exec check | start | kill | remove | open | connect | sweep | devices | read\n\
+    \x20            | login | logout\n\
     All but check take a request from standard input, as dcd writes it, and answer on standard\n\
-    output. What is allowed stands in /etc/dc/exec.conf. See dc-exec(8).\n";
+    output. What is allowed stands in /etc/dc/exec.conf. See dc-exec(8).\n\
+    ssh-admit, ssh-prepare and ssh-adopt are for PAM. See dc-ssh(7).\n";
 const EXIT_FAILED: u8 = 125;
 /// Time limit for a run of dc-exec, except for the removal of files.
 const REQUEST_TIMEOUT_SECONDS: u32 = 30;
@@ -66,6 +70,9 @@ pub fn main() -> ExitCode {
         [word] => word.to_str().unwrap_or_default(),
         _ => "",
     };
+    if let Some(step) = PamStep::from_word(word) {
+        return run_pam_step(step);
+    }
     match (word, DcExecVerb::ALL.into_iter().find(|verb| verb.as_str() == word)) {
         (_, Some(verb)) => serve_request(verb),
         ("check", _) => check_installation(),
@@ -149,6 +156,8 @@ fn try_serve_request(
             let answered = remove(&config, &request, &user()?, caller, reply_channel)?;
             Ok(if answered { VerbCompletion::AlreadyReplied } else { VerbCompletion::Done })
         }
+        DcExecVerb::Login => prepare_login_cgroup(&config, &request, caller).map(|()| VerbCompletion::Done),
+        DcExecVerb::Logout => end_logins(&config, &request, &user()?, caller).map(|()| VerbCompletion::Done),
         DcExecVerb::Open => {
             pass_fd::open_job_file(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
         }
@@ -206,6 +215,32 @@ fn read_all(file: File, bytes_max: usize, stage: Stage) -> Result<Vec<u8>, DcExe
         DcExecRefusal::from_errno(stage, "read")(error.raw_os_error().map_or(Errno::EIO, Errno::from_raw))
     })?;
     Ok(bytes)
+}
+
+/// Runs a step of an ssh login. sshd shows the user what is printed.
+fn run_pam_step(step: PamStep) -> ExitCode {
+    let name = std::env::var("PAM_USER").unwrap_or_default();
+    let run = || {
+        // dcd's user may execute this file too, and must not choose the process that is moved.
+        if !getuid().is_root() {
+            return Err(DcExecRefusal::by_policy(
+                Stage::Caller,
+                "only root may run the steps of an ssh login",
+            ));
+        }
+        // Also where PAM's file lacks the lines that skip these steps for root.
+        if name == "root" {
+            return Ok(());
+        }
+        become_root()?;
+        step.run(&read_config()?, &name)
+    };
+    match run() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(refused) => {
+            print_and_exit(&format!("dc: {}\n", refused.printable_line()), ExitCode::from(EXIT_FAILED))
+        }
+    }
 }
 
 /// Runs `dc-exec check`, which verifies everything about the installation that can be checked without a request.

@@ -1,16 +1,17 @@
-//! The request: one record of a fixed layout, followed by a name for four verbs. It is canonical: each meaning
+//! The request: one record of a fixed layout, followed by a name for some verbs. It is canonical: each meaning
 //! has one encoding, and no bytes may follow.
 //!
 //! ```text
 //! at  0  4 bytes  magic "DCXR"
 //!     4  u16      version, 1
-//!     6  u8       verb: 1 start, 2 kill, 3 remove, 4 open, 5 connect, 6 sweep, 7 devices, 8 read
+//!     6  u8       verb: 1 start, 2 kill, 3 remove, 4 open, 5 connect, 6 sweep, 7 devices, 8 read,
+//!                 11 login, 12 logout
 //!     7  u8       kind of proof: 0 none
 //!     8  u32      user id
 //!    12  u32      signal (kill), else 0
 //!    16  16 bytes uuid of the job
 //!    32  32 bytes digest of the job record (start), else 0
-//!    64  u32      length of the name (start, open, devices, read), else 0
+//!    64  u32      length of the name (start, open, devices, read, login), else 0
 //!    68  u32      first lease in milliseconds (start; 0: the starter's own), else 0
 //!    72  ...      the name
 //! ```
@@ -47,15 +48,21 @@ pub enum DcExecVerb {
     Devices = 7,
     /// Returns a file that the user owns, anywhere, opened for reading: a job's output.
     Read = 8,
+    /// Makes the control group for a user's ssh logins to a job, or changes its limits.
+    Login = 11,
+    /// Kills what runs in that group, and removes it.
+    Logout = 12,
 }
 
 impl DcExecVerb {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 10] = [
         Self::Start,
         Self::Kill,
         Self::Remove,
         Self::Open,
         Self::Connect,
+        Self::Login,
+        Self::Logout,
         Self::Sweep,
         Self::Devices,
         Self::Read,
@@ -70,6 +77,8 @@ impl DcExecVerb {
             Self::Remove => "remove",
             Self::Open => "open",
             Self::Connect => "connect",
+            Self::Login => "login",
+            Self::Logout => "logout",
             Self::Sweep => "sweep",
             Self::Devices => "devices",
             Self::Read => "read",
@@ -89,7 +98,8 @@ pub struct DcExecRequest {
     /// For start: how long the starter waits for its first lease; 0 means the starter's default.
     pub first_lease_ms: u32,
     /// For `open`, the file's path below the job's directory; for `devices`, the list of allowed and denied devices;
-    /// for the `start` of a step, its script's control group and memory; for `read`, an absolute path; else empty.
+    /// for the `start` of a step, its script's control group and memory; for `read`, an absolute path; for `login`,
+    /// the limits; else empty.
     pub name: String,
 }
 
@@ -171,6 +181,7 @@ impl DcExecRequest {
             DcExecVerb::Open => is_valid_file_name(name),
             DcExecVerb::Read => name.starts_with('/') && !name.contains('\0'),
             DcExecVerb::Devices => crate::devices::parse_device_request(name).is_some(),
+            DcExecVerb::Login => crate::login::LoginLimits::parse(name).is_some(),
             DcExecVerb::Start => name.is_empty() || crate::script_cgroup::parse_script_limit(name).is_some(),
             _ => name.is_empty(),
         };
@@ -190,17 +201,36 @@ impl DcExecRequest {
     /// The job's uuid as text: the name of its directory.
     #[must_use]
     pub fn job_uuid_text(&self) -> String {
-        let mut text = String::with_capacity(36);
-        for (at, byte) in self.job.iter().enumerate() {
-            if matches!(at, 4 | 6 | 8 | 10) {
-                text.push('-');
-            }
-            text.extend(
-                [byte >> 4, byte & 15].iter().filter_map(|half| char::from_digit(u32::from(*half), 16)),
-            );
-        }
-        text
+        uuid_text(&self.job)
     }
+
+    fn is_for_logins(&self) -> bool {
+        matches!(self.verb, DcExecVerb::Login | DcExecVerb::Logout)
+    }
+
+    /// The name of the control group that the request concerns.
+    pub(crate) fn cgroup_name(&self) -> String {
+        match self.is_for_logins() {
+            true => format!("dc-{}.{}{}", self.job_uuid_text(), self.uid, crate::login::LOGIN_CGROUP_SUFFIX),
+            false => format!("dc-{}", self.job_uuid_text()),
+        }
+    }
+
+    /// The user to whom that group must belong.
+    pub(crate) fn cgroup_owner(&self) -> u32 {
+        if self.is_for_logins() { 0 } else { self.uid }
+    }
+}
+
+pub(crate) fn uuid_text(uuid: &[u8; 16]) -> String {
+    let mut text = String::with_capacity(36);
+    for (at, byte) in uuid.iter().enumerate() {
+        if matches!(at, 4 | 6 | 8 | 10) {
+            text.push('-');
+        }
+        text.extend([byte >> 4, byte & 15].iter().filter_map(|half| char::from_digit(u32::from(*half), 16)));
+    }
+    text
 }
 
 /// Whether dc-exec may send this signal. Only those that dcd needs are allowed: terminate, kill, stop, continue.

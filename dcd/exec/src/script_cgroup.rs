@@ -6,6 +6,7 @@ use crate::cgroup::{
     write_cgroup_file,
 };
 use crate::directory::JobsRootDir;
+use crate::login::LOGIN_CGROUP_SUFFIX;
 use crate::request::is_valid_file_name;
 use nix::dir::Dir;
 use nix::fcntl::{AtFlags, OFlag};
@@ -84,11 +85,15 @@ pub fn script_cgroup_paths(top: &OwnedFd, uid: u32) -> Vec<String> {
     paths
 }
 
-/// Whether a job's group contains that of a step which is not removed yet.
+/// Whether a job's group contains that of a step, or of ssh logins, which is not removed yet.
 pub fn holds_step(job: &OwnedFd, jobs: &JobsRootDir) -> bool {
     let scripts = subgroup_names(job).into_iter().filter(|name| name.ends_with(SCRIPT_CGROUP_SUFFIX));
-    let mut inner = scripts.flat_map(|name| open_cgroup(job, &name)).flat_map(|it| subgroup_names(&it));
-    inner.any(|name| has_job_directory(&name, jobs))
+    scripts.flat_map(|name| open_cgroup(job, &name)).any(|script| {
+        let is_login = |name: &str| {
+            name.ends_with(LOGIN_CGROUP_SUFFIX) && matches!(open_owned_cgroup(&script, name, 0), Ok(Some(_)))
+        };
+        subgroup_names(&script).iter().any(|name| has_job_directory(name, jobs) || is_login(name))
+    })
 }
 
 pub fn has_job_directory(cgroup_name: &str, jobs: &JobsRootDir) -> bool {

@@ -53,6 +53,7 @@ stages! {
     Remove = 20, "remove";
     Open = 21, "open";
     Connect = 22, "connect";
+    Login = 23, "access denied";
 }
 
 /// Why a request to dc-exec failed, completely or in part.

@@ -205,6 +205,15 @@ impl NodeDaemon {
                     let reached = reached.map(|socket| self.system.starter_control_client(socket, job_dir));
                     self.agent.on_starter_connected(&mut self.system, job, reached, now);
                 }
+                WorkerMessage::ListJobs { number } => {
+                    if self.agent.is_accepted()
+                        && self.system.uplink.scheduler_version() >= dc_model::VERSION_7
+                    {
+                        self.agent.send(&mut self.system, &FromNode::ListJobs { number }, now);
+                    } else {
+                        self.system.notify_logins(super::logins::LoginEvent::NotAsked(number));
+                    }
+                }
                 WorkerMessage::EphemeralEvent => {}
                 WorkerMessage::GpusScanned(scan) => {
                     if self.system.hardware.on_scanned(scan, &self.system.settings, now)

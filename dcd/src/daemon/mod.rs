@@ -16,6 +16,7 @@ mod hook_process;
 mod hooks;
 mod job_files;
 mod job_setup;
+mod logins;
 mod reboot;
 mod reload;
 mod settings;
@@ -93,6 +94,10 @@ enum WorkerMessage {
         job: JobUuid,
         text: String,
     },
+    /// The service for ssh logins wants the scheduler's list of this node's jobs.
+    ListJobs {
+        number: u64,
+    },
     /// A search for the scheduler has ended.
     SchedulerSearched(Box<uplink::UplinkSearchResult>),
     /// Wakes the loop of an ephemeral node, which has an event of its own to handle.
@@ -129,6 +134,8 @@ struct NodeSystem {
     address: String,
     /// The environment variable that points jobs to this node's enrolment proxy (`vouch.rs`).
     vouch_variable: Option<String>,
+    /// The service for ssh logins, on a node that has one.
+    logins: Option<dc_sys::mailbox::Mailbox<logins::LoginEvent>>,
     spool_percent: dc_sys::files::BackgroundSampler<u8>,
     /// Extra state of an ephemeral node (one of a private cluster); `None` on other nodes.
     ephemeral_host: Option<ephemeral::EphemeralHost>,
@@ -185,6 +192,8 @@ impl NodeDaemon {
             workers.results.clone(),
         );
         let vouch_variable = vouch::start_enrolment_proxy(&settings, state.path());
+        let logins =
+            exec.as_ref().and_then(|exec| logins::start_login_service(exec, &state, workers.results.clone()));
         let close_wait_ns = u64::try_from(settings.close_wait.as_nanos()).unwrap_or(u64::MAX);
         let agent = NodeAgent::new(state.start_count(), facts.allowed_cpus(), close_wait_ns);
         let spool_percent = facts::start_disk_usage_sampler(state.jobs_dir().to_owned());
@@ -204,6 +213,7 @@ impl NodeDaemon {
             deferred_launches: checkpoint_fetch::DeferredLaunches::default(),
             address: String::new(),
             vouch_variable,
+            logins,
             spool_percent,
             ephemeral_host: None,
         };

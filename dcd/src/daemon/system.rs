@@ -1,6 +1,7 @@
 //! Carries out the agent's decisions with this node's sockets, files and worker threads.
 
 use super::agent::{AgentHost, JobOpenRefusal, StarterChannel, StarterCleanup};
+use super::logins::LoginEvent;
 use super::{NodeSystem, WorkerMessage, facts, job_files, job_setup};
 use dc_model::JobUuid;
 use dc_model::cluster::files::JobFile;
@@ -47,6 +48,12 @@ impl StarterChannel for StarterControlClient {
 impl NodeSystem {
     fn starter_host(&self) -> StarterHost {
         StarterHost { enforced: self.facts.enforced, ..self.hardware.inventory.host.clone() }
+    }
+
+    pub(super) fn notify_logins(&self, event: LoginEvent) {
+        if let Some(logins) = &self.logins {
+            logins.push(event);
+        }
     }
 
     /// Wraps a socket as a control connection to a starter, on which the starter repeats every report that dcsched has
@@ -104,6 +111,7 @@ impl AgentHost for NodeSystem {
             );
             return Err(JobOpenRefusal { why, is_user_denied: true });
         }
+        self.notify_logins(LoginEvent::JobsChanged);
         self.ephemeral_host.iter().for_each(|guest| guest.localize_env(&mut hello.env));
         hello.env.extend(self.vouch_variable.clone().map(String::into_bytes));
         if hello.options.resumed_job.is_some() {
@@ -225,6 +233,9 @@ impl AgentHost for NodeSystem {
             }
             (ToNode::Reboot, _) => self.reboot_host(),
             (ToNode::FetchCheckpoints { job }, _) => drop(self.deferred_launches.resumed.insert(job)),
+            (ToNode::Jobs(list), _) => {
+                self.notify_logins(LoginEvent::Listed(list, Box::new(self.starter_host())))
+            }
             (ToNode::Peers { mut nodes }, _) => {
                 if let Some(guest) = &mut self.ephemeral_host {
                     nodes.iter_mut().for_each(|node| guest.rewrite_loopback_address(node));
@@ -261,6 +272,7 @@ impl AgentHost for NodeSystem {
     fn on_close(&mut self, job: JobUuid, remove: bool) {
         self.deferred_launches.drop_job(job);
         self.copies.on_closed(job, remove);
+        self.notify_logins(LoginEvent::JobsChanged);
     }
 
     fn on_job_gone(&mut self, job: JobUuid) {

@@ -135,9 +135,10 @@ fn handle_request(
         DataRequest::PutFile { .. } | DataRequest::WatchCopies { .. } => {
             Err(BlockingConnError::Refused("only a starter accepts this request".to_owned()))
         }
-        DataRequest::Stacks { job } | DataRequest::Run { job, .. } | DataRequest::Items { job, .. } => {
-            exec_session::serve_exec_session(channel, who, job, &message, serving)
-        }
+        DataRequest::Stacks { job }
+        | DataRequest::Run { job, .. }
+        | DataRequest::Items { job, .. }
+        | DataRequest::X11 { job } => exec_session::serve_exec_session(channel, who, job, &message, serving),
         DataRequest::ReadFile { uid, path, offset, limit } => {
             let piece = log::read_file(who, uid, &path, (offset, limit), serving);
             channel.send(&piece.map_or_else(DataReply::Refused, DataReply::FilePiece))

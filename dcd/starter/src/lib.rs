@@ -260,6 +260,7 @@ impl Starter {
             }
         }
         self.remove_tmpdirs();
+        self.exec_sessions.close_display();
         // If processes are left, the socket and lock files stay: whoever finds them looks for leftovers.
         if let Some(serve) = self.serve.take().filter(|_| is_all_gone) {
             serve.close();

@@ -25,6 +25,7 @@ pub mod slurm_job;
 pub mod ui;
 mod usage_recorder;
 pub mod web;
+pub mod x11;
 
 use crate::error::{self, DcrunError};
 use crate::signals::SignalReceiver;

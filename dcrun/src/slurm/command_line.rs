@@ -14,8 +14,12 @@ pub fn parse_command_line(
     command: Command,
     words: impl IntoIterator<Item = OsString>,
 ) -> Result<Option<ArgMatches>, CliError> {
-    let mut command =
-        with_slurm_only_options(command).no_binary_name(true).infer_long_args(true).args_override_self(true);
+    let x11_help = "Forward X11 from the job's nodes: all, batch, first or last";
+    let mut command = with_slurm_only_options(command)
+        .mut_arg("x11", |arg| arg.hide(false).value_name("NODES").help(x11_help))
+        .no_binary_name(true)
+        .infer_long_args(true)
+        .args_override_self(true);
     let mut words: Vec<_> = words.into_iter().collect();
     // clap takes an optional value only after `=`. The word may also be an argument of the user's program.
     let seconds = |word: &OsString| word.to_str()?.strip_prefix("-I")?.parse::<u32>().ok();

@@ -7,6 +7,7 @@ mod query;
 mod salloc;
 mod sbatch;
 mod srun;
+mod x11;
 
 use std::process::ExitCode;
 

@@ -4,6 +4,7 @@ use super::allocation;
 use super::allocation::{HeldAllocation, PendingAllocation};
 use super::command_line::{self, unsupported_error};
 use super::sbatch::{slurm_error, variables};
+use super::x11::{self, X11Nodes};
 use crate::commands::batch::options::BatchOptions;
 use crate::run::prepare::ProcessEnv;
 use crate::signals::SignalReceiver;
@@ -55,13 +56,14 @@ pub fn main() -> ExitCode {
 fn run() -> Result<u8, CliError> {
     let words =
         variables::options_from_environment(|name| std::env::var_os(name.replace("SBATCH_", "SALLOC_")));
-    let Some(matches) = command_line::parse_command_line(
+    let Some(mut matches) = command_line::parse_command_line(
         SallocCli::command(),
         words.into_iter().chain(std::env::args_os().skip(1)),
     )?
     else {
         return Ok(0);
     };
+    let x11_nodes = X11Nodes::take_option(&mut matches)?;
     let mut cli = SallocCli::from_arg_matches(&matches)?;
     let notify =
         |text: String| (!matches.contains_id("quiet")).then(|| print_error_line(COMMAND_NAME, &text));
@@ -83,6 +85,12 @@ fn run() -> Result<u8, CliError> {
         .job_name
         .get_or_insert_with(|| program.map_or("interactive".into(), |it| it.to_string_lossy().into_owned()));
     let (signals, mut process_env) = (SignalReceiver::install()?, ProcessEnv::capture()?);
+    if x11_nodes.is_some() {
+        if cli.no_shell {
+            return Err(slurm_error("--x11 does not go with --no-shell: give it to srun --jobid"));
+        }
+        x11::check_display(&process_env)?;
+    }
     let mut pending = PendingAllocation::submit(options, &process_env, COMMAND_NAME, cli.no_shell)?;
     let (id, mut has_waited) = (pending.id, false);
     let mut variables = pending.wait_until_running(cli.immediate, &signals, || {
@@ -100,6 +108,7 @@ fn run() -> Result<u8, CliError> {
     let tasks = value("SLURM_NTASKS").or_else(|| value("SLURM_NNODES")).unwrap_or_default();
     variables.extend([(ALLOCATION_VARIABLE.into(), id.to_string().into()), ("DC_NTASKS".into(), tasks)]);
     variables.extend(search_path_with_srun(&process_env).map(|path| ("PATH".into(), path)));
+    variables.extend(x11_nodes.map(|nodes| nodes.variable(id)));
     let holder = pending.hold_in_background(variables)?;
     allocation::enter_job_environment(&mut process_env, &holder.variables);
     if cli.command.is_empty() {

@@ -350,6 +350,7 @@ impl ClusterSimulation {
             FromNode::Register(_)
             | FromNode::Unhealthy { .. }
             | FromNode::RebootFailed { .. }
+            | FromNode::ListJobs { .. }
             | FromNode::Progress { .. } => {}
         }
     }

@@ -49,6 +49,7 @@ pub const DATA_REQUEST_KINDS: &[MessageKindSpec] = &[
     (0xaf, "put result", 128),
     (0xe0, "read file", 8 << 10),
     (0xe1, "read output", 64),
+    (0xe2, "x11", 64),
 ];
 
 /// The data message kinds that the accepting node may send.
@@ -235,6 +236,11 @@ pub enum DataRequest {
         job: JobUuid,
         is_framed: bool,
         deaths_max: u32,
+    },
+    /// Starts forwarding the clients of a step's X display. As after [`DataRequest::Items`], a byte stream follows.
+    /// Since version 7.
+    X11 {
+        job: JobUuid,
     },
     /// Asks the node to store a copy of a result file; answered like [`DataRequest::PutCopy`]. Since version 7.
     PutResult {

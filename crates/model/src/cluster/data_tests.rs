@@ -118,7 +118,13 @@ fn log_messages_match_golden_bytes() {
 #[test]
 fn data_messages_round_trip() {
     assert_round_trips(
-        &[sample_requests(), sample_requests_v6(), vec![PUT_RESULT], sample_log_messages().0].concat(),
+        &[
+            sample_requests(),
+            sample_requests_v6(),
+            vec![PUT_RESULT, DataRequest::X11 { job: JOB }],
+            sample_log_messages().0,
+        ]
+        .concat(),
         DATA_REQUEST_KINDS,
         |m| (m.kind(), m.body()),
         DataRequest::decode,

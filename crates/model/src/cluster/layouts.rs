@@ -8,6 +8,7 @@ use super::data::{
     ThreadBacktrace,
 };
 use super::node::{CgroupLimitSupport, HeldAttempt, KillMode, NodeIncarnation, NodeRegisterMessage};
+use super::node_jobs::{JobOnNode, NodeJobList};
 use super::peer::{FETCHED_STREAMS_MAX, StreamEnd};
 use super::query::accounting;
 use super::query::accounting::{AccountingQuery, AccountingRow};
@@ -85,6 +86,7 @@ layouts! { WireFormat;
         0x16 => CannotOpen { job, why: ReasonText, is_user_refused },
         0x17 => Progress { job, ranks: ProgressList; polls_for_checkpoints },
         0x1b => RebootFailed { reason: ReasonText },
+        0x1a => ListJobs { number },
         0x1c => Unhealthy { reason: ReasonText },
     }
     enum ToNode: u8, "message" {
@@ -100,6 +102,7 @@ layouts! { WireFormat;
         0x28 => Terms(terms),
         0x29 => Position(position),
         0x2a => FetchCheckpoints { job },
+        0x2c => Jobs(list),
     }
     struct NodeRegisterMessage {
         name: NodeName, incarnation, up_ns, epoch_seen, address: AddressText, topology, total_threads, total_cores, packages,
@@ -113,6 +116,8 @@ layouts! { WireFormat;
     enum KillMode: u8, "kill mode" { 1 => Subreaper, 2 => Cgroup1, 3 => Cgroup2 }
     struct SchedulerPosition { history, run, record }
     struct HeldAttempt { subtask, attempt, rank, cpus, devices, ended, from }
+    struct NodeJobList { number, is_complete, jobs }
+    struct JobOnNode { id, task, run, uid, cpus, gpus, mem_bytes, script_memory }
     struct RankProgress { subtask, attempt, cells, checkpoints }
     struct NodeAddress { name: NodeName, address: AddressText, fingerprint: FingerprintText }
 }
@@ -378,6 +383,7 @@ layouts! { WireFormat;
         0xaf => PutResult { job, subtask, attempt, uid, bytes; from: BoundedText<64> },
         0xe0 => ReadFile { uid, path, offset, limit },
         0xe1 => ReadOutput { job, after },
+        0xe2 => X11 { job },
     }
     struct ResultRequest { subtask, attempt, offset, meta }
     enum DataReply: u8, "message" {

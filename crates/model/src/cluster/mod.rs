@@ -16,6 +16,7 @@ mod enrol;
 pub mod files;
 mod layouts;
 pub mod node;
+pub mod node_jobs;
 pub mod peer;
 mod position;
 mod progress;

@@ -10,6 +10,7 @@
 //! they are acknowledged.
 
 use super::data::NodeAddress;
+use super::node_jobs::NodeJobList;
 use super::{MessageKindSpec, RankProgress, SchedulerPosition};
 use crate::lease::LeaseTerms;
 use crate::{Attempt, CpuSet, GresDevice, JobUuid, Rank, Restart, SubtaskId, Topology};
@@ -24,6 +25,7 @@ pub const FROM_NODE_KINDS: &[MessageKindSpec] = &[
     (0x16, "cannot open", 8 << 10),
     (0x17, "progress", 512 << 10),
     (0x1b, "reboot failed", 8 << 10),
+    (0x1a, "list jobs", 64),
     (0x1c, "unfit", 8 << 10),
 ];
 
@@ -41,6 +43,7 @@ pub const TO_NODE_KINDS: &[MessageKindSpec] = &[
     (0x28, "terms", 64),
     (0x29, "position", 64),
     (0x2a, "fetch", 64),
+    (0x2c, "jobs", 8 << 20),
 ];
 
 /// One run of dcd on one boot of a host. Nothing that was sent to an earlier incarnation applies to this one.
@@ -139,6 +142,10 @@ pub enum FromNode {
         attempts: Vec<HeldAttempt>,
     },
     InventoryComplete,
+    /// Asks for [`ToNode::Jobs`]. Only a node that admits ssh logins sends it. Since version 7.
+    ListJobs {
+        number: u64,
+    },
     Heartbeat {
         /// Sequence number of the heartbeat, from 1.
         number: u64,
@@ -217,6 +224,8 @@ pub enum ToNode {
     FetchCheckpoints { job: JobUuid },
     /// The node passes its copies of checkpoints on, and runs its reboot program. May be repeated. Since version 7.
     Reboot,
+    /// Answers [`FromNode::ListJobs`].
+    Jobs(NodeJobList),
     /// Starts a starter for this job, unless it has one.
     Open {
         job: JobUuid,

@@ -370,7 +370,7 @@ pub(super) fn assert_round_trips<M: PartialEq + std::fmt::Debug>(
 #[test]
 fn cluster_messages_round_trip() {
     assert_round_trips(
-        &sample_from_node_messages(),
+        &[sample_from_node_messages(), vec![FromNode::ListJobs { number: 1 }]].concat(),
         FROM_NODE_KINDS,
         |m| (m.kind(), m.body()),
         FromNode::decode,
@@ -379,6 +379,7 @@ fn cluster_messages_round_trip() {
         ToNode::Terms(Default::default()),
         ToNode::Position(Default::default()),
         ToNode::FetchCheckpoints { job: JOB },
+        ToNode::Jobs(node_jobs::NodeJobList { number: 1, is_complete: true, jobs: vec![Default::default()] }),
     ];
     assert_round_trips(
         &[sample_to_node_messages(), added].concat(),

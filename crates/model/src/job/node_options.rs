@@ -10,6 +10,7 @@ const COMPAT_ENV_PREFIX: &str = "DC_COMPAT_ENV=";
 const MPI_TIME_ENV_PREFIX: &str = "DC_MPI_TIME=";
 const REBALANCE_ENV_PREFIX: &str = "DC_REBALANCE=";
 const ITEMS_ENV_PREFIX: &str = "DC_ITEMS=";
+const X11_NODE_ENV_PREFIX: &str = "DC_X11_NODE=";
 const BROADCAST_ENV_PREFIX: &str = "DC_BCAST_FILES=";
 const RESUMED_JOB_ENV_PREFIX: &str = "DC_RESUMED_JOB=";
 const MPI: &str = "DC_MPI_HINT=";
@@ -25,7 +26,7 @@ const BROADCAST_DIR_ENV_PREFIX: &str = "DC_BCAST_DIR=";
 const JOB_NAME_ENV_PREFIX: &str = "DC_JOB_NAME=";
 
 /// The job options that nodes obey, copied as a whole from the job record to dcd and the starter. Ranks see each as an
-/// environment variable, except `mpi`, `protects_files`, `watches_launchers` and `restart_files` (dc-kernel(7)).
+/// environment variable, except `mpi`, `x11_node`, `protects_files`, `watches_launchers` and `restart_files` (dc-kernel(7)).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeOptions {
     /// Whether ranks get other launchers' variables too.
@@ -45,6 +46,8 @@ pub struct NodeOptions {
     pub one_thread: bool,
     /// Whether the kernel is a worker for items: each rank is then a supervisor that starts it.
     pub has_items: bool,
+    /// The node whose ranks get an X display that is forwarded to srun; empty: every node.
+    pub x11_node: Option<String>,
     /// [`super::FailurePolicy::protects_files`], in a starter's first message only.
     pub protects_files: bool,
     /// [`super::FailurePolicy::protects_launched_mpi`], in a starter's first message only.
@@ -127,6 +130,7 @@ impl NodeOptions {
             open_mode,
             one_thread,
             has_items,
+            x11_node,
             protects_files,
             watches_launchers,
             restart_files,
@@ -134,6 +138,7 @@ impl NodeOptions {
         let entries = [
             compat_env.then(|| format!("{COMPAT_ENV_PREFIX}1")),
             has_items.then(|| format!("{ITEMS_ENV_PREFIX}1")),
+            x11_node.as_ref().map(|node| format!("{X11_NODE_ENV_PREFIX}{node}")),
             mpi_time.then(|| format!("{MPI_TIME_ENV_PREFIX}1")),
             rebalance.then(|| format!("{REBALANCE_ENV_PREFIX}1")),
             (!broadcast.is_empty())
@@ -162,6 +167,8 @@ impl NodeOptions {
             options.mpi_time |= value(MPI_TIME_ENV_PREFIX) == Some("1");
             options.rebalance |= value(REBALANCE_ENV_PREFIX) == Some("1");
             options.has_items |= value(ITEMS_ENV_PREFIX) == Some("1");
+            options.x11_node =
+                options.x11_node.take().or_else(|| value(X11_NODE_ENV_PREFIX).map(str::to_owned));
             options.one_thread |= value(ONE_THREAD_ENV_PREFIX) == Some("1");
             options.protects_files |= value(PROTECTS_FILES_ENV_PREFIX) == Some("1");
             options.watches_launchers |= value(WATCHES_LAUNCHERS_ENV_PREFIX) == Some("1");
@@ -224,6 +231,7 @@ fn is_reserved_env_entry(entry: &[u8]) -> bool {
             OPEN_MODE_ENV_PREFIX,
             ONE_THREAD_ENV_PREFIX,
             ITEMS_ENV_PREFIX,
+            X11_NODE_ENV_PREFIX,
             PROTECTS_FILES_ENV_PREFIX,
             WATCHES_LAUNCHERS_ENV_PREFIX,
             RESTART_FILES_ENV_PREFIX,

@@ -16,6 +16,11 @@ impl<H: AgentHost> NodeAgent<H> {
         self.on_link_lost(host, &why);
     }
 
+    /// Whether dcsched has accepted this node on the current connection.
+    pub fn is_accepted(&self) -> bool {
+        matches!(self.link_state, SchedulerLinkState::Accepted { .. })
+    }
+
     pub fn send(&mut self, host: &mut H, message: &FromNode, now: u64) {
         if let Err(why) = host.send(message, now) {
             self.on_link_lost(host, &why);
@@ -157,6 +162,7 @@ impl<H: AgentHost> NodeAgent<H> {
             ToNode::Close { job, remove } => self.on_close(host, job, remove, now),
             ToNode::Position(_)
             | ToNode::Reboot
+            | ToNode::Jobs(_)
             | ToNode::FetchCheckpoints { .. }
             | ToNode::Peers { .. }
             | ToNode::Keys { .. } => {

@@ -2,7 +2,7 @@
 //! connect to it, open files, kill, remove. Each request runs a process for a few milliseconds; only that for
 //! GPUs is on the launch path.
 
-use dc_exec::{DcExecCall, DcExecOutcome, DcExecRequest, DcExecVerb, DeviceAccess, Stage};
+use dc_exec::{DcExecCall, DcExecOutcome, DcExecRequest, DcExecVerb, DeviceAccess, LoginLimits, Stage};
 use dc_host::cgroup::script::ScriptCgroup;
 use dc_host::process::syscalls::{WaitTarget, reap_blocking};
 use dc_model::JobUuid;
@@ -169,6 +169,19 @@ impl DcExecClient {
             },
             None,
         )
+    }
+
+    /// Makes the control group with this UUID for a user's ssh logins, or changes its limits.
+    pub fn prepare_logins(&self, group: UserJob, limits: &LoginLimits) -> Result<(), DcExecClientError> {
+        self.call(
+            &DcExecRequest { name: limits.to_string(), ..new_job_request(DcExecVerb::Login, group) },
+            None,
+        )
+    }
+
+    /// Kills what runs in a group of ssh logins, and removes it.
+    pub fn end_logins(&self, group: UserJob) -> Result<(), DcExecClientError> {
+        self.call(&new_job_request(DcExecVerb::Logout, group), None)
     }
 
     /// Removes the job's directory and control group.

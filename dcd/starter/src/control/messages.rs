@@ -144,9 +144,12 @@ impl Starter {
         else {
             return Err(self.reject_client("the starter has no descriptors left"));
         };
-        let Ok(job) = job else {
+        let Ok(mut job) = job else {
             return Err(self.reject_client("the starter was given a path or a variable with a zero byte"));
         };
+        if let Err(error) = self.exec_sessions.open_display(hello, &mut job.env) {
+            missing.push(format!("--x11: the tasks get no display: {error}"));
+        }
         self.drains.set_early_releases_max(job.syncing_results_max);
         self.job = Some(job);
         self.hello = Some(hello.clone());

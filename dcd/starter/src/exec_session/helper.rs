@@ -1,5 +1,7 @@
-//! The helper process that serves one exec session. Its standard input is the connection.
+//! The helper process that serves one exec session. Its standard input is the connection, and its standard output
+//! the listener of the job's forwarded display, if there is one.
 
+use super::x11::InheritedDisplay;
 use super::{command, stacks};
 use crate::items;
 use crate::transfer::{CONNECT_TIMEOUT_NS, server_connection};
@@ -52,6 +54,10 @@ fn serve_exec_session(has_cores: bool, ranks: &[SessionTargetProcess]) -> Result
         DataRequest::Items { job, is_framed, deaths_max } => match items::listen_for_supervisors(job) {
             Ok(listener) => return items::run_node_dispatcher(conn, &listener, is_framed, deaths_max),
             Err(error) => DataReply::Refused(format!("cannot listen for the job's workers: {error}")),
+        },
+        DataRequest::X11 { .. } => match InheritedDisplay::find() {
+            Some(display) => return display.forward(conn),
+            None => DataReply::Refused("the step has no display there".to_owned()),
         },
         _ => DataReply::Refused("no rank of the job runs there at the moment".to_owned()),
     };

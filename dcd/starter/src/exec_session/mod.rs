@@ -1,5 +1,7 @@
-//! Exec sessions in a running job: `dcctl stacks` and `dcrun --overlap`. For each the starter launches a helper process
-//! and passes it the connection. As the starter's child the helper has the job's user and limits, ends with the job,
+//! Exec sessions in a running job: `dcctl stacks`, `dcrun --overlap` and `srun --x11`. For each the starter launches a
+//! helper process and passes it the connection.
+//!
+//! As the starter's child the helper has the job's user and limits, ends with the job,
 //! and may attach to the ranks where Yama restricts ptrace (`crates/host/src/launch/child.rs`).
 //!
 //! On a cluster node dcd supplies the connection. On a single machine the starter listens on an abstract socket named
@@ -9,13 +11,15 @@ mod command;
 mod debugger;
 mod helper;
 mod stacks;
+mod x11;
 
 pub(super) use helper::main;
 
 use super::{STARTER_ROLE_ARG, Starter, transfer};
+use crate::launch::env::RankEnvironment;
 use dc_host::cgroup::ranks::RankCgroup;
 use dc_host::launch::ProcessLaunchPlan;
-use dc_model::wire::AttemptLaunch;
+use dc_model::wire::{AttemptLaunch, StarterHello};
 use dc_model::{CpuSet, JobUuid, Rank, SubtaskId};
 use dc_net::LinkConn;
 use nix::sys::socket::{getsockopt, sockopt::PeerCredentials};
@@ -27,6 +31,8 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixListener, UnixStream};
+use std::path::Path;
+use x11::ForwardedDisplay;
 
 /// The argument that makes the starter's program act as the helper of an exec session.
 pub(super) const EXEC_SESSION_ROLE_ARG: &str = "visit";
@@ -40,11 +46,29 @@ pub(super) struct ExecSessions {
     listener: Option<UnixListener>,
     /// The control groups of the helpers that run.
     groups: HashMap<Pid, RankCgroup>,
+    display: Option<ForwardedDisplay>,
 }
 
 impl ExecSessions {
     pub(super) fn socket(&self) -> Option<BorrowedFd<'_>> {
         self.listener.as_ref().map(AsFd::as_fd)
+    }
+
+    /// Gives the ranks a forwarded display, if the job asks for one on this node. Its other nodes get none: the user's
+    /// own means nothing there.
+    pub(super) fn open_display(&mut self, hello: &StarterHello, env: &mut RankEnvironment) -> io::Result<()> {
+        let Some(node) = &hello.options.x11_node else { return Ok(()) };
+        ["DISPLAY", "XAUTHORITY"].iter().for_each(|name| env.set_shared_path_var(name, None));
+        if node.is_empty() || node.as_bytes() == env.node_name() {
+            let display = self.display.insert(ForwardedDisplay::create()?);
+            env.set_shared_path_var("DISPLAY", Some(Path::new(&display.name())));
+            env.set_shared_path_var("XAUTHORITY", Some(display.authority()));
+        }
+        Ok(())
+    }
+
+    pub(super) fn close_display(&mut self) {
+        self.display = None;
     }
 
     /// Releases the cgroup of a child that has ended, if it was a helper.
@@ -113,7 +137,7 @@ impl Starter {
     pub(super) fn on_exec_session(&mut self, socket: &UnixStream) {
         if let Err(error) = self.launch_exec_session_helper(socket) {
             self.control
-                .send_notice(format!("cannot start a process for dcctl stacks or --overlap: {error}"));
+                .send_notice(format!("cannot start a process for dcctl stacks, --overlap or --x11: {error}"));
         }
     }
 
@@ -179,7 +203,7 @@ impl Starter {
             cpus: all.as_ref().filter(|_| self.binds_cpus).map_or(&unbound, |all| &all.cpus),
             numa: None,
             stdin: Some(socket.as_fd()),
-            stdout: null.as_fd(),
+            stdout: self.exec_sessions.display.as_ref().map_or(null.as_fd(), ForwardedDisplay::listener),
             stderr: null.as_fd(),
             signal_mask: &self.rank_mask,
             files_max: job.rank_nofile_limits,

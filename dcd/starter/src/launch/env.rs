@@ -36,6 +36,7 @@ const PER_SUBTASK_VARS: &[&str] = &[
     "DC_WDIR",
     // For the starter alone.
     "DC_MPI_HINT",
+    "DC_X11_NODE",
     "DC_PROTECTS_FILES",
     "DC_WATCHES_LAUNCHERS",
 ];

@@ -195,6 +195,7 @@ impl<B: Backend> RunLoop<B> {
                 None => {}
             }
             items::update_item_pump(&mut self.backend);
+            super::x11::update_tunnels(&mut self.backend);
             self.wait_for_events();
             self.handle_thread_messages().into_iter().for_each(|end| self.on_merged(end));
             while let Some(signal) = self.signals.next() {

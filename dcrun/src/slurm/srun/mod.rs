@@ -71,6 +71,9 @@ fn run() -> Result<u8, CliError> {
         .filter(|_| !cli.quiet)
         .for_each(|text| messages::print_message(&format!("Warning: {text}")));
     let (signals, mut process_env) = (SignalReceiver::install()?, ProcessEnv::capture()?);
+    if cli.x11_nodes.is_some() {
+        super::x11::check_display(&process_env)?;
+    }
     let own = process_env
         .var(DC_JOB_ID_VARIABLE)
         .filter(|_| dc_cli::slurm::is_in_dc_job())

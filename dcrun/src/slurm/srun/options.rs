@@ -1,6 +1,7 @@
 //! srun's command line: the options of a job, those of a step, and the variables that stand for some of them.
 
 use super::super::command_line;
+use super::super::x11::X11Nodes;
 use crate::commands::batch::options::BatchOptions;
 use clap::{Arg, ArgAction, CommandFactory, FromArgMatches, Parser};
 use dc_cli::CliError;
@@ -71,6 +72,8 @@ pub struct SrunCli {
     pub is_one_task_per_node: bool,
     #[arg(skip)]
     pub quiet: bool,
+    #[arg(skip)]
+    pub x11_nodes: Option<X11Nodes>,
     /// The program, and its arguments
     #[arg(value_name = "COMMAND", trailing_var_arg = true)]
     pub command: Vec<OsString>,
@@ -158,8 +161,13 @@ pub fn parse_srun_options(
         return Err(command_line::unsupported_error(&format!("--{option}")));
     }
     let overcommit = matches.remove_one::<String>("overcommit").is_some();
-    let mut cli =
-        SrunCli { overcommit, quiet: matches.contains_id("quiet"), ..SrunCli::from_arg_matches(&matches)? };
+    let x11_nodes = X11Nodes::take_option(&mut matches)?;
+    let mut cli = SrunCli {
+        overcommit,
+        x11_nodes,
+        quiet: matches.contains_id("quiet"),
+        ..SrunCli::from_arg_matches(&matches)?
+    };
     let warnings = command_line::check_options(&matches, &mut cli.options)?;
     if let Some((given, size)) =
         cli.options.distribution.as_mut().filter(|it| *it == "plane").zip(var("SLURM_DIST_PLANESIZE"))

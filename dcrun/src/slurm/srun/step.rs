@@ -94,6 +94,9 @@ pub fn build_step_job(
         failure: FailurePolicy { restarts: 0, ..FailurePolicy::default() },
         ..JobOptions::default()
     };
+    let nodes = job.nodes.iter().map(|it| &it.name);
+    let x11 = super::super::x11::step_forwarding(cli.x11_nodes, id, nodes, process_env)?;
+    options.node.x11_node = x11.as_ref().map(|it| it.node.clone().unwrap_or_default());
     let has_pmi = !cli.external_launcher && cli.mpi.as_deref() != Some("none");
     options.node.mpi = if has_pmi { NodeMpiHint::Step } else { NodeMpiHint::StepWithoutPmi };
     (options.node.open_mode, options.node.one_thread) =
@@ -134,8 +137,13 @@ pub fn build_step_job(
         immediate_ns: cli.immediate.map(|seconds| u64::from(seconds.max(1)) * SECOND_NS),
         is_quiet: cli.quiet,
         no_kill: cli.options.no_kill == Some(true),
+        x11,
     });
-    let vars = task_environment(&cli, &plan, &cwd, rows, process_env);
+    let mut vars = task_environment(&cli, &plan, &cwd, rows, process_env);
+    if let Some(variable) = cli.x11_nodes.map(|nodes| nodes.variable(id)) {
+        vars.retain(|(name, _)| *name != variable.0);
+        vars.push(variable);
+    }
     let name = cli.options.job_name.unwrap_or(program);
     Ok(step::prepare_step(
         SrunStepRequest { name, argv, cwd, vars, options, nodes: plan.nodes },

@@ -44,6 +44,7 @@ pub use priority::policy::{
     SiteCalendar,
 };
 pub use priority::qos::QosPolicy;
+pub use query::node_jobs::jobs_on_node;
 pub use query::status::PendingReason;
 pub use query::view::{JobView, NodeView};
 pub use scheduling::features::NodeFeatures;

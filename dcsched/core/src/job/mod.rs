@@ -327,6 +327,12 @@ impl Job {
         self.live.running(subtask)
     }
 
+    /// The attempts that run in a node share, except prelaunched attempts that have not started.
+    pub fn running_in_share(&self, node_share: u32) -> impl Iterator<Item = &RunningAttempt> {
+        let subtasks = self.live.subtasks_running_in_share(node_share).into_iter();
+        subtasks.filter_map(|subtask| self.running(subtask)).filter(|running| running.predecessor.is_none())
+    }
+
     /// All running attempts, sorted by subtask, except prelaunched attempts that have not started.
     #[must_use]
     pub fn all_running(&self) -> Vec<RunningAttempt> {

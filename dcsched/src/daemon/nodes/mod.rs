@@ -15,6 +15,7 @@ use super::net::connections::{ConnectionId, NodeConnectionInfo, PeerKind};
 use super::{Daemon, DaemonError, clock};
 use dc_model::cluster::ToClient;
 use dc_model::cluster::node::{FromNode, KillMode, NodeRegisterMessage};
+use dc_model::cluster::node_jobs::NodeJobList;
 use dc_model::wire::{EnforcedLimits, FrameBuffer, FromStarter};
 use dc_model::{JobUuid, StopReason};
 use dc_net::PeerName;
@@ -87,6 +88,14 @@ impl Daemon {
             FromNode::InventoryComplete => {
                 self.step_core(ClusterEvent::ListingComplete { node })?;
                 self.resend_suspend_signals(node);
+            }
+            FromNode::ListJobs { number } => {
+                let is_complete = self.core.is_node_ready(node) && self.core.unreported_nodes().is_empty();
+                let jobs = dcsched_core::cluster::jobs_on_node(&self.core, node);
+                self.send_to_node(
+                    node,
+                    &dc_model::cluster::ToNode::Jobs(NodeJobList { number, is_complete, jobs }),
+                );
             }
             FromNode::Heartbeat { number, load_centi, ranks, spool_percent, up_ns, unix_ms, .. } => {
                 let facts = self.node_facts.entry(node).or_default();

@@ -479,7 +479,9 @@ impl FakeClusterNode {
 
     pub fn decode_messages(&mut self, kind: u8, body: &[u8]) -> Vec<FakeNodeMessage> {
         match ToNode::decode(kind, body).unwrap() {
-            ToNode::Terms(_) | ToNode::Position(_) | ToNode::FetchCheckpoints { .. } => Vec::new(),
+            ToNode::Jobs(_) | ToNode::Terms(_) | ToNode::Position(_) | ToNode::FetchCheckpoints { .. } => {
+                Vec::new()
+            }
             ToNode::Welcome { node, lease_ms, .. } => {
                 (self.number, self.lease_ms) = (node, lease_ms);
                 vec![FakeNodeMessage::Welcome]

@@ -13,6 +13,9 @@ pub fn request(data: &[u8]) {
         let bad = |part: &str| part.is_empty() || part.starts_with('.');
         match request.verb {
             DcExecVerb::Read => assert!(request.name.starts_with('/')),
+            DcExecVerb::Login => {
+                assert!(request.name.matches('/').count() <= 1 && !request.name.contains(";."))
+            }
             DcExecVerb::Start if request.name.is_empty() => {}
             DcExecVerb::Start | DcExecVerb::Open | DcExecVerb::Devices => {
                 assert!(!request.name.split('/').any(bad));
@@ -20,6 +23,9 @@ pub fn request(data: &[u8]) {
             _ => assert!(request.name.is_empty()),
         }
         assert_eq!(request.job_uuid_text().len(), 36);
+    }
+    if let Some(answer) = std::str::from_utf8(data).ok().and_then(dc_exec::LoginAnswer::parse) {
+        assert_eq!(answer.to_string().as_bytes(), data);
     }
     if let Ok(reply) = DcExecReply::decode(data) {
         assert_eq!(reply.encode(), data);
@@ -36,9 +42,10 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
                 DcExecVerb::Start => (request.digest, request.first_lease_ms) = ([9; 32], 60_000),
                 DcExecVerb::Kill | DcExecVerb::Sweep => request.signal = 9,
                 DcExecVerb::Open => request.name = "ckpt/00000001/a000001-s00000000000000000002.ckpt".into(),
+                DcExecVerb::Login => request.name = "0-3;+195:0;dc-a.0.1.script/4096".into(),
                 DcExecVerb::Devices => request.name = "+195:0-195:1".into(),
                 DcExecVerb::Read => request.name = "/home/ann/dc-7.out".into(),
-                DcExecVerb::Remove | DcExecVerb::Connect => {}
+                DcExecVerb::Remove | DcExecVerb::Connect | DcExecVerb::Logout => {}
             }
             request.encode()
         })
@@ -47,6 +54,8 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
     seeds.push(
         DcExecReply::from(&DcExecRefusal::by_policy(Stage::Account, "user 0 runs no jobs")).encode().to_vec(),
     );
+    let variables = vec!["SLURM_JOB_ID=7".to_owned()];
+    seeds.push(dc_exec::LoginAnswer::Admitted { group: [7; 16], variables }.to_string().into());
     assert!(seeds.iter().all(|seed| seed.len() <= REPLY_BYTES));
     seeds
 }

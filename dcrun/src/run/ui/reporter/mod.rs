@@ -59,6 +59,7 @@ pub struct Reporter {
     /// Standard input, if it is forwarded to ranks.
     pub input: Option<StdinForwarder>,
     pub items: Option<crate::run::items::ItemPumpHandle>,
+    pub x11_tunnels: crate::run::x11::X11Tunnels,
     /// Number of output streams that the console is still reading.
     open_outputs: u32,
     /// The predicted time of this run, in ns.
@@ -169,6 +170,7 @@ impl Reporter {
             ),
             mailbox,
             items: None,
+            x11_tunnels: Default::default(),
             open_outputs: 0,
             predicted_ns,
             progress_timers: ProgressTimers::new(style, has_events),

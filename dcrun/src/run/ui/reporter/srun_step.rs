@@ -33,6 +33,7 @@ pub struct SrunStepOptions {
     pub is_quiet: bool,
     /// `--no-kill`: the tasks on other nodes outlive a lost one.
     pub no_kill: bool,
+    pub x11: Option<crate::run::x11::X11Forwarding>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,6 +1,7 @@
 //! Read-only views of the cluster, and explanations for users.
 
 pub(super) mod explain;
+pub(super) mod node_jobs;
 pub(super) mod reason_code;
 pub(super) mod status;
 pub(super) mod stuck;

@@ -3,6 +3,7 @@
 use super::set_up::{GPUS, OPENS};
 use super::site::MultiUserSite;
 use dc_host::cgroup::parents;
+use dc_integration::hosts::VirtualHost;
 use dc_integration::{until, workspace_root};
 use std::fs;
 
@@ -19,17 +20,20 @@ dd if=/dev/zero bs=40M count=1 status=none | { head -c 1; touch has$DC_RANK
 
 /// Makes groups within the host's own, as an operator or systemd would; returns their key in exec.conf and their paths.
 fn make_groups(site: &MultiUserSite, is_v2: bool) -> (&'static str, &'static str) {
+    make_groups_on(site.host(), is_v2)
+}
+
+pub fn make_groups_on(host: &VirtualHost, is_v2: bool) -> (&'static str, &'static str) {
     if !is_v2 {
-        let _ = site
-            .host()
+        let _ = host
             .command(workspace_root().join("contrib/systemd/dc-setup"))
             .arg("groups")
             .run()
             .assert_status(0);
         return ("cgroups_v1", "/sys/fs/cgroup/cpuset/dc /sys/fs/cgroup/memory/dc");
     }
-    let _ = site.host().sh("cd /sys/fs/cgroup && mkdir rest dc && chown -R dc dc").run().assert_status(0);
-    let top = site.host().outside_path("/sys/fs/cgroup");
+    let _ = host.sh("cd /sys/fs/cgroup && mkdir rest dc && chown -R dc dc").run().assert_status(0);
+    let top = host.outside_path("/sys/fs/cgroup");
     for pid in fs::read_to_string(top.join("cgroup.procs")).unwrap().lines() {
         // Fails for a process that has ended meanwhile.
         let _ = fs::write(top.join("rest/cgroup.procs"), pid);
@@ -39,7 +43,7 @@ fn make_groups(site: &MultiUserSite, is_v2: bool) -> (&'static str, &'static str
 }
 
 /// Whether the groups with limits are of version 2. Reports a skip if there are none.
-fn has_version_2() -> Option<bool> {
+pub fn has_version_2() -> Option<bool> {
     let homes = parents::prepare_parent_cgroups(&["cpuset", "memory"], None);
     match &homes[..] {
         [both] if both.is_v2 && both.controllers.len() == 2 && !both.dir.join("cgroup.type").exists() => {

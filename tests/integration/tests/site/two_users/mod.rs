@@ -6,7 +6,10 @@ mod failures;
 mod scripts;
 mod set_up;
 mod site;
+mod ssh;
+mod two_nodes;
 mod visits;
+mod x11;
 
 use dc_integration::cluster::{field, rows};
 use dc_integration::hosts::{HostOutput, HostProcess};

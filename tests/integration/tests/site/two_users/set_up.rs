@@ -6,7 +6,7 @@ use dc_integration::{TestCommand, fixture, until, workspace_root};
 use std::fs;
 
 /// Installs dc-setup, and a systemctl that only logs its arguments: the test starts the daemons.
-const PREPARE: &str = r#"set -eu
+pub const PREPARE: &str = r#"set -eu
 install "$1" /usr/local/bin
 mkdir -p /run/systemd/system
 cat >/usr/local/bin/systemctl <<'X'

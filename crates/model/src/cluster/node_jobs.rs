@@ -1,0 +1,34 @@
+//! The jobs that have resources of a node, for a node that admits ssh logins to them. The node knows only the jobs that
+//! have processes there.
+
+use crate::CpuSet;
+use crate::wire::ScriptMemory;
+
+/// What a job, an allocation or a task of an array has of one node. Steps are part of their allocation.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct JobOnNode {
+    pub id: u64,
+    /// The index of an array's task.
+    pub task: Option<u32>,
+    /// Changes when a script runs again.
+    pub run: u32,
+    pub uid: u32,
+    pub cpus: CpuSet,
+    /// Indices of the node's GPUs.
+    pub gpus: Vec<u32>,
+    /// The memory limit of a job that is no script; 0: none.
+    pub mem_bytes: u64,
+    /// `None` for a job that is no script.
+    pub script_memory: Option<ScriptMemory>,
+}
+
+/// The answer to [`super::FromNode::ListJobs`].
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct NodeJobList {
+    /// The number of the question.
+    pub number: u64,
+    /// False while nodes report to a restarted scheduler: a job that is missing may still run.
+    pub is_complete: bool,
+    /// In the order of their starts.
+    pub jobs: Vec<JobOnNode>,
+}

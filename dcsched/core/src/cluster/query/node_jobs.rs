@@ -1,0 +1,95 @@
+//! Which jobs have resources of a node, and what they have there.
+
+use crate::cluster::{Cluster, JobId, JobView, NodeId};
+use dc_model::cluster::node_jobs::JobOnNode;
+use dc_model::node::gres::gpu_indices;
+use dc_model::wire::ScriptMemory;
+use dc_model::{CpuSet, GresDevice, SubtaskId};
+
+/// The jobs, allocations and tasks of arrays on a node, in the order of the jobs' starts.
+#[must_use]
+pub fn jobs_on_node(cluster: &Cluster, node: NodeId) -> Vec<JobOnNode> {
+    let ids = cluster.nodes.get(&node).into_iter().flat_map(|live| &live.jobs);
+    let outermost = ids.filter(|id| cluster.allocation_of(**id).is_none_or(|outer| outer == **id));
+    let mut views: Vec<_> = outermost.filter_map(|id| cluster.job(*id)).collect();
+    views.retain(|view| view.status().is_none());
+    views.sort_by_key(|view| (view.first_launch().is_none(), view.first_launch()));
+    let of_job = |view: &JobView<'_>| match view.is_script() {
+        true => scripts_on_node(cluster, view, node),
+        false => Vec::from_iter(ranks_on_node(cluster, view, node)),
+    };
+    views.iter().flat_map(of_job).collect()
+}
+
+fn shares_on_node(cluster: &Cluster, id: JobId, node: NodeId) -> impl Iterator<Item = u32> {
+    let shares = cluster.jobs.get(&id).into_iter().flat_map(|live| live.node_shares.iter());
+    shares.filter(move |(_, share)| share.node == node).map(|(number, _)| number)
+}
+
+fn ranks_on_node(cluster: &Cluster, view: &JobView<'_>, node: NodeId) -> Option<JobOnNode> {
+    let (job, pool) = (view.job()?, &cluster.nodes.get(&node)?.cores);
+    let shares = &cluster.jobs.get(&view.id)?.node_shares;
+    let (mut cores, mut devices, mut mem_bytes) = (Vec::new(), Vec::new(), 0);
+    for number in shares_on_node(cluster, view.id, node) {
+        let share = shares.get(number)?;
+        cores.extend(share.held_cores());
+        mem_bytes += share.memory_bytes;
+        devices.extend(job.running_in_share(number).flat_map(|it| it.placement.devices.iter().cloned()));
+    }
+    let gpus = gpu_indices(&devices);
+    if job.max_need().mem_bytes == 0 {
+        mem_bytes =
+            cluster.queue_memory_max(view.id, node, cores.len() as u32, gpus.len() as u64).unwrap_or(0);
+    }
+    let cpus = pool.cpus_of(&cores);
+    (!cpus.is_empty()).then(|| JobOnNode {
+        id: view.id,
+        uid: view.uid(),
+        cpus,
+        gpus,
+        mem_bytes,
+        ..JobOnNode::default()
+    })
+}
+
+/// A script's allocation, or the tasks of an array.
+fn scripts_on_node(cluster: &Cluster, view: &JobView<'_>, node: NodeId) -> Vec<JobOnNode> {
+    let id = view.id;
+    let describe = |task: Option<u32>, run: u32, cpus: &CpuSet, devices: &[GresDevice]| {
+        let bound = || cluster.bound_cpus_of_script(id, task, node);
+        let task_key = task.map(|index| ScriptMemory::task_key(index, &bound()));
+        let bytes = cluster.script_memory_limit(id, task, node);
+        let script_memory = Some(ScriptMemory { script: view.uuid(), task_key, bytes });
+        let (uid, cpus, gpus) = (view.uid(), cpus.clone(), gpu_indices(devices));
+        JobOnNode { id, task, run, uid, cpus, gpus, mem_bytes: 0, script_memory }
+    };
+    if let Some(held) = cluster.durable.allocations.get(&id) {
+        let devices = held.devices.get(&node).map_or(&[][..], Vec::as_slice);
+        let cpus = held.cpus_by_node.get(&node).into_iter();
+        return cpus.map(|cpus| describe(None, view.rerun_count() as u32, cpus, devices)).collect();
+    }
+    let Some(job) = view.job() else { return Vec::new() };
+    let of_task = |subtask: SubtaskId, cpus: &CpuSet, devices: &[GresDevice]| {
+        let index = job.spec().options.array.as_ref()?.index(subtask)?;
+        Some(describe(Some(index), job.durable().subtasks.get(subtask.index())?.attempt.0, cpus, devices))
+    };
+    let mut tasks: Vec<JobOnNode> = if cluster.has_task_allocations(id) {
+        let running = cluster.task_allocations.of_array(id).filter(|task| !task.is_ending());
+        running
+            .filter_map(|task| {
+                let held = task.holdings.iter().find(|it| it.node == node)?;
+                of_task(task.subtask?, &held.cpus, &held.devices)
+            })
+            .collect()
+    } else {
+        let running = shares_on_node(cluster, id, node).flat_map(|number| job.running_in_share(number));
+        running
+            .filter_map(|it| {
+                let at = &it.placement;
+                of_task(it.subtask, &at.cpus.union(&at.allowed_cpus), &at.devices)
+            })
+            .collect()
+    };
+    tasks.sort_by_key(|it| it.task);
+    tasks
+}
