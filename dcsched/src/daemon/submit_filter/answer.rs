@@ -191,7 +191,8 @@ impl FilterAnswer {
             }));
         }
         change.time_limit_ns = self.time_s.map(|it| u64::from(it) * SECOND_NS).or(change.time_limit_ns);
-        change.memory = self.memory.or(change.memory);
+        let memory = change.size.as_mut().map_or(&mut change.memory, |size| &mut size.memory);
+        *memory = self.memory.or(*memory);
         // An update must not lift an operator's hold.
         change.held = self.held.filter(|held| *held != Hold::No).or(change.held);
     }

@@ -38,6 +38,8 @@ pub fn describe_job(request: &ResourceRequest, record: &JobRecord) -> Value {
     // A test of an array has only its first task.
     let tasks = record.subtasks.len().max(request.scheduling.subtasks);
     let array = record.options.array.as_ref();
+    let throttle =
+        request.ranks_max.map_or(record.options.ranks, |most| if most == 0 { tasks } else { most });
     let nodes = request.node_request();
     let required = request.shape.iter().flat_map(|it| &it.required_nodes).map(|it| &it.name);
     let mut job = json!({
@@ -56,7 +58,7 @@ pub fn describe_job(request: &ResourceRequest, record: &JobRecord) -> Value {
         "wckey": text(&notes.wckey),
         "time_s": time_limit_s(request, record),
         "hold": request.waits.held != Hold::No,
-        "array": array.map(|_| json!({ "tasks": tasks, "throttle": record.options.ranks })),
+        "array": array.map(|_| json!({ "tasks": tasks, "throttle": throttle })),
         "nodelist": text(&hostlist::compress(nodes.only.iter().chain(required))),
         "exclude": text(&hostlist::compress(&nodes.except)),
     });

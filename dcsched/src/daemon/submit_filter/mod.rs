@@ -138,7 +138,9 @@ impl Daemon {
         jobs: &[JobId],
         change: Box<Change>,
     ) -> Result<(), DaemonError> {
-        if self.settings.submit_filter.is_none() || keeps_request(&change) {
+        let is_throttle =
+            change.ranks_max.is_some() && jobs.iter().any(|id| self.job_cache.arrays.contains_key(id));
+        if self.settings.submit_filter.is_none() || keeps_request(&change) && !is_throttle {
             return self.on_change_jobs(connection, principal, request, jobs, change);
         }
         self.filter_update(WaitingClient { connection, request }, principal, jobs, change, Instant::now());

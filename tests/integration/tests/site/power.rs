@@ -63,6 +63,7 @@ fn all_nodes_reboot_under_a_full_queue_and_no_checkpoint_is_lost() {
     for call in 0..3 {
         let host = wait_for_call(&cluster, call, "reboot");
         assert!(cluster.host(host).processes_named("kernel").is_empty());
+        cluster.kill_dcd(host);
         cluster.host(host).power_off();
         cluster.power_on(host);
         rebooted.push(host);

@@ -196,6 +196,9 @@ fn updates_pass_the_filter() {
     site.answer(&json!({"set": {"memory_bytes": 64 << 20}}));
     assert!(site.output("dcctl update 1 name=other; squeue -h -j 1 -o '%j %m'").ends_with("other 64M"));
     site.assert_refused("dcctl update 2 name=other", "wants other memory");
+    assert!(site.output("dcctl update 1 mem=1G; squeue -h -j 1 -o %m").ends_with("64M"));
+    site.behave(r#"if tail -n 1 seen | grep -q '"throttle":1'; then echo '{"refuse": "too few"}'; fi"#);
+    site.assert_refused("dcctl update 2 throttle=1", "too few");
     site.behave("exit 1");
     site.output("dcctl release 1");
 }
