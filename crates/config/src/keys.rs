@@ -6,13 +6,14 @@ use crate::choices::{
 use crate::failover;
 use crate::key::{AnyConfigKey, ConfigKey};
 use crate::kinds::{
-    AdvertisedAddressKind, AllOrSizeKind, ByteSizeKind, CountKind, CpuListKind, DurationKind, KeywordKind,
-    ListenAddressKind, LocalEndpointKind, NameKind, NodePathKind, PartnerKind, PathKind, RelayKind,
-    ResourcesKind, SchedulerEndpointsKind, ServerAddressKind, SpeedFactorKind, TopologyKind, ValueKind,
+    AdvertisedAddressKind, AllOrSizeKind, BooleanKind, ByteSizeKind, CountKind, CpuListKind, DurationKind,
+    KeywordKind, ListenAddressKind, LocalEndpointKind, NameKind, NodePathKind, PartnerKind, PathKind,
+    RelayKind, ResourcesKind, SchedulerEndpointsKind, ServerAddressKind, SpeedFactorKind, TopologyKind,
+    ValueKind,
 };
 use crate::operation::{RemoteDirKind, ShellCommandKind};
 use crate::policy::keys as order;
-use crate::policy::kinds::{HostListKind, KeywordOrKind};
+use crate::policy::kinds::{HostListKind, KeywordOrKind, ListKind};
 use crate::provider::{LongOptionsKind, ProviderKind};
 use dc_model::GresCounts;
 use dc_model::lease::LeaseExpiryAction;
@@ -291,6 +292,10 @@ pub static NODE_EPILOG: ConfigKey<NodePathKind> = hook_key("epilog");
 pub static NODE_HEALTH: ConfigKey<NodePathKind> = hook_key("health");
 pub static NODE_HEALTH_INTERVAL: ConfigKey<DurationKind> =
     reloadable_key("node", "health_interval", DurationKind { min_ms: 100, max_ms: DAY_MS }, 5 * MINUTE_MS);
+pub static NODE_HEALTH_MOUNTS: ConfigKey<ListKind<PathKind>> =
+    reloadable_key("node", "health_mounts", ListKind(PathKind), Vec::new());
+pub static NODE_HEALTH_RESUME: ConfigKey<BooleanKind> =
+    reloadable_key("node", "health_resume", BooleanKind, false);
 pub static NODE_HOOK_TIMEOUT: ConfigKey<DurationKind> =
     reloadable_key("node", "hook_timeout", DurationKind { min_ms: 100, max_ms: HOUR_MS }, MINUTE_MS);
 
@@ -485,6 +490,8 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &NODE_EPILOG,
     &NODE_HEALTH,
     &NODE_HEALTH_INTERVAL,
+    &NODE_HEALTH_MOUNTS,
+    &NODE_HEALTH_RESUME,
     &NODE_HOOK_TIMEOUT,
     &PROVIDER_KIND,
     &PROVIDER_NAME,

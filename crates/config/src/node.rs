@@ -49,6 +49,8 @@ pub(crate) struct NodeTable {
     epilog: Option<Option<PathBuf>>,
     health: Option<Option<PathBuf>>,
     health_interval: Option<u64>,
+    health_mounts: Option<Vec<Option<PathBuf>>>,
+    health_resume: Option<bool>,
     hook_timeout: Option<u64>,
 }
 
@@ -80,6 +82,8 @@ impl NodeTable {
             epilog: section.take(&keys::NODE_EPILOG),
             health: section.take(&keys::NODE_HEALTH),
             health_interval: section.take(&keys::NODE_HEALTH_INTERVAL),
+            health_mounts: section.take(&keys::NODE_HEALTH_MOUNTS),
+            health_resume: section.take(&keys::NODE_HEALTH_RESUME),
             hook_timeout: section.take(&keys::NODE_HOOK_TIMEOUT),
             // Must be last: the caller asks for its position in the file.
             partner: section.take(&keys::NODE_PARTNER),
@@ -123,6 +127,8 @@ impl NodeTable {
         push_if_set(&mut out, &keys::NODE_EPILOG, self.epilog.as_ref());
         push_if_set(&mut out, &keys::NODE_HEALTH, self.health.as_ref());
         push_if_set(&mut out, &keys::NODE_HEALTH_INTERVAL, self.health_interval.as_ref());
+        push_if_set(&mut out, &keys::NODE_HEALTH_MOUNTS, self.health_mounts.as_ref());
+        push_if_set(&mut out, &keys::NODE_HEALTH_RESUME, self.health_resume.as_ref());
         push_if_set(&mut out, &keys::NODE_HOOK_TIMEOUT, self.hook_timeout.as_ref());
         out
     }
@@ -136,6 +142,9 @@ pub struct NodeHookSettings {
     pub epilog: Option<PathBuf>,
     pub health: Option<PathBuf>,
     pub health_interval_ms: u64,
+    /// File systems that must answer.
+    pub mounts: Vec<PathBuf>,
+    pub health_resume: bool,
     pub timeout_ms: u64,
 }
 
@@ -243,6 +252,8 @@ impl SiteConfig {
                 health: said!(health).flatten().map(fill),
                 health_interval_ms: said!(health_interval)
                     .unwrap_or(keys::NODE_HEALTH_INTERVAL.default_value),
+                mounts: said!(health_mounts).into_iter().flatten().flatten().collect(),
+                health_resume: said!(health_resume).unwrap_or_default(),
                 timeout_ms: said!(hook_timeout).unwrap_or(keys::NODE_HOOK_TIMEOUT.default_value),
             },
             name: name.clone(),
@@ -306,6 +317,8 @@ fn effective_node_settings(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
         epilog: Some(node.hooks.epilog.clone()),
         health: Some(node.hooks.health.clone()),
         health_interval: Some(node.hooks.health_interval_ms),
+        health_mounts: Some(node.hooks.mounts.iter().cloned().map(Some).collect()),
+        health_resume: Some(node.hooks.health_resume),
         hook_timeout: Some(node.hooks.timeout_ms),
     };
     table

@@ -1,5 +1,5 @@
 //! The configuration, /etc/dc/exec.conf: lines of `key = value`. This parser only turns bytes into values. Nothing is
-//! guessed: an unknown, repeated or missing key rejects the whole file.
+//! guessed: an unknown or missing key rejects the whole file, and so does a repeated one other than `root_hook`.
 
 use nix::sys::resource::Resource;
 use std::fmt;
@@ -50,6 +50,8 @@ pub struct DcExecConfig {
     pub ssh_socket: Option<PathBuf>,
     /// Resource limits, set before root's rights are dropped.
     pub limits: Vec<StarterResourceLimit>,
+    /// The programs, directories and patterns of hooks that run as root.
+    pub root_hooks: Vec<PathBuf>,
 }
 
 /// An error in exec.conf, with its line.
@@ -111,6 +113,7 @@ impl DcExecConfig {
             return Err(whole("the last line has no newline: the file may be truncated"));
         }
         let mut given: Vec<(&str, &str, usize)> = Vec::new();
+        let mut root_hooks = Vec::new();
         for (line, text) in (1..).zip(text.lines()) {
             let at = |why: String| DcExecConfigError { line, why };
             if text.chars().any(|c| c.is_control() || !c.is_ascii()) {
@@ -121,6 +124,10 @@ impl DcExecConfig {
             }
             let (key, value) = text.split_once('=').ok_or_else(|| at("not KEY = VALUE".into()))?;
             let (key, value) = (key.trim(), value.trim());
+            if key == "root_hook" {
+                root_hooks.push(parse_path((value, line))?);
+                continue;
+            }
             if !CONFIG_KEYS.contains(&key) && !RLIMIT_CONFIG_KEYS.iter().any(|(name, _)| *name == key) {
                 return Err(at(format!("key {key:?} is not known")));
             }
@@ -158,6 +165,7 @@ impl DcExecConfig {
                 text.split_ascii_whitespace().map(|word| parse_path((word, line))).collect()
             })?,
             limits,
+            root_hooks,
         })
     }
 }

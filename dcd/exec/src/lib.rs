@@ -12,6 +12,8 @@ mod client;
 mod config;
 mod devices;
 mod directory;
+mod hook;
+mod hook_variables;
 mod invoke;
 mod kill;
 mod login;
@@ -36,10 +38,14 @@ pub use config::{
 };
 pub use devices::{DeviceAccess, deny_devices};
 pub use directory::open_beneath;
+pub use hook_variables::{is_allowed_hook_variable, slurm_command_variables, user_variables};
 pub use invoke::{DcExecCall, DcExecOutcome};
 pub use login::LoginLimits;
 pub use pam::answer::LoginAnswer;
 pub use reply::{DcExecReply, DcExecReplyStatus, REPLY_BYTES};
-pub use request::{DcExecRequest, DcExecRequestError, DcExecVerb, NAME_BYTES_MAX, REQUEST_BYTES};
+pub use request::{
+    DcExecRequest, DcExecRequestError, DcExecVerb, HOOK_BYTES_MAX, NAME_BYTES_MAX, REQUEST_BYTES,
+};
 pub use script_cgroup::{SCRIPT_CGROUP_SUFFIX, set_memory_limit};
 pub use stage::{DcExecRefusal, Stage};
+pub use syscalls::matches_glob;

@@ -4,18 +4,19 @@ use crate::cgroup::JobCgroupParent;
 use crate::config::{CONFIG_BYTES_MAX, CONFIG_PATH, DcExecConfig};
 use crate::devices::restrict_devices;
 use crate::directory::JobsRootDir;
+use crate::hook::{RunningHook, check_is_roots, start_hook};
 use crate::kill::{PIDFD_NUMBER, kill};
 use crate::login::{end_logins, prepare_login_cgroup};
 use crate::pam::PamStep;
 use crate::remove::remove;
 use crate::reply::{DcExecReply, DcExecReplyStatus};
-use crate::request::{DcExecRequest, DcExecVerb, NAME_BYTES_MAX, REQUEST_BYTES};
+use crate::request::{DcExecRequest, DcExecVerb, HOOK_BYTES_MAX, REQUEST_BYTES};
 use crate::stage::{DcExecRefusal, Stage};
 use crate::start::{exec_sweep_helper, open_starter, set_limits, start};
 use crate::trusted::{self, TrustedFileKind, TrustedOwners};
 use crate::{account, pass_fd, syscalls};
 use nix::errno::Errno;
-use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
+use nix::sys::socket::{ControlMessage, MsgFlags, Shutdown, sendmsg, shutdown};
 use nix::sys::stat::{Mode, umask};
 use nix::unistd::{Gid, Uid, alarm, chdir, geteuid, getuid, setresgid, setresuid, write};
 use std::fs::File;
@@ -25,12 +26,12 @@ use std::path::Path;
 use std::process::ExitCode;
 
 const USAGE: &str = "usage: dc-exec check | start | kill | remove | open | connect | sweep | devices | read\n\
-    \x20            | login | logout\n\
+    \x20            | hook | login | logout\n\
     All but check take a request from standard input, as dcd writes it, and answer on standard\n\
     output. What is allowed stands in /etc/dc/exec.conf. See dc-exec(8).\n\
     ssh-admit, ssh-prepare and ssh-adopt are for PAM. See dc-ssh(7).\n";
 const EXIT_FAILED: u8 = 125;
-/// Time limit for a run of dc-exec, except for the removal of files.
+/// Time limit for a run of dc-exec, except for the removal of files and for a hook.
 const REQUEST_TIMEOUT_SECONDS: u32 = 30;
 
 /// The descriptor on which dc-exec replies to dcd: its original standard output, which the starter never gets.
@@ -100,6 +101,7 @@ enum VerbCompletion {
     PassFd(OwnedFd),
     /// The child that removes files has sent the error already.
     AlreadyReplied,
+    AwaitHook(RunningHook),
 }
 
 fn serve_request(verb: DcExecVerb) -> ExitCode {
@@ -116,13 +118,18 @@ fn serve_request(verb: DcExecVerb) -> ExitCode {
     let end = closed
         .map_err(DcExecRefusal::from_errno(Stage::Descriptors, "cannot be closed"))
         .and_then(|()| try_serve_request(verb, &reply_channel, pidfd));
-    let sent = match &end {
+    let sent = match end {
+        Ok(VerbCompletion::AwaitHook(hook)) => {
+            let _ = reply_channel.send(&DcExecReply::from_status(DcExecReplyStatus::AboutToExec));
+            let _ = shutdown(reply_channel.0.as_raw_fd(), Shutdown::Both);
+            return ExitCode::from(hook.wait().unwrap_or(EXIT_FAILED));
+        }
         Ok(VerbCompletion::Done) => reply_channel.send(&DcExecReply::from_status(DcExecReplyStatus::Done)),
         Ok(VerbCompletion::PassFd(fd)) => reply_channel.send_fd(fd.as_fd()),
         Ok(VerbCompletion::AlreadyReplied) => return ExitCode::from(EXIT_FAILED),
         Err(refused) => {
-            let _ = reply_channel.send(&DcExecReply::from(refused));
-            print_refusal(refused);
+            let _ = reply_channel.send(&DcExecReply::from(&refused));
+            print_refusal(&refused);
             return ExitCode::from(EXIT_FAILED);
         }
     };
@@ -162,6 +169,9 @@ fn try_serve_request(
             pass_fd::open_job_file(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
         }
         DcExecVerb::Read => pass_fd::open_own_file(&config, &request, &user()?).map(VerbCompletion::PassFd),
+        DcExecVerb::Hook => {
+            Ok(start_hook(&config, &request, caller)?.map_or(VerbCompletion::Done, VerbCompletion::AwaitHook))
+        }
         DcExecVerb::Connect => {
             pass_fd::connect_to_starter(&config, &request, &user()?, caller).map(VerbCompletion::PassFd)
         }
@@ -202,7 +212,7 @@ fn read_config() -> Result<DcExecConfig, DcExecRefusal> {
 fn read_request(verb: DcExecVerb) -> Result<DcExecRequest, DcExecRefusal> {
     let refuse = |why: &str| DcExecRefusal::by_policy(Stage::Request, why);
     let input = std::io::stdin().as_fd().try_clone_to_owned().map_err(|_| refuse("no standard input"))?;
-    let bytes = read_all(File::from(input), REQUEST_BYTES + NAME_BYTES_MAX, Stage::Request)?;
+    let bytes = read_all(File::from(input), REQUEST_BYTES + HOOK_BYTES_MAX, Stage::Request)?;
     let request = DcExecRequest::decode(&bytes).map_err(|error| refuse(&error.to_string()))?;
     if request.verb == verb { Ok(request) } else { Err(refuse("its verb differs from the command line's")) }
 }
@@ -266,6 +276,10 @@ fn try_check_installation() -> Result<String, DcExecRefusal> {
         other => other?,
     };
     open_starter(&config)?;
+    for named in &config.root_hooks {
+        let is_pattern = named.to_string_lossy().contains(['*', '?', '[']);
+        check_is_roots(named.parent().filter(|_| is_pattern).unwrap_or(named))?;
+    }
     JobsRootDir::open(&config, caller)?;
     let groups = match JobCgroupParent::open(&config, caller)?.first() {
         Some(_) => "a control group each",

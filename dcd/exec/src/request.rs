@@ -5,14 +5,14 @@
 //! at  0  4 bytes  magic "DCXR"
 //!     4  u16      version, 1
 //!     6  u8       verb: 1 start, 2 kill, 3 remove, 4 open, 5 connect, 6 sweep, 7 devices, 8 read,
-//!                 11 login, 12 logout
+//!                 9 hook, 11 login, 12 logout
 //!     7  u8       kind of proof: 0 none
 //!     8  u32      user id
 //!    12  u32      signal (kill), else 0
 //!    16  16 bytes uuid of the job
 //!    32  32 bytes digest of the job record (start), else 0
-//!    64  u32      length of the name (start, open, devices, read, login), else 0
-//!    68  u32      first lease in milliseconds (start; 0: the starter's own), else 0
+//!    64  u32      length of the name (start, open, devices, read, hook, login), else 0
+//!    68  u32      first lease in milliseconds (start; 0: the starter's own), timeout (hook), else 0
 //!    72  ...      the name
 //! ```
 
@@ -21,6 +21,8 @@ use std::fmt;
 /// The size of the fixed part of a request to dc-exec, which the name follows.
 pub const REQUEST_BYTES: usize = 72;
 pub const NAME_BYTES_MAX: usize = 4000;
+/// The longest name for `hook`, which has the hook's variables.
+pub const HOOK_BYTES_MAX: usize = 32_000;
 const FILE_NAME_BYTES_MAX: usize = 160;
 const PATH_COMPONENTS_MAX: usize = 4;
 pub(crate) const REQUEST_MAGIC: &[u8; 4] = b"DCXR";
@@ -48,6 +50,8 @@ pub enum DcExecVerb {
     Devices = 7,
     /// Returns a file that the user owns, anywhere, opened for reading: a job's output.
     Read = 8,
+    /// Runs a hook as root.
+    Hook = 9,
     /// Makes the control group for a user's ssh logins to a job, or changes its limits.
     Login = 11,
     /// Kills what runs in that group, and removes it.
@@ -55,7 +59,7 @@ pub enum DcExecVerb {
 }
 
 impl DcExecVerb {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Start,
         Self::Kill,
         Self::Remove,
@@ -66,6 +70,7 @@ impl DcExecVerb {
         Self::Sweep,
         Self::Devices,
         Self::Read,
+        Self::Hook,
     ];
 
     /// The verb as it appears on the command line.
@@ -82,6 +87,7 @@ impl DcExecVerb {
             Self::Sweep => "sweep",
             Self::Devices => "devices",
             Self::Read => "read",
+            Self::Hook => "hook",
         }
     }
 }
@@ -95,11 +101,11 @@ pub struct DcExecRequest {
     pub job: [u8; 16],
     /// Digest of the job record, reserved for binding a proof to it. Not checked.
     pub digest: [u8; 32],
-    /// For start: how long the starter waits for its first lease; 0 means the starter's default.
+    /// For start: how long the starter waits for its first lease; 0 means the starter's default. For hook: its timeout.
     pub first_lease_ms: u32,
     /// For `open`, the file's path below the job's directory; for `devices`, the list of allowed and denied devices;
     /// for the `start` of a step, its script's control group and memory; for `read`, an absolute path; for `login`,
-    /// the limits; else empty.
+    /// the limits; for `hook`, the program and its variables; else empty.
     pub name: String,
 }
 
@@ -157,7 +163,8 @@ impl DcExecRequest {
         if version != REQUEST_VERSION {
             return Err(DcExecRequestError::Version(version));
         }
-        if name.len() > NAME_BYTES_MAX || name.len() != word(64) as usize {
+        let name_bytes_max = if head[6] == DcExecVerb::Hook as u8 { HOOK_BYTES_MAX } else { NAME_BYTES_MAX };
+        if name.len() > name_bytes_max || name.len() != word(64) as usize {
             return Err(DcExecRequestError::Length);
         }
         let verb = DcExecVerb::ALL
@@ -179,7 +186,7 @@ impl DcExecRequest {
         let name = std::str::from_utf8(name).map_err(|_| DcExecRequestError::Name)?;
         let name_belongs = match verb {
             DcExecVerb::Open => is_valid_file_name(name),
-            DcExecVerb::Read => name.starts_with('/') && !name.contains('\0'),
+            DcExecVerb::Read | DcExecVerb::Hook => name.starts_with('/') && !name.contains('\0'),
             DcExecVerb::Devices => crate::devices::parse_device_request(name).is_some(),
             DcExecVerb::Login => crate::login::LoginLimits::parse(name).is_some(),
             DcExecVerb::Start => name.is_empty() || crate::script_cgroup::parse_script_limit(name).is_some(),
@@ -192,7 +199,8 @@ impl DcExecRequest {
         job.copy_from_slice(&head[16..32]);
         digest.copy_from_slice(&head[32..64]);
         let first_lease_ms = word(68);
-        if verb != DcExecVerb::Start && (first_lease_ms != 0 || digest != [0; 32]) {
+        if verb != DcExecVerb::Start && (first_lease_ms != 0 && verb != DcExecVerb::Hook || digest != [0; 32])
+        {
             return Err(DcExecRequestError::ReservedNotZero);
         }
         Ok(Self { verb, uid: word(8), signal, job, digest, first_lease_ms, name: name.to_owned() })

@@ -54,6 +54,7 @@ stages! {
     Open = 21, "open";
     Connect = 22, "connect";
     Login = 23, "access denied";
+    Hook = 24, "root_hook";
 }
 
 /// Why a request to dc-exec failed, completely or in part.

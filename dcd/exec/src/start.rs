@@ -162,7 +162,7 @@ fn c_string(text: &OsStr) -> CString {
 }
 
 /// Starts a new session, drops the caller's keys, and drops dcd's protection from the out-of-memory killer.
-fn detach_from_caller() -> Result<(), DcExecRefusal> {
+pub fn detach_from_caller() -> Result<(), DcExecRefusal> {
     let refusal = |what: &str| DcExecRefusal::from_errno(Stage::ProcessSetup, what.to_owned());
     let leads = || getsid(None).is_ok_and(|session: Pid| session == getpid());
     match setsid() {

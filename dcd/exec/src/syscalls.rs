@@ -110,6 +110,15 @@ pub(crate) fn bpf_fd(command: BpfCommand, fields: &mut [u32]) -> nix::Result<Own
     bpf(command, fields).map(|fd| own_received_fd(fd as c_int))
 }
 
+/// Whether a path matches a pattern of glob(7). No wildcard matches a slash, or the dot that begins a name.
+#[must_use]
+pub fn matches_glob(pattern: &std::path::Path, path: &std::path::Path) -> bool {
+    let text = |path: &std::path::Path| std::ffi::CString::new(path.as_os_str().as_encoded_bytes());
+    let (Ok(pattern), Ok(path)) = (text(pattern), text(path)) else { return false };
+    // SAFETY: two C strings that outlive the call.
+    unsafe { libc::fnmatch(pattern.as_ptr(), path.as_ptr(), libc::FNM_PATHNAME | libc::FNM_PERIOD) == 0 }
+}
+
 /// Forks a child that runs `work` and exits with its result; returns its exit status, -1 after a signal.
 ///
 /// # Errors

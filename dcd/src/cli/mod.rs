@@ -4,6 +4,7 @@ mod adopt;
 mod check_config;
 mod doctor;
 mod ephemeral;
+mod hook;
 mod join;
 mod keygen;
 mod log;
@@ -74,6 +75,8 @@ enum DcdCommand {
     Adopt(adopt::DcdAdoptArgs),
     /// Serve as a node of a private cluster, until standard input ends; dcsched starts this
     Ephemeral(ephemeral::DcdEphemeralArgs),
+    #[command(hide = true)]
+    Hook(hook::DcdHookArgs),
 }
 
 /// Parses dcd's command line, or returns the status to exit with.
@@ -94,6 +97,7 @@ pub fn run(cli: DcdCli) -> ExitCode {
         Some(DcdCommand::Doctor(args)) => doctor::run(&args, &mut out),
         Some(DcdCommand::Adopt(args)) => adopt::run(&args),
         Some(DcdCommand::Ephemeral(args)) => ephemeral::run(&args),
+        Some(DcdCommand::Hook(args)) => Ok(hook::run(args)),
         None if cli.print_topology => topology::run(&cli.node, cli.topology.as_deref(), cli.json, &mut out),
         None => match cli.check_config {
             Some(named) => check_config::run(&cli.node, named, &mut out),

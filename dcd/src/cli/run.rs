@@ -20,8 +20,10 @@ pub(super) fn run(args: &NodeArgs) -> Result<u8, CliError> {
     HostCapabilities::detect().choose_kill_mode(node.kill).map_err(CliError::message)?;
     let source = topology::prepare_topology_source(&node.topology);
     let found = topology::discover_usable_cores(&source, node.cpus.as_ref())?;
-    let settings =
+    let mut settings =
         NodeSettings::from_config(&node, !source.is_local_machine()).with_checkpoints(&config.checkpoints);
+    settings.config_file = config.file.as_deref().and_then(|file| std::path::absolute(file).ok());
+    settings.tmp_dir = config.scheduler.job_tmp_dir.clone().unwrap_or(settings.tmp_dir);
     log::init_logging();
     let again = args.clone();
     let read = move || {

@@ -78,7 +78,8 @@ impl NodeDaemon {
         let deadlines = [
             self.system.uplink.deadline_ns(),
             self.agent.deadline_ns(&self.system),
-            self.system.health_check_due_ns(),
+            self.checks_deadline_ns(),
+            self.occupancies_deadline_ns(),
             self.system.hardware.scan_due_ns(),
         ];
         let deadline = deadlines.into_iter().flatten().min();
@@ -163,11 +164,12 @@ impl NodeDaemon {
             workers.start_on_own_thread(move || WorkerMessage::SchedulerSearched(Box::new(search.run())));
         }
         self.on_uplink_events(events, now);
-        self.system.maybe_check_health(now);
+        self.advance_checks(now);
         if let Some(scan) = self.system.hardware.take_due_scan(now) {
             self.system.workers.start_on_own_thread(move || WorkerMessage::GpusScanned(scan.run()));
         }
         self.agent.on_time(&mut self.system, now);
+        self.advance_occupancies(now);
     }
 
     fn on_signals(&mut self, now: u64) -> Option<NodeDaemonExit> {
@@ -189,6 +191,14 @@ impl NodeDaemon {
                     self.agent.on_opened(&mut self.system, job, opened, now)
                 }
                 WorkerMessage::CleanedUp { job, did_remove, cleaned, ends } => {
+                    if cleaned.as_ref().is_err_and(|why| why.contains(Errno::ETIMEDOUT.desc())) {
+                        self.system.checks.unkillable.on_reported(
+                            job,
+                            format!("left by job {job}"),
+                            now,
+                            now,
+                        );
+                    }
                     self.agent.on_cleaned_up(&mut self.system, job, cleaned, did_remove, ends, now);
                 }
                 WorkerMessage::CheckpointsFetched { job, number } => {
@@ -224,8 +234,12 @@ impl NodeDaemon {
                     }
                 }
                 WorkerMessage::FromPeerPort(ask) => self.on_peer_port_event(ask),
-                WorkerMessage::HookEnded(purpose, ended) => self.on_hook_ended(purpose, ended, now),
                 WorkerMessage::RebootEnded(ended) => self.on_reboot_ended(ended, now),
+                WorkerMessage::JobHookEnded(number, ended) => self.on_job_hook_ended(number, ended, now),
+                WorkerMessage::HealthCheckEnded(ended) => {
+                    self.system.checks.on_health_check_ended(ended, now)
+                }
+                WorkerMessage::FileSystemProbed(result) => self.system.checks.on_probed(result, now),
                 WorkerMessage::SchedulerSearched(searched) => {
                     let mut events = Vec::new();
                     self.system.uplink.on_search_done(

@@ -7,16 +7,17 @@
 pub mod agent;
 mod backoff;
 mod checkpoint_fetch;
+mod checks;
 pub mod ephemeral;
 mod error;
 mod event_loop;
 mod facts;
 mod hardware;
-mod hook_process;
 mod hooks;
 mod job_files;
 mod job_setup;
 mod logins;
+mod occupancies;
 mod reboot;
 mod reload;
 mod settings;
@@ -29,6 +30,7 @@ mod workers;
 
 pub use error::NodeDaemonError;
 pub use event_loop::NodeDaemonExit;
+pub use hooks::{HookCommand, supervise_hook};
 pub use settings::{NodeSettings, PeerPortSettings};
 pub use state_dir::{NodeStateDir, NodeStateDirError};
 
@@ -74,10 +76,12 @@ enum WorkerMessage {
     },
     FromPeerPort(PeerPortEvent),
     GpusScanned(Box<hardware::GpuScan>),
-    /// A hook has ended; an error is the reason to drain the node.
-    HookEnded(hooks::HookKind, Result<(), String>),
     /// The reboot program has ended, or could not be run.
     RebootEnded(Result<(), String>),
+    /// The prolog or the epilog of the occupancy with this number has ended; an error is the reason to drain the node.
+    JobHookEnded(u64, Result<(), String>),
+    HealthCheckEnded(Result<(), String>),
+    FileSystemProbed(checks::FileSystemProbeResult),
     /// The search for checkpoints on other nodes has finished.
     CheckpointsFetched {
         job: JobUuid,
@@ -125,7 +129,10 @@ struct NodeSystem {
     identities: Option<NodeCredentials>,
     uplink: SchedulerUplink,
     workers: BlockingPool<WorkerMessage>,
-    hooks: hooks::HookState,
+    occupancies: occupancies::NodeOccupancies,
+    checks: checks::NodeChecks,
+    /// The directory of Slurm's commands for hooks, once one has needed it.
+    slurm_commands: Option<PathBuf>,
     streams: AttachedCommands,
     copies: CopyService,
     /// Launches that wait for checkpoints.
@@ -197,6 +204,7 @@ impl NodeDaemon {
         let close_wait_ns = u64::try_from(settings.close_wait.as_nanos()).unwrap_or(u64::MAX);
         let agent = NodeAgent::new(state.start_count(), facts.allowed_cpus(), close_wait_ns);
         let spool_percent = facts::start_disk_usage_sampler(state.jobs_dir().to_owned());
+        let occupancies = occupancies::NodeOccupancies::load(state.path(), clock::boottime_ns());
         let mut system = NodeSystem {
             settings,
             state,
@@ -207,7 +215,9 @@ impl NodeDaemon {
             identities,
             uplink,
             workers,
-            hooks: hooks::HookState::default(),
+            occupancies,
+            checks: checks::NodeChecks::default(),
+            slurm_commands: None,
             streams: AttachedCommands::default(),
             copies,
             deferred_launches: checkpoint_fetch::DeferredLaunches::default(),
@@ -220,7 +230,6 @@ impl NodeDaemon {
         system.address = system.open_peer_port()?;
         let mut daemon = Self { agent, system, reloadable_config: None, signals };
         daemon.recover_starters()?;
-        daemon.run_missed_epilogs();
         Ok(daemon)
     }
 

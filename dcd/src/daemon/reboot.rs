@@ -10,7 +10,8 @@ impl NodeSystem {
         if copies.store().set_leaving(true) {
             return;
         }
-        let hook = self.hook_command("reboot".to_owned(), self.settings.hooks.reboot.as_ref());
+        let program = self.settings.hooks.reboot.clone();
+        let hook = program.map(|program| self.hook_command("reboot".to_owned(), &program, None, Vec::new()));
         self.workers.start_on_own_thread(move || {
             let hook = hook
                 .ok_or_else(|| "the node has no reboot program: set reboot in [node] of dc.toml".to_owned());

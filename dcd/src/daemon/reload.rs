@@ -76,7 +76,8 @@ impl NodeDaemon {
         );
         let new = NodeSettings::from_config(&node, self.system.settings.synthetic);
         let needs_registration = (self.system.settings.speed_permille, self.system.settings.memory_max_bytes)
-            != (new.speed_permille, new.memory_max_bytes);
+            != (new.speed_permille, new.memory_max_bytes)
+            || self.system.settings.needs_occupancies() != new.needs_occupancies();
         self.system.settings.speed_permille = new.speed_permille;
         self.system.settings.memory_max_bytes = new.memory_max_bytes;
         self.system.settings.retry_max = new.retry_max;

@@ -64,6 +64,10 @@ pub struct NodeSettings {
     /// The longest delay before redialling dcsched.
     pub retry_max: Duration,
     pub hooks: NodeHookSettings,
+    /// The dc.toml that hooks' commands read.
+    pub config_file: Option<PathBuf>,
+    /// Where scripts get their TMPDIR.
+    pub tmp_dir: PathBuf,
     /// How long the output of an ended job is kept while no client command is attached to fetch it.
     pub close_wait: Duration,
 }
@@ -97,6 +101,8 @@ impl NodeSettings {
             starter: None,
             retry_max: Duration::from_secs(5),
             hooks: NodeHookSettings::default(),
+            config_file: None,
+            tmp_dir: dc_model::node::tmpdir::FALLBACK_TMPDIR_BASE.into(),
             close_wait: Duration::from_secs(3600),
         }
     }
@@ -129,6 +135,19 @@ impl NodeSettings {
             hooks: node.hooks.clone(),
             ..Self::new(node.name.as_str(), node.state.clone(), node.schedulers.clone())
         }
+    }
+
+    /// Whether the scheduler is to tell this node of each job that has a part of it.
+    #[must_use]
+    pub fn needs_occupancies(&self) -> bool {
+        self.hooks.prolog.is_some() || self.hooks.epilog.is_some()
+    }
+
+    /// How long a killed process may take to end, and a file system to answer, in ns.
+    #[must_use]
+    pub fn stall_timeout_ns(&self) -> u64 {
+        const MS_MAX: u64 = 60_000;
+        Some(self.hooks.timeout_ms).filter(|ms| (1..MS_MAX).contains(ms)).unwrap_or(MS_MAX) * 1_000_000
     }
 
     /// Adds the checkpoint settings of dc.toml.

@@ -1,5 +1,8 @@
 //! dcd's state directory: `lock` (one dcd at a time), `home` (a random ID of the directory), `start` (number
 //! of starts), `epoch` (the newest scheduler epoch obeyed). Also knows where the jobs' directories are.
+//!
+//! What a full disk does not take is saved when there is room. The node is drained until then, so that no starter gets a
+//! number from an unsaved count.
 
 use super::facts::parse_uuid;
 use dc_model::JobUuid;
@@ -8,8 +11,10 @@ use dc_model::codec::{ByteReader, ByteWriter};
 use dc_spool::Spool;
 use dc_spool::lock::{JobLock, JobLockError};
 use dc_sys::files::{FileError, FileErrorCause, FileOp, OpenDir, escaped};
+use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Sender, channel};
 use std::time::{Duration, Instant};
 use thiserror::Error;
 
@@ -71,6 +76,11 @@ pub struct NodeStateDir {
     home_id: [u8; 16],
     start_count: u64,
     epoch_seen: u32,
+    /// The files that the disk had no room for, with their text.
+    unsaved: BTreeMap<&'static str, String>,
+    position: Option<SchedulerPosition>,
+    /// The thread that saves positions: on a disk that hangs, dcd must still report that.
+    position_writer: Option<Sender<SchedulerPosition>>,
     _lock: JobLock,
 }
 
@@ -92,10 +102,25 @@ impl NodeStateDir {
         let no_number =
             || NodeStateDirError::NoNumber { path: dir.path_of(EPOCH_FILE), dir: dir.path().to_owned() };
         let epoch_seen = u32::try_from(epoch).map_err(|_| no_number())?;
-        let home_id = load_or_create_state_dir_id(&dir)?;
-        let state = Self { dir, jobs_dir, home_id, start_count, epoch_seen, _lock: lock };
+        let (home_id, new_id_line) = load_or_draw_state_dir_id(&dir)?;
+        let position = dir.read(JOURNAL_POSITION_FILE, size_of::<SchedulerPosition>() as u64).ok();
+        let position =
+            position.and_then(|bytes| SchedulerPosition::decode(&mut ByteReader::new(&bytes)).ok());
+        let (unsaved, position_writer) = (BTreeMap::new(), None);
+        let mut state = Self {
+            dir,
+            jobs_dir,
+            home_id,
+            start_count,
+            epoch_seen,
+            unsaved,
+            position,
+            position_writer,
+            _lock: lock,
+        };
+        new_id_line.map_or(Ok(()), |line| state.save_line(STATE_DIR_ID_FILE, line))?;
         // Written before the number is used: if a power cut took it back, it would be used twice.
-        state.write_number(START_COUNT_FILE, start_count)?;
+        state.save_line(START_COUNT_FILE, start_count.to_string())?;
         Ok(state)
     }
 
@@ -123,28 +148,40 @@ impl NodeStateDir {
     /// When the epoch cannot be saved: the scheduler must not be obeyed then.
     pub fn record_epoch(&mut self, epoch: u32) -> Result<(), FileError> {
         if epoch > self.epoch_seen {
-            self.write_number(EPOCH_FILE, u64::from(epoch))?;
+            self.save_line(EPOCH_FILE, epoch.to_string())?;
             self.epoch_seen = epoch;
         }
         Ok(())
     }
 
-    /// Reads the last saved position in the scheduler's journal.
+    /// The last recorded position in the scheduler's journal.
     #[must_use]
     pub fn journal_position(&self) -> Option<SchedulerPosition> {
-        SchedulerPosition::decode(&mut ByteReader::new(
-            &self.dir.read(JOURNAL_POSITION_FILE, size_of::<SchedulerPosition>() as u64).ok()?,
-        ))
-        .ok()
+        self.position
     }
 
     /// Saves the position that the scheduler's journal has reached. Not synced: losing it only weakens the check for a
     /// scheduler that runs on an old copy of its state.
-    pub fn record_journal_position(&self, position: SchedulerPosition) -> Result<(), FileError> {
-        let (mut file, mut w) = (self.dir.new_file(dc_spool::layout::FILE_MODE)?, ByteWriter::new());
-        position.encode(&mut w);
-        file.append(&w.bytes)?;
-        file.commit_unsynced(JOURNAL_POSITION_FILE)
+    pub fn record_journal_position(&mut self, position: SchedulerPosition) {
+        self.position = Some(position);
+        if self.position_writer.is_none() {
+            let ((send, positions), dir) = (channel(), self.dir.clone());
+            let write = move || {
+                for position in &positions {
+                    let _ = save_position(&dir, positions.try_iter().last().unwrap_or(position));
+                }
+            };
+            self.position_writer =
+                std::thread::Builder::new().name("position".to_owned()).spawn(write).ok().map(|_| send);
+        }
+        self.position_writer.iter().for_each(|thread| _ = thread.send(position));
+    }
+
+    /// Saves what the disk had no room for.
+    pub fn retry_unsaved(&mut self) {
+        for (name, line) in std::mem::take(&mut self.unsaved) {
+            self.save_line(name, line).unwrap_or_else(|error| tracing::warn!("{error}"));
+        }
     }
 
     /// The absolute path of the state directory.
@@ -170,14 +207,26 @@ impl NodeStateDir {
         self.jobs_dir.join(job.to_string())
     }
 
-    fn write_number(&self, name: &str, number: u64) -> Result<(), FileError> {
-        self.dir.replace(name, |file| writeln!(file, "{number}"))
+    fn save_line(&mut self, name: &'static str, line: String) -> Result<(), FileError> {
+        self.unsaved.remove(name);
+        match self.dir.replace(name, |file| writeln!(file, "{line}")) {
+            Err(error) if error.is_disk_full() => drop(self.unsaved.insert(name, line)),
+            saved => saved?,
+        }
+        Ok(())
     }
 }
 
-/// Reads or creates the state directory's random ID. It is stored with the directory's inode number, so a copied
-/// directory gets an ID of its own.
-fn load_or_create_state_dir_id(dir: &OpenDir) -> Result<[u8; 16], FileError> {
+fn save_position(dir: &OpenDir, position: SchedulerPosition) -> Result<(), FileError> {
+    let (mut file, mut w) = (dir.new_file(dc_spool::layout::FILE_MODE)?, ByteWriter::new());
+    position.encode(&mut w);
+    file.append(&w.bytes)?;
+    file.commit_unsynced(JOURNAL_POSITION_FILE)
+}
+
+/// Reads the state directory's random ID, or draws one and returns the line for its file too. That has the directory's
+/// inode number, so a copied directory gets an ID of its own.
+fn load_or_draw_state_dir_id(dir: &OpenDir) -> Result<([u8; 16], Option<String>), FileError> {
     let path = dir.path();
     let inode = std::fs::metadata(path).map_err(|error| FileError::io(FileOp::Open, path, error))?.ino();
     let known = dir
@@ -188,14 +237,13 @@ fn load_or_create_state_dir_id(dir: &OpenDir) -> Result<[u8; 16], FileError> {
     if let Some(home) =
         known.filter(|(_, of)| *of == inode.to_string()).and_then(|(home, _)| parse_uuid(home))
     {
-        return Ok(home);
+        return Ok((home, None));
     }
     let random = Path::new(RANDOM_UUID_PATH);
     let text = std::fs::read_to_string(random).map_err(|error| FileError::io(FileOp::Read, random, error))?;
     let no_number = || FileError::io(FileOp::Read, random, std::io::ErrorKind::InvalidData.into());
     let home = parse_uuid(&text).ok_or_else(no_number)?;
-    dir.replace(STATE_DIR_ID_FILE, |file| writeln!(file, "{} {inode}", text.trim_end()))?;
-    Ok(home)
+    Ok((home, Some(format!("{} {inode}", text.trim_end()))))
 }
 
 /// Reads the number in a file; `None` if the file does not exist.

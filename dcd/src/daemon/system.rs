@@ -2,7 +2,7 @@
 
 use super::agent::{AgentHost, JobOpenRefusal, StarterChannel, StarterCleanup};
 use super::logins::LoginEvent;
-use super::{NodeSystem, WorkerMessage, facts, job_files, job_setup};
+use super::{NodeSystem, WorkerMessage, clock, facts, job_files, job_setup};
 use dc_model::JobUuid;
 use dc_model::cluster::files::JobFile;
 use dc_model::cluster::node::{FromNode, ToNode};
@@ -16,7 +16,6 @@ use dc_starter::client::{
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
-use tracing::debug;
 
 /// A job that has passed this node's checks, and whose directory and starter can now be created.
 #[derive(Debug)]
@@ -162,7 +161,7 @@ impl AgentHost for NodeSystem {
         let copies = opening.own_spool.is_none().then(|| self.copies.clone());
         copies.iter().for_each(|copies| copies.on_job_opening(&job_dir));
         let files = self.broadcast_files(open.files, open.uid);
-        self.run_prolog_then_open(uuid, open.id, open.uid, move || {
+        self.open_job((uuid, open.id, open.uid), move || {
             let on_record = |record: &_| copies.iter().for_each(|copies| copies.on_job_record(record));
             let opened = job_setup::open_job(&opening, &files, on_record);
             if let (Ok(_), Some(copies)) = (&opened, &copies) {
@@ -226,11 +225,8 @@ impl AgentHost for NodeSystem {
 
     fn store_announcement(&mut self, message: ToNode) -> Result<(), String> {
         match (message, &self.identities) {
-            (ToNode::Position(position), _) => {
-                if let Err(error) = self.state.record_journal_position(position) {
-                    debug!("{error}");
-                }
-            }
+            (ToNode::Position(position), _) => self.state.record_journal_position(position),
+            (ToNode::Occupancy(order), _) => self.on_occupancy_order(order, clock::boottime_ns()),
             (ToNode::Reboot, _) => self.reboot_host(),
             (ToNode::FetchCheckpoints { job }, _) => drop(self.deferred_launches.resumed.insert(job)),
             (ToNode::Jobs(list), _) => {
@@ -277,15 +273,22 @@ impl AgentHost for NodeSystem {
 
     fn on_job_gone(&mut self, job: JobUuid) {
         self.remove_reader_marker(job);
-        self.run_epilog(job);
+        self.checks.unkillable.on_job_gone(job);
+        self.occupancies.on_starter_gone(job, clock::boottime_ns());
     }
 
-    fn is_in_epilog(&self, job: JobUuid) -> bool {
-        self.hooks.is_in_epilog(job)
+    fn on_welcome(&mut self, now: u64) -> Option<FromNode> {
+        self.checks.on_welcome(now);
+        self.list_occupancies()
+    }
+
+    fn on_unkillable(&mut self, job: JobUuid, text: String, since_ns: u64, now: u64) -> bool {
+        self.checks.unkillable.on_reported(job, text, now.saturating_sub(since_ns), now);
+        since_ns >= self.settings.stall_timeout_ns()
     }
 
     fn awaits_health_check(&self) -> bool {
-        self.hooks.awaits_first_health_check()
+        self.awaits_first_checks()
     }
 
     fn is_attached(&self, job: JobUuid) -> bool {

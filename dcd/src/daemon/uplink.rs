@@ -180,6 +180,11 @@ impl SchedulerUplink {
         }));
     }
 
+    /// The newest protocol version of the connected scheduler; 0 if there is none.
+    pub fn scheduler_version(&mut self) -> u16 {
+        self.connected.as_mut().and_then(|it| it.conn.session().peer_versions()).map_or(0, |it| it.newest)
+    }
+
     /// Resets the redial delay, once dcsched has accepted this node.
     pub fn on_success(&mut self) {
         self.backoff.on_success();

@@ -85,6 +85,9 @@ impl Starter {
         if !*IS_INSIDE_SLURM {
             // One read is enough: all children are reaped, however many signals are pending.
             let signal = self.signals.read_signal().ok().flatten();
+            if signal.is_some_and(|info| info.ssi_signo as i32 == nix::libc::SIGIO) {
+                self.shm_watch.iter_mut().for_each(crate::shm_files::ShmFileWatch::on_sigio);
+            }
             if signal.is_some_and(|info| info.ssi_signo as i32 == SIGTERM) && self.record_sigterm() {
                 self.stop_all_attempts(SIGTERM as u8);
             }
@@ -96,6 +99,9 @@ impl Starter {
                 Some(SIGTERM) => return self.on_slurm_sigterm(),
                 Some(SIGCONT) => until = until.or(Some(Instant::now() + SIGTERM_AFTER_SIGCONT_MAX)),
                 Some(SIGCHLD) => {}
+                Some(nix::libc::SIGIO) => {
+                    self.shm_watch.iter_mut().for_each(crate::shm_files::ShmFileWatch::on_sigio)
+                }
                 Some(signal) => drop(RECEIVED.with_borrow_mut(|all| all.insert(signal, Instant::now()))),
                 None if until.is_some_and(|until| Instant::now() < until) => {
                     std::thread::sleep(SIGNAL_POLL_INTERVAL)

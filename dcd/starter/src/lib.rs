@@ -22,6 +22,7 @@ mod resources;
 pub mod restart_files;
 mod serve;
 mod shim;
+mod shm_files;
 mod shutdown;
 pub mod spawn;
 pub mod stdio;
@@ -115,6 +116,9 @@ struct Starter {
     file_watches: restart_files::RestartFileWatches,
     block_times: attempt::block_times::BlockTimeLog,
     orphans: OrphanTracker,
+    killed: attempt::unkillable::KilledProcesses,
+    /// Set in a serving starter.
+    shm_watch: Option<shm_files::ShmFileWatch>,
     sampler: usage::UsageSampler,
     /// Set while attempts of a job that protects its files run.
     write_watch: Option<footprint::FileWriteWatch>,
@@ -200,6 +204,8 @@ impl Starter {
             file_watches: restart_files::RestartFileWatches::default(),
             block_times: attempt::block_times::BlockTimeLog::default(),
             orphans: OrphanTracker::new(),
+            killed: Default::default(),
+            shm_watch: None,
             sampler: usage::UsageSampler::default(),
             write_watch: None,
             scripts: attempt::script::BatchScriptState::default(),

@@ -30,6 +30,8 @@ pub enum StarterTimer {
     CheckLeftovers(AttemptKey),
     /// Check the programs behind an attempt's suspended wrappers.
     CheckWrappers(AttemptKey),
+    /// Look for processes that have outlived their SIGKILL.
+    CheckKilled,
     /// Check whether ended attempts have written files.
     Footprint,
     /// A deadline of a gang, given by its serial.
@@ -72,6 +74,7 @@ impl StarterTimers {
                     | StarterTimer::ThreadDrainTimeout(_)
                     | StarterTimer::SaveEnds(_)
                     | StarterTimer::Footprint
+                    | StarterTimer::CheckKilled
             )
         };
         let (kept, heap) = self.heap.drain().partition(|Reverse((_, timer))| keeps_running(*timer));

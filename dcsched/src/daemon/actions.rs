@@ -60,6 +60,7 @@ impl Daemon {
                 }
             }
             ClusterAction::RenewLease { node, number } => self.send_to_node(node, &ToNode::Lease { number }),
+            ClusterAction::Occupancy { node, order } => self.send_occupancy_order(node, order),
             ClusterAction::OpenStarter { node, job } => self.launch_starter(node, job),
             ClusterAction::Launch { node, job, subtask, attempt, rank, placement, before, after } => {
                 let Some(described) = self.job_cache.decoded_job(&self.core, job) else { return Ok(()) };

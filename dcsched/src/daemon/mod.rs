@@ -9,6 +9,7 @@ mod alarms;
 pub(crate) mod clock;
 mod clock_skew;
 mod event_loop;
+mod full_disk;
 mod heap;
 pub mod journal;
 mod leadership;

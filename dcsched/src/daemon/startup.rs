@@ -53,21 +53,21 @@ pub(crate) fn store_options() -> StoreOptions {
 }
 
 /// Opens the state directory; for a cluster of one user it is made if missing.
-fn open_journal_store(settings: &DaemonSettings) -> Result<(JournalStore, RecoveredState), DaemonError> {
+pub(super) fn open_journal_store(
+    settings: &DaemonSettings,
+) -> Result<(JournalStore, RecoveredState), StoreError> {
     let open = || JournalStore::open_on(Arc::new(dc_sys::files::RealDisk), &settings.state, store_options());
-    let opened = match open() {
+    match open() {
         Err(StoreError::NotInitialized { dir }) if settings.is_single_user => {
             if let Some(above) = dir.parent() {
                 let _ = std::fs::create_dir_all(above);
             }
-            let cluster =
-                dcsched_store::init(&dir).map_err(|error| DaemonError::Startup(error.to_string()))?;
+            let cluster = dcsched_store::init(&dir)?;
             info!(%cluster, "created {} for a new cluster", dir.display());
             open()
         }
         other => other,
-    };
-    opened.map_err(|error| DaemonError::Startup(error.to_string()))
+    }
 }
 
 /// Raises the limit on open files, since each connection takes a descriptor.
@@ -92,11 +92,12 @@ fn system_error(error: impl Into<std::io::Error>) -> DaemonError {
 
 /// Runs the scheduler until a signal ends it.
 pub fn run(options: DaemonOptions) -> Result<(), DaemonError> {
-    let start = DaemonStartup::new(options)?;
+    let mut start = DaemonStartup::new(options)?;
     if let Some(failover) = start.config.failover.clone() {
         return crate::failover::run(start, &failover);
     }
-    let mut daemon = start.open_standalone()?;
+    let Some(opened) = start.open_store_when_there_is_room()? else { return Ok(()) };
+    let mut daemon = start.into_standalone(opened)?;
     daemon.serve()?;
     daemon.shut_down()
 }
@@ -139,8 +140,16 @@ impl DaemonStartup {
 
     /// Opens the state and builds the daemon, without fail-over.
     pub fn open_standalone(self) -> Result<Daemon, DaemonError> {
+        let opened =
+            open_journal_store(&self.settings).map_err(|error| DaemonError::Startup(error.to_string()))?;
+        self.into_standalone(opened)
+    }
+
+    fn into_standalone(
+        self,
+        (store, recovered): (JournalStore, RecoveredState),
+    ) -> Result<Daemon, DaemonError> {
         let settings = &self.settings;
-        let (store, recovered) = open_journal_store(settings)?;
         recovered.warnings.iter().for_each(|note| warn!("{note}"));
         // The store's epoch record of this run is not among the recovered ones.
         let replay = JournalReplay::from_snapshot(

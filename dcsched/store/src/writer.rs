@@ -16,6 +16,8 @@ use std::path::PathBuf;
 
 /// How often the allocation of disk space is retried when signals interrupt it.
 const ALLOCATE_EINTR_RETRIES_MAX: u32 = 100;
+/// The least space with which an epoch starts on a full disk.
+const START_BYTES_MIN: u64 = 64 << 10;
 
 #[derive(Debug)]
 struct ActiveSegment {
@@ -49,7 +51,7 @@ impl SegmentWriter {
     /// header with the first commit.
     ///
     /// # Errors
-    /// On an I/O error, or without space for at least the reserve.
+    /// On an I/O error, or without space for a small part of the reserve.
     pub fn start_epoch(
         dir: &OpenDir,
         cluster: ClusterUuid,
@@ -70,7 +72,15 @@ impl SegmentWriter {
             }
             // Running work must be able to end, though nothing new can begin.
             allocated_bytes = options.reserve_bytes;
-            allocate(dir, &file, &path, 0, allocated_bytes)?;
+            while let Err(error) = allocate(dir, &file, &path, 0, allocated_bytes) {
+                // A start that waits for space tries again and again.
+                if !is_out_of_space(&error) || allocated_bytes <= START_BYTES_MIN {
+                    let _ = dir.remove(&name);
+                    return Err(error.into());
+                }
+                // All that is left would be better, so the steps are small.
+                allocated_bytes -= allocated_bytes / 32;
+            }
             full = Some(error);
         }
         dir.sync()?;

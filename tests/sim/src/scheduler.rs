@@ -179,6 +179,7 @@ impl ClusterSimulation {
             ClusterAction::Stop { node, job, subtask, attempt, signal } => {
                 self.queue_order(node, job, &ToStarter::Stop { subtask, attempt, signal })
             }
+            ClusterAction::Occupancy { .. } => unreachable!("no simulated node lists occupancies"),
             ClusterAction::DismissWorker { .. } => unreachable!("no simulated kernel calls dc_next"),
             ClusterAction::Suspend { .. } | ClusterAction::RunProvider { .. } => {
                 unreachable!("it is not simulated")
@@ -351,6 +352,8 @@ impl ClusterSimulation {
             | FromNode::Unhealthy { .. }
             | FromNode::RebootFailed { .. }
             | FromNode::ListJobs { .. }
+            | FromNode::ChecksPassed { .. }
+            | FromNode::Occupancy(_)
             | FromNode::Progress { .. } => {}
         }
     }

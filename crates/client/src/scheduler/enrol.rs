@@ -41,6 +41,9 @@ pub(crate) fn enrol_for_failover(connection: &mut SchedulerConnection, target: &
 /// Loads the key and the peers file for TLS. If one is missing, enrols through the enrolment proxy.
 pub(crate) fn load_tls_files(target: &SchedulerTarget) -> Result<(KeyPair, PeersFile), ClusterError> {
     let read = || Ok::<_, ClusterError>((KeyPair::read(&target.key)?, PeersFile::open(&target.peers)?));
+    if target.has_node_key {
+        return super::node_key::as_owner_of(&target.key, read);
+    }
     let missing = match read() {
         Err(error) if error.is_missing_credentials() => error,
         // Another command of the job has created the peers file, and is about to add the scheduler.

@@ -6,6 +6,7 @@ pub(super) mod enrol;
 pub(super) mod failover;
 pub(super) mod leader;
 pub(super) mod list;
+pub(super) mod node_key;
 pub(super) mod request;
 pub(super) mod submit;
 pub(super) mod target;

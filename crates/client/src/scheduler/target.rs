@@ -51,6 +51,8 @@ pub struct SchedulerTarget {
     pub allocation: Option<u64>,
     /// If the user has no key on this node: the job for which the temporary `key` is valid.
     pub key_of_job: Option<u64>,
+    /// Whether `key` is the node's, which may belong to another user.
+    pub has_node_key: bool,
 }
 
 /// The job that this process runs in, on a node whose dcd enrols the job's user.
@@ -108,27 +110,31 @@ impl SchedulerTarget {
                     .map_err(|why| ClusterError::Address { what, given: given.to_owned(), why })?;
                 // Load dc.toml anyway: it may name the key, and an invalid file is always an error.
                 let config = dc_config::load(user_dirs)?;
-                Ok(Some(Self::from_config(config, Some(places))))
+                Ok(Some(Self::from_config(config, Some(places), &var)))
             };
         let job = NodeJobContext::find(&var);
         let found: Result<Option<Self>, ClusterError> = match named {
             SchedulerAddressSource::FromOption(given) => at("--sched", given),
-            SchedulerAddressSource::FromEnvOrConfig => match var(SCHEDULER_VARIABLE)
-                .filter(|value| !value.is_empty())
-            {
-                Some(given) => at(SCHEDULER_VARIABLE, &given.to_string_lossy()),
-                None => {
-                    let config = dc_config::find_config_file(user_dirs)?
-                        .map(|file| dc_config::read_config_file(&file, user_dirs));
-                    let of_node = |job: &NodeJobContext| {
-                        Self::from_config(SiteConfig::default_for(user_dirs), Some(job.schedulers.clone()))
-                    };
-                    Ok(match config.transpose()?.filter(|config| config.has_scheduler) {
-                        Some(config) => Some(Self::from_config(config, None)),
-                        None => job.as_ref().map(of_node),
-                    })
+            SchedulerAddressSource::FromEnvOrConfig => {
+                match var(SCHEDULER_VARIABLE).filter(|value| !value.is_empty()) {
+                    Some(given) => at(SCHEDULER_VARIABLE, &given.to_string_lossy()),
+                    None => {
+                        let config = dc_config::find_config_file(user_dirs)?
+                            .map(|file| dc_config::read_config_file(&file, user_dirs));
+                        let of_node = |job: &NodeJobContext| {
+                            Self::from_config(
+                                SiteConfig::default_for(user_dirs),
+                                Some(job.schedulers.clone()),
+                                &var,
+                            )
+                        };
+                        Ok(match config.transpose()?.filter(|config| config.has_scheduler) {
+                            Some(config) => Some(Self::from_config(config, None, &var)),
+                            None => job.as_ref().map(of_node),
+                        })
+                    }
                 }
-            },
+            }
         };
         let Some(mut target) = found? else { return Ok(None) };
         let given = var(ALLOCATION_VARIABLE).filter(|value| !value.is_empty());
@@ -147,9 +153,21 @@ impl SchedulerTarget {
         Ok(Some(target))
     }
 
-    fn from_config(config: SiteConfig, named: Option<Vec<ServiceEndpoint>>) -> Self {
+    fn from_config(
+        config: SiteConfig,
+        named: Option<Vec<ServiceEndpoint>>,
+        var: impl Fn(&str) -> Option<OsString>,
+    ) -> Self {
         let is_explicit = named.is_some();
-        let client = config.client;
+        let node =
+            super::node_key::node_with_usable_key(&config, var).filter(|_| !config.client.key.exists());
+        let (mut client, has_node_key) = (config.client, node.is_some());
+        if let Some(node) = node {
+            (client.key, client.peers) = (node.key, node.peers);
+            let others: Vec<_> =
+                node.schedulers.into_iter().filter(|it| !client.schedulers.contains(it)).collect();
+            client.schedulers.extend(others);
+        }
         let relay = match config.streams.relay {
             RelaySetting::At(at) => Some(at),
             RelaySetting::None => None,
@@ -168,6 +186,7 @@ impl SchedulerTarget {
             own_job: None,
             allocation: None,
             key_of_job: None,
+            has_node_key,
         }
     }
 

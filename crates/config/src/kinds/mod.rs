@@ -116,6 +116,26 @@ impl<T: KeywordValue> ValueKind for KeywordKind<T> {
     }
 }
 
+/// Value kind of dc.toml: true or false.
+#[derive(Clone, Copy, Debug)]
+pub struct BooleanKind;
+
+impl ValueKind for BooleanKind {
+    type Value = bool;
+
+    fn describe_accepted_values(&self) -> String {
+        "true or false".to_owned()
+    }
+
+    fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<bool, String> {
+        value.as_bool().ok_or_else(|| wrong_type_error(self, value))
+    }
+
+    fn format(&self, value: &bool) -> String {
+        value.to_string()
+    }
+}
+
 /// Value kind of dc.toml: a path, which must not be empty. A relative one is resolved against the file's directory.
 #[derive(Clone, Copy, Debug)]
 pub struct PathKind;

@@ -208,6 +208,14 @@ pub fn tee_pipe(from: BorrowedFd<'_>, to: BorrowedFd<'_>, bytes_max: usize) -> n
     Errno::result(copied).map(|copied| usize::try_from(copied).unwrap_or(0))
 }
 
+/// Has SIGIO sent to this process, once, when an entry is created in a directory. Unlike inotify this has no limit for
+/// each user, and costs nothing at the process's exit.
+pub fn signal_next_creation(dir: BorrowedFd<'_>) -> nix::Result<()> {
+    const DN_CREATE: libc::c_int = 4;
+    // SAFETY: an open descriptor, and plain numbers.
+    Errno::result(unsafe { libc::fcntl(dir.as_raw_fd(), libc::F_NOTIFY, DN_CREATE) }).map(drop)
+}
+
 /// How many bytes can be read from a pipe at once.
 pub fn bytes_readable(pipe: &impl AsFd) -> nix::Result<usize> {
     let mut bytes: libc::c_int = 0;

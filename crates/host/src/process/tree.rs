@@ -71,6 +71,18 @@ pub fn is_alive(pid: Pid) -> bool {
     read_status_if_alive(pid).is_some()
 }
 
+/// Whether a process was sent SIGKILL, and one of its threads has not ended.
+#[must_use]
+pub fn has_sigkill_pending(pid: Pid) -> bool {
+    let status =
+        String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/status")).unwrap_or_default()).into_owned();
+    let field = |name| proc_status_field(&status, name).unwrap_or_default();
+    let has_ended = field("State:").starts_with(['Z', 'X']) && field("Threads:") == "1";
+    let has_bit =
+        |name| u64::from_str_radix(field(name), 16).is_ok_and(|it| it >> (nix::libc::SIGKILL - 1) & 1 == 1);
+    !has_ended && (has_bit("ShdPnd:") || has_bit("SigPnd:"))
+}
+
 fn read_status_if_alive(pid: Pid) -> Option<String> {
     let status = String::from_utf8_lossy(&fs::read(format!("/proc/{pid}/status")).ok()?).into_owned();
     (!proc_status_field(&status, "State:")?.starts_with(['Z', 'X'])).then_some(status)
@@ -127,7 +139,7 @@ pub fn reads_full_pipe(pid: Pid) -> bool {
 }
 
 /// The links in /proc of a process's descriptors, and whether each is open for writing.
-fn open_descriptor_links(pid: Pid) -> impl Iterator<Item = (PathBuf, bool)> {
+pub fn open_descriptor_links(pid: Pid) -> impl Iterator<Item = (PathBuf, bool)> {
     const OWNER_WRITE_BIT: u32 = 0o200;
     let all = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     all.filter_map(|fd| Some((fd.path(), fd.metadata().ok()?.mode() & OWNER_WRITE_BIT != 0)))

@@ -53,6 +53,11 @@ pub const ENROL_KIND: u8 = 0x50;
 /// The kind of [`FromClient::ListNodes`], which a submit host may send too.
 pub const LIST_NODES_KIND: u8 = 0x45;
 
+/// The kinds that a command may send with a node's key, as in a hook: listings, a drain, and the changes of jobs, which
+/// are refused with a reason.
+pub const NODE_COMMAND_KINDS: [u8; 13] =
+    [0x42, 0x43, LIST_NODES_KIND, 0x46, 0x47, 0x48, 0x49, 0x4e, 0x51, 0x57, 0x58, 0x5b, 0x5e];
+
 /// The first protocol version with [`FromClient::ListAllocationNodes`] and [`ResourceRequest::own_allocation`].
 pub const ALLOCATIONS_SINCE_VERSION: u16 = 5;
 

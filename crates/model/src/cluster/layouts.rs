@@ -85,6 +85,8 @@ layouts! { WireFormat;
         0x15 => Closed { job, asked; is_unused },
         0x16 => CannotOpen { job, why: ReasonText, is_user_refused },
         0x17 => Progress { job, ranks: ProgressList; polls_for_checkpoints },
+        0x18 => Occupancy(report),
+        0x19 => ChecksPassed { health_resume },
         0x1b => RebootFailed { reason: ReasonText },
         0x1a => ListJobs { number },
         0x1c => Unhealthy { reason: ReasonText },
@@ -102,6 +104,7 @@ layouts! { WireFormat;
         0x28 => Terms(terms),
         0x29 => Position(position),
         0x2a => FetchCheckpoints { job },
+        0x2b => Occupancy(order),
         0x2c => Jobs(list),
     }
     struct NodeRegisterMessage {

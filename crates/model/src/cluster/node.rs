@@ -11,6 +11,7 @@
 
 use super::data::NodeAddress;
 use super::node_jobs::NodeJobList;
+use super::occupancy::{OccupancyOrder, OccupancyReport};
 use super::{MessageKindSpec, RankProgress, SchedulerPosition};
 use crate::lease::LeaseTerms;
 use crate::{Attempt, CpuSet, GresDevice, JobUuid, Rank, Restart, SubtaskId, Topology};
@@ -24,6 +25,8 @@ pub const FROM_NODE_KINDS: &[MessageKindSpec] = &[
     (0x15, "closed", 64),
     (0x16, "cannot open", 8 << 10),
     (0x17, "progress", 512 << 10),
+    (0x18, "occupancy report", 8 << 20),
+    (0x19, "checks passed", 64),
     (0x1b, "reboot failed", 8 << 10),
     (0x1a, "list jobs", 64),
     (0x1c, "unfit", 8 << 10),
@@ -43,6 +46,7 @@ pub const TO_NODE_KINDS: &[MessageKindSpec] = &[
     (0x28, "terms", 64),
     (0x29, "position", 64),
     (0x2a, "fetch", 64),
+    (0x2b, "occupancy order", 8 << 20),
     (0x2c, "jobs", 8 << 20),
 ];
 
@@ -186,7 +190,7 @@ pub enum FromNode {
         /// Whether the job's user is not allowed: other nodes will say the same.
         is_user_refused: bool,
     },
-    /// A prolog, epilog or health check has failed: the node is to be drained.
+    /// A check has failed, or the hook of a job without an occupancy: the node is to be drained.
     Unhealthy {
         reason: String,
     },
@@ -194,6 +198,12 @@ pub enum FromNode {
     RebootFailed {
         reason: String,
     },
+    /// No check fails. Since version 7.
+    ChecksPassed {
+        /// The node's setting of that name.
+        health_resume: bool,
+    },
+    Occupancy(OccupancyReport),
     /// Progress reported by ranks of a job, only for ranks with news: a hint, sent with heartbeats.
     Progress {
         job: JobUuid,
@@ -226,6 +236,8 @@ pub enum ToNode {
     Reboot,
     /// Answers [`FromNode::ListJobs`].
     Jobs(NodeJobList),
+    /// Only for a node that has listed its occupancies.
+    Occupancy(OccupancyOrder),
     /// Starts a starter for this job, unless it has one.
     Open {
         job: JobUuid,

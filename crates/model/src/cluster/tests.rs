@@ -369,8 +369,15 @@ pub(super) fn assert_round_trips<M: PartialEq + std::fmt::Debug>(
 
 #[test]
 fn cluster_messages_round_trip() {
+    use super::occupancy::{OccupancyOrder, OccupancyReport};
+    let added = vec![
+        FromNode::Occupancy(OccupancyReport::List(Vec::new())),
+        FromNode::ChecksPassed { health_resume: true },
+        FromNode::ListJobs { number: 1 },
+        FromNode::RebootFailed { reason: "no".into() },
+    ];
     assert_round_trips(
-        &[sample_from_node_messages(), vec![FromNode::ListJobs { number: 1 }]].concat(),
+        &[sample_from_node_messages(), added].concat(),
         FROM_NODE_KINDS,
         |m| (m.kind(), m.body()),
         FromNode::decode,
@@ -379,7 +386,9 @@ fn cluster_messages_round_trip() {
         ToNode::Terms(Default::default()),
         ToNode::Position(Default::default()),
         ToNode::FetchCheckpoints { job: JOB },
+        ToNode::Reboot,
         ToNode::Jobs(node_jobs::NodeJobList { number: 1, is_complete: true, jobs: vec![Default::default()] }),
+        ToNode::Occupancy(OccupancyOrder::End { number: 1, status: Default::default() }),
     ];
     assert_round_trips(
         &[sample_to_node_messages(), added].concat(),

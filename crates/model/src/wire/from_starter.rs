@@ -154,6 +154,14 @@ pub enum FromStarter {
     },
     /// Repeated while ranks run, if [`super::StarterHost::reports_usage`] is set.
     Usage(UsageSample),
+    /// A process has not ended after SIGKILL. Repeated each second while that lasts, for dcd alone. Since version 7.
+    Unkillable {
+        /// Names the process and its job.
+        text: String,
+        since_ms: u64,
+        /// The attempt that cannot end because of it.
+        attempt: Option<(SubtaskId, Attempt)>,
+    },
     /// The latest pause of the ranks, which ended `age_ns` ago or still lasts. It may precede the state.
     Paused {
         length_ns: u64,

@@ -95,6 +95,7 @@ layouts! { WireFormat;
         0x63 => Refused { text: LossyText },
         0x64 => Fence(fence),
         0x65 => Paused { length_ns, age_ns },
+        0x74 => Unkillable { text: LossyText, since_ms, attempt },
         0x6b => Saved { subtask, attempt, has_checkpoint },
         0x6c => LaunchedMpi { subtask, attempt },
         0x6d => Work { attempt, ranks },

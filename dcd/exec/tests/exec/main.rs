@@ -3,6 +3,7 @@
 
 mod faults;
 mod harness;
+mod hooks;
 mod jobs;
 mod refused;
 mod start;

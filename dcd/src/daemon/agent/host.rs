@@ -70,7 +70,7 @@ pub trait AgentHost {
     fn unix_ms(&self) -> u64 {
         0
     }
-    /// Stores what a message from dcsched announces: its journal position, the other nodes or the trusted keys. An
+    /// Stores what a message from dcsched announces: its journal position, the other nodes, the trusted keys or an occupancy. An
     /// error ends the connection.
     fn store_announcement(&mut self, _message: ToNode) -> Result<(), String> {
         Ok(())
@@ -90,8 +90,12 @@ pub trait AgentHost {
     fn on_close(&mut self, _job: JobUuid, _remove: bool) {}
     /// Called when no process of the job is left.
     fn on_job_gone(&mut self, _job: JobUuid) {}
-    /// Whether the job's epilog is running. If so, `NodeAgent::open_again` follows.
-    fn is_in_epilog(&self, _job: JobUuid) -> bool {
+    /// Called when a scheduler has accepted the node. Returns a message that is to precede all others.
+    fn on_welcome(&mut self, _now: u64) -> Option<FromNode> {
+        None
+    }
+    /// Called each second while a process has not ended after SIGKILL. Returns whether it is given up.
+    fn on_unkillable(&mut self, _job: JobUuid, _text: String, _since_ns: u64, _now: u64) -> bool {
         false
     }
     fn awaits_health_check(&self) -> bool {

@@ -43,9 +43,6 @@ impl<H: AgentHost> NodeAgent<H> {
     }
 
     fn open(&mut self, host: &mut H, uuid: JobUuid, open: PendingJobOpen<H::Opening>, now: u64) {
-        if host.is_in_epilog(uuid) {
-            return drop(self.reopen.insert(uuid, open));
-        }
         self.leftovers.remove(&uuid);
         let number = self.next_starter_number();
         let job_dir = host.open(uuid, open.opening, number);
@@ -53,8 +50,8 @@ impl<H: AgentHost> NodeAgent<H> {
         self.on_orders(host, uuid, open.orders, now);
     }
 
-    /// Opens a job that has waited for the end of its previous starter or epilog.
-    pub fn open_again(&mut self, host: &mut H, uuid: JobUuid, now: u64) {
+    /// Opens a job that has waited for the end of its previous starter.
+    fn open_again(&mut self, host: &mut H, uuid: JobUuid, now: u64) {
         if !self.jobs.contains_key(&uuid)
             && let Some(open) = self.reopen.remove(&uuid)
         {
@@ -198,6 +195,14 @@ impl<H: AgentHost> NodeAgent<H> {
                 NodeJobAction::AttemptEnded(report) => host.on_attempt_ended(uuid, &report),
                 NodeJobAction::SetPart(part) => host.await_copies(uuid, part),
                 NodeJobAction::RequestInput(action) => host.request_input(uuid, action),
+                NodeJobAction::Unkillable { text, since_ms, attempt } => {
+                    let is_given_up = host.on_unkillable(uuid, text, since_ms.saturating_mul(1_000_000), now);
+                    if let Some(attempt) = attempt.filter(|_| is_given_up) {
+                        self.with_job(host, uuid, now, |job, actions| {
+                            job.give_up_attempt(attempt, now, actions)
+                        });
+                    }
+                }
                 NodeJobAction::ReconnectScheduler => {
                     self.disconnect(host, "reconnecting: a connection to a starter was lost".to_owned(), now)
                 }

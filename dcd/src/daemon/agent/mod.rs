@@ -77,8 +77,6 @@ pub struct NodeAgent<H: AgentHost> {
     last_starter_number: u64,
     /// Number of subtasks that have succeeded since dcd started.
     subtasks_done: u64,
-    /// A hook failure that dcsched may not have received, and the number of the heartbeat last sent after it.
-    unacked_hook_failure: Option<(String, Option<u64>)>,
     /// The last reason for a lost connection to dcsched, so that it is logged once.
     last_disconnect_reason: Option<String>,
 }
@@ -99,7 +97,6 @@ impl<H: AgentHost> NodeAgent<H> {
             leftovers: BTreeMap::new(),
             last_starter_number: start << 20,
             subtasks_done: 0,
-            unacked_hook_failure: None,
             last_disconnect_reason: None,
         }
     }

@@ -4,7 +4,7 @@
 use dc_model::codec::DecodeError;
 use dc_model::wire::FromStarter;
 use dc_model::wire::{AttemptLaunch, FrameBuffer, StarterHello, ToStarter};
-use dc_model::{CpuSet, LaunchStage, Outcome};
+use dc_model::{Attempt, CpuSet, LaunchStage, Outcome, SubtaskId};
 use thiserror::Error;
 
 /// Why dcsched's order for a starter is invalid.
@@ -56,21 +56,28 @@ pub fn launch_outside_cpus<'a>(order: &'a ToStarter, allowed: &'a CpuSet) -> Opt
     }
 }
 
-/// Builds the attempt-end reports for launches that dcd refuses. They read as if the system had refused to bind the
-/// ranks to their CPUs.
-pub fn refusal_reports(order: &ToStarter) -> Vec<FromStarter> {
-    let refusal = |launch: &AttemptLaunch| FromStarter::Ended {
-        subtask: launch.subtask,
-        attempt: launch.attempt,
-        outcome: Outcome::NotLaunched { stage: LaunchStage::Affinity, errno: nix::libc::EINVAL },
-        ran_ns: 0,
-        stopped: false,
+/// The report of an attempt's end that dcd makes in the place of the starter.
+pub fn end_report((subtask, attempt): (SubtaskId, Attempt), outcome: Outcome, stopped: bool) -> FromStarter {
+    FromStarter::Ended {
+        subtask,
+        attempt,
+        outcome,
+        // A script that was stopped without having run counts as never started.
+        ran_ns: stopped.into(),
+        stopped,
         checkpoint: None,
         progress_cells: 0,
         result: None,
         oom_seen: false,
         usage: Default::default(),
-    };
+    }
+}
+
+/// Builds the attempt-end reports for launches that dcd refuses. They read as if the system had refused to bind the
+/// ranks to their CPUs.
+pub fn refusal_reports(order: &ToStarter) -> Vec<FromStarter> {
+    let outcome = Outcome::NotLaunched { stage: LaunchStage::Affinity, errno: nix::libc::EINVAL };
+    let refusal = |launch: &AttemptLaunch| end_report((launch.subtask, launch.attempt), outcome, false);
     match order {
         ToStarter::Launch(launch) => vec![refusal(launch)],
         ToStarter::Gang(gang) => gang.ranks.iter().flatten().map(refusal).collect(),

@@ -47,11 +47,6 @@ impl<H: AgentHost> NodeAgent<H> {
             up_ns: now,
             unix_ms: host.unix_ms(),
         };
-        if let Some((reason, heartbeat_after)) = &mut self.unacked_hook_failure {
-            *heartbeat_after = Some(number);
-            let message = FromNode::Unhealthy { reason: reason.clone() };
-            self.send(host, &message, now);
-        }
         self.send(host, &heartbeat, now);
         self.send_progress(host, now);
     }
@@ -96,10 +91,17 @@ impl<H: AgentHost> NodeAgent<H> {
         self.lease.on_register(now);
     }
 
-    /// Handles a failed hook: asks dcsched to drain the node.
-    pub fn request_drain(&mut self, host: &mut H, reason: String, now: u64) {
-        self.unacked_hook_failure.get_or_insert((reason, None));
-        self.send_heartbeat(host, now);
+    /// Whether a scheduler has accepted the node on the current connection.
+    pub fn is_accepted(&self) -> bool {
+        matches!(self.link_state, SchedulerLinkState::Accepted { .. })
+    }
+
+    /// Returns whether the message was sent.
+    pub fn send_if_accepted(&mut self, host: &mut H, message: &FromNode, now: u64) -> bool {
+        if self.is_accepted() {
+            self.send(host, message, now);
+        }
+        self.is_accepted()
     }
 
     pub fn on_link_lost(&mut self, host: &mut H, why: &str) {
@@ -131,7 +133,6 @@ impl<H: AgentHost> NodeAgent<H> {
         match message {
             ToNode::Welcome { .. } => {}
             ToNode::Lease { number } => {
-                self.unacked_hook_failure.take_if(|(_, heartbeat_after)| *heartbeat_after == Some(number));
                 if let Some(until) = self.lease.on_granted(number) {
                     self.jobs.values_mut().for_each(|job| job.on_lease(until));
                 }
@@ -164,6 +165,7 @@ impl<H: AgentHost> NodeAgent<H> {
             | ToNode::Reboot
             | ToNode::Jobs(_)
             | ToNode::FetchCheckpoints { .. }
+            | ToNode::Occupancy(_)
             | ToNode::Peers { .. }
             | ToNode::Keys { .. } => {
                 if let Err(why) = host.store_announcement(message) {
@@ -214,6 +216,7 @@ impl<H: AgentHost> NodeAgent<H> {
         info!(epoch, node, lease_ms, heartbeat_ms, "registered");
         host.drop_held_orders();
         self.jobs.values_mut().for_each(|job| job.on_link_up(now));
+        host.on_welcome(now).iter().for_each(|message| self.send(host, message, now));
         self.send_heartbeat(host, now);
     }
 }

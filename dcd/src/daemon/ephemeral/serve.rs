@@ -3,6 +3,7 @@
 use super::slurm;
 use crate::daemon::event_loop::NodeDaemonExit;
 use crate::daemon::{NodeDaemon, WorkerMessage, clock};
+use dc_model::cluster::FromNode;
 use dc_model::wire::ToStarter;
 use dc_net::private::{NodeLaunchOrigin, SIGTERM_DRAIN_REASON, StdioTunnel, spawn_detached};
 use dc_sys::mailbox::Mailbox;
@@ -178,7 +179,8 @@ impl NodeDaemon {
                     EphemeralEvent::ChildEnded => reap_orphans(),
                     EphemeralEvent::Terminated => {
                         lifetime.is_terminated = true;
-                        self.agent.request_drain(&mut self.system, SIGTERM_DRAIN_REASON.to_owned(), now);
+                        let drain = FromNode::Unhealthy { reason: SIGTERM_DRAIN_REASON.to_owned() };
+                        self.agent.send_if_accepted(&mut self.system, &drain, now);
                     }
                     EphemeralEvent::ForwardSignal(signal)
                         if lifetime.is_in_step || signal == Signal::SIGTERM as u8 =>

@@ -161,7 +161,9 @@ impl Starter {
             job: self.job.as_ref().map(|job| job.uuid),
             launcher: self.gang.as_ref().and_then(crate::gang::LocalGang::launcher),
         };
-        self.orphans.kill_orphans_of_ended_attempts(kin);
+        if self.orphans.kill_orphans_of_ended_attempts(kin) {
+            self.killed.on_killed(&mut self.timers);
+        }
     }
 
     pub(crate) fn reap_main_process(&mut self, key: AttemptKey) {
@@ -327,7 +329,7 @@ fn ignores_sigint(pid: Pid) -> bool {
     ignored.is_some_and(|ignored| ignored & 1 << (SIGINT - 1) != 0)
 }
 
-fn describe_process(pid: Pid) -> String {
+pub(super) fn describe_process(pid: Pid) -> String {
     let name = std::fs::read(format!("/proc/{pid}/comm")).unwrap_or_default();
     format!("{} (pid {pid})", escaped(OsStr::from_bytes(name.trim_ascii_end())))
 }

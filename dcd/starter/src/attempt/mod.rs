@@ -14,3 +14,4 @@ pub(super) mod stopping;
 pub(super) mod supervise;
 pub(super) mod table;
 pub(super) mod time_limit;
+pub(super) mod unkillable;

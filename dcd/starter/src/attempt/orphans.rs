@@ -102,8 +102,9 @@ impl OrphanTracker {
         }
     }
 
-    /// Kills the orphans whose attempt is over.
-    pub fn kill_orphans_of_ended_attempts(&mut self, context: OrphanContext<'_>) {
+    /// Kills the orphans whose attempt is over. Returns whether there are any.
+    pub fn kill_orphans_of_ended_attempts(&mut self, context: OrphanContext<'_>) -> bool {
+        let mut has_killed = false;
         for (pid, owner) in self.current_orphans(context) {
             let should_kill = match owner {
                 OrphanOwner::Attempt(key) => {
@@ -122,9 +123,10 @@ impl OrphanTracker {
                 {
                     let _ = signal_group(group, SIGKILL as u8);
                 }
-                let _ = signal_process(pid, SIGKILL as u8);
+                has_killed |= signal_process(pid, SIGKILL as u8).is_ok();
             }
         }
+        has_killed
     }
 
     fn current_orphans(&mut self, context: OrphanContext<'_>) -> Vec<(Pid, OrphanOwner)> {

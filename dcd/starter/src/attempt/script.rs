@@ -7,6 +7,7 @@ use crate::Starter;
 use crate::client::saved_ends;
 use crate::launch::tmpdir;
 use crate::launch::tmpdir::ScriptTmpDirs;
+use crate::shm_files::{ShmFileWatch, remove_shm_files};
 use crate::timers::StarterTimer;
 use dc_host::launch::ProcessLaunchError;
 use dc_model::SubtaskId;
@@ -88,6 +89,7 @@ impl Starter {
     pub(crate) fn prepare_tmpdirs(&mut self, hello: &StarterHello) {
         let (Some(serve), Some(job)) = (&self.serve, &mut self.job) else { return };
         self.scripts.tmpdirs = ScriptTmpDirs::new(hello, &serve.dir);
+        self.shm_watch = ShmFileWatch::start(hello);
         self.scripts
             .tmpdirs
             .iter()
@@ -121,7 +123,17 @@ impl Starter {
         }
     }
 
+    pub(crate) fn remove_files_of_run(&mut self, launch: &dc_model::wire::AttemptLaunch) {
+        if let Some((dirs, hello)) = self.scripts.tmpdirs.as_mut().zip(self.hello.as_ref()) {
+            dirs.remove_for_attempt(launch);
+            remove_shm_files(hello.job, Some(&tmpdir::run_name(launch)));
+        }
+    }
+
     pub(crate) fn remove_tmpdirs(&mut self) {
+        if let Some(hello) = self.hello.as_ref().filter(|_| self.shm_watch.is_some()) {
+            remove_shm_files(hello.job, None);
+        }
         self.scripts.tmpdirs.take().into_iter().for_each(ScriptTmpDirs::finish);
     }
 

@@ -112,6 +112,7 @@ impl Starter {
             AttemptAction::KillGroup => {
                 if self.table.get(key).is_some_and(|entry| entry.state == AttemptState::Killing) {
                     self.sample_usage(key);
+                    self.killed.on_killed(&mut self.timers);
                 }
                 self.kill_process_group(key);
             }
@@ -482,7 +483,7 @@ impl Starter {
         if entry.process.is_none() && self.protects_files() {
             entry.footprint.get_or_insert(FileFootprint::NoFiles);
         }
-        self.scripts.tmpdirs.iter_mut().for_each(|dirs| dirs.remove_for_attempt(&entry.launch));
+        self.remove_files_of_run(&entry.launch);
         let ended = || StarterAttempt { phase: StarterAttemptPhase::Ended, ..entry.summary() };
         entry.end_message().iter().for_each(|message| self.control.send_end_report(message, ended()));
         if entry.report.as_ref().is_some_and(|report| !report.stopped) {
@@ -612,6 +613,13 @@ impl Starter {
                     report.filter(|_| self.control.client_version() >= dc_model::versions::VERSION_7)
                 {
                     self.control.send(&report);
+                }
+            }
+            StarterTimer::CheckKilled => {
+                let job = self.hello.as_ref().and_then(|it| it.placement.as_ref()).map_or(0, |it| it.job);
+                let reports = self.killed.check(job, &self.table, &mut self.timers);
+                if self.is_serving() && self.control.client_version() >= dc_model::versions::VERSION_7 {
+                    reports.iter().for_each(|report| self.control.send(report));
                 }
             }
             StarterTimer::CheckMpiLibraries(key) => self.check_for_mpi_library(key, now),

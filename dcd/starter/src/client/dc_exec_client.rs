@@ -114,6 +114,27 @@ impl DcExecClient {
         self.reply_to_result(reply).map(|_| None)
     }
 
+    /// Has a hook run as root, with its output going to `output`. `name` is as [`DcExecRequest::name`] for this verb, and
+    /// `uid` the job's user, or 0. Returns the caller's child that exits with the hook's status; `None` if exec.conf does
+    /// not name the program.
+    pub fn run_hook(
+        &self,
+        name: String,
+        uid: u32,
+        timeout: Duration,
+        output: BorrowedFd<'_>,
+    ) -> Result<Option<Pid>, DcExecClientError> {
+        let first_lease_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+        let request =
+            DcExecRequest { name, first_lease_ms, ..DcExecRequest::new(DcExecVerb::Hook, uid, [0; 16]) };
+        let (pid, reply) = self.send_request(&request, output, None)?;
+        if let DcExecOutcome::Started = reply {
+            return Ok(Some(pid));
+        }
+        let _ = reap_blocking(pid);
+        self.reply_to_result(reply).map(|_| None)
+    }
+
     /// Connects to the job's starter.
     pub fn connect(&self, user_job: UserJob) -> Result<UnixStream, DcExecClientError> {
         let stream = UnixStream::from(self.call_for_fd(&new_job_request(DcExecVerb::Connect, user_job))?);

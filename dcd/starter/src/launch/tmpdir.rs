@@ -151,7 +151,7 @@ impl ScriptTmpDirs {
     }
 }
 
-fn run_name(launch: &AttemptLaunch) -> String {
+pub fn run_name(launch: &AttemptLaunch) -> String {
     let index = launch.args.last().and_then(|entry| Array::index_from_entry(entry));
     index.map_or(launch.attempt.to_string(), |index| format!("{index}.{}", launch.attempt))
 }

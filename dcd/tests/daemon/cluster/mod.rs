@@ -233,6 +233,7 @@ impl FakeSchedulerSession {
                         self.last_reports.insert(job, (starter, seq));
                         return Some(message);
                     }
+                    FromNode::ChecksPassed { .. } => {}
                     other => return Some(other),
                 }
             }

@@ -178,7 +178,12 @@ impl SqueueCli {
 
     /// Expands the nodes of `-w`, and checks that they exist.
     fn selected_nodes(&self, connection: &mut SchedulerConnection) -> Result<Vec<String>, CliError> {
-        let nodes = filter::expand_hosts(&self.nodelist)?;
+        let mut nodes = filter::expand_hosts(&self.nodelist)?;
+        for name in nodes.iter_mut().filter(|name| *name == "localhost") {
+            let host = nix::unistd::gethostname().unwrap_or_default().to_string_lossy().into_owned();
+            let short = || host.split('.').next().unwrap_or_default().to_owned();
+            *name = std::env::var("SLURMD_NODENAME").unwrap_or_else(|_| short());
+        }
         let all = if nodes.is_empty() { Vec::new() } else { connection.all_nodes(&())? };
         match nodes.iter().find(|name| all.iter().all(|node| node.name != **name)) {
             Some(name) => Err(CliError::message(format!("Invalid node name {}", escaped(name)))),

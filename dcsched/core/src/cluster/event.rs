@@ -4,6 +4,7 @@ use super::{JobId, NodeId};
 use crate::core_pool::RankPlacement;
 use crate::job::{Job, JobSpec};
 use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
+use dc_model::cluster::occupancy::{OccupancyOrder, OccupancyReport};
 use dc_model::cluster::{AllocationRequest, Change, ClusterRecord, ResourceRequest};
 use dc_model::wire::FromStarter;
 use dc_model::{Attempt, JobUuid, Rank, Restart, StopReason, SubtaskId, Topology};
@@ -127,6 +128,11 @@ pub enum ClusterEvent {
         job: JobUuid,
         starter: u64,
         held: Vec<HeldAttempt>,
+    },
+    /// If the report has a failure, the node was drained before.
+    Occupancy {
+        node: NodeId,
+        report: OccupancyReport,
     },
     /// A registering node has listed all its attempts.
     ListingComplete {
@@ -319,6 +325,11 @@ pub enum ClusterAction {
     RenewLease {
         node: NodeId,
         number: u64,
+    },
+    /// The daemon adds the hooks' variables.
+    Occupancy {
+        node: NodeId,
+        order: OccupancyOrder,
     },
     /// Make sure that a node has a starter for a job.
     OpenStarter {

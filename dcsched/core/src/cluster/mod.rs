@@ -12,6 +12,7 @@ mod event;
 mod jobs;
 mod moves;
 mod nodes;
+mod occupancy;
 mod power;
 mod preemption;
 mod priority;
@@ -152,6 +153,8 @@ pub struct Cluster {
     nodes: BTreeMap<NodeId, LiveNode>,
     allocations: BTreeMap<JobId, LiveAllocation>,
     task_allocations: jobs::task_allocations::TaskAllocations,
+    occupancies: occupancy::OccupancyTable,
+    held_launches: occupancy::HeldLaunches,
     /// Gather jobs, keyed by the job whose results they collect.
     gathers: BTreeMap<JobId, jobs::gather::GatherJob>,
     early_gathers: jobs::early_gather::EarlyGathers,
@@ -224,6 +227,8 @@ impl Cluster {
             nodes: BTreeMap::new(),
             allocations: BTreeMap::new(),
             task_allocations: Default::default(),
+            occupancies: Default::default(),
+            held_launches: Default::default(),
             gathers: BTreeMap::new(),
             early_gathers: Default::default(),
             steps: jobs::step::StepTracker::default(),
@@ -324,6 +329,7 @@ impl Cluster {
                 self.on_attempts_listed(now, node, job, starter, held, out)
             }
             ClusterEvent::ListingComplete { node } => self.on_listing_complete(now, node, out),
+            ClusterEvent::Occupancy { node, report } => self.on_occupancy_report(now, node, report, out),
             ClusterEvent::Heartbeat { node, number } => self.on_heartbeat(now, node, number, out),
             ClusterEvent::NodeDisconnected { node } => self.on_node_disconnected(now, node, out),
             ClusterEvent::StarterReport { node, job, starter, seq, report } => {
@@ -400,6 +406,7 @@ impl Cluster {
             self.maybe_accept_outage_estimate(now, out);
             self.update_stalls(now, out);
             self.stop_jobs_of_ended_reservations(now, out);
+            self.advance_occupancies(now, out);
             // Dependent jobs must see how a job ended before that job is forgotten.
             self.resolve_aftercorr(now, out);
             self.resolve_dependencies(now, out);
@@ -407,6 +414,7 @@ impl Cluster {
             self.expire_ended_jobs(now, out);
             self.check_controlled_nodes(now, out);
             self.run_scheduling_pass(now, out);
+            self.send_occupancy_orders(out);
             self.request_sync_if_awaited(out);
         }
         if self.seq > self.durable_seq {
@@ -429,7 +437,12 @@ impl Cluster {
             begin,
         ]
         .into_iter()
-        .chain([self.preemption.next_deadline(), self.downtime.next_check, self.node_check_due()])
+        .chain([
+            self.preemption.next_deadline(),
+            self.downtime.next_check,
+            self.node_check_due(),
+            self.held_launches.next_deadline(),
+        ])
         .flatten()
         .chain(self.next_reservation_end().map(|(end, _)| end))
         .min()

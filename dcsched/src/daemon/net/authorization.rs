@@ -119,7 +119,8 @@ pub fn is_authorized(own: u32, principal: Principal, permission: Permission, own
             Principal::SubmitHost => {
                 permission == Permission::Enrol && owner.is_some_and(|uid| !is_operator(uid))
             }
-            _ => permission == Permission::Register,
+            // Hooks look at the cluster with their node's key.
+            _ => matches!(permission, Permission::Register | Permission::List),
         };
     };
     let is_operator = is_operator(uid);
@@ -161,7 +162,7 @@ mod tests {
             (Principal::Remote(OWN), "yes yes yes yes yes no yes yes yes yes no no yes"),
             (Principal::Remote(ANN), "yes yes yes yes yes yes yes no no no no no no"),
             (Principal::Remote(BOB), "yes no no no no no yes no no no no no no"),
-            (Principal::Node, "no no no no no no no no no no yes no no"),
+            (Principal::Node, "no no no no no no yes no no no yes no no"),
             (Principal::SubmitHost, "no no no no no no yes no no no no yes no"),
         ];
         for (principal, row) in table {

@@ -4,7 +4,7 @@
 use super::poller::{EventPoller, PollInterest};
 use crate::daemon::settings;
 use crate::daemon::settings::DaemonSettings;
-use dc_model::cluster::client::{ENROL_KIND, FROM_CLIENT_KINDS, LIST_NODES_KIND};
+use dc_model::cluster::client::{ENROL_KIND, FROM_CLIENT_KINDS, LIST_NODES_KIND, NODE_COMMAND_KINDS};
 use dc_model::cluster::{MessageKindSpec, node::FROM_NODE_KINDS};
 use dc_net::{
     ClusterId, ConnectionLimiter, ConnectionLimits, FrameRule, FrameRules, FrameSender, FrameSenderSet,
@@ -37,8 +37,9 @@ pub fn build_frame_rules() -> Result<FrameRules, String> {
     for rule in clients.iter_mut().filter(|rule| rule.kind == ENROL_KIND) {
         rule.from = FrameSenderSet::new(&[FrameSender::Submit, FrameSender::Node, FrameSender::Local]);
     }
-    for rule in clients.iter_mut().filter(|rule| rule.kind == LIST_NODES_KIND) {
-        rule.from = FrameSenderSet::new(&[FrameSender::Client, FrameSender::Submit, FrameSender::Local]);
+    for rule in clients.iter_mut().filter(|rule| NODE_COMMAND_KINDS.contains(&rule.kind)) {
+        let senders = [FrameSender::Client, FrameSender::Node, FrameSender::Local, FrameSender::Submit];
+        rule.from = FrameSenderSet::new(if rule.kind == LIST_NODES_KIND { &senders } else { &senders[..3] });
     }
     FrameRules::new(&[nodes, clients].concat()).map_err(|error| error.to_string())
 }

@@ -1,12 +1,13 @@
 //! Messages from nodes. Registrations are checked here; starters' reports go to the core.
 
 pub(super) mod fences;
+mod hook_variables;
 pub(super) mod journal_position;
 pub(super) mod large_fences;
-mod missing_hardware;
 pub(super) mod node_lists;
 pub(super) mod notices;
 pub(super) mod preemption;
+pub(super) mod self_drain;
 pub(super) mod slurm_variables;
 
 use super::net::authorization;
@@ -21,7 +22,7 @@ use dc_model::{JobUuid, StopReason};
 use dc_net::PeerName;
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{ClusterEvent, DuplicateNode, JobId, NodeId, NodeRegistration};
-use missing_hardware::MissingHardware;
+use self_drain::MissingHardware;
 use std::collections::BTreeSet;
 use tracing::{info, warn};
 
@@ -115,18 +116,9 @@ impl Daemon {
             FromNode::Progress { job, ranks: said, polls_for_checkpoints } => {
                 self.on_progress(node, job, said, polls_for_checkpoints)?
             }
-            // A drained node keeps its first reason, which may be an operator's, unless that one ends by itself.
-            FromNode::Unhealthy { reason } => {
-                if self
-                    .core
-                    .node(node)
-                    .is_some_and(|view| view.drain_reason().is_none_or(MissingHardware::is_cause_of))
-                {
-                    let reason = super::requests::dispatch::sanitize_line(&reason);
-
-                    self.step_core(ClusterEvent::Drain { node, drain: true, reason })?;
-                }
-            }
+            FromNode::Unhealthy { reason } => self.on_node_unhealthy(node, &reason)?,
+            FromNode::ChecksPassed { health_resume } => self.on_checks_passed(node, health_resume)?,
+            FromNode::Occupancy(report) => self.on_occupancy_report(node, report)?,
             FromNode::RebootFailed { reason } => {
                 let reason = super::requests::dispatch::sanitize_line(&reason).chars().take(200).collect();
                 self.step_core(ClusterEvent::Control(dcsched_core::cluster::ControlEvent::RebootFailed {

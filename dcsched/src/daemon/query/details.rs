@@ -11,9 +11,11 @@ use dc_model::cluster::query::detail::{
 use dc_model::cluster::{BilledResources, Hold, ResourceRequest, ToClient};
 use dc_model::job::{Array, SUBTASKS_MAX};
 use dc_model::{GresCounts, SubtaskId, Tick};
-use dcsched_core::cluster::{JobId, JobMeter, JobView, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job};
+use dcsched_core::cluster::{
+    JobId, JobMeter, JobView, NodeId, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job,
+};
 use dcsched_core::job::{JobPhase, SubtaskPhase};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Size limit of one page of job details. A page ends with the job that takes its estimated size above this.
 const JOB_DETAILS_PAGE_BYTES: usize = 4 << 20;
@@ -66,7 +68,7 @@ impl Daemon {
     pub(crate) fn job_details_page(
         &self,
         version: u16,
-        principal: Principal,
+        (principal, own_node): (Principal, Option<NodeId>),
         request: u64,
         selection: &JobDetailFilter,
     ) -> ToClient {
@@ -76,7 +78,9 @@ impl Daemon {
         let names: BTreeSet<&str> = selection.names.iter().map(String::as_str).collect();
         let is_selected = |view: &JobView<'_>| {
             let outer = view.resource_request().allocation;
-            (selection.include_ended || view.status().is_none())
+            (selection.include_ended
+                || view.status().is_none()
+                || self.core.completing_nodes(view.id).next().is_some())
                 && (selection.include_steps || outer.is_none())
                 && (ids.is_empty() || ids.contains(&view.id) || outer.is_some_and(|id| ids.contains(&id)))
                 && (uids.is_empty() || uids.contains(&view.uid()))
@@ -92,13 +96,14 @@ impl Daemon {
                 return ToClient::Details { request, jobs, next: view.id, held };
             }
             let has_files = selection.include_files
-                && authorization::is_authorized(
+                && (authorization::is_authorized(
                     self.own_uid,
                     principal,
                     Permission::Attach,
                     Some(view.uid()),
-                );
+                ) || own_node.is_some_and(|node| self.core.occupies_node(view.id, node)));
             let mut job = self.job_detail(&view, has_files, now);
+            self.show_epilogs(&view, &mut job.runs);
             if version < dc_model::VERSION_7 {
                 job.resource_request.downgrade_to_version_6();
             } else {
@@ -155,6 +160,30 @@ impl Daemon {
                 Some(array) => self.array_task_run_details(view, array, ranks, now),
                 None => vec![self.job_run_detail(view, now)],
             },
+        }
+    }
+
+    /// Shows an ended job or task as stopping, on the nodes where its epilog has not ended.
+    fn show_epilogs(&self, view: &JobView<'_>, runs: &mut Vec<JobRunDetail>) {
+        let mut completing: BTreeMap<Option<u32>, Vec<String>> = BTreeMap::new();
+        for (task, node) in self.core.completing_nodes(view.id) {
+            completing.entry(task).or_default().push(self.node_name(node));
+        }
+        for (task, nodes) in completing {
+            let state = "stopping".to_owned();
+            let is_listed =
+                |index| runs.iter().flat_map(|run| &run.tasks).any(|it| it.subtask(index).is_some());
+            match task {
+                Some(index) if !is_listed(index) => {
+                    let tasks = Array::from_indices(vec![index]).ok();
+                    runs.push(JobRunDetail { tasks, state, nodes, cores: 1, ..JobRunDetail::default() });
+                }
+                None if view.status().is_some() => runs
+                    .first_mut()
+                    .into_iter()
+                    .for_each(|run| (run.state, run.nodes) = (state.clone(), nodes.clone())),
+                _ => {}
+            }
         }
     }
 

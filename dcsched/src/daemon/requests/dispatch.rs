@@ -222,6 +222,11 @@ impl Daemon {
         false
     }
 
+    /// The node with whose key a command has connected.
+    pub(crate) fn name_of_node_key(&self, connection: ConnectionId) -> Option<&String> {
+        self.connections.get(connection).filter(|it| it.principal == Some(Principal::Node))?.key_name.as_ref()
+    }
+
     pub(crate) fn refuse_request(&mut self, connection: ConnectionId, request: u64, text: &str) {
         let text = sanitize_line(text);
         self.send_to_client(connection, &ToClient::Refused { request, status: exit::DC_ERROR, text });

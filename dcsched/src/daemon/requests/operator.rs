@@ -1,8 +1,8 @@
 //! Operators drain, resume and forget nodes. A request applies to all nodes of its list or to none.
 
-use super::dispatch::sanitize_line;
 use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::net::connections::ConnectionId;
+use crate::daemon::nodes::self_drain::requested_drain_reason;
 use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::cluster::{NodeState, ToClient};
 use dc_sys::files::escaped;
@@ -27,7 +27,7 @@ impl Daemon {
         let Some(nodes) = self.resolve_nodes_or_refuse(connection, principal, request, names) else {
             return Ok(());
         };
-        let reason = sanitize_line(reason);
+        let reason = requested_drain_reason(reason);
         for (name, node) in names.iter().zip(&nodes) {
             info!(node = name, uid = principal.uid(), reason, "{}", if drain { "drain" } else { "resume" });
             self.step_core(ClusterEvent::Drain { node: *node, drain, reason: reason.clone() })?;
@@ -84,6 +84,9 @@ impl Daemon {
         request: u64,
         names: &[String],
     ) -> Result<(), DaemonError> {
+        if !self.authorize_or_refuse(connection, principal, request, Permission::Drain, None) {
+            return Ok(());
+        }
         let Some(nodes) = self.resolve_nodes_or_refuse(connection, principal, request, names) else {
             return Ok(());
         };
@@ -120,7 +123,9 @@ impl Daemon {
         request: u64,
         names: &[String],
     ) -> Option<Vec<NodeId>> {
-        if !self.authorize_or_refuse(connection, principal, request, Permission::Drain, None) {
+        let is_own =
+            !names.is_empty() && names.iter().all(|name| self.name_of_node_key(connection) == Some(name));
+        if !is_own && !self.authorize_or_refuse(connection, principal, request, Permission::Drain, None) {
             return None;
         }
         let unknown = names.iter().find(|name| self.core.node_by_name(name).is_none());

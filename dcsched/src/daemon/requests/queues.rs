@@ -162,12 +162,11 @@ impl Daemon {
         request: u64,
         inquiry: SchedulerQuery,
     ) -> Result<(), DaemonError> {
-        let (true, Some(uid)) = (
-            self.authorize_or_refuse(connection, principal, request, Permission::List, None),
-            principal.uid(),
-        ) else {
+        if !self.authorize_or_refuse(connection, principal, request, Permission::List, None) {
             return Ok(());
-        };
+        }
+        // A node is no user, and owns no job.
+        let uid = principal.uid().unwrap_or(u32::MAX);
         self.step_core(ClusterEvent::Deadline)?;
         let answer = match inquiry {
             SchedulerQuery::QueueStatus => Ok(ToClient::QueueStatus {
@@ -187,7 +186,8 @@ impl Daemon {
             }
             SchedulerQuery::Details(selection) => {
                 let version = self.protocol_version(connection);
-                Ok(self.job_details_page(version, principal, request, &selection))
+                let node = self.name_of_node_key(connection).and_then(|name| self.core.node_by_name(name));
+                Ok(self.job_details_page(version, (principal, node), request, &selection))
             }
             SchedulerQuery::Cores { node } => {
                 Ok(ToClient::Cores { request, cores: self.node_core_usage(node) })

@@ -479,9 +479,11 @@ impl FakeClusterNode {
 
     pub fn decode_messages(&mut self, kind: u8, body: &[u8]) -> Vec<FakeNodeMessage> {
         match ToNode::decode(kind, body).unwrap() {
-            ToNode::Jobs(_) | ToNode::Terms(_) | ToNode::Position(_) | ToNode::FetchCheckpoints { .. } => {
-                Vec::new()
-            }
+            ToNode::Terms(_)
+            | ToNode::Jobs(_)
+            | ToNode::Position(_)
+            | ToNode::Occupancy(_)
+            | ToNode::FetchCheckpoints { .. } => Vec::new(),
             ToNode::Welcome { node, lease_ms, .. } => {
                 (self.number, self.lease_ms) = (node, lease_ms);
                 vec![FakeNodeMessage::Welcome]

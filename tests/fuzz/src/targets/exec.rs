@@ -12,7 +12,7 @@ pub fn request(data: &[u8]) {
         assert_eq!(request.encode(), data);
         let bad = |part: &str| part.is_empty() || part.starts_with('.');
         match request.verb {
-            DcExecVerb::Read => assert!(request.name.starts_with('/')),
+            DcExecVerb::Read | DcExecVerb::Hook => assert!(request.name.starts_with('/')),
             DcExecVerb::Login => {
                 assert!(request.name.matches('/').count() <= 1 && !request.name.contains(";."))
             }
@@ -45,6 +45,7 @@ pub fn request_seeds() -> Vec<Vec<u8>> {
                 DcExecVerb::Login => request.name = "0-3;+195:0;dc-a.0.1.script/4096".into(),
                 DcExecVerb::Devices => request.name = "+195:0-195:1".into(),
                 DcExecVerb::Read => request.name = "/home/ann/dc-7.out".into(),
+                DcExecVerb::Hook => request.name = "/etc/dc/epilog\nSLURM_JOB_ID=7".into(),
                 DcExecVerb::Remove | DcExecVerb::Connect | DcExecVerb::Logout => {}
             }
             request.encode()

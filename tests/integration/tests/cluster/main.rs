@@ -12,6 +12,7 @@ mod job_ends;
 mod joining;
 mod load;
 mod map_reduce;
+mod node_checks;
 mod node_setup;
 mod nodes;
 mod one_user;

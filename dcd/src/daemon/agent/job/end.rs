@@ -1,10 +1,11 @@
 //! The end of a job on this node: requested, or detected.
 
 use super::{CLEANUP_RETRY_NS, JobCloseRequest, NodeJob, NodeJobAction, NodeJobState};
-use crate::daemon::agent::{StarterChannel, StarterCleanup};
+use crate::daemon::agent::{StarterChannel, StarterCleanup, orders};
 use crate::daemon::job_setup::escaped;
 use dc_model::cluster::node::FromNode;
 use dc_model::wire::ToStarter;
+use dc_model::{Attempt, Outcome, SubtaskId};
 use std::path::PathBuf;
 
 impl<C: StarterChannel> NodeJob<C> {
@@ -21,6 +22,20 @@ impl<C: StarterChannel> NodeJob<C> {
         closing.remove |= remove;
         if is_new && let NodeJobState::Serving { control } = &mut self.state {
             control.send(&ToStarter::Bye);
+            self.update_idle_since(now_ns);
+        }
+    }
+
+    /// Reports the end of an attempt whose process does not end after SIGKILL, and so runs no more of its code.
+    pub fn give_up_attempt(
+        &mut self,
+        attempt: (SubtaskId, Attempt),
+        now_ns: u64,
+        actions: &mut Vec<NodeJobAction>,
+    ) {
+        if self.running.remove(&attempt) {
+            let killed = Outcome::Signalled(nix::libc::SIGKILL as u8);
+            self.send_report(0, &orders::end_report(attempt, killed, true), actions);
             self.update_idle_since(now_ns);
         }
     }

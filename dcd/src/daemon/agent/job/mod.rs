@@ -46,6 +46,12 @@ pub enum NodeJobAction {
     CountSuccess,
     /// An attempt has ended with a result, or has failed: the starter's report.
     AttemptEnded(Box<FromStarter>),
+    /// As [`FromStarter::Unkillable`].
+    Unkillable {
+        text: String,
+        since_ms: u64,
+        attempt: Option<(SubtaskId, Attempt)>,
+    },
     /// dcsched's view of this job may be wrong: reconnect to dcsched, so that everything is reported again.
     ReconnectScheduler,
 }
@@ -207,6 +213,13 @@ impl<C: StarterChannel> NodeJob<C> {
     #[must_use]
     pub fn is_closing(&self) -> bool {
         self.closing.is_some()
+    }
+
+    /// Whether attempts run, or what they have left is still being killed.
+    #[must_use]
+    pub fn may_have_processes(&self) -> bool {
+        !self.running.is_empty()
+            || matches!(self.state, NodeJobState::Cleaning | NodeJobState::CleanupFailed { .. })
     }
 
     /// Whether the job must still be reported to dcsched before the node declares its list of jobs complete.

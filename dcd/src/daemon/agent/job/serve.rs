@@ -262,6 +262,13 @@ impl<C: StarterChannel> NodeJob<C> {
             {
                 actions.push(NodeJobAction::SetPart(part.clone()));
             }
+            FromStarter::Unkillable { text, since_ms, attempt } => {
+                actions.push(NodeJobAction::Unkillable {
+                    text: text.clone(),
+                    since_ms: *since_ms,
+                    attempt: *attempt,
+                });
+            }
             // If this message is lost, the starter repeats it.
             FromStarter::Fence(_)
             | FromStarter::Paused { .. }

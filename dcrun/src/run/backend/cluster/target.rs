@@ -54,7 +54,7 @@ pub fn socket_of_allocation() -> Result<Option<String>, String> {
 /// files belong to the permanent cluster.
 pub fn mark_target_private(target: SchedulerTarget, socket: &Path) -> SchedulerTarget {
     let (key, peers) = (socket.with_file_name("client/key"), socket.with_file_name("client/peers"));
-    SchedulerTarget { key, peers, key_of_job: None, is_private: true, ..target }
+    SchedulerTarget { key, peers, key_of_job: None, has_node_key: false, is_private: true, ..target }
 }
 
 fn find_scheduler_target(

@@ -159,6 +159,9 @@ impl LocalBackend {
                 self.events.push_back(JobEvent::Saved { subtask, attempt, has_checkpoint });
             }
             FromStarter::Notice { .. } => self.reporter.on_starter_report(0, &message),
+            FromStarter::Unkillable { text, .. } => {
+                self.reporter.print_verbose(|| format!("{text} has not ended after SIGKILL"));
+            }
             FromStarter::Refused { text } => self.reporter.print(text),
             // The starter connection unwraps numbered reports; the others occur only in a cluster.
             FromStarter::State(_)

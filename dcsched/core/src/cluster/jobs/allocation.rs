@@ -24,22 +24,6 @@ pub(crate) struct LiveAllocation {
     pub jobs: BTreeSet<JobId>,
 }
 
-impl LiveAllocation {
-    /// Returns the allocation's cores to a node; false if it had none there.
-    fn release_node(
-        &mut self,
-        id: JobId,
-        node_id: NodeId,
-        node: &mut crate::cluster::state::live_node::LiveNode,
-    ) -> bool {
-        self.script_pools.remove(&node_id);
-        let Some(cores) = self.pools.remove(&node_id) else { return false };
-        node.cores.merge_carved_pool(&cores);
-        node.jobs.remove(&id);
-        true
-    }
-}
-
 impl Cluster {
     /// The core pools, by node, from which a job in an allocation takes its cores.
     pub(crate) fn allocation_pools(
@@ -271,6 +255,18 @@ impl Cluster {
             live.script_pools.insert(node_id, carved.with_memory(node.cores.memory_bytes()));
         }
         live.pools.insert(node_id, carved);
+        self.occupy_for_allocation(id, node_id);
+    }
+
+    /// Returns an allocation's cores to a node, if it has any there.
+    fn release_allocation_node(&mut self, id: JobId, node: NodeId) {
+        let Some(live) = self.allocations.get_mut(&id) else { return };
+        live.script_pools.remove(&node);
+        let Some(pool) = live.pools.remove(&node) else { return };
+        self.give_back_to_node(id, node, pool.carved_cores(), pool.memory_bytes());
+        self.nodes.entry(node).and_modify(|there| _ = there.jobs.remove(&id));
+        self.pending_jobs.mark_changed(id);
+        self.update_free_node(node);
     }
 
     /// Takes CPUs, devices and memory out of a node's pool, and returns them as a pool of their own.
@@ -310,12 +306,11 @@ impl Cluster {
     /// Drops allocations' cores on a node that is lost or whose cores have changed. Jobs have already lost their shares
     /// there.
     pub(crate) fn drop_allocation_cores(&mut self, node_id: NodeId) {
-        let Some(node) = self.nodes.get_mut(&node_id) else { return };
-        for (id, live) in &mut self.allocations {
-            if live.release_node(*id, node_id, node) {
-                self.pending_jobs.mark_changed(*id);
-            }
+        let holders = self.allocations.iter().filter(|(_, live)| live.pools.contains_key(&node_id));
+        for id in holders.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.release_allocation_node(id, node_id);
         }
+        let Some(node) = self.nodes.get_mut(&node_id) else { return };
         for (array, pool) in self.task_allocations.take_pools_on(node_id) {
             node.cores.merge_carved_pool(&pool);
             node.jobs.remove(&array);
@@ -330,14 +325,10 @@ impl Cluster {
         let is_held = self.allocation_cpus(id).is_some_and(|holds| holds.contains_key(&node));
         let is_there =
             |job: &JobId| self.jobs.get(job).is_some_and(|live| live.node_shares.cores_on(node) > 0);
-        let Some(live) =
-            self.allocations.get_mut(&id).filter(|live| is_held && !live.jobs.iter().any(is_there))
-        else {
+        if !is_held || self.allocations.get(&id).is_none_or(|live| live.jobs.iter().any(is_there)) {
             return;
-        };
-        if let Some(there) = self.nodes.get_mut(&node) {
-            live.release_node(id, node, there);
         }
+        self.release_allocation_node(id, node);
         self.commit_record(ClusterRecord::AllocationDrops { allocation: id, node }, out);
         self.pending_jobs.insert(id);
         self.queue_index.incomplete_allocations.insert(id);
@@ -483,12 +474,8 @@ impl Cluster {
         let Some(live) = self.allocations.get_mut(&id) else { return };
         live.script_pools.clear();
         self.pending_jobs.mark_changed(id);
-        for (node_id, cores) in std::mem::take(&mut live.pools) {
-            if let Some(node) = self.nodes.get_mut(&node_id) {
-                node.cores.merge_carved_pool(&cores);
-                node.jobs.remove(&id);
-            }
-            self.update_free_node(node_id);
+        for node in live.pools.keys().copied().collect::<Vec<_>>() {
+            self.release_allocation_node(id, node);
         }
         self.needs_pass = true;
     }

@@ -127,25 +127,24 @@ impl Cluster {
             JobAction::Launch { subtask, attempt, rank, mut placement, before, after } => {
                 self.widen_placement_in_allocation(id, &mut placement);
                 self.on_task_launch((id, subtask), &mut placement, out);
+                self.occupy_for_launch(id, (subtask, attempt), &placement);
                 let Some(node) = self.prepare_launch(now, id, placement.node_share, out) else { return };
-                out.push(ClusterAction::Launch {
-                    node,
-                    job: id,
-                    subtask,
-                    attempt,
-                    rank,
-                    placement,
-                    before,
-                    after,
-                });
+                let launch =
+                    ClusterAction::Launch { node, job: id, subtask, attempt, rank, placement, before, after };
+                self.send_launch((id, node), (subtask, attempt), launch, out);
             }
             JobAction::LaunchGang { attempt, mut members, nodes, before } => {
                 members
                     .iter_mut()
                     .for_each(|member| self.widen_placement_in_allocation(id, &mut member.placement));
-                let node_share = members.first().map_or(0, |member| member.placement.node_share);
-                let Some(node) = self.prepare_launch(now, id, node_share, out) else { return };
-                out.push(ClusterAction::LaunchGang { node, job: id, attempt, members, nodes, before });
+                let Some(first) = members.first() else { return };
+                let subtask = first.subtasks.first().copied().unwrap_or(dc_model::SubtaskId(0));
+                self.occupy_for_launch(id, (subtask, attempt), &first.placement);
+                let Some(node) = self.prepare_launch(now, id, first.placement.node_share, out) else {
+                    return;
+                };
+                let launch = ClusterAction::LaunchGang { node, job: id, attempt, members, nodes, before };
+                self.send_launch((id, node), (subtask, attempt), launch, out);
             }
             JobAction::Stop { subtask, attempt, node_share, signal } => {
                 let node = self.jobs.get(&id).and_then(|live| live.node_shares.node_of(node_share));
@@ -153,7 +152,8 @@ impl Cluster {
                 if let Some(there) = self.nodes.get_mut(&node) {
                     there.stop_signals.entry(id).or_default().insert((subtask, attempt), signal);
                 }
-                out.push(ClusterAction::Stop { node, job: entry.uuid, subtask, attempt, signal });
+                let stop = ClusterAction::Stop { node, job: entry.uuid, subtask, attempt, signal };
+                self.send_stop((id, node), (subtask, attempt), stop, out);
             }
             JobAction::DismissWorker { subtask, attempt, node_share } => {
                 let node = self.jobs.get(&id).and_then(|live| live.node_shares.node_of(node_share));
@@ -184,7 +184,7 @@ impl Cluster {
         }
     }
 
-    /// Records a launch in a node share and returns its node. Requests a starter there if the job has none.
+    /// Records a launch in a node share and returns its node.
     fn prepare_launch(
         &mut self,
         now: Tick,
@@ -199,6 +199,11 @@ impl Cluster {
         self.downtime.on_launch(now, id);
         self.credit_delayed_launch(now, id, out);
         self.record_job_start(now, id, out);
+        Some(node)
+    }
+
+    /// Requests a starter on a node if the job has none there.
+    pub(crate) fn open_starters(&mut self, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
         if self.set_has_starter(id, node, true) {
             out.push(ClusterAction::OpenStarter { node, job: id });
             // The script's starter removes the TMPDIR that its steps use on this node.
@@ -214,7 +219,6 @@ impl Cluster {
                 out.push(ClusterAction::OpenStarter { node, job });
             }
         }
-        Some(node)
     }
 
     /// Records when the job's first attempt ran: its time limit counts from there.
@@ -256,9 +260,7 @@ impl Cluster {
     fn release_cores(&mut self, id: JobId, number: u32, released: &[u32]) {
         let released = self.jobs.get_mut(&id).and_then(|live| live.node_shares.release(number, released));
         let Some(released) = released else { return };
-        if let Some(pool) = self.core_pool_for_job_mut(id, released.node) {
-            pool.release(&released.cores, released.memory_bytes);
-        }
+        self.give_back_share(id, released.node, &released.cores, released.memory_bytes);
         if released.has_left_node {
             self.remove_job_from_node(id, released.node);
         }
@@ -281,9 +283,7 @@ impl Cluster {
         let Some(live) = self.jobs.get_mut(&id) else { return };
         let mut events = Vec::new();
         for (number, node_share) in live.node_shares.remove_on_node(node) {
-            if let Some(pool) = self.core_pool_for_job_mut(id, node) {
-                pool.release(&node_share.held_cores(), node_share.memory_bytes);
-            }
+            self.give_back_share(id, node, &node_share.held_cores(), node_share.memory_bytes);
             events.push(JobEvent::NodeShareLost { node_share: number, why });
             // A starter is lost only once, however many node shares it had.
             why = GiveUp::NodeLost;
@@ -345,9 +345,7 @@ impl Cluster {
         }
         let Some(live) = self.jobs.get_mut(&id) else { return };
         for node_share in live.node_shares.take_all() {
-            if let Some(pool) = self.core_pool_for_job_mut(id, node_share.node) {
-                pool.release(&node_share.held_cores(), node_share.memory_bytes);
-            }
+            self.give_back_share(id, node_share.node, &node_share.held_cores(), node_share.memory_bytes);
             self.remove_job_from_node(id, node_share.node);
             self.update_free_node(node_share.node);
         }
@@ -370,6 +368,7 @@ impl Cluster {
             return;
         }
         match self.unfinished_job_by_uuid(uuid) {
+            Ok(id) if self.is_before_first_launch(id, node) => {}
             Ok(id) => {
                 self.jobs.entry(id).and_modify(|live| _ = live.faults_mut().leftover_dir_nodes.insert(node));
                 // A node that is just back may have lost the starter at any time of its absence.

@@ -306,7 +306,7 @@ impl Cluster {
             self.commit_record(ClusterRecord::TaskHolds { job: array, subtask, holdings: Vec::new() }, out);
         }
         for (node, pool) in task.pools {
-            self.nodes.entry(node).and_modify(|live| live.cores.merge_carved_pool(&pool));
+            self.give_back_to_node(array, node, pool.carved_cores(), pool.memory_bytes());
             if self.allocation_cores_on(array, node) == 0 {
                 self.remove_job_from_node(array, node);
             }

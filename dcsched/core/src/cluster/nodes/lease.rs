@@ -115,6 +115,7 @@ impl Cluster {
         if self.durable.nodes.get(&id).is_some_and(|node_record| node_record.is_up) {
             self.commit_record(ClusterRecord::NodeLost { node: id }, out);
         }
+        self.suspend_occupancies(id);
         let Some(node) = self.nodes.get_mut(&id) else { return };
         if node.connection.take().is_some() {
             out.push(ClusterAction::Disconnect { node: id });
@@ -130,6 +131,7 @@ impl Cluster {
             self.lose_node_shares(now, job, id, dc_model::GiveUp::NodeLost, out);
         }
         self.drop_allocation_cores(id);
+        self.drop_unlisted_occupancies(id, out);
         let holders = self.durable.allocations.iter().filter(|(_, held)| held.cpus_by_node.contains_key(&id));
         self.scripts_to_check.extend(holders.map(|(script, _)| script));
         self.update_free_node(id);

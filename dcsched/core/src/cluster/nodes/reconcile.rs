@@ -85,6 +85,7 @@ impl Cluster {
             }
         };
         self.measure_outage(now, id, &registration, out);
+        self.suspend_occupancies(id);
         let away_since = self.last_node_contact(now, id);
         self.on_node_reconnected(now, id, away_since);
         let live = self.nodes.entry(id).or_insert_with(LiveNode::unregistered);
@@ -133,7 +134,8 @@ impl Cluster {
 
     /// Gives a node the cores that it has reported, once no job has any of the old ones.
     pub(crate) fn maybe_change_topology(&mut self, now: Tick, id: NodeId, out: &mut Vec<ClusterAction>) {
-        let Some(live) = self.nodes.get_mut(&id).filter(|live| live.jobs.is_empty()) else { return };
+        let is_idle = self.is_node_idle(id);
+        let Some(live) = self.nodes.get_mut(&id).filter(|_| is_idle) else { return };
         if let Some(next) = live.next_topology.take() {
             live.cores.set_topology(&next.0, next.1);
             self.queue_index.queue_sizes.take();
@@ -359,6 +361,7 @@ impl Cluster {
                 self.step_job(now, id, abandoned_end_event(attempt, outcome), out);
             }
         }
+        self.match_occupancies(now, node, out);
         self.notify_node_usability(now, node, out);
         self.mark_node_reported(now, node, out);
         self.repeat_reboot(node);

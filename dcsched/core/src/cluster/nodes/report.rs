@@ -173,6 +173,7 @@ impl Cluster {
                 if is_heard && !stopped {
                     self.record_ended_before_preemption(id, Some((subtask, attempt)), out);
                 }
+                let exited = outcome;
                 let began =
                     [usage.age_ns, usage.paused_ns, ran_ns].into_iter().fold(now, Tick::saturating_sub);
                 let outcome = match stopped {
@@ -184,6 +185,7 @@ impl Cluster {
                     || is_heard
                         && outcome == dc_model::Outcome::OutOfMemory
                         && self.retry_with_more_memory((now, began), id, (subtask, attempt), out);
+                self.record_status_for_epilogs(id, subtask, exited);
                 if outcome.is_success() && !stopped {
                     self.measure_node_speed(node, id, subtask, ran_ns);
                 } else if !stopped {

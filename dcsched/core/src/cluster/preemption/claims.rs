@@ -248,12 +248,13 @@ impl Cluster {
     }
 
     /// Whether a preemption claim is still worth waiting for: its nodes are usable, and a victim has yet to leave one
-    /// of them.
+    /// of them, or an epilog to end there.
     pub(crate) fn is_claim_pending(&self, claim: &PreemptionClaim) -> bool {
         let is_there =
             |victim: &PreemptionVictim| victim.nodes.iter().any(|node| claim.claimed.contains_key(node));
         claim.claimed.keys().all(|node| self.is_node_usable(*node))
-            && self.preemption.victims.values().any(is_there)
+            && (self.preemption.victims.values().any(is_there)
+                || claim.claimed.keys().any(|node| self.completing_jobs(*node).next().is_some()))
     }
 
     /// The running attempts of a preemption victim, with their jobs.

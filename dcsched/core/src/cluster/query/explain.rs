@@ -253,6 +253,9 @@ impl Cluster {
                 text += &format!("job {job} has {} there\n", count(cores, "core"));
             }
         }
+        text.extend(
+            self.completing_jobs(id).map(|job| format!("job {job} keeps its cores until its epilog ends\n")),
+        );
         text + &self.explain_moves_off_node(id)
     }
 }

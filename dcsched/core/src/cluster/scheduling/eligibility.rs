@@ -348,6 +348,7 @@ impl Cluster {
     pub(crate) fn must_yield_cores(&self, id: JobId, node: NodeId) -> bool {
         (self.job_ahead_of(id).is_some() || self.is_forbidden_by_policy(id, node)) && self.can_yield_cores(id)
             || self.task_allocations.has_any_of(id)
+            || self.occupancies.is_tracked(node) && self.allocation_of(id).is_none() && self.is_array(id)
     }
 
     /// Whether the site's rules would refuse a job the cores that it has on a node.

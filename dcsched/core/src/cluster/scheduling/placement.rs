@@ -67,7 +67,9 @@ impl Cluster {
             // Inside its allocation neither exclusivity nor reservations matter.
             return is_eligible;
         }
-        let is_shared = !request.exclusive || self.jobs_sharing_node(node).all(|other| other == id);
+        let is_shared = !request.exclusive
+            || self.jobs_sharing_node(node).all(|other| other == id)
+                && !self.occupancies.has_kept_cores(node);
         // An exclusive job shares its node with no other.
         let is_taken_exclusively =
             self.sole_job_on(node).is_some_and(|other| other != id && self.is_exclusive(other));

@@ -210,7 +210,7 @@ impl Cluster {
             NodeState::Suspect
         } else if self.is_node_in_service(id) && live.is_some_and(|node| node.next_topology.is_none()) {
             NodeState::Up
-        } else if live.is_some_and(|node| node.jobs.is_empty()) {
+        } else if self.is_node_idle(id) {
             NodeState::Drained
         } else {
             NodeState::Draining

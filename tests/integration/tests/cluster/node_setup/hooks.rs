@@ -1,8 +1,10 @@
 //! Prolog, epilog and health check.
 
-use super::{add_node, dcrun, read, wait_for_node_state};
+use super::gpus::cluster_with_cards;
+use super::{add_node, dcrun, read, sbatch, sorted, wait_for_node_state};
 use dc_integration::{OneHostCluster, until};
 use std::fs;
+use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 /// Installs a script that runs in the cluster's directory; returns its line for dc.toml.
@@ -19,7 +21,7 @@ fn hook(cluster: &OneHostCluster, name: &str, script: &str) -> String {
 #[test]
 fn prolog_and_epilog_surround_a_job_across_a_restart_of_dcd() {
     let mut cluster = OneHostCluster::without_nodes();
-    let note = r#"echo "${0##*/} $DC_JOB_ID $DC_JOB_UID $DC_NODELIST$DC_CONFIG" >>notes"#;
+    let note = r#"echo "${0##*/} $DC_JOB_ID $DC_JOB_UID $DC_NODELIST" >>notes"#;
     let lines =
         hook(&cluster, "prolog", note) + &hook(&cluster, "epilog", &format!("{note}; echo dirty; exit 3"));
     add_node(&mut cluster, "n1", &lines);
@@ -37,7 +39,8 @@ fn prolog_and_epilog_surround_a_job_across_a_restart_of_dcd() {
     );
     let uid = nix::unistd::getuid();
     assert_eq!(read(&cluster, "notes"), format!("prolog 1 {uid} n1\nrank\nrank\nepilog 1 {uid} n1\n"));
-    assert_eq!(fs::read_dir(cluster.path("node-n1/epilogs")).unwrap().count(), 0);
+    let is_forgotten = || fs::read_dir(cluster.path("node-n1/occupancies")).unwrap().count() == 0;
+    until("no occupancy", || is_forgotten().then_some(()));
 }
 
 #[test]
@@ -81,4 +84,120 @@ fn unhealthy_node_gets_no_work_and_is_rechecked() {
     until("the job", || (read(&cluster, "ran") == "ran\n").then_some(()));
     fs::write(cluster.path("sick"), "").unwrap();
     wait_for_node_state(&cluster, "n1", "drained");
+}
+
+fn squeue_states(cluster: &OneHostCluster) -> String {
+    let output = cluster.command("dcrun", &["-h", "-S", "i", "-o", "%i:%t"]).arg0("squeue").output().unwrap();
+    String::from_utf8(output.stdout).unwrap().replace('\n', " ")
+}
+
+fn wait_for_notes(cluster: &OneHostCluster, count: usize) -> String {
+    until("the notes", || Some(read(cluster, "notes")).filter(|notes| notes.lines().count() >= count))
+}
+
+#[test]
+fn cores_memory_and_gpus_stay_taken_during_the_epilog_across_restarts() {
+    let mut cluster = cluster_with_cards();
+    let epilog = r#"[ $SLURM_JOB_ID = 1 ] || exit 0
+        echo "begins $SLURM_JOB_GPUS" >>notes; until [ -e go ]; do sleep 0.05; done; echo ends >>notes"#;
+    let lines = hook(&cluster, "epilog", epilog) + "memory = '100M'";
+    add_node(&mut cluster, "n1", &lines);
+    wait_for_node_state(&cluster, "n1", "up");
+    assert_eq!(sbatch(&cluster, "--gpus 2 --mem 80M", "true"), Some(0));
+    wait_for_notes(&cluster, 1);
+    assert_eq!(sbatch(&cluster, "-W --mem 10M", "echo beside >>notes"), Some(0));
+    for options in ["--mem 10M -c 2", "--mem 10M --gpus 1", "--mem 50M"] {
+        assert_eq!(sbatch(&cluster, options, "echo next >>notes"), Some(0));
+    }
+    let assert_pending = |cluster: &OneHostCluster| {
+        until("pending jobs", || (squeue_states(cluster) == "1:CG 3:PD 4:PD 5:PD ").then_some(()));
+    };
+    assert_pending(&cluster);
+    cluster.kill("dcd");
+    cluster.spawn("dcd", &["--name", "n1"]);
+    until("the registration", || read(&cluster, "dcd--namen1.log").contains("registered").then_some(()));
+    assert_pending(&cluster);
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    assert_pending(&cluster);
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(wait_for_notes(&cluster, 6), "begins 0,1\nbeside\nends\nnext\nnext\nnext\n");
+}
+
+#[test]
+fn no_job_follows_a_failed_epilog_until_the_node_is_resumed() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let lines = hook(&cluster, "epilog", "[ $SLURM_JOB_ID != 1 ]") + "health_resume = true";
+    for _ in 0..2 {
+        assert_eq!(sbatch(&cluster, "--exclusive", "echo $SLURM_JOB_ID >>notes"), Some(0));
+    }
+    add_node(&mut cluster, "n1", &lines);
+    assert_eq!(wait_for_node_state(&cluster, "n1", "drained")["reason"], "epilog of job 1: exit status 1");
+    until("a pending job", || (squeue_states(&cluster) == "2:PD ").then_some(()));
+    assert_eq!(read(&cluster, "notes"), "1\n");
+    assert_eq!(cluster.run_captured("dcctl", &["resume", "n1"]).0, 0);
+    assert_eq!(wait_for_notes(&cluster, 2), "1\n2\n");
+}
+
+#[test]
+fn hooks_run_once_for_each_node_of_a_script_and_each_task() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let note = "echo $SLURMD_NODENAME $SLURM_SCRIPT_CONTEXT $SLURM_JOB_NODELIST $SLURM_ARRAY_TASK_ID \
+                $SLURM_JOB_EXIT_CODE2 >>notes";
+    let lines = hook(&cluster, "prolog", note) + &hook(&cluster, "epilog", note);
+    for name in ["n1", "n2"] {
+        add_node(&mut cluster, name, &lines);
+        wait_for_node_state(&cluster, name, "up");
+    }
+    let steps = "for _ in 1 2; do srun -N 1 -n 1 -w n1 echo step >>notes; done; exit 3";
+    assert_eq!(sbatch(&cluster, "-W -N 2", steps), Some(3));
+    let notes = wait_for_notes(&cluster, 6);
+    let lines: Vec<_> = notes.lines().collect();
+    assert_eq!(
+        lines.chunks(2).map(|pair| sorted(&pair.join("\n")).join(", ")).collect::<Vec<_>>(),
+        [
+            "n1 prolog_slurmd n[1-2], n2 prolog_slurmd n[1-2]",
+            "step, step",
+            "n1 epilog_slurmd n[1-2] 3:0, n2 epilog_slurmd n[1-2] 3:0"
+        ]
+    );
+    fs::remove_file(cluster.path("notes")).unwrap();
+    assert_eq!(sbatch(&cluster, "-W -w n2 -c 2 -a 4,7", "echo task >>notes"), Some(0));
+    let of_task = |index| format!("n2 prolog_slurmd n2 {index}\ntask\nn2 epilog_slurmd n2 {index} 0:0\n");
+    assert_eq!(wait_for_notes(&cluster, 6), of_task(4) + &of_task(7));
+}
+
+#[test]
+fn directories_and_patterns_run_each_program_until_one_fails() {
+    let mut cluster = OneHostCluster::without_nodes();
+    fs::create_dir(cluster.path("d")).unwrap();
+    for name in ["d/1", "d/2", "d/3", "d/.hidden"] {
+        hook(&cluster, name, "echo ${0##*/} >>notes; [ $SLURM_SCRIPT_CONTEXT${0##*/} != epilog_slurmd2 ]");
+    }
+    add_node(&mut cluster, "n1", "prolog = 'd'\nepilog = 'd/*'");
+    assert_eq!(dcrun(&cluster, "", "echo job >>notes").0, 0);
+    assert_eq!(wait_for_node_state(&cluster, "n1", "drained")["reason"], "epilog of job 1: 2: exit status 1");
+    assert_eq!(read(&cluster, "notes"), "1\n2\n3\njob\n3\n2\n");
+}
+
+#[test]
+fn health_resume_ends_only_the_drain_of_a_check() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let lines = hook(&cluster, "health", "echo >>checks; ! cat sick")
+        + "health_interval = '50ms'\nhealth_resume = true";
+    add_node(&mut cluster, "n1", &lines);
+    let set_sick = |is_sick| {
+        if is_sick { fs::write(cluster.path("sick"), "") } else { fs::remove_file(cluster.path("sick")) }
+            .unwrap();
+        let checks = read(&cluster, "checks").len();
+        until("two checks", || (read(&cluster, "checks").len() > checks + 2).then_some(()));
+    };
+    set_sick(true);
+    wait_for_node_state(&cluster, "n1", "drained");
+    set_sick(false);
+    wait_for_node_state(&cluster, "n1", "up");
+    set_sick(true);
+    assert_eq!(cluster.run_captured("dcctl", &["drain", "n1", "--reason", "health check: mine"]).0, 0);
+    [false, true, false].into_iter().for_each(set_sick);
+    assert_eq!(wait_for_node_state(&cluster, "n1", "drained")["reason"], "by request: health check: mine");
 }

@@ -3,6 +3,7 @@
 
 mod enforce;
 mod failures;
+mod hooks;
 mod scripts;
 mod set_up;
 mod site;

@@ -120,6 +120,11 @@ impl MultiUserSite {
     /// Starts a scheduler host and three nodes, with the dc.toml and the steps of the README. Homes are not shared.
     /// `scheduler_keys` are further lines of `[scheduler]`.
     pub fn start_four_hosts(what: &str, scheduler_keys: &str) -> Option<Self> {
+        Self::start_four_prepared_hosts(what, scheduler_keys, "")
+    }
+
+    /// As [`Self::start_four_hosts`]; root runs the script on each node before its dcd starts.
+    pub fn start_four_prepared_hosts(what: &str, scheduler_keys: &str, script: &str) -> Option<Self> {
         let mut site =
             Self { net: VirtualNetwork::with_host_count(what, 4)?, dcsched: None, dcds: BTreeMap::new() };
         let page = fs::read_to_string(workspace_root().join("contrib/systemd/README.md")).unwrap();
@@ -132,6 +137,7 @@ impl MultiUserSite {
             let token = site.as_user("root", "dcsched").args("token").run().assert_status(0).stdout;
             let _ =
                 site.as_user_on(index, "root", "dcd").args("join").arg(token.trim()).run().assert_status(0);
+            let _ = site.net.host(index).sh(script).run().assert_status(0);
             site.dcds.insert(label, site.start_service(index, "dcd", ""));
         }
         site.wait_for_nodes(3);

@@ -1,0 +1,149 @@
+//! This node's occupancies, in memory and on its disk.
+
+use super::files::OccupancyFiles;
+use super::protocol_6::DeferredOpen;
+use dc_model::cluster::occupancy::{
+    JobWaitStatus, Occupancy, OccupancyPhase, OccupancyRecord, OccupancyState,
+};
+use std::collections::BTreeMap;
+use std::path::Path;
+use tracing::warn;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum OccupancyStage {
+    BeforeProlog,
+    Prolog,
+    Running,
+    Epilog,
+    Done,
+}
+
+#[derive(Debug)]
+pub(super) struct NodeOccupancy {
+    pub record: OccupancyRecord,
+    pub stage: OccupancyStage,
+    /// Why the last hook that has failed did so; empty if none has.
+    pub failure: String,
+    /// When this dcd learned that the job has left.
+    pub ended_ns: Option<u64>,
+    /// The occupancies whose epilogs must end before this prolog.
+    pub earlier_epilogs: Vec<u64>,
+    /// dcd has made this occupancy for a starter, and the scheduler does not know of it.
+    pub is_of_protocol_6: bool,
+    pub deferred_open: Option<DeferredOpen>,
+}
+
+impl NodeOccupancy {
+    fn new(record: OccupancyRecord, now: u64) -> Self {
+        Self {
+            stage: OccupancyStage::BeforeProlog,
+            failure: String::new(),
+            ended_ns: record.end.map(|_| now),
+            earlier_epilogs: Vec::new(),
+            is_of_protocol_6: record.occupancy.cpus.is_empty(),
+            deferred_open: None,
+            record,
+        }
+    }
+
+    pub fn state(&self) -> OccupancyState {
+        let phase = match self.stage {
+            OccupancyStage::Done => OccupancyPhase::Done,
+            _ if self.record.end.is_some() => OccupancyPhase::Epilog,
+            OccupancyStage::BeforeProlog | OccupancyStage::Prolog => OccupancyPhase::Prolog,
+            OccupancyStage::Running | OccupancyStage::Epilog => OccupancyPhase::Running,
+        };
+        OccupancyState { phase, failure: self.failure.clone() }
+    }
+}
+
+#[derive(Debug)]
+pub struct NodeOccupancies {
+    entries: BTreeMap<u64, NodeOccupancy>,
+    pub(super) files: OccupancyFiles,
+    /// The connected scheduler was sent the list.
+    pub(super) is_listed: bool,
+}
+
+impl NodeOccupancies {
+    /// Reads those of earlier dcds. Each goes through its stages again, and the results of its hooks are on disk.
+    pub fn load(state_dir: &Path, now: u64) -> Self {
+        let files = OccupancyFiles::new(state_dir);
+        let entries = files.load().into_iter().map(|it| (it.occupancy.number, NodeOccupancy::new(it, now)));
+        let mut all = Self { entries: entries.collect(), files, is_listed: false };
+        all.take_over_epilog_files(state_dir);
+        all
+    }
+
+    /// The jobs and tasks that have a part of this node, whether or not anything of theirs runs here.
+    pub fn current(&self) -> impl Iterator<Item = &Occupancy> {
+        self.all().filter(|it| it.record.end.is_none()).map(|it| &it.record.occupancy)
+    }
+
+    pub(super) fn all(&self) -> impl Iterator<Item = &NodeOccupancy> {
+        self.entries.values()
+    }
+
+    /// Those that wait for something else than a hook or the scheduler.
+    pub(super) fn waiting(&self) -> Vec<u64> {
+        let waits = |it: &&NodeOccupancy| {
+            it.stage == OccupancyStage::BeforeProlog || it.record.end.is_some() || it.is_of_protocol_6
+        };
+        self.all().filter(waits).map(|it| it.record.occupancy.number).collect()
+    }
+
+    pub(super) fn get(&self, number: u64) -> Option<&NodeOccupancy> {
+        self.entries.get(&number)
+    }
+
+    pub(super) fn get_mut(&mut self, number: u64) -> Option<&mut NodeOccupancy> {
+        self.entries.get_mut(&number)
+    }
+
+    /// With `has_several_users` the prolog also waits for the running epilogs of the same user: having found no other
+    /// job of the user here, these may kill all that the user runs.
+    pub(super) fn begin(&mut self, record: OccupancyRecord, has_several_users: bool) {
+        let (new, number) = (&record.occupancy, record.occupancy.number);
+        if let Some(known) = self.entries.get_mut(&number) {
+            (known.record.occupancy, known.record.variables) = (record.occupancy, record.variables);
+            return self.save(number);
+        }
+        if !record.needs_prolog && !new.cpus.is_empty() {
+            let is_replaced =
+                |it: &&NodeOccupancy| it.is_of_protocol_6 && it.record.occupancy.uuid == new.uuid;
+            let replaced: Vec<_> =
+                self.all().filter(is_replaced).map(|it| it.record.occupancy.number).collect();
+            replaced.into_iter().for_each(|number| self.forget(number));
+        }
+        let is_earlier = |old: &&Occupancy| {
+            (old.uuid, old.task) == (new.uuid, new.task)
+                || !old.cpus.intersection(&new.cpus).is_empty()
+                || has_several_users && old.uid == new.uid
+        };
+        let ended = self.all().filter(|it| it.record.end.is_some()).map(|it| &it.record.occupancy);
+        let earlier_epilogs = ended.filter(is_earlier).map(|it| it.number).collect();
+        let saved = self.files.save(&record);
+        let failure = saved.err().map(|why| format!("prolog of job {}: {why}", new.job)).unwrap_or_default();
+        self.entries
+            .insert(number, NodeOccupancy { earlier_epilogs, failure, ..NodeOccupancy::new(record, 0) });
+    }
+
+    pub(super) fn end(&mut self, number: u64, status: JobWaitStatus, now: u64) {
+        if let Some(entry) = self.entries.get_mut(&number).filter(|it| it.record.end.is_none()) {
+            (entry.record.end, entry.ended_ns) = (Some(status), Some(now));
+            self.save(number);
+        }
+    }
+
+    pub(super) fn forget(&mut self, number: u64) {
+        self.entries.remove(&number);
+        self.files.remove(number);
+    }
+
+    /// A failure is not fatal: the scheduler repeats what the file lacks.
+    fn save(&self, number: u64) {
+        if let Some(Err(error)) = self.get(number).map(|entry| self.files.save(&entry.record)) {
+            warn!("{error}");
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The list of a job's files: the directory `/dev/shm/.dc-UID-JOB`, which exists once it has any. Each has a symbolic link
+//! there, named `RUN-INODE`.
+
+use super::{SHM_DIR, creator};
+use dc_model::JobUuid;
+use dc_model::node::tmpdir::TMPDIR_VARIABLES;
+use nix::unistd::geteuid;
+use std::fs::{self, DirBuilder};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
+use std::path::{Path, PathBuf};
+
+/// The run of files that last until the job's starter ends.
+const WHOLE_JOB: &str = "job";
+
+#[derive(Debug)]
+pub(super) struct ShmFile {
+    pub path: PathBuf,
+    pub inode: u64,
+}
+
+impl ShmFile {
+    /// Whether the name still belongs to the listed file.
+    fn exists(&self) -> bool {
+        fs::symlink_metadata(&self.path).is_ok_and(|it| it.ino() == self.inode)
+    }
+}
+
+/// A run of a script or of an array's task, named as its TMPDIR is, or a whole job.
+#[derive(Clone, Debug)]
+pub(super) struct ShmFileOwner {
+    /// The first digits of the job's UUID.
+    job: String,
+    run: String,
+}
+
+impl ShmFileOwner {
+    pub fn whole_job(job: JobUuid) -> Self {
+        Self { job: format!("{:.8}", job.to_string()), run: WHOLE_JOB.to_owned() }
+    }
+
+    /// The run of the script that a process with these variables belongs to.
+    pub fn from_environment<'a>(mut variables: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
+        let dir =
+            variables.find_map(|it| it.strip_prefix(TMPDIR_VARIABLES[0].as_bytes())?.strip_prefix(b"="))?;
+        let mut parts = std::str::from_utf8(dir).ok()?.rsplit('/');
+        let (run, (_, job)) = (parts.next()?, parts.next()?.rsplit_once('-')?);
+        Some(Self { job: job.to_owned(), run: run.to_owned() })
+    }
+
+    fn list_path(&self) -> PathBuf {
+        Path::new(SHM_DIR).join(format!(".dc-{}-{}", geteuid(), self.job))
+    }
+
+    /// The list, unless it is missing or another user has made one under its name.
+    fn trusted_list(&self) -> Option<PathBuf> {
+        let is_own = |it: fs::Metadata| it.is_dir() && it.uid() == geteuid().as_raw();
+        Some(self.list_path()).filter(|list| fs::symlink_metadata(list).is_ok_and(is_own))
+    }
+
+    /// The links of the list, each with its run and its file.
+    fn entries(&self) -> Vec<(PathBuf, String, ShmFile)> {
+        let links =
+            self.trusted_list().and_then(|list| fs::read_dir(list).ok()).into_iter().flatten().flatten();
+        let entry = |link: fs::DirEntry| {
+            let name = link.file_name();
+            let (run, inode) = name.to_str()?.rsplit_once('-')?;
+            let file = ShmFile { path: fs::read_link(link.path()).ok()?, inode: inode.parse().ok()? };
+            Some((link.path(), run.to_owned(), file))
+        };
+        links.filter_map(entry).collect()
+    }
+
+    /// Lists a file. Most programs remove their files themselves, so now and then the links of those are dropped.
+    pub fn add(&self, file: &ShmFile) {
+        const FILES_PER_PRUNING: u64 = 64;
+        let _ = DirBuilder::new().mode(0o700).create(self.list_path());
+        if let Some(list) = self.trusted_list() {
+            let _ = symlink(&file.path, list.join(format!("{}-{}", self.run, file.inode)));
+        }
+        if file.inode.is_multiple_of(FILES_PER_PRUNING) {
+            self.entries().iter().filter(|it| !it.2.exists()).for_each(|it| _ = fs::remove_file(&it.0));
+        }
+    }
+}
+
+/// Removes the files of one run of a job, or all of them and their list. A file that a process still uses stays; if a
+/// run has ended, that may be a step which is being killed, so it stays listed.
+pub fn remove_shm_files(job: JobUuid, run: Option<&str>) {
+    let owner = ShmFileOwner::whole_job(job);
+    let Some(list) = owner.trusted_list() else { return };
+    let mut entries = owner.entries();
+    entries.retain(|it| run.is_none_or(|run| run == it.1));
+    let in_use = entries.iter().any(|it| it.2.exists()).then(|| creator::inodes_in_use(&[])).flatten();
+    for (link, _, file) in entries {
+        if file.exists() && in_use.as_ref().is_some_and(|used| !used.contains(&file.inode)) {
+            let _ = fs::remove_file(&file.path);
+        }
+        if run.is_none() || !file.exists() {
+            let _ = fs::remove_file(link);
+        }
+    }
+    if run.is_none() {
+        let _ = fs::remove_dir(list);
+    }
+}

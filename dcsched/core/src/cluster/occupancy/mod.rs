@@ -1,0 +1,94 @@
+//! Jobs' occupancies of nodes ([`dc_model::cluster::occupancy`]). Launches wait for the prolog, and what a job gives
+//! back stays taken until the epilog has ended. docs/design/occupancy-states.md has the tables.
+
+mod begin;
+mod end;
+mod launches;
+mod listing;
+mod table;
+
+#[cfg(test)]
+mod tests;
+
+pub(crate) use launches::HeldLaunches;
+pub(crate) use table::OccupancyTable;
+
+use super::{Cluster, ClusterAction, JobId, NodeId};
+use dc_model::cluster::occupancy::{OccupancyPhase, OccupancyReport, OccupancyState};
+use dc_model::{SubtaskId, Tick};
+
+/// Whose occupancy it is: a job, and the index of its task if it is an array.
+type Occupant = (JobId, Option<u32>);
+
+impl Cluster {
+    /// The occupant for which a job's subtask runs.
+    fn occupant_of(&self, id: JobId, subtask: SubtaskId) -> Occupant {
+        let Some(view) = self.job(id) else { return (id, None) };
+        let request = view.resource_request();
+        match self.allocation_of(id) {
+            Some(outer) if self.allocations.contains_key(&outer) => (outer, None),
+            Some(outer) => (outer, request.parent_task()),
+            None => (id, view.job().and_then(|job| job.spec().options.array.as_ref()?.index(subtask))),
+        }
+    }
+
+    pub(super) fn on_occupancy_report(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        report: OccupancyReport,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        match report {
+            OccupancyReport::List(_) if self.nodes.get(&node).is_none_or(|it| it.has_listed_attempts()) => {}
+            OccupancyReport::List(all) => self.occupancies.on_listed(node, all),
+            OccupancyReport::Changed { number, state } => {
+                self.on_occupancy_changed(now, (node, number), &state, out)
+            }
+        }
+    }
+
+    fn on_occupancy_changed(
+        &mut self,
+        now: Tick,
+        (node, number): table::OccupancyKey,
+        state: &OccupancyState,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(live) = self.occupancies.get_mut((node, number)) else { return };
+        live.set_state(state);
+        let (occupant, phase) = (live.occupant(), live.phase);
+        if !self.occupancies.is_tracked(node) {
+            return;
+        }
+        match phase {
+            OccupancyPhase::Running if state.failure.is_empty() => self.release_launches(occupant, out),
+            OccupancyPhase::Running => self.on_prolog_failed(now, node, occupant, &state.failure, out),
+            OccupancyPhase::Done => self.on_epilog_ended((node, number), out),
+            OccupancyPhase::Prolog | OccupancyPhase::Epilog => {}
+        }
+    }
+
+    /// The tasks of a job, or the job itself, whose epilogs are due or running, each with its node.
+    pub fn completing_nodes(&self, id: JobId) -> impl Iterator<Item = (Option<u32>, NodeId)> {
+        self.occupancies.of_job(id).filter(|(_, it)| it.has_left).map(|(key, it)| (it.occupant().1, key.0))
+    }
+
+    /// The jobs whose epilogs are due or running on a node.
+    pub(crate) fn completing_jobs(&self, node: NodeId) -> impl Iterator<Item = JobId> {
+        self.occupancies.on_node(node).filter(|(_, it)| it.has_left).map(|(_, it)| it.occupant().0)
+    }
+
+    /// Whether no job has cores of a node, and no epilog is due there.
+    #[must_use]
+    pub fn is_node_idle(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|it| it.jobs.is_empty())
+            && self.occupancies.on_node(node).next().is_none()
+    }
+
+    /// Whether the job has an occupancy of the node, so that the node's hooks may ask about it.
+    #[must_use]
+    pub fn occupies_node(&self, id: JobId, node: NodeId) -> bool {
+        self.occupancies.of_job(id).any(|(key, _)| key.0 == node)
+    }
+}

@@ -1,0 +1,182 @@
+//! The occupancies of all nodes, by node and by job.
+
+use super::Occupant;
+use crate::cluster::{JobId, NodeId};
+use dc_model::cluster::occupancy::{JobWaitStatus, Occupancy, OccupancyPhase, OccupancyState};
+use dc_model::{Attempt, SubtaskId, Tick};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A node, and the number of an occupancy there.
+pub(super) type OccupancyKey = (NodeId, u64);
+
+#[derive(Debug)]
+pub(super) struct LiveOccupancy {
+    pub description: Occupancy,
+    pub needs_prolog: bool,
+    /// As the node has last reported it.
+    pub phase: OccupancyPhase,
+    pub has_failed: bool,
+    /// The job has left the node, and will not return to this occupancy.
+    pub has_left: bool,
+    /// The cores that the job has.
+    pub held: BTreeSet<u32>,
+    /// The cores and memory that the job has given back, which stay taken in the node's pool.
+    pub kept: (Vec<u32>, u64),
+    /// The attempt of an array's task.
+    pub attempt: Option<(SubtaskId, Attempt)>,
+    pub status: Option<JobWaitStatus>,
+    /// The subtask whose failure `status` has.
+    pub failed_subtask: Option<SubtaskId>,
+    is_listed: bool,
+}
+
+impl LiveOccupancy {
+    pub fn new(description: Occupancy, needs_prolog: bool) -> Self {
+        Self {
+            description,
+            needs_prolog,
+            phase: OccupancyPhase::Prolog,
+            has_failed: false,
+            has_left: false,
+            held: BTreeSet::new(),
+            kept: (Vec::new(), 0),
+            attempt: None,
+            status: None,
+            failed_subtask: None,
+            is_listed: true,
+        }
+    }
+
+    pub fn occupant(&self) -> Occupant {
+        (self.description.job, self.description.task)
+    }
+
+    pub fn set_state(&mut self, state: &OccupancyState) {
+        (self.phase, self.has_failed) = (state.phase, !state.failure.is_empty());
+        self.has_left |= state.phase >= OccupancyPhase::Epilog;
+    }
+}
+
+#[derive(Default, Debug)]
+pub(crate) struct OccupancyTable {
+    all: BTreeMap<OccupancyKey, LiveOccupancy>,
+    by_occupant: BTreeSet<(Occupant, OccupancyKey)>,
+    /// The nodes that have asked for occupancies, each with whether it has finished registering.
+    nodes: BTreeMap<NodeId, bool>,
+    last_number: u64,
+    /// Occupancies of which the node is yet to be told that they have begun or grown.
+    pub(super) unsent_begins: BTreeSet<OccupancyKey>,
+    pub(super) unsent_ends: BTreeSet<OccupancyKey>,
+    /// Failed occupancies, each with the journal's sequence number at which the node's drain is durable.
+    pub(super) awaiting_drain: Vec<(u64, OccupancyKey)>,
+}
+
+impl OccupancyTable {
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty()
+    }
+
+    /// Whether jobs get occupancies of this node.
+    pub fn is_tracked(&self, node: NodeId) -> bool {
+        self.nodes.get(&node) == Some(&true)
+    }
+
+    pub fn has_kept_cores(&self, node: NodeId) -> bool {
+        self.on_node(node).any(|(_, it)| !it.kept.0.is_empty())
+    }
+
+    /// Time only moves forward, also across restarts, so no earlier scheduler has used the number.
+    pub(super) fn next_number(&mut self, now: Tick) -> u64 {
+        self.last_number = now.max(self.last_number.saturating_add(1));
+        self.last_number
+    }
+
+    pub(super) fn insert(&mut self, node: NodeId, live: LiveOccupancy) -> OccupancyKey {
+        let key = (node, live.description.number);
+        self.last_number = self.last_number.max(key.1);
+        self.by_occupant.insert((live.occupant(), key));
+        self.all.insert(key, live);
+        key
+    }
+
+    pub(super) fn remove(&mut self, key: OccupancyKey) -> Option<LiveOccupancy> {
+        let live = self.all.remove(&key)?;
+        self.by_occupant.remove(&(live.occupant(), key));
+        Some(live)
+    }
+
+    pub(super) fn get(&self, key: OccupancyKey) -> Option<&LiveOccupancy> {
+        self.all.get(&key)
+    }
+
+    pub(super) fn get_mut(&mut self, key: OccupancyKey) -> Option<&mut LiveOccupancy> {
+        self.all.get_mut(&key)
+    }
+
+    pub(super) fn on_node(&self, node: NodeId) -> impl Iterator<Item = (OccupancyKey, &LiveOccupancy)> {
+        self.all.range((node, 0)..=(node, u64::MAX)).map(|(key, live)| (*key, live))
+    }
+
+    pub(super) fn of_job(&self, id: JobId) -> impl Iterator<Item = (OccupancyKey, &LiveOccupancy)> {
+        let all = self.by_occupant.range(((id, None), (0, 0))..).take_while(move |it| it.0.0 == id);
+        all.map(|(_, key)| (*key, &self.all[key]))
+    }
+
+    /// The occupancies that an occupant has not left.
+    pub(super) fn current(&self, occupant: Occupant) -> impl Iterator<Item = (OccupancyKey, &LiveOccupancy)> {
+        let all = self.by_occupant.range((occupant, (0, 0))..=(occupant, (NodeId::MAX, u64::MAX)));
+        all.map(|(_, key)| (*key, &self.all[key])).filter(|(_, it)| !it.has_left)
+    }
+
+    pub(super) fn current_on(&self, occupant: Occupant, node: NodeId) -> Option<OccupancyKey> {
+        let all = self.by_occupant.range((occupant, (node, 0))..=(occupant, (node, u64::MAX)));
+        all.map(|(_, key)| *key).find(|key| !self.all[key].has_left)
+    }
+
+    /// The occupancies of a node that a job or its tasks have not left.
+    pub(super) fn current_of_job(&self, id: JobId, node: NodeId) -> Vec<OccupancyKey> {
+        self.on_node(node)
+            .filter(|(_, it)| it.occupant().0 == id && !it.has_left)
+            .map(|(key, _)| key)
+            .collect()
+    }
+
+    pub(super) fn mark_left(&mut self, key: OccupancyKey) {
+        self.all.entry(key).and_modify(|live| (live.has_left, live.held) = (true, BTreeSet::new()));
+        self.unsent_ends.insert(key);
+    }
+
+    /// Stops tracking a node until it has registered again. Returns the cores and memory that were kept there.
+    pub(super) fn suspend_node(&mut self, node: NodeId) -> Vec<(Vec<u32>, u64)> {
+        self.nodes.remove(&node);
+        self.unsent_begins.retain(|key| key.0 != node);
+        self.unsent_ends.retain(|key| key.0 != node);
+        self.awaiting_drain.retain(|(_, key)| key.0 != node);
+        let suspend = |(_, live): (_, &mut LiveOccupancy)| {
+            (live.is_listed, live.held) = (false, BTreeSet::new());
+            std::mem::take(&mut live.kept)
+        };
+        self.all.range_mut((node, 0)..=(node, u64::MAX)).map(suspend).collect()
+    }
+
+    pub(super) fn on_listed(&mut self, node: NodeId, listed: Vec<(Occupancy, OccupancyState)>) {
+        self.nodes.insert(node, false);
+        for (description, state) in listed {
+            let known = self.remove((node, description.number));
+            let mut live = LiveOccupancy::new(description, true);
+            if let Some(known) = known {
+                (live.has_left, live.status, live.failed_subtask) =
+                    (known.has_left, known.status, known.failed_subtask);
+            }
+            live.set_state(&state);
+            self.insert(node, live);
+        }
+    }
+
+    /// Drops the occupancies that a node has not listed, and tracks it if it has sent a list. Returns their occupants.
+    pub(super) fn finish_listing(&mut self, node: NodeId) -> Vec<Occupant> {
+        self.nodes.entry(node).and_modify(|is_tracked| *is_tracked = true);
+        let unlisted: Vec<_> = self.on_node(node).filter(|(_, it)| !it.is_listed).map(|it| it.0).collect();
+        unlisted.into_iter().filter_map(|key| Some(self.remove(key)?.occupant())).collect()
+    }
+}
