@@ -78,6 +78,8 @@ pub enum ClusterError {
     #[error("the scheduler at {place} must be upgraded for this form of --dependency")]
     DependencyUnsupported { place: String },
     /// A message could not be sent.
+    #[error("a node's key may not ask for this: run the command on a host where this user has a key")]
+    NotWithNodeKey,
     #[error("cannot send the request to the scheduler at {place}: {source}")]
     Send { place: String, source: FrameSendError },
     /// A request contains a value that no scheduler accepts.

@@ -5,7 +5,7 @@ use super::leader::BackgroundLeaderSearch;
 use crate::{ClusterError, InterruptSource, SchedulerTarget};
 use dc_config::ServiceEndpoint;
 use dc_leader::{LEADER_SILENCE_TIMEOUT, LeaderConnection, now_ns};
-use dc_model::cluster::client::ALLOCATIONS_SINCE_VERSION;
+use dc_model::cluster::client::{ALLOCATIONS_SINCE_VERSION, NODE_COMMAND_KINDS};
 use dc_model::cluster::{FromClient, ToClient};
 use dc_net::{LinkConn, LinkEvent};
 use nix::poll::PollFlags;
@@ -21,6 +21,7 @@ pub struct SchedulerConnection {
     conn: LinkConn,
     endpoint: ServiceEndpoint,
     place: String,
+    has_node_key: bool,
     /// The allocation to which node queries are limited.
     pub(crate) allocation: Option<u64>,
     /// The job that this process runs in, and its array task index: see [`SchedulerTarget::own_job`].
@@ -77,6 +78,7 @@ impl SchedulerConnection {
         Self {
             conn,
             place: place.to_string(),
+            has_node_key: target.has_node_key && !matches!(place, ServiceEndpoint::Unix(_)),
             endpoint: place,
             allocation: target.allocation,
             own_job: target.own_job,
@@ -185,6 +187,9 @@ impl SchedulerConnection {
 
     /// Queues a message for sending.
     pub fn send(&mut self, message: &FromClient) -> Result<(), ClusterError> {
+        if self.has_node_key && !NODE_COMMAND_KINDS.contains(&message.kind()) {
+            return Err(ClusterError::NotWithNodeKey);
+        }
         let body = message
             .checked_body()
             .map_err(|source| ClusterError::Unsendable { place: self.place.clone(), source })?;

@@ -1,7 +1,7 @@
 //! Commands of a node's hooks, and those of root on a node, have no key of their own. They use the node's, with which they
 //! may look at the cluster, and drain and resume that node.
 
-use dc_config::{NodeConfigSettings, SiteConfig};
+use dc_config::{NodeConfigSettings, ServiceEndpoint, SiteConfig};
 use dc_net::PeerName;
 use nix::unistd::{Uid, geteuid, gethostname, seteuid};
 use std::ffi::OsString;
@@ -15,7 +15,10 @@ pub(crate) fn node_with_usable_key(
 ) -> Option<NodeConfigSettings> {
     let named = var("SLURMD_NODENAME").and_then(|name| name.into_string().ok());
     let is_in_job = var("DC_SPOOL").is_some();
-    if is_in_job || named.is_none() && !geteuid().is_root() {
+    // On a scheduler's host root is known by the socket, and gets a key there.
+    let is_socket = |place: &ServiceEndpoint| matches!(place, ServiceEndpoint::Unix(path) if path.exists());
+    let is_root_elsewhere = || geteuid().is_root() && !config.client.schedulers.iter().any(is_socket);
+    if is_in_job || named.is_none() && !is_root_elsewhere() {
         return None;
     }
     let host = gethostname().ok()?.into_string().ok()?;

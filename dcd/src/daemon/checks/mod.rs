@@ -110,9 +110,7 @@ impl NodeDaemon {
         if system.checks.file_systems.has_room() {
             system.state.retry_unsaved();
         }
-        if self.agent.is_accepted() {
-            self.report_checks(now);
-        }
+        self.report_checks(now);
     }
 
     fn failing_checks(&self) -> Vec<(NodeCheck, String)> {
@@ -124,6 +122,7 @@ impl NodeDaemon {
         health.map(|reason| (NodeCheck::Health, reason)).into_iter().chain(others).collect()
     }
 
+    /// Without a scheduler it only logs; after a welcome all is reported anew.
     fn report_checks(&mut self, now: u64) {
         let (failing, again_ns) = (self.failing_checks(), now + self.system.check_interval_ns());
         let Self { agent, system, .. } = self;
@@ -143,13 +142,14 @@ impl NodeDaemon {
             }
             system.checks.reported.insert(*check, again_ns);
             system.checks.reported_pass = None;
-            agent.send(system, &FromNode::Unhealthy { reason: reason.clone() }, now);
+            agent.send_if_accepted(system, &FromNode::Unhealthy { reason: reason.clone() }, now);
         }
         let health_resume = system.settings.hooks.health_resume;
         let is_sure =
             !system.awaits_first_checks() && system.checks.unkillable.is_clear(!agent.jobs.is_empty());
         if failing.is_empty()
             && is_sure
+            && agent.is_accepted()
             && !system.settings.is_ephemeral
             && system.uplink.scheduler_version() >= dc_model::VERSION_7
             && system.checks.reported_pass.replace(health_resume) != Some(health_resume)

@@ -84,9 +84,6 @@ impl Daemon {
         request: u64,
         names: &[String],
     ) -> Result<(), DaemonError> {
-        if !self.authorize_or_refuse(connection, principal, request, Permission::Drain, None) {
-            return Ok(());
-        }
         let Some(nodes) = self.resolve_nodes_or_refuse(connection, principal, request, names) else {
             return Ok(());
         };

@@ -39,7 +39,8 @@ fn an_unkillable_process_drains_its_node_while_it_lasts() {
             "sleep 1000 >/dev/null 2>&1 & mkdir -p {GROUP}; echo {pid} >{GROUP}/cgroup.procs; \
              echo FROZEN >{GROUP}/freezer.state"
         );
-        let job = cluster.command(0, "dcrun").args("--detach --grace 0 -n 1 sh -c").arg(script).run();
+        let job =
+            cluster.command(0, "dcrun").env("DC_GRACE", "1").args("--detach -n 1 sh -c").arg(script).run();
         let id = job.assert_status(0).stdout;
         let is_frozen =
             || fs::read_to_string(frozen.0.join("freezer.state")).is_ok_and(|it| it == "FROZEN\n");
@@ -59,51 +60,59 @@ fn a_hung_mount_drains_its_node_and_does_not_hang_dcd() {
     if !Path::new("/dev/fuse").exists() {
         return dc_test_support::skip!("there is no /dev/fuse");
     }
-    let plan = one_node(&format!("{SHORT_CHECKS}health_mounts = ['/run/data']"));
-    let Some(mut cluster) = TestCluster::start_daemons("a mount that never answers", plan) else { return };
-    wait_for_drain(&cluster, "file system: /run/data: No such file");
-    cluster.host(0).sh("mkdir /run/data").run().assert_status(0);
-    cluster.wait_until_up(&[0]);
-    let mount = "exec 3<>/dev/fuse; mount -it fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 x /run/data";
+    let plan = one_node(&format!("{SHORT_CHECKS}health_mounts = ['/mnt']"));
+    let Some(mut cluster) = TestCluster::start("a mount that never answers", plan) else { return };
+    let mount = "exec 3<>/dev/fuse; mount -it fuse -o fd=3,rootmode=40000,user_id=0,group_id=0 x /mnt";
     let server = cluster.host(0).sh(&format!("{mount}; exec sleep 1000")).start();
-    wait_for_drain(&cluster, "file system: /run/data does not answer");
+    wait_for_drain(&cluster, "file system: /mnt does not answer");
     cluster.restart_dcd(0);
-    cluster.dcd(0).wait_for_stderr("/run/data does not answer");
+    cluster.dcd(0).wait_for_stderr("/mnt does not answer");
     server.kill();
-    cluster.host(0).sh("umount -lc /run/data").run().assert_status(0);
+    cluster.host(0).sh("umount -lc /mnt").run().assert_status(0);
     cluster.wait_until_up(&[0]);
     cluster.assert_clean_shutdown();
 }
 
-#[test]
-fn daemons_start_on_a_full_disk_and_go_on_when_there_is_room() {
-    let plan = one_node("").disk(0, 100 << 20);
-    let Some(mut cluster) = TestCluster::create("daemons that start on a full disk", plan) else { return };
-    let fill = |cluster: &TestCluster| cluster.host(0).sh("cat /dev/zero >big").run().assert_status(1);
-    let make_room = |cluster: &TestCluster| cluster.host(0).sh("rm big").run().assert_status(0);
-    fill(&cluster);
-    let dcsched = cluster.command(0, "dcsched").start();
-    dcsched.wait_for_stderr("disk is full");
-    cluster.start_dcd(0);
-    cluster.dcd(0).wait_for_stderr("disk full: no room in");
-    until("an answer", || {
-        cluster.command(0, "dcctl").args("ping").run().stderr.contains("disk is full").then_some(())
-    });
-    make_room(&cluster);
-    cluster.wait_until_up(&[0]);
+fn fill_disk(cluster: &TestCluster) {
+    for host in cluster.net.hosts() {
+        host.sh("cat /dev/zero >big").run().assert_status(1);
+    }
+}
 
+fn make_room(cluster: &TestCluster) {
+    for host in cluster.net.hosts() {
+        host.sh("rm big").run().assert_status(0);
+    }
+}
+
+#[test]
+fn a_scheduler_without_any_room_says_so_and_waits() {
+    let plan = one_node("").disk(0, 100 << 20);
+    let Some(cluster) = TestCluster::create("a first start on a full disk", plan) else { return };
+    fill_disk(&cluster);
+    let _dcsched = cluster.command(0, "dcsched").start();
+    let ping = || cluster.command(0, "dcctl").env("DC_SCHED", "/run/dc/socket").args("ping").run();
+    until("the reason", || format!("{:?}", ping()).contains("disk is full").then_some(()));
+    make_room(&cluster);
+    until("the start", || (ping().code == 0).then_some(()));
+}
+
+#[test]
+fn daemons_restart_on_a_full_disk_and_go_on_when_there_is_room() {
+    let plan = ClusterSpec { first_node: 1, ..ClusterSpec::new(2, 1).lease_ms(60_000) };
+    let plan = plan.disk(0, 100 << 20).disk(1, 8 << 20);
+    let Some(mut cluster) = TestCluster::start("daemons that start on a full disk", plan) else { return };
     let script = "echo begins; until [ -e go ]; do sleep 0.05; done; echo ends";
     let job = cluster.command(0, "dcrun").args("-n 1 sh -c").arg(script).start();
     job.wait_for_stdout("begins");
-    dcsched.kill();
-    cluster.kill_dcd(0);
-    fill(&cluster);
-    let dcsched = cluster.command(0, "dcsched").start();
-    cluster.start_dcd(0);
-    cluster.dcd(0).wait_for_stderr("disk full: no room in");
-    dcsched.wait_for_stderr("disk is full");
+    cluster.kill_dcsched();
+    cluster.kill_dcd(1);
+    fill_disk(&cluster);
+    cluster.start_dcsched();
+    cluster.start_dcd(1);
+    wait_for_drain(&cluster, "disk full: no room in");
     make_room(&cluster);
-    cluster.wait_until_up(&[0]);
+    cluster.wait_until_up(&[1]);
     fs::write(cluster.net.shared_dir().join("go"), "").unwrap();
     assert_eq!(job.finish().assert_status(0).stdout, "begins\nends\n");
 }

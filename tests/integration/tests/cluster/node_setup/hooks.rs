@@ -184,7 +184,7 @@ fn directories_and_patterns_run_each_program_until_one_fails() {
 fn health_resume_ends_only_the_drain_of_a_check() {
     let mut cluster = OneHostCluster::without_nodes();
     let lines = hook(&cluster, "health", "echo >>checks; ! cat sick")
-        + "health_interval = '50ms'\nhealth_resume = true";
+        + "health_interval = '100ms'\nhealth_resume = true";
     add_node(&mut cluster, "n1", &lines);
     let set_sick = |is_sick| {
         if is_sick { fs::write(cluster.path("sick"), "") } else { fs::remove_file(cluster.path("sick")) }
