@@ -212,7 +212,8 @@ fn every_key_is_read_and_its_default_accepted() {
             _ if default.starts_with('"') || default.parse::<f64>().is_ok() => {
                 default.split(';').next().unwrap()
             }
-            "features" => "[]",
+            "features" | "health_mounts" => "[]",
+            "health_resume" => "false",
             "metrics" => "\"[::1]:1\"",
             "listen" => "\"*:1\"",
             _ => "\"h:1\"",
