@@ -64,6 +64,12 @@ printf "#include <dcspool.h>\nint main(void) { return dc_progress(0) != 0; }\n" 
 gcc k.c -ldcspool -o k
 dcrun -n 2 ./k
 test -e /usr/share/zsh/vendor-completions/_dcrun -a -e /usr/share/fish/vendor_completions.d/dcctl.fish
+for shell in $(ls /bin/sh /bin/tcsh /bin/fish); do
+    install /dev/null /usr/bin/sbatch
+    test "$(echo "printenv PATH" | $shell -l | grep -c dc/slurm)" = 0
+    rm /usr/bin/sbatch
+    echo "/usr/bin/which sbatch" | $shell -l | grep -x /usr/libexec/dc/slurm/sbatch
+done
 man -w dcrun dcsched >/dev/null || test ! -e /usr/bin/man
 bash -eu -c ". /usr/share/bash-completion/completions/dcctl
     COMP_LINE=\"dcctl dr\" COMP_POINT=8; _dc dcctl dr; echo completes \${COMPREPLY[*]}
