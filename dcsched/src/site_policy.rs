@@ -1,7 +1,7 @@
 //! Converts the tables of dc-queues(7) into the core's policy: user names into uids, and local times into scheduler
 //! ticks.
 
-use dc_config::policy::WeeklyHours;
+use dc_config::policy::{PolicySettings, WeeklyHours, group_name};
 use dc_config::{NODES_MAX, SiteConfig, SocketUsers};
 use dc_model::Tick;
 use dc_model::cluster::BudgetPeriod;
@@ -14,7 +14,8 @@ use dcsched_core::cluster::{
 use jiff::civil::{Date, DateTime};
 use jiff::{ToSpan, Zoned};
 use nix::unistd::User;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::zip;
 use std::ops::Range;
 
 const NS_PER_MS: u64 = 1_000_000;
@@ -42,13 +43,18 @@ fn node_allow_list(list: Option<&str>) -> AllowList<String> {
     to_allow_list(list.map(|list| hostlist::parse(list, NODES_MAX).unwrap_or_default()))
 }
 
-fn user_allow_list(names: Option<&[String]>, unknown: &mut BTreeSet<String>) -> AllowList<u32> {
+/// The users of a list, without the members of its groups.
+fn user_ids(names: &[String], unknown: &mut BTreeSet<String>) -> BTreeSet<u32> {
     let uid = |name: &String| {
         let uid = name.parse().ok().or_else(|| Some(User::from_name(name).ok()??.uid.as_raw()));
         unknown.extend(uid.is_none().then(|| name.clone()));
         uid
     };
-    to_allow_list(names.map(|names| names.iter().filter_map(uid)))
+    names.iter().filter(|name| group_name(name).is_none()).filter_map(uid).collect()
+}
+
+fn user_allow_list(names: Option<&[String]>, unknown: &mut BTreeSet<String>) -> AllowList<u32> {
+    to_allow_list(names.map(|names| user_ids(names, unknown)))
 }
 
 /// The first day of the period that has this day.
@@ -80,9 +86,14 @@ impl SitePolicy {
                 memory_default: it.memory_default.unwrap_or_default(),
                 memory_max: it.memory_max.unwrap_or_default(),
                 cores_per_gpu: it.cores_per_gpu.unwrap_or(0) as u32,
+                has_whole_nodes: it.allocates_whole_nodes,
+                nodes_max: it.nodes_max.unwrap_or(0) as u32,
             },
             charge_weights: it.charge_weights,
-            per_user: limits(it.jobs_per_user, it.cores_per_user, it.gpus_per_user),
+            per_user: JobLimits {
+                runs: it.running_per_user,
+                ..limits(it.jobs_per_user, it.cores_per_user, it.gpus_per_user)
+            },
             per_account: limits(it.jobs_per_account, it.cores_per_account, it.gpus_per_account),
             preempts: it
                 .preempts
@@ -97,11 +108,17 @@ impl SitePolicy {
             name: it.name.clone(),
             parent: it.parent.map_or(0, |at| at + 1),
             users: user_allow_list(it.users.as_deref(), &mut unknown),
+            default_for: user_ids(&it.default_for, &mut unknown),
             shares: it.shares,
             budget: it.budget,
             gpu_budget: it.gpu_budget,
             budget_period: it.budget_period,
             limits: limits(it.jobs, it.cores, it.gpus),
+            per_user: JobLimits {
+                runs: it.running_per_user,
+                ..limits(it.jobs_per_user, it.cores_per_user, it.gpus_per_user)
+            },
+            time_max_ns: it.time_max.map(|ms| ms * NS_PER_MS),
         });
         let accounts = [AccountPolicy::default()].into_iter().chain(accounts).collect();
         let qos = order.qos.iter().map(|it| QosPolicy {
@@ -198,6 +215,33 @@ impl SitePolicy {
             maintenance: maintenance.chain(reserved).collect(),
             unknown_users: unknown,
         }
+    }
+
+    /// This policy with the members of Unix groups in the lists of users that name these groups. `settings` are those
+    /// that it was made from.
+    #[must_use]
+    pub fn with_group_members(&self, settings: &PolicySettings, members: &BTreeMap<&str, Vec<u32>>) -> Self {
+        let add = |uids: &mut BTreeSet<u32>, names: &[String]| {
+            uids.extend(names.iter().filter_map(|name| members.get(group_name(name)?)).flatten());
+        };
+        let admit = |list: &mut AllowList<u32>, names: &Option<Vec<String>>| {
+            if let (AllowList::Only(uids), Some(names)) = (list, names) {
+                add(uids, names);
+            }
+        };
+        let mut all = self.clone();
+        let SchedulingPolicy { queues, accounts, qos, operator_reservations, .. } = &mut all.policy;
+        zip(queues, &settings.queues).for_each(|(it, set)| admit(&mut it.users, &set.users));
+        zip(qos, &settings.qos).for_each(|(it, set)| admit(&mut it.users, &set.users));
+        zip(operator_reservations, &settings.reservations)
+            .for_each(|(it, set)| admit(&mut it.users, &set.users));
+        zip(&mut all.maintenance, &settings.maintenance)
+            .for_each(|(it, set)| admit(&mut it.1.exempt_users, &set.users));
+        for (account, set) in zip(&mut accounts[1..], &settings.accounts) {
+            admit(&mut account.users, &set.users);
+            add(&mut account.default_for, &set.default_for);
+        }
+        all
     }
 
     /// Returns the names of all nodes that are listed by a queue, a reservation or a maintenance window.

@@ -121,6 +121,18 @@ impl KeywordValue for CpuUnit {
     const ALL: &'static [(&'static str, Self)] = &[("core", Self::Core), ("thread", Self::Thread)];
 }
 
+/// What a queue gives to its scripts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AllocationUnit {
+    Cores,
+    /// Whole nodes, as with `--exclusive`.
+    Nodes,
+}
+
+impl KeywordValue for AllocationUnit {
+    const ALL: &'static [(&'static str, Self)] = &[("cores", Self::Cores), ("nodes", Self::Nodes)];
+}
+
 /// How results may come from the nodes to their merge.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AllowedGather {

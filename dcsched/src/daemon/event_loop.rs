@@ -18,6 +18,7 @@ const SIGNALS_POLL_TOKEN: u64 = 1;
 /// Poll tokens of helper threads lie above those of the listeners.
 const VALIDATOR_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 1;
 const SUBMIT_FILTER_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 8;
+const GROUPS_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 11;
 const ACCOUNTING_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 2;
 const METRICS_POLL_TOKEN: u64 = FIRST_CONNECTION_POLL_TOKEN - 3;
 /// The poll token that wakes a private scheduler. It only ends the wait: the private scheduler reads its events after
@@ -102,6 +103,7 @@ impl Daemon {
         let due = [
             self.core.next_deadline(),
             Some(self.queues.calendar_due),
+            self.groups.next_due(now),
             Some(now + self.settings.core.lease_ns / 4),
             self.warnings.due(),
             self.connections.next_deadline(),
@@ -129,6 +131,7 @@ impl Daemon {
                 VALIDATOR_POLL_TOKEN => self.on_validation_results()?,
                 SUBMIT_FILTER_POLL_TOKEN => self.on_filter_outcomes()?,
                 ACCOUNTING_POLL_TOKEN => self.on_accounting_results()?,
+                GROUPS_POLL_TOKEN => self.on_group_answers()?,
                 METRICS_POLL_TOKEN => self.serve_monitoring_requests(),
                 PRIVATE_SCHEDULER_POLL_TOKEN => {}
                 SIGNALS_POLL_TOKEN => {
@@ -162,6 +165,7 @@ impl Daemon {
             }
         }
         self.refresh_policy_if_due()?;
+        self.refresh_groups_if_due(now);
         if self.core.next_deadline().is_some_and(|due| due <= now) {
             self.step_core(ClusterEvent::Deadline)?;
         }
@@ -400,6 +404,7 @@ impl Daemon {
         self.poller
             .add(self.accounting.ready_fd(), ACCOUNTING_POLL_TOKEN, PollInterest::READ)
             .map_err(system)?;
+        self.poller.add(self.groups.ready_fd(), GROUPS_POLL_TOKEN, PollInterest::READ).map_err(system)?;
         if let Some(fd) = self.metrics.ready_fd() {
             self.poller.add(fd, METRICS_POLL_TOKEN, PollInterest::READ).map_err(system)?;
         }

@@ -10,6 +10,7 @@ pub(crate) mod clock;
 mod clock_skew;
 mod event_loop;
 mod full_disk;
+mod groups;
 mod heap;
 pub mod journal;
 mod leadership;
@@ -149,6 +150,7 @@ pub struct Daemon {
     last_forwarded_reports: BTreeMap<(JobUuid, NodeId, u64), u64>,
     job_cache: JobCache,
     queues: requests::queues::QueuePolicyState,
+    groups: groups::GroupLookups,
     subscribers: SubscriberRegistry,
     congested_subscribers: BTreeSet<(ConnectionId, JobId)>,
     start_forecast: query::starts::StartForecast,

@@ -89,7 +89,13 @@ impl Daemon {
                 .err()
                 .map(|error| error.to_string()),
         );
-        lines.extend(self.held_job_warnings());
+        match self.groups.set_names(config.policy.group_names()) {
+            true => lines.push(
+                "new groups are being looked up: the log names unknown ones, and jobs that are held"
+                    .to_owned(),
+            ),
+            false => lines.extend(self.held_job_warnings()),
+        }
         lines.extend(self.unknown_user_warnings());
         lines.extend(self.unknown_node_warning());
         self.core.set_config(self.settings.core);

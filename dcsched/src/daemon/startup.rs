@@ -199,6 +199,7 @@ impl DaemonStartup {
         let providers =
             super::providers::NodeProviders::new(&config.providers, &cluster.to_string(), &mut core);
         let poller = EventPoller::new().map_err(system_error)?;
+        let groups = super::groups::GroupLookups::new(config.policy.group_names()).map_err(system_error)?;
         let mut daemon = Daemon {
             options,
             config,
@@ -217,6 +218,7 @@ impl DaemonStartup {
             last_forwarded_reports: BTreeMap::new(),
             job_cache: JobCache::default(),
             queues: super::requests::queues::QueuePolicyState::default(),
+            groups,
             subscribers: SubscriberRegistry::default(),
             congested_subscribers: BTreeSet::new(),
             start_forecast: Default::default(),

@@ -323,8 +323,12 @@ fn tasks_take_few_nodes_and_a_range_takes_many() {
 #[test]
 fn queue_gives_default_memory_and_cores_and_caps_memory() {
     let site = |memory_max| {
-        let shape_rules =
-            ShapeRules { memory_default: MemoryRequest::PerCpu(2 * GIB), memory_max, cores_per_gpu: 3 };
+        let shape_rules = ShapeRules {
+            memory_default: MemoryRequest::PerCpu(2 * GIB),
+            memory_max,
+            cores_per_gpu: 3,
+            ..ShapeRules::default()
+        };
         site_of(&[[16, 64, 4]], rules(|it| it.queues[0].shape_rules = shape_rules))
     };
     let with_gpus = ShapeRequest { gres_per_node: gpus(2), ..tasks(1) };

@@ -4,6 +4,7 @@ use super::kinds::{
     ChargeWeightKind, CheckedWordKind, HostListKind, KeywordOrKind, ListKind, LocalTimeKind, MemoryRuleKind,
     UserNameKind, WeeklyHoursKind,
 };
+use crate::choices::AllocationUnit;
 use crate::key::{AnyConfigKey, ConfigKey};
 use crate::keys::{DAY_MS, SECOND_MS, reloadable_key};
 use crate::kinds::{ByteSizeKind, CountKind, DurationKind, KeywordKind, NameKind, ValueKind};
@@ -90,6 +91,10 @@ pub static QUEUE_MEMORY_MAX: ConfigKey<KeywordOrKind<MemoryRuleKind>> =
     reloadable_key("queues", "memory_max", KeywordOrKind("none", MemoryRuleKind), None);
 pub static QUEUE_CORES_PER_GPU: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("queues", "cores_per_gpu", KeywordOrKind("none", CountKind { min: 1, max: 10_000 }), None);
+pub static QUEUE_ALLOCATE: ConfigKey<KeywordKind<AllocationUnit>> =
+    reloadable_key("queues", "allocate", KeywordKind(PhantomData), AllocationUnit::Cores);
+pub static QUEUE_NODES_MAX: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("queues", "nodes_max", KeywordOrKind("none", AMOUNT_RANGE), None);
 pub static QUEUE_CHARGE_PER_CORE: ConfigKey<ChargeWeightKind> =
     reloadable_key("queues", "charge_per_core", ChargeWeightKind, 1000);
 pub static QUEUE_CHARGE_PER_GIB: ConfigKey<ChargeWeightKind> =
@@ -104,6 +109,8 @@ pub static QUEUE_PREEMPT_AFTER: ConfigKey<KeywordOrKind<DurationKind>> =
     reloadable_key("queues", "preempt_after", KeywordOrKind("none", DURATION_RANGE), None);
 pub static QUEUE_JOBS_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("queues", "jobs_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static QUEUE_RUNNING_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("queues", "running_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
 pub static QUEUE_CORES_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("queues", "cores_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
 pub static QUEUE_JOBS_PER_ACCOUNT: ConfigKey<KeywordOrKind<CountKind>> =
@@ -120,6 +127,8 @@ pub static ACCOUNT_PARENT: ConfigKey<KeywordOrKind<NameKind>> =
     reloadable_key("accounts", "parent", KeywordOrKind("none", NameKind::ANY), None);
 pub static ACCOUNT_USERS: ConfigKey<KeywordOrKind<ListKind<UserNameKind>>> =
     reloadable_key("accounts", "users", KeywordOrKind("all", ListKind(UserNameKind)), Some(Vec::new()));
+pub static ACCOUNT_DEFAULT_FOR: ConfigKey<ListKind<UserNameKind>> =
+    reloadable_key("accounts", "default_for", ListKind(UserNameKind), Vec::new());
 pub static ACCOUNT_SHARES: ConfigKey<CountKind> = reloadable_key("accounts", "shares", AMOUNT_RANGE, 1);
 pub static ACCOUNT_BUDGET: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("accounts", "budget", BUDGET_RANGE, None);
@@ -133,6 +142,16 @@ pub static ACCOUNT_CORES: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("accounts", "cores", KeywordOrKind("none", AMOUNT_RANGE), None);
 pub static ACCOUNT_GPUS: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("accounts", "gpus", GPU_LIMIT_RANGE, None);
+pub static ACCOUNT_TIME_MAX: ConfigKey<KeywordOrKind<DurationKind>> =
+    reloadable_key("accounts", "time_max", KeywordOrKind("none", DURATION_RANGE), None);
+pub static ACCOUNT_JOBS_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("accounts", "jobs_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static ACCOUNT_RUNNING_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("accounts", "running_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static ACCOUNT_CORES_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("accounts", "cores_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
+pub static ACCOUNT_GPUS_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
+    reloadable_key("accounts", "gpus_per_user", GPU_LIMIT_RANGE, None);
 
 pub static QOS_NAME: ConfigKey<NameKind> = required_key("qos", "name", NameKind::ANY, String::new());
 pub static QOS_USERS: ConfigKey<KeywordOrKind<ListKind<UserNameKind>>> =
@@ -209,6 +228,8 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &QUEUE_MEMORY_DEFAULT,
     &QUEUE_MEMORY_MAX,
     &QUEUE_CORES_PER_GPU,
+    &QUEUE_ALLOCATE,
+    &QUEUE_NODES_MAX,
     &QUEUE_CHARGE_PER_CORE,
     &QUEUE_CHARGE_PER_GIB,
     &QUEUE_CHARGE_PER_GPU,
@@ -216,6 +237,7 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &QUEUE_PREEMPT_GRACE,
     &QUEUE_PREEMPT_AFTER,
     &QUEUE_JOBS_PER_USER,
+    &QUEUE_RUNNING_PER_USER,
     &QUEUE_CORES_PER_USER,
     &QUEUE_JOBS_PER_ACCOUNT,
     &QUEUE_CORES_PER_ACCOUNT,
@@ -224,6 +246,7 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &ACCOUNT_NAME,
     &ACCOUNT_PARENT,
     &ACCOUNT_USERS,
+    &ACCOUNT_DEFAULT_FOR,
     &ACCOUNT_SHARES,
     &ACCOUNT_BUDGET,
     &ACCOUNT_GPU_BUDGET,
@@ -231,6 +254,11 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &ACCOUNT_JOBS,
     &ACCOUNT_CORES,
     &ACCOUNT_GPUS,
+    &ACCOUNT_TIME_MAX,
+    &ACCOUNT_JOBS_PER_USER,
+    &ACCOUNT_RUNNING_PER_USER,
+    &ACCOUNT_CORES_PER_USER,
+    &ACCOUNT_GPUS_PER_USER,
     &QOS_NAME,
     &QOS_USERS,
     &QOS_ACCOUNTS,

@@ -57,6 +57,12 @@ impl<K: ValueKind> ValueKind for ListKind<K> {
     }
 }
 
+/// The name or number of the Unix group that an item of a list of users stands for, if it is one.
+#[must_use]
+pub fn group_name(item: &str) -> Option<&str> {
+    item.strip_prefix('@')
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct UserNameKind;
 
@@ -64,7 +70,7 @@ impl ValueKind for UserNameKind {
     type Value = String;
 
     fn describe_accepted_values(&self) -> String {
-        "a user's name or number".to_owned()
+        "a user's name or number, or @ and a group's".to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<String, String> {
@@ -72,7 +78,9 @@ impl ValueKind for UserNameKind {
             DeValue::Integer(number) => number.to_string(),
             _ => expect_string(self, value)?.to_owned(),
         };
-        let is_odd = name.is_empty() || name.contains(|c: char| c.is_control() || " ,*".contains(c));
+        // Directory services have groups such as "domain users".
+        let (word, barred) = group_name(&name).map_or((&*name, " ,*"), |group| (group, ",*"));
+        let is_odd = word.is_empty() || word.contains(|c: char| c.is_control() || barred.contains(c));
         if is_odd { Err(invalid_value_error(self, &name)) } else { Ok(name) }
     }
 
@@ -142,7 +150,8 @@ impl ValueKind for MemoryRuleKind {
     type Value = MemoryRequest;
 
     fn describe_accepted_values(&self) -> String {
-        "an amount for each CPU, GPU or node, such as \"4G/cpu\", \"60G/gpu\" or \"240G/node\"".to_owned()
+        "an amount for each CPU, GPU or node, such as \"4G/cpu\", \"60G/gpu\" or \"240G/node\", or \"all\""
+            .to_owned()
     }
 
     fn parse(&self, value: &DeValue<'_>, _: &Path) -> Result<MemoryRequest, String> {
@@ -152,6 +161,7 @@ impl ValueKind for MemoryRuleKind {
             (Some(bytes), "cpu" | "core") => Ok(MemoryRequest::PerCpu(bytes)),
             (Some(bytes), "gpu") => Ok(MemoryRequest::PerGpu(bytes)),
             (Some(bytes), "node") => Ok(MemoryRequest::PerNode(bytes)),
+            _ if found == "all" => Ok(MemoryRequest::All),
             _ => Err(invalid_value_error(self, found)),
         }
     }
@@ -168,7 +178,8 @@ pub fn format_memory_rule(rule: MemoryRequest) -> Option<String> {
         MemoryRequest::PerCpu(bytes) => (bytes, "cpu"),
         MemoryRequest::PerGpu(bytes) => (bytes, "gpu"),
         MemoryRequest::PerNode(bytes) => (bytes, "node"),
-        MemoryRequest::Default | MemoryRequest::All => return None,
+        MemoryRequest::All => return Some("all".to_owned()),
+        MemoryRequest::Default => return None,
     };
     Some(format!("{}/{unit}", size::format_size(bytes)))
 }

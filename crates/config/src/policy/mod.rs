@@ -5,9 +5,10 @@ pub(crate) mod keys;
 pub(crate) mod kinds;
 mod site;
 
-pub use kinds::{WeeklyHours, format_memory_rule};
+pub use kinds::{WeeklyHours, format_memory_rule, group_name};
 pub use site::{LicenseSettings, QosSettings, ReservationSettings};
 
+use crate::choices::AllocationUnit;
 use crate::kinds::{NameKind, ValueKind};
 use crate::reader::{ConfigReader, ConfigSection};
 use crate::{AnyConfigKey, ConfigKey, EffectiveSetting};
@@ -75,12 +76,15 @@ pub struct QueueSettings {
     pub memory_default: Option<MemoryRequest>,
     pub memory_max: Option<MemoryRequest>,
     pub cores_per_gpu: Option<u64>,
+    pub allocates_whole_nodes: bool,
+    pub nodes_max: Option<u64>,
     pub charge_weights: ChargeWeights,
     /// Names of other queues; none of them leads back to this one.
     pub preempts: Vec<String>,
     pub preempt_grace: u64,
     pub preempt_after: Option<u64>,
     pub jobs_per_user: Option<u64>,
+    pub running_per_user: Option<u64>,
     pub cores_per_user: Option<u64>,
     pub jobs_per_account: Option<u64>,
     pub cores_per_account: Option<u64>,
@@ -94,6 +98,7 @@ pub struct AccountSettings {
     /// Index in [`PolicySettings::accounts`].
     pub parent: Option<usize>,
     pub users: Option<Vec<String>>,
+    pub default_for: Vec<String>,
     pub shares: u64,
     pub budget: Option<u64>,
     pub gpu_budget: Option<u64>,
@@ -101,6 +106,11 @@ pub struct AccountSettings {
     pub jobs: Option<u64>,
     pub cores: Option<u64>,
     pub gpus: Option<u64>,
+    pub time_max: Option<u64>,
+    pub jobs_per_user: Option<u64>,
+    pub running_per_user: Option<u64>,
+    pub cores_per_user: Option<u64>,
+    pub gpus_per_user: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -173,6 +183,18 @@ impl PolicySettings {
             |it, name, _| read_maintenance_table(it, name),
         );
         Self { priority, limits, queues, accounts, qos, licenses, reservations, maintenance, tables }
+    }
+
+    /// The Unix groups that any list of users names.
+    #[must_use]
+    pub fn group_names(&self) -> BTreeSet<String> {
+        let lists = (self.queues.iter().map(|it| &it.users))
+            .chain(self.accounts.iter().map(|it| &it.users))
+            .chain(self.qos.iter().map(|it| &it.users))
+            .chain(self.reservations.iter().map(|it| &it.users))
+            .chain(self.maintenance.iter().map(|it| &it.users));
+        let items = lists.flatten().chain(self.accounts.iter().map(|it| &it.default_for)).flatten();
+        items.filter_map(|item| group_name(item)).map(str::to_owned).collect()
     }
 
     /// The names of the repeated tables of dc.toml, such as `queues`, whose content differs in `new`.
@@ -259,6 +281,7 @@ fn read_account_table(
         name,
         parent,
         users: section.value(&keys::ACCOUNT_USERS),
+        default_for: section.value(&keys::ACCOUNT_DEFAULT_FOR),
         shares: section.value(&keys::ACCOUNT_SHARES),
         budget: section.value(&keys::ACCOUNT_BUDGET),
         gpu_budget: section.value(&keys::ACCOUNT_GPU_BUDGET),
@@ -266,6 +289,11 @@ fn read_account_table(
         jobs: section.value(&keys::ACCOUNT_JOBS),
         cores: section.value(&keys::ACCOUNT_CORES),
         gpus: section.value(&keys::ACCOUNT_GPUS),
+        time_max: section.value(&keys::ACCOUNT_TIME_MAX),
+        jobs_per_user: section.value(&keys::ACCOUNT_JOBS_PER_USER),
+        running_per_user: section.value(&keys::ACCOUNT_RUNNING_PER_USER),
+        cores_per_user: section.value(&keys::ACCOUNT_CORES_PER_USER),
+        gpus_per_user: section.value(&keys::ACCOUNT_GPUS_PER_USER),
     }
 }
 
@@ -312,6 +340,8 @@ fn read_queue_table(
         memory_default,
         memory_max,
         cores_per_gpu: section.value(&keys::QUEUE_CORES_PER_GPU),
+        allocates_whole_nodes: section.value(&keys::QUEUE_ALLOCATE) == AllocationUnit::Nodes,
+        nodes_max: section.value(&keys::QUEUE_NODES_MAX),
         charge_weights: ChargeWeights {
             per_core: section.value(&keys::QUEUE_CHARGE_PER_CORE),
             per_gib: section.value(&keys::QUEUE_CHARGE_PER_GIB),
@@ -321,6 +351,7 @@ fn read_queue_table(
         preempt_grace: section.value(&keys::QUEUE_PREEMPT_GRACE),
         preempt_after: section.value(&keys::QUEUE_PREEMPT_AFTER),
         jobs_per_user: section.value(&keys::QUEUE_JOBS_PER_USER),
+        running_per_user: section.value(&keys::QUEUE_RUNNING_PER_USER),
         cores_per_user: section.value(&keys::QUEUE_CORES_PER_USER),
         jobs_per_account: section.value(&keys::QUEUE_JOBS_PER_ACCOUNT),
         cores_per_account: section.value(&keys::QUEUE_CORES_PER_ACCOUNT),

@@ -1,9 +1,10 @@
-//! Durable state outside the core: the usage ledger, job histories, crontabs, pending notifications and alarms. Its auxiliary records
+//! Durable state outside the core: the usage ledger, job histories, crontabs, pending notifications, alarms and users' groups. Its auxiliary records
 //! are interleaved with the decisions in the journal, and its bytes follow the core's in a snapshot.
 
 use crate::cron::tables::{self, CronTables};
 use crate::daemon::alarms::records as alarms;
 use crate::daemon::alarms::records::DurableAlarmState;
+use crate::daemon::groups::records::{USER_GROUPS_RECORD_TYPE, UserGroupTable};
 use crate::daemon::query::history::request_for_history;
 use crate::daemon::services::accounting::UnwrittenJobs;
 use crate::daemon::services::notify;
@@ -20,8 +21,8 @@ use dcsched_accounting::record;
 use dcsched_accounting::record::{AccountingRecord, HistoryRecord};
 use dcsched_core::cluster::Cluster;
 
-/// Trailer of a snapshot that includes auxiliary state. A byte with the version follows: 3 if bills and
-/// histories follow the ledger, 2 if only bills do, else 1.
+/// Trailer of a snapshot that includes auxiliary state. A byte with the version follows: 4 if bills,
+/// histories and users' groups follow the ledger, 3 if bills and histories do, 2 if only bills do, else 1.
 const AUX_SNAPSHOT_MAGIC: &[u8] = b"dcnotes";
 
 /// The name of an auxiliary record type; `None` for other types.
@@ -30,6 +31,7 @@ pub fn aux_record_name(kind: u16) -> Option<&'static str> {
         tables::CRONTAB_INSTALLED_RECORD_TYPE => Some("cron-table"),
         tables::CRON_RAN_RECORD_TYPE => Some("cron-run"),
         notify::NOTIFICATION_RECORD_TYPE => Some("notification"),
+        USER_GROUPS_RECORD_TYPE => Some("user-groups"),
         alarms::ALARM_RECORD_TYPE => Some("alarm"),
         alarms::BACKUP_TIMES_RECORD_TYPE => Some("backup"),
         crate::failover::keys::KEY_FILE_CHANGE_RECORD_TYPE => Some("keys"),
@@ -42,6 +44,7 @@ pub fn aux_record_name(kind: u16) -> Option<&'static str> {
 pub struct AuxiliaryJournalState {
     pub ledger: UsageLedger,
     pub histories: JobHistories,
+    pub groups: UserGroupTable,
     pub cron: CronTables,
     pub notifications: PendingNotifications,
     pub alarms: DurableAlarmState,
@@ -53,6 +56,7 @@ impl AuxiliaryJournalState {
         match kind {
             tables::CRONTAB_INSTALLED_RECORD_TYPE => self.cron.apply_installed_record(payload),
             tables::CRON_RAN_RECORD_TYPE => self.cron.apply_ran_record(payload),
+            USER_GROUPS_RECORD_TYPE => self.groups.on_aux_record(payload),
             notify::NOTIFICATION_RECORD_TYPE => self.notifications.on_aux_record(payload),
             alarms::ALARM_RECORD_TYPE | alarms::BACKUP_TIMES_RECORD_TYPE => {
                 self.alarms.on_aux_record(kind, payload)
@@ -103,11 +107,15 @@ impl AuxiliaryJournalState {
         let w = state.writer();
         StoredFormat::put(&self.ledger, w);
         let version = if self.histories.is_empty() { 1 + u8::from(!self.ledger.bills.is_empty()) } else { 3 };
+        let version = if self.groups.is_empty() { version } else { 4 };
         if version > 1 {
             StoredFormat::put(&self.ledger.bills, w);
         }
         if version > 2 {
             StoredFormat::put(&self.histories, w);
+        }
+        if version > 3 {
+            self.groups.encode(w);
         }
         self.cron.encode(w);
         self.notifications.encode(w);
@@ -123,7 +131,7 @@ impl AuxiliaryJournalState {
     pub fn split_snapshot(state: &[u8]) -> Result<(&[u8], Self), DecodeError> {
         let trailer =
             state.split_last().map(|(version, rest)| (*version, rest.strip_suffix(AUX_SNAPSHOT_MAGIC)));
-        let Some((version @ 1..=3, Some(rest))) = trailer else { return Ok((state, Self::default())) };
+        let Some((version @ 1..=4, Some(rest))) = trailer else { return Ok((state, Self::default())) };
         let (both, core_bytes) = rest.split_last_chunk().ok_or(DecodeError::Truncated)?;
         let r = &mut ByteReader::new(both);
         let core = r.raw(u64::from_le_bytes(*core_bytes) as usize)?;
@@ -134,6 +142,7 @@ impl AuxiliaryJournalState {
         let aux_state = Self {
             ledger,
             histories: if version > 2 { StoredFormat::get(r)? } else { JobHistories::default() },
+            groups: if version > 3 { UserGroupTable::decode(r)? } else { UserGroupTable::default() },
             cron: CronTables::decode(r)?,
             notifications: PendingNotifications::decode(r)?,
             alarms: DurableAlarmState::decode(r)?,
@@ -184,6 +193,7 @@ mod tests {
                 alarms::BACKUP_TIMES_RECORD_TYPE,
                 &alarms::BackupTimes { taken_s: 8, watched_s: 9 },
             ),
+            UserGroupTable::record(5, &["hpc".to_owned()].into()),
             (alarms::ALARM_RECORD_TYPE, [&[1, 2][..], &[0; 24]].concat()),
             AccountingRecord::Billed { job: 8, resources: Default::default() }.encode(),
             AccountingRecord::Closing(vec![AccountingEntry { id: 7, ..AccountingEntry::default() }]).encode(),

@@ -94,7 +94,7 @@ impl Daemon {
             it.principal
         };
         let Some(principal) = principal else { return Ok(Err("the user is unknown".to_owned())) };
-        if self.must_wait_for_nodes(connection, &message) {
+        if self.must_wait_for_nodes(connection, &message) || self.must_wait_for_groups(principal, &message) {
             self.park_request(connection, message);
             return Ok(Ok(()));
         }

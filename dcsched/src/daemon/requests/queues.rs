@@ -80,7 +80,9 @@ impl Daemon {
         self.queues.calendar_due = now.saturating_add(CALENDAR_REFRESH_NS);
         let date_ns = i128::from(now) + i128::from(clock::date_offset_ns());
         let local = Timestamp::from_nanosecond(date_ns).unwrap_or_default().to_zoned(TimeZone::system());
-        self.step_core(self.settings.site_policy.to_cluster_event(&local, now))
+        let members = self.aux_state.groups.members_by_group();
+        let policy = self.settings.site_policy.with_group_members(&self.config.policy, &members);
+        self.step_core(policy.to_cluster_event(&local, now))
     }
 
     /// Returns warnings about queued jobs that the scheduling policy once admitted and now holds, one line per reason.

@@ -39,7 +39,7 @@ impl Daemon {
             );
             return Ok(());
         }
-        if let Some(why) = self.etcd_log_full_reason() {
+        if let Some(why) = self.etcd_log_full_reason().or_else(|| self.unknown_groups_reason(uid)) {
             self.refuse_request(connection, request, &why);
             return Ok(());
         }

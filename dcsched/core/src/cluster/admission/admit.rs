@@ -3,7 +3,7 @@
 use super::multi_queue::edit_policy_request;
 use crate::cluster::priority::charge::asks_for_shards;
 use crate::cluster::priority::limits::JobLoad;
-use crate::cluster::priority::policy::{QueuePolicy, SECOND_NS, SchedulingPolicy};
+use crate::cluster::priority::policy::{AccountPolicy, QueuePolicy, SECOND_NS, SchedulingPolicy};
 use crate::cluster::priority::predict::{cells_on_busiest_core, time_limit_ns};
 use crate::cluster::query::status::display_duration;
 use crate::cluster::shape::{ShapeDemand, describe_shape};
@@ -13,18 +13,33 @@ use dc_model::cluster::{PolicyRequest, ResourceRequest, SchedulingInfo};
 use dc_model::job::JobOptions;
 
 impl SchedulingPolicy {
-    /// The longest time limit, in ns, that the queue and the QOS allow a job with this user and resource request.
+    /// The longest time limit, in ns, that the account, the queue and the QOS allow a job with this user and resource request.
     fn time_max_ns(&self, uid: u32, request: &ResourceRequest) -> Option<u64> {
         let account = self.choose_account(uid, &request.scheduling.account).ok()?;
         let queue = self.choose_queue(uid, account, &request.scheduling.queue).ok()?;
         let qos = self.choose_qos((uid, account, queue), request.policy()).ok()?;
-        self.queues[queue].time_max_ns.into_iter().chain(qos.and_then(|at| self.qos[at].time_max_ns)).min()
+        let of_qos = qos.and_then(|at| self.qos[at].time_max_ns);
+        [self.accounts[account].time_max_ns, self.queues[queue].time_max_ns, of_qos]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
-    /// Returns the named account, or the user's first one. At a site without accounts a name is only a label.
+    /// The accounts that list a user, the default first.
+    pub(crate) fn accessible_accounts(&self, uid: u32) -> impl Iterator<Item = usize> {
+        let own = (1..self.accounts.len()).filter(move |at| self.accounts[*at].users.contains(&uid));
+        let default = own.clone().find(|at| self.accounts[*at].default_for.contains(&uid));
+        default.into_iter().chain(own.filter(move |at| Some(*at) != default))
+    }
+
+    /// Returns the named account, or the user's default. At a site without accounts a name is only a label.
     fn choose_account(&self, uid: u32, name: &str) -> Result<usize, String> {
-        let accessible = || (1..self.accounts.len()).filter(|at| self.accounts[*at].users.contains(&uid));
-        match accessible().find(|at| name.is_empty() || self.accounts[*at].name == name) {
+        let accessible = || self.accessible_accounts(uid);
+        let chosen = match name.is_empty() {
+            true => accessible().next(),
+            false => self.find_account(name).filter(|at| self.accounts[*at].users.contains(&uid)),
+        };
+        match chosen {
             Some(at) => Ok(at),
             None if self.accounts.len() == 1 => Ok(0),
             None => Err(no_access_message(
@@ -84,6 +99,19 @@ pub(crate) fn no_access_message(
     }
     let names = accessible[..accessible.len().min(NAMES_MAX)].join(", ");
     format!("{option} {name}: you have access to no {what} of this name; use one of: {names}")
+}
+
+impl AccountPolicy {
+    pub(crate) fn check_time_limit(&self, limit_ns: Option<u64>) -> Result<(), String> {
+        let Some(max) = self.time_max_ns.filter(|max| limit_ns.is_none_or(|ns| ns > *max)) else {
+            return Ok(());
+        };
+        Err(format!(
+            "account {} allows a time limit of {} (time_max in dc.toml): lower -t, or choose another account with -A",
+            self.name,
+            display_duration(max)
+        ))
+    }
 }
 
 impl QueuePolicy {
@@ -149,8 +177,10 @@ impl Cluster {
             self.admitting_queues(uid, &request.scheduling, request.policy()).ok()?[0],
         );
         let account = policy.choose_account(uid, &request.scheduling.account).ok()?;
-        policy
-            .default_time_ns(queue, policy.choose_qos((uid, account, queue), request.policy()).ok().flatten())
+        policy.default_time_ns(
+            (account, queue),
+            policy.choose_qos((uid, account, queue), request.policy()).ok().flatten(),
+        )
     }
 
     /// Why the site's policy no longer admits a job. The job is held for as long as that lasts.
@@ -371,10 +401,12 @@ impl Cluster {
             .or(options.failure.subtask_time_s)
             .filter(|s| *s > 0 && options.array.is_some())
         {
-            return policy.check_time_limit(at, qos, Some(u64::from(task_s) * SECOND_NS)).map(|()| at);
+            return policy
+                .check_time_limit((account, at), qos, Some(u64::from(task_s) * SECOND_NS))
+                .map(|()| at);
         }
-        *limit = limit.or(policy.default_time_ns(at, qos));
-        policy.check_time_limit(at, qos, *limit).map(|()| at)
+        *limit = limit.or(policy.default_time_ns((account, at), qos));
+        policy.check_time_limit((account, at), qos, *limit).map(|()| at)
     }
 
     fn check_policy_request(&self, uid: u32, account: usize, request: &PolicyRequest) -> Result<(), String> {
@@ -452,12 +484,12 @@ impl Cluster {
         }
     }
 
-    /// Checks a waiting job's new time limit against its QOS and queues, one of which has to allow it. `ns` is 0 for no
+    /// Checks a waiting job's new time limit against its account, QOS and queues, one of which has to allow it. `ns` is 0 for no
     /// limit.
     pub(crate) fn check_time_limit(&self, id: JobId, ns: u64) -> Result<(), String> {
         let check = |subqueue: &crate::cluster::priority::queue_index::Subqueue| {
             self.queue_index.policy.check_time_limit(
-                subqueue.queue,
+                self.queue_index.account_and_queue(subqueue),
                 subqueue.class.qos,
                 Some(ns).filter(|ns| *ns > 0),
             )

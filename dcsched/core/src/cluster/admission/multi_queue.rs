@@ -103,7 +103,9 @@ impl Cluster {
     ) {
         let (id, policy) = (eligibility.priority_key.id, &self.queue_index.policy);
         let Some(request) = self.durable.jobs.get(&id).map(|entry| &entry.resource_request) else { return };
-        let default_ns = policy.default_time_ns(eligibility.queue, policy.qos_of(request.policy()));
+        let account = policy.find_account(&request.scheduling.account).unwrap_or(0);
+        let default_ns =
+            policy.default_time_ns((account, eligibility.queue), policy.qos_of(request.policy()));
         let change = Change {
             ticket: Some(SchedulingInfo {
                 queue: policy.queues[eligibility.queue].name.clone(),

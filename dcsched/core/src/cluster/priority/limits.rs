@@ -67,6 +67,7 @@ pub(crate) enum LimitScope {
     UserInQueue(usize, u32),
     AccountInQueue(usize, usize),
     Account(usize),
+    UserInAccount(usize, u32),
     UserInQos(usize, u32),
     Qos(usize),
     /// The jobs in an operator's reservation. This scope has no limits.
@@ -104,6 +105,7 @@ impl LimitCounter {
                 ["QOSMaxCpuPerUserLimit", "QOSMaxGRESPerUser", "QOSMaxJobsPerUserLimit"]
             }
             LimitScope::AccountInQueue(..) => ["MaxCpuPerAccount", "MaxGRESPerAccount", "MaxJobsPerAccount"],
+            LimitScope::UserInAccount(..) => ["AssocGrpCpuLimit", "AssocGrpGRES", "AssocMaxJobsLimit"],
             LimitScope::Qos(_) => ["QOSGrpCpuLimit", "QOSGrpGRES", "QOSGrpJobsLimit"],
             _ => ["AssocGrpCpuLimit", "AssocGrpGRES", "AssocGrpJobsLimit"],
         };
@@ -127,6 +129,7 @@ impl QueueIndex {
                 LimitScope::UserInQueue(queue, _) => policy.queues[queue].per_user,
                 LimitScope::AccountInQueue(queue, _) => policy.queues[queue].per_account,
                 LimitScope::Account(account) => policy.accounts[account].limits,
+                LimitScope::UserInAccount(account, _) => policy.accounts[account].per_user,
                 LimitScope::UserInQos(qos, _) => policy.qos[qos].per_user,
                 LimitScope::Qos(qos) => policy.qos[qos].limits,
                 LimitScope::Reservation(_) => JobLimits::default(),
@@ -168,6 +171,10 @@ impl QueueIndex {
             LimitScope::Account(at) => {
                 (format!("account {}", self.policy.accounts[at].name), format!("accounts.{what}"))
             }
+            LimitScope::UserInAccount(at, _) => (
+                format!("a user in account {}", self.policy.accounts[at].name),
+                format!("accounts.{what}_per_user"),
+            ),
             LimitScope::UserInQos(at, _) => {
                 (format!("a user in QOS {}", self.policy.qos[at].name), format!("qos.{what}_per_user"))
             }

@@ -178,6 +178,8 @@ pub struct AccountPolicy {
     /// Index in [`SchedulingPolicy::accounts`].
     pub parent: usize,
     pub users: AllowList<u32>,
+    /// Those of its users whose jobs get it if they name no account.
+    pub default_for: BTreeSet<u32>,
     pub shares: u64,
     /// Budget in charged core-hours. Like the limits, it covers the account and its descendants together.
     pub budget: Option<u64>,
@@ -185,6 +187,9 @@ pub struct AccountPolicy {
     pub gpu_budget: Option<u64>,
     pub budget_period: Option<BudgetPeriod>,
     pub limits: JobLimits,
+    /// Like `time_max_ns`, only for the jobs of this account itself.
+    pub per_user: JobLimits,
+    pub time_max_ns: Option<u64>,
 }
 
 /// The site's scheduling rules that depend on the time of day: queue opening hours and maintenance windows. The daemon

@@ -72,22 +72,27 @@ impl SchedulingPolicy {
     }
 
     /// The time limit of a job without `-t`.
-    pub(crate) fn default_time_ns(&self, queue: usize, qos: Option<usize>) -> Option<u64> {
-        self.queues[queue]
-            .time_default_ns
+    pub(crate) fn default_time_ns(
+        &self,
+        (account, queue): (usize, usize),
+        qos: Option<usize>,
+    ) -> Option<u64> {
+        let of_qos = qos.and_then(|at| self.qos[at].time_max_ns);
+        [self.queues[queue].time_default_ns, self.accounts[account].time_max_ns, of_qos]
             .into_iter()
-            .chain(qos.and_then(|at| self.qos[at].time_max_ns))
+            .flatten()
             .min()
     }
 
-    /// Checks a time limit against a queue and a QOS.
+    /// Checks a time limit against an account, a queue and a QOS.
     pub(crate) fn check_time_limit(
         &self,
-        queue: usize,
+        (account, queue): (usize, usize),
         qos: Option<usize>,
         ns: Option<u64>,
     ) -> Result<(), String> {
         self.queues[queue].check_time_limit(ns)?;
+        self.accounts[account].check_time_limit(ns)?;
         qos.map_or(Ok(()), |at| self.qos[at].check_time_limit(ns))
     }
 }

@@ -195,6 +195,10 @@ impl QueueIndex {
         self.ensure_subqueue_in(self.policy.find_queue(&request.scheduling.queue).unwrap_or(0), uid, request)
     }
 
+    pub(crate) fn account_and_queue(&self, subqueue: &Subqueue) -> (usize, usize) {
+        (self.associations[subqueue.association].account, subqueue.queue)
+    }
+
     fn ensure_subqueue_in(&mut self, queue: usize, uid: u32, request: &ResourceRequest) -> usize {
         let (account, priority_boost) =
             (self.policy.find_account(&request.scheduling.account).unwrap_or(0), request.priority);
@@ -212,6 +216,8 @@ impl QueueIndex {
             LimitScope::AccountInQueue(queue, account),
         ];
         scopes.extend(self.policy.account_ancestry(account).map(LimitScope::Account));
+        let has_user_limits = self.policy.accounts[account].per_user != Default::default();
+        scopes.extend(has_user_limits.then_some(LimitScope::UserInAccount(account, uid)));
         scopes
             .extend(qos.into_iter().flat_map(|qos| [LimitScope::UserInQos(qos, uid), LimitScope::Qos(qos)]));
         scopes.extend(reservation.map(LimitScope::Reservation));

@@ -86,7 +86,7 @@ impl Cluster {
         {
             return format!("{} cannot run it: {why}", self.node_name(*node));
         }
-        if let Some(reason) = self.memory_max_wait_text(id) {
+        if let Some((_, reason)) = self.lowered_maximum_reason(id) {
             return reason;
         }
         if let Some(demand) = self.shape_demand(id).filter(|_| !self.is_inside_allocation(id)) {

@@ -33,8 +33,8 @@ impl Cluster {
         if let Some(pending_reason) = self.blocking_rule(id) {
             return pending_reason.code;
         }
-        if self.memory_max_wait_text(id).is_some() {
-            return "MaxMemPerLimit";
+        if let Some((code, _)) = self.lowered_maximum_reason(id) {
+            return code;
         }
         if self.power.is_awaited_by(id) {
             return "Resources";
@@ -80,9 +80,8 @@ impl Cluster {
     /// The accounts that a user may name, the default first.
     #[must_use]
     pub fn accounts_of_user(&self, uid: u32) -> Vec<String> {
-        let own =
-            self.queue_index.policy.accounts.iter().skip(1).filter(|account| account.users.contains(&uid));
-        own.map(|account| account.name.clone()).collect()
+        let policy = &self.queue_index.policy;
+        policy.accessible_accounts(uid).map(|at| policy.accounts[at].name.clone()).collect()
     }
 
     #[must_use]

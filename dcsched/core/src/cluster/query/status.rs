@@ -291,7 +291,8 @@ impl Cluster {
             }
         }
         let rules = policy.queues.iter().enumerate().map(|(at, queue)| {
-            let crate::cluster::ShapeRules { memory_default, memory_max, cores_per_gpu } = queue.shape_rules;
+            let crate::cluster::ShapeRules { memory_default, memory_max, cores_per_gpu, .. } =
+                queue.shape_rules;
             QueueRulesRow {
                 memory_default,
                 memory_max,

@@ -142,14 +142,21 @@ impl Cluster {
             return subqueue.pending.contains(&id).then_some(length);
         }
         if request.policy().has_default_time {
-            let default_ns = policy.default_time_ns(subqueue.queue, subqueue.class.qos);
+            let default_ns =
+                policy.default_time_ns(self.queue_index.account_and_queue(subqueue), subqueue.class.qos);
             length.limit_ns = default_ns.into_iter().chain(self.reservation_left_ns(id)).min();
         } else {
             let of_task = self.subtask_duration(id).limit_ns.filter(|_| self.is_array(id));
             let limit_ns = of_task.or(crate::cluster::priority::predict::time_limit_ns(request));
             // The limit of an undecoded array was checked at its submission.
             if limit_ns.is_some() || self.jobs.get(&id).is_some_and(|live| live.job.is_some()) {
-                policy.check_time_limit(subqueue.queue, subqueue.class.qos, limit_ns).ok()?;
+                policy
+                    .check_time_limit(
+                        self.queue_index.account_and_queue(subqueue),
+                        subqueue.class.qos,
+                        limit_ns,
+                    )
+                    .ok()?;
             }
         }
         Some(length)

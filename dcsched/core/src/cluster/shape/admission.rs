@@ -83,6 +83,22 @@ impl ShapeDemand {
         )
     }
 
+    /// The queue's rule that alone keeps the job off these idle nodes, if one does: Slurm's reason code, and a text.
+    fn broken_rule(&self, offers: &[NodeOffer]) -> Option<(&'static str, String)> {
+        let fits = |demand: Self| choose_shape(&demand, offers, ShapeLimits::NONE).is_some();
+        if fits(self.without_memory_max()) {
+            return Some(("MaxMemPerLimit", self.memory_max_text()));
+        }
+        fits(self.without_queue_nodes_max()).then(|| {
+            let text = format!(
+                "{}: its queue allows a job {} (nodes_max in dc.toml); ask for less, or choose another queue with -p",
+                self.describe(),
+                count(self.queue_nodes_max(), "node")
+            );
+            ("PartitionNodeLimit", text)
+        })
+    }
+
     /// Why no shape was found on these idle nodes.
     fn refusal(&self, offers: &[NodeOffer], scope: &str) -> String {
         const HINT: &str = "see dcinfo -o name,cores,memory,resources";
@@ -90,8 +106,8 @@ impl ShapeDemand {
         if offers.is_empty() {
             return format!("there is no node for it{scope}: see dcinfo -o name,features and dcctl queues");
         }
-        if choose_shape(&self.without_memory_max(), offers, ShapeLimits::NONE).is_some() {
-            return self.memory_max_text();
+        if let Some((_, text)) = self.broken_rule(offers) {
+            return text;
         }
         if request.nodes_min as usize > offers.len() {
             return format!(
@@ -220,19 +236,21 @@ impl Cluster {
         if is_open { Ok(None) } else { Err(refusal()) }
     }
 
-    /// Why a job waits, if it lacks nothing but a higher `memory_max`, which was lowered after its submission.
-    pub(crate) fn memory_max_wait_text(&self, id: JobId) -> Option<String> {
+    /// Why a job waits, if it lacks nothing but a higher `memory_max` or `nodes_max`, which was lowered after its submission.
+    pub(crate) fn lowered_maximum_reason(&self, id: JobId) -> Option<(&'static str, String)> {
         let queue = self.queue_index.subqueue_of(id)?.queue;
-        if self.shape_rules_of(id).memory_max == MemoryRequest::Default || self.is_inside_allocation(id) {
+        let rules = self.shape_rules_of(id);
+        if (rules.memory_max, rules.nodes_max) == (MemoryRequest::Default, 0) || self.is_inside_allocation(id)
+        {
             return None;
         }
-        let Some(demand) = self.shape_demand(id) else { return self.check_array_memory(id, queue).err() };
-        let request = &self.durable.jobs.get(&id)?.resource_request;
-        let fits = |demand: &ShapeDemand| {
-            let idle = self.idle_offers((request, demand), (queue, 0), true);
-            choose_shape(demand, &idle.offers, ShapeLimits::NONE).is_some()
+        let Some(demand) = self.shape_demand(id) else {
+            return self.check_array_memory(id, queue).err().map(|text| ("MaxMemPerLimit", text));
         };
-        (!fits(&demand) && fits(&demand.without_memory_max())).then(|| demand.memory_max_text())
+        let request = &self.durable.jobs.get(&id)?.resource_request;
+        let offers = self.idle_offers((request, &demand), (queue, 0), true).offers;
+        let fits = choose_shape(&demand, &offers, ShapeLimits::NONE).is_some();
+        if fits { None } else { demand.broken_rule(&offers) }
     }
 
     /// The shape that a job is taken to have for its size, before it starts.
@@ -271,13 +289,17 @@ impl Cluster {
         let may_span_nodes =
             shape.nodes_min > 1 || shape.required_nodes.len() > 1 || is_divisible && shape.nodes_max != 1;
         // Only an allocation keeps the sruns and dcruns of a task off each other's devices.
-        let needs_allocation = shape.is_exclusive || shape.has_gres() || shape.memory == MemoryRequest::All;
+        let needs_allocation = shape.has_gres();
         // Tasks that are plain subtasks keep the memory that they were submitted with.
         let needs_allocation = needs_allocation || shape.retry_mem_permille > 0;
         let queue = self
             .first_admitting_queue(uid, request)
             .filter(|_| is_array && has_one_queue && !may_span_nodes && !needs_allocation)?;
         let demand = self.submitted_demand(request, queue)?;
+        // Whole nodes and all memory need an allocation too. The queue's rules may give them.
+        if demand.request.is_exclusive || demand.request.memory == MemoryRequest::All {
+            return None;
+        }
         self.shape_on_idle_nodes(request, &demand, queue).ok()?;
         let one = self.expected_shape(request, &demand, queue).pop()?;
         // Nodes with unequal numbers of threads may need unequal cores and memory for it.

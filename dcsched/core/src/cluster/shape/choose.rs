@@ -74,7 +74,8 @@ pub(crate) fn choose_shape(
         return None;
     }
     // Each node needs a task, and one of the GPUs in total.
-    let nodes_max = [request.nodes_max, request.tasks, demand.gpu_total].map(or_unlimited);
+    let nodes_max =
+        [request.nodes_max, demand.queue_nodes_max(), request.tasks, demand.gpu_total].map(or_unlimited);
     let nodes_max = (nodes_max.into_iter().min().unwrap_or(0) as usize).min(candidates.len());
     let wanted = [request.tasks.into(), demand.gpu_total.into()];
     let mut tiers: Vec<_> = candidates.iter().map(|it| it.offer.tier).collect();

@@ -14,6 +14,10 @@ pub struct ShapeRules {
     pub memory_max: MemoryRequest,
     /// Cores for each GPU of a job that names no number of CPUs.
     pub cores_per_gpu: u32,
+    /// Whether each job is exclusive.
+    pub has_whole_nodes: bool,
+    /// The most nodes of a job; 0 for any number.
+    pub nodes_max: u32,
 }
 
 impl ShapeRules {
@@ -75,6 +79,7 @@ impl ShapeDemand {
             request.memory = rules.memory_default;
         }
         request.nodes_min = request.nodes_min.max(1);
+        request.is_exclusive |= rules.has_whole_nodes;
         let [gpus_per_node, gpus_per_task, gpu_total] = gpus.map(Option::unwrap_or_default);
         Self {
             one_gpu: request.gpus.map_counts(|_| 1),
@@ -88,6 +93,15 @@ impl ShapeDemand {
 
     pub fn without_memory_max(&self) -> Self {
         Self { rules: ShapeRules { memory_max: MemoryRequest::Default, ..self.rules }, ..self.clone() }
+    }
+
+    /// The most nodes that the queue allows; 0 for any number.
+    pub fn queue_nodes_max(&self) -> u32 {
+        self.rules.nodes_max
+    }
+
+    pub fn without_queue_nodes_max(&self) -> Self {
+        Self { rules: ShapeRules { nodes_max: 0, ..self.rules }, ..self.clone() }
     }
 
     /// An offer of a whole idle node.

@@ -3,6 +3,7 @@
 
 mod enforce;
 mod failures;
+mod groups;
 mod hooks;
 mod scripts;
 mod set_up;
