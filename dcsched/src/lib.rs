@@ -4,6 +4,7 @@ mod cron;
 pub mod daemon;
 pub mod failover;
 pub mod host_status;
+pub mod import;
 pub mod relay;
 pub mod sim;
 pub mod site_policy;

@@ -5,6 +5,7 @@ mod check_config;
 mod dump;
 mod failover;
 mod fsck;
+mod import;
 mod init;
 mod mail;
 mod private;
@@ -28,6 +29,7 @@ const PROGRAM_NAME: &str = "dcsched";
 
 const EXAMPLES: &str = "Examples:
   dcsched init                         # once, for a new cluster
+  dcsched import slurm.conf >dc.toml   # the settings of a Slurm site
   dcsched --check-config               # check dc.toml
   dcsched token                        # for a node that joins
   dcsched backup dc.tar                # while it runs
@@ -79,6 +81,8 @@ enum DcschedCommand {
     Private(private::PrivateArgs),
     /// Make a state directory, a key and a peers file, for a new cluster
     Init(init::InitArgs),
+    /// Print a dc.toml for a Slurm site, and name the settings that are not carried over
+    Import(import::ImportArgs),
     /// Write state, accounting database, keys and configuration to an archive; the scheduler may be running
     Backup(backup::BackupArgs),
     /// Make a state directory from a backup, or repair one that was copied back
@@ -124,6 +128,7 @@ pub fn run(cli: DcschedCli) -> ExitCode {
         Some(DcschedCommand::Vouch(args)) => vouch::run(args),
         Some(DcschedCommand::Private(args)) => private::run(args, &mut out),
         Some(DcschedCommand::Init(args)) => init::run(&args, &mut out),
+        Some(DcschedCommand::Import(args)) => import::run(&args, &mut out),
         Some(DcschedCommand::Backup(args)) => backup::run(&args, &mut out),
         Some(DcschedCommand::Restore(args)) => backup::restore::run(&args, &mut out),
         Some(DcschedCommand::Failover(args)) => failover::run(args, &mut out),

@@ -6,6 +6,7 @@ mod batch;
 mod batch_hosts;
 mod cron_days;
 mod huge_array;
+mod import;
 mod logs;
 mod power;
 mod preemption;

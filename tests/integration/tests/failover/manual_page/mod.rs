@@ -1,12 +1,12 @@
 //! dc-failover(7), typed on hosts with systemd, sshd, etcd and dc's Debian package. One job runs through all of it.
 
 pub mod booted;
-mod page;
+pub mod page;
 
 use booted::SystemdHosts;
 use dc_integration::cluster::{field, rows};
 use dc_integration::until;
-use page::FailoverPage;
+use page::TypedPage;
 
 const HOSTS: &[&str] = &["head1", "head2", "head3", "head4", "n1", "login"];
 const HEADS: [&str; 3] = ["head1", "head2", "head3"];
@@ -16,7 +16,7 @@ const REPLACING_SECTION: &str = "REPLACING AND ADDING HEADS";
 const NO_QUORUM_SECTION: &str = "WITHOUT A QUORUM";
 
 /// What contrib/systemd/README.md says for a container.
-const IN_A_CONTAINER: &str =
+pub const IN_A_CONTAINER: &str =
     "(ulimit -l unlimited) 2>/dev/null || sed -i '/^limit.memlock/d' /etc/dc/exec.conf";
 /// An operator's edits of dc.toml, which dc-setup must keep.
 const EDITS: &str = r#"sed -i 's/^address = .*/ address=[  # [heads]\n  "head1:7700",\n]/' /etc/dc/dc.toml
@@ -28,7 +28,7 @@ const LEARNERS: &str = "cd /etc/dc/etcd; etcdctl --endpoints https://head2:7702 
 
 struct FailoverPageCluster {
     hosts: SystemdHosts,
-    page: FailoverPage,
+    page: TypedPage,
     /// The process of the page's long job.
     rank: i32,
     /// The names of all jobs that were accepted.
@@ -38,7 +38,7 @@ struct FailoverPageCluster {
 impl FailoverPageCluster {
     fn from_bare_hosts() -> Option<Self> {
         let hosts = SystemdHosts::start("dc-failover(7)", HOSTS)?;
-        let mut page = FailoverPage::default();
+        let mut page = TypedPage::new("dc-failover.7");
         page.run_example(&hosts, BARE_HOSTS_SECTION, 0);
         hosts.run("n1", IN_A_CONTAINER);
         page.run_example(&hosts, BARE_HOSTS_SECTION, 1);

@@ -1,11 +1,9 @@
-//! The examples of dc-failover(7): commands behind a prompt such as `head[1-3]#` or `ann@login$`, and their output.
+//! The examples of a manual page: commands behind a prompt such as `head[1-3]#` or `ann@login$`, and their output.
 
 use super::booted::SystemdHosts;
 use dc_integration::installation::man_page_blocks;
 use dc_model::syntax::hostlist;
 use std::collections::BTreeSet;
-
-const PAGE: &str = "dc-failover.7";
 
 struct PromptCommand {
     user: String,
@@ -18,7 +16,7 @@ fn commands(block: &str) -> Vec<PromptCommand> {
     let mut found: Vec<PromptCommand> = Vec::new();
     for line in block.replace("\\\n", "").lines() {
         let (prompt, rest) = line.split_once(' ').unwrap_or_default();
-        let login = prompt.strip_suffix('#').map(|hosts| ("root", hosts));
+        let login = prompt.strip_suffix('#').filter(|hosts| !hosts.is_empty()).map(|hosts| ("root", hosts));
         match login.or_else(|| prompt.strip_suffix('$')?.split_once('@')) {
             Some((user, hosts)) => found.push(PromptCommand {
                 user: user.to_owned(),
@@ -46,19 +44,23 @@ fn matches_shown(shown: &str, printed: &str) -> bool {
     printed.next().is_none()
 }
 
-#[derive(Default)]
-pub struct FailoverPage {
+pub struct TypedPage {
+    name: &'static str,
     typed: BTreeSet<String>,
     token: String,
 }
 
-impl FailoverPage {
+impl TypedPage {
+    pub fn new(name: &'static str) -> Self {
+        Self { name, typed: BTreeSet::new(), token: String::new() }
+    }
+
     /// Types an example of a section, and compares the output. A command succeeds unless an error is shown.
     pub fn run_example(&mut self, hosts: &SystemdHosts, section: &str, example: usize) {
         self.run_example_on(hosts, section, example, |_| true);
     }
 
-    /// Like [`FailoverPage::run_example`], on the chosen hosts only.
+    /// Like [`TypedPage::run_example`], on the chosen hosts only.
     pub fn run_example_on(
         &mut self,
         hosts: &SystemdHosts,
@@ -66,12 +68,13 @@ impl FailoverPage {
         example: usize,
         is_chosen: impl Fn(&str) -> bool,
     ) {
-        let block = man_page_blocks(PAGE, Some(section)).remove(example).text;
+        let block = man_page_blocks(self.name, Some(section)).remove(example).text;
         for PromptCommand { user, hosts: names, line, shown } in commands(&block) {
             let program = line.split(' ').next().unwrap();
             let fails = shown.iter().any(|it| it.starts_with(&format!("{program}: ")));
             for name in names.iter().filter(|name| is_chosen(name)) {
-                let done = hosts.run_as(&user, name, &line.replace("TOKEN", &self.token));
+                let login = if user == "root" { "" } else { ". /etc/profile; " };
+                let done = hosts.run_as(&user, name, &[login, &line.replace("TOKEN", &self.token)].concat());
                 eprintln!(
                     "{user}@{name}: {line}\n{}{}",
                     if shown.is_empty() { "" } else { &done.stdout },
@@ -92,9 +95,9 @@ impl FailoverPage {
         self.typed.insert(block);
     }
 
-    /// Asserts that every example was typed; returns the number of their commands.
+    /// Asserts that every example but a script was typed; returns the number of their commands.
     pub fn assert_all_examples_run(&self) -> usize {
-        for block in man_page_blocks(PAGE, None) {
+        for block in man_page_blocks(self.name, None).iter().filter(|it| !it.text.starts_with("#!")) {
             assert!(self.typed.contains(&block.text), "not typed: {}", block.text);
         }
         self.typed.iter().map(|block| commands(block).len()).sum()

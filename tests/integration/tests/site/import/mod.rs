@@ -1,0 +1,143 @@
+//! `dcsched import`, and the keys of dc.toml that exist for what Slurm's sites have. `ocean/` is a site with the output
+//! that it gives; the test writes that again if `DC_REWRITE` is set.
+
+use dc_integration::{FinishedCommand, OneHostCluster, TestDir, built_path, workspace_root};
+use std::fs;
+
+const HEAD: &str = "SlurmctldHost=head\nSelectType=select/cons_tres\n";
+const ONE_NODE: &str = "NodeName=n1\nPartitionName=main Nodes=ALL\n";
+
+/// Imports a slurm.conf of these lines, after those of [`HEAD`].
+fn import(lines: &str, more_files: &[(&str, &str)]) -> FinishedCommand {
+    let test_dir = TestDir::new();
+    test_dir.write("slurm.conf", [HEAD, lines].concat());
+    let mut command = test_dir.command(built_path("dcsched")).args("import slurm.conf");
+    for (option, text) in more_files {
+        test_dir.write(option, text);
+        command = command.args(&format!("--{option} {option}"));
+    }
+    command.run()
+}
+
+#[track_caller]
+fn assert_prints(done: &FinishedCommand, parts: &[&str]) {
+    let text = done.stdout_text();
+    parts.iter().for_each(|part| assert!(text.contains(part), "no {part} in {done}"));
+}
+
+#[test]
+fn site_becomes_a_dc_toml_with_remarks() {
+    let (test_dir, site) =
+        (TestDir::new(), workspace_root().join("tests/integration/tests/site/import/ocean"));
+    let command = test_dir.command(built_path("dcsched")).dir(&site);
+    let done = command.args("import slurm.conf --accounts accounts.cfg --qos qos.txt").run().assert_status(0);
+    let prefix =
+        built_path("dcsched").canonicalize().unwrap().ancestors().nth(2).unwrap().display().to_string();
+    let text = done.stdout_text().replace(&prefix, "/usr");
+    if std::env::var_os("DC_REWRITE").is_some() {
+        fs::write(site.join("dc.toml"), &text).unwrap();
+    }
+    assert_eq!(text, fs::read_to_string(site.join("dc.toml")).unwrap());
+    done.assert_stderr(&["imported 3 queues, 3 accounts, 4 QOS", "to do: Epilog", "TaskProlog NewKey"]);
+}
+
+#[test]
+fn slurms_defaults_are_written_out() {
+    let plain = import(ONE_NODE, &[]).assert_status(0);
+    assert_prints(&plain, &["memory_default = \"all\"", "enforce = \"none\"", "size = 0\nfair_share = 0"]);
+    let linear = import(&format!("SelectType=select/linear\n{ONE_NODE}"), &[]).assert_status(0);
+    assert_prints(&linear, &["allocate = \"nodes\""]);
+    for (cpus, counts_threads) in [("", true), ("CPUs=16", true), ("CPUs=8", false)] {
+        let done = import(&format!("NodeName=n1 Sockets=2 CoresPerSocket=4 ThreadsPerCore=2 {cpus}"), &[]);
+        assert_eq!(done.stdout_text().contains("\ncpu = \"thread\""), counts_threads, "{done}");
+    }
+}
+
+#[test]
+fn what_slurm_does_not_enforce_is_left_out() {
+    let dump = "Cluster - 'c':MaxSubmitJobs=9\nParent - 'root'\nAccount - 'a':GrpTRES=cpu=4\nParent - 'a'\nUser - 'ann'";
+    let open = import(ONE_NODE, &[("accounts", dump)]).assert_status(0);
+    assert!(
+        open.stdout_text().ends_with("users = [\"ann\"]\n\n[[accounts]]\nname = \"root\"\nusers = \"all\"\n"),
+        "{open}"
+    );
+    let closed = import(&format!("AccountingStorageEnforce=limits\n{ONE_NODE}"), &[("accounts", dump)])
+        .assert_status(0);
+    assert!(closed.stdout_text().ends_with("users = [\"ann\"]\ncores = 4\njobs_per_user = 9\n"), "{closed}");
+}
+
+#[test]
+fn power_reboot_health_and_states_are_carried_over() {
+    let lines = "ResumeProgram=/opt/on\nSuspendProgram=/opt/off\nResumeFailProgram=/opt/failed\nSuspendTime=600\n\
+        ResumeTimeout=300\nSuspendExcNodes=n1\nRebootProgram=/opt/cycle\nSlurmctldParameters=reboot_from_controller\n\
+        HealthCheckProgram=/usr/sbin/nhc\nHealthCheckInterval=120\n\
+        NodeName=n[1-4] CPUs=8 ThreadsPerCore=2 RealMemory=2048 Gres=gpu:1\n\
+        PartitionName=old Nodes=n4 State=DRAIN SuspendTime=INFINITE";
+    let power = "[[power]]\nname = \"power1\"\nnodes = \"n[2-3]\"\nstart = \"/opt/on\"\nstop = \"/opt/off\"\n\
+        start_failed = \"/opt/failed\"\nidle = \"10m\"\nstart_timeout = \"5m\"\nstop_timeout = \"30s\"\ncores = 4\n\
+        memory = \"2G\"\ngres = \"gpu:1\"\n";
+    let done = import(lines, &[]);
+    assert_prints(&done, &[power, "reboot = \"/opt/cycle\"\nreboot_timeout = \"5m\"", "state = \"drain\""]);
+    assert_prints(&done, &["health_interval = \"2m\"\nhealth_resume = true", "root_hook = /usr/sbin/nhc"]);
+}
+
+#[test]
+fn bad_input_gives_one_line_and_no_output() {
+    for (lines, file, why) in [
+        ("{% for node in nodes %}", None, "slurm.conf:3: `{% for node in nodes %}` is not Key=Value"),
+        ("Epilog=\"/bin/x", None, "slurm.conf:3: `Epilog="),
+        ("Include slurm.conf", None, "slurm.conf:3: slurm.conf includes itself"),
+        ("Include none.conf", None, "slurm.conf:3: cannot read none.conf"),
+        ("Include %c.conf", None, "set ClusterName"),
+        ("NodeName=n[3-1]", None, "slurm.conf:3: NodeName=n[3-1]: the range 3-1 counts down"),
+        ("NodeName=n[1-2]\nNodeName=n2", None, "slurm.conf:4: NodeName=n2: n2 is defined twice"),
+        ("NodeName=n1 RealMemory=much", None, "RealMemory=much: not a whole number"),
+        ("NodeName=n1\nPartitionName=a Nodes=n1 MaxTime=soon", None, "MaxTime=soon: not a time"),
+        ("", Some(("accounts", "Cluster - 'c'\nParent - 'a'")), "accounts:2: no account above is called a"),
+        ("", Some(("accounts", "")), "sacctmgr dump"),
+        ("", Some(("qos", "      Name   Priority")), "sacctmgr -P show qos"),
+    ] {
+        let done = import(lines, file.as_slice()).assert_status(125).assert_stderr_line(&[why]);
+        assert_eq!(done.stdout_text(), "");
+    }
+    let odd = import("NodeName=n1\nPartitionName=a\x1b+b Nodes=n1", &[])
+        .assert_status(125)
+        .assert_stderr(&["correct line"]);
+    assert!(!odd.stdout_text().contains('\x1b'));
+}
+
+#[test]
+fn queues_give_whole_nodes_or_all_memory_and_bound_nodes() {
+    let cluster = OneHostCluster::start();
+    let queues = "[[queues]]\nname = 'whole'\nallocate = 'nodes'\nnodes_max = 1\n\
+        [[queues]]\nname = 'all'\nmemory_default = 'all'";
+    cluster.configure(&format!("lease = '60s'\n{queues}"));
+    assert_eq!(cluster.run_captured("dcctl", &["reload"]).0, 0);
+    let submit = |options: &str| {
+        let words = options.split(' ').chain([
+            "-W",
+            "-o",
+            "out",
+            "--open-mode=truncate",
+            "--wrap",
+            "echo $SLURM_CPUS_ON_NODE; dcinfo --json >nodes",
+        ]);
+        let (status, _, err) = cluster.run_captured("dcbatch", &words.collect::<Vec<_>>());
+        if status == 0 { fs::read_to_string(cluster.path("out")).unwrap() } else { err }
+    };
+    for options in ["-n 1", "-a 1"] {
+        assert_eq!(submit(options), "2\n");
+        assert_eq!(submit(&format!("-p all {options}")), "1\n");
+        let nodes =
+            dc_integration::cluster::rows(&fs::read_to_string(cluster.path("nodes")).unwrap(), "nodes");
+        assert!(
+            nodes
+                .iter()
+                .any(|it| it["memory_bytes"].is_number() && it["memory_used_bytes"] == it["memory_bytes"]),
+            "{nodes:?}"
+        );
+    }
+    for options in ["-N 2", "-n 3"] {
+        assert!(submit(options).contains("its queue allows a job 1 node (nodes_max in dc.toml)"));
+    }
+}
