@@ -8,8 +8,8 @@ use crate::key::{AnyConfigKey, ConfigKey};
 use crate::kinds::{
     AdvertisedAddressKind, AllOrSizeKind, BooleanKind, ByteSizeKind, CountKind, CpuListKind, DurationKind,
     KeywordKind, ListenAddressKind, LocalEndpointKind, NameKind, NodePathKind, PartnerKind, PathKind,
-    RelayKind, ResourcesKind, SchedulerEndpointsKind, ServerAddressKind, SpeedFactorKind, TopologyKind,
-    ValueKind,
+    ProgramKind, RelayKind, ResourcesKind, SchedulerEndpointsKind, ServerAddressKind, SpeedFactorKind,
+    TopologyKind, ValueKind,
 };
 use crate::operation::{RemoteDirKind, ShellCommandKind};
 use crate::policy::keys as order;
@@ -274,6 +274,14 @@ pub static NODE_RESOURCES: ConfigKey<ResourcesKind> =
     restart_key("node", "resources", ResourcesKind, GresCounts::NONE);
 pub static NODE_GPU_IDS: ConfigKey<KeywordKind<crate::GpuIdSetting>> =
     restart_key("node", "gpu_ids", keyword_kind(), crate::GpuIdSetting::Number);
+pub static NODE_CONTAINER: ConfigKey<ProgramKind> = ConfigKey {
+    table: "node",
+    name: "container",
+    kind: ProgramKind,
+    default_value: None,
+    derived_default: Some("apptainer, singularity or ch-run, whichever the node has"),
+    is_reloadable: false,
+};
 /// Which resource limits a node enforces. By default dcrun's `--mem` is a limit only on request: jobs written for
 /// release 0.1.0 may use more.
 pub static NODE_ENFORCE: ConfigKey<KeywordKind<EnforcedLimits>> =
@@ -477,6 +485,7 @@ pub static ALL_CONFIG_KEYS: &[&dyn AnyConfigKey] = &[
     &NODE_MEMORY,
     &NODE_RESOURCES,
     &NODE_GPU_IDS,
+    &NODE_CONTAINER,
     &order::NODE_FEATURES,
     &order::NODE_WEIGHT,
     &NODE_ENFORCE,

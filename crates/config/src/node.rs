@@ -36,6 +36,7 @@ pub(crate) struct NodeTable {
     memory: Option<Option<u64>>,
     resources: Option<GresCounts>,
     gpu_ids: Option<GpuIdSetting>,
+    container: Option<Option<PathBuf>>,
     features: Option<Vec<String>>,
     weight: Option<u64>,
     enforce: Option<EnforcedLimits>,
@@ -70,6 +71,7 @@ impl NodeTable {
             memory: section.take(&keys::NODE_MEMORY),
             resources: section.take(&keys::NODE_RESOURCES),
             gpu_ids: section.take(&keys::NODE_GPU_IDS),
+            container: section.take(&keys::NODE_CONTAINER),
             features: section.take(&NODE_FEATURES),
             weight: section.take(&NODE_WEIGHT),
             enforce: section.take(&keys::NODE_ENFORCE),
@@ -114,6 +116,7 @@ impl NodeTable {
         push_if_set(&mut out, &keys::NODE_MEMORY, self.memory.as_ref());
         push_if_set(&mut out, &keys::NODE_RESOURCES, self.resources.as_ref());
         push_if_set(&mut out, &keys::NODE_GPU_IDS, self.gpu_ids.as_ref());
+        push_if_set(&mut out, &keys::NODE_CONTAINER, self.container.as_ref());
         push_if_set(&mut out, &NODE_FEATURES, self.features.as_ref());
         push_if_set(&mut out, &NODE_WEIGHT, self.weight.as_ref());
         push_if_set(&mut out, &keys::NODE_ENFORCE, self.enforce.as_ref());
@@ -173,6 +176,8 @@ pub struct NodeConfigSettings {
     pub memory_bytes: Option<u64>,
     pub resources: GresCounts,
     pub gpu_ids: GpuIdSetting,
+    /// The container runtime, or a site's command.
+    pub container: Option<PathBuf>,
     pub features: Vec<String>,
     pub weight: u64,
     pub enforce: EnforcedLimits,
@@ -237,6 +242,7 @@ impl SiteConfig {
             memory_bytes: said!(memory).flatten(),
             resources: said!(resources).unwrap_or_default(),
             gpu_ids: said!(gpu_ids).unwrap_or(keys::NODE_GPU_IDS.default_value),
+            container: said!(container).flatten(),
             features: said!(features).unwrap_or_default(),
             weight: said!(weight).unwrap_or_default(),
             enforce: said!(enforce).unwrap_or(keys::NODE_ENFORCE.default_value),
@@ -304,6 +310,7 @@ fn effective_node_settings(node: &NodeConfigSettings) -> Vec<EffectiveSetting> {
         memory: Some(node.memory_bytes),
         resources: Some(node.resources.clone()),
         gpu_ids: Some(node.gpu_ids),
+        container: Some(node.container.clone()),
         features: Some(node.features.clone()),
         weight: Some(node.weight),
         enforce: Some(node.enforce),

@@ -43,6 +43,7 @@ pub struct NodeSettings {
     pub memory_max_bytes: u64,
     pub resources: GresCounts,
     pub gpu_ids: GpuIdSetting,
+    pub container_runtime: Option<PathBuf>,
     /// The CPUs that dc.toml names.
     pub cpus: CpuSet,
     /// Whether the node is borrowed, with the hardware that its owner gives it.
@@ -89,6 +90,7 @@ impl NodeSettings {
             memory_max_bytes: 0,
             resources: GresCounts::NONE,
             gpu_ids: GpuIdSetting::Number,
+            container_runtime: None,
             cpus: CpuSet::new(),
             is_ephemeral: false,
             enforce: EnforcedLimits::default(),
@@ -126,6 +128,7 @@ impl NodeSettings {
             memory_max_bytes: node.memory_bytes.unwrap_or(0),
             resources: node.resources.clone(),
             gpu_ids: node.gpu_ids,
+            container_runtime: node.container.clone(),
             cpus: node.cpus.clone().unwrap_or_default(),
             enforce: EnforcedLimits { cores: node.enforce.cores && !is_synthetic, ..node.enforce },
             kill: node.kill,

@@ -46,7 +46,13 @@ impl StarterChannel for StarterControlClient {
 
 impl NodeSystem {
     fn starter_host(&self) -> StarterHost {
-        StarterHost { enforced: self.facts.enforced, ..self.hardware.inventory.host.clone() }
+        let runtime = self.settings.container_runtime.clone().unwrap_or_default();
+        let container_runtime = runtime.into_os_string().into_encoded_bytes();
+        StarterHost {
+            enforced: self.facts.enforced,
+            container_runtime,
+            ..self.hardware.inventory.host.clone()
+        }
     }
 
     pub(super) fn notify_logins(&self, event: LoginEvent) {

@@ -1,6 +1,7 @@
 //! The entry point of the starter's program: its first argument selects what it acts as.
 
 use crate::client::{SERVE_ROLE_ARG, SWEEP_ROLE_ARG, sweep_helper};
+use crate::container::{entry, keeper};
 use std::process::ExitCode;
 
 /// The first argument that makes dcrun act as the starter's program; dc-starter ignores it.
@@ -25,6 +26,8 @@ pub fn main() -> ExitCode {
             super::items::run_extra_supervisor(args)
         }
         Some(arg) if arg == super::exec_session::EXEC_SESSION_ROLE_ARG => super::exec_session::main(args),
+        Some(arg) if arg == keeper::KEEPER_ROLE_ARG => keeper::main(args),
+        Some(arg) if arg == entry::ENTRY_ROLE_ARG => entry::main(args),
         Some(arg) if arg == SERVE_ROLE_ARG => super::serve(args),
         Some(arg) if arg == SWEEP_ROLE_ARG => sweep_helper::main(args),
         _ => super::serve_dcrun(),

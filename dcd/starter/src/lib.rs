@@ -6,6 +6,7 @@
 mod attempt;
 pub mod checkpoint;
 pub mod client;
+pub mod container;
 mod control;
 mod entry;
 pub mod exec_session;
@@ -126,6 +127,8 @@ struct Starter {
     exec_sessions: exec_session::ExecSessions,
     persistent_workers: persistent_worker::PersistentWorkers,
     job: Option<StarterJob>,
+    container: Option<container::JobContainer>,
+    setuid_warning: container::SetuidWarning,
     /// Detects OOM kills; set once the first rank is launched.
     oom_detector: Option<OomDetector>,
     /// The control group of everything the starter launches, once it is created.
@@ -212,6 +215,8 @@ impl Starter {
             exec_sessions: exec_session::ExecSessions::default(),
             persistent_workers: persistent_worker::PersistentWorkers::default(),
             job: None,
+            container: None,
+            setuid_warning: container::SetuidWarning::default(),
             oom_detector: None,
             group: None,
             confinement: None,
@@ -265,6 +270,7 @@ impl Starter {
                 self.report_all_killed();
             }
         }
+        self.container = None;
         self.remove_tmpdirs();
         self.exec_sessions.close_display();
         // If processes are left, the socket and lock files stay: whoever finds them looks for leftovers.

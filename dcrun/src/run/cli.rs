@@ -1,5 +1,6 @@
 //! dcrun's command line: option names, values and help. `request/mod.rs` validates the options in combination.
 
+pub mod container;
 mod cost;
 mod hosts;
 pub mod restart_files;
@@ -318,6 +319,9 @@ pub struct DcrunArgs {
 
     #[command(flatten)]
     pub restart_files: restart_files::RestartFileArgs,
+
+    #[command(flatten)]
+    pub container: container::ContainerArgs,
 
     /// Restart this program from its own files: lammps, gromacs, qe, another name or a file
     #[arg(long, value_name = "NAME", help_heading = "Failures")]

@@ -123,6 +123,8 @@ impl PendingAllocation {
         let mut options =
             BatchOptions { error: None, input: None, export: None, no_requeue: true, ..options.clone() };
         (options.output, options.chdir) = (Some("/dev/null".to_owned()), Some("/".to_owned()));
+        // The container is for the steps.
+        options.container = Default::default();
         translate::translate_sbatch_options(&mut options, name)?
             .iter()
             .for_each(|text| print_error_line(name, &format!("Warning: {text}")));

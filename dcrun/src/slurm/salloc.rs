@@ -13,6 +13,7 @@ use dc_cli::{CliError, print_error_line};
 use dc_client::ALLOCATION_VARIABLE;
 use dc_host::process::syscalls::{PidFd, signal_text};
 use dc_model::exit;
+use dc_model::job::CONTAINER_VARIABLE;
 use dc_sys::files::escaped;
 use dc_sys::mailbox::mailbox_poll_timeout;
 use nix::poll::{PollFd, PollFlags, poll};
@@ -91,6 +92,12 @@ fn run() -> Result<u8, CliError> {
         }
         x11::check_display(&process_env)?;
     }
+    let container = options.container.resolve(None, &process_env.cwd).map_err(slurm_error)?;
+    if container.is_some() && cli.no_shell {
+        return Err(slurm_error(
+            "--no-shell leaves no steps to run in the container: give its options to srun",
+        ));
+    }
     let mut pending = PendingAllocation::submit(options, &process_env, COMMAND_NAME, cli.no_shell)?;
     let (id, mut has_waited) = (pending.id, false);
     let mut variables = pending.wait_until_running(cli.immediate, &signals, || {
@@ -109,6 +116,13 @@ fn run() -> Result<u8, CliError> {
     variables.extend([(ALLOCATION_VARIABLE.into(), id.to_string().into()), ("DC_NTASKS".into(), tasks)]);
     variables.extend(search_path_with_srun(&process_env).map(|path| ("PATH".into(), path)));
     variables.extend(x11_nodes.map(|nodes| nodes.variable(id)));
+    process_env.vars.retain(|(name, _)| name != CONTAINER_VARIABLE);
+    if let Some(container) = container {
+        notify(
+            "srun and dcrun start their tasks in the container; the command itself runs outside".to_owned(),
+        );
+        variables.push((CONTAINER_VARIABLE.into(), container.encode().into()));
+    }
     let holder = pending.hold_in_background(variables)?;
     allocation::enter_job_environment(&mut process_env, &holder.variables);
     if cli.command.is_empty() {

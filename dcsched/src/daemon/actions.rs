@@ -15,14 +15,18 @@ const FRAME_BYTES_MAX: usize = (15 << 20) - 64;
 /// Upper bound on the encoded size of a gang's rank, without its arguments.
 const GANG_RANK_BYTES_MAX: usize = 4096;
 
-/// Returns the name of a job option, if any, that needs a starter of version 6. With that option an older starter would
-/// destroy a file, or signal the job script instead of its steps.
-fn option_requiring_version_6(record: &dc_model::job::JobRecord) -> Option<&'static str> {
+/// Returns the name of a job option, if any, that a starter of this version lacks. It would run the job outside its
+/// container, destroy a file, or signal the job script instead of its steps.
+fn option_unknown_to(version: u16, record: &dc_model::job::JobRecord) -> Option<&'static str> {
     let options = &record.options;
+    if options.has_container && version < dc_model::VERSION_7 {
+        return Some("--container");
+    }
     let is_for_steps = options.failure.warning.is_some_and(|it| !it.leaders_only) && options.array.is_some();
     (options.node.open_mode == Some(dc_model::job::OutputOpenMode::Append))
         .then_some("--open-mode")
         .or(is_for_steps.then_some("--signal"))
+        .filter(|_| version < dc_model::VERSION_6)
 }
 
 impl Daemon {
@@ -340,9 +344,7 @@ impl Daemon {
             return;
         };
         let version = self.node_facts.get(&node).map_or(0, |facts| facts.version);
-        if let Some(option) =
-            option_requiring_version_6(&described.record).filter(|_| version < dc_model::VERSION_6)
-        {
+        if let Some(option) = option_unknown_to(version, &described.record) {
             return self.outdated_nodes.push((node, described.record.uuid, option));
         }
         let (fresh, place) =

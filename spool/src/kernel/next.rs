@@ -17,10 +17,12 @@ use std::time::Instant;
 pub const NEXT_ANSWER_BYTES_MAX: usize = 128 << 10;
 
 /// Returns the name of the abstract socket on which a starter serves `dc_next`. `progress` is the value of
-/// `DC_PROGRESS`, which contains the starter's pid.
+/// `DC_PROGRESS`, whose end is unique to the starter.
 #[must_use]
 pub fn next_subtask_socket_name(job: JobUuid, progress: &Path) -> Vec<u8> {
-    [format!("dc-next-{job}").as_bytes(), progress.as_os_str().as_bytes()].concat()
+    // A socket's name has 107 bytes at most.
+    let end = progress.as_os_str().as_bytes().rchunks(60).next().unwrap_or_default();
+    [format!("dc-next-{job}").as_bytes(), end].concat()
 }
 
 /// The message with which a kernel tells its starter that a subtask is finished. The CPU time and peak memory cover the

@@ -163,6 +163,27 @@ impl ValueKind for PathKind {
     }
 }
 
+/// Value kind of dc.toml: the path of a program, or its name in PATH.
+#[derive(Clone, Copy, Debug)]
+pub struct ProgramKind;
+
+impl ValueKind for ProgramKind {
+    type Value = Option<PathBuf>;
+
+    fn describe_accepted_values(&self) -> String {
+        "the name or path of a program".to_owned()
+    }
+
+    fn parse(&self, value: &DeValue<'_>, base: &Path) -> Result<Option<PathBuf>, String> {
+        let is_path = expect_string(self, value)?.contains('/');
+        PathKind.parse(value, if is_path { base } else { Path::new("") })
+    }
+
+    fn format(&self, value: &Option<PathBuf>) -> String {
+        PathKind.format(value)
+    }
+}
+
 /// Value kind of dc.toml: a path that may contain `%n` (the node's name) and `%h` (its host's name).
 #[derive(Clone, Copy, Debug)]
 pub struct NodePathKind;

@@ -2,7 +2,7 @@
 //! entries of the environment; only this module knows that. The names are reserved: a user's variable of such a name is
 //! left out.
 
-use super::RestartFileOptions;
+use super::{ContainerOptions, RestartFileOptions};
 use crate::cluster::files::{self, JobFile};
 use std::borrow::Cow;
 
@@ -19,6 +19,7 @@ const ONE_THREAD_ENV_PREFIX: &str = "DC_ONE_THREAD=";
 const PROTECTS_FILES_ENV_PREFIX: &str = "DC_PROTECTS_FILES=";
 const WATCHES_LAUNCHERS_ENV_PREFIX: &str = "DC_WATCHES_LAUNCHERS=";
 const RESTART_FILES_ENV_PREFIX: &str = "DC_RESTART_FILES=";
+const CONTAINER_ENV_PREFIX: &str = "DC_CONTAINER_OPTIONS=";
 /// Prefix of the environment entry with the directory of broadcast files. The name is reserved in a starter's first
 /// message only.
 const BROADCAST_DIR_ENV_PREFIX: &str = "DC_BCAST_DIR=";
@@ -53,6 +54,8 @@ pub struct NodeOptions {
     /// [`super::FailurePolicy::protects_launched_mpi`], in a starter's first message only.
     pub watches_launchers: bool,
     pub restart_files: Option<Box<RestartFileOptions>>,
+    /// Set by [`super::JobOptions::set_container`].
+    pub container: Option<Box<ContainerOptions>>,
 }
 
 /// How output files are opened (`--open-mode`).
@@ -134,6 +137,7 @@ impl NodeOptions {
             protects_files,
             watches_launchers,
             restart_files,
+            container,
         } = self;
         let entries = [
             compat_env.then(|| format!("{COMPAT_ENV_PREFIX}1")),
@@ -150,6 +154,7 @@ impl NodeOptions {
             protects_files.then(|| format!("{PROTECTS_FILES_ENV_PREFIX}1")),
             watches_launchers.then(|| format!("{WATCHES_LAUNCHERS_ENV_PREFIX}1")),
             restart_files.as_ref().map(|it| format!("{RESTART_FILES_ENV_PREFIX}{}", it.encode())),
+            container.as_ref().map(|it| format!("{CONTAINER_ENV_PREFIX}{}", it.encode())),
         ];
         entries.into_iter().flatten().map(|entry| entry.into_bytes().into())
     }
@@ -176,6 +181,9 @@ impl NodeOptions {
                 options.open_mode.or_else(|| OutputOpenMode::parse(value(OPEN_MODE_ENV_PREFIX)?));
             if let Some(text) = value(RESTART_FILES_ENV_PREFIX) {
                 options.restart_files = RestartFileOptions::decode(text).map(Box::new);
+            }
+            if let Some(text) = value(CONTAINER_ENV_PREFIX) {
+                options.container = ContainerOptions::decode(text).map(Box::new);
             }
             if options.broadcast.is_empty() {
                 options.broadcast =
@@ -235,6 +243,7 @@ fn is_reserved_env_entry(entry: &[u8]) -> bool {
             PROTECTS_FILES_ENV_PREFIX,
             WATCHES_LAUNCHERS_ENV_PREFIX,
             RESTART_FILES_ENV_PREFIX,
+            CONTAINER_ENV_PREFIX,
         ]
         .iter()
         .any(|name| entry.starts_with(name.as_bytes()))

@@ -30,6 +30,9 @@ options! {
         items: Option<ItemOptions> = None, section 0x90 "items" UnflaggedOption<StoredFormat>;
         /// The first of the subtasks that start only when all before it have succeeded: the reducers of `--reducers`.
         second_stage: Option<u32> = None, section 0x91 "second-stage" UnflaggedOption<PositiveU32Layout>;
+        /// Whether the job has [`NodeOptions::container`]. Earlier releases refuse this section, where they would ignore
+        /// that option and run the job outside its container.
+        has_container: bool = false, section 0x92 "container" StoredFormat;
         /// An exit status by which a subtask asks for another node, as when its file is not on this one.
         declining_status: Option<u32> = None, section 0x8014 "declining-status" UnflaggedOption<PositiveU32Layout>;
         /// Cores of a subtask, unless its line in the list sets another number.

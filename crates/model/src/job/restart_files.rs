@@ -1,5 +1,7 @@
 //! How dc checkpoints a program that writes restart files of its own (dc-restart-files(7)).
 
+use super::text_fields;
+
 /// In a restart command or a restart input: the restart file.
 pub const CHECKPOINT_PLACEHOLDER: &str = "{checkpoint}";
 /// In a restart command: the command line of the first attempt.
@@ -43,7 +45,6 @@ impl RestartFileOptions {
         self.restart_command.iter().chain(&self.restart_input).any(|it| it.contains(CHECKPOINT_PLACEHOLDER))
     }
 
-    /// Each field as a letter, its length in bytes, a colon and its text.
     pub(super) fn encode(&self) -> String {
         let patterns = self.patterns.iter().map(|pattern| Some(('p', pattern.clone())));
         let others = [
@@ -59,17 +60,13 @@ impl RestartFileOptions {
             self.interval_s.map(|seconds| ('t', seconds.to_string())),
             self.data_file.clone().map(|text| ('a', text)),
         ];
-        patterns.chain(others).flatten().map(|(tag, text)| format!("{tag}{}:{text}", text.len())).collect()
+        text_fields::encode(patterns.chain(others).flatten())
     }
 
     /// Decodes the options, skipping fields that a later release has added.
-    pub(super) fn decode(mut rest: &str) -> Option<Self> {
+    pub(super) fn decode(encoded: &str) -> Option<Self> {
         let mut options = Self::default();
-        while !rest.is_empty() {
-            let (head, tail) = rest.split_once(':')?;
-            let (tag, len) = head.split_at_checked(1)?;
-            let text;
-            (text, rest) = tail.split_at_checked(len.parse().ok()?)?;
+        for (tag, text) in text_fields::decode(encoded)? {
             match tag {
                 "p" => options.patterns.push(text.to_owned()),
                 "r" => options.restart_command = Some(text.to_owned()),

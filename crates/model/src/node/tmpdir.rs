@@ -1,11 +1,26 @@
 //! The variables that name the temporary directory of a script's run.
 
+use crate::JobUuid;
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+
 /// Variables that always name the script's temporary directory. TMPDIR does too, unless [`KEEP_TMPDIR_VARIABLE`] is
 /// set.
 pub const TMPDIR_VARIABLES: [&str; 2] = ["DC_TMPDIR", "SLURM_TMPDIR"];
 pub const KEEP_TMPDIR_VARIABLE: &str = "DC_KEEP_TMPDIR";
 /// The parent of scripts' temporary directories when no other is configured or usable.
 pub const FALLBACK_TMPDIR_BASE: &str = "/tmp";
+
+/// Under salloc, and in a step of another process's job: [`job_tmpdir`].
+pub const JOB_TMPDIR_VARIABLE: &str = "DC_JOB_TMPDIR";
+
+/// The directory that has the temporary directories of a script's runs on each node. `base` is the script's TMPDIR.
+#[must_use]
+pub fn job_tmpdir(base: Option<&[u8]>, id: u64, uuid: JobUuid) -> PathBuf {
+    let base = base.map(|base| Path::new(OsStr::from_bytes(base))).filter(|base| base.is_absolute());
+    base.unwrap_or(FALLBACK_TMPDIR_BASE.as_ref()).join(format!("dc-{id}-{:.8}", uuid.to_string()))
+}
 
 /// The value of a variable in a list of `NAME=value`.
 #[must_use]

@@ -57,7 +57,8 @@ layouts! { WireFormat;
     struct StarterPlacement { job, host, node, ranks_max }
     struct StarterHost {
         enforced, step_bytes, gpus, are_gpus_amd, hides_gpus;
-        is_script: LenientFlagLayout, linger_ms, script_memory, gpu_details, prefers_gpu_uuids, reports_usage, throttled_tasks,
+        is_script: LenientFlagLayout, linger_ms, script_memory, gpu_details, prefers_gpu_uuids, reports_usage,
+        throttled_tasks, container_runtime,
     }
     struct ScriptMemory { script, task_key, bytes }
     struct HostGpuDetails { number, capabilities }

@@ -92,6 +92,8 @@ pub struct StarterHost {
     pub reports_usage: bool,
     /// The number of tasks of an array with a throttle; else 0.
     pub throttled_tasks: u32,
+    /// The node's `container` in dc.toml; empty: any runtime that it has.
+    pub container_runtime: Vec<u8>,
 }
 
 impl StarterHost {

@@ -82,14 +82,19 @@ impl Starter {
             table: &self.table,
             job: self.job.as_ref().map(|job| job.uuid),
             launcher: self.gang.as_ref().and_then(crate::gang::LocalGang::launcher),
+            container: self.container.as_ref().and_then(crate::container::JobContainer::keeper),
         };
         [self.orphans.owned_by(key, kin), self.spawned_pids(key)].concat()
     }
 
     /// Reassigns orphans when a persistent worker moves from one attempt to the next.
     pub(crate) fn transfer_orphans(&mut self, from: AttemptKey, to: AttemptKey) {
-        let kin =
-            OrphanContext { table: &self.table, job: self.job.as_ref().map(|job| job.uuid), launcher: None };
+        let kin = OrphanContext {
+            table: &self.table,
+            job: self.job.as_ref().map(|job| job.uuid),
+            launcher: None,
+            container: None,
+        };
         self.orphans.reassign_orphans(from, to, kin);
     }
 
@@ -160,6 +165,7 @@ impl Starter {
             table: &self.table,
             job: self.job.as_ref().map(|job| job.uuid),
             launcher: self.gang.as_ref().and_then(crate::gang::LocalGang::launcher),
+            container: self.container.as_ref().and_then(crate::container::JobContainer::keeper),
         };
         if self.orphans.kill_orphans_of_ended_attempts(kin) {
             self.killed.on_killed(&mut self.timers);

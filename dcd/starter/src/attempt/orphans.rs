@@ -38,6 +38,8 @@ pub struct OrphanContext<'a> {
     pub job: Option<JobUuid>,
     /// The launcher of a gang, which is no orphan.
     pub launcher: Option<Pid>,
+    /// The keeper of the job's container, which is none either.
+    pub container: Option<Pid>,
 }
 
 impl OrphanTracker {
@@ -131,8 +133,10 @@ impl OrphanTracker {
 
     fn current_orphans(&mut self, context: OrphanContext<'_>) -> Vec<(Pid, OrphanOwner)> {
         let children = self.children.read().unwrap_or_default().into_iter();
-        let orphans = children
-            .filter(|pid| context.table.find_by_pid(*pid).is_none() && context.launcher != Some(*pid));
+        let orphans = children.filter(|pid| {
+            context.table.find_by_pid(*pid).is_none()
+                && ![context.launcher, context.container].contains(&Some(*pid))
+        });
         orphans
             .map(|pid| (pid, *self.known.entry(pid).or_insert_with(|| find_orphan_owner(pid, context))))
             .collect()

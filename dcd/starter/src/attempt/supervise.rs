@@ -247,8 +247,14 @@ impl Starter {
     ) -> Result<PreparedLaunch<T>, ProcessLaunchError> {
         let tmpdir = self.make_tmpdir(key)?;
         self.assign_cgroup(key);
-        let LaunchArgsAndEnv { variables: mut own, mut args, program } =
+        let LaunchArgsAndEnv { variables: mut own, mut args, mut program } =
             self.launch_args_and_env(key, key)?;
+        if let Some((container, job)) = self.container.as_mut().zip(self.job.as_ref()) {
+            container.start(&mut self.launcher, job, &tmpdir)?;
+            let argv = [if program.is_some() { &[] } else { &job.argv[..] }, &args].concat();
+            let (entry, entry_args) = container.wrap(program.as_ref().unwrap_or(&job.program), &argv);
+            (program, args) = (Some(entry), entry_args);
+        }
         own.extend(tmpdir);
         let stdio = self.set_up_stdio(key)?;
         if let Some(entry) = self.table.get_mut(key) {
@@ -569,6 +575,14 @@ impl Starter {
                 key,
                 "out of memory: a process of the script was killed; raise --mem",
             );
+        }
+        if report.is_some_and(|report| matches!(report.outcome, Outcome::Exited(1..)))
+            && let Some(warning) = self.hello.as_ref().and_then(|hello| self.setuid_warning.on_failure(hello))
+        {
+            match is_script {
+                true => self.write_to_script_stderr(key, &warning),
+                false => self.control.send_notice(warning),
+            }
         }
         let event = if self.has_leftovers_to_await(key) { AttemptEvent::Left } else { AttemptEvent::Exited };
         self.on_attempt_event(key, event);

@@ -38,6 +38,7 @@ pub fn clean_up_dead_starter(job: JobUuid, dir: &Path) -> io::Result<usize> {
     let killed = killed + dc_host::cgroup::ranks::kill_leftover_cgroups(job, Some(dir))?;
     crate::launch::tmpdir::remove_job_tmpdirs(dir);
     crate::shm_files::remove_shm_files(job, None);
+    crate::container::remove_leftover_directory(dir);
     for name in [SOCKET_FILE, LOCK_FILE] {
         match unlinkat(&fd, name, UnlinkatFlags::NoRemoveDir) {
             Ok(()) | Err(Errno::ENOENT) => {}

@@ -3,6 +3,7 @@
 use super::socket::ClientGone;
 use crate::attempt::state_machine::{AttemptEvent, AttemptState};
 use crate::attempt::table::{AttemptEntry, AttemptKey};
+use crate::container::JobContainer;
 use crate::job::StarterJob;
 use crate::{LAUNCHES_PER_ITERATION_MAX, MessageBatchOutcome, Starter, StarterExitReason};
 use dc_model::wire::{AttemptLaunch, FromStarter, StarterHello, ToStarter};
@@ -154,6 +155,12 @@ impl Starter {
         self.job = Some(job);
         self.hello = Some(hello.clone());
         self.prepare_tmpdirs(hello);
+        self.container = JobContainer::new(hello, self.serve.as_ref().map(|serve| &*serve.dir));
+        let mut progress = format!("/proc/{}/fd/{}", std::process::id(), crate::PROGRESS_FD).into();
+        if let Some((container, job)) = self.container.as_ref().zip(self.job.as_mut()) {
+            progress = container.progress_path();
+            job.env.set_shared_path_var("DC_PROGRESS", Some(&progress));
+        }
         if hello.streams.unbuffered {
             self.streams.set_unbuffered();
         }
@@ -163,7 +170,7 @@ impl Starter {
         self.schedule_job_cgroup();
         self.listen_for_exec_sessions(hello.job);
         if !self.is_script() {
-            self.persistent_workers.listen(hello.job);
+            self.persistent_workers.listen(hello.job, &progress);
         }
         Ok(())
     }

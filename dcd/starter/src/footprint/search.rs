@@ -19,7 +19,8 @@ use std::path::{Path, PathBuf};
 const SEARCHED_ENTRIES_MAX: usize = 20_000;
 const ARGUMENT_PATHS_MAX: usize = 64;
 /// Name prefixes of shared memory and session files: of dc, MPI libraries, their transports, and OpenMP.
-const IGNORED_NAME_PREFIXES: [&str; 15] = [
+const IGNORED_NAME_PREFIXES: [&str; 16] = [
+    "dc-container-",
     "dc-mpi-",
     "dc-claims",
     "mpich_",

@@ -86,6 +86,11 @@ impl Starter {
             node: native.node,
             directory,
             library: gang.spec.launcher.clone(),
+            are_ranks_root: self
+                .hello
+                .iter()
+                .flat_map(|hello| &hello.options.container)
+                .any(|it| it.remaps_root),
         };
         let program = super::own_executable_path().map_err(launcher_failure)?;
         let word = |word: &[u8]| CString::new(word).map_err(launcher_failure);
@@ -100,7 +105,10 @@ impl Starter {
             is_working: true,
             settings,
         });
-        let store = if native.worlds[&JOB_WORLD_NUMBER].rank_nodes.len() < PMIX_SHARED_STORE_RANKS_MIN {
+        // An image's libpmix may not read the store of this one.
+        let store = if native.worlds[&JOB_WORLD_NUMBER].rank_nodes.len() < PMIX_SHARED_STORE_RANKS_MIN
+            || self.container.is_some()
+        {
             PMIX_HASH_STORE_SETTING
         } else {
             PMIX_SHARED_STORE_SETTING

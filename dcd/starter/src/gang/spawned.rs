@@ -213,9 +213,16 @@ impl Starter {
         let env = launcher_command::without_misleading_vars(&env);
         let directory = (!program.directory.is_empty()).then(|| string(&program.directory)).transpose()?;
         let path = env.iter().find_map(|variable| variable.to_bytes().strip_prefix(b"PATH="));
+        let argv = [vec![string(&program.name)?], strings(&program.args)?].concat();
+        let (file, argv) = match &self.container {
+            Some(container) => container.wrap(&argv[0], &argv),
+            None => {
+                (string(find_spawn_program(program, path.unwrap_or_default()).as_os_str().as_bytes())?, argv)
+            }
+        };
         let launched = self.launcher.launch(&ProcessLaunchPlan {
-            program: &string(find_spawn_program(program, path.unwrap_or_default()).as_os_str().as_bytes())?,
-            argv: [&[string(&program.name)?], &strings(&program.args)?],
+            program: &file,
+            argv: [&argv, &[]],
             env: [&env, &[]],
             pid_variable: None,
             cwd: directory.as_deref().or(job.cwd.as_deref()),

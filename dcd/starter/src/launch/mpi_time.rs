@@ -29,7 +29,7 @@ pub fn add_to_ld_preload(vars: &mut Vec<CString>) -> Result<(), String> {
 }
 
 /// Finds libdcmpitime.so relative to PREFIX/bin/dcrun, PREFIX/libexec/dc/dc-starter, or a program in a build directory.
-fn find_mpi_time_library(program: &Path) -> Option<PathBuf> {
+pub fn find_mpi_time_library(program: &Path) -> Option<PathBuf> {
     let directory = program.parent()?;
     let installed = directory.parent().map(|prefix| prefix.join("libexec/dc"));
     [directory.to_owned()]

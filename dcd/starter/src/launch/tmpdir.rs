@@ -6,7 +6,9 @@
 //! the job's directory, and removes these runs at its end. If that starter dies, its clean-up follows the link.
 
 use dc_model::job::Array;
-use dc_model::node::tmpdir::{FALLBACK_TMPDIR_BASE, KEEP_TMPDIR_VARIABLE, TMPDIR_VARIABLES, env_value};
+use dc_model::node::tmpdir::{
+    FALLBACK_TMPDIR_BASE, JOB_TMPDIR_VARIABLE, KEEP_TMPDIR_VARIABLE, TMPDIR_VARIABLES, env_value, job_tmpdir,
+};
 use dc_model::wire::{AttemptLaunch, StarterHello};
 use std::ffi::OsStr;
 use std::fs::{self, DirBuilder, Permissions};
@@ -44,7 +46,7 @@ fn with_fallback(list: &Path) -> [PathBuf; 2] {
 }
 
 /// Creates a private directory; returns whether it is new. One that belongs to another user is an error.
-fn create_private_dir(dir: &Path) -> io::Result<bool> {
+pub(crate) fn create_private_dir(dir: &Path) -> io::Result<bool> {
     match DirBuilder::new().mode(0o700).create(dir) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists && is_owned_by_user(dir) => Ok(false),
         made => made.map(|()| true),
@@ -71,7 +73,7 @@ fn create_run_dir(list: &Path, run_name: &OsStr) -> io::Result<PathBuf> {
 }
 
 /// Removes a tree, even where it is read-only.
-fn remove_tree(dir: &Path) {
+pub(crate) fn remove_tree(dir: &Path) {
     if fs::remove_dir_all(dir).is_ok() {
         return;
     }
@@ -112,9 +114,8 @@ impl ScriptTmpDirs {
     /// Sets up the TMPDIRs of a script whose starter has `job_dir`; `None` if the job is no script.
     pub fn new(hello: &StarterHello, job_dir: &Path) -> Option<Self> {
         let place = hello.placement.as_ref().filter(|_| hello.host.is_script)?;
-        let base = env_value(&hello.env, "TMPDIR").map(path_from_bytes).filter(|base| base.is_absolute());
-        let top = format!("dc-{}-{:.8}", place.job, hello.job.to_string());
-        let run_list = run_list_path(&base.unwrap_or(FALLBACK_TMPDIR_BASE.as_ref()).join(top), &place.host);
+        let top = job_tmpdir(env_value(&hello.env, "TMPDIR"), place.job, hello.job);
+        let run_list = run_list_path(&top, &place.host);
         // An earlier starter may have created the link.
         let _ = symlink(&run_list, job_dir.join(RUN_LIST_LINK));
         Some(Self {
@@ -170,6 +171,23 @@ pub fn create_step_tmpdir(hello: &StarterHello) -> io::Result<Vec<(&'static str,
         .chain(["TMPDIR"])
         .filter(|name| env_value(&hello.env, name) == Some(given));
     Ok(names.map(|name| (name, dir.clone())).collect())
+}
+
+/// Creates a directory that a script and its steps share on this node until the script's job ends. `None` for other jobs.
+pub fn create_shared_dir(hello: &StarterHello, prefix: &str) -> Option<PathBuf> {
+    let (place, variable) =
+        (hello.placement.as_ref()?, |name| env_value(&hello.env, name).map(path_from_bytes));
+    let top = match hello.host.is_script {
+        true => job_tmpdir(env_value(&hello.env, "TMPDIR"), place.job, hello.job),
+        false => {
+            variable(JOB_TMPDIR_VARIABLE).or_else(|| variable(TMPDIR_VARIABLES[0])?.parent())?.to_owned()
+        }
+    };
+    create_run_dir(
+        &run_list_path(&top, &place.host),
+        OsStr::from_bytes(&[prefix.as_bytes(), &place.host].concat()),
+    )
+    .ok()
 }
 
 #[cfg(test)]

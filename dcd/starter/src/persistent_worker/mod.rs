@@ -29,6 +29,7 @@ use std::collections::HashMap;
 use std::ffi::CString;
 use std::io::IoSlice;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 /// How long a process waits in `dc_next` for the scheduler's answer, which a restart of a daemon may lose.
@@ -58,14 +59,10 @@ pub(super) struct PersistentWorkers {
 
 impl PersistentWorkers {
     /// Opens the socket for `dc_next`. If that fails, `dc_next` returns 0, and each subtask gets a new process.
-    pub(super) fn listen(&mut self, job: JobUuid) {
+    pub(super) fn listen(&mut self, job: JobUuid, progress: &Path) {
         let open = || {
-            let progress = format!("/proc/{}/fd/{}", std::process::id(), super::PROGRESS_FD);
             let listener = socket(AddressFamily::Unix, SockType::SeqPacket, SOCKET_FLAGS, None)?;
-            bind(
-                listener.as_raw_fd(),
-                &UnixAddr::new_abstract(&next_subtask_socket_name(job, progress.as_ref()))?,
-            )?;
+            bind(listener.as_raw_fd(), &UnixAddr::new_abstract(&next_subtask_socket_name(job, progress))?)?;
             listen(&listener, Backlog::MAXCONN)?;
             let epoll = Epoll::new(EpollCreateFlags::EPOLL_CLOEXEC)?;
             epoll.add(&listener, EpollEvent::new(EpollFlags::EPOLLIN, LISTENER_TOKEN))?;

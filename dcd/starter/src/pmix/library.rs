@@ -188,7 +188,8 @@ impl PmixLibrary {
             (self.register_world)(first.nspace.as_ptr(), here, infos.as_ptr(), infos.len(), None, null_mut())
         };
         check_pmix_status("PMIx_server_register_nspace", status)?;
-        let (uid, gid) = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
+        let own = (nix::unistd::geteuid().as_raw(), nix::unistd::getegid().as_raw());
+        let (uid, gid) = if self.job.are_ranks_root { (0, 0) } else { own };
         let register = |who: PmixProc| {
             let mut environment = std::ptr::null();
             // SAFETY: as above; the library makes a list that ends with null.

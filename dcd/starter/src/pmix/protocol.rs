@@ -90,6 +90,8 @@ pub struct PmixJobInfo {
     pub node: u32,
     /// The directory for the library's files.
     pub directory: PathBuf,
+    /// Whether the ranks are root in their container, and so name that user to the server.
+    pub are_ranks_root: bool,
     /// The libpmix of the ranks' MPI; empty if none is known.
     pub library: Vec<u8>,
 }
@@ -167,7 +169,7 @@ layouts! { MpiWireFormat;
         5 => Addresses(member),
     }
     enum MpiServiceReply: u8, "reply" { 1 => Done(bytes), 2 => Spawned(world), 3 => NotFound, 4 => Exists, 5 => Failed }
-    struct PmixJobInfo { nspace, hosts, node, directory, library }
+    struct PmixJobInfo { nspace, hosts, node, directory, library, are_ranks_root }
     struct PmixWorldInfo { number, nodes, here, universe }
     enum ToPmixServer: u8, "message" {
         1 => PmixJobInfo(begin), 2 => PmixWorldInfo(world), 3 => MpiServiceReply { ticket, reply }, 4 => Addresses(member),

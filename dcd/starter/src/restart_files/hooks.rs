@@ -261,8 +261,12 @@ impl Starter {
             let (job, argv) = (self.job.as_ref().ok_or(failed(Errno::ECHILD))?, shell_args(command)?);
             let nowhere =
                 std::fs::File::options().write(true).open("/dev/null").map_err(|_| failed(Errno::last()))?;
+            let (program, argv) = match &self.container {
+                Some(container) => container.wrap(SHELL, &argv),
+                None => (SHELL.to_owned(), argv.to_vec()),
+            };
             self.launcher.launch(&ProcessLaunchPlan {
-                program: SHELL,
+                program: &program,
                 argv: [&argv, &[]],
                 env: [job.env.shared_vars(), &own.variables],
                 pid_variable: None,

@@ -157,6 +157,8 @@ pub struct BatchOptions {
     pub no_kill: Option<bool>,
     #[command(flatten)]
     pub restart_files: crate::run::cli::restart_files::RestartFileArgs,
+    #[command(flatten)]
+    pub container: crate::run::cli::container::ContainerArgs,
     /// They were given to a command of Slurm's name.
     #[arg(skip)]
     pub is_slurm: bool,

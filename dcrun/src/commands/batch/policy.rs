@@ -6,7 +6,7 @@ use std::sync::Arc;
 #[derive(clap::Args, Clone, PartialEq, Eq, Default, Debug)]
 pub struct PolicyOptions {
     /// Only nodes with these features: a&b, a|b, (a|b)&c, [a|b]
-    #[arg(short = 'C', long, value_name = "FEATURES")]
+    #[arg(short = 'C', long, alias = "con", value_name = "FEATURES")]
     pub constraint: Option<String>,
     /// The quality of service
     #[arg(short = 'q', long, value_name = "QOS")]

@@ -185,7 +185,9 @@ pub fn build_job_record(
     let (cores, mem_bytes) = equal_nodes.map_or((1, 0), |it| (it.allocation.cores.max(1), it.mem_bytes));
     let uuid = new_uuid().map_err(|error| CliError::message(format!("cannot generate a job id: {error}")))?;
     let name = |arg: &OsString| arg.as_bytes().to_vec();
-    let (shell, option) = choose_bootstrap_shell(script, &env);
+    // An image need not have bash.
+    let (shell, option) =
+        if options.container.is_given() { (SH_PATH, "-c") } else { choose_bootstrap_shell(script, &env) };
     let argv = [b"sh".to_vec(), option.into(), text, script.name.clone().into_bytes()];
     let each = Subtask { mem_bytes, ..Subtask::unnamed(1, cores) };
     let task_ns = asked.time_limit_ns.filter(|_| array.is_some());

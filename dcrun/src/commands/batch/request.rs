@@ -64,6 +64,11 @@ impl BatchRequest {
         record.options.node.open_mode =
             options.open_mode.or(is_truncated.then_some(OutputOpenMode::Truncate));
         set_restart_files(&mut record, options, version).map_err(CliError::message)?;
+        let container = options.container.resolve(None, &from.cwd).map_err(CliError::message)?;
+        if container.is_some() && version < dc_model::VERSION_7 {
+            return Err(CliError::message(crate::run::cli::container::CONTAINERS_NEED_UPGRADE));
+        }
+        record.options.set_container(container);
         record.options.node.one_thread = options.uses_one_thread_per_core();
         for (name, value) in srun_default_variables(options)
             .into_iter()

@@ -7,7 +7,7 @@ use super::resources::machine::LocalMachine;
 use super::work::{BuiltSubtasks, build_subtasks};
 use super::{
     ClusterOffer, JobSetupError, OwnedJobDirectory, PreparedJob, ProcessEnv, RunPrediction, build_run_inputs,
-    kernel, learned, mpi,
+    container, kernel, learned, mpi,
 };
 use crate::messages;
 use crate::run::history;
@@ -57,10 +57,16 @@ impl CheckedJobFiles {
         let path = find_kernel(job, at)?;
         let cwd = rank_working_directory(job, at)?;
         let merges = resolve_merge_targets(job, run_options, at, Some(&path), &cwd)?;
-        let kernel = hash::identify_file(&path).map_err(SpoolError::File)?;
+        let is_in_image = |name: &OsStr| container::is_in_image(job, name, at);
+        let kernel = match job.kernel.first().is_some_and(|name| is_in_image(name)) {
+            true => hash::identify_bytes(&path, &[]),
+            false => hash::identify_file(&path).map_err(SpoolError::File)?,
+        };
         let behind = program::find_wrapped_program(&job.kernel, &cwd);
         let mpi = mpi::decide_job_launch(job, &path, behind.as_deref(), at, &cwd)?;
-        let programs = program::other_programs(job, &cwd).map(|path| hash::identify_file(&path));
+        let programs = program::other_programs(job, &cwd)
+            .filter(|path| !is_in_image(path.as_os_str()) || path.is_absolute() && path.is_file());
+        let programs = programs.map(|path| hash::identify_file(&path));
         let programs = programs.collect::<Result<_, _>>().map_err(SpoolError::File)?;
         Ok(Self { kernel, has_kernel: true, programs, cwd, merges, mpi })
     }
@@ -76,6 +82,9 @@ impl CheckedJobFiles {
         let kernel = path.as_ref().and_then(|path| hash::identify_file(path).ok());
         let typed = job.kernel.first().map_or_else(|| PathBuf::from("job"), PathBuf::from);
         let cwd = rank_working_directory(job, at)?;
+        let file = path.as_deref().unwrap_or(Path::new(""));
+        let mut mpi = mpi::decide_command_launch(job, file, at, &cwd).unwrap_or_default();
+        mpi.contained.error = None;
         Ok(Self {
             has_kernel: kernel.is_some(),
             kernel: kernel.unwrap_or_else(|| hash::identify_bytes(&typed, &[])),
@@ -83,7 +92,7 @@ impl CheckedJobFiles {
                 .filter_map(|path| hash::identify_file(&path).ok())
                 .collect(),
             merges: resolve_merge_targets(job, run_options, at, path.as_deref(), &cwd)?,
-            mpi: mpi::decide_command_launch(job, &path.unwrap_or_default(), at, &cwd).unwrap_or_default(),
+            mpi,
             cwd,
         })
     }
@@ -116,6 +125,9 @@ impl JobDraft {
         mut site: ExecutionSite<'_>,
     ) -> Result<Self, JobSetupError> {
         let CheckedJobFiles { kernel, programs, cwd, merges, mpi, .. } = checked;
+        if let (ExecutionSite::Local(_), Some(why)) = (&site, &mpi.contained.error) {
+            return Err(JobSetupError::Container(why.clone()));
+        }
         let mut job = job.clone();
         job.options.mpi = mpi.launcher.as_ref().map(|launcher| launcher.family);
         if job.split_options.is_dynamic {
@@ -150,7 +162,9 @@ impl JobDraft {
         if run_options.verbosity > Verbosity::Quiet {
             built.notes.iter().for_each(|note| messages::print_message(note));
         }
-        let (argv, environment) = (built.argv(&job), rank_environment(&job, &cwd, at));
+        let (argv, mut environment) = (built.argv(&job), rank_environment(&job, &cwd, at));
+        let unset = mpi.contained.settings.iter().filter(|(name, _)| at.var(name).is_none());
+        environment.vars.extend(unset.map(|(name, value)| (name.into(), value.into())));
         let BuiltSubtasks {
             subtasks,
             ranks,
@@ -181,6 +195,7 @@ impl JobDraft {
             .options(job_record_options(&job, ranks, merges))
             .subtasks_and_domain(subtasks, domain.as_ref().map(DomainFile::identity))
             .build();
+        container::mount_job_files(&mut record, &job, at);
         let cores = &mut || match &mut site {
             ExecutionSite::Local(machine) => Ok(machine.topology()?.cores.len() as u32),
             ExecutionSite::Cluster(offer) => Ok(offer.combined_topology(0, 1).cores.len() as u32),
@@ -329,7 +344,7 @@ pub(super) fn spans_nodes(job: &NewJobRequest) -> bool {
 fn find_kernel(job: &NewJobRequest, at: &ProcessEnv) -> Result<PathBuf, JobSetupError> {
     let name = job.kernel.first().map_or(OsStr::new(""), |name| name.as_os_str());
     kernel::check_arguments(job.kernel.get(1..).unwrap_or_default())?;
-    Ok(kernel::find_executable(name, at.var("PATH"), &at.cwd)?)
+    Ok(container::find_program(job, name, at)?)
 }
 
 fn rank_working_directory(job: &NewJobRequest, at: &ProcessEnv) -> Result<PathBuf, JobSetupError> {

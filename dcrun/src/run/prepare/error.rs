@@ -31,6 +31,9 @@ pub enum JobSetupError {
     /// `--recipe` or an option for restart files cannot be followed.
     #[error("{0}")]
     RestartFiles(String),
+    /// The container does not start on this machine.
+    #[error("{0}")]
+    Container(String),
     /// dcmpiexec's hosts or mapping do not fit the nodes.
     #[error("{0}")]
     RankMap(String),

@@ -1,6 +1,7 @@
 //! Turns a validated request into a job that can run: its subtasks, directory and starter.
 
 pub mod cluster;
+pub mod container;
 mod draft;
 mod error;
 mod files;

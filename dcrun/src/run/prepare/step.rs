@@ -44,7 +44,8 @@ pub fn prepare_step(
     at: &ProcessEnv,
 ) -> Result<PreparedClusterJob, JobSetupError> {
     let SrunStepRequest { name, argv, cwd, vars, mut options, nodes } = step;
-    let path = find_task_program(&argv[0], &cwd, at);
+    let path =
+        if options.has_container { PathBuf::from(&argv[0]) } else { find_task_program(&argv[0], &cwd, at) };
     let (launcher, is_mpi) = match options.node.mpi {
         NodeMpiHint::StepWithoutPmi => (
             MpiLauncher {
@@ -54,6 +55,8 @@ pub fn prepare_step(
             },
             false,
         ),
+        // This host's program of that name tells nothing about the image's.
+        _ if options.has_container => mpi::launcher_for_step(&argv, Path::new(""), at, &cwd)?,
         _ => mpi::launcher_for_step(&argv, &path, at, &cwd)?,
     };
     options.mpi = Some(launcher.family);

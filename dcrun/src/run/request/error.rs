@@ -19,6 +19,8 @@ pub enum RequestError {
     RetryWithoutMemory,
     #[error("no kernel is given; say what to run: dcrun [OPTIONS] KERNEL [ARGS]...")]
     NoKernel,
+    #[error("{0}")]
+    Container(String),
     #[error("--pty {0}")]
     Pty(&'static str),
     #[error(

@@ -6,11 +6,12 @@ use super::{
     check_merges, cost, failure, items, nodes, parse_count, parse_digits, parse_merge_targets, placement,
     streams,
 };
+use crate::run::cli::container::inherited_container;
 use crate::run::cli::restart_files::RestartFileArgs;
 use crate::run::cli::{DcrunArgs, PlanFormat};
 use dc_domain::HaloSpec;
 use dc_domain::mesh::NODES_VARIABLE;
-use dc_model::job::{FailurePolicy, JobOptions};
+use dc_model::job::{ContainerOptions, FailurePolicy, JobOptions};
 use dc_model::{MpiFamily, RestartCauseSet};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -112,6 +113,7 @@ pub(super) fn parse_new_job_task(
     let keep_going = failure::parse_keep_going(&cli)?;
     let growth = failure::parse_retry_growth(&cli)?;
     let nodes = nodes::nodes(&cli)?;
+    let container = parse_container(&cli)?;
     let split_options = cost::parse_split_options(&mut cli)?;
     let work = match (cli.domain, cli.subtasks) {
         _ if cli.commands.is_some() => SubtaskSource::Commands { file: cli.commands.unwrap_or_default() },
@@ -161,6 +163,7 @@ pub(super) fn parse_new_job_task(
         ..JobOptions::default()
     };
     items::apply_items_options(items, &mut options);
+    options.set_container(container);
     options.node.compat_env = cli.compat_env;
     options.node.rebalance = cli.cost.rebalance;
     options.node.mpi_time = cli.cost.mpi_time
@@ -201,6 +204,16 @@ pub(super) fn parse_new_job_task(
         Some((option, _)) => Err(RequestError::MeaninglessWithPlan { option }),
         None => Ok(DcrunTask::Plan { job, format }),
     }
+}
+
+/// In a batch script or under salloc, a job inherits the container of that. Elsewhere in a container it is inside
+/// already.
+fn parse_container(cli: &DcrunArgs) -> Result<Option<ContainerOptions>, RequestError> {
+    let is_step = !cli.local && std::env::var_os(dc_client::ALLOCATION_VARIABLE).is_some();
+    let inherited = if is_step { inherited_container() } else { None };
+    cli.container
+        .resolve(inherited, &std::env::current_dir().unwrap_or_default())
+        .map_err(RequestError::Container)
 }
 
 /// Parses `-c`. Returns the cores per subtask, and whether `auto` may add more by cost.

@@ -247,7 +247,7 @@ mod tests {
             ("--no 1", "'--no'"),
             ("-J a b", "Invalid directive found in batch script: b"),
             ("--mail-type=x", "--mail-type"),
-            ("--container /c", "--container is not supported"),
+            ("--bb x", "--bb is not supported"),
         ] {
             let output = options(&format!("#SBATCH {line}\n")).unwrap_err();
             assert!(output.contains(why), "{line}: {output}");

@@ -76,7 +76,6 @@ const SLURM_ONLY_OPTIONS: &[(&str, Option<char>, OptionArity, SbatchOptionSuppor
     ("batch", None, Value, Refused),
     ("bb", None, Value, Refused),
     ("bbf", None, Value, Refused),
-    ("container", None, Value, Refused),
     ("deadline", None, Value, Refused),
     ("export-file", None, Value, Refused),
     ("gid", None, Value, Refused),
@@ -113,6 +112,7 @@ pub fn check_slurm_only_options(
         return Err(slurm_error(format!("{option} is not supported by dc: see dcbatch(1)")));
     }
     super::resources::apply_resource_options(matches, options).map_err(slurm_error)?;
+    options.container.add_pyxis_variables(|name| std::env::var(name).ok());
     let mut nodefile = matches.get_one::<String>("nodefile").cloned();
     if let Ok(file) = std::env::var("SLURM_HOSTFILE")
         && !file.is_empty()

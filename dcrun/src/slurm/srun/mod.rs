@@ -14,6 +14,7 @@ use super::sbatch::{bad_option_error, slurm_error};
 use super::{allocation, outage};
 use crate::messages;
 use crate::run::backend::cluster;
+use crate::run::cli::container::inherited_container;
 use crate::run::event_loop::DcrunSession;
 use crate::run::prepare::ProcessEnv;
 use crate::run::ui::console::EventSink;
@@ -74,6 +75,8 @@ fn run() -> Result<u8, CliError> {
     if cli.x11_nodes.is_some() {
         super::x11::check_display(&process_env)?;
     }
+    // Checked before the wait for an allocation.
+    cli.options.container.resolve(inherited_container(), &process_env.cwd).map_err(slurm_error)?;
     let own = process_env
         .var(DC_JOB_ID_VARIABLE)
         .filter(|_| dc_cli::slurm::is_in_dc_job())

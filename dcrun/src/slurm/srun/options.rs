@@ -102,7 +102,8 @@ const UNSUPPORTED_OPTIONS: [&str; 9] = [
 
 /// The environment variables that set the value of an srun option, each with that option. Those for the job's tasks and
 /// nodes are read in `job.rs`.
-const OPTION_VARIABLES: [(&str, &str); 14] = [
+const OPTION_VARIABLES: [(&str, &str); 15] = [
+    ("SLURM_CONTAINER", "container"),
     ("SLURM_CPU_BIND", "cpu-bind"),
     ("SLURM_DISTRIBUTION", "distribution"),
     ("SLURM_EXPORT_ENV", "export"),

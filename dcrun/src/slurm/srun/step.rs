@@ -8,6 +8,7 @@ use super::plan::SrunStepPlan;
 use super::variables::task_environment;
 use super::{devices, multi_prog};
 use crate::messages;
+use crate::run::cli::container::inherited_container;
 use crate::run::prepare::cluster::PreparedClusterJob;
 use crate::run::prepare::step::SrunStepRequest;
 use crate::run::prepare::{ProcessEnv, step};
@@ -97,6 +98,8 @@ pub fn build_step_job(
     let nodes = job.nodes.iter().map(|it| &it.name);
     let x11 = super::super::x11::step_forwarding(cli.x11_nodes, id, nodes, process_env)?;
     options.node.x11_node = x11.as_ref().map(|it| it.node.clone().unwrap_or_default());
+    let container = cli.options.container.resolve(inherited_container(), &process_env.cwd);
+    options.set_container(container.map_err(slurm_error)?);
     let has_pmi = !cli.external_launcher && cli.mpi.as_deref() != Some("none");
     options.node.mpi = if has_pmi { NodeMpiHint::Step } else { NodeMpiHint::StepWithoutPmi };
     (options.node.open_mode, options.node.one_thread) =
@@ -114,7 +117,9 @@ pub fn build_step_job(
         argv.splice(..1, ["/bin/sh", "-c", &script, "srun"].map(OsString::from));
     }
     if cli.pty && io::stdin().is_terminal() {
-        argv[0] = step::find_task_program(&argv[0], &cwd, process_env).into();
+        if !options.has_container {
+            argv[0] = step::find_task_program(&argv[0], &cwd, process_env).into();
+        }
         pty::wrap_in_pty(&mut argv, "[ $SLURM_PROCID = 0 ] || exec \"$@\" >/dev/null 2>&1; ")?;
         (options.streams.stdin, run_options.unbuffered, run_options.label) =
             (StdinOption::Own(0), true, false);

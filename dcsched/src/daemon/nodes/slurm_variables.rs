@@ -7,6 +7,7 @@ use dc_model::args::encode_variable_entry;
 use dc_model::cluster::{MemoryRequest, ShapeRequest};
 use dc_model::job::{Array, JobRecord};
 use dc_model::node::gres::{GPU_KIND, SHARD_KIND, gpu_indices};
+use dc_model::node::tmpdir;
 use dc_model::slurm::{
     DC_JOB_ID_VARIABLE, DEFAULT_PARTITION, GPUS_BY_NODE_VARIABLE, format_per_node_counts, job_id,
 };
@@ -292,6 +293,12 @@ impl Daemon {
             .map(ScriptNode::gpu_count)
             .filter(|count| *count > 0);
         placed.extend(gpus.map(|count| ("SLURM_GPUS_ON_NODE", count.to_string())));
+        let mut env = described.record.env.clone();
+        tmpdir::strip_script_tmpdir(&mut env);
+        let default = self.settings.job_tmp_dir.as_ref().map(|dir| dir.as_os_str().as_encoded_bytes());
+        let directory =
+            tmpdir::job_tmpdir(tmpdir::env_value(&env, "TMPDIR").or(default), id, described.record.uuid);
+        placed.push((tmpdir::JOB_TMPDIR_VARIABLE, directory.to_string_lossy().into_owned()));
         Ok(stored.chain(placed.iter().map(|(name, value)| format!("{name}={value}\0").into())).collect())
     }
 }

@@ -361,8 +361,8 @@ fn rank_variables_match_man_page() {
     let of_merge = variables_in_items(&of_commands.map(|title| section(&page, "Ss", title)).concat());
     let of_mpi = variables_in_items(&section(&page, "Ss", "Set in an MPI job"));
     let of_tables = variables_in_items(&section(&page, "Ss", "Set from the columns of a table"));
-    let of_files =
-        ["Set with --bcast", "Set with --map", "Set with --items"].map(|title| section(&page, "Ss", title));
+    let of_files = ["Set with --bcast", "Set with --container", "Set with --map", "Set with --items"]
+        .map(|title| section(&page, "Ss", title));
     let of_files = variables_in_items(&of_files.concat());
     let others: WordSet = user_set_variables(&page)
         .union(&of_merge)

@@ -92,6 +92,23 @@ fn jobs_survive_upgrade_with_nodes_first() {
     upgrade("an upgrade, the nodes first", upgrade_nodes, upgrade_scheduler);
 }
 
+#[test]
+#[ignore = "needs a build of the last release; a part of tools/trust"]
+fn a_container_is_refused_by_the_last_release() {
+    let plan = ClusterSpec { release_dir: Some(released_dir()), ..ClusterSpec::new(3, 1).lease_ms(30_000) };
+    let Some(mut cluster) = TestCluster::start("a container and an old release", plan) else { return };
+    let start = |cluster: &TestCluster| {
+        cluster.command(0, built_path("dcrun")).args("--container /none touch ran").start()
+    };
+    assert!(start(&cluster).finish().assert_status(125).stderr.contains("need an upgraded scheduler"));
+    upgrade_scheduler(&mut cluster);
+    let waiting = start(&cluster);
+    waiting.wait_for_stderr("its dcd must be upgraded for --container");
+    upgrade_nodes(&mut cluster);
+    assert!(waiting.finish().assert_status(125).stderr.contains("no container on"));
+    assert!(!cluster.net.shared_dir().join("ran").exists());
+}
+
 /// n1 and n2 have 8 cores and 16 GiB, and n2 two GPUs; n3 has 8 cores and 64 GiB.
 const UNEQUAL_NODES: &str = r#"
 [[nodes]]

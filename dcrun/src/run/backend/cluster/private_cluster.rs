@@ -4,7 +4,7 @@
 
 use super::hostfile::{self, HOSTFILE_BYTES_MAX, ParsedHostfile};
 use super::pbs;
-use crate::run::prepare::{ProcessEnv, kernel};
+use crate::run::prepare::{ProcessEnv, container, kernel};
 use crate::run::request::NewJobRequest;
 use crate::{messages, signals};
 use dc_model::cluster::{NodeRequest, NodeRow};
@@ -100,7 +100,10 @@ fn total_cores(file: &ParsedHostfile) -> u32 {
 fn required_host_paths(job: Option<&NewJobRequest>, at: &ProcessEnv) -> Vec<PathBuf> {
     let Some(job) = job else { return Vec::new() };
     let directory = job.chdir.as_ref().map_or_else(|| at.cwd.clone(), |dir| at.cwd.join(dir));
-    let name = job.kernel.first().filter(|_| job.nodes.bcast.is_empty());
+    let name = job
+        .kernel
+        .first()
+        .filter(|name| job.nodes.bcast.is_empty() && !container::is_in_image(job, name, at));
     let kernel = name.and_then(|name| kernel::find_executable(name, at.var("PATH"), &at.cwd).ok());
     [directory].into_iter().filter(|directory| directory.is_dir()).chain(kernel).collect()
 }

@@ -314,6 +314,10 @@ fn send_submission(
         messages::print_message("--time-min has no effect: the scheduler must be upgraded for it");
     }
     let saturating_ns = |time: std::time::Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+    if record.options.has_container && !is_version_7 {
+        let text = crate::run::cli::container::CONTAINERS_NEED_UPGRADE.to_owned();
+        return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
+    }
     if record.options.failure.has_restart_files && !is_version_7 {
         let text = RESTART_FILES_NEED_UPGRADE.to_owned();
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());

@@ -1,6 +1,7 @@
 //! Recognises MPI kernels and chooses their launcher, or rejects them. A recognised kernel is never started as N
 //! separate programs unless the user asks for that.
 
+mod containers;
 mod elf;
 mod gang_fit;
 pub mod gather;
@@ -12,7 +13,7 @@ mod recognise;
 mod shell_variables;
 mod wrapped;
 
-use super::{JobSetupError, ProcessEnv, kernel};
+use super::{JobSetupError, ProcessEnv, container, kernel};
 use crate::error::DcrunError;
 use crate::run::request::{MpiLaunchMode, MpmdProgram, NewJobRequest, SubtaskSource, split_mpmd_programs};
 use dc_model::format::{count_with_noun, format_count};
@@ -122,6 +123,11 @@ pub enum MpiSetupError {
         count_with_noun(*subtasks as u64, "subtask", "subtasks")
     )]
     IdleRanks { ranks: u32, subtasks: usize },
+    #[error(
+        "the container's program is an MPI program, and {0} hides the variables by which its ranks find each other: \
+         leave it out; --mpi=none starts N programs that know nothing of each other"
+    )]
+    CleanEnvironment(String),
     /// `DC_MPI_TIMEOUT` is not a valid number.
     #[error("DC_MPI_TIMEOUT={}: not a number of seconds from 1 to {TIMEOUT_S_MAX}", given.escape_debug())]
     Timeout { given: String },
@@ -173,6 +179,7 @@ pub struct MpiLaunchDecision {
     /// Whether the kernel is known not to call MPI_Comm_spawn.
     cannot_spawn: bool,
     pub protection: FileProtection,
+    pub contained: containers::ContainedProgram,
 }
 
 impl MpiLaunchDecision {
@@ -207,7 +214,8 @@ pub fn decide_job_launch(
         cwd,
         vars: &at.vars,
     };
-    let scripts: Vec<&Path> = [Some(program), behind].into_iter().flatten().collect();
+    let own = job.kernel.first().filter(|name| !container::is_in_image(job, name, at)).map(|_| program);
+    let scripts: Vec<&Path> = [own, behind].into_iter().flatten().collect();
     let wrapped =
         std::cell::LazyCell::new(|| wrapped::find_wrapped_mpi_program(&job.kernel, &scripts, paths));
     // Under `--mpi=none` an MPI program has a warning instead of a launcher.
@@ -248,8 +256,9 @@ pub fn protection_of_commands(
 /// Finds the programs of an MPMD job: as in mpirun, `:` starts another one. For a non-MPI kernel `:` is an argument. A
 /// plan accepts programs that do not exist yet.
 pub fn find_mpmd_programs(job: &mut NewJobRequest, at: &ProcessEnv, is_plan: bool) -> Result<(), DcrunError> {
-    let find = |name: &OsString| kernel::find_executable(name, at.var("PATH"), &at.cwd);
     let Some(first) = job.kernel.first().filter(|_| job.has_colon) else { return Ok(()) };
+    let typed = job.clone();
+    let find = |name: &OsString| container::find_program(&typed, name, at);
     // A kernel that is missing or cannot be run is reported later.
     let first = find(first).unwrap_or_default();
     let decided = decide_command_launch(job, &first, at, &at.cwd);
@@ -308,12 +317,29 @@ pub fn decide_command_launch(
     cwd: &Path,
 ) -> Result<MpiLaunchDecision, MpiSetupError> {
     let (argv, program) = wrapped::strip_wrappers(&job.kernel, kernel, at.var("PATH"), cwd);
-    let asked = if job.mpi == MpiLaunchMode::Auto && wrapped::runs_mpi4py(argv) {
-        MpiLaunchMode::Native
-    } else {
-        job.mpi
-    };
+    let is_auto = job.mpi == MpiLaunchMode::Auto;
+    if let Some(contained) = is_auto.then(|| containers::examine(job, (argv, &program), at, cwd)).flatten() {
+        return decide_contained_launch(contained, at);
+    }
+    let is_in_image = job.kernel.first().is_some_and(|name| container::is_in_image(job, name, at));
+    let program = if is_in_image { PathBuf::new() } else { program };
+    let asked = if is_auto && wrapped::runs_mpi4py(argv) { MpiLaunchMode::Native } else { job.mpi };
     decide_program_launch(asked, &program, at)
+}
+
+/// The ranks of an MPI program in a container get both PMI and PMIx, whatever MPI this host has.
+fn decide_contained_launch(
+    mut contained: containers::ContainedProgram,
+    at: &ProcessEnv,
+) -> Result<MpiLaunchDecision, MpiSetupError> {
+    if !contained.is_mpi {
+        contained.settings.clear();
+        return Ok(MpiLaunchDecision { contained, ..MpiLaunchDecision::default() });
+    }
+    if let Some(option) = contained.cleaning_option {
+        return Err(MpiSetupError::CleanEnvironment(option));
+    }
+    Ok(MpiLaunchDecision { contained, ..decide_program_launch(MpiLaunchMode::Native, Path::new(""), at)? })
 }
 
 /// Decides how a program is launched, from the `--mpi` mode and the MPI that its file is linked with.

@@ -107,6 +107,10 @@ pub fn links_mpi(program: &Path) -> bool {
     own.is_some_and(|own| own.needed.iter().any(|name| mpi_hint_from_library_name(name).is_some()))
 }
 
+pub fn is_mpi_library(name: &str) -> bool {
+    mpi_hint_from_library_name(name).is_some()
+}
+
 fn mpi_hint_from_library_name(name: &str) -> Option<MpiLibraryHint> {
     let (stem, version) = name.split_once(".so")?;
     let major = version.trim_start_matches('.').split('.').next().unwrap_or_default();

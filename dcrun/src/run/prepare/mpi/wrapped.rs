@@ -52,6 +52,10 @@ fn file_name(word: &OsStr) -> &str {
     Path::new(word).file_name().and_then(OsStr::to_str).unwrap_or_default()
 }
 
+pub fn is_wrapper(name: &OsStr) -> bool {
+    WRAPPER_PROGRAM_NAMES.contains(&file_name(name))
+}
+
 /// Skips wrappers such as `nice` at the start of `argv`, and returns the wrapped command line and its executable.
 /// `file` is the executable of `argv` itself.
 pub fn strip_wrappers<'a>(
@@ -61,7 +65,7 @@ pub fn strip_wrappers<'a>(
     cwd: &Path,
 ) -> (&'a [OsString], PathBuf) {
     let mut found = (argv, file.to_owned());
-    while found.0.first().is_some_and(|name| WRAPPER_PROGRAM_NAMES.contains(&file_name(name))) {
+    while found.0.first().is_some_and(|name| is_wrapper(name)) {
         let argv = found.0;
         let Some(next) = (1..argv.len())
             .find_map(|at| Some((&argv[at..], kernel::find_executable(&argv[at], path, cwd).ok()?)))

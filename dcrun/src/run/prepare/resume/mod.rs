@@ -257,8 +257,11 @@ pub(super) fn check_owner(directory: &Path) -> Result<(), JobSetupError> {
 
 pub(super) fn check_kernel_unchanged(record: &mut JobRecord, force: bool) -> Result<(), JobSetupError> {
     let path = record.kernel.path.clone();
-    kernel::find_executable(path.as_os_str(), None, Path::new("/"))?;
-    for file in std::iter::once(&record.kernel).chain(&record.programs) {
+    let own_kernel = (!super::container::has_kernel_in_image(record)).then_some(&record.kernel);
+    if own_kernel.is_some() {
+        kernel::find_executable(path.as_os_str(), None, Path::new("/"))?;
+    }
+    for file in own_kernel.into_iter().chain(&record.programs) {
         if !force
             && !dc_sys::hash::identify_file(&file.path).map_err(SpoolError::File)?.has_same_content(file)
         {

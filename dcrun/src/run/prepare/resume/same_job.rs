@@ -35,6 +35,7 @@ pub fn check_same_job(
         return Ok(());
     };
     let difference = command_difference(&record, typed, at, machine)
+        .or_else(|| image_difference(&record, typed))
         .or_else(|| domain_difference(&record, typed, &at.cwd))
         .or_else(|| recipe_input_difference(&record, typed, at))
         .or_else(|| items_difference(&record, typed))
@@ -120,6 +121,12 @@ fn distinct_subtask_arguments(subtasks: &JobSubtasks) -> Vec<Vec<SubtaskArgEntry
         .collect();
     all.dedup();
     all
+}
+
+fn image_difference(record: &JobRecord, typed: &NewJobRequest) -> Option<JobDifference> {
+    let [stored, given] = [&record.options, &typed.options]
+        .map(|options| options.node.container.as_ref().map_or("none".to_owned(), |it| quoted(&it.image)));
+    (stored != given).then_some(("another container", stored, given))
 }
 
 fn domain_difference(record: &JobRecord, typed: &NewJobRequest, cwd: &Path) -> Option<JobDifference> {

@@ -1,5 +1,6 @@
 //! MPI jobs over several hosts, with both MPIs: placement, several programs, a lost host, a long queue.
 
+mod containers;
 mod copies;
 mod gather;
 mod programs;

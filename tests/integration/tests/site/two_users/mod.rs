@@ -1,6 +1,7 @@
 //! A cluster of several users as root installs it: the daemons run as user `dc` without privileges, each job
 //! runs as the user who submitted it, and no user can access another's.
 
+mod containers;
 mod enforce;
 mod failures;
 mod groups;

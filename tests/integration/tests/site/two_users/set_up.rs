@@ -55,7 +55,10 @@ fn dc_setup_creates_a_site_that_enforces_limits() {
     let on_node = |user, line: &str| site.as_user_on(1, user, "sh").arg("-c").arg(line).run();
     let _ = on_node("ann", line).assert_status(125);
     let _ = on_node("root", &line.replace(":7700", ":7799")).assert_status(125);
-    (0..2).for_each(|_| drop(on_node("root", line).assert_status(0)));
+    assert!(!on_node("root", line).assert_status(0).stderr.contains("starter-suid"));
+    let apptainer = "cd /usr/local; install -D /bin/true bin/apptainer; install -D -m 4755 /bin/true libexec/apptainer/bin/starter-suid";
+    let said = on_node("root", &format!("{apptainer}; {line}")).assert_status(0).stderr;
+    assert!(said.contains("/usr/local/libexec/apptainer/bin/starter-suid: dc-setup allow-setuid"), "{said}");
 
     let has_gpus = site.net.host(1).outside_path("/sys/fs/cgroup/unified/cgroup.procs").exists();
     if has_gpus {
