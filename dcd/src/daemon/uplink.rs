@@ -352,11 +352,6 @@ impl SchedulerUplink {
         self.connected.is_some()
     }
 
-    /// The newest protocol version of the connected dcsched; 0 without one.
-    pub fn scheduler_version(&mut self) -> u16 {
-        self.connected.as_mut().and_then(|it| it.conn.session().peer_versions()).map_or(0, |it| it.newest)
-    }
-
     /// Queues a message and sends what the socket takes. Dropped when the connection is down: the next
     /// connection reports everything anew.
     pub fn send(&mut self, message: &FromNode, now_ns: u64) -> Result<(), String> {

@@ -60,20 +60,6 @@ fn add_mail(conf: &SlurmConf<'_>, table: &mut TomlTable) {
     }
 }
 
-fn add_reboot(conf: &SlurmConf<'_>, table: &mut TomlTable) {
-    let Some(program) = conf.global.get("RebootProgram") else { return };
-    if conf.global.mentions("SlurmctldParameters", "reboot_from_controller") {
-        table.text("reboot", Some(&program.value));
-        table.time("reboot_timeout", conf.global.positive("ResumeTimeout"));
-        program.to_do(RUNS_AS_DC);
-    } else {
-        program.lost(
-            "Slurm runs this on the node. For dcctl reboot set reboot in [scheduler] to a program that gets a node's \
-             name on the head, and reboots it by ssh or IPMI.",
-        );
-    }
-}
-
 pub fn scheduler_table(conf: &SlurmConf<'_>, resources: ResourceRules) -> TomlTable {
     let (global, mut table) = (&conf.global, TomlTable::new("[scheduler]"));
     table.text("address", Some(format!("{}:{SCHEDULER_PORT}", head_host(conf))));
@@ -98,7 +84,10 @@ pub fn scheduler_table(conf: &SlurmConf<'_>, resources: ResourceRules) -> TomlTa
         dir => table.text("job_tmp_dir", dir.map(|it| &it.value)),
     }
     add_mail(conf, &mut table);
-    add_reboot(conf, &mut table);
+    table.time(
+        "reboot_timeout",
+        global.get("RebootProgram").and(global.positive("ResumeTimeout")).map(|it| it.min(DAY_S)),
+    );
     if let Some(requeue) = global.get("JobRequeue").filter(|it| !it.is_yes()) {
         requeue
             .lost("A script that loses its node is requeued. Set SBATCH_NO_REQUEUE=1 in the site's profile.");
@@ -149,6 +138,15 @@ pub fn node_table(conf: &SlurmConf<'_>, resources: ResourceRules, dc_exec: &Path
     // Slurm's default is no limit, and an hour is dc's longest.
     let timeout_s = global.positive("PrologEpilogTimeout PrologTimeout EpilogTimeout").unwrap_or(HOUR_S);
     table.time("hook_timeout", hooks.iter().any(Option::is_some).then_some(timeout_s.min(HOUR_S)));
+    match global.get("RebootProgram") {
+        Some(program) if global.mentions("SlurmctldParameters", "reboot_from_controller") => {
+            program.lost("dc reboots from the node. Set reboot in [node], and name it as root_hook in /etc/dc/exec.conf.")
+        }
+        Some(program) if program.value.contains(' ') => {
+            program.lost("dc takes one path. Put this line into a script, and name that as reboot in [node] and as root_hook in /etc/dc/exec.conf.")
+        }
+        _ => drop(add_hook(conf, &mut table, ("RebootProgram", "reboot"))),
+    }
     match global.positive("HealthCheckInterval") {
         None => global.needless("HealthCheckProgram HealthCheckInterval"),
         Some(interval_s) => {

@@ -1,6 +1,6 @@
-//! Converts Slurm's power saving into `[[power]]`: one table for the nodes with equal times and sizes.
+//! Converts Slurm's power saving into `[[provider]]`: one table for the nodes with equal times and sizes.
 
-use super::daemons::RUNS_AS_DC;
+use super::daemons::{DAY_S, RUNS_AS_DC};
 use super::nodes::{SlurmNodes, group_by_table};
 use super::partitions::SlurmPartition;
 use super::setting::{SlurmSetting, is_among};
@@ -10,6 +10,7 @@ use dc_model::syntax::size::format_size;
 use std::collections::BTreeSet;
 
 const POWER_KEYS: &str = "SuspendProgram ResumeProgram ResumeFailProgram SuspendTime SuspendTimeout SuspendExcNodes SuspendExcParts";
+const MEMORY_BYTES_MIN: u64 = 16 << 20;
 /// Slurm's defaults.
 const RESUME_TIMEOUT_S: u64 = 60;
 const SUSPEND_TIMEOUT_S: u64 = 30;
@@ -56,16 +57,26 @@ pub fn power_tables(
             let longest = own.map(value).max_by_key(|it| it.unwrap_or(u64::MAX));
             longest.or(conf.global.get(key).map(value)).flatten()
         };
-        let (node, mut table) = (&nodes.all[at], TomlTable::new("[[power]]"));
+        let (node, mut table) = (&nodes.all[at], TomlTable::new("[[provider]]"));
         table.text("start", Some(&start?.value));
         table.text("stop", Some(&stop?.value));
         table.text("start_failed", start_failed.map(|it| &it.value));
-        table.time("idle", Some(seconds("SuspendTime").filter(|it| *it > 0)?));
-        table.time("start_timeout", Some(seconds("ResumeTimeout").unwrap_or(RESUME_TIMEOUT_S).max(1)));
-        table.time("stop_timeout", Some(seconds("SuspendTimeout").unwrap_or(SUSPEND_TIMEOUT_S).max(1)));
-        table.count("cores", Some(node.cores));
-        table.text("memory", node.memory_bytes.map(format_size));
-        table.text("gres", node.gres.text());
+        table.time("idle", Some(seconds("SuspendTime").filter(|it| *it > 0)?.min(DAY_S)));
+        table.time(
+            "start_timeout",
+            Some(seconds("ResumeTimeout").unwrap_or(RESUME_TIMEOUT_S).clamp(1, DAY_S)),
+        );
+        table.time(
+            "stop_timeout",
+            Some(seconds("SuspendTimeout").unwrap_or(SUSPEND_TIMEOUT_S).clamp(1, DAY_S)),
+        );
+        // Without a size, a node is started only after it has registered once.
+        if let Some(bytes) = node.memory_bytes.filter(|it| *it >= MEMORY_BYTES_MIN) {
+            table.count("cores", Some(node.cores));
+            table.count("threads_per_core", Some(node.cpus_per_core.min(8)).filter(|it| *it > 1));
+            table.text("memory", Some(format_size(bytes)));
+            table.text("resources", node.gres.text());
+        }
         Some((&*node.name, table))
     };
     let groups = group_by_table((0..nodes.all.len()).filter(|at| !exempt.contains(at)).filter_map(table_of));
@@ -80,7 +91,8 @@ pub fn power_tables(
         );
     }
     let named = |(number, (names, keys)): (u32, (String, TomlTable))| {
-        let mut table = TomlTable::named("[[power]]", &format!("power{number}"));
+        let mut table = TomlTable::named("[[provider]]", &format!("power{number}"));
+        table.text("kind", Some("command"));
         table.text("nodes", Some(names));
         table.append(keys);
         table

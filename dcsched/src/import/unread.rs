@@ -190,7 +190,7 @@ const LOST_KEYS: &[(&str, &str, &str)] = &[
         "",
         "Steps and tasks have no prolog or epilog. Set variables in the site's profile, and move other work into the nodes' prolog and epilog.",
     ),
-    ("SuspendExcStates", "", "dc stops the nodes of [[power]] when they are idle."),
+    ("SuspendExcStates", "", "dc stops the nodes of a provider when they are idle."),
     ("SwitchType SwitchParameters", "", "dc does not configure the network for jobs."),
     ("TmpDisk", "", "dc does not count disk space. Give nodes with large disks a feature."),
     (

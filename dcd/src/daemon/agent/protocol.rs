@@ -91,11 +91,6 @@ impl<H: AgentHost> NodeAgent<H> {
         self.lease.on_register(now);
     }
 
-    /// Whether a scheduler has accepted the node on the current connection.
-    pub fn is_accepted(&self) -> bool {
-        matches!(self.link_state, SchedulerLinkState::Accepted { .. })
-    }
-
     /// Returns whether the message was sent.
     pub fn send_if_accepted(&mut self, host: &mut H, message: &FromNode, now: u64) -> bool {
         if self.is_accepted() {

@@ -98,9 +98,9 @@ impl Cluster {
         }
     }
 
-    /// Whether no job has cores on a node, or ends that it has yet to report.
+    /// Whether no job has cores on a node, an epilog to run, or ends that it has yet to report.
     pub(crate) fn is_node_empty(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_none_or(|it| it.jobs.is_empty() && it.outstanding_ends.is_empty())
+        self.nodes.get(&node).is_none_or(|it| self.is_node_idle(node) && it.outstanding_ends.is_empty())
     }
 
     /// Whether a node that takes no work is expected to do so again without an operator.

@@ -69,15 +69,15 @@ fn what_slurm_does_not_enforce_is_left_out() {
 #[test]
 fn power_reboot_health_and_states_are_carried_over() {
     let lines = "ResumeProgram=/opt/on\nSuspendProgram=/opt/off\nResumeFailProgram=/opt/failed\nSuspendTime=600\n\
-        ResumeTimeout=300\nSuspendExcNodes=n1\nRebootProgram=/opt/cycle\nSlurmctldParameters=reboot_from_controller\n\
+        ResumeTimeout=300\nSuspendExcNodes=n1\nRebootProgram=/opt/cycle\n\
         HealthCheckProgram=/usr/sbin/nhc\nHealthCheckInterval=120\n\
         NodeName=n[1-4] CPUs=8 ThreadsPerCore=2 RealMemory=2048 Gres=gpu:1\n\
         PartitionName=old Nodes=n4 State=DRAIN SuspendTime=INFINITE";
-    let power = "[[power]]\nname = \"power1\"\nnodes = \"n[2-3]\"\nstart = \"/opt/on\"\nstop = \"/opt/off\"\n\
+    let power = "[[provider]]\nname = \"power1\"\nkind = \"command\"\nnodes = \"n[2-3]\"\nstart = \"/opt/on\"\nstop = \"/opt/off\"\n\
         start_failed = \"/opt/failed\"\nidle = \"10m\"\nstart_timeout = \"5m\"\nstop_timeout = \"30s\"\ncores = 4\n\
-        memory = \"2G\"\ngres = \"gpu:1\"\n";
-    let done = import(lines, &[]);
-    assert_prints(&done, &[power, "reboot = \"/opt/cycle\"\nreboot_timeout = \"5m\"", "state = \"drain\""]);
+        threads_per_core = 2\nmemory = \"2G\"\nresources = \"gpu:1\"\n";
+    let done = import(lines, &[]).assert_status(0);
+    assert_prints(&done, &[power, "reboot = \"/opt/cycle\"", "reboot_timeout = \"5m\"", "state = \"drain\""]);
     assert_prints(&done, &["health_interval = \"2m\"\nhealth_resume = true", "root_hook = /usr/sbin/nhc"]);
 }
 
