@@ -122,11 +122,13 @@ fn third_run_is_within_5_percent(truth: TrueCostFn) {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn banded_cost_is_balanced_by_third_run() {
     [POLES, BAND].into_iter().for_each(third_run_is_within_5_percent);
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn hot_spot_cost_is_balanced_by_third_run() {
     [HOT_SPOT, DISC].into_iter().for_each(third_run_is_within_5_percent);
 }

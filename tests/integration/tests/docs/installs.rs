@@ -162,6 +162,7 @@ fn check_pip_install(test_dir: &TestDir, source: &str, library: Option<&Path>) {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn python_module_installs_with_pip() {
     let test_dir = TestDir::new();
     if test_dir.command("python3").args("-m pip --version").run().code() != 0 {

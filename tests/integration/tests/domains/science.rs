@@ -39,6 +39,7 @@ fn files_interoperate_with_xarray_and_gdal() {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn labels_and_georeferences_survive_a_kernel() {
     run_python_tests("test_maps.py", "-v");
 }
@@ -62,6 +63,7 @@ fn openfoam_runs_a_decomposed_case() {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn the_tutorial_makes_a_map() {
     const CHECK: &str = r#"python3 -c '
 import rasterio, xarray

@@ -77,6 +77,7 @@ fn job_survives_dcrun_kill_at_any_syscall() {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn job_survives_resume_kill_at_any_syscall() {
     if !strace::is_available(&test_dir()) {
         return;
@@ -131,6 +132,7 @@ fn assert_clean_failure(done: &FinishedCommand, can_write: bool, what: &str) {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn job_survives_failure_of_any_file_syscall() {
     if !strace::is_available(&test_dir()) {
         return;

@@ -71,6 +71,7 @@ fn run(test_dir: &TestDir, options: &str, mask: &Path, field: &str, model: &Path
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn field_is_bit_identical_for_any_decomposition() {
     let test_dir = TestDir::new();
     let mask = mask(&test_dir, "mask.pbm", (36, 18), is_sea);

@@ -62,6 +62,7 @@ fn script_on<'a>(cluster: &'a TestCluster, python: &Path, script: &str) -> HostC
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn the_pool_follows_the_cluster() {
     let python = python_with("cloudpickle, numpy");
     if TestDir::new().command(python).arg("-c").arg("import cloudpickle, numpy").run().code() != 0 {
@@ -121,6 +122,7 @@ fn a_grid_search_survives_a_killed_host() {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn executor_man_page_example_runs_after_install() {
     let at = Installation::new();
     let Some(python) = python(&at.test_dir) else { return };

@@ -101,6 +101,7 @@ fn with_gpus_and_prolog() -> Option<SlurmCluster> {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn dcrun_uses_what_the_header_asks_for_or_says_why_not() {
     let Some(slurm) = with_gpus_and_prolog() else { return };
     let said = |header: &str, script: &str| {

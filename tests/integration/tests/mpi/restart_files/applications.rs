@@ -95,6 +95,7 @@ fn check(recipe: &str, program: &str, faults: &[Fault]) {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn lammps_survives_a_killed_rank() {
     check("lammps", "lmp", &[Fault::KilledRank]);
 }

@@ -34,6 +34,7 @@ fn check_pypi_tool(tool: &str) {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn submitit() {
     let wheels = workspace_root().join("target/wheels");
     if !wheels.join("submitit").exists() {
