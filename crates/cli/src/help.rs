@@ -88,5 +88,10 @@ fn shorten(arg: &Arg) -> Arg {
     let is_wide = arg.get_value_names().unwrap_or_default().iter().any(|name| name.len() > 12);
     let short = if is_wide && !arg.is_positional() { short.value_name("VALUE") } else { short };
     // Its relations name arguments that may be left out.
-    short.conflicts_with(Reset).requires(Reset).overrides_with(Reset).group(Reset)
+    short
+        .conflicts_with(Reset)
+        .requires(Reset)
+        .required_unless_present(Reset)
+        .overrides_with(Reset)
+        .group(Reset)
 }

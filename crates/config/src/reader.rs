@@ -256,6 +256,7 @@ impl ConfigSection<'_, '_> {
                 .iter()
                 .find(|other| other.name() == name && other.table() != self.table);
             let message = match (closest_match(name, known.clone()), elsewhere) {
+                (Some(near), _) if near == name => "it is for another `kind`".to_owned(),
                 (Some(near), _) => format!("did you mean `{near}`?"),
                 (None, Some(other)) => format!("it belongs below [{}]", other.table()),
                 (None, None) => format!("known are {}", list(known)),

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+pub const JOB_UID_VARIABLE: &str = "DC_JOB_UID";
 const STANDARD_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Whether dc-exec's caller may give a hook this variable.
@@ -46,7 +47,7 @@ pub fn is_allowed_hook_variable(name: &str, value: &str) -> bool {
 /// The variables that name a job's user.
 #[must_use]
 pub fn user_variables(uid: u32, gid: u32, name: &str) -> Vec<(&'static str, String)> {
-    let uids = ["DC_JOB_UID", "SLURM_JOB_UID", "SLURM_UID"].map(|it| (it, uid.to_string()));
+    let uids = [JOB_UID_VARIABLE, "SLURM_JOB_UID", "SLURM_UID"].map(|it| (it, uid.to_string()));
     let names = ["DC_JOB_USER", "SLURM_JOB_USER"].map(|it| (it, name.to_owned()));
     uids.into_iter().chain(names).chain([("SLURM_JOB_GID", gid.to_string())]).collect()
 }

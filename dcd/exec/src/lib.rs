@@ -38,7 +38,9 @@ pub use config::{
 };
 pub use devices::{DeviceAccess, deny_devices};
 pub use directory::open_beneath;
-pub use hook_variables::{is_allowed_hook_variable, slurm_command_variables, user_variables};
+pub use hook_variables::{
+    JOB_UID_VARIABLE, is_allowed_hook_variable, slurm_command_variables, user_variables,
+};
 pub use invoke::{DcExecCall, DcExecOutcome};
 pub use login::LoginLimits;
 pub use pam::answer::LoginAnswer;

@@ -52,8 +52,8 @@ impl ClusterSimulation {
 
     /// Follows the scheduler's order to reboot.
     pub fn reboot(&mut self, at: usize) {
-        let is_empty =
-            self.nodes[at].machine.starters.values().flat_map(SimStarter::started_attempts).next().is_none();
+        let mut attempts = self.nodes[at].machine.starters.values().flat_map(SimStarter::started_attempts);
+        let is_empty = attempts.all(|key| self.checker.attempts[&key].is_excused);
         self.checker.require(is_empty, ClusterViolation::RebootedWhileBusy(at));
         self.checker.count("nodes rebooted");
         for job in self.nodes[at].machine.starters.keys().copied().collect::<Vec<_>>() {

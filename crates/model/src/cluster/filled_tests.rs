@@ -115,7 +115,9 @@ fn sample_client_replies() -> Vec<ToClient> {
         resources: counts("gpu:2"),
         resources_used: counts("gpu:1"),
     };
-    let states = NodeState::ALL.map(|state| NodeRow { state, ..NodeRow::default() });
+    // The later states stand only in `shown_state`.
+    let states = NodeState::ALL.into_iter().filter(|state| *state as u8 <= NodeState::OnDemand as u8);
+    let states: Vec<_> = states.map(|state| NodeRow { state, ..NodeRow::default() }).collect();
     let queue = QueueRow {
         name: "q".into(),
         nodes: vec!["n1".into()],

@@ -27,8 +27,8 @@ pub const FROM_NODE_KINDS: &[MessageKindSpec] = &[
     (0x17, "progress", 512 << 10),
     (0x18, "occupancy report", 8 << 20),
     (0x19, "checks passed", 64),
-    (0x1b, "reboot failed", 8 << 10),
     (0x1a, "list jobs", 64),
+    (0x1b, "reboot failed", 8 << 10),
     (0x1c, "unfit", 8 << 10),
 ];
 
@@ -42,12 +42,12 @@ pub const TO_NODE_KINDS: &[MessageKindSpec] = &[
     (0x25, "close", 64),
     (0x26, "peers", 8 << 20),
     (0x27, "keys", 15 << 20),
-    (0x2d, "reboot", 0),
     (0x28, "terms", 64),
     (0x29, "position", 64),
     (0x2a, "fetch", 64),
     (0x2b, "occupancy order", 8 << 20),
     (0x2c, "jobs", 8 << 20),
+    (0x2d, "reboot", 0),
 ];
 
 /// One run of dcd on one boot of a host. Nothing that was sent to an earlier incarnation applies to this one.

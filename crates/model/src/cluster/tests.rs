@@ -400,6 +400,13 @@ fn cluster_messages_round_trip() {
         FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] },
         FromClient::Watch { request: 1, job: JobRef::Id(2), after: 3 },
         FromClient::InJob { job: 7, task: Some(3) },
+        FromClient::Operate {
+            request: 1,
+            order: super::control::OperatorOrder::Reboot {
+                nodes: vec!["n1".into()],
+                options: Default::default(),
+            },
+        },
     ];
     let order = super::query::members::FailoverRequest::HandOver { to: "b".into() };
     let added = [added, vec![FromClient::Failover { request: 1, order }]].concat();

@@ -29,7 +29,8 @@ impl NodeSystem {
         env.extend(["DC_NODELIST", "SLURMD_NODENAME"].map(|it| format!("{it}={}", settings.name)));
         let of_commands = dc_exec::slurm_command_variables(commands.as_deref());
         env.extend(of_commands.into_iter().map(|(name, value)| format!("{name}={value}")));
-        env.push(format!("DC_SCHED={}", dc_config::format_endpoints(&settings.schedulers)));
+        let schedulers = dc_config::format_endpoints(&settings.schedulers);
+        env.push(format!("{}={schedulers}", dc_config::SCHEDULER_VARIABLE));
         env.extend(settings.config_file.iter().map(|file| format!("DC_CONFIG={}", file.display())));
         env.extend(std::env::var("HOME").map(|home| format!("HOME={home}")));
         HookCommand {

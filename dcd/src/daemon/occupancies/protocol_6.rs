@@ -35,9 +35,9 @@ impl NodeOccupancies {
         let dir = state_dir.join(EPILOGS_DIR);
         for file in fs::read_dir(&dir).into_iter().flatten().flatten() {
             let text = fs::read_to_string(file.path()).unwrap_or_default();
-            let value = |name| text.lines().find_map(|line| line.strip_prefix(name));
-            let job = value("DC_JOB_ID=").and_then(|it| it.parse().ok());
-            let uid = value("DC_JOB_UID=").and_then(|it| it.parse().ok());
+            let value = |name| text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+            let job = value("DC_JOB_ID").and_then(|it| it.parse().ok());
+            let uid = value(dc_exec::JOB_UID_VARIABLE).and_then(|it| it.parse().ok());
             if let (Some(uuid), Some(job), Some(uid)) =
                 (file.file_name().to_str().and_then(JobUuid::parse), job, uid)
             {

@@ -309,6 +309,8 @@ fn dump_describes_every_record_type() {
         "move-ordered",
         "move-noted",
         "move-noted",
+        "control",
+        "control",
     ];
     assert_eq!(names, wanted);
     let fields = described(&sample_records()[1]).fields;

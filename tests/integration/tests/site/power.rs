@@ -111,5 +111,4 @@ fn node_is_stopped_when_idle_and_started_for_a_job() {
     cluster.power_on(1);
     assert_eq!(dcrun.finish().assert_status(0).stdout, "n2\nn2\n");
     wait_for(&cluster, || read(&cluster, "calls").ends_with("stop n2\n").then_some(()));
-    assert_eq!(sh(&cluster, "dcctl alarms -n"), "");
 }

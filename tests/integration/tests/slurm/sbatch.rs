@@ -152,7 +152,7 @@ fn a_requeued_run_truncates_or_appends() {
     assert_eq!(dcctl(&cluster, "requeue 2").0, 0);
     wait_for_file_text(&cluster, "t2", "run 2\n");
     wait_for_file_text(&cluster, "appended", "old\nrun 1\nrun 2\n");
-    for line in ["requeue 1_3", "hold 1_1", "requeue 2_1"] {
+    for line in ["requeue 1_3", "hold 1_3", "requeue 2_1"] {
         assert_eq!(dcctl(&cluster, line).0, 1, "{line}");
     }
     fs::write(cluster.path("go"), "").unwrap();

@@ -48,6 +48,7 @@ impl Cluster {
         }
         self.recover_allocations();
         self.recover_moves();
+        self.update_stopped_queues(out);
         self.recover_power_saving(out);
         self.task_allocations =
             super::super::jobs::task_allocations::TaskAllocations::recover(&self.durable.task_holdings);

@@ -101,5 +101,5 @@ fn only_nodes_that_jobs_can_use_are_started() {
     });
     world.pass_seconds(3, &[]);
     let started: usize = world.take_commands().iter().map(|(_, nodes)| nodes.len()).sum();
-    assert_eq!(started, 2, "the array's throttle");
+    assert_eq!(started, 1, "the array is first in the queue, and two of its tasks fill c3 and one more");
 }

@@ -175,7 +175,7 @@ fn single_tasks_are_signalled_and_requeued() {
     site.assert_output("scontrol requeue 1_4", "");
     site.wait_for_output("sort ready | xargs", "4 4 5\n");
     site.assert_output("squeue -hO ArrayTaskID:/,RestartCnt:; cat seen", "4/1\n5/0\n5\n");
-    site.assert_output("scontrol hold 1_4 2>/dev/null", "[1]");
+    site.assert_output("scontrol update job=1_4 name=x 2>/dev/null", "[1]");
     site.assert_output("scancel $(squeue -hj 1_4 -o %A)", "");
     site.wait_for_output("sacct -nXPj 1 -o jobid,state", "1_4|CANCELLED\n1_5|RUNNING\n");
     site.assert_output("touch go", "");
