@@ -219,7 +219,7 @@ fn full_scheduler_disk_refuses_submissions_but_keeps_jobs() {
     cluster.wait_for_ranks_on(&[0, 1]);
     cluster.host(0).sh("head -c 1000000000 /dev/zero > big").run();
     let job_2 = LedgerJob::new("refused", 2000, 1);
-    let refused = within(Duration::from_secs(30), || {
+    let refused = within(Duration::from_secs(10), || {
         let ended = job_2.start(&cluster, 1, "--detach -n 1").finish();
         (ended.code != 0).then_some(ended)
     });
@@ -228,6 +228,9 @@ fn full_scheduler_disk_refuses_submissions_but_keeps_jobs() {
     }
     job.assert_completes(&cluster, dcrun);
     cluster.host(0).sh("rm big").run().assert_status(0);
+    // The journal has room in reserve, so some were accepted, and would keep the cores for long.
+    let _ = cluster.command(1, "dccancel").args("-n refused").run();
+    cluster.wait_until_up(&[0]);
     // dcsched checks for free space once a second; until then it refuses with a message.
     let after = LedgerJob::new("after", 8, 10);
     let ended = until("a submission that is taken again", || {

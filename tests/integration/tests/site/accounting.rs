@@ -58,7 +58,8 @@ fn accounting_records_job_resource_usage() {
     let [kept, lost] = &accounting_rows(&cluster, &[])[..] else { panic!() };
     let facts = fields(kept, "state status subtasks cells restarts balance_permille cores");
     assert_eq!(facts, json!(["completed", 0, 3, 400, 3, 1500, 2]));
-    assert!((64 << 20..128 << 20).contains(&number(kept, "peak_bytes")), "{kept}");
+    // A sample may find both ranks with their buffers.
+    assert!((64 << 20..192 << 20).contains(&number(kept, "peak_bytes")), "{kept}");
     assert!(number(kept, "cpu_ms") > 0 && number(lost, "lost_ms") > 0, "{kept} {lost}");
     let useful_ms = number(kept, "core_ms") - number(kept, "lost_ms");
     assert!(useful_ms > number(kept, "cpu_ms") / 2, "{kept}");
