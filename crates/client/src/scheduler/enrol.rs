@@ -22,9 +22,18 @@ pub fn enrol_for_nodes(
     target: &SchedulerTarget,
 ) -> Result<(), ClusterError> {
     let needs_key = |node: &NodeRow| {
-        node.shown_state().is_placeholder() || !node.address.is_empty() && !node.address.starts_with('/')
+        node.state.is_placeholder() || !node.address.is_empty() && !node.address.starts_with('/')
     };
-    if connection.is_local() && nodes.iter().any(needs_key) { enrol(connection, target) } else { Ok(()) }
+    if connection.is_local() && nodes.iter().any(needs_key) {
+        return enrol(connection, target);
+    }
+    // A node that is off may come with any address. A scheduler that cannot enrol has only nodes on its own host.
+    if connection.is_local()
+        && nodes.iter().any(|node| node.address.is_empty() && node.shown_state().is_placeholder())
+    {
+        let _ = enrol(connection, target);
+    }
+    Ok(())
 }
 
 /// Enrols a user who has no key, if the leader is on this host, so that a leader on another host can be reached after a

@@ -135,3 +135,15 @@ fn node_without_a_reboot_program_is_drained_with_the_reason() {
     run_ok(&one_host, "dcctl", "resume n1");
     assert_eq!(wait_for_job_end(&one_host, &submit(&one_host, "", "true")), "completed|0");
 }
+
+#[test]
+fn dcrun_waits_for_a_new_node_of_a_scheduler_without_a_port() {
+    let mut one_host = OneHostCluster::without_nodes();
+    one_host.kill_dcsched();
+    one_host.configure("[[provider]]\nkind = 'command'\nnodes = 'c1'\nstart = '/bin/true'\nstop = '/bin/true'\ncores = 2\nmemory = '1G'");
+    one_host.start_dcsched();
+    let mut dcrun = one_host.command("dcrun", &["-n", "2", "true"]).spawn().unwrap();
+    wait_for_node_state(&one_host, "c1", "requested");
+    add_node(&mut one_host, "c1");
+    assert!(dcrun.wait().unwrap().success());
+}
