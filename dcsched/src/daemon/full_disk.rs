@@ -13,7 +13,7 @@ use tracing::{info, warn};
 const RETRY_INTERVAL_MS: u16 = 1000;
 
 impl DaemonStartup {
-    /// Opens the state directory. While its disk is full, commands at the Unix socket are told so. `None` if a signal ends
+    /// Opens the state directory. While its disk is full, commands at the Unix socket get that answer. `None` if a signal ends
     /// the wait.
     pub(super) fn open_store_when_there_is_room(
         &mut self,

@@ -2,7 +2,7 @@
 //! array's task has one on each of its nodes, whether or not anything is launched there; so has any other job, from its
 //! first launch on a node until it has no core there. Jobs inside an allocation have none of their own. Since version 7.
 //!
-//! Only a node that sends [`OccupancyReport::List`] after its welcome is told of occupancies. It keeps them on its
+//! Only a node that sends [`OccupancyReport::List`] after its welcome gets orders for occupancies. It keeps them on its
 //! disk, and the scheduler journals none. docs/design/occupancy-states.md has the tables.
 
 use crate::codec::{BoundedList, BoundedText, TruncatedText};

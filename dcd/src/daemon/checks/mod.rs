@@ -33,9 +33,9 @@ pub struct NodeChecks {
     health_failure: Option<String>,
     file_systems: FileSystemProbes,
     pub unkillable: UnkillableProcesses,
-    /// The failures that the connected scheduler was told of, each with when it is told again.
+    /// The failures reported to the connected scheduler, each with the time of its next report.
     reported: BTreeMap<NodeCheck, u64>,
-    /// The connected scheduler was told that all checks pass, with this `health_resume`.
+    /// The `health_resume` of the last report that all checks pass.
     reported_pass: Option<bool>,
 }
 

@@ -168,7 +168,7 @@ impl LoginService {
         }
     }
 
-    /// Answers the logins that `is_due` selects; it is told whether the user has a known job. The others get `refusal`.
+    /// Answers the logins that `is_due` selects, given whether the user has a known job. The others get `refusal`.
     fn answer_logins(&mut self, is_due: impl Fn(&WaitingLogin, bool) -> bool, refusal: &LoginAnswer) {
         for mut login in std::mem::take(&mut self.waiting) {
             let newest = self.jobs.iter().rfind(|job| job.uid == login.uid).cloned();

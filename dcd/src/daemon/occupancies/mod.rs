@@ -126,7 +126,7 @@ impl NodeDaemon {
 }
 
 impl super::NodeSystem {
-    /// The list of occupancies for a scheduler that has just accepted this node, if this node needs to be told of them.
+    /// The list of occupancies for a scheduler that has just accepted this node, if this node needs orders for them.
     pub(super) fn list_occupancies(&mut self) -> Option<FromNode> {
         let listed = self.occupancies.all().filter(|it| !it.is_of_protocol_6);
         let all: Vec<_> = listed.map(|it| (it.record.occupancy.clone(), it.state())).collect();

@@ -93,7 +93,7 @@ impl NodeDaemon {
         }
     }
 
-    /// Forgets an occupancy that is done, once a scheduler has been told of its failure.
+    /// Forgets an occupancy that is done, once its failure is reported to a scheduler.
     pub(super) fn forget_unlisted(&mut self, number: u64, now: u64) {
         let reason = self.system.occupancies.get(number).map(|it| it.failure.clone()).unwrap_or_default();
         if reason.is_empty()

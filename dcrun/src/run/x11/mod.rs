@@ -19,7 +19,7 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 const CONNECT_TIMEOUT_NS: u64 = 10_000_000_000;
-/// How long connecting may fail before the user is told. The starter may not be listening yet when its launch is
+/// How long connecting may fail before the user is warned. The starter may not be listening yet when its launch is
 /// recorded, and dcd may be restarting.
 const CONNECT_WARNING_DELAY: Duration = Duration::from_secs(5);
 

@@ -46,7 +46,7 @@ pub struct RawSubmission {
     pub remarks: SubmissionRemarks,
 }
 
-/// What the user is told together with the core's answer to a submission.
+/// Messages for the user beside the core's answer to a submission.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct SubmissionRemarks {
     pub warning: Option<String>,

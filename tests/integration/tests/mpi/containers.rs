@@ -224,7 +224,7 @@ fn a_missing_runtime_or_image_is_one_line() {
         (&runtime, "bad.sif", "FATAL: not an image"),
         (&runtime, "bad.sif --container-mounts /none", "cannot mount /none"),
     ] {
-        // With several ranks dcrun looks into the image first, unless it is told about MPI.
+        // With several ranks dcrun looks into the image first, unless it has --mpi.
         for ranks in ["-n 2", "-n 3 --mpi=none --keep-going"] {
             let command = dir.dcrun(&format!("{ranks} --container {options} touch ran"));
             let stderr = command.env("DC_CONTAINER_RUNTIME", runtime).run().assert_status(125).stderr_text();

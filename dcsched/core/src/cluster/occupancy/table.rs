@@ -64,7 +64,7 @@ pub(crate) struct OccupancyTable {
     /// The nodes that have asked for occupancies, each with whether it has finished registering.
     nodes: BTreeMap<NodeId, bool>,
     last_number: u64,
-    /// Occupancies of which the node is yet to be told that they have begun or grown.
+    /// Occupancies that have begun or grown since the last order to their node.
     pub(super) unsent_begins: BTreeSet<OccupancyKey>,
     pub(super) unsent_ends: BTreeSet<OccupancyKey>,
     /// Failed occupancies, each with the journal's sequence number at which the node's drain is durable.
