@@ -53,12 +53,12 @@ impl SocketNodeConnector {
     /// address, when a node can be reached only through the relay.
     ///
     /// # Errors
-    /// Fails if the scheduler is reached by TLS and there is no key.
+    /// Fails if the scheduler is reached only by TLS and there is no key.
     pub fn new(
         target: &SchedulerTarget,
         on_relayed: impl Fn(&str) + Send + Sync + 'static,
     ) -> Result<Self, ClusterError> {
-        let needs_key = target.addresses.iter().any(|place| matches!(place, ServiceEndpoint::Tcp(_)));
+        let needs_key = target.addresses.iter().all(|place| matches!(place, ServiceEndpoint::Tcp(_)));
         let own = match own_endpoint(target) {
             Ok(own) => Some(own),
             Err(error) if needs_key => return Err(error),
@@ -114,5 +114,23 @@ impl NodeConnector for SocketNodeConnector {
                 Ok(NodeDialTarget::Tls { to, endpoint, key })
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::SchedulerAddressSource;
+
+    #[test]
+    fn no_key_is_needed_beside_a_scheduler_that_also_has_a_port() {
+        let var = |name: &str| (name == "HOME").then(|| "/nonexistent".into());
+        let connects = |addresses| {
+            let (named, dirs) =
+                (SchedulerAddressSource::FromOption(addresses), dc_config::UserDirs::from_variables(var));
+            let target = SchedulerTarget::find(named, &dirs, var, Path::new("/")).unwrap().unwrap();
+            SocketNodeConnector::new(&target, |_| {}).is_ok()
+        };
+        assert!(connects("/socket,head:7700") && !connects("head:7700"));
     }
 }

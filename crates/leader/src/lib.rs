@@ -14,7 +14,7 @@ use attempt::SchedulerDialAttempt;
 use dc_config::{ServiceEndpoint, are_several_schedulers};
 use dc_net::{
     KeyAdmission, LinkConn, LinkError, LinkSession, LinkSettings, LocalSocketError, LocalSocketPolicy,
-    NotLeaderReason, PeerRole, TlsEndpoint, TrustedPeers, UnixSeconds,
+    NotLeaderReason, PeerRole, TlsEndpoint, TrustedPeers, UnixSeconds, has_had_listener,
 };
 use nix::poll::{PollTimeout, poll};
 use nix::unistd::User;
@@ -209,6 +209,11 @@ fn to_search_error<E>(
     is_several: bool,
     no_tls: Option<E>,
 ) -> LeaderSearchError<E> {
+    // A user on the host of the only scheduler needs no key: that scheduler is down.
+    let is_down_here = |it: &SchedulerDialAttempt<'_>| matches!(&it.failure, Some(SchedulerDialError::Local(LocalSocketError::NotListening(path))) if has_had_listener(path));
+    if no_tls.is_some() && !is_several && attempts.iter().any(is_down_here) {
+        return to_search_error(attempts.into_iter().filter(is_down_here).collect(), false, None);
+    }
     let failures =
         attempts.into_iter().map(|it| (it.place, it.failure.unwrap_or(SchedulerDialError::Silent)));
     let best_failure = match is_several || no_tls.is_some() {

@@ -105,6 +105,14 @@ impl LocalSocketError {
     }
 }
 
+/// Whether a [`LocalListener`] has been at this path: its lock file stays.
+#[must_use]
+pub fn has_had_listener(path: &Path) -> bool {
+    let mut lock = path.as_os_str().to_owned();
+    lock.push(LOCK_SUFFIX);
+    Path::new(&lock).exists()
+}
+
 /// A listening Unix socket. Its file is removed when it is dropped.
 #[derive(Debug)]
 pub struct LocalListener {

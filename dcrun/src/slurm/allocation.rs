@@ -53,6 +53,7 @@ pub struct HeldAllocation {
 /// A placeholder job that has been submitted and waits for cores.
 pub struct PendingAllocation {
     pub id: u64,
+    command_name: String,
     target: Arc<SchedulerTarget>,
     subscription: JobSubscription,
 }
@@ -156,7 +157,7 @@ impl PendingAllocation {
         accepted.warning.iter().for_each(|text| print_error_line(name, &format!("Warning: {text}")));
         let target = Arc::new(target);
         let subscription = JobSubscription::new(connection, Arc::clone(&target), record.uuid, attached)?;
-        Ok(Self { id: accepted.id, target, subscription })
+        Ok(Self { id: accepted.id, command_name: name.to_owned(), target, subscription })
     }
 
     /// Waits until the placeholder job runs, and returns its environment variables. Calls `notify` once the wait has
@@ -222,7 +223,13 @@ impl PendingAllocation {
             for update in self.subscription.pump() {
                 match update {
                     SubscriptionUpdate::Ended(status) => return status,
-                    SubscriptionUpdate::Failed(_) => return exit::DC_ERROR,
+                    SubscriptionUpdate::Failed(why) => {
+                        print_error_line(
+                            &self.command_name,
+                            &format!("error: cannot follow job {}: {why}", self.id),
+                        );
+                        return exit::DC_ERROR;
+                    }
                     _ => {}
                 }
             }

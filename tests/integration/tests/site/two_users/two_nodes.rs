@@ -28,3 +28,21 @@ pub fn join_two_nodes(what: &str) -> Option<MultiUserSite> {
 pub fn start_dcd(site: &MultiUserSite, index: usize) -> HostProcess {
     site.as_user_on(index, "dc", "env").args("DC_GPU_ROOT=/run/gpus dcd").start()
 }
+
+#[test]
+fn user_without_a_key_keeps_an_allocation_across_a_restart_of_the_scheduler() {
+    let Some(mut site) = join_two_nodes("salloc across a restart") else { return };
+    let _dcds = [start_dcd(&site, 0), start_dcd(&site, 1)];
+    site.wait_for_nodes(2);
+    let script = "echo granted; until [ -e end ]; do sleep 0.05; done";
+    let salloc = site.as_user("ann", "salloc").args("-N 2 sh -c").arg(script).start();
+    salloc.wait_for_stdout("granted");
+    site.kill_dcsched();
+    let said = site.as_user("ann", "dcqueue").run().stderr;
+    assert!(said.contains("listens") && !said.contains("key"), "{said}");
+    site.start_dcsched();
+    site.wait_for_nodes(2);
+    std::fs::write(site.host().outside_path("/home/ann/end"), "").unwrap();
+    let ended = salloc.finish().assert_status(0);
+    assert_eq!(site.as_user("ann", "dcqueue").args("-h").run().stdout, "", "{}", ended.stderr);
+}
