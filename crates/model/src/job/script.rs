@@ -60,6 +60,15 @@ fn unquote(mut rest: &[u8]) -> Vec<u8> {
 }
 
 impl JobRecord {
+    /// The directory in which a job works. The script that holds the allocation of an srun or salloc runs in `/`.
+    #[must_use]
+    pub fn work_dir(&self, is_interactive: bool) -> String {
+        let submitted_in =
+            crate::node::tmpdir::env_value(&self.env, "SLURM_SUBMIT_DIR").filter(|_| is_interactive);
+        let own = || self.cwd.components().as_path().to_string_lossy();
+        submitted_in.map_or_else(own, String::from_utf8_lossy).into_owned()
+    }
+
     /// The script of a job of dcbatch or sbatch; `None` for other jobs and for an abridged record.
     #[must_use]
     pub fn submitted_script(&self) -> Option<SubmittedScript> {

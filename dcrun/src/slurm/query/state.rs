@@ -101,6 +101,8 @@ impl SlurmJobState {
         match self {
             FAILED if signal > 0 => format!("0:{signal}"),
             FAILED => format!("{status}:0"),
+            // An epilog may ask for the status.
+            COMPLETING if status < dc_model::exit::TIME_LIMIT => format!("{status}:0"),
             OUT_OF_MEMORY => "0:125".to_owned(),
             _ => "0:0".to_owned(),
         }

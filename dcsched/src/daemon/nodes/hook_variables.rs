@@ -47,9 +47,15 @@ impl Daemon {
             ("SLURM_JOB_CONSTRAINTS", request.policy().constraint.to_string()),
             ("SLURM_JOB_RESTART_COUNT", reruns.to_string()),
             ("SLURM_JOB_NUM_NODES", nodes.len().to_string()),
-            ("SLURM_JOB_NAME", self.job_cache.name(uuid).to_owned()),
+            (
+                "SLURM_JOB_NAME",
+                Some(self.job_cache.name(uuid))
+                    .filter(|it| !it.is_empty())
+                    .unwrap_or(&record.name)
+                    .to_owned(),
+            ),
             ("SLURM_JOB_COMMENT", comment.unwrap_or_default()),
-            ("SLURM_JOB_WORK_DIR", record.cwd.components().as_path().to_string_lossy().into_owned()),
+            ("SLURM_JOB_WORK_DIR", record.work_dir(request.is_interactive())),
             ("SLURM_JOB_NODELIST", list.clone()),
             ("SLURM_NODELIST", list),
             ("SLURM_JOB_CPUS_PER_NODE", format_per_node_counts(nodes.iter().map(|it| it.1))),

@@ -45,7 +45,7 @@ pub fn describe_job(request: &ResourceRequest, record: &JobRecord) -> Value {
     let mut job = json!({
         "kind": kind,
         "name": record.name,
-        "directory": record.cwd.to_string_lossy(),
+        "directory": record.work_dir(is_interactive),
         "script": script.filter(|_| !is_interactive).map(|it| String::from_utf8_lossy(&it.text).into_owned()),
         "command": (!is_interactive).then_some(command),
         "queue": queue,

@@ -66,36 +66,52 @@ impl Cluster {
         }
     }
 
-    /// Tells nodes of the occupancies that have begun, grown or ended in this step.
+    /// Sends the orders for occupancies that have begun, grown or ended. Older ones go first, since a node delays a
+    /// prolog only for the epilogs that it knows to be due.
     pub(crate) fn send_occupancy_orders(&mut self, out: &mut Vec<ClusterAction>) {
-        for key in std::mem::take(&mut self.occupancies.unsent_begins) {
-            let Some(live) = self.occupancies.get(key) else { continue };
-            let (occupancy, needs_prolog) = (live.description.clone(), live.needs_prolog);
-            let record = OccupancyRecord { occupancy, needs_prolog, variables: Vec::new(), end: None };
-            out.push(ClusterAction::Occupancy {
-                node: key.0,
-                order: OccupancyOrder::Begin(Box::new(record)),
-            });
-        }
-        for key @ (node, number) in std::mem::take(&mut self.occupancies.unsent_ends) {
-            let Some(live) = self.occupancies.get(key) else { continue };
-            let ((id, task), uuid) = (live.occupant(), live.description.uuid);
-            if task.is_some() && self.has_jobs_of_task_on(id, task, node) {
-                self.occupancies.unsent_ends.insert(key);
-                continue;
+        let begins = std::mem::take(&mut self.occupancies.unsent_begins);
+        let ends = std::mem::take(&mut self.occupancies.unsent_ends);
+        for &key in begins.union(&ends) {
+            if begins.contains(&key) {
+                self.send_occupancy_begin(key, out);
             }
-            let of_job = self.job(id).filter(|_| task.is_none()).and_then(|view| view.status());
-            let own = of_job.map_or(0, |status| u16::from(status) << 8);
-            let status = live.status.unwrap_or(JobWaitStatus { own, of_steps: 0 });
-            // An epilog may kill all processes of the user. The starter of another job may still have output to deliver.
-            if self.is_script(id)
-                && self.occupancies.current_of_job(id, node).is_empty()
-                && self.forget_idle_starter(id, node)
-            {
-                out.push(ClusterAction::CloseStarter { node, job: uuid, remove: false });
+            if ends.contains(&key) {
+                self.send_occupancy_end(key, out);
             }
-            out.push(ClusterAction::Occupancy { node, order: OccupancyOrder::End { number, status } });
         }
+    }
+
+    fn send_occupancy_begin(&mut self, key: OccupancyKey, out: &mut Vec<ClusterAction>) {
+        let Some(live) = self.occupancies.get(key) else { return };
+        let is_of_script = self.is_script(live.occupant().0);
+        if is_of_script && !live.has_left && self.occupancies.has_due_epilog(live.occupant()) {
+            // A script's next run waits for all epilogs of its last, which may remove a shared directory.
+            self.occupancies.unsent_begins.insert(key);
+            return;
+        }
+        let (occupancy, needs_prolog) = (live.description.clone(), live.needs_prolog);
+        let record = OccupancyRecord { occupancy, needs_prolog, variables: Vec::new(), end: None };
+        out.push(ClusterAction::Occupancy { node: key.0, order: OccupancyOrder::Begin(Box::new(record)) });
+    }
+
+    fn send_occupancy_end(&mut self, key @ (node, number): OccupancyKey, out: &mut Vec<ClusterAction>) {
+        let Some(live) = self.occupancies.get(key) else { return };
+        let ((id, task), uuid) = (live.occupant(), live.description.uuid);
+        if task.is_some() && self.has_jobs_of_task_on(id, task, node) {
+            self.occupancies.unsent_ends.insert(key);
+            return;
+        }
+        let of_job = self.job(id).filter(|_| task.is_none()).and_then(|view| view.status());
+        let own = of_job.map_or(0, |status| u16::from(status) << 8);
+        let status = live.status.unwrap_or(JobWaitStatus { own, of_steps: 0 });
+        // An epilog may kill all processes of the user. The starter of another job may still have output to deliver.
+        if self.is_script(id)
+            && self.occupancies.current_of_job(id, node).is_empty()
+            && self.forget_idle_starter(id, node)
+        {
+            out.push(ClusterAction::CloseStarter { node, job: uuid, remove: false });
+        }
+        out.push(ClusterAction::Occupancy { node, order: OccupancyOrder::End { number, status } });
     }
 
     /// Whether steps of a task's ended run are still being killed on a node.

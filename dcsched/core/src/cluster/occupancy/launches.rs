@@ -4,7 +4,7 @@ use super::Occupant;
 use crate::cluster::nodes::start_failure::{UNSTARTED_OUTCOME, abandoned_end_event};
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
 use dc_model::cluster::occupancy::OccupancyPhase;
-use dc_model::{Attempt, SubtaskId, Tick};
+use dc_model::{Attempt, StopReason, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A launch, or an order to stop what such a launch starts.
@@ -150,6 +150,9 @@ impl Cluster {
         if scripts.is_empty() && self.job(id).and_then(|view| view.job()).is_some_and(|job| !job.is_idle()) {
             self.request_replacement_node(id, node, out);
         }
+        // An srun or salloc has already got its list of nodes.
+        let is_interactive = self.job(id).is_some_and(|view| view.resource_request().is_interactive());
+        let must_end = is_interactive && !scripts.is_empty();
         let ends = scripts.into_iter().map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME));
         self.step_job_with_events(
             now,
@@ -157,6 +160,10 @@ impl Cluster {
             [self.node_usability_event(id, node)].into_iter().chain(ends),
             out,
         );
+        if must_end {
+            self.jobs.entry(id).and_modify(|live| live.faults_mut().is_node_down = true);
+            self.stop_job(now, id, StopReason::Error, format!("{}: {why}", self.node_name(node)), out);
+        }
     }
 
     /// Ends the attempts whose launches were withdrawn, and the occupancies that waited for the journal.

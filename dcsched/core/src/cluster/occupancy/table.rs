@@ -128,6 +128,12 @@ impl OccupancyTable {
         all.map(|(_, key)| (*key, &self.all[key])).filter(|(_, it)| !it.has_left)
     }
 
+    /// Whether an occupant has left a node whose epilog is yet to end.
+    pub(super) fn has_due_epilog(&self, occupant: Occupant) -> bool {
+        let mut all = self.by_occupant.range((occupant, (0, 0))..=(occupant, (NodeId::MAX, u64::MAX)));
+        all.any(|(_, key)| self.all[key].has_left && self.is_tracked(key.0))
+    }
+
     pub(super) fn current_on(&self, occupant: Occupant, node: NodeId) -> Option<OccupancyKey> {
         let all = self.by_occupant.range((occupant, (node, 0))..=(occupant, (node, u64::MAX)));
         all.map(|(_, key)| *key).find(|key| !self.all[key].has_left)

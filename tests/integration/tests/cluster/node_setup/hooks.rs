@@ -201,3 +201,45 @@ fn health_resume_ends_only_the_drain_of_a_check() {
     [false, true, false].into_iter().for_each(set_sick);
     assert_eq!(wait_for_node_state(&cluster, "n1", "drained")["reason"], "by request: health check: mine");
 }
+
+#[test]
+fn requeued_script_waits_for_its_epilog_also_on_another_node() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let lines = hook(&cluster, "prolog", "echo prolog $SLURM_JOB_NAME >>notes")
+        + &hook(
+            &cluster,
+            "epilog",
+            "echo begins >>notes; until [ -e go ]; do sleep 0.05; done; echo ends >>notes",
+        );
+    add_node(&mut cluster, "n1", &lines);
+    assert_eq!(sbatch(&cluster, "-J one", "echo runs >>notes; exec sleep 1000"), Some(0));
+    wait_for_notes(&cluster, 2);
+    add_node(&mut cluster, "n2", &lines);
+    wait_for_node_state(&cluster, "n2", "up");
+    assert_eq!(cluster.run_captured("dcctl", &["requeue", "1"]).0, 0);
+    wait_for_notes(&cluster, 3);
+    until("the next run's cores", || (squeue_states(&cluster) == "1:R ").then_some(()));
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(wait_for_notes(&cluster, 6), "prolog one\nruns\nbegins\nends\nprolog one\nruns\n");
+    assert_eq!(cluster.run_captured("dccancel", &["1"]).0, 0);
+    wait_for_notes(&cluster, 8);
+}
+
+#[test]
+fn srun_fails_after_a_failed_prolog() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let lines = hook(&cluster, "prolog", "echo $SLURM_JOB_WORK_DIR >>notes; [ $SLURMD_NODENAME != n2 ]");
+    for name in ["n1", "n2"] {
+        add_node(&mut cluster, name, &lines);
+    }
+    for options in ["-N2", "-wn2"] {
+        ["n1", "n2"].into_iter().for_each(|name| drop(wait_for_node_state(&cluster, name, "up")));
+        let output = cluster.command("dcrun", &[options, "true"]).arg0("srun").output().unwrap();
+        assert!(!output.status.success(), "{output:?}");
+        until("no job", || squeue_states(&cluster).is_empty().then_some(()));
+        wait_for_node_state(&cluster, "n2", "drained");
+        assert_eq!(cluster.run_captured("dcctl", &["resume", "n2"]).0, 0);
+    }
+    let dir = fs::canonicalize(cluster.path("")).unwrap();
+    assert_eq!(read(&cluster, "notes"), format!("{}\n", dir.display()).repeat(3));
+}
