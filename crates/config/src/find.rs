@@ -36,7 +36,10 @@ pub fn find_config_file(user_dirs: &UserDirs) -> Result<Option<PathBuf>, ConfigE
     for path in [here, of_user, Some(PathBuf::from(SYSTEM_CONFIG_FILE))].into_iter().flatten() {
         match fs::metadata(&path) {
             Ok(metadata) => {
-                check_owner(&path, metadata.uid(), metadata.mode())?;
+                // In a container's user namespace root's files belong to nobody, as /proc does.
+                let is_roots = path == Path::new(SYSTEM_CONFIG_FILE)
+                    && fs::metadata("/proc").is_ok_and(|it| it.uid() == metadata.uid());
+                check_owner(&path, if is_roots { 0 } else { metadata.uid() }, metadata.mode())?;
                 return Ok(Some(path));
             }
             Err(error) if is_absent(&error) => {}

@@ -73,7 +73,12 @@ pub(super) fn last_error_line(output: &[u8]) -> Option<String> {
     let first = pieces.next().unwrap_or_default();
     let text: String =
         [first].into_iter().chain(pieces.filter_map(|it| Some(it.split_once('m')?.1))).collect();
-    let lines = || text.lines().rev().filter(|line| !line.trim().is_empty());
+    // The last lines of tar only say that it gives up.
+    let is_reason = |line: &&str| {
+        !line.trim().is_empty()
+            && !["not recoverable", "Exiting with failure"].iter().any(|it| line.contains(it))
+    };
+    let lines = || text.lines().rev().filter(is_reason);
     let line = lines().find(|line| ["FATAL", "ERROR", "error"].iter().any(|word| line.contains(word)));
     Some(line.or_else(|| lines().next())?.split_whitespace().collect::<Vec<_>>().join(" "))
 }

@@ -57,6 +57,8 @@ fn a_user_saves_checkpoints_in_charliecloud() {
     let command =
         site.as_user("ann", "env").args("DC_CONTAINER_RUNTIME=ch-run dcrun --container /home/image sh -c");
     assert_eq!(command.arg(script).run().assert_status(0).stdout, "4201 inside\n");
+    let line = "DC_CONTAINER_RUNTIME=ch-run dcbatch -W -o out --container /home/image --wrap 'dcrun cat /etc/image'; cat out";
+    assert_eq!(site.as_user("ann", "sh").arg("-c").arg(line).run().stdout, "inside\n");
     site.assert_clean_shutdown();
 }
 
