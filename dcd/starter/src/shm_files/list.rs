@@ -3,7 +3,7 @@
 
 use super::{SHM_DIR, creator};
 use dc_model::JobUuid;
-use dc_model::node::tmpdir::TMPDIR_VARIABLES;
+use dc_model::node::tmpdir::{JOB_TMPDIR_VARIABLE, TMPDIR_VARIABLES};
 use nix::unistd::geteuid;
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
@@ -38,12 +38,17 @@ impl ShmFileOwner {
         Self { job: format!("{:.8}", job.to_string()), run: WHOLE_JOB.to_owned() }
     }
 
-    /// The run of the script that a process with these variables belongs to.
-    pub fn from_environment<'a>(mut variables: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
-        let dir =
-            variables.find_map(|it| it.strip_prefix(TMPDIR_VARIABLES[0].as_bytes())?.strip_prefix(b"="))?;
-        let mut parts = std::str::from_utf8(dir).ok()?.rsplit('/');
-        let (run, (_, job)) = (parts.next()?, parts.next()?.rsplit_once('-')?);
+    /// The run of the script that a process with these variables belongs to, or its job under salloc.
+    pub fn from_environment<'a>(variables: impl Iterator<Item = &'a [u8]> + Clone) -> Option<Self> {
+        let value = |name: &str| {
+            let found = variables.clone().find_map(|it| it.strip_prefix(name.as_bytes())?.strip_prefix(b"="));
+            std::str::from_utf8(found?).ok()
+        };
+        let (top, run) = match value(TMPDIR_VARIABLES[0]) {
+            Some(dir) => dir.rsplit_once('/')?,
+            None => (value(JOB_TMPDIR_VARIABLE)?, WHOLE_JOB),
+        };
+        let (_, job) = top.rsplit('/').next()?.rsplit_once('-')?;
         Some(Self { job: job.to_owned(), run: run.to_owned() })
     }
 

@@ -148,5 +148,9 @@ fn only_a_jobs_own_files_in_dev_shm_go_with_it() {
     let script = format!("dcrun -n 1 sh -c '{}'; ls /dev/shm/step", create("step"));
     cluster.command(0, "dcbatch").args("-W --wrap").arg(script).run().assert_status(0);
     wait_for_files("login old");
+    let steps = format!("./srun sh -c '{}'; ./srun ls /dev/shm/held", create("held"));
+    let links = "for name in srun salloc; do ln -s $(command -v dcrun) $name; done; ./salloc sh -ec \"$0\"";
+    cluster.command(0, "sh").arg("-c").arg(links).arg(steps).run().assert_status(0);
+    wait_for_files("login old");
     until("no list", || (sh("ls -A").run().stdout == "login\nold\n").then_some(()));
 }
