@@ -393,6 +393,7 @@ fn rss_bytes(daemon: &TestScheduler) -> u64 {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn stalled_subscriber_uses_little_memory_and_catches_up() {
     const SUBTASKS: u32 = 40_000;
     let daemon = TestScheduler::started("");

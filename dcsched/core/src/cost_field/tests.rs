@@ -134,6 +134,7 @@ fn hot_spot_cost_is_balanced_by_third_run() {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn gradient_cost_is_balanced_by_third_run() {
     third_run_is_within_5_percent(GRADIENT);
 }
@@ -164,6 +165,7 @@ fn slow_core_does_not_change_even_split() {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn noise_and_slow_core_do_not_change_learned_split() {
     let mut series = SimulatedRuns::new(sea_domain(), POLES, 64).after_runs(3);
     let good = series.next_blocks();

@@ -78,6 +78,7 @@ bash -eu -c ". /usr/share/bash-completion/completions/dcctl
 "##;
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn debian_package_works_in_a_clean_root() {
     let test_dir = TestDir::new();
     let can_mount =

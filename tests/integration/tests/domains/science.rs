@@ -45,6 +45,7 @@ fn labels_and_georeferences_survive_a_kernel() {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn map_blocks_gives_what_xarray_gives() {
     run_python_tests("test_map_blocks.py", "-v");
 }

@@ -86,6 +86,7 @@ fn open_mpi_learns_which_ranks_share_a_socket() {
 
 /// Every host has a Docker bridge with the same address, which leads to no other host.
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn ranks_connect_and_spawn_over_hosts() {
     let Some(cluster) = TestCluster::start("dynamic MPI", ClusterSpec::new(2, 2).lease_ms(20_000)) else {
         return;

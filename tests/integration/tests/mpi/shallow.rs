@@ -236,6 +236,7 @@ fn every_mpi_gives_the_same_bits_on_one_host_and_on_four() {
 
 /// A node is lost, and the others take over its block.
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn mpi_job_continues_with_fewer_nodes() {
     let test_dir = TestDir::new();
     let models = models(&test_dir, &["mpich"]);

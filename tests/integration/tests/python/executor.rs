@@ -43,6 +43,7 @@ fn python_executor_runs_locally() {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn python_executor_runs_on_a_cluster() {
     let (test_dir, cluster) = (TestDir::new(), OneHostCluster::start());
     let Some(tests) = unittest(&test_dir, "test_calls test_beyond test_endings test_scripts.Ends") else {

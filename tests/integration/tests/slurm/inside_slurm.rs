@@ -251,6 +251,7 @@ fn run_contrib_scripts(by: SlurmProctrack) {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn contrib_slurm_scripts_run() {
     run_contrib_scripts(SlurmProctrack::Cgroups);
 }

@@ -222,6 +222,7 @@ fn run(what: &str, mut site: FaultCluster) {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn mixed_jobs_agree_with_their_ledger() {
     let what = "mixed jobs under random faults";
     FaultCluster::single(what).into_iter().for_each(|site| run(what, site));

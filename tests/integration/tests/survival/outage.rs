@@ -33,6 +33,7 @@ fn jobs_pause_in_outage_and_resume_in_the_same_processes() {
 }
 
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn jobs_that_finish_during_outage_are_not_repeated() {
     // The script waits for its steps.
     check_outage("ranks that run", "on_lease_end = \"run\"", |work| work.running - 1);

@@ -317,6 +317,7 @@ fn a_result_that_arrives_damaged_is_fetched_again() {
 
 /// The first gather with each MPI is undisturbed; in `DC_KILLS` more a process is killed at a random moment.
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn gather_completes_despite_a_killed_process() {
     let Some((cluster, programs)) = start("results that come by MPI") else { return };
     let mut random = TestRng::for_test("killed gathers");

@@ -52,6 +52,7 @@ fn mpi_ranks_communicate_and_get_input_directory_and_binding() {
 
 /// The other ranks ignore SIGTERM, and the grace period is longer than the test's deadline.
 #[test]
+#[ignore = "slow; a part of tools/trust"]
 fn a_failure_ends_all_ranks_at_once_and_its_rank_is_named() {
     let Some(cluster) = four_hosts("failures of MPI ranks") else { return };
     let mut failures = vec![
