@@ -75,6 +75,9 @@ fn remark_on_state(settings: &SettingList) {
         Some(state) if state.is("down drain fail failing") => {
             state.to_do(DRAIN_REMARK);
         }
+        Some(state) if state.is("future") => {
+            state.to_do("These nodes are used as soon as their dcd runs, and no provider starts them.");
+        }
         Some(state) => state.needless(),
         None => {}
     }

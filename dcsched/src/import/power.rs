@@ -25,6 +25,8 @@ fn exempt_nodes(
         conf.global.get("SuspendExcParts").into_iter().flat_map(SlurmSetting::items).collect();
     let of_partitions = partitions.iter().filter(|it| names.contains(&it.name()));
     let mut exempt: BTreeSet<_> = of_partitions.flat_map(|it| it.node_indices.iter().copied()).collect();
+    // Nodes for the future need not exist.
+    exempt.extend((0..nodes.all.len()).filter(|at| nodes.all[*at].line.settings.has("State", "FUTURE")));
     let Some(setting) = conf.global.get("SuspendExcNodes") else { return exempt };
     let mut rest = &*setting.value;
     while let Some((list, after)) = rest.split_once(':') {
