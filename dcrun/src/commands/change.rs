@@ -110,7 +110,7 @@ pub(crate) fn require_change_support(
 /// Parses one KEY=VALUE argument of `dcctl update` and adds it to `change`. The error is a one-line message.
 pub(crate) fn parse_update_setting(mut change: Change, setting: &String) -> Result<Change, String> {
     const KEYS_HINT: &str = "the keys are time, begin, dependency, name, priority, queue, account, qos, reservation, constraint, licenses, \
-        nodes, tasks, tasks-per-node, cpus-per-task, mem, mem-per-cpu, gres and throttle";
+        nodes, tasks, tasks-per-node, cpus-per-task, mem, mem-per-cpu, mincpus, gres, nodelist, exclude and throttle";
     let (key, value) = setting
         .split_once('=')
         .ok_or_else(|| format!("{}: wanted KEY=VALUE; {KEYS_HINT}", escaped(setting)))?;
@@ -192,6 +192,12 @@ fn parse_size_setting(size: &mut SizeChange, key: &str, value: &str) -> Option<R
         let bytes = dc_model::syntax::size::parse(value).map_err(|error| error.to_string())?;
         Ok(Some(if bytes == 0 { MemoryRequest::All } else { per(bytes) }))
     };
+    let hosts = || {
+        let lists = Vec::from_iter((!value.is_empty()).then(|| value.to_owned()));
+        let names =
+            filter::expand_hosts(&lists).map_err(|_| "wanted a list of nodes such as n[1-4]".to_owned())?;
+        Ok(Some(Vec::from_iter(names.into_iter().collect::<std::collections::BTreeSet<_>>())))
+    };
     Some(match &*key.replace(['-', '_'], "") {
         "nodes" | "numnodes" | "reqnodes" => {
             let range =
@@ -202,6 +208,9 @@ fn parse_size_setting(size: &mut SizeChange, key: &str, value: &str) -> Option<R
         "taskspernode" | "ntaskspernode" => count().map(|it| size.tasks_per_node = it),
         "cpuspertask" => count().map(|it| size.cpus_per_task = it),
         "cpus" | "numcpus" => count().map(|it| size.cpus = it),
+        "mincpus" | "mincpusnode" => count().map(|it| size.cpus_per_node_min = it),
+        "nodelist" | "reqnodelist" => hosts().map(|it| size.required_nodes = it),
+        "exclude" | "excnodelist" => hosts().map(|it| size.excluded_nodes = it),
         "mem" | "minmemorynode" => memory(MemoryRequest::PerNode).map(|it| size.memory = it),
         "mempercpu" | "minmemorycpu" => memory(MemoryRequest::PerCpu).map(|it| size.memory = it),
         "gres" | "trespernode" => {

@@ -21,6 +21,7 @@ const EXAMPLES: &str = "Examples:
   dcctl resume 'n[1-4]'                # use drained nodes again
   dcctl down n3 -r 'it burns'          # and requeue its jobs
   dcctl reboot --all --at-once 4       # for a new kernel
+  dcctl power on n5                    # have its provider start it
   dcctl stop gpu                       # start no more jobs in this queue
   dcctl start gpu                      # start them again
   dcctl suspend 12                     # pause it

@@ -18,6 +18,15 @@ pub enum OrderSubcommand {
     },
     /// Reboot nodes in turn, moving the jobs that can save
     Reboot(RebootArgs),
+    /// Have their provider start or stop nodes
+    Power {
+        /// on or off
+        #[arg(value_name = "STATE", value_parser = ["on", "off"], hide_possible_values = true)]
+        state: String,
+        /// Such as n[1-4],n9
+        #[arg(required = true, value_name = "NODES")]
+        nodes: Vec<String>,
+    },
     /// Start no more jobs in queues
     Stop {
         #[command(flatten)]
@@ -134,6 +143,9 @@ impl OrderSubcommand {
                     reason: check_reason(given.reason)?,
                 },
             },
+            Self::Power { state, nodes } => {
+                OperatorOrder::SetPower { nodes: named_nodes(&nodes)?, is_on: state == "on" }
+            }
             Self::Stop { queues, state } => OperatorOrder::SetQueueState {
                 queues: queues.names,
                 state: QueueState::parse(&state).unwrap_or(QueueState::Down),

@@ -36,7 +36,7 @@ const QUEUE_COLUMNS: &[TableColumn<ListedQueue>] = &[
     TableColumn::numeric("time_max", |it| format_optional_clock(it.row.time_max_ms)),
     TableColumn::numeric("jobs", |it| it.row.jobs.to_string()),
     TableColumn::numeric("cores", |it| it.row.cores.to_string()),
-    TableColumn::left_aligned("nodes", |it| abbreviate_node_list(&it.row.nodes)),
+    TableColumn::left_aligned("nodes", |it| abbreviate_list(&it.row.nodes)),
     TableColumn::numeric("gpus", |it| it.gpus.to_string()),
     TableColumn::numeric("memory_default", |it| {
         format_memory_rule(it.rules.memory_default).unwrap_or_default()
@@ -46,6 +46,14 @@ const QUEUE_COLUMNS: &[TableColumn<ListedQueue>] = &[
         cores_per_gpu(&it.rules).map(|cores| cores.to_string()).unwrap_or_default()
     }),
     TableColumn::left_aligned("charge", |it| format_charge_weights(it.rules.charge_weights)),
+    TableColumn::numeric("nodes_max", |it| {
+        nodes_max(&it.rules).map(|most| most.to_string()).unwrap_or_default()
+    }),
+    TableColumn::left_aligned("allocate", |it| {
+        if it.rules.has_whole_nodes { "nodes" } else { "" }.to_owned()
+    }),
+    TableColumn::left_aligned("users", |it| format_allow_list(it.rules.access.users.as_deref())),
+    TableColumn::left_aligned("accounts", |it| format_allow_list(it.rules.access.accounts.as_deref())),
 ];
 
 const SHARE_COLUMNS: &[TableColumn<ListedShare>] = &[
@@ -70,8 +78,8 @@ const SHARE_COLUMNS: &[TableColumn<ListedShare>] = &[
     TableColumn::numeric("gpu_used", |it| format_hours_of_period(&it.budget, it.budget.used.gpu_ms)),
 ];
 
-pub(super) fn abbreviate_node_list(nodes: &[String]) -> String {
-    match nodes {
+pub(super) fn abbreviate_list(names: &[String]) -> String {
+    match names {
         all @ [first, .., last] if all.len() > 8 => format!("{first},...,{last} ({})", all.len()),
         all => all.join(","),
     }
@@ -89,6 +97,18 @@ fn is_usual<R>(columns: &[TableColumn<R>], rows: &[R], uses_gpus: bool, at: usiz
 
 fn cores_per_gpu(rules: &QueueRulesRow) -> Option<u32> {
     Some(rules.cores_per_gpu).filter(|cores| *cores > 0)
+}
+
+fn nodes_max(rules: &QueueRulesRow) -> Option<u32> {
+    Some(rules.nodes_max).filter(|most| *most > 0)
+}
+
+/// Empty if all are admitted.
+fn format_allow_list(names: Option<&[String]>) -> String {
+    match names {
+        Some([]) => "(none)".to_owned(),
+        names => abbreviate_list(names.unwrap_or_default()),
+    }
 }
 
 fn milli_to_cores(milli: u64) -> f64 {
@@ -137,7 +157,7 @@ pub(super) fn list_queues(
     let listed = |(at, row): (usize, QueueRow)| ListedQueue {
         row,
         gpus: site.queue_gpus.get(at).copied().unwrap_or(0),
-        rules: site.queue_rules.get(at).copied().unwrap_or_default(),
+        rules: site.queue_rules.get(at).cloned().unwrap_or_default(),
     };
     let rows: Vec<_> = rows.into_iter().enumerate().map(listed).collect();
     let object = |ListedQueue { row: it, gpus, rules }: &ListedQueue| {
@@ -148,6 +168,8 @@ pub(super) fn list_queues(
             "memory_default": format_memory_rule(rules.memory_default), "memory_max": format_memory_rule(rules.memory_max),
             "cores_per_gpu": cores_per_gpu(rules), "charge_per_core": milli_to_cores(weights.per_core),
             "charge_per_gib": milli_to_cores(weights.per_gib), "charge_per_gpu": weights.per_gpu.map(milli_to_cores),
+            "nodes_max": nodes_max(rules), "allocate": if rules.has_whole_nodes { "nodes" } else { "cores" },
+            "users": rules.access.users, "accounts": rules.access.accounts,
         })
     };
     list.print(

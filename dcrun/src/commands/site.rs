@@ -1,7 +1,7 @@
 //! `dcctl qos`, `dcctl licenses` and `dcctl reservations`.
 
 use super::list::CtlListArgs;
-use super::queues_and_shares::abbreviate_node_list;
+use super::queues_and_shares::abbreviate_list;
 use super::{CliError, CommandPrinter, SchedulerArgs};
 use dc_cli::columns::TableColumn;
 use dc_cli::times::{format_optional_clock, format_rfc3339};
@@ -38,7 +38,7 @@ const RESERVATION_COLUMNS: &[TableColumn<ReservationRow>] = &[
     TableColumn::numeric("jobs", |it| it.jobs.to_string()),
     TableColumn::left_aligned("users", |it| it.users.join(",")),
     TableColumn::left_aligned("accounts", |it| it.accounts.join(",")),
-    TableColumn::left_aligned("nodes", |it| abbreviate_node_list(&it.nodes)),
+    TableColumn::left_aligned("nodes", |it| abbreviate_list(&it.nodes)),
 ];
 
 fn timestamp_from_ms(unix_ms: u64) -> Timestamp {

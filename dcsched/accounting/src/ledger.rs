@@ -4,7 +4,7 @@
 use crate::billing::JobBill;
 use crate::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
-use dc_model::cluster::{ClusterRecord, correct_for_axis_gap};
+use dc_model::cluster::{ClusterRecord, Hold, correct_for_axis_gap};
 use dc_model::codec::NotEncoded;
 use dc_model::stored::StoredFormat;
 use dc_model::{GiveUp, Rank, Record, SubtaskId, Tick, exit, layouts};
@@ -71,6 +71,8 @@ pub struct UsageLedger {
     unwritten_entries: VecDeque<Arc<AccountingEntry>>,
     /// A job without a bill is charged its core time. Snapshots store these apart from the other fields.
     pub bills: BTreeMap<u64, JobBill>,
+    /// When jobs were last released, or had a dependency met, before their start. Snapshots store these apart too.
+    pub released_ms: BTreeMap<u64, u64>,
     // These two fields live only until the next decision, so snapshots omit them.
     final_entries: Vec<AccountingEntry>,
     last_launch: Option<(u64, Rank)>,
@@ -115,6 +117,8 @@ impl UsageLedger {
         match decision {
             ClusterRecord::Submitted { job, .. } => drop(self.submitted_ms.insert(*job, self.clock.unix_ms)),
             ClusterRecord::JobBegan { job, .. } => drop(self.advance_counters(*job)),
+            ClusterRecord::WaitOver { job, .. } => self.on_released(*job),
+            ClusterRecord::Changed { job, change } if change.held == Some(Hold::No) => self.on_released(*job),
             ClusterRecord::AllocationHolds { allocation, node, .. }
                 if self.submitted_ms.contains_key(allocation) =>
             {
@@ -164,13 +168,25 @@ impl UsageLedger {
         }
     }
 
+    fn on_released(&mut self, job: u64) {
+        let has_started = self.counters_by_job.get(&job).is_some_and(|counters| counters.started_ms > 0);
+        if self.submitted_ms.contains_key(&job) && !has_started {
+            self.released_ms.insert(job, self.clock.unix_ms);
+        }
+    }
+
     /// Corrects a clock error at a gap in the time axis: shifts the ticks before the gap and the dates after it.
     fn correct_clock_error(&mut self, until: Tick, error_ns: i64) {
         let TickAndUnixTime { tick, unix_ms } = self.clock;
         if tick >= until {
             let first_ms = unix_ms.saturating_sub((tick - until).div_ceil(1_000_000) + 1);
             let started = self.counters_by_job.values_mut().map(|counters| &mut counters.started_ms);
-            let dates = self.submitted_ms.values_mut().chain(started).chain([&mut self.clock.unix_ms]);
+            let dates = self
+                .submitted_ms
+                .values_mut()
+                .chain(self.released_ms.values_mut())
+                .chain(started)
+                .chain([&mut self.clock.unix_ms]);
             dates
                 .filter(|ms| **ms >= first_ms)
                 .for_each(|ms| *ms = ms.saturating_add_signed(-(error_ns / 1_000_000)));
@@ -228,6 +244,7 @@ impl UsageLedger {
         self.submitted_ms.remove(&job);
         self.counters_by_job.remove(&job);
         self.bills.remove(&job);
+        self.released_ms.remove(&job);
         for entry in entries {
             if let Some(parent) = self.counters_by_job.get_mut(&entry.parent) {
                 parent.steps_ms = parent.steps_ms.saturating_add(entry.charged_ms);
@@ -260,6 +277,7 @@ impl UsageLedger {
             id,
             parent,
             submitted_ms: self.submitted_ms.get(&id).copied().unwrap_or(0),
+            eligible_ms: self.released_ms.get(&id).copied().unwrap_or(0),
             started_ms: counters.started_ms,
             ended_ms: NOT_ENDED_MS,
             elapsed_ms: elapsed_us / 1000,
@@ -322,7 +340,7 @@ impl UsageLedger {
 }
 
 layouts! { StoredFormat;
-    struct UsageLedger { clock, submitted_ms, counters_by_job, unwritten_entries, bills: NotEncoded, final_entries: NotEncoded, last_launch: NotEncoded }
+    struct UsageLedger { clock, submitted_ms, counters_by_job, unwritten_entries, bills: NotEncoded, released_ms: NotEncoded, final_entries: NotEncoded, last_launch: NotEncoded }
     struct JobUsageCounters {
         started_ms, counted_until, elapsed_us, held_cores, held_us, steps_ms, cores_max, restarts, used, nodes, stopped_tasks,
         running,

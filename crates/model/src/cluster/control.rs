@@ -93,6 +93,7 @@ pub enum OperatorOrder {
     Reboot { nodes: Vec<String>, options: RebootOptions },
     CancelReboot { nodes: Vec<String> },
     Suspend { jobs: Vec<u64>, is_suspended: bool },
+    SetPower { nodes: Vec<String>, is_on: bool },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -178,6 +179,7 @@ layouts! { WireFormat;
         3 => Reboot { nodes: NodeNames, options },
         4 => CancelReboot { nodes: NodeNames },
         5 => Suspend { jobs, is_suspended },
+        6 => SetPower { nodes: NodeNames, is_on },
     }
 }
 

@@ -272,7 +272,7 @@ layouts! { WireFormat;
         ranks, memory_bytes, done, heartbeats, silent_ms, load_centi, speed_permille, enforced, resources,
         resources_used, added: crate::codec::NotEncoded,
     }
-    struct NodeRowAdditions { memory_used_bytes, threads_per_core, weight, shown_state }
+    struct NodeRowAdditions { memory_used_bytes, threads_per_core, weight, shown_state, is_reboot_pending }
     enum NodeState: u8, "node state" {
         1 => Up, 2 => Draining, 3 => Drained, 4 => Suspect, 5 => Lost, 6 => Requested, 7 => OnDemand, 8 => Down,
         9 => Rebooting,
@@ -286,7 +286,8 @@ layouts! { WireFormat;
     }
     struct QueueRow { name: LabelLayout, nodes: NodeNames, priority, opens_ms, jobs, cores, time_default_ms, time_max_ms }
     struct SiteStatus { features, qos, licenses, reservations, queue_gpus, share_gpu_ms; queue_rules, share_budgets }
-    struct QueueRulesRow { memory_default, memory_max, cores_per_gpu, charge_weights, state }
+    struct QueueRulesRow { memory_default, memory_max, cores_per_gpu, charge_weights, state, has_whole_nodes, nodes_max, access }
+    struct QueueAccessRow { users, accounts, qos }
     struct BudgetRow { gpu_budget, period, used }
     struct QosRow { name: LabelLayout, priority, time_max_ms, limits, jobs, cores, gpus }
     struct LicenseRow { name: LabelLayout, total, used }

@@ -39,7 +39,9 @@ pub use position::SchedulerPosition;
 pub use progress::{PROGRESS_RANKS_MAX, RankProgress};
 pub use query::queues::{AccountUsage, QueueRow, SchedulerQuery, ShareRow};
 pub use query::rows::{JobRow, NodeRow, NodeRowAdditions, NodeState, SubtaskRow};
-pub use query::site::{BudgetRow, LicenseRow, QosRow, QueueRulesRow, ReservationRow, SiteStatus};
+pub use query::site::{
+    BudgetRow, LicenseRow, QosRow, QueueAccessRow, QueueRulesRow, ReservationRow, SiteStatus,
+};
 pub use record::{ClusterRecord, MoveCause, MoveNote, StopNote, correct_for_axis_gap};
 pub use relay::{RelayConnectReply, RelayConnectRequest};
 pub use request::annotations::{ANNOTATION_BYTES_MAX, JobAnnotations, MailEvents, is_mail_address};

@@ -148,6 +148,7 @@ fn add_ended_from_accounting(
         else {
             continue;
         };
+        job.begin_ms = job.begin_ms.max(entry.eligible_ms);
         let nodes: Vec<_> = entry.nodelist.split_terminator(',').map(str::to_owned).collect();
         if let (false, [run]) = (job.is_array, &mut job.runs[..]) {
             run.signal = entry.signal as u8;

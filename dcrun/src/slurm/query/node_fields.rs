@@ -22,12 +22,16 @@ pub const GROUPING_FIELDS: &[&str] = &[
     "features_act",
     "Gres",
     "GresUsed",
+    "Groups",
     "NodeAddr",
     "NodeHost",
+    "OverSubscribe",
     "Partition",
     "PartitionName",
     "PriorityJobFactor",
     "Reason",
+    "Root",
+    "Size",
     "StateCompact",
     "StateComplete",
     "StateLong",
@@ -45,7 +49,7 @@ pub struct SinfoNode {
 #[derive(Clone)]
 pub struct SinfoNodeGroup {
     pub queue: Rc<QueueRow>,
-    pub rules: QueueRulesRow,
+    pub rules: Rc<QueueRulesRow>,
     /// The queue's position in dc.toml.
     pub position: usize,
     pub setup: Rc<ClusterInfo>,
@@ -74,7 +78,7 @@ pub fn fetch_partitions(
         }
         own.sort_unstable();
         let nodes = own.into_iter().map(|at| nodes[at].clone()).collect();
-        let rules = site.queue_rules.get(position).copied().unwrap_or_default();
+        let rules = Rc::new(site.queue_rules.get(position).cloned().unwrap_or_default());
         SinfoNodeGroup { queue: Rc::new(queue), rules, position, setup: setup.clone(), nodes }
     };
     Ok((queues.into_iter().enumerate().map(group).collect(), nodes))
@@ -115,10 +119,11 @@ impl SinfoNode {
 
     /// The suffix of the node's state, such as `*`, and the name of that flag.
     pub fn state_flag(&self) -> (&'static str, Option<&'static str>) {
+        let suffix = if self.row.added.is_reboot_pending { "@" } else { "" };
         match self.row.state {
-            NodeState::Up | NodeState::Down => ("", None),
+            NodeState::Up | NodeState::Down => (suffix, None),
             NodeState::Rebooting => ("^", Some("reboot_issued")),
-            NodeState::Draining | NodeState::Drained => ("", Some("drain")),
+            NodeState::Draining | NodeState::Drained => (suffix, Some("drain")),
             NodeState::Suspect | NodeState::Lost => ("*", Some("not_responding")),
             NodeState::Requested => ("#", Some("powering_up")),
             NodeState::OnDemand => ("~", Some("powered_down")),
@@ -127,7 +132,12 @@ impl SinfoNode {
 
     /// Formats the state with its flag, such as `mixed+drain`.
     pub fn complete_state(&self) -> String {
-        self.state_flag().1.iter().fold(self.base_state().to_owned(), |base, flag| format!("{base}+{flag}"))
+        let reboot = self.row.added.is_reboot_pending.then_some("reboot_requested");
+        self.state_flag()
+            .1
+            .into_iter()
+            .chain(reboot)
+            .fold(self.base_state().to_owned(), |base, flag| format!("{base}+{flag}"))
     }
 
     pub fn is_out_of_service(&self) -> bool {
@@ -174,6 +184,24 @@ impl SinfoNodeGroup {
             QueueState::Up if self.queue.opens_ms > 0 => QueueState::Down,
             state => state,
         }
+    }
+
+    /// Slurm has no list of users for a partition, so users are listed like groups.
+    pub fn allowed_groups(&self) -> Option<String> {
+        let names = self.rules.access.users.as_ref().filter(|_| !self.is_root_only())?;
+        Some(names.iter().map(|it| it.trim_start_matches('@')).collect::<Vec<_>>().join(","))
+    }
+
+    pub fn is_root_only(&self) -> bool {
+        self.rules.access.users.as_ref().is_some_and(Vec::is_empty)
+    }
+
+    pub fn nodes_max(&self) -> Option<u32> {
+        Some(self.rules.nodes_max).filter(|most| *most > 0)
+    }
+
+    pub fn oversubscribe(&self) -> &'static str {
+        if self.rules.has_whole_nodes { "EXCLUSIVE" } else { "NO" }
     }
 
     pub fn is_default(&self) -> bool {
@@ -246,15 +274,19 @@ pub const SINFO_FIELDS: &[SlurmFormatField<SinfoNodeGroup>] = &[
     field('d', "Disk", "TMP_DISK", |_| "0".to_owned()),
     field('e', "FreeMem", "FREE_MEM", |_| "N/A".to_owned()),
     field('f', "Features", "AVAIL_FEATURES", format_features),
-    field('g', "Groups", "GROUPS", |_| "all".to_owned()),
-    field('h', "OverSubscribe", "OVERSUBSCRIBE", |_| "NO".to_owned()),
+    field('g', "Groups", "GROUPS", |it| it.allowed_groups().unwrap_or("all".to_owned())),
+    field('h', "OverSubscribe", "OVERSUBSCRIBE", |it| it.oversubscribe().to_owned()),
     field('l', "Time", "TIMELIMIT", |it| it.queue.time_max_ms.map_or("infinite".to_owned(), format_clock)),
     field('m', "Memory", "MEMORY", |it| it.format_minimum(|row| row.memory_bytes >> 20)),
     field('n', "NodeHost", "HOSTNAMES", |it| it.common_value(|node| node.row.name.clone())),
     field('o', "NodeAddr", "NODE_ADDR", |it| it.common_value(SinfoNode::address)),
     field('p', "PriorityTier", "PRIO_TIER", |_| "1".to_owned()),
-    field('r', "Root", "ROOT", |_| "no".to_owned()),
-    field('s', "Size", "JOB_SIZE", |_| "1-infinite".to_owned()),
+    field('r', "Root", "ROOT", |it| if it.is_root_only() { "yes" } else { "no" }.to_owned()),
+    field('s', "Size", "JOB_SIZE", |it| match it.nodes_max() {
+        None => "1-infinite".to_owned(),
+        Some(1) => "1".to_owned(),
+        Some(most) => format!("1-{most}"),
+    }),
     field('t', "StateCompact", "STATE", |it| {
         it.common_value(|node| [SLURM_NODE_STATES[node.state_index()].0, node.state_flag().0].concat())
     }),

@@ -42,6 +42,11 @@ pub struct SacctRow {
 }
 
 impl SacctRow {
+    pub fn eligible_ms(&self) -> u64 {
+        let of_entry = self.entry.submitted_ms.max(self.entry.eligible_ms);
+        self.job.as_ref().filter(|_| self.entry.started_ms == 0).map_or(of_entry, |job| job.eligible_ms())
+    }
+
     /// The row of a running job or task of which only the accounting entry is known.
     pub fn of_running_job(entry: AccountingEntry, cluster: Rc<str>) -> Self {
         Self {
@@ -218,9 +223,7 @@ const OWN_FIELDS: &[SlurmTableField<SacctRow>] = &[
     field("DerivedExitCode", 15, not_measured),
     field("Elapsed", 10, |it| format_padded_clock(it.entry.elapsed_ms)),
     field("ElapsedRaw", 10, |it| (it.entry.elapsed_ms / 1000).to_string()),
-    field("Eligible", 19, |it| {
-        format_date(it.job.as_ref().map_or(it.entry.submitted_ms, |job| job.eligible_ms()), "Unknown")
-    }),
+    field("Eligible", 19, |it| format_date(it.eligible_ms(), "Unknown")),
     field("End", 19, |it| format_date(it.entry.ended_ms, "Unknown")),
     field("ExitCode", 8, format_exit_code),
     field("GID", 6, |it| it.only_for_job(look_up_user(it.entry.uid as u32).gid)),

@@ -2,13 +2,13 @@
 
 use super::ids::{SlurmJobIdFilter, SlurmJobSpec};
 use super::job::{self, SlurmJobRow};
-use super::scontrol_orders::{self, UpdateSettings};
+use super::scontrol_orders::{self, NodeUpdate, UpdateSettings};
 use super::state::PENDING;
 use super::{
     SLURM_EXIT_ERROR, SlurmQueryArgs, failed_call_message, json, node_fields, print_unprefixed_error,
     report_outage, show, values,
 };
-use crate::commands::{CommandPrinter, change, ctl, filter, orders};
+use crate::commands::{CommandPrinter, change, filter, orders};
 use crate::slurm::outage::{LONG_OUTAGE_TIMEOUT, OUTAGE_TIMEOUT};
 use clap::Parser;
 use dc_cli::CliError;
@@ -83,7 +83,7 @@ pub struct ScontrolCli {
 }
 
 /// Returns the keyword that a word abbreviates.
-fn expand_keyword(word: &str, known: &[&'static str]) -> Option<&'static str> {
+pub(super) fn expand_keyword(word: &str, known: &[&'static str]) -> Option<&'static str> {
     let word = word.to_lowercase();
     known
         .iter()
@@ -422,43 +422,38 @@ impl ScontrolCli {
 
     fn update_nodes(
         &self,
-        nodes: String,
-        mut settings: UpdateSettings,
+        list: String,
+        settings: UpdateSettings,
         printer: &mut CommandPrinter<'_>,
     ) -> Result<u8, CliError> {
-        let (state, reason) =
-            (settings.take(&["state"]).unwrap_or_default().to_lowercase(), settings.take(&["reason"]));
-        let drain = match (state.as_str(), &reason) {
-            ("drain" | "down", None) => {
-                return print_unprefixed_error(
-                    printer,
-                    "You must specify a reason when DOWNING or DRAINING a node. Request denied",
-                );
-            }
-            ("drain" | "down", _) if settings.0.is_empty() => true,
-            ("resume" | "undrain" | "idle", _) if settings.0.is_empty() => false,
-            _ => {
-                return Err(CliError::message(
-                    "a node takes only State=DRAIN or DOWN with Reason=TEXT, or State=RESUME",
-                ));
-            }
-        };
-        let (nodes, reason) =
-            (filter::expand_hosts([&nodes])?, ctl::check_reason(reason.unwrap_or_default())?);
-        if state == "down" {
-            return self.send_order(
+        const CALL: &str = "slurm_update error";
+        let (update, reason) = scontrol_orders::node_update(settings)?;
+        if reason.is_empty() && matches!(update, NodeUpdate::Drain | NodeUpdate::Down) {
+            return print_unprefixed_error(
                 printer,
-                "slurm_update error",
-                OperatorOrder::SetNodesDown { nodes, reason },
+                "You must specify a reason when DOWNING or DRAINING a node. Request denied",
             );
         }
-        self.send_request(printer, "slurm_update error", |request| FromClient::Drain {
-            request,
-            nodes,
-            drain,
-            reason,
-            moves_jobs: false,
-        })
+        let sent = self.common.connect().and_then(|(mut connection, _)| {
+            let nodes = scontrol_orders::nodes_to_update(&mut connection, &list, update)?;
+            Ok(match update {
+                NodeUpdate::Down => connection.send_order(OperatorOrder::SetNodesDown { nodes, reason }),
+                NodeUpdate::Power { is_on } => {
+                    connection.send_order(OperatorOrder::SetPower { nodes, is_on })
+                }
+                NodeUpdate::Drain | NodeUpdate::Resume | NodeUpdate::Reason => {
+                    let drain = update != NodeUpdate::Resume;
+                    connection.request_text(|request| FromClient::Drain {
+                        request,
+                        nodes,
+                        drain,
+                        reason,
+                        moves_jobs: false,
+                    })
+                }
+            }?)
+        });
+        report_outage(sent.map(|_| 0), printer, failed_call_message(CALL))
     }
 
     fn run_update(&self, words: &[String], printer: &mut CommandPrinter<'_>) -> Result<u8, CliError> {
@@ -483,7 +478,14 @@ impl ScontrolCli {
         }
         let jobs = [jobs];
         let ended = self.change_jobs(&jobs, printer, |job| {
-            settings.iter().try_fold(Change::default(), |change, (key, value)| {
+            settings.iter().try_fold(Change::default(), |mut change, (key, value)| {
+                // In Slurm a job is held for as long as its priority is 0.
+                if key == "priority" && value == "0" {
+                    return Ok(Change { held: Some(Hold::ByUser), ..change });
+                }
+                if key == "priority" && job.detail.resource_request.waits.held != Hold::No {
+                    change.held = Some(Hold::No);
+                }
                 let value =
                     if key == "timelimit" { resolve_relative_limit(job, value)? } else { value.clone() };
                 let value = if key == "dependency" && value == "0" { "" } else { &value };
@@ -538,7 +540,11 @@ fn apply_job_change(
         });
         match sent {
             Err(why) | Ok(Err(ClusterError::Refused { text: why, .. })) => errors.push(why),
-            Ok(answer) => drop(answer?),
+            Ok(answer) => {
+                let (answer, prefix) = (answer?, format!("job {id}: "));
+                let warnings = answer.lines().filter(|line| line.starts_with(&prefix));
+                warnings.for_each(|line| dc_cli::print_error_line("scontrol", &format!("Warning: {line}")));
+            }
         }
     }
     Ok(errors)

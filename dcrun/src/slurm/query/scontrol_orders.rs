@@ -1,9 +1,12 @@
 //! Translates scontrol's commands for nodes and partitions into requests.
 
+use super::scontrol::expand_keyword;
 use crate::commands::ctl::check_reason;
 use crate::commands::orders::named_nodes;
 use dc_cli::CliError;
+use dc_client::SchedulerConnection;
 use dc_model::cluster::control::{OperatorOrder, QueueState, RebootMode, RebootNextState, RebootOptions};
+use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::syntax::escape::escaped;
 
 /// The settings of `scontrol update`, with keys in lower case.
@@ -38,6 +41,65 @@ pub fn partition_order(name: String, mut settings: UpdateSettings) -> Result<Ope
         None => Err(CliError::message(
             "a partition takes only State=UP, DOWN, DRAIN or INACTIVE; all else is set in dc.toml",
         )),
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum NodeUpdate {
+    Drain,
+    Down,
+    Resume,
+    Power {
+        is_on: bool,
+    },
+    /// Only a new reason.
+    Reason,
+}
+
+/// What `update NodeName=NODES` asks for, and its reason.
+pub fn node_update(mut settings: UpdateSettings) -> Result<(NodeUpdate, String), CliError> {
+    const STATES: [&str; 9] =
+        ["drain", "fail", "down", "resume", "undrain", "idle", "power_up", "power_down", "power_down_asap"];
+    let (state, reason) = (settings.take(&["state"]), settings.take(&["reason"]));
+    let update = match state.map(|state| expand_keyword(&state, &STATES)) {
+        _ if !settings.0.is_empty() => None,
+        None => reason.as_ref().map(|_| NodeUpdate::Reason),
+        Some(state) => state.map(|state| match state {
+            "drain" | "fail" => NodeUpdate::Drain,
+            "down" => NodeUpdate::Down,
+            "resume" | "undrain" | "idle" => NodeUpdate::Resume,
+            _ => NodeUpdate::Power { is_on: state == "power_up" },
+        }),
+    };
+    let wanted = "a node takes only Reason=TEXT, and State=DRAIN, DOWN, RESUME, POWER_UP or POWER_DOWN";
+    Ok((update.ok_or_else(|| CliError::message(wanted))?, check_reason(reason.unwrap_or_default())?))
+}
+
+/// The nodes of `update NodeName=LIST`, which may be `ALL`.
+pub fn nodes_to_update(
+    connection: &mut SchedulerConnection,
+    list: &str,
+    update: NodeUpdate,
+) -> Result<Vec<String>, CliError> {
+    let is_all = list.eq_ignore_ascii_case("all");
+    let mut rows =
+        if is_all || update == NodeUpdate::Reason { connection.listed_nodes()? } else { Vec::new() };
+    // The nodes that Slurm may lend have no number.
+    rows.retain(|row| row.number != 0);
+    let names = match is_all {
+        true => rows.iter().map(|row| row.name.clone()).collect(),
+        false => named_nodes(&[list.to_owned()])?,
+    };
+    let has_reason = |row: &NodeRow| {
+        matches!(row.state, NodeState::Draining | NodeState::Drained | NodeState::Down)
+            && !row.added.is_reboot_pending
+    };
+    match rows
+        .iter()
+        .find(|row| update == NodeUpdate::Reason && names.contains(&row.name) && !has_reason(row))
+    {
+        Some(row) => Err(CliError::message(format!("{} is not drained: add State=DRAIN", row.name))),
+        None => Ok(names),
     }
 }
 

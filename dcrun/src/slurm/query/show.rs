@@ -180,17 +180,27 @@ fn memory_setting(rule: MemoryRequest) -> String {
 pub fn partition_record(it: &SinfoNodeGroup) -> ScontrolRecord {
     let (queue, cores, count) = (&it.queue, it.counts_by_state(true)[3], it.nodes.len());
     let max = format_time_limit(queue.time_max_ms.unwrap_or(0), format_padded_clock);
+    let [accounts, qos] = [&it.rules.access.accounts, &it.rules.access.qos]
+        .map(|list| list.as_ref().map_or("ALL".to_owned(), |names| text_or(&names.join(","), NULL_TEXT)));
+    let [is_default, is_root_only] =
+        [it.is_default(), it.is_root_only()].map(|it| if it { "YES" } else { "NO" });
+    let groups = it.allowed_groups().unwrap_or("ALL".to_owned());
+    let nodes_max = it.nodes_max().map_or("UNLIMITED".to_owned(), |most| most.to_string());
     vec![
         format!("PartitionName={}", it.partition_name()),
-        "AllowGroups=ALL AllowAccounts=ALL AllowQos=ALL".to_owned(),
-        format!("AllocNodes=ALL Default={} QoS=N/A", if it.is_default() { "YES" } else { "NO" }),
+        format!("AllowGroups={groups} AllowAccounts={accounts} AllowQos={qos}"),
+        format!("AllocNodes=ALL Default={is_default} QoS=N/A"),
         format!(
             "DefaultTime={} Hidden=NO",
             queue.time_default_ms.map_or("NONE".to_owned(), format_padded_clock)
         ),
-        format!("MaxNodes=UNLIMITED MaxTime={max} MinNodes=0 LLN=NO MaxCPUsPerNode=UNLIMITED"),
+        format!("MaxNodes={nodes_max} MaxTime={max} MinNodes=0 LLN=NO MaxCPUsPerNode=UNLIMITED"),
         format!("Nodes={}", text_or(&it.node_list(), NULL_TEXT)),
-        format!("PriorityJobFactor={} RootOnly=NO ReqResv=NO OverSubscribe=NO", queue.priority),
+        format!(
+            "PriorityJobFactor={} RootOnly={is_root_only} ReqResv=NO OverSubscribe={}",
+            queue.priority,
+            it.oversubscribe()
+        ),
         format!("State={} TotalCPUs={cores} TotalNodes={count}", it.state().as_str().to_uppercase()),
         format!("Def{} Max{}", memory_setting(it.rules.memory_default), memory_setting(it.rules.memory_max)),
         format!("TRES={}", partition_tres(it)),

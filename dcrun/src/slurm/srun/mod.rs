@@ -156,6 +156,8 @@ fn split_off_job_options(cli: &mut SrunCli) -> crate::commands::batch::options::
     cli.is_one_task_per_node = true;
     (cli.options.exclusive, cli.options.time, cli.options.nodes) = (false, None, None);
     (cli.options.exclude, cli.options.policy) = Default::default();
+    // The step gets the job's memory, which a submit filter may have changed.
+    (cli.options.mem, cli.options.mem_per_cpu, cli.options.mem_per_gpu) = (None, None, None);
     cli.options.nodelist.take_if(|_| !job.is_distribution_arbitrary());
     // The step gets the job's CPUs, and its nodes may have unequally many of the GPUs.
     cli.options.cpus_per_gpu.take_if(|_| job.gpus.is_some());

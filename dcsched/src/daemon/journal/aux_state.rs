@@ -107,7 +107,7 @@ impl AuxiliaryJournalState {
         let w = state.writer();
         StoredFormat::put(&self.ledger, w);
         let version = if self.histories.is_empty() { 1 + u8::from(!self.ledger.bills.is_empty()) } else { 3 };
-        let version = if self.groups.is_empty() { version } else { 4 };
+        let version = if self.groups.is_empty() && self.ledger.released_ms.is_empty() { version } else { 4 };
         if version > 1 {
             StoredFormat::put(&self.ledger.bills, w);
         }
@@ -116,6 +116,7 @@ impl AuxiliaryJournalState {
         }
         if version > 3 {
             self.groups.encode(w);
+            StoredFormat::put(&self.ledger.released_ms, w);
         }
         self.cron.encode(w);
         self.notifications.encode(w);
@@ -139,10 +140,15 @@ impl AuxiliaryJournalState {
         if version > 1 {
             ledger.bills = StoredFormat::get(r)?;
         }
+        let histories = if version > 2 { StoredFormat::get(r)? } else { JobHistories::default() };
+        let mut groups = UserGroupTable::default();
+        if version > 3 {
+            (groups, ledger.released_ms) = (UserGroupTable::decode(r)?, StoredFormat::get(r)?);
+        }
         let aux_state = Self {
             ledger,
-            histories: if version > 2 { StoredFormat::get(r)? } else { JobHistories::default() },
-            groups: if version > 3 { UserGroupTable::decode(r)? } else { UserGroupTable::default() },
+            histories,
+            groups,
             cron: CronTables::decode(r)?,
             notifications: PendingNotifications::decode(r)?,
             alarms: DurableAlarmState::decode(r)?,

@@ -139,6 +139,7 @@ impl Daemon {
         if !wants.policy().queues.is_empty() {
             [shown.scheduling.queue, _] = self.queue_and_account_labels(id).unwrap_or_default();
         }
+        let released_ms = self.aux_state.ledger.released_ms.get(&id).copied().unwrap_or(0);
         JobDetail {
             id,
             uid: view.uid(),
@@ -149,12 +150,17 @@ impl Daemon {
             resources: resources.cloned().unwrap_or_default(),
             priority: self.core.job_priority(id),
             submitted_ms: now.to_unix_ms(wants.scheduling.submitted),
-            begin_ms: wants.waits.begin_ns.map_or(0, |tick| now.to_unix_ms(tick)),
+            begin_ms: wants.waits.begin_ns.map_or(0, |tick| now.to_unix_ms(tick)).max(released_ms),
             limit_ms: match array {
                 Some(_) => u64::from(task_s.unwrap_or(0)) * 1000,
                 None => view.time_limit_ns().unwrap_or(0) / 1_000_000,
             },
-            files: record.as_ref().filter(|_| has_files).map(|it| Box::new(JobRecordDetail::from_record(it))),
+            files: record.as_ref().filter(|_| has_files).map(|it| {
+                Box::new(JobRecordDetail {
+                    cwd: it.work_dir(wants.is_interactive()),
+                    ..JobRecordDetail::from_record(it)
+                })
+            }),
             runs: match array {
                 Some(_) if view.status().is_some() => Vec::new(),
                 Some(array) => self.array_task_run_details(view, array, ranks, now),

@@ -67,6 +67,7 @@ impl Daemon {
                     .map_or(0, |size| size.threads_per_core),
                 weight: policy.node_weights.of(view.name()),
                 shown_state: self.core.shown_node_state(view.id),
+                is_reboot_pending: self.core.is_reboot_pending(view.id),
             },
             number: view.id,
             name: view.name().to_owned(),

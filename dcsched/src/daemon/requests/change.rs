@@ -61,13 +61,16 @@ impl Daemon {
                 _ => self.core.check_change(*id, &self.adapt_change_to_job(*id, &change)),
             };
             if let Err(why) = checked {
-                self.refuse_request(connection, request, &format!("{why}{others}"));
+                let suffix = self.submit_filter.refusal_suffix(*id);
+                self.refuse_request(connection, request, &format!("{why}{suffix}{others}"));
                 return Ok(());
             }
         }
         let changes: Vec<_> = jobs.iter().map(|id| (*id, self.adapt_change_to_job(*id, &change))).collect();
         if let Err(why) = self.core.check_transfers(&changes) {
-            self.refuse_request(connection, request, &format!("{why}{others}"));
+            let suffix =
+                jobs.iter().map(|id| self.submit_filter.refusal_suffix(*id)).max().unwrap_or_default();
+            self.refuse_request(connection, request, &format!("{why}{suffix}{others}"));
             return Ok(());
         }
         let mut lines = self.submit_filter.update_warnings();

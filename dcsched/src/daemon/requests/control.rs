@@ -37,6 +37,7 @@ impl Daemon {
             OperatorOrder::Reboot { nodes, options } => self.check_reboot_order(nodes, options),
             OperatorOrder::CancelReboot { nodes } => self.check_reboot_cancellation(nodes),
             OperatorOrder::Suspend { jobs, is_suspended } => self.check_suspend_order(jobs, *is_suspended),
+            OperatorOrder::SetPower { nodes, is_on } => self.check_power_order(nodes, *is_on),
         };
         match checked {
             Err(why) => self.refuse_request(connection, request, &why),
@@ -93,7 +94,7 @@ impl Daemon {
     }
 
     /// A line with these nodes behind `text`, unless there are none.
-    fn nodes_line(&self, text: &str, nodes: &[NodeId]) -> Option<String> {
+    pub(super) fn nodes_line(&self, text: &str, nodes: &[NodeId]) -> Option<String> {
         let names: Vec<_> = nodes.iter().map(|node| self.node_name(*node)).collect();
         (!nodes.is_empty()).then(|| format!("{text}: {}", format_node_names(&names)))
     }
@@ -105,6 +106,18 @@ impl Daemon {
         let nodes = self.named_nodes(names)?;
         let line = self.nodes_line("down, and their jobs are stopped or requeued", &nodes);
         Ok((vec![ControlEvent::SetNodesDown { nodes, reason: sanitize_line(reason) }], Vec::from_iter(line)))
+    }
+
+    fn check_power_order(&self, names: &[String], is_on: bool) -> CheckedOrder {
+        if names.is_empty() {
+            return Err("name the nodes to start or stop".to_owned());
+        }
+        let nodes = self.named_nodes(names)?;
+        let checked = nodes.iter().try_for_each(|node| self.core.check_power_order(*node, is_on));
+        checked.map_err(|why| why + "; nothing was changed")?;
+        let line =
+            self.nodes_line(if is_on { "on, or being started" } else { "off, or being stopped" }, &nodes);
+        Ok((vec![ControlEvent::SetPower { nodes, is_on }], Vec::from_iter(line)))
     }
 
     fn check_nodes_are_current(

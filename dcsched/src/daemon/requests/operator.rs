@@ -6,7 +6,7 @@ use crate::daemon::nodes::self_drain::requested_drain_reason;
 use crate::daemon::{Daemon, DaemonError, clock};
 use dc_model::cluster::{NodeState, ToClient};
 use dc_sys::files::escaped;
-use dcsched_core::cluster::{ClusterEvent, NodeId};
+use dcsched_core::cluster::{ClusterEvent, ControlEvent, NodeId};
 use tracing::info;
 
 /// A list of node names longer than this is replaced by their number in a reply.
@@ -39,10 +39,22 @@ impl Daemon {
         } else if drain {
             format!("nothing new starts on {}", format_node_names(names))
         } else {
-            self.resume_reply_text(names, &nodes)
+            let mut text = self.resume_reply_text(names, &nodes);
+            // A health check that resumes its node knows nothing of a reboot.
+            if self.name_of_node_key(connection).is_none() {
+                text += &self.cancel_pending_reboots(&nodes)?;
+            }
+            text
         };
         self.reply_when_durable(connection, &ToClient::Text { request, text });
         Ok(())
+    }
+
+    /// Calls off the reboots of these nodes that have not begun, and returns a further line of the reply.
+    fn cancel_pending_reboots(&mut self, nodes: &[NodeId]) -> Result<String, DaemonError> {
+        let nodes: Vec<_> = nodes.iter().copied().filter(|node| self.core.is_reboot_pending(*node)).collect();
+        let Some(line) = self.nodes_line("\nnot rebooted", &nodes) else { return Ok(String::new()) };
+        self.step_core(ClusterEvent::Control(ControlEvent::CancelReboot { nodes })).map(|()| line)
     }
 
     fn move_reply_text(&self, names: &[String], nodes: &[NodeId]) -> String {

@@ -6,11 +6,13 @@ use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::net::connections::ConnectionId;
 use crate::daemon::submit_filter::{FilterSubject, WaitingClient};
 use crate::daemon::{Daemon, DaemonError, clock};
+use dc_config::policy::{QosSettings, QueueSettings};
 use dc_model::Tick;
 use dc_model::cluster::ShapeRequest;
 use dc_model::cluster::client::WARNING_REQUEST_ID;
 use dc_model::cluster::{
-    PolicyRequest, ReservationRow, ResourceRequest, SchedulerQuery, SchedulingInfo, SiteStatus, ToClient,
+    PolicyRequest, QueueAccessRow, ReservationRow, ResourceRequest, SchedulerQuery, SchedulingInfo,
+    SiteStatus, ToClient,
 };
 use dc_model::codec::{ByteLayout, ByteWriter};
 use dc_model::job::JobRecord;
@@ -44,6 +46,16 @@ impl QueuePolicyState {
     #[must_use]
     pub fn has_one_connected_user(&self) -> bool {
         self.connections_by_user.len() <= 1
+    }
+}
+
+fn queue_access(queue: &QueueSettings, all_qos: &[QosSettings]) -> QueueAccessRow {
+    let admitted = all_qos.iter().filter(|qos| qos.queues.as_ref().is_none_or(|it| it.contains(&queue.name)));
+    let names: Vec<_> = admitted.map(|qos| qos.name.clone()).collect();
+    QueueAccessRow {
+        users: queue.users.clone(),
+        accounts: queue.accounts.clone(),
+        qos: Some(names).filter(|names| names.len() < all_qos.len()),
     }
 }
 
@@ -177,7 +189,10 @@ impl Daemon {
                 shares: self.core.fair_share_rows(),
             }),
             SchedulerQuery::Site => {
-                let site = SiteStatus { reservations: self.reservation_rows(), ..self.core.site_info() };
+                let mut site = SiteStatus { reservations: self.reservation_rows(), ..self.core.site_info() };
+                for (rules, queue) in site.queue_rules.iter_mut().zip(&self.config.policy.queues) {
+                    rules.access = queue_access(queue, &self.config.policy.qos);
+                }
                 Ok(ToClient::Site { request, site: Box::new(site) })
             }
             SchedulerQuery::Nodes(ticket) => {

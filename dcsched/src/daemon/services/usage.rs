@@ -39,6 +39,8 @@ impl Daemon {
             | ClusterRecord::NodeDown { .. }
             | ClusterRecord::Preempted { .. }
             | ClusterRecord::MoveNoted { .. }
+            | ClusterRecord::WaitOver { .. }
+            | ClusterRecord::Changed { .. }
             | ClusterRecord::Requeued { .. } => {
                 self.record_clock()?;
             }
@@ -260,6 +262,7 @@ impl Daemon {
             |bill| bill.peak,
         );
         let entry = AccountingEntry {
+            eligible_ms: used.eligible_ms.max(wants.waits.begin_ns.map_or(0, clock::unix_ms_at_tick)),
             mem_bytes: peak.mem_bytes,
             gpus: peak.gpus_milli / 1000,
             gpu_ms,

@@ -57,6 +57,11 @@ impl SubmitFilter {
         change
     }
 
+    /// Words to append if the update of a job is refused.
+    pub fn refusal_suffix(&self, job: JobId) -> String {
+        self.update_answers.get(&job).map(FilterAnswer::refusal_suffix).unwrap_or_default()
+    }
+
     /// The lines of the filter's warnings about the update that is being carried out.
     pub fn update_warnings(&self) -> Vec<String> {
         const WARNINGS_MAX: usize = 100;

@@ -193,9 +193,13 @@ fn updates_pass_the_filter() {
     site.answer(&json!({"warn": "cut", "set": {"time_s": 600, "constraint": "new"}}));
     assert!(site.output("dcctl update 1,2 time=99 queue=gpu").contains("job 2: cut"));
     assert_eq!(list(), "gpu 10:00 new\ngpu 10:00 new");
+    assert!(site.output("scontrol update job=1 TimeLimit=99 2>&1").contains("Warning: job 1: cut"));
+    site.answer(&json!({"set": {"time_s": 60}}));
+    site.assert_refused("dcctl update 2 throttle=1", "(the site's submit filter has set time_s)");
     site.answer(&json!({"set": {"memory_bytes": 64 << 20}}));
     assert!(site.output("dcctl update 1 name=other; squeue -h -j 1 -o '%j %m'").ends_with("other 64M"));
     site.assert_refused("dcctl update 2 name=other", "wants other memory");
+    assert_eq!(site.output("srun --mem 1G printenv SLURM_MEM_PER_NODE"), "64");
     assert!(site.output("dcctl update 1 mem=1G; squeue -h -j 1 -o %m").ends_with("64M"));
     site.behave(r#"if tail -n 1 seen | grep -q '"throttle":1'; then echo '{"refuse": "too few"}'; fi"#);
     site.assert_refused("dcctl update 2 throttle=1", "too few");

@@ -124,7 +124,7 @@ row! {
             subtasks, cells, balance_permille, restarts, cpu_ms, asked_bytes, peak_bytes, core_ms, charged_ms,
             lost_ms, saved_ms, preemptions, preempted_by, gpus, gpu_ms, signal, mem_bytes, weighted, billing_milli, billing_ms,
             cpus, batch_cpus, batch_bytes, batch_gpus, rank_peak_bytes, read_bytes, written_bytes, gpu_busy_ms,
-            gpu_peak_bytes, steps_cpu_ms, steps_read_bytes, steps_written_bytes, steps_gpu_busy_ms;
+            gpu_peak_bytes, steps_cpu_ms, steps_read_bytes, steps_written_bytes, steps_gpu_busy_ms, eligible_ms;
         texts: name, user, account, queue, kernel, state, nodelist, tasks, qos, reservation, licenses, features, comment,
             wckey, step, cause, batch_host, peak_host;
         first: (23, 8);

@@ -41,6 +41,7 @@ pub struct JobDetail {
     pub priority: u64,
     /// Dates are in ms since 1970; 0: none.
     pub submitted_ms: u64,
+    /// The begin time, or the end of the last hold or dependency if that is later.
     pub begin_ms: u64,
     /// The time limit, for an array that of each task; 0: none.
     pub limit_ms: u64,

@@ -129,6 +129,7 @@ pub struct NodeRowAdditions {
     pub weight: u32,
     /// Set for a node that is down, rebooting, switched off or being started.
     pub shown_state: Option<NodeState>,
+    pub is_reboot_pending: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

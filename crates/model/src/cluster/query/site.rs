@@ -20,7 +20,7 @@ pub struct SiteStatus {
     pub share_budgets: Vec<BudgetRow>,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct QueueRulesRow {
     pub memory_default: MemoryRequest,
     pub memory_max: MemoryRequest,
@@ -28,6 +28,19 @@ pub struct QueueRulesRow {
     pub cores_per_gpu: u32,
     pub charge_weights: ChargeWeights,
     pub state: crate::cluster::control::QueueState,
+    pub has_whole_nodes: bool,
+    /// 0: any number.
+    pub nodes_max: u32,
+    pub access: QueueAccessRow,
+}
+
+/// What a queue admits, in the words of dc.toml; `None` admits all.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct QueueAccessRow {
+    /// Users, and groups as `@NAME`.
+    pub users: Option<Vec<String>>,
+    pub accounts: Option<Vec<String>>,
+    pub qos: Option<Vec<String>>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -1,6 +1,6 @@
 //! A new size of a waiting script, or of the waiting tasks of an array. Since version 7.
 
-use super::shape::{MemoryRequest, ShapeRequest};
+use super::shape::{MemoryRequest, RequiredNode, ShapeRequest};
 use crate::cluster::ResourceRequest;
 use crate::codec::ByteFormat;
 use crate::node::gres::GPU_KIND;
@@ -20,6 +20,9 @@ pub struct SizeChange {
     pub memory: Option<MemoryRequest>,
     /// Counted resources on each node, in place of all that the job asks for.
     pub gres: Option<GresCounts>,
+    pub cpus_per_node_min: Option<u32>,
+    pub required_nodes: Option<Vec<String>>,
+    pub excluded_nodes: Option<Vec<String>>,
     /// Set by the scheduler: the new shape on an idle cluster.
     pub expected: Option<ExpectedShape>,
 }
@@ -33,7 +36,7 @@ pub struct ExpectedShape {
 }
 
 layouts! { [F: ByteFormat] F;
-    struct SizeChange { nodes, tasks, tasks_per_node, cpus_per_task, cpus, memory, gres, expected }
+    struct SizeChange { nodes, tasks, tasks_per_node, cpus_per_task, cpus, memory, gres, cpus_per_node_min, required_nodes, excluded_nodes, expected }
     struct ExpectedShape { nodes, cores, resources }
 }
 
@@ -52,6 +55,10 @@ impl SizeChange {
         self.apply_counts(shape);
         self.apply_gres_and_memory(shape);
         shape.has_task_allocations = request.own_allocation.is_none();
+        if let Some(names) = &self.excluded_nodes {
+            let holds = request.own_allocation.as_mut().map(Arc::make_mut);
+            holds.map_or(&mut request.nodes, |holds| &mut holds.nodes).except.clone_from(names);
+        }
         let Some(ExpectedShape { nodes, cores, resources }) = self.expected.clone() else { return };
         match request.own_allocation.as_mut().map(Arc::make_mut) {
             Some(holds) => (holds.nodes.nodes_min, holds.cores, holds.resources) = (nodes, cores, resources),
@@ -64,6 +71,15 @@ impl SizeChange {
             (shape.nodes_min, shape.nodes_max) = (least, most);
             (shape.prefers_most_nodes, shape.spreads_tasks) = (most > least, true);
         }
+        if let Some(names) = &self.required_nodes {
+            let count = names.len() as u32;
+            shape.required_nodes =
+                names.iter().map(|name| RequiredNode { name: name.clone(), tasks: 0 }).collect();
+            shape.nodes_min = shape.nodes_min.max(count);
+            shape.nodes_max = if shape.nodes_max == 0 { 0 } else { shape.nodes_max.max(count) };
+            shape.spreads_tasks |= count > 0;
+        }
+        shape.cpus_per_node_min = self.cpus_per_node_min.unwrap_or(shape.cpus_per_node_min);
         shape.tasks_per_node = self.tasks_per_node.unwrap_or(shape.tasks_per_node);
         let (mut tasks, mut cpus_per_task) = (self.tasks, self.cpus_per_task);
         if let Some(cpus) = self.cpus {

@@ -53,14 +53,18 @@ pub fn partition(it: &SinfoNodeGroup) -> Value {
         |rule| number(if let MemoryRequest::PerCpu(bytes) = rule { Some(bytes >> 20) } else { None });
     let per_node =
         |rule| number(if let MemoryRequest::PerNode(bytes) = rule { Some(bytes >> 20) } else { None });
+    let [accounts, qos] = [&it.rules.access.accounts, &it.rules.access.qos]
+        .map(|list| list.as_deref().unwrap_or_default().join(","));
     object! {
+        "accounts/allowed" => accounts,
         "cluster" => it.setup.name,
         "cpus/total" => it.counts_by_state(true)[3],
         "defaults/partition_memory_per_cpu" => per_cpu(it.rules.memory_default),
         "defaults/partition_memory_per_node" => per_node(it.rules.memory_default),
         "defaults/time" => it.queue.time_default_ms.map_or_else(unset, limit_minutes),
+        "groups/allowed" => it.allowed_groups().unwrap_or_default(),
         "maximums/cpus_per_node" => infinite(),
-        "maximums/nodes" => infinite(),
+        "maximums/nodes" => it.nodes_max().map_or_else(infinite, |most| number(Some(most))),
         "maximums/partition_memory_per_cpu" => per_cpu(it.rules.memory_max),
         "maximums/partition_memory_per_node" => per_node(it.rules.memory_max),
         "maximums/time" => limit_minutes(it.queue.time_max_ms.unwrap_or(0)),
@@ -71,6 +75,7 @@ pub fn partition(it: &SinfoNodeGroup) -> Value {
         "partition/state" => [it.state().as_str().to_uppercase()],
         "priority/job_factor" => it.queue.priority,
         "priority/tier" => 1,
+        "qos/allowed" => qos,
         "tres/configured" => partition_tres(it),
     }
 }

@@ -41,6 +41,9 @@ impl Cluster {
     }
 
     fn stop_job_of_down_node(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
+        if self.outlives_node(id, node) {
+            return self.take_node_from_script(now, id, node, out);
+        }
         let is_interactive = self.job(id).is_some_and(|view| view.resource_request().is_interactive());
         if !is_interactive && !self.is_rerun_forbidden(id) {
             return self.requeue_victim(now, id, out);
@@ -48,6 +51,27 @@ impl Cluster {
         self.jobs.entry(id).and_modify(|live| live.faults_mut().is_node_down = true);
         let why = format!("an operator has set {} down, and the job cannot run again", self.node_name(node));
         self.stop_job(now, id, StopReason::Error, why, out);
+    }
+
+    /// Whether a job is a script with `--no-kill` that runs on a node which is not down.
+    fn outlives_node(&self, id: JobId, node: NodeId) -> bool {
+        let script = self.job(id).filter(|view| view.resource_request().no_kill).and_then(|view| view.job());
+        let host = script.and_then(|job| job.running(SubtaskId(0))).map(|running| running.placement.node);
+        host.is_some_and(|host| !self.durable.control.down.contains(&host))
+            && self.allocation_cpus(id).is_some_and(|held| held.contains_key(&node))
+            && !self.is_array(id)
+    }
+
+    /// Stops a script's steps on a node, and drops the node when they have ended.
+    fn take_node_from_script(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
+        for step in self.allocations.get(&id).map(|held| held.jobs.clone()).unwrap_or_default() {
+            let is_there = self.jobs.get(&step).is_some_and(|live| live.node_shares.cores_on(node) > 0);
+            if is_there && !self.is_being_stopped(step) {
+                let why = format!("an operator has set {} down", self.node_name(node));
+                self.stop_job(now, step, StopReason::Error, why, out);
+            }
+        }
+        self.request_replacement_node(id, node, out);
     }
 
     fn stop_subtasks_of_down_node(

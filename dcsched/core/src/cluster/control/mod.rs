@@ -45,6 +45,11 @@ pub enum ControlEvent {
         job: JobId,
         is_suspended: bool,
     },
+    /// Ignored if [`Cluster::check_power_order`] refuses it.
+    SetPower {
+        nodes: Vec<NodeId>,
+        is_on: bool,
+    },
 }
 
 impl Cluster {
@@ -58,6 +63,9 @@ impl Cluster {
             ControlEvent::CancelReboot { nodes } => self.cancel_reboots(now, &nodes, out),
             ControlEvent::RebootFailed { node, reason } => self.fail_reboot(now, node, &reason, out),
             ControlEvent::Suspend { job, is_suspended } => self.on_suspend(now, job, is_suspended, out),
+            ControlEvent::SetPower { nodes, is_on } => {
+                nodes.into_iter().for_each(|node| self.on_power_order(now, node, is_on, out))
+            }
         }
         self.next_node_check = now;
     }

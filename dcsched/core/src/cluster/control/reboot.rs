@@ -56,6 +56,11 @@ impl Cluster {
         self.durable.control.reboot_stage(node)
     }
 
+    #[must_use]
+    pub fn is_reboot_pending(&self, node: NodeId) -> bool {
+        matches!(self.reboot_stage(node), Some(RebootStage::Queued | RebootStage::Draining))
+    }
+
     fn set_reboot_stage(
         &mut self,
         now: Tick,

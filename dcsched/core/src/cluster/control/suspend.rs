@@ -18,6 +18,9 @@ impl Cluster {
         Err(match view.resource_request().allocation {
             _ if view.status().is_some() => format!("job {id} has ended"),
             Some(outer) => format!("job {id} runs inside job {outer}: name that one"),
+            None if !is_suspended && view.first_launch().is_none() => {
+                format!("job {id} does not run: dcctl release {id} ends a hold")
+            }
             None if !is_suspended => return Ok(()),
             None if self.is_being_stopped(id) => format!("job {id} is ending, and cannot be suspended"),
             None if view.first_launch().is_none() => {

@@ -161,16 +161,23 @@ impl Cluster {
         }
     }
 
-    /// Whether a node stays on: for its jobs, for their files, or for an operator.
-    fn must_stay_on(&self, node: NodeId) -> bool {
-        let (record, live) = (&self.durable.nodes[&node], self.nodes.get(&node));
+    /// Whether a node has jobs, or files of jobs that have not ended.
+    fn is_needed_by_jobs(&self, node: NodeId) -> bool {
         // Scripts write their output to files. Other jobs leave output and results with their starters.
         let has_files =
             |id: &JobId| !self.is_script(*id) || self.jobs.get(id).is_some_and(|it| it.has_checkpoints);
         !self.is_node_empty(node)
             || self.unreported_nodes.contains(&node)
-            || live.is_some_and(|live| live.starter_jobs.iter().any(has_files))
-            || record.drain_reason.as_ref().is_some_and(|reason| !reason.starts_with(START_FAILURE_PREFIX))
+            || self.nodes.get(&node).is_some_and(|live| live.starter_jobs.iter().any(has_files))
+    }
+
+    /// Whether a node stays on, for jobs or for an operator.
+    fn must_stay_on(&self, node: NodeId) -> bool {
+        self.is_needed_by_jobs(node)
+            || self.durable.nodes[&node]
+                .drain_reason
+                .as_ref()
+                .is_some_and(|reason| !reason.starts_with(START_FAILURE_PREFIX))
             || self.reboot_stage(node).is_some_and(|stage| stage != RebootStage::Queued)
             || self.is_in_maintenance(node, self.queue_index.now)
     }
@@ -208,6 +215,42 @@ impl Cluster {
         self.power.awaited = planned.into_iter().filter_map(missing).collect();
     }
 
+    /// Checks that an operator can have a node started or stopped. An error is a one-line message.
+    pub fn check_power_order(&self, node: NodeId, is_on: bool) -> Result<(), String> {
+        let why = match self.durable.control.power_of(node) {
+            _ if self.provider_of(node).is_none() => {
+                "has no provider of the kind \"command\": see dc-power(7)"
+            }
+            PowerState::Stopping if is_on => "is being stopped: try again after stop_timeout",
+            PowerState::On if !is_on && self.is_needed_by_jobs(node) => {
+                "has jobs, or their files: drain it or set it down, and try again when they have left"
+            }
+            _ if !is_on && matches!(self.reboot_stage(node), Some(RebootStage::Rebooting(_))) => {
+                "is rebooting: try again when it is back"
+            }
+            _ => return Ok(()),
+        };
+        Err(format!("{} {why}", self.node_name(node)))
+    }
+
+    pub(crate) fn on_power_order(
+        &mut self,
+        now: Tick,
+        node: NodeId,
+        is_on: bool,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let provider = self.provider_of(node).filter(|_| self.check_power_order(node, is_on).is_ok());
+        let Some(provider) = provider else { return };
+        let (next, command) = match (self.durable.control.power_of(node), is_on) {
+            (PowerState::Off, true) => (PowerState::Starting, ProviderCommand::Start),
+            (PowerState::On | PowerState::Starting, false) => (PowerState::Stopping, ProviderCommand::Stop),
+            _ => return,
+        };
+        self.power.since.remove(&node);
+        self.set_power_state(now, (node, provider), next, &[command], out);
+    }
+
     fn set_power_state(
         &mut self,
         now: Tick,
@@ -242,7 +285,16 @@ impl Cluster {
             PowerState::Off => "is off until a job needs it",
             PowerState::Starting => "is being started",
         };
-        Some(format!("{state} (provider {})", self.power.providers[self.provider_of(node)?].name))
+        let PowerRules { name, size, .. } = &self.power.providers[self.provider_of(node)?];
+        let cpus = |size: &NodeSize| size.cores * size.threads_per_core.max(1);
+        Some(match self.node_size(node).map(cpus).zip(size.as_ref().map(cpus)) {
+            Some((found, declared)) if found < declared => {
+                format!(
+                    "{state} (provider {name}); it has {found} of the {declared} CPUs that dc.toml gives it"
+                )
+            }
+            _ => format!("{state} (provider {name})"),
+        })
     }
 
     /// The pending reason of a job for which nodes are being started.

@@ -1,6 +1,6 @@
 use super::{PowerRules, ProviderCommand};
 use crate::cluster::tests::{ARRAY_RECORD_TAG, SECOND, TestCluster};
-use crate::cluster::{ClusterAction, ClusterEvent};
+use crate::cluster::{ClusterAction, ClusterEvent, ControlEvent};
 use dc_model::Outcome;
 use dc_model::cluster::{
     Change, ClusterRecord, Hold, NodeRequest, NodeSize, NodeState, ResourceRequest, Waits,
@@ -102,4 +102,24 @@ fn only_nodes_that_jobs_can_use_are_started() {
     world.pass_seconds(3, &[]);
     let started: usize = world.take_commands().iter().map(|(_, nodes)| nodes.len()).sum();
     assert_eq!(started, 1, "the array is first in the queue, and two of its tasks fill c3 and one more");
+}
+
+#[test]
+fn operator_starts_and_stops_nodes_that_have_no_jobs() {
+    let mut world = with_provider(Vec::new(), 0);
+    let order = |is_on| ClusterEvent::Control(ControlEvent::SetPower { nodes: vec![2], is_on });
+    world.step(order(true));
+    world.pass_seconds(2, &[]);
+    assert_eq!(world.take_commands(), [(ProviderCommand::Start, vec![2])]);
+    let node = world.boot("c2", 1);
+    world.pass_seconds(2, &[node]);
+    world.step(order(false));
+    world.pass_seconds(2, &[node]);
+    assert_eq!(world.take_commands(), [(ProviderCommand::Stop, vec![2])]);
+    assert!(world.cluster.check_power_order(node, true).unwrap_err().contains("is being stopped"));
+
+    let busy = world.boot("c1", 1);
+    world.submit(1, &[1]);
+    world.pass_seconds(2, &[busy]);
+    assert!(world.cluster.check_power_order(busy, false).unwrap_err().contains("has jobs"));
 }

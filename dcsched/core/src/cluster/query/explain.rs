@@ -64,7 +64,13 @@ impl Cluster {
         let usable: Vec<NodeId> =
             self.durable.nodes.keys().copied().filter(|node| self.is_node_usable_for(id, *node)).collect();
         if usable.is_empty() && self.durable.nodes.keys().any(|node| self.will_node_return(*node)) {
-            return "waits for nodes that are off or reboot: dcinfo shows their states".to_owned();
+            let queue =
+                self.queue_index.jobs.get(&id).map(|it| self.queue_index.subqueues[it.subqueue].queue);
+            let fit =
+                |(demand, queue)| self.shape_on_idle_nodes(&entry.resource_request, &demand, queue).err();
+            let misfit = self.shape_demand(id).zip(queue).and_then(fit);
+            return misfit
+                .unwrap_or("waits for nodes that are off or reboot: dcinfo shows their states".to_owned());
         }
         if usable.is_empty() {
             return "no node is up: dcinfo shows their states; dcd must run on each".to_owned();

@@ -291,14 +291,22 @@ impl Cluster {
             }
         }
         let rules = policy.queues.iter().enumerate().map(|(at, queue)| {
-            let crate::cluster::ShapeRules { memory_default, memory_max, cores_per_gpu, .. } =
-                queue.shape_rules;
+            let crate::cluster::ShapeRules {
+                memory_default,
+                memory_max,
+                cores_per_gpu,
+                has_whole_nodes,
+                nodes_max,
+            } = queue.shape_rules;
             QueueRulesRow {
                 memory_default,
                 memory_max,
                 cores_per_gpu,
                 charge_weights: queue.charge_weights,
                 state: self.queue_state(at),
+                has_whole_nodes,
+                nodes_max,
+                access: Default::default(),
             }
         });
         SiteStatus {

@@ -147,3 +147,74 @@ fn dcrun_waits_for_a_new_node_of_a_scheduler_without_a_port() {
     add_node(&mut one_host, "c1");
     assert!(dcrun.wait().unwrap().success());
 }
+
+#[test]
+fn listings_of_queues_show_whom_and_what_they_admit() {
+    let one_host = cluster(
+        "[[queues]]\nname = 'all'\n[[queues]]\nname = 'few'\nusers = ['@77', '@78']\naccounts = ['a']\n\
+         nodes_max = 2\nallocate = 'nodes'\n[[accounts]]\nname = 'a'\nusers = 'all'\n\
+         [[qos]]\nname = 'normal'\n[[qos]]\nname = 'long'\nqueues = ['all']\n",
+    );
+    let shown = slurm(&one_host, "scontrol", "show partition few");
+    for part in
+        ["AllowGroups=77,78 AllowAccounts=a AllowQos=normal", "MaxNodes=2 ", "OverSubscribe=EXCLUSIVE"]
+    {
+        assert!(shown.contains(part), "{shown}");
+    }
+    assert_eq!(slurm(&one_host, "sinfo", "-h -o %g|%h|%s"), "all|NO|1-infinite\n77,78|EXCLUSIVE|1-2");
+    let listed = run_ok(&one_host, "dcctl", "queues -nP -o users,accounts,nodes_max,allocate");
+    assert_eq!(listed, "|||\n@77,@78|a|2|nodes");
+}
+
+#[test]
+fn priority_0_holds_a_job_which_is_eligible_from_its_release() {
+    let mut one_host = cluster("");
+    run_ok(&one_host, "dcctl", "stop --all");
+    let job = submit(&one_host, "", "true");
+    slurm(&one_host, "scontrol", &format!("update job={job} priority=0"));
+    assert!(slurm(&one_host, "squeue", "-h -o %r").starts_with("JobHeld"));
+    let submitted = slurm(&one_host, "sacct", "-nXP -o submit");
+    until("the next second", || (run_ok(&one_host, "/bin/date", "+%FT%T") > submitted).then_some(()));
+    slurm(&one_host, "scontrol", &format!("update job={job} priority=5"));
+    one_host.kill_dcsched();
+    one_host.start_dcsched();
+    run_ok(&one_host, "dcctl", "start --all");
+    assert_eq!(wait_for_job_end(&one_host, &job), "completed|0");
+    let times = slurm(&one_host, "sacct", "-nXP -o eligible,start");
+    let (eligible, start) = times.split_once('|').unwrap();
+    assert!(*submitted < *eligible && eligible <= start, "{submitted} {times}");
+}
+
+#[test]
+fn script_with_no_kill_outlives_a_down_node_and_a_resume_calls_off_a_reboot() {
+    let mut one_host = cluster("");
+    add_node(&mut one_host, "n2");
+    let job = submit(&one_host, "--no-kill -N 2", WAITS);
+    wait_for_pid(&one_host, "began", 1);
+    slurm(&one_host, "scontrol", "update nodename=n2 state=down reason=fan");
+    until("the loss of n2", || (slurm(&one_host, "squeue", "-h -o %T,%N") == "RUNNING,n1").then_some(()));
+    slurm(&one_host, "scontrol", "update nodename=n2 reason=smoke");
+    assert_eq!(slurm(&one_host, "sinfo", "-hR -o %N,%E"), "n2,smoke");
+
+    slurm(&one_host, "scontrol", "reboot asap n1");
+    assert!(slurm(&one_host, "sinfo", "-h -n n1 -o %t").ends_with('@'));
+    slurm(&one_host, "scontrol", "update nodename=ALL state=res");
+    assert_eq!(run_ok(&one_host, "dcctl", "reboot --cancel --all"), "no such node was to be rebooted");
+    release_jobs(&one_host);
+    assert_eq!(wait_for_job_end(&one_host, &job), "completed|0");
+}
+
+#[test]
+fn waiting_script_gets_other_nodes() {
+    let mut one_host = cluster("");
+    add_node(&mut one_host, "n2");
+    for (setting, wanted) in
+        [("ExcNodeList=n1", "n2"), ("ReqNodeList=n1,n2", "n[1-2]"), ("ReqNodeList=n2", "n2")]
+    {
+        let job = submit(&one_host, "--hold", "echo $SLURM_JOB_NODELIST >nodes");
+        slurm(&one_host, "scontrol", &format!("update job={job} {setting}"));
+        run_ok(&one_host, "dcctl", &format!("release {job}"));
+        assert_eq!(wait_for_job_end(&one_host, &job), "completed|0");
+        assert_eq!(fs::read_to_string(one_host.path("nodes")).unwrap().trim(), wanted, "{setting}");
+    }
+}
