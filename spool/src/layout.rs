@@ -22,6 +22,8 @@ pub const BCAST_DIR: &str = "bcast";
 pub const MAP_DIR: &str = "map";
 /// The directory of symlinks through which a script finds the Slurm commands where dc is not installed.
 pub const SLURM_COMMANDS_DIR: &str = "slurm-commands";
+/// The Unix socket in dcd's state directory that serves as the peer port if the node has no key.
+pub const PEER_SOCKET_FILE: &str = "peer.sock";
 /// Mode of every directory of a job.
 pub const DIR_MODE: u32 = 0o700;
 /// Mode of every file of a job.

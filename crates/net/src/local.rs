@@ -242,11 +242,21 @@ pub fn dial_local(
     }
     let stream = UnixStream::from(fd);
     let credentials = peer_credentials(&stream).map_err(os)?;
-    if !policy.allows(credentials.uid) {
+    if !policy.allows(credentials.uid) && !is_daemon_outside_container(path, credentials.uid) {
         let (uid, pid) = (credentials.uid, credentials.pid);
         return Err(LocalSocketError::User { path: path.to_owned(), uid, pid });
     }
     Ok((stream, credentials))
+}
+
+/// In a container's user namespace all other users look alike, root among them. The socket's place must then show that
+/// not just anybody can have made it.
+fn is_daemon_outside_container(socket: &Path, uid: u32) -> bool {
+    let is_protected =
+        |dir: &Path| dir.parent().is_none() || lstat(dir).is_ok_and(|it| it.st_mode & 0o022 == 0);
+    uid == OVERFLOW_UID
+        && lstat("/proc").is_ok_and(|it| it.st_uid == OVERFLOW_UID)
+        && std::fs::canonicalize(socket).is_ok_and(|real| real.ancestors().skip(1).all(is_protected))
 }
 
 fn peer_credentials(stream: &UnixStream) -> Result<UnixPeerCredentials, Errno> {

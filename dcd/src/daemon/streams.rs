@@ -11,16 +11,13 @@ use dc_config::HostPort;
 use dc_model::JobUuid;
 use dc_model::wire::FromStarter;
 use dc_net::LocalSocketPolicy;
-use dc_spool::layout::FILE_MODE;
+use dc_spool::layout::{FILE_MODE, PEER_SOCKET_FILE};
 use dc_sys::mailbox::Mailbox;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use tracing::warn;
-
-/// Name of the Unix socket in the state directory that serves as the peer port if the node has no key.
-const PEER_SOCKET_FILE: &str = "peer.sock";
 
 /// The client commands attached to each job's standard streams. The last one to attach gets the streams; the others
 /// wait until it disconnects.

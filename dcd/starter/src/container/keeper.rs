@@ -5,6 +5,7 @@
 use super::answer::{KeeperAnswer, split_variable};
 use super::entry::shares_namespace;
 use super::images::ImageStore;
+use super::libraries::{LIBRARY_CHECK, LIBRARY_DIRECTORY, NEEDS_LIBRARIES_LINE};
 use super::mounts::ContainerFiles;
 use super::runtime::{ContainerPlan, ContainerRuntime, RuntimeCommand, last_error_line};
 use super::{PROGRESS_LINK, setuid};
@@ -27,7 +28,6 @@ use std::process::{Child, ExitCode, Stdio};
 /// The argument that makes the starter's program act as the keeper.
 pub(crate) const KEEPER_ROLE_ARG: &str = "container";
 const READY_LINE: &str = "dc-container-ready";
-const WAITING_SHELL: [&str; 3] = ["/bin/sh", "-c", "echo dc-container-ready; read -r line"];
 /// Slurm may send these to all processes of a job, and ranks need their container to save.
 const BLOCKED_SIGNALS: [Signal; 5] =
     [Signal::SIGHUP, Signal::SIGINT, Signal::SIGTERM, Signal::SIGUSR1, Signal::SIGUSR2];
@@ -130,6 +130,10 @@ pub(crate) fn main(args: impl Iterator<Item = OsString>) -> ExitCode {
     ExitCode::SUCCESS
 }
 
+fn waiting_shell() -> [String; 3] {
+    ["/bin/sh".to_owned(), "-c".to_owned(), format!("{LIBRARY_CHECK}; echo {READY_LINE}; read -r line")]
+}
+
 fn start(args: &KeeperArgs) -> Result<RunningContainer, String> {
     let options = std::env::var(CONTAINER_VARIABLE).ok().and_then(|text| ContainerOptions::decode(&text));
     let mut options = options.ok_or("its options cannot be read")?;
@@ -152,11 +156,17 @@ fn start(args: &KeeperArgs) -> Result<RunningContainer, String> {
     let command = runtime.command(&plan, &mut files)?;
 
     let mut process = command.for_shell();
-    process.args(WAITING_SHELL).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
+    process.args(waiting_shell()).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log);
     let name = escaped(&runtime.program);
     let mut child = process.spawn().map_err(|error| format!("cannot execute {name}: {error}"))?;
     let lines = child.stdout.as_mut().into_iter().flat_map(|output| BufReader::new(output).split(b'\n'));
-    if !lines.map_while(Result::ok).any(|line| line.ends_with(READY_LINE.as_bytes())) {
+    let is_ready = lines.map_while(Result::ok).any(|line| {
+        if line.ends_with(NEEDS_LIBRARIES_LINE.as_bytes()) {
+            files.search_dirs.push(("LD_LIBRARY_PATH".into(), LIBRARY_DIRECTORY.into()));
+        }
+        line.ends_with(READY_LINE.as_bytes())
+    });
+    if !is_ready {
         let status = child.wait().map_or_else(|error| error.to_string(), |status| status.to_string());
         let said = last_error_line(&fs::read(&log_path).unwrap_or_default()).unwrap_or(status);
         let advice = setuid::advice_for_runtime(&runtime.program, &said).map(|it| format!("; {it}"));
@@ -179,7 +189,7 @@ fn start(args: &KeeperArgs) -> Result<RunningContainer, String> {
 /// Finds the waiting shell, and decides whether ranks join it or each start the runtime.
 fn describe_container(command: RuntimeCommand, search_dirs: Vec<(OsString, OsString)>) -> KeeperAnswer {
     let read = |pid: u32, file: &str| fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
-    let command_line = WAITING_SHELL.map(|word| format!("{word}\0")).concat();
+    let command_line = waiting_shell().map(|word| format!("{word}\0")).concat();
     let mut pids = descendants(getpid()).into_iter().map(|pid| pid.as_raw().unsigned_abs());
     let shell = pids.find(|pid| read(*pid, "cmdline") == command_line.as_bytes());
     let environment = shell.map(|pid| read(pid, "environ")).unwrap_or_default();

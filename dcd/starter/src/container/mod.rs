@@ -9,6 +9,7 @@ mod charliecloud;
 pub(crate) mod entry;
 mod images;
 pub(crate) mod keeper;
+mod libraries;
 mod mounts;
 mod runtime;
 mod setuid;

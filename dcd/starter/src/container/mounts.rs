@@ -1,9 +1,11 @@
 //! The host's files that a container has: the job's, dc's own, and those that the user names.
 
 use super::keeper::KeeperArgs;
+use super::libraries::library_mounts;
 use crate::launch::{mpi_time, python_path, slurm_commands};
 use dc_model::job::{ContainerOptions, is_system_directory};
 use dc_model::node::tmpdir::TMPDIR_VARIABLES;
+use dc_spool::layout::PEER_SOCKET_FILE;
 use dc_sys::files::escaped;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -42,14 +44,17 @@ impl ContainerFiles {
         paths.extend(
             options.job_paths.iter().map(PathBuf::from).chain(CLUSTER_DIRECTORIES.map(PathBuf::from)),
         );
+        let spool = variable("DC_SPOOL").filter(|_| args.is_script);
+        paths.extend(spool.as_deref().and_then(dcd_socket_directory));
         let mut search_dirs = Vec::new();
-        for (variable, directory, files) in own_files(args.is_script.then(|| variable("DC_SPOOL")).flatten())
-        {
+        for (variable, directory, files) in own_files(spool) {
             search_dirs.extend(variable.map(|name| (name.into(), directory.into())));
             paths.extend(files);
         }
         paths.retain(|path| path.is_absolute() && !is_system_directory(path) && path.exists());
-        let mut mounts = without_nested(paths);
+        let dcrun = paths.iter().find(|path| args.is_script && path.ends_with("dcrun") && path.is_file());
+        let libraries = dcrun.map(|path| library_mounts(path)).unwrap_or_default();
+        let mut mounts = [without_nested(paths), libraries].concat();
         for mount in &options.mounts {
             let source = PathBuf::from(&mount.source);
             source.metadata().map_err(|error| format!("cannot mount {}: {error}", escaped(&source)))?;
@@ -64,6 +69,15 @@ impl ContainerFiles {
         mounts.sort_by_key(|mount| mount.target.components().count());
         Ok(Self { mounts, search_dirs })
     }
+}
+
+/// The state directory of dcd, whose sockets a script's commands use. A socket mounted by itself would not outlast a
+/// restart of dcd.
+fn dcd_socket_directory(job_dir: &Path) -> Option<PathBuf> {
+    let vouch = std::env::var("DC_VOUCH").ok();
+    let of_vouch = vouch.as_ref().and_then(|it| Path::new(it.split_once(' ')?.1).parent());
+    let of_job = || job_dir.ancestors().nth(2).filter(|dir| dir.join(PEER_SOCKET_FILE).exists());
+    of_vouch.or_else(of_job).map(Path::to_owned)
 }
 
 /// Mounts for these paths, except those that another one shows.

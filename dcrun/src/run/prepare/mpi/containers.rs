@@ -17,7 +17,8 @@ read -r inner outer count </proc/self/uid_map; echo "uids=$count"
 examine() {
     file=$(command -v -- "$1") && [ -f "$file" ] || return 0
     echo "program=$1"
-    ldd "$file" </dev/null || grep -a -o -E 'libmpi[a-z_0-9]*\.so[.0-9]*|PMPI_Init' "$file"
+    ldd "$file" </dev/null || (set +f; for loader in /lib*/ld-*.so*; do "$loader" --list "$file" && exit; done) ||
+        grep -a -o -E 'libmpi[a-z_0-9]*\.so[.0-9]*|PMPI_Init' "$file"
 }
 [ "$1" != run ] || while read -r line; do
     case $line in '#'*) continue ;; esac

@@ -1,6 +1,7 @@
 //! Containers of users other than dcd's, whose jobs run under `no_new_privs`.
 
 use super::site::MultiUserSite;
+use super::two_nodes::{join_two_nodes, start_dcd};
 use dc_integration::{mpi_fixture, workspace_root};
 use dc_test_support::skip::lacks_programs;
 
@@ -57,7 +58,8 @@ fn a_user_saves_checkpoints_in_charliecloud() {
     let command =
         site.as_user("ann", "env").args("DC_CONTAINER_RUNTIME=ch-run dcrun --container /home/image sh -c");
     assert_eq!(command.arg(script).run().assert_status(0).stdout, "4201 inside\n");
-    let line = "DC_CONTAINER_RUNTIME=ch-run dcbatch -W -o out --container /home/image --wrap 'dcrun cat /etc/image'; cat out";
+    let line = "DC_CONTAINER_RUNTIME=ch-run dcbatch -W -o out --container /home/image \
+        --wrap 'dcrun -q cat /etc/image' >&2; cat out";
     assert_eq!(site.as_user("ann", "sh").arg("-c").arg(line).run().stdout, "inside\n");
     site.assert_clean_shutdown();
 }
@@ -73,4 +75,19 @@ fn open_mpi_starts_for_a_user_who_is_root_in_the_container() {
     let output = site.as_user("ann", "dcrun").args(line).run().assert_status(0).stdout;
     assert!(output.contains("total 331498 of 2"), "{output}");
     site.assert_clean_shutdown();
+}
+
+#[test]
+fn script_in_a_container_runs_steps_on_a_node_where_its_user_has_no_key() {
+    let Some(site) = join_two_nodes("steps from a container").filter(|_| !lacks_programs(&["ch-run"])) else {
+        return;
+    };
+    let _dcds = [start_dcd(&site, 0), start_dcd(&site, 1)];
+    let make_image = workspace_root().join("tests/integration/fixtures/make_image.sh");
+    let _ = site.net.host(1).command(make_image).arg("/home/image").run().assert_status(0);
+    site.wait_for_nodes(2);
+    let line = "DC_CONTAINER_RUNTIME=ch-run sbatch -W -w n2 -o out --container /home/image --wrap";
+    let ended = site.as_user("ann", "env").args(line).arg("srun cat /etc/image").run();
+    let out = std::fs::read_to_string(site.net.host(1).outside_path("/home/ann/out")).unwrap();
+    assert_eq!((ended.code, &*out), (0, "inside\n"));
 }
