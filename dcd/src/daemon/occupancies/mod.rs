@@ -53,7 +53,7 @@ impl NodeDaemon {
         };
         let is_closing = !entry.is_of_protocol_6
             && self.agent.jobs.get(&entry.record.occupancy.uuid).is_some_and(|job| job.is_closing());
-        entry.record.end.is_some() || !is_closing && entry.earlier_epilogs.iter().all(is_over)
+        (entry.record.end.is_some() || !is_closing) && entry.earlier_epilogs.iter().all(is_over)
     }
 
     /// When an epilog runs at the latest. It waits for the job's starter, and for those that are closing, among which

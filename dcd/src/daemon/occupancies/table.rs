@@ -71,6 +71,14 @@ impl NodeOccupancies {
         let files = OccupancyFiles::new(state_dir);
         let entries = files.load().into_iter().map(|it| (it.occupancy.number, NodeOccupancy::new(it, now)));
         let mut all = Self { entries: entries.collect(), files, is_listed: false };
+        let older = |it: &NodeOccupancy| {
+            let own = &it.record.occupancy;
+            let mut numbers = all.earlier_epilogs(own, false);
+            numbers.retain(|number| *number < own.number);
+            numbers
+        };
+        let earlier: Vec<_> = all.all().map(older).collect();
+        all.entries.values_mut().zip(earlier).for_each(|(it, numbers)| it.earlier_epilogs = numbers);
         all.take_over_epilog_files(state_dir);
         all
     }
@@ -100,8 +108,18 @@ impl NodeOccupancies {
         self.entries.get_mut(&number)
     }
 
-    /// With `has_several_users` the prolog also waits for the running epilogs of the same user: having found no other
-    /// job of the user here, these may kill all that the user runs.
+    /// The occupancies whose epilogs a prolog waits for. With `has_several_users` that includes those of the same
+    /// user: having found no other job of the user here, these may kill all that the user runs.
+    fn earlier_epilogs(&self, new: &Occupancy, has_several_users: bool) -> Vec<u64> {
+        let is_earlier = |old: &&Occupancy| {
+            (old.uuid, old.task) == (new.uuid, new.task)
+                || !old.cpus.intersection(&new.cpus).is_empty()
+                || has_several_users && old.uid == new.uid
+        };
+        let ended = self.all().filter(|it| it.record.end.is_some()).map(|it| &it.record.occupancy);
+        ended.filter(is_earlier).map(|it| it.number).collect()
+    }
+
     pub(super) fn begin(&mut self, record: OccupancyRecord, has_several_users: bool) {
         let (new, number) = (&record.occupancy, record.occupancy.number);
         if let Some(known) = self.entries.get_mut(&number) {
@@ -115,13 +133,7 @@ impl NodeOccupancies {
                 self.all().filter(is_replaced).map(|it| it.record.occupancy.number).collect();
             replaced.into_iter().for_each(|number| self.forget(number));
         }
-        let is_earlier = |old: &&Occupancy| {
-            (old.uuid, old.task) == (new.uuid, new.task)
-                || !old.cpus.intersection(&new.cpus).is_empty()
-                || has_several_users && old.uid == new.uid
-        };
-        let ended = self.all().filter(|it| it.record.end.is_some()).map(|it| &it.record.occupancy);
-        let earlier_epilogs = ended.filter(is_earlier).map(|it| it.number).collect();
+        let earlier_epilogs = self.earlier_epilogs(new, has_several_users);
         let saved = self.files.save(&record);
         let failure = saved.err().map(|why| format!("prolog of job {}: {why}", new.job)).unwrap_or_default();
         self.entries

@@ -31,7 +31,9 @@ impl Daemon {
         nodes.sort_by_cached_key(|it| self.core.node(it.0).map(|it| hostlist::natural_sort_key(it.name())));
         let list = hostlist::compress(nodes.iter().map(|it| self.node_name(it.0)));
         let subtask = task.and_then(|index| record.options.array.as_ref()?.subtask(index));
-        let reruns = view.interruption(subtask.unwrap_or(SubtaskId(0))).map_or(0, |it| it.reruns);
+        // A script gets its nodes before the launch that counts as its rerun.
+        let interruption = view.interruption(subtask.unwrap_or(SubtaskId(0)));
+        let reruns = interruption.map_or(0, |it| it.reruns + u32::from(it.attempt.is_some()));
         let queue = Some(&*request.scheduling.queue).filter(|it| !it.is_empty());
         let comment = request.annotations.as_ref().map(|it| it.comment.clone());
         let variables = [

@@ -112,7 +112,7 @@ impl Cluster {
         let named = self.singleton_key(id);
         self.dependencies.jobs_by_name.extend(named);
         self.track_aftercorr(id);
-        let is_blocked = self.policy_hold_reason(id).is_some();
+        let is_blocked = self.policy_hold_reason(id).is_some() || self.node_of_earlier_epilog(id).is_some();
         let (Some(entry), Some(live)) = (self.durable.jobs.get(&id), self.jobs.get_mut(&id)) else {
             return false;
         };
@@ -330,6 +330,9 @@ impl Cluster {
         let waits = &self.durable.jobs.get(&id)?.resource_request.waits;
         if waits.is_requeued {
             return Some("is being stopped and requeued".to_owned());
+        }
+        if let Some(node) = self.node_of_earlier_epilog(id) {
+            return Some(format!("waits for the epilog of its last run on {}", self.node_name(node)));
         }
         match waits.held {
             Hold::No => {}

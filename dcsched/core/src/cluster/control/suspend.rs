@@ -52,6 +52,7 @@ impl Cluster {
         let Some(Some(since)) = self.durable.control.suspended.get(&id).copied() else { return };
         self.record_control(ControlRecord::Suspended { job: id, since: None }, out);
         self.order_suspension(id, false, out);
+        self.release_launches_of_job(id, out);
         for job in self.jobs_suspended_with(id) {
             self.credit_pause(now, job, since..now, out);
             self.restart_orphan_deadline(now, job);

@@ -72,6 +72,10 @@ impl Cluster {
         let begins = std::mem::take(&mut self.occupancies.unsent_begins);
         let ends = std::mem::take(&mut self.occupancies.unsent_ends);
         for &key in begins.union(&ends) {
+            if ends.contains(&key) && self.occupancies.get(key).is_some_and(|it| !it.is_known_to_node) {
+                self.forget_occupancy(key, out);
+                continue;
+            }
             if begins.contains(&key) {
                 self.send_occupancy_begin(key, out);
             }
@@ -84,12 +88,13 @@ impl Cluster {
     fn send_occupancy_begin(&mut self, key: OccupancyKey, out: &mut Vec<ClusterAction>) {
         let Some(live) = self.occupancies.get(key) else { return };
         let is_of_script = self.is_script(live.occupant().0);
-        if is_of_script && !live.has_left && self.occupancies.has_due_epilog(live.occupant()) {
-            // A script's next run waits for all epilogs of its last, which may remove a shared directory.
+        if is_of_script && !live.is_known_to_node && self.occupancies.has_due_epilog(live.occupant()) {
+            // A task's next run waits for all epilogs of its last, which may remove a shared directory.
             self.occupancies.unsent_begins.insert(key);
             return;
         }
         let (occupancy, needs_prolog) = (live.description.clone(), live.needs_prolog);
+        self.occupancies.get_mut(key).into_iter().for_each(|it| it.is_known_to_node = true);
         let record = OccupancyRecord { occupancy, needs_prolog, variables: Vec::new(), end: None };
         out.push(ClusterAction::Occupancy { node: key.0, order: OccupancyOrder::Begin(Box::new(record)) });
     }
@@ -142,6 +147,7 @@ impl Cluster {
     fn forget_occupancy(&mut self, key @ (node, number): OccupancyKey, out: &mut Vec<ClusterAction>) {
         let Some(live) = self.occupancies.remove(key) else { return };
         self.nodes.entry(node).and_modify(|it| it.cores.release(&live.kept.0, live.kept.1));
+        self.recheck_held_job(live.occupant().0);
         self.update_free_node(node);
         self.needs_pass = true;
         out.push(ClusterAction::Occupancy { node, order: OccupancyOrder::Forget { number } });

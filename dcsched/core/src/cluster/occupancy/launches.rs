@@ -83,7 +83,11 @@ impl Cluster {
         }
     }
 
+    /// A job that was suspended during its prolog stays unlaunched.
     fn awaits_prolog(&self, job: JobId, occupant: Occupant, node: NodeId) -> bool {
+        if self.is_suspended(job) {
+            return true;
+        }
         let is_gang = || self.job(job).and_then(|view| view.job()).is_some_and(|job| job.spec().is_gang());
         if job == occupant.0 && (self.is_script(job) || is_gang()) {
             return self.occupancies.current(occupant).any(|(_, it)| it.phase == OccupancyPhase::Prolog);
@@ -118,6 +122,13 @@ impl Cluster {
         }
     }
 
+    /// Sends the launches that waited for the end of a job's suspension.
+    pub(crate) fn release_launches_of_job(&mut self, id: JobId, out: &mut Vec<ClusterAction>) {
+        let keys = self.held_launches.orders.keys();
+        let occupants: BTreeSet<_> = keys.map(|key| key.0).filter(|occupant| occupant.0 == id).collect();
+        occupants.into_iter().for_each(|occupant| self.release_launches(occupant, out));
+    }
+
     fn is_attempt_current(&self, id: JobId, (subtask, attempt): (SubtaskId, Attempt)) -> bool {
         self.job(id).and_then(|view| view.job()).is_some_and(|job| job.accepts_reports_of(subtask, attempt))
     }
@@ -147,12 +158,14 @@ impl Cluster {
         }
         self.exclude_node(id, node, None, why.to_owned());
         self.bar_from_preempting(id, None, out);
-        if scripts.is_empty() && self.job(id).and_then(|view| view.job()).is_some_and(|job| !job.is_idle()) {
+        let runs =
+            scripts.is_empty() && self.job(id).and_then(|view| view.job()).is_some_and(|job| !job.is_idle());
+        if runs {
             self.request_replacement_node(id, node, out);
         }
         // An srun or salloc has already got its list of nodes.
-        let is_interactive = self.job(id).is_some_and(|view| view.resource_request().is_interactive());
-        let must_end = is_interactive && !scripts.is_empty();
+        let request = self.job(id).map(|view| view.resource_request());
+        let must_end = request.is_some_and(|it| it.is_interactive() && !(it.no_kill && runs));
         let ends = scripts.into_iter().map(|attempt| abandoned_end_event(attempt, UNSTARTED_OUTCOME));
         self.step_job_with_events(
             now,

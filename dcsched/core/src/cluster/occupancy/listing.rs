@@ -18,7 +18,10 @@ impl Cluster {
     /// Drops the occupancies that a node has not listed, which for a lost node are all.
     pub(crate) fn drop_unlisted_occupancies(&mut self, node: NodeId, out: &mut Vec<ClusterAction>) {
         let occupants = self.occupancies.finish_listing(node);
-        occupants.into_iter().for_each(|occupant| self.release_launches(occupant, out));
+        for occupant in occupants {
+            self.recheck_held_job(occupant.0);
+            self.release_launches(occupant, out);
+        }
     }
 
     /// Call it when all attempts of the node are accounted for, and before it gets work.
@@ -47,7 +50,9 @@ impl Cluster {
                 self.occupancies.mark_left(key);
             }
             let has_starter = self.nodes.get(&node).is_some_and(|it| it.starter_jobs.contains(&occupant.0));
-            self.occupy(occupant, node, part, !has_starter);
+            // The starter of an earlier run may still be there.
+            let had_occupancy = self.occupancies.on_node(node).any(|(_, it)| it.occupant().0 == occupant.0);
+            self.occupy(occupant, node, part, !has_starter || had_occupancy);
         }
         for key in listed {
             self.keep_free_part(key);
@@ -62,7 +67,16 @@ impl Cluster {
                 _ => {}
             }
         }
-        occupants.into_iter().for_each(|occupant| self.release_launches(occupant, out));
+        for occupant @ (id, _) in occupants {
+            if self.node_of_earlier_epilog(id).is_some()
+                && self.job(id).is_some_and(|it| it.status().is_none())
+            {
+                self.hold_back_if_waiting(id);
+                self.refresh_job_rules(now, id, out);
+            }
+            self.recheck_held_job(id);
+            self.release_launches(occupant, out);
+        }
     }
 
     /// Takes those resources of a listed occupancy that no job has.

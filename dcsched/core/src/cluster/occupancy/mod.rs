@@ -74,6 +74,15 @@ impl Cluster {
         self.occupancies.of_job(id).filter(|(_, it)| it.has_left).map(|(key, it)| (it.occupant().1, key.0))
     }
 
+    /// A node on which the epilog of a requeued script is yet to end. Until then the script gets no nodes.
+    pub(crate) fn node_of_earlier_epilog(&self, id: JobId) -> Option<NodeId> {
+        let is_waiting = || {
+            self.allocations.get(&id).is_some_and(|held| held.pools.is_empty()) && !self.is_job_running(id)
+        };
+        let mut nodes = self.completing_nodes(id).filter(|(task, _)| task.is_none());
+        nodes.next().filter(|_| is_waiting()).map(|(_, node)| node)
+    }
+
     /// The jobs whose epilogs are due or running on a node.
     pub(crate) fn completing_jobs(&self, node: NodeId) -> impl Iterator<Item = JobId> {
         self.occupancies.on_node(node).filter(|(_, it)| it.has_left).map(|(_, it)| it.occupant().0)

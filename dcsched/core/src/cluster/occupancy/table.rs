@@ -27,6 +27,8 @@ pub(super) struct LiveOccupancy {
     pub status: Option<JobWaitStatus>,
     /// The subtask whose failure `status` has.
     pub failed_subtask: Option<SubtaskId>,
+    /// The node was sent the begin, or has listed the occupancy.
+    pub is_known_to_node: bool,
     is_listed: bool,
 }
 
@@ -43,6 +45,7 @@ impl LiveOccupancy {
             attempt: None,
             status: None,
             failed_subtask: None,
+            is_known_to_node: false,
             is_listed: true,
         }
     }
@@ -169,7 +172,7 @@ impl OccupancyTable {
         self.nodes.insert(node, false);
         for (description, state) in listed {
             let known = self.remove((node, description.number));
-            let mut live = LiveOccupancy::new(description, true);
+            let mut live = LiveOccupancy { is_known_to_node: true, ..LiveOccupancy::new(description, true) };
             if let Some(known) = known {
                 (live.has_left, live.status, live.failed_subtask) =
                     (known.has_left, known.status, known.failed_subtask);

@@ -203,9 +203,9 @@ fn health_resume_ends_only_the_drain_of_a_check() {
 }
 
 #[test]
-fn requeued_script_waits_for_its_epilog_also_on_another_node() {
+fn requeued_script_waits_for_its_epilog_across_a_restart() {
     let mut cluster = OneHostCluster::without_nodes();
-    let lines = hook(&cluster, "prolog", "echo prolog $SLURM_JOB_NAME >>notes")
+    let lines = hook(&cluster, "prolog", "echo prolog $SLURM_JOB_NAME $SLURM_JOB_RESTART_COUNT >>notes")
         + &hook(
             &cluster,
             "epilog",
@@ -218,9 +218,17 @@ fn requeued_script_waits_for_its_epilog_also_on_another_node() {
     wait_for_node_state(&cluster, "n2", "up");
     assert_eq!(cluster.run_captured("dcctl", &["requeue", "1"]).0, 0);
     wait_for_notes(&cluster, 3);
-    until("the next run's cores", || (squeue_states(&cluster) == "1:R ").then_some(()));
+    let waits = |cluster: &OneHostCluster| {
+        let explain = || cluster.run_captured("dcctl", &["explain", "1"]).1;
+        until("the wait", || explain().contains("the epilog of its last run on n1").then_some(()));
+    };
+    waits(&cluster);
+    assert_eq!(cluster.run_captured("dcctl", &["drain", "n2"]).0, 0);
+    cluster.kill_dcsched();
+    cluster.start_dcsched();
+    waits(&cluster);
     fs::write(cluster.path("go"), "").unwrap();
-    assert_eq!(wait_for_notes(&cluster, 6), "prolog one\nruns\nbegins\nends\nprolog one\nruns\n");
+    assert_eq!(wait_for_notes(&cluster, 6), "prolog one 0\nruns\nbegins\nends\nprolog one 1\nruns\n");
     assert_eq!(cluster.run_captured("dccancel", &["1"]).0, 0);
     wait_for_notes(&cluster, 8);
 }
@@ -242,4 +250,18 @@ fn srun_fails_after_a_failed_prolog() {
     }
     let dir = fs::canonicalize(cluster.path("")).unwrap();
     assert_eq!(read(&cluster, "notes"), format!("{}\n", dir.display()).repeat(3));
+}
+
+#[test]
+fn job_that_is_suspended_in_its_prolog_starts_when_it_continues() {
+    let mut cluster = OneHostCluster::without_nodes();
+    let lines = hook(&cluster, "prolog", "echo prolog >>notes; until [ -e go ]; do sleep 0.05; done");
+    add_node(&mut cluster, "n1", &lines);
+    assert_eq!(sbatch(&cluster, "", "echo first >>notes"), Some(0));
+    wait_for_notes(&cluster, 1);
+    assert_eq!(cluster.run_captured("dcctl", &["suspend", "1"]).0, 0);
+    fs::write(cluster.path("go"), "").unwrap();
+    assert_eq!(sbatch(&cluster, "-W", "echo second >>notes"), Some(0));
+    assert_eq!(cluster.run_captured("dcctl", &["continue", "1"]).0, 0);
+    assert_eq!(wait_for_notes(&cluster, 4), "prolog\nprolog\nsecond\nfirst\n");
 }
