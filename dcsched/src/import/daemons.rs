@@ -90,7 +90,7 @@ pub fn scheduler_table(conf: &SlurmConf<'_>, resources: ResourceRules) -> TomlTa
     );
     if let Some(requeue) = global.get("JobRequeue").filter(|it| !it.is_yes()) {
         requeue
-            .lost("A script that loses its node is requeued. Set SBATCH_NO_REQUEUE=1 in the site's profile.");
+            .lost("A script that loses its node or is preempted is requeued. Set SBATCH_NO_REQUEUE=1 in the site's profile.");
     }
     table
 }

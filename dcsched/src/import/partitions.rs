@@ -103,6 +103,9 @@ impl QueueConverter<'_> {
         table.count("priority", self.weights.of_partition(partition));
 
         let qos = self.qos.of_partition(settings);
+        if let Some(name) = settings.get("QOS").filter(|_| qos.is_some()) {
+            name.lost("In Slurm the limits of this QOS replace those of a job's own. In dc both hold.");
+        }
         let time_max_s =
             settings.time_s("MaxTime").into_iter().chain(qos.and_then(|it| self.qos.time_max_s(it))).min();
         table.time(
@@ -143,7 +146,10 @@ impl QueueConverter<'_> {
 
     fn add_memory(&self, partition: &SlurmPartition<'_>, table: &mut TomlTable) {
         let rule = |keys| {
-            let setting = self.inherited(partition, keys)?;
+            // A partition's 0 for a node leaves the cluster's setting in force.
+            let is_unset = |it: &SlurmSetting| it.is("0") && it.key.to_lowercase().ends_with("node");
+            let own = partition.settings.get(keys).filter(|it| !is_unset(it));
+            let setting = own.or(self.conf.global.get(keys))?;
             let (bytes, key) = (setting.positive()? << 20, setting.key.to_lowercase());
             let kinds = [("cpu", PerCpu(bytes)), ("gpu", PerGpu(bytes)), ("node", PerNode(bytes))];
             kinds.into_iter().find(|it| key.ends_with(it.0)).map(|it| (setting, it.1))

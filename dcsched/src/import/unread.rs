@@ -11,7 +11,7 @@ const NEEDLESS_KEYS: &str = "
     CgroupAutomount CgroupMountpoint CgroupPlugin CgroupReleaseAgentDir CommunicationParameters CompleteWait
     ConstrainKmemSpace ConstrainSwapSpace CoreSpecPlugin Cores CPUs CredType CryptoType DebugFlags DefaultStorageHost
     DefaultStorageLoc DefaultStoragePass DefaultStoragePort DefaultStorageType DefaultStorageUser Description DisableRootJobs
-    EioTimeout EnableControllers EnforcePartLimits EpilogMsgTime GetEnvTimeout GresTypes GroupUpdateForce GroupUpdateTime
+    EioTimeout EnableControllers EpilogMsgTime GetEnvTimeout GresTypes GroupUpdateForce GroupUpdateTime
     HashPlugin ID IgnoreSystemd IgnoreSystemdOnFailure InactiveLimit JobAcctGatherFrequency JobAcctGatherParams
     JobAcctGatherType JobCheckpointDir JobCompHost JobCompLoc JobCompParams JobCompPass JobCompPort JobCompUser
     JobCredentialPrivateKey JobCredentialPublicCertificate KeepAliveTime LaunchType Links LogTimeFormat MaxDBDMsgs MaxJobId
@@ -53,6 +53,7 @@ const LOST_KEYS: &[(&str, &str, &str)] = &[
         "",
         "Jobs get all cores. List theirs as cpus in [[nodes]], by the numbers of lscpu.",
     ),
+    ("EnforcePartLimits", "ANY YES", "A job that names several queues is accepted if it fits one of them."),
     ("CheckpointType", "", "dc restarts programs from their own checkpoints; see dc-restart-files(7)."),
     ("CpuBind", "cores", "Tasks are bound to their cores. Set SLURM_CPU_BIND in the site's profile."),
     (

@@ -98,6 +98,8 @@ impl Daemon {
             self.park_request(connection, message);
             return Ok(Ok(()));
         }
+        let mut message = message;
+        super::spelling::correct_case_of_names(&mut message, &self.config.policy);
         match message {
             FromClient::Submit { request, key, resource_request, record } => {
                 self.on_submit(connection, principal, request, key, resource_request, record)?;

@@ -9,6 +9,7 @@ pub(super) mod grace;
 pub(super) mod operator;
 pub(super) mod queues;
 pub(super) mod self_stop;
+mod spelling;
 pub(super) mod stop;
 pub(super) mod submission;
 pub(super) mod submit;

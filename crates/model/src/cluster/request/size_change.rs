@@ -15,7 +15,7 @@ pub struct SizeChange {
     pub tasks: Option<u32>,
     pub tasks_per_node: Option<u32>,
     pub cpus_per_task: Option<u32>,
-    /// CPUs in all: those of the only task, or else as many tasks as have them.
+    /// CPUs in all. They are divided among the tasks, whose number stays if each gets one.
     pub cpus: Option<u32>,
     pub memory: Option<MemoryRequest>,
     /// Counted resources on each node, in place of all that the job asks for.
@@ -73,6 +73,10 @@ impl SizeChange {
         }
         if let Some(names) = &self.required_nodes {
             let count = names.len() as u32;
+            // The earlier list has set the fewest nodes, unless the job has a range of its own.
+            if shape.nodes_max == 0 && shape.nodes_min as usize == shape.required_nodes.len() {
+                shape.nodes_min = 1;
+            }
             shape.required_nodes =
                 names.iter().map(|name| RequiredNode { name: name.clone(), tasks: 0 }).collect();
             shape.nodes_min = shape.nodes_min.max(count);
@@ -83,14 +87,12 @@ impl SizeChange {
         shape.tasks_per_node = self.tasks_per_node.unwrap_or(shape.tasks_per_node);
         let (mut tasks, mut cpus_per_task) = (self.tasks, self.cpus_per_task);
         if let Some(cpus) = self.cpus {
-            let (count, each) = (
-                tasks.unwrap_or(shape.task_count_on(shape.nodes_min.max(1))).max(1),
-                cpus_per_task.unwrap_or(shape.cpus_per_task).max(1),
-            );
-            if cpus_per_task.is_none() && (tasks.is_some() || count == 1) {
-                cpus_per_task = Some(cpus.div_ceil(count));
-            } else if tasks.is_none() {
-                tasks = Some(cpus.div_ceil(each));
+            let count = tasks.unwrap_or(shape.task_count_on(shape.nodes_min.max(1))).max(1);
+            match (tasks, cpus_per_task) {
+                (None, Some(each)) => tasks = Some(cpus.div_ceil(each.max(1))),
+                (None, None) if cpus < count => (tasks, cpus_per_task) = (Some(cpus), Some(1)),
+                (_, None) => cpus_per_task = Some(cpus.div_ceil(count)),
+                (Some(_), Some(_)) => {}
             }
         }
         if let Some(cpus) = cpus_per_task {
@@ -133,7 +135,9 @@ mod tests {
         // Nodes, tasks and CPUs of a task, before and after.
         for (before, change, after) in [
             ([1, 0, 8], change(None, None, Some(2)), [1, 0, 2]),
-            ([1, 4, 2], change(None, None, Some(4)), [1, 2, 2]),
+            ([1, 4, 2], change(None, None, Some(4)), [1, 4, 1]),
+            ([1, 2, 1], change(None, None, Some(6)), [1, 2, 3]),
+            ([1, 4, 2], change(None, None, Some(2)), [1, 2, 1]),
             ([1, 4, 2], change(None, Some(3), Some(12)), [1, 3, 4]),
             ([4, 4, 1], change(None, Some(2), None), [2, 2, 1]),
             ([1, 2, 1], change(Some((3, 3)), None, None), [3, 3, 1]),

@@ -42,7 +42,7 @@ impl Cluster {
 
     fn stop_job_of_down_node(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
         if self.outlives_node(id, node) {
-            return self.take_node_from_script(now, id, node, out);
+            return self.stop_steps_on_down_node(now, id, node, out);
         }
         let is_interactive = self.job(id).is_some_and(|view| view.resource_request().is_interactive());
         if !is_interactive && !self.is_rerun_forbidden(id) {
@@ -62,8 +62,19 @@ impl Cluster {
             && !self.is_array(id)
     }
 
-    /// Stops a script's steps on a node, and drops the node when they have ended.
-    fn take_node_from_script(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
+    /// Takes a down node from a script as soon as its steps there have ended, before the next step can get it.
+    pub(super) fn drop_down_nodes_of_scripts(&mut self, out: &mut Vec<ClusterAction>) {
+        let down = self.durable.control.down.iter().filter_map(|node| Some((*node, self.nodes.get(node)?)));
+        let held: Vec<_> =
+            down.flat_map(|(node, live)| live.jobs.iter().map(move |id| (*id, node))).collect();
+        for (id, node) in held {
+            if self.outlives_node(id, node) && !self.is_being_stopped(id) {
+                self.request_replacement_node(id, node, out);
+            }
+        }
+    }
+
+    fn stop_steps_on_down_node(&mut self, now: Tick, id: JobId, node: NodeId, out: &mut Vec<ClusterAction>) {
         for step in self.allocations.get(&id).map(|held| held.jobs.clone()).unwrap_or_default() {
             let is_there = self.jobs.get(&step).is_some_and(|live| live.node_shares.cores_on(node) > 0);
             if is_there && !self.is_being_stopped(step) {
@@ -71,7 +82,6 @@ impl Cluster {
                 self.stop_job(now, step, StopReason::Error, why, out);
             }
         }
-        self.request_replacement_node(id, node, out);
     }
 
     fn stop_subtasks_of_down_node(

@@ -90,6 +90,7 @@ impl Cluster {
             self.advance_reboots(now, out);
             self.advance_power_saving(now, out);
         }
+        self.drop_down_nodes_of_scripts(out);
         self.send_durable_reboots(out);
         self.run_durable_provider_commands(out);
     }

@@ -164,6 +164,8 @@ fn listings_of_queues_show_whom_and_what_they_admit() {
     assert_eq!(slurm(&one_host, "sinfo", "-h -o %g|%h|%s"), "all|NO|1-infinite\n77,78|EXCLUSIVE|1-2");
     let listed = run_ok(&one_host, "dcctl", "queues -nP -o users,accounts,nodes_max,allocate");
     assert_eq!(listed, "|||\n@77,@78|a|2|nodes");
+    slurm(&one_host, "sbatch", "-H -A A -q Long --wrap true");
+    assert_eq!(slurm(&one_host, "squeue", "-h -o %a,%q"), "a,long");
 }
 
 #[test]
@@ -189,10 +191,18 @@ fn priority_0_holds_a_job_which_is_eligible_from_its_release() {
 fn script_with_no_kill_outlives_a_down_node_and_a_resume_calls_off_a_reboot() {
     let mut one_host = cluster("");
     add_node(&mut one_host, "n2");
-    let job = submit(&one_host, "--no-kill -N 2", WAITS);
-    wait_for_pid(&one_host, "began", 1);
+    fs::write(one_host.path("step"), WAITS).unwrap();
+    let srun = one_host.path("srun").display().to_string();
+    slurm(&one_host, "srun", "--version");
+    let script = format!(
+        "{srun} -N 2 sh step; {srun} -N 1 -n 1 -w n2 true || {srun} -n 1 printenv SLURMD_NODENAME >next; {WAITS}"
+    );
+    let job = submit(&one_host, "--no-kill -N 2", &script);
+    wait_for_pid(&one_host, "began", 2);
     slurm(&one_host, "scontrol", "update nodename=n2 state=down reason=fan");
     until("the loss of n2", || (slurm(&one_host, "squeue", "-h -o %T,%N") == "RUNNING,n1").then_some(()));
+    wait_for_pid(&one_host, "began", 3);
+    assert_eq!(fs::read_to_string(one_host.path("next")).unwrap(), "n1\n");
     slurm(&one_host, "scontrol", "update nodename=n2 reason=smoke");
     assert_eq!(slurm(&one_host, "sinfo", "-hR -o %N,%E"), "n2,smoke");
 

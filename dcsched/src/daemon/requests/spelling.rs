@@ -1,0 +1,47 @@
+//! Accounts and QOS may be named in any case, as in Slurm. Requests get dc.toml's spelling when they arrive.
+
+use dc_config::policy::PolicySettings;
+use dc_model::cluster::{FromClient, PolicyRequest, ResourceRequest, SchedulerQuery};
+use std::sync::Arc;
+
+/// The name that differs from `given` only in case, unless one is equal to it.
+fn other_spelling<'a>(given: &str, mut names: impl Iterator<Item = &'a String> + Clone) -> Option<String> {
+    if given.is_empty() || names.clone().any(|name| name == given) {
+        return None;
+    }
+    names.find(|name| name.eq_ignore_ascii_case(given)).cloned()
+}
+
+fn correct_account(name: &mut String, site: &PolicySettings) {
+    other_spelling(name, site.accounts.iter().map(|it| &it.name)).into_iter().for_each(|it| *name = it);
+}
+
+fn correct_qos(name: &mut String, site: &PolicySettings) {
+    other_spelling(name, site.qos.iter().map(|it| &it.name)).into_iter().for_each(|it| *name = it);
+}
+
+fn correct_job(request: &mut ResourceRequest, site: &PolicySettings) {
+    correct_account(&mut request.scheduling.account, site);
+    let policy: Option<&mut PolicyRequest> = request.policy.as_mut().map(Arc::make_mut);
+    policy.into_iter().for_each(|it| correct_qos(&mut it.qos, site));
+}
+
+pub(super) fn correct_case_of_names(message: &mut FromClient, site: &PolicySettings) {
+    use SchedulerQuery::{Nodes, NodesFor, TestSubmit};
+    match message {
+        FromClient::Submit { resource_request, .. }
+        | FromClient::Query { query: TestSubmit { resource_request, .. }, .. } => {
+            correct_job(resource_request, site)
+        }
+        FromClient::Query { query: Nodes(scheduling), .. } => correct_account(&mut scheduling.account, site),
+        FromClient::Query { query: NodesFor(scheduling, policy), .. } => {
+            correct_account(&mut scheduling.account, site);
+            correct_qos(&mut policy.qos, site);
+        }
+        FromClient::Change { change, .. } => {
+            change.ticket.iter_mut().for_each(|it| correct_account(&mut it.account, site));
+            change.policy.iter_mut().flat_map(|it| &mut it.qos).for_each(|name| correct_qos(name, site));
+        }
+        _ => {}
+    }
+}
