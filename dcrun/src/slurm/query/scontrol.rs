@@ -441,7 +441,7 @@ impl ScontrolCli {
                 NodeUpdate::Power { is_on } => {
                     connection.send_order(OperatorOrder::SetPower { nodes, is_on })
                 }
-                NodeUpdate::Drain | NodeUpdate::Resume | NodeUpdate::Reason => {
+                NodeUpdate::Drain | NodeUpdate::Resume | NodeUpdate::ChangeReason => {
                     let drain = update != NodeUpdate::Resume;
                     connection.request_text(|request| FromClient::Drain {
                         request,

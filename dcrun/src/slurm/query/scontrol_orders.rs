@@ -49,11 +49,8 @@ pub enum NodeUpdate {
     Drain,
     Down,
     Resume,
-    Power {
-        is_on: bool,
-    },
-    /// Only a new reason.
-    Reason,
+    Power { is_on: bool },
+    ChangeReason,
 }
 
 /// What `update NodeName=NODES` asks for, and its reason.
@@ -63,7 +60,7 @@ pub fn node_update(mut settings: UpdateSettings) -> Result<(NodeUpdate, String),
     let (state, reason) = (settings.take(&["state"]), settings.take(&["reason"]));
     let update = match state.map(|state| expand_keyword(&state, &STATES)) {
         _ if !settings.0.is_empty() => None,
-        None => reason.as_ref().map(|_| NodeUpdate::Reason),
+        None => reason.as_ref().map(|_| NodeUpdate::ChangeReason),
         Some(state) => state.map(|state| match state {
             "drain" | "fail" => NodeUpdate::Drain,
             "down" => NodeUpdate::Down,
@@ -83,7 +80,7 @@ pub fn nodes_to_update(
 ) -> Result<Vec<String>, CliError> {
     let is_all = list.eq_ignore_ascii_case("all");
     let mut rows =
-        if is_all || update == NodeUpdate::Reason { connection.listed_nodes()? } else { Vec::new() };
+        if is_all || update == NodeUpdate::ChangeReason { connection.listed_nodes()? } else { Vec::new() };
     // The nodes that Slurm may lend have no number.
     rows.retain(|row| row.number != 0);
     let names = match is_all {
@@ -96,7 +93,7 @@ pub fn nodes_to_update(
     };
     match rows
         .iter()
-        .find(|row| update == NodeUpdate::Reason && names.contains(&row.name) && !has_reason(row))
+        .find(|row| update == NodeUpdate::ChangeReason && names.contains(&row.name) && !has_reason(row))
     {
         Some(row) => Err(CliError::message(format!("{} is not drained: add State=DRAIN", row.name))),
         None => Ok(names),

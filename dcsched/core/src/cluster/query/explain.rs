@@ -68,8 +68,8 @@ impl Cluster {
                 self.queue_index.jobs.get(&id).map(|it| self.queue_index.subqueues[it.subqueue].queue);
             let fit =
                 |(demand, queue)| self.shape_on_idle_nodes(&entry.resource_request, &demand, queue).err();
-            let misfit = self.shape_demand(id).zip(queue).and_then(fit);
-            return misfit
+            let refusal = self.shape_demand(id).zip(queue).and_then(fit);
+            return refusal
                 .unwrap_or("waits for nodes that are off or reboot: dcinfo shows their states".to_owned());
         }
         if usable.is_empty() {
