@@ -323,9 +323,13 @@ pub struct DcrunArgs {
     #[command(flatten)]
     pub container: container::ContainerArgs,
 
-    /// Restart this program from its own files: lammps, gromacs, qe, another name or a file
+    /// Restart this program from its own files: lammps, gromacs, qe, openfoam, transformers, another name or a file
     #[arg(long, value_name = "NAME", help_heading = "Failures")]
     pub recipe: Option<String>,
+
+    /// In a batch script that runs again, skip this command if it has succeeded in an earlier run
+    #[arg(long, help_heading = "Failures")]
+    pub skip_if_done: bool,
 
     /// Go on with the others when a subtask has failed for good
     #[arg(long, help_heading = "Failures")]

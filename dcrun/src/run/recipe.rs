@@ -156,6 +156,7 @@ impl Recipe {
             removes_request_file: self.removes_request_file,
             is_saved_by_exit: self.saved_by_exit,
             interval_s: self.interval,
+            ..RestartFileOptions::default()
         };
         Ok((options, warnings))
     }

@@ -13,6 +13,10 @@ pub const INPUT_PLACEHOLDER: &str = "{input}";
 pub struct RestartFileOptions {
     /// File name patterns with wildcards. A generation has a match of each.
     pub patterns: Vec<String>,
+    /// The pattern of the file that the program writes last in each save.
+    pub done_pattern: Option<String>,
+    /// Whether the job is restarted once, at its first checkpoint.
+    pub tests_restart: bool,
     /// A shell command; `None`: the job's own command finds the files.
     pub restart_command: Option<String>,
     /// The program's input, as a recipe has rewritten it for a restart.
@@ -59,6 +63,8 @@ impl RestartFileOptions {
             self.is_saved_by_exit.then(|| ('e', String::new())),
             self.interval_s.map(|seconds| ('t', seconds.to_string())),
             self.data_file.clone().map(|text| ('a', text)),
+            self.done_pattern.clone().map(|text| ('m', text)),
+            self.tests_restart.then(|| ('x', String::new())),
         ];
         text_fields::encode(patterns.chain(others).flatten())
     }
@@ -78,6 +84,8 @@ impl RestartFileOptions {
                 "e" => options.is_saved_by_exit = true,
                 "t" => options.interval_s = Some(text.parse().ok()?),
                 "a" => options.data_file = Some(text.to_owned()),
+                "m" => options.done_pattern = Some(text.to_owned()),
+                "x" => options.tests_restart = true,
                 _ => {}
             }
         }
@@ -101,10 +109,16 @@ mod tests {
             is_saved_by_exit: true,
             interval_s: Some(60),
             data_file: Some("d".to_owned()),
+            ..RestartFileOptions::default()
         };
         let text = "p3:a:*p2:ér9:x {input}i2:1\ns2:10f1:xd0:e0:t2:60a1:d";
         assert_eq!(options.encode(), text);
-        assert_eq!(RestartFileOptions::decode(&format!("{text}z1:?")), Some(options));
+        assert_eq!(RestartFileOptions::decode(&format!("{text}z1:?")), Some(options.clone()));
+
+        let marked =
+            RestartFileOptions { done_pattern: Some("ok".to_owned()), tests_restart: true, ..options };
+        assert_eq!(marked.encode(), format!("{text}m2:okx0:"));
+        assert_eq!(RestartFileOptions::decode(&marked.encode()), Some(marked));
         for damaged in ["", "p", "p9:a", "p1:é", "é1:a", "r1:x"] {
             assert_eq!(RestartFileOptions::decode(damaged), None, "{damaged}");
         }
