@@ -59,6 +59,7 @@ pub fn is_urgent_notice(notice: &str) -> bool {
     notice == launch::unexpected_mpi::UNEXPECTED_MPI_NOTICE
         || notice.starts_with(gang::SPAWN_FAILED_NOTICE)
         || notice.contains(attempt::leftovers::KILLED_READER_NOTICE)
+        || restart_files::is_urgent_notice(notice)
 }
 
 /// The starter's lease state machine and report log, exported for the cluster simulator.

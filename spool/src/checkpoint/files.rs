@@ -9,7 +9,7 @@ use dc_sys::files::{AtomicFile, FileError, FileOp, escaped};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
@@ -33,15 +33,36 @@ struct FileEntry {
 }
 
 /// A symbolic link on the way to a file, such as `latest`.
-struct LinkEntry {
-    path: String,
-    target: String,
+#[derive(Clone, Debug)]
+pub struct StoredLink {
+    pub path: String,
+    pub target: String,
+}
+
+/// A file in a checkpoint.
+#[derive(Clone, Debug)]
+pub struct StoredFile {
+    pub path: String,
+    pub len: u64,
+    pub modified_ns: u64,
+    mode: u32,
+    /// Where its bytes begin in the checkpoint.
+    offset: u64,
+}
+
+/// What a checkpoint holds.
+#[derive(Clone, Debug)]
+pub struct StoredGeneration {
+    pub names: Vec<String>,
+    pub files: Vec<StoredFile>,
+    /// The outermost link comes first.
+    pub links: Vec<StoredLink>,
 }
 
 struct FileList {
     names: Vec<String>,
     entries: Vec<FileEntry>,
-    links: Vec<LinkEntry>,
+    links: Vec<StoredLink>,
 }
 
 struct FileListFormat;
@@ -49,30 +70,18 @@ impl ByteFormat for FileListFormat {}
 
 dc_model::layouts! { FileListFormat;
     struct FileEntry { path, len, mode, modified_ns }
-    struct LinkEntry { path, target }
+    struct StoredLink { path, target }
     struct FileList { names, entries, links }
 }
 
 /// The links among these files and the directories above them, the outermost first.
-fn find_links(cwd: &Path, paths: &[String]) -> Vec<LinkEntry> {
+fn find_links(cwd: &Path, paths: &[String]) -> Vec<StoredLink> {
     let above: BTreeSet<_> = paths.iter().flat_map(|path| Path::new(path).ancestors()).collect();
     let link = |path: &Path| {
         let target = cwd.join(path).read_link().ok()?.into_os_string().into_string().ok()?;
-        Some(LinkEntry { path: path.to_str()?.to_owned(), target })
+        Some(StoredLink { path: path.to_str()?.to_owned(), target })
     };
     above.into_iter().filter(|path| path.file_name().is_some()).filter_map(link).collect()
-}
-
-/// Makes a link point where it did. The files are otherwise written into those of a later generation.
-fn restore_link(link: &Path, target: &Path, is_directory: bool) -> io::Result<()> {
-    let parent = link.parent().unwrap_or(link);
-    fs::create_dir_all(parent)?;
-    if link.read_link().ok().as_deref() != Some(target) {
-        let _ = fs::remove_file(link); // Whatever stays in the way is reported next.
-        std::os::unix::fs::symlink(target, link)?;
-    }
-    let real = parent.join(target);
-    fs::create_dir_all(if is_directory { &real } else { real.parent().unwrap_or(parent) })
 }
 
 impl CheckpointStore {
@@ -119,50 +128,67 @@ impl CheckpointStore {
 }
 
 impl CheckpointReader {
-    /// Writes the files of this checkpoint back to their places, each as a whole, with its mode and its time.
+    /// Lists the restart files of this checkpoint.
     ///
     /// # Errors
-    /// When the checkpoint holds no files, or one cannot be written.
-    pub fn restore_files(&self, cwd: &Path) -> Result<StoredFiles, CheckpointError> {
+    /// When the checkpoint holds none, or cannot be read.
+    pub fn stored_generation(&self) -> Result<StoredGeneration, CheckpointError> {
         let other_kind = || CheckpointError::RegionMismatch {
             path: escaped(self.path()).to_string(),
             why: "holds no restart files".to_owned(),
         };
-        let region = self.regions().first().filter(|it| it.id == LIST_REGION_ID).ok_or_else(other_kind)?;
-        let (mut at, mut bytes) =
-            (self.data_offset(), vec![0; usize::try_from(region.bytes).map_err(|_| other_kind())?]);
-        self.read_at(at, &mut bytes)?;
-        at += region.bytes;
+        let region =
+            self.regions().first().filter(|region| region.id == LIST_REGION_ID).ok_or_else(other_kind)?;
+        let mut bytes = vec![0; usize::try_from(region.bytes).map_err(|_| other_kind())?];
+        self.read_at(self.data_offset(), &mut bytes)?;
         let list: FileList = FileListFormat::get(&mut ByteReader::new(&bytes)).map_err(|_| other_kind())?;
-        for LinkEntry { path, target } in &list.links {
-            let is_directory = !list.entries.iter().any(|it| it.path == *path);
-            restore_link(&cwd.join(path), target.as_ref(), is_directory)
-                .map_err(|error| FileError::io(FileOp::Write, path.as_ref(), error))?;
+        let mut end = self.data_offset() + region.bytes;
+        let mut files = Vec::new();
+        for FileEntry { path, len, mode, modified_ns } in list.entries {
+            let offset = end.checked_next_multiple_of(FILE_ALIGNMENT).ok_or_else(other_kind)?;
+            end = offset.checked_add(len).ok_or_else(other_kind)?;
+            files.push(StoredFile { path, len, modified_ns, mode, offset });
         }
-        let mut chunk = vec![0; IO_CHUNK_BYTES];
-        for entry in &list.entries {
-            let path = cwd.join(&entry.path);
-            let unwritable = |error: io::Error| FileError::io(FileOp::Write, &path, error);
-            path.parent().map_or(Ok(()), fs::create_dir_all).map_err(unwritable)?;
-            if path.is_symlink() && !list.links.iter().any(|it| it.path == entry.path) {
-                fs::remove_file(&path).map_err(unwritable)?;
-            }
-            let mut file = AtomicFile::for_target(&path)?;
-            at = at.next_multiple_of(FILE_ALIGNMENT);
-            for start in (0..entry.len).step_by(IO_CHUNK_BYTES) {
-                let piece = &mut chunk[..(entry.len - start).min(IO_CHUNK_BYTES as u64) as usize];
-                self.read_at(at + start, piece)?;
-                file.append(piece)?;
-            }
-            at += entry.len;
-            file.commit_target()?;
-            let restored = File::open(&path).map_err(unwritable)?;
-            restored
-                .set_modified(SystemTime::UNIX_EPOCH + Duration::from_nanos(entry.modified_ns))
-                .map_err(unwritable)?;
-            // Some file systems have no modes.
-            let _ = restored.set_permissions(fs::Permissions::from_mode(entry.mode));
+        Ok(StoredGeneration { names: list.names, files, links: list.links })
+    }
+
+    /// Writes a stored file to `path` as a whole, with its mode and its time.
+    ///
+    /// # Errors
+    /// When it cannot be read or written.
+    pub fn restore_file(&self, stored: &StoredFile, path: &Path) -> Result<(), CheckpointError> {
+        let unwritable = |error: io::Error| FileError::io(FileOp::Write, path, error);
+        if let Some(parent) = path.parent() {
+            fs::create_dir_all(parent).map_err(unwritable)?;
         }
-        Ok(StoredFiles { paths: list.entries.into_iter().map(|it| it.path).collect(), names: list.names })
+        let mut file = AtomicFile::for_target(path)?;
+        let mut chunk = vec![0; stored.len.min(IO_CHUNK_BYTES as u64) as usize];
+        for start in (0..stored.len).step_by(IO_CHUNK_BYTES) {
+            let piece = &mut chunk[..(stored.len - start).min(IO_CHUNK_BYTES as u64) as usize];
+            self.read_at(stored.offset + start, piece)?;
+            file.append(piece)?;
+        }
+        file.commit_target()?;
+        let restored = File::open(path).map_err(unwritable)?;
+        restored
+            .set_modified(SystemTime::UNIX_EPOCH + Duration::from_nanos(stored.modified_ns))
+            .map_err(unwritable)?;
+        // Some file systems have no modes.
+        let _ = restored.set_permissions(fs::Permissions::from_mode(stored.mode));
+        Ok(())
+    }
+
+    /// Whether the file at `path` begins with the bytes of a stored one. One that cannot be read does not.
+    #[must_use]
+    pub fn is_start_of(&self, stored: &StoredFile, path: &Path) -> bool {
+        let Ok(file) = File::open(path) else { return false };
+        let mut stored_chunk = vec![0; stored.len.min(IO_CHUNK_BYTES as u64) as usize];
+        let mut found_chunk = stored_chunk.clone();
+        (0..stored.len).step_by(IO_CHUNK_BYTES).all(|start| {
+            let len = (stored.len - start).min(IO_CHUNK_BYTES as u64) as usize;
+            self.read_at(stored.offset + start, &mut stored_chunk[..len]).is_ok()
+                && file.read_exact_at(&mut found_chunk[..len], start).is_ok()
+                && stored_chunk[..len] == found_chunk[..len]
+        })
     }
 }

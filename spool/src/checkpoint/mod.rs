@@ -12,7 +12,7 @@ mod write;
 
 pub use choose::{CheckpointChoice, ValidCheckpoint};
 pub use copy::IncomingCheckpoint;
-pub use files::StoredFiles;
+pub use files::{StoredFile, StoredFiles, StoredGeneration, StoredLink};
 pub use prune::PruneOutcome;
 pub use read::CheckpointReader;
 pub use regions::{REGIONS_MAX, Region, RegionMut, RegionTableEntry};

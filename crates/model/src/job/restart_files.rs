@@ -17,6 +17,8 @@ pub struct RestartFileOptions {
     pub done_pattern: Option<String>,
     /// Whether the job is restarted once, at its first checkpoint.
     pub tests_restart: bool,
+    /// Whether a job whose saves are all unusable starts from the beginning.
+    pub may_begin_again: bool,
     /// A shell command; `None`: the job's own command finds the files.
     pub restart_command: Option<String>,
     /// The program's input, as a recipe has rewritten it for a restart.
@@ -65,6 +67,7 @@ impl RestartFileOptions {
             self.data_file.clone().map(|text| ('a', text)),
             self.done_pattern.clone().map(|text| ('m', text)),
             self.tests_restart.then(|| ('x', String::new())),
+            self.may_begin_again.then(|| ('b', String::new())),
         ];
         text_fields::encode(patterns.chain(others).flatten())
     }
@@ -86,6 +89,7 @@ impl RestartFileOptions {
                 "a" => options.data_file = Some(text.to_owned()),
                 "m" => options.done_pattern = Some(text.to_owned()),
                 "x" => options.tests_restart = true,
+                "b" => options.may_begin_again = true,
                 _ => {}
             }
         }
@@ -115,9 +119,13 @@ mod tests {
         assert_eq!(options.encode(), text);
         assert_eq!(RestartFileOptions::decode(&format!("{text}z1:?")), Some(options.clone()));
 
-        let marked =
-            RestartFileOptions { done_pattern: Some("ok".to_owned()), tests_restart: true, ..options };
-        assert_eq!(marked.encode(), format!("{text}m2:okx0:"));
+        let marked = RestartFileOptions {
+            done_pattern: Some("ok".to_owned()),
+            tests_restart: true,
+            may_begin_again: true,
+            ..options
+        };
+        assert_eq!(marked.encode(), format!("{text}m2:okx0:b0:"));
         assert_eq!(RestartFileOptions::decode(&marked.encode()), Some(marked));
         for damaged in ["", "p", "p9:a", "p1:é", "é1:a", "r1:x"] {
             assert_eq!(RestartFileOptions::decode(damaged), None, "{damaged}");

@@ -330,7 +330,7 @@ impl Starter {
         entry.is_start_reported = true;
         script.iter().for_each(|_| entry.meter.mark_as_script());
         self.sampler.on_attempt_started(script);
-        self.file_watches.on_started(key, process.pid);
+        let restart_lines = self.file_watches.on_started(key, process.pid);
         self.control.send(&FromStarter::Started {
             subtask: entry.launch.subtask,
             attempt: entry.launch.attempt,
@@ -338,6 +338,7 @@ impl Starter {
             from: entry.restart_checkpoint.as_ref().map(|origin| origin.from),
         });
         self.arm_time_limit(key);
+        restart_lines.iter().for_each(|line| self.write_to_script_stderr(key, line));
     }
 
     pub(crate) fn send_stop_signal(&mut self, key: AttemptKey) {
@@ -351,6 +352,7 @@ impl Starter {
             // The rank's dcspool library then reports that a checkpoint is due.
             slots.request_checkpoint(entry.launch.rank, entry.launch.subtask, entry.launch.attempt);
         }
+        self.file_watches.on_signalled(key);
         self.signal_spawned(key, signal);
         self.signal_spawned(key, SIGCONT as u8);
         self.signal_processes(key, pid, signal);
@@ -388,6 +390,12 @@ impl Starter {
         }
         self.table.forget_group(process.pid, key);
         self.kill_hosted_processes(key);
+        if let Some(report) = self.table.get(key).and_then(|entry| entry.report) {
+            for line in self.file_watches.closing_lines(key, report) {
+                self.write_to_script_stderr(key, &line);
+                self.control.send_notice(line);
+            }
+        }
         if let Some(entry) = self.table.get_mut(key) {
             entry.memory_stat_file().iter().for_each(|file| entry.meter.add_cgroup_peak(file));
             entry.stderr = None;
@@ -417,7 +425,7 @@ impl Starter {
     /// Collects an ended attempt's progress (in memory) and result (one system call if there is none). Checkpoints are
     /// looked up by a helper thread.
     pub(crate) fn collect_outcome(&mut self, key: AttemptKey) -> Option<AttemptEvent> {
-        if self.drains.is_draining(key) || self.awaits_footprint(key) || self.awaits_restart_files(key) {
+        if self.drains.is_draining(key) || self.awaits_restart_files(key) || self.awaits_footprint(key) {
             // The lookup is repeated when the output or the restart files are stored, or the footprint is known.
             return None;
         }

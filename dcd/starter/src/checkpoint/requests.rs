@@ -34,7 +34,7 @@ impl Starter {
             // The earliest timer counts, so this only shortens a running grace period.
             self.set_grace_timer(key, Instant::now());
         }
-        if is_first && within_ms > 0 && self.request_restart_files(key) {
+        if is_first && within_ms > 0 && self.request_restart_files(key, Duration::from_millis(within_ms)) {
             return;
         }
         let saving = saving.filter(|_| self.restart_file_options().is_none());

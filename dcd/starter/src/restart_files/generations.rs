@@ -1,282 +1,324 @@
-//! Decides from repeated listings when a generation of restart files is complete. No I/O: the caller checks that no
-//! process has the files open. docs/design/starter-states.md has the rules.
+//! Follows the restart files of a running program through repeated listings: which are logs, which save is whole, and
+//! which is being written. No I/O. docs/design/restart-files.md has the rules.
 
-use super::glob::{FileStamp, MatchedFile};
-use super::grouping::{FileGroup, GenerationRules, group_files};
-use std::cmp::Reverse;
+use super::file_history::{FileHistory, REST};
+use super::glob::MatchedFile;
+use super::numbers::form;
+use super::progress::{ProgramExit, SAVES_WITHOUT_REST, SaveProgress, SaveRequest, WrittenFile};
+use super::saves::{Generation, Save, SaveRules, find_saves};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long files must be unchanged, in case their writer opens them again.
-const REST: Duration = Duration::from_millis(200);
-/// The same for files with the size of the last generation, or that are rewritten faster than [`REST`].
-const SHORT_REST: Duration = Duration::from_millis(20);
-/// The same for a first generation that may get more files.
-const FIRST_REST: Duration = Duration::from_secs(1);
-/// How long a generation that seems to lack something may take to become complete.
-const DOUBT_TIMEOUT: Duration = Duration::from_secs(10);
-/// After a file was rewritten this often without the others of its generation, those count as constant.
-const REWRITES_FOR_CONSTANT: u32 = 2;
-/// A single file that was written anew before each of so many listings never rests. It is taken whenever it is closed.
-const REWRITES_WITHOUT_REST: u32 = 8;
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Generation {
-    pub files: Vec<MatchedFile>,
-    /// The value of `{checkpoint}`: one for all ranks, or one for each.
-    pub names: Vec<String>,
-}
-
-impl Generation {
-    fn bytes(&self) -> u64 {
-        self.files.iter().map(|it| it.stamp.len).sum()
-    }
-
-    fn modified_ns(&self) -> impl Iterator<Item = i128> {
-        self.files.iter().map(|it| it.stamp.modified_ns)
-    }
-}
-
+/// What the files say at one moment.
 #[derive(Default, Debug)]
-struct FileHistory {
-    stamp: FileStamp,
-    changed_at: Duration,
-    /// The first change since the last generation.
-    fresh_since: Option<Duration>,
-    /// How often the file was written anew since that change.
-    rewrites: u32,
-    /// Whether the name serves more than one generation.
-    is_overwritten: bool,
-    /// Whether the file was there before the attempt and is in no generation of it.
-    is_inherited: bool,
-    /// Whether the file is one of several that the attempt writes again and again.
-    is_recurring: bool,
-    is_constant: bool,
+pub struct Verdict {
+    /// The newest save that is whole and not stored.
+    pub whole: Option<Generation>,
+    /// The files of the save that is being written.
+    pub unfinished: Vec<MatchedFile>,
+    /// Whether a stop signal could cut a save short.
+    pub is_saving: bool,
+    /// The time of the oldest restart file that the program has written since the last generation.
+    pub first_save_ns: Option<i128>,
+    /// Whether it has finished a save since then, as far as is known.
+    pub has_finished_save: bool,
+    /// Whether it has written restart files since the last request.
+    pub has_answered: bool,
 }
 
 /// Times count from the start of the attempt.
 #[derive(Debug)]
 pub struct GenerationTracker {
-    rules: GenerationRules,
+    rules: SaveRules,
+    /// The files of the last listing, without open logs.
     listing: Vec<MatchedFile>,
     files: BTreeMap<String, FileHistory>,
-    last: Option<(Generation, Duration)>,
-    has_missed_one: bool,
-    first_rest: Duration,
+    logs: BTreeSet<String>,
+    last: Option<Generation>,
+    /// The forms of the names in this attempt's generations, without logs.
+    known_forms: BTreeSet<String>,
+    request: Option<SaveRequest>,
+    /// Whether the job has a marker, and it has never been seen.
+    awaits_first_marker: bool,
 }
 
 impl GenerationTracker {
-    /// `listing` has the files from before the attempt, which are no generation.
-    pub fn new(rules: GenerationRules, listing: Vec<MatchedFile>) -> Self {
-        let history =
-            |it: &MatchedFile| FileHistory { stamp: it.stamp, is_inherited: true, ..FileHistory::default() };
-        let files = listing.iter().map(|it| (it.path.clone(), history(it))).collect();
-        Self { rules, listing, files, last: None, has_missed_one: false, first_rest: FIRST_REST }
+    /// `listing` has the files from before the attempt, and `last` is the save that it goes on from.
+    pub fn new(rules: SaveRules, listing: Vec<MatchedFile>, last: Option<Generation>) -> Self {
+        let history = |file: &MatchedFile| FileHistory { stamp: file.stamp, ..FileHistory::default() };
+        Self {
+            awaits_first_marker: rules.has_marker && !listing.iter().any(|file| file.is_marker),
+            files: listing.iter().map(|file| (file.path.clone(), history(file))).collect(),
+            rules,
+            listing,
+            logs: BTreeSet::new(),
+            last,
+            known_forms: BTreeSet::new(),
+            request: None,
+        }
     }
 
-    /// Takes a new listing, and returns whether a file has changed.
-    pub fn on_listing(&mut self, now: Duration, listing: Vec<MatchedFile>) -> bool {
-        let (mut before, mut has_changed) = (std::mem::take(&mut self.files), false);
-        for MatchedFile { path, stamp, .. } in &listing {
-            if self.files.contains_key(path) {
+    /// Takes a new listing. Returns the files that may be open: those that have changed, and those that were open.
+    pub fn on_listing(&mut self, now: Duration, listing: Vec<MatchedFile>) -> Vec<String> {
+        let mut before = std::mem::take(&mut self.files);
+        let mut may_be_open = Vec::new();
+        let mut overwritten = BTreeSet::new();
+        for file in &listing {
+            if self.files.contains_key(&file.path) {
                 continue;
             }
-            let known = before.remove(path);
-            let is_known = known.is_some();
-            let mut file = known.unwrap_or_default();
-            if !is_known || file.stamp != *stamp {
-                // A file that grows may still be in its first write.
-                let is_new_write = file.stamp.inode != stamp.inode || stamp.len <= file.stamp.len;
-                let is_rewrite = file.fresh_since.is_some() && is_new_write;
-                let is_overwrite = is_rewrite || is_known && file.fresh_since.is_none();
-                file.rewrites += u32::from(is_rewrite);
-                file.is_overwritten |= is_overwrite;
-                file.is_recurring |= is_overwrite && !file.is_inherited;
-                file.fresh_since.get_or_insert(now);
-                (file.stamp, file.changed_at, file.is_constant, has_changed) = (*stamp, now, false, true);
+            let mut history = before.remove(&file.path).unwrap_or_default();
+            let was_finished = history.changed_at.is_some() && !history.is_open;
+            let has_changed = history.on_listed(file.stamp, now);
+            if has_changed && was_finished && history.begun_at == now && file.path == file.matched {
+                overwritten.insert(file.path.clone());
             }
-            self.files.insert(path.clone(), file);
+            if history.is_open || has_changed && !self.logs.contains(&file.path) {
+                may_be_open.push(file.path.clone());
+            }
+            self.files.insert(file.path.clone(), history);
+        }
+        self.find_numbered_parts(&overwritten);
+        if self.awaits_first_marker && listing.iter().any(|file| file.is_marker) {
+            self.awaits_first_marker = false;
+            self.rules.has_marker = true;
         }
         self.listing = listing;
-        if has_changed {
-            self.find_constant_files();
+        may_be_open
+    }
+
+    /// A program that finds its files by itself, and overwrites those of an older number, numbers parts and not steps.
+    fn find_numbered_parts(&mut self, overwritten: &BTreeSet<String>) {
+        if self.rules.names_checkpoint || overwritten.is_empty() {
+            return;
         }
-        has_changed
+        let saves = find_saves(&self.listing, &self.rules);
+        let mut older_files = saves.iter().skip(1).flat_map(|save| &save.files);
+        self.rules.numbers_are_parts |= older_files.any(|file| overwritten.contains(&file.path));
     }
 
-    /// Notes a request to save. The program may be stopped after its first generation, so that gets longer to grow.
-    pub fn on_asked(&mut self, grace: Duration) {
-        self.first_rest = (grace / 3).clamp(FIRST_REST, DOUBT_TIMEOUT);
-    }
-
-    /// The files that are in their first write while another one is written anew again and again without a generation.
-    pub fn files_left_behind(&self) -> Vec<String> {
-        let is_stuck = self.files.values().any(|it| it.rewrites >= 2 * REWRITES_FOR_CONSTANT);
-        let behind =
-            self.files.iter().filter(|(_, it)| is_stuck && it.fresh_since.is_some() && it.rewrites == 0);
-        behind.map(|(path, _)| path.clone()).collect()
-    }
-
-    /// Whether a file has changed since the last generation.
-    pub fn has_fresh_files(&self) -> bool {
-        self.files.values().any(|it| it.fresh_since.is_some())
-    }
-
-    fn groups(&self) -> Vec<FileGroup<'_>> {
-        // A program that finds its files by itself, and reuses numbered names, numbers parts and not steps.
-        let is_reused = |it: &MatchedFile| {
-            self.files[&it.path].is_recurring && it.variable_text.contains(|it: char| it.is_ascii_digit())
-        };
-        group_files(
-            &self.listing,
-            &self.rules,
-            self.rules.names_checkpoint || !self.listing.iter().any(is_reused),
-        )
-    }
-
-    fn find_constant_files(&mut self) {
-        let has_moved_on = |group: &FileGroup<'_>| {
-            group.matches_by_rank().is_empty()
-                && group.files.iter().any(|it| self.files[&it.path].rewrites >= REWRITES_FOR_CONSTANT)
-        };
-        let files = self.groups().into_iter().filter(has_moved_on).flat_map(|group| group.files);
-        for path in files.filter(|it| it.rank.is_none()).map(|it| it.path.clone()).collect::<Vec<_>>() {
-            self.files.entry(path).and_modify(|it| it.is_constant = it.fresh_since.is_none());
-        }
-    }
-
-    /// The complete generations that are newer than the last, the newest first. With `is_final` the program has exited
-    /// in order, so that waiting would change nothing.
-    pub fn complete_generations(&self, now: Duration, is_final: bool) -> Vec<Generation> {
-        let mut groups = self.groups();
-        groups.sort_by_key(|group| Reverse(group.modified_ns()));
-        let complete = |(at, group): (usize, &FileGroup<'_>)| {
-            let (generation, due) = self.generation_and_due_time(group, at == 0)?;
-            (is_final || due <= now).then_some(generation)
-        };
-        groups.iter().enumerate().filter_map(complete).collect()
-    }
-
-    /// The files of the newest group, complete or not; with `is_one_group`, all files.
-    pub fn newest_paths(&self, is_one_group: bool) -> Vec<String> {
-        let files = match is_one_group || self.listing.is_empty() {
-            true => self.listing.iter().collect(),
-            false => {
-                let newest = self.groups().into_iter().max_by_key(FileGroup::modified_ns);
-                newest.map(|group| group.files).unwrap_or_default()
-            }
-        };
-        files.into_iter().map(|it| it.path.clone()).collect()
-    }
-
-    /// All files as one generation, if each pattern has a match and one has changed.
-    pub fn all_files(&self) -> Option<Generation> {
-        let names = vec![self.listing.first()?.matched.clone()];
-        let is_complete =
-            self.has_fresh_files() && self.has_all_patterns(&self.listing.iter().collect::<Vec<_>>());
-        is_complete.then(|| Generation { files: self.listing.clone(), names })
-    }
-
-    fn has_all_patterns(&self, files: &[&MatchedFile]) -> bool {
-        self.rules.is_per_rank.iter().enumerate().all(|(pattern, is_per_rank)| {
-            let ranks: BTreeSet<_> =
-                files.iter().filter(|it| it.pattern == pattern).map(|it| it.rank).collect();
-            if *is_per_rank {
-                (0..self.rules.ranks).all(|rank| ranks.contains(&Some(rank)))
-            } else {
-                !ranks.is_empty()
-            }
-        })
-    }
-
-    /// A group as a generation, and the time from which it is complete if it stays as it is. `None` if it never is.
-    fn generation_and_due_time(
-        &self,
-        group: &FileGroup<'_>,
-        is_newest: bool,
-    ) -> Option<(Generation, Duration)> {
-        let histories = || group.files.iter().map(|it| &self.files[&it.path]);
-        let anchors = || group.files.iter().filter(|it| it.pattern == 0);
-        anchors().find(|it| self.files[&it.path].fresh_since.is_some())?;
-        let begun = histories().filter_map(|it| it.fresh_since).min()?;
-        let changed = histories().map(|it| it.changed_at).max()?;
-        let is_stale = |file: &MatchedFile| {
-            self.files[&file.path].fresh_since.is_none() && !self.files[&file.path].is_constant
-        };
-        let stale: Vec<_> = group.files.iter().filter(|it| is_stale(it)).collect();
-        let is_overwritten = histories().any(|it| it.is_overwritten);
-        if !self.has_all_patterns(&group.files) || stale.iter().any(|it| is_overwritten || it.rank.is_some())
-        {
-            return None;
-        }
-        let (last, last_at) =
-            self.last.as_ref().map_or((None, Duration::ZERO), |(last, at)| (Some(last), *at));
-        let adds_to_last = begun < last_at + DOUBT_TIMEOUT
-            && stale.iter().all(|it| last.is_some_and(|last| last.files.contains(it)));
-        let has_leftovers = !stale.is_empty() && !adds_to_last;
-        let is_kept = |it: &&&MatchedFile| {
-            !(has_leftovers
-                && self.rules.names_checkpoint
-                && it.pattern == 0
-                && it.path == it.matched
-                && is_stale(it))
-        };
-        let by_rank = group.matches_by_rank();
-        let has_all_ranks = by_rank.len() >= self.rules.ranks as usize;
-        // Files that are written together are those of the ranks; others are written in turn.
-        let is_together = stale.is_empty() && 2 * (changed - begun) < begun - last_at.min(begun);
-        let names = match has_all_ranks && (self.rules.is_per_rank[0] || is_together) {
-            true => by_rank.values().map(|it| (*it).to_owned()).collect(),
-            false => vec![anchors().max_by_key(|it| it.stamp.modified_ns)?.matched.clone()],
-        };
-        let generation =
-            Generation { files: group.files.iter().filter(is_kept).map(|it| (*it).clone()).collect(), names };
-        if generation.bytes() == 0
-            || generation.modified_ns().max() < last.and_then(|it| it.modified_ns().max())
-        {
-            return None;
-        }
-        let is_doubtful = has_leftovers
-            || !by_rank.is_empty() && !has_all_ranks && !is_overwritten
-            || last.is_some_and(|last| {
-                generation.files.len() < last.files.len() || generation.bytes() < last.bytes() / 4 * 3
-            });
-        let may_grow = |it: &&MatchedFile| {
-            it.path != it.matched || !self.rules.names_checkpoint && !it.variable_text.is_empty()
-        };
-        let rewrites = histories().map(|it| it.rewrites).max()?;
-        let mut rest = match last {
-            _ if rewrites >= REWRITES_WITHOUT_REST && group.files.len() == 1 => Duration::ZERO,
-            _ if rewrites >= REWRITES_FOR_CONSTANT => SHORT_REST,
-            Some(last) if last.bytes() == generation.bytes() => SHORT_REST,
-            None if is_newest && !has_all_ranks && !is_overwritten && group.files.iter().any(may_grow) => {
-                self.first_rest
-            }
-            _ => REST,
-        };
-        if self.has_missed_one || rewrites > 0 {
-            // The files may be of two generations. They then rest for less time than lies between them.
-            let fresh = || histories().filter(|it| it.fresh_since.is_some()).map(|it| it.changed_at);
-            rest = rest.max(changed - fresh().min()?);
-        }
-        Some((generation, (changed + rest).max(if is_doubtful { begun + DOUBT_TIMEOUT } else { begun })))
-    }
-
-    pub fn on_stored(&mut self, now: Duration, generation: Generation) {
-        let (paths, newest): (BTreeSet<_>, _) =
-            (generation.files.iter().map(|it| &it.path).collect(), generation.modified_ns().max());
-        for (path, file) in &mut self.files {
-            file.is_inherited &= !paths.contains(path);
-            if paths.contains(path) || Some(file.stamp.modified_ns) < newest {
-                (file.fresh_since, file.rewrites) = (None, 0);
+    /// Takes the result of a search for writers, made while the program ran. `is_sure` is false if a writer may run on
+    /// another node.
+    pub fn on_searched(&mut self, searched: &[String], open: &BTreeSet<String>, is_sure: bool) {
+        for path in searched {
+            if let Some(history) = self.files.get_mut(path) {
+                history.on_searched(open.contains(path), is_sure);
             }
         }
-        (self.last, self.has_missed_one) = (Some((generation, now)), false);
     }
 
-    /// Handles a generation that was overwritten while it was being stored.
-    pub fn on_missed(&mut self) {
-        self.has_missed_one = true;
+    /// Notes a request to save, or a stop signal. With `grace`, the stop waits for the save.
+    pub fn on_asked(&mut self, now: Duration, grace: Option<Duration>) {
+        let interrupts_save = match self.request {
+            Some(earlier) => earlier.interrupts_save,
+            None => !self.judge(now, None).unfinished.is_empty(),
+        };
+        self.request = Some(SaveRequest { at: now, grace, interrupts_save });
+    }
+
+    /// Whether the program has saved several times without its marker, so that dc does without that.
+    pub fn lacks_marker(&self) -> bool {
+        self.awaits_first_marker && !self.rules.has_marker
+    }
+
+    /// Judges the last listing. With `exit`, that was made after the program's end.
+    pub fn judge(&mut self, now: Duration, exit: Option<ProgramExit>) -> Verdict {
+        if !self.files.values().any(FileHistory::is_fresh) {
+            return Verdict::default();
+        }
+        self.find_logs();
+        if self.awaits_first_marker && self.rules.has_marker {
+            self.rules.has_marker = !self.has_saved_often();
+        }
+        let saves = self.fresh_saves();
+        let Some(newest) = saves.first() else { return Verdict::default() };
+        let progress = self.progress(newest);
+        let is_whole = match exit {
+            Some(exit) => progress.is_whole_at_exit(now, exit),
+            None => progress.due_time().is_some_and(|due| due <= now),
+        };
+        let has_restart_file = progress.has_restart_file();
+        let mut verdict =
+            Verdict { has_answered: has_restart_file && progress.is_answer(), ..Verdict::default() };
+        if has_restart_file || saves.len() > 1 {
+            let written = saves.iter().flat_map(|save| self.written_files(save));
+            verdict.first_save_ns = written.map(|written| written.file.stamp.modified_ns).min();
+        }
+        if !is_whole && progress.is_being_written(now) {
+            verdict.unfinished = progress.unfinished_files();
+        }
+        verdict.has_finished_save = saves.len() > 1 || has_restart_file && verdict.unfinished.is_empty();
+        if is_whole {
+            verdict.whole = Some(self.generation(&saves, None));
+            return verdict;
+        }
+        verdict.is_saving = match saves.len() < SAVES_WITHOUT_REST {
+            true => progress.may_be_cut_by_stop(now),
+            false => !verdict.unfinished.is_empty(),
+        };
+        verdict.whole = self.save_before_newest(&saves);
+        verdict
+    }
+
+    /// A save is finished once the program has begun the next.
+    fn save_before_newest(&self, saves: &[Save<'_>]) -> Option<Generation> {
+        let before = saves.get(1)?;
+        let next_begun_ns = saves[0].files.iter().map(|file| file.stamp.modified_ns).min()?;
+        let is_finished = !self.may_be_part(before) && before.modified_ns() <= next_begun_ns;
+        if is_finished && self.progress(before).may_be_whole() {
+            return Some(self.generation(&saves[1..], Some(next_begun_ns)));
+        }
+        None
+    }
+
+    /// Whether the number of these files may count the parts of one save, as in `shard1` and `shard2`.
+    fn may_be_part(&self, save: &Save<'_>) -> bool {
+        !self.rules.names_checkpoint && save.is_plain() && !save.files.iter().any(|file| file.is_marker)
+    }
+
+    fn has_saved_often(&self) -> bool {
+        let saves = self.fresh_saves();
+        let apart = saves.iter().filter(|save| !self.may_be_part(save));
+        apart.count() > 1 || saves.first().is_some_and(|save| self.progress(save).has_saved_often())
+    }
+
+    /// Finds the logs, and leaves the open ones out of the listing.
+    fn find_logs(&mut self) {
+        let mut closed = Vec::new();
+        for file in &self.listing {
+            let history = &self.files[&file.path];
+            if history.changed_at.is_some() && !history.is_open && !history.is_appended() {
+                closed.push((history.begun_at, file));
+            }
+        }
+        let newest = closed.into_iter().max_by_key(|(begun_at, file)| (*begun_at, file.stamp.modified_ns));
+        let largest_len = self.listing.iter().map(|file| file.stamp.len).max().unwrap_or(0);
+        let mut logs = BTreeSet::new();
+        for file in self.listing.iter().filter(|file| !file.is_named && !file.is_marker) {
+            let history = &self.files[&file.path];
+            let is_log = match newest {
+                _ if !history.is_open => {
+                    history.is_appended() && 2 * file.stamp.len < largest_len && !file.has_numbered_match()
+                }
+                _ if self.logs.contains(&file.path) => true,
+                Some((begun_at, other)) if !self.known_forms.contains(&form(&file.path)) => {
+                    history.begun_at + REST < begun_at || stands_apart(file, other)
+                }
+                _ => false,
+            };
+            if is_log {
+                logs.insert(file.path.clone());
+            }
+        }
+        self.logs.retain(|path| self.files.get(path).is_some_and(|history| history.is_open));
+        self.logs.extend(logs);
+        self.listing.retain(|file| !(self.logs.contains(&file.path) && self.files[&file.path].is_open));
+    }
+
+    fn written_files<'a>(&'a self, save: &Save<'a>) -> Vec<WrittenFile<'a>> {
+        let mut written = Vec::new();
+        let markers = save.companions.iter().filter(|file| file.is_marker);
+        for file in save.files.iter().chain(markers) {
+            let history = &self.files[&file.path];
+            if history.is_fresh() && !self.logs.contains(&file.path) {
+                written.push(WrittenFile {
+                    file,
+                    history,
+                    is_known: self.known_forms.contains(&form(&file.path)),
+                });
+            }
+        }
+        written
+    }
+
+    /// The saves that the program has written to since the last generation, the newest first.
+    fn fresh_saves(&self) -> Vec<Save<'_>> {
+        let is_written =
+            |file: &&MatchedFile| self.files[&file.path].is_fresh() && !self.logs.contains(&file.path);
+        let mut saves = find_saves(&self.listing, &self.rules);
+        saves.retain(|save| save.files.iter().any(is_written));
+        saves
+    }
+
+    fn progress<'a>(&'a self, save: &'a Save<'a>) -> SaveProgress<'a> {
+        SaveProgress::new(&self.rules, save, self.written_files(save), self.last.as_ref(), self.request)
+    }
+
+    /// The files to store for the first of these saves. `until_ns` is the time at which a later one began.
+    fn generation(&self, saves: &[Save<'_>], until_ns: Option<i128>) -> Generation {
+        let save = &saves[0];
+        let until_ns = until_ns.unwrap_or(save.modified_ns() + REST.as_nanos() as i128);
+        let mut files = save.files.clone();
+        for file in &save.companions {
+            let is_of_this_save = file.stamp.modified_ns <= until_ns && !self.files[&file.path].is_open;
+            if is_of_this_save || file.pattern > 0 {
+                files.push(file);
+            }
+        }
+        if self.may_be_part(save) {
+            files.extend(saves[1..].iter().flat_map(|part| &part.files));
+        }
+        let own_last = self.last.as_ref().filter(|last| !last.is_from_earlier_job());
+        Generation::from_files(files, save.names(&self.rules, own_last))
+    }
+
+    /// The files that are appended to, and may grow while a generation is copied.
+    pub fn logs(&self) -> &BTreeSet<String> {
+        &self.logs
+    }
+
+    /// Notes that another node has found a file of this generation open.
+    pub fn on_open_elsewhere(&mut self, generation: &Generation) {
+        let mut paths: Vec<String> = generation.files.iter().map(|file| file.path.clone()).collect();
+        paths.retain(|path| self.files[path].is_fresh() && !self.logs.contains(path));
+        self.on_searched(&paths, &paths.iter().cloned().collect(), false);
+    }
+
+    /// When a file other than a log has last changed.
+    pub fn changed_at(&self) -> Option<Duration> {
+        let others = self.files.iter().filter(|(path, _)| !self.logs.contains(*path));
+        others.filter_map(|(_, history)| history.changed_at).max()
+    }
+
+    /// Whether a generation was written after the last request, and is the program's newest save.
+    pub fn is_answer(&self, generation: &Generation) -> bool {
+        let Some(request) = self.request else { return false };
+        let stored = generation.by_path();
+        let is_stored = |file: &&MatchedFile| file.is_empty_directory || stored.contains_key(&*file.path);
+        match self.fresh_saves().first() {
+            Some(newest) => newest.files.iter().all(is_stored) && Some(request.at) <= self.changed_at(),
+            None => false,
+        }
+    }
+
+    pub fn on_stored(&mut self, generation: Generation) {
+        if self.is_answer(&generation) {
+            self.request = None;
+        }
+        let newest_ns = generation.modified_ns();
+        let stored = generation.by_path();
+        for (path, history) in &mut self.files {
+            let is_stored = stored.contains_key(path.as_str());
+            if is_stored && !self.logs.contains(path) {
+                self.known_forms.insert(form(path));
+            }
+            if is_stored || history.stamp.modified_ns < newest_ns && !history.is_open {
+                history.writes = 0;
+            }
+        }
+        self.last = Some(generation);
+    }
+}
+
+/// Whether a closed file shows that an open one is no part of its save: it is that save's marker, or lies in a numbered
+/// directory of another kind.
+fn stands_apart(open: &MatchedFile, closed: &MatchedFile) -> bool {
+    if open.has_numbered_match() {
+        return false;
+    }
+    match closed.numbered_directory() {
+        Some(directory) => open.numbered_directory().map(form) != Some(form(directory)),
+        None => closed.is_marker,
     }
 }
 

@@ -1,81 +1,234 @@
 //! Programs that write restart files in virtual time.
 
+use super::super::test_files::TestFiles;
 use super::*;
 
-/// Plays writes of the form `MS:NAME[=BYTES]` for 30 s, with a listing every 50 ms. A name is the text of a wildcard,
-/// then `@RANK` for `%t`. Returns each generation as its files with the times of their writes, and its names after `>`.
-fn stored(ranks: u32, names_checkpoint: bool, writes: &str) -> Vec<String> {
-    let rules = GenerationRules { is_per_rank: vec![writes.contains('@')], ranks, names_checkpoint };
-    let (mut tracker, mut files, mut stored) =
-        (GenerationTracker::new(rules, Vec::new()), BTreeMap::new(), Vec::new());
-    for ms in (0..30_000).step_by(50) {
-        for write in writes.split(' ').filter_map(|it| it.strip_prefix(&format!("{ms}:"))) {
-            let (name, len) = write.split_once('=').unwrap_or((write, "100"));
-            let (text, rank) =
-                name.split_once('@').map_or((name, None), |(text, rank)| (text, rank.parse().ok()));
-            let stamp = FileStamp { inode: 1, len: len.parse().unwrap(), modified_ns: ms.into() };
-            let (path, matched, variable_text) = (name.to_owned(), name.to_owned(), text.to_owned());
-            files.insert(name, MatchedFile { path, matched, pattern: 0, rank, variable_text, stamp });
+const LISTING_MS: u64 = 50;
+
+/// Plays a program's actions, with a listing every 50 ms. An action is `MS:PATH[=BYTES]`, which leaves the file open if
+/// it ends in `+`, or `MS:stop` for a request to save before a stop with a grace of 30 s.
+struct Player {
+    files: TestFiles,
+    tracker: GenerationTracker,
+    open: BTreeSet<String>,
+    /// Each generation as `MS:PATHS`, with its names after `>` if the program is told them.
+    stored: Vec<String>,
+    verdict: Verdict,
+    now: Duration,
+}
+
+impl Player {
+    fn play(options: &str, actions: &str, end_ms: u64) -> Self {
+        let files = TestFiles::new(options);
+        let tracker = GenerationTracker::new(files.rules(), Vec::new(), None);
+        let verdict = Verdict::default();
+        let mut player =
+            Self { files, tracker, open: BTreeSet::new(), stored: Vec::new(), verdict, now: Duration::ZERO };
+        for ms in (0..=end_ms).step_by(LISTING_MS as usize) {
+            player.now = Duration::from_millis(ms);
+            let prefix = format!("{ms}:");
+            actions
+                .split(' ')
+                .filter_map(|action| action.strip_prefix(&prefix))
+                .for_each(|action| player.act(action));
+            player.look();
         }
-        let now = Duration::from_millis(ms);
-        tracker.on_listing(now, files.values().cloned().collect());
-        if let Some(generation) = tracker.complete_generations(now, false).into_iter().next() {
-            let files: Vec<_> =
-                generation.files.iter().map(|it| format!("{}:{}", it.stamp.modified_ns, it.path)).collect();
-            let names =
-                if names_checkpoint { format!(">{}", generation.names.join(",")) } else { String::new() };
-            stored.push(files.join(" ") + &names);
-            tracker.on_stored(now, generation);
+        player
+    }
+
+    fn act(&mut self, action: &str) {
+        if action == "stop" {
+            return self.tracker.on_asked(self.now, Some(Duration::from_secs(30)));
+        }
+        let write = action.trim_end_matches('+');
+        let (path, len) = write.split_once('=').unwrap_or((write, "100"));
+        self.files.write(path, len.parse().unwrap(), self.now.as_millis() as u64);
+        if write == action {
+            self.open.remove(path);
+        } else {
+            self.open.insert(path.to_owned());
         }
     }
-    stored
+
+    fn look(&mut self) {
+        let may_be_open = self.tracker.on_listing(self.now, self.files.list());
+        self.tracker.on_searched(&may_be_open, &self.open, true);
+        self.verdict = self.tracker.judge(self.now, None);
+        let Some(generation) = self.verdict.whole.take() else { return };
+        let mut line = format!("{}:{}", self.now.as_millis(), paths(&generation.files));
+        if self.files.rules().names_checkpoint {
+            line += &format!(">{}", generation.names.join(","));
+        }
+        self.stored.push(line);
+        self.tracker.on_stored(generation);
+        self.verdict = self.tracker.judge(self.now, None);
+    }
+
+    /// Ends the program right after these writes, which no search for writers sees.
+    fn end(mut self, writes: &str, exit: Option<ProgramExit>) -> Verdict {
+        self.now += Duration::from_millis(10);
+        writes.split_whitespace().for_each(|write| self.act(write));
+        self.tracker.on_listing(self.now, self.files.list());
+        self.tracker.judge(self.now, exit)
+    }
+}
+
+fn paths(files: &[MatchedFile]) -> String {
+    files.iter().map(|file| &*file.path).collect::<Vec<_>>().join(" ")
+}
+
+fn stored(options: &str, actions: &str) -> Vec<String> {
+    Player::play(options, actions, 60_000).stored
+}
+
+/// The files that count as being written if the program is killed at this time, after some last writes.
+fn unfinished(options: &str, actions: &str, kill_ms: u64, last_writes: &str) -> String {
+    paths(&Player::play(options, actions, kill_ms).end(last_writes, None).unfinished)
 }
 
 #[test]
-fn file_that_never_rests_is_stored() {
-    let writes: Vec<String> = (0..20).map(|at| format!("{}:state", at * 50)).collect();
-    assert_eq!(stored(1, false, &writes.join(" ")), ["400:state", "850:state", "950:state"]);
+fn a_marker_makes_a_save_whole_at_once_and_nothing_else_does() {
+    let actions = "0:c1/a 20000:c1/b 20100:c1/end=0 30000:c2/a 30050:c2/b";
+    assert_eq!(stored("c* done=end", actions), ["20100:c1/a c1/b c1/end"]);
+    assert_eq!(unfinished("c* done=end", actions, 59_000, ""), "c2/a c2/b");
+    let in_place = "0:d/a 0:d/b 50:d/end 1000:d/a 9000:d/b 9050:d/end 12000:d/a";
+    assert_eq!(stored("d done=end", in_place), ["50:d/a d/b d/end", "9050:d/a d/b d/end"]);
+    assert_eq!(unfinished("d done=end", in_place, 59_000, ""), "d/a");
+    assert_eq!(
+        stored("c* done=latest", "0:c1/a 5000:latest 6000:c2/a 9000:latest"),
+        ["5000:c1/a latest", "9000:c2/a latest"]
+    );
+    assert_eq!(stored("c* done=end.%t ranks=2", "0:c1/a 50:c1/end.0 9000:c1/end.1").len(), 1);
+}
+
+#[test]
+fn a_marker_that_never_appears_is_done_without() {
+    let player = Player::play("c* done=typo", "0:c1/a 3000:c2/a", 9000);
+    assert!(player.tracker.lacks_marker());
+    assert_eq!(player.stored, ["3000:c1/a", "5000:c2/a"]);
+}
+
+#[test]
+fn a_save_that_is_still_changing_is_not_stored() {
+    let slow: Vec<String> = (0..16).map(|part| format!("{}:c1/s{part}", part * 1000)).collect();
+    let generations = stored("c*", &slow.join(" "));
+    assert!(generations.len() == 1 && generations[0].starts_with("17000:"), "{generations:?}");
+    assert_eq!(stored("c*", "0:c1/a 0:c1/b 5000:c2/a 45000:c2/b").len(), 2);
+    assert_eq!(stored("state", "0:state=0+ 9000:state"), ["11000:state"]);
+    assert_eq!(stored("state", "0:state=10 1000:state=20 2000:state=30"), ["4000:state"]);
+}
+
+#[test]
+fn a_save_with_fewer_files_is_whole_once_the_next_begins() {
+    assert_eq!(
+        stored("c*", "0:c1/a 0:c1/best 5000:c2/a 9000:c3/a"),
+        ["2000:c1/a c1/best", "9000:c2/a", "11000:c3/a"]
+    );
+}
+
+#[test]
+fn a_stop_waits_for_the_save_as_long_as_its_end_is_unknown() {
+    let first = "0:c1/a 0:c1/b 5000:stop 5100:c2/a";
+    assert_eq!(stored("c*", &format!("{first} 25000:c2/b"))[1], "35000:c2/a c2/b");
+    assert_eq!(stored("c*", &format!("{first} 5200:c2/b"))[1], "7200:c2/a c2/b");
+    assert_eq!(stored("c*", "0:stop 100:c1/a 12000:c1/b")[0], "35800:c1/a c1/b");
+    assert_eq!(stored("c*", "0:stop 100:c1/a"), ["27000:c1/a"]);
+    assert_eq!(stored("state", "0:stop 100:state"), ["10100:state"]);
+    assert_eq!(unfinished("c*", "0:stop 100:c1/a 29500:c1/b", 30_000, ""), "c1/a c1/b");
+}
+
+#[test]
+fn a_stop_signal_waits_only_while_a_save_may_be_written() {
+    let is_saving = |options, actions, at_ms| Player::play(options, actions, at_ms).verdict.is_saving;
+    assert!(is_saving("c*", "0:c1/a", 1000) && !is_saving("c*", "0:c1/a", 2000));
+    assert!(is_saving("state", "0:state 5000:state=1+", 9000));
+    assert!(!is_saving("out", "0:out/log=1+ 500:out/log=2+", 600));
+    assert!(!is_saving("out", "0:out/log=1 500:out/log=2", 600));
+}
+
+#[test]
+fn a_save_at_the_stop_signal_counts() {
+    let whole = |actions, last_writes, exit| {
+        let verdict = Player::play("c*", actions, 5000).end(last_writes, Some(exit));
+        verdict.whole.map(|generation| paths(&generation.files))
+    };
+    assert_eq!(whole("5000:stop", "c1/a c1/b", ProgramExit::WithError).unwrap(), "c1/a c1/b");
+    assert_eq!(whole("0:c1/a 0:c1/b 5000:stop", "c2/a", ProgramExit::Clean).unwrap(), "c2/a");
+    assert_eq!(whole("0:c1/a 0:c1/b 5000:stop", "c2/a", ProgramExit::WithError), None);
+    assert_eq!(whole("0:c1/a 0:c1/b 4900:c2/a=1+ 5000:stop", "c2/a", ProgramExit::Clean), None);
+}
+
+#[test]
+fn an_open_log_is_no_save() {
+    let inner = "0:out/log=1+ 100:out/c1/a 3000:out/log=2+ 3000:out/c2/a";
+    assert_eq!(stored("out", inner), ["2100:out/c1/a", "5000:out/c1/a out/c2/a"]);
+    assert_eq!(unfinished("out", inner, 3000, "out/log=3+"), "");
+    assert_eq!(stored("d", "0:d/log=1+ 5000:d/state"), ["7000:d/state"]);
+    assert_eq!(stored("d", "0:d/model=1+ 100:d/small 9000:d/model"), ["11000:d/model d/small"]);
+    let only_log = Player::play("out", "0:out/log=1+", 3000).end("", None);
+    assert!(only_log.unfinished.is_empty() && only_log.first_save_ns.is_none());
+}
+
+#[test]
+fn a_log_that_is_closed_after_each_line_keeps_no_save_from_resting() {
+    let lines: Vec<String> = (1..40).map(|line| format!("{}:d/log={line}", line * 500)).collect();
+    assert_eq!(stored("d", &format!("0:d/state=999 {}", lines.join(" "))).len(), 1);
+}
+
+#[test]
+fn a_kill_in_a_save_is_told_from_one_after_it() {
+    assert_eq!(unfinished("state", "0:state 5000:state=90+", 6000, ""), "state");
+    assert_eq!(unfinished("state", "0:state", 6000, "state=40"), "state");
+    assert_eq!(unfinished("state", "0:state", 6000, "state=90"), "");
+    assert_eq!(unfinished("state", "0:state 5000:state=40+", 6000, "state=97"), "");
+    assert_eq!(unfinished("state", "0:state 5000:state=40", 5500, ""), "");
+    assert_eq!(unfinished("c*", "0:c1/a 0:c1/b 5000:c2/a", 6000, ""), "c2/a");
+    assert_eq!(unfinished("c*", "0:c1/a 0:c1/b 5000:c2/a", 9000, ""), "");
+    assert_eq!(unfinished("out", "0:out/c1/a 0:out/c1/b", 6000, "out/c2/=0"), "out/c2");
+    assert_eq!(unfinished("d", "0:d/model 500:d/optimizer 9000:d/model", 9300, ""), "d/model");
+    assert_eq!(unfinished("d", "0:d/last 0:d/best 9000:d/last", 9500, ""), "");
+    assert_eq!(unfinished("{a,b}", "0:a 3000:b 6000:a", 6000, ""), "");
+    assert_eq!(unfinished("state", "0:state+ 3000:state+", 6000, ""), "");
+}
+
+#[test]
+fn a_file_that_never_rests_is_stored() {
+    let writes: Vec<String> = (0..6).map(|at| format!("{}:state", at * 50)).collect();
+    assert_eq!(stored("state", &writes.join(" ")), ["100:state", "250:state"]);
 }
 
 #[test]
 fn numbered_and_alternating_files_are_generations_of_their_own() {
-    assert_eq!(stored(4, true, "500:1 900:2 1300:3"), ["500:1>1", "900:2>2", "1300:3>3"]);
-    assert_eq!(stored(1, false, "500:100 900:200"), ["500:100", "900:200"]);
-    assert_eq!(stored(4, true, "500:a 900:b 1300:a"), ["500:a>a", "900:b>b", "1300:a>a"]);
-    assert_eq!(stored(2, true, "500:0 1000:1 1500:0 2000:1"), ["500:0 1000:1>1", "1500:0 2000:1>1"]);
+    assert_eq!(stored("r* told ranks=4", "500:r5 900:r6 1300:r7"), ["900:r5>r5", "1100:r6>r6", "1500:r7>r7"]);
+    assert_eq!(stored("{a,b} told", "0:a 3000:b 6000:a"), ["2000:a>a", "5000:b>b", "6200:a>a"]);
+    assert_eq!(stored("r*", "0:r100 5000:r200"), ["2000:r100", "7000:r200"]);
+}
+
+#[test]
+fn numbered_parts_are_one_generation() {
+    let actions = "0:s1 500:s2 1000:s3 9000:s1 9500:s2 20000:s3";
+    let generations = stored("s*", actions);
+    assert!(
+        generations.len() == 2 && generations.iter().all(|line| line.ends_with(":s1 s2 s3")),
+        "{generations:?}"
+    );
 }
 
 #[test]
 fn a_generation_waits_for_the_slowest_rank() {
-    let wanted = ["500:@0 2500:@1>@0,@1", "3000:@0 5000:@1>@0,@1"];
-    assert_eq!(stored(2, true, "500:@0 2500:@1 3000:@0 5000:@1 5500:@0"), wanted);
-    assert_eq!(stored(2, false, "500:0 2500:1 3000:0 5000:1 5500:0"), ["500:0 2500:1", "3000:0 5000:1"]);
-    assert_eq!(stored(2, true, "900:7@1 1000:7@0 2000:8@0 3000:9@0"), ["1000:7@0 900:7@1>7@0,7@1"]);
-    assert_eq!(stored(2, true, "900:10.1 1000:10.0"), ["1000:10.0 900:10.1>10.0,10.1"]);
+    let actions = "0:s.0 9000:s.1 20000:s.0 29000:s.1 40000:s.0";
+    assert_eq!(stored("s.%t ranks=2 told", actions), ["11000:s.0 s.1>s.0,s.1", "29200:s.0 s.1>s.0,s.1"]);
+    assert_eq!(stored("s.* ranks=2 told", "900:s.10.1 1000:s.10.0"), ["3000:s.10.0 s.10.1>s.10.0,s.10.1"]);
 }
 
 #[test]
 fn files_that_are_overwritten_one_by_one_are_never_mixed() {
-    let writes = "500:model 2000:optimizer 3000:model 4500:optimizer 5500:model";
-    assert_eq!(
-        stored(1, false, writes),
-        ["500:model", "500:model 2000:optimizer", "3000:model 4500:optimizer"]
-    );
-    // The second generation is overwritten before it has rested.
-    let writes = "0:@0 50:@1 1000:@0=99 1050:@1=99 1100:@0=99 2000:@0=99 2300:@1=99";
-    assert_eq!(stored(2, false, writes).last().unwrap(), "2000:@0 2300:@1");
+    let actions = "0:d/model 500:d/optimizer 9000:d/model 19000:d/optimizer 50000:d/model";
+    assert_eq!(stored("d", actions), ["2500:d/model d/optimizer", "39000:d/model d/optimizer"]);
 }
 
 #[test]
 fn a_file_that_is_written_only_once_stops_no_generation() {
-    let writes = "0:config 0:state 2000:state 3000:state 4000:state 5000:state";
-    assert_eq!(stored(1, false, writes), ["0:config 0:state", "0:config 4000:state", "0:config 5000:state"]);
-}
-
-#[test]
-fn a_file_that_is_empty_or_short_is_given_time_to_grow() {
-    assert_eq!(
-        stored(1, true, "0:a=0 1000:a 2000:a=40 5000:a 6000:a=40"),
-        ["1000:a>a", "5000:a>a", "6000:a>a"]
-    );
+    assert_eq!(stored("d", "0:d/config 100:d/state 5000:d/state 9000:d/state").len(), 3);
+    assert_eq!(stored("d", "0:d/last 100:d/best 5000:d/last 9000:d/last 13000:d/last 17000:d/last").len(), 3);
 }

@@ -2,33 +2,81 @@
 //! program to save, and their end report for the last generation to be stored.
 
 use super::RESTART_FILES_FENCE_GROUP;
-use super::glob::{ANY_RANK, FileGlob, MatchedFile};
+use super::attempt_link::{AttemptLink, RankEnd, TestOrder, ToWatcher, WatcherEvent};
+use super::glob::{ANY_RANK, FileGlob};
 use super::held_shells::HeldShells;
-use super::watcher::{RestartFileWatcher, ToWatcher, WatcherEvent, WatcherSetup};
+use super::progress::ProgramExit;
+use super::restart_test::{TEST_NOTICE, TestStage};
+use super::restore::{BEGINS_AGAIN_NOTICE, StartPoint};
+use super::watcher::{WatcherSetup, run_watcher};
 use super::watches::{RestartFileWatch, asks_to_terminate};
 use crate::Starter;
 use crate::attempt::state_machine::{AttemptEvent, AttemptState};
 use crate::attempt::stop_plan::{ProcessStopAction, StopPlan};
-use crate::attempt::table::AttemptKey;
+use crate::attempt::table::{AttemptEndReport, AttemptEntry, AttemptKey};
 use crate::gang::{ExchangeWaiter, memfd_with_content};
 use crate::job::nul_byte_error;
+use crate::launch::env::RestartCheckpoint;
 use dc_host::launch::{ProcessLaunchError, ProcessLaunchPlan};
 use dc_host::process::syscalls::{ProcessTermination, WaitTarget, reap, signal_process};
 use dc_host::process::tree;
 use dc_model::job::{CHECKPOINT_PLACEHOLDER, RestartFileOptions, SaveMethod};
-use dc_model::wire::{AttemptLaunch, FromStarter};
-use dc_model::{CpuSet, LaunchStage, Outcome, Rank, args};
+use dc_model::node::tmpdir::{TMPDIR_VARIABLES, env_value};
+use dc_model::wire::{AttemptLaunch, FileFootprint, FromStarter};
+use dc_model::{Attempt, CpuSet, LaunchStage, Outcome, Rank, Restart, args};
 use nix::errno::Errno;
+use nix::libc::{SIGINT, SIGKILL, SIGTERM};
 use nix::unistd::Pid;
 use std::ffi::{CStr, CString, OsStr};
 use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::time::Duration;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 const SHELL: &CStr = c"/bin/sh";
 
 fn shell_args(command: &str) -> Result<Vec<CString>, ProcessLaunchError> {
     Ok(vec![c"sh".into(), c"-c".into(), CString::new(command).map_err(nul_byte_error)?, c"sh".into()])
+}
+
+/// What a watcher is told of a rank's end, and whether the program may have exited because it was asked to save.
+fn classify_end(
+    watch: &mut RestartFileWatch,
+    options: &RestartFileOptions,
+    entry: &AttemptEntry,
+    key: AttemptKey,
+    report: AttemptEndReport,
+) -> (RankEnd, bool) {
+    let signal = report.outcome.signal();
+    let is_stopped = report.stopped || entry.is_over_time_limit;
+    // The signal has gone only to processes that catch it, and 128 plus its number is their usual status.
+    let is_exit_by_request = matches!(report.outcome, Outcome::Exited(_))
+        && signal.map(SaveMethod::Signal) == options.save_by
+        && (!report.stopped || watch.deferred_stops.contains(&key));
+    let is_killed = entry.was_killed || report.outcome == Outcome::OutOfMemory;
+    let is_by_signal = signal.is_some() && !watch.has_ended_shells && !is_exit_by_request;
+    let is_on_request = watch.may_exit_on_request(options) && !is_killed && !is_by_signal;
+    let is_by_stop_signal = is_stopped && matches!(signal.map(i32::from), Some(SIGTERM | SIGINT));
+    let is_clean = report.outcome.is_success() || signal.is_some() || entry.is_over_time_limit;
+    let end = if is_killed || is_by_signal && !is_by_stop_signal {
+        let is_from_outside =
+            !is_stopped && matches!(signal.map(i32::from), Some(SIGKILL | SIGTERM | SIGINT));
+        if is_from_outside || report.outcome == Outcome::OutOfMemory {
+            RankEnd::Killed
+        } else {
+            RankEnd::Failed
+        }
+    } else if is_on_request || is_stopped {
+        RankEnd::Exited(if is_clean { ProgramExit::Clean } else { ProgramExit::WithError })
+    } else if report.outcome.is_success() {
+        RankEnd::Finished
+    } else if watch.ranks == 1 {
+        RankEnd::Exited(ProgramExit::WithError)
+    } else {
+        // The other ranks are stopped only once this end is reported, so it cannot wait for theirs.
+        RankEnd::Failed
+    };
+    (end, is_on_request)
 }
 
 impl Starter {
@@ -62,10 +110,15 @@ impl Starter {
             .find_map(|it| str::from_utf8(it.strip_prefix(b"DC_CHECKPOINT_INTERVAL=")?).ok()?.parse().ok());
         let interval = interval.or(options.interval_s.map(f64::from)).filter(|_| options.save_by.is_some());
         Some(WatcherSetup {
-            key: keys[0],
-            options: options.clone(),
-            patterns: options.patterns.iter().filter(|_| is_leader).map(expand).collect(),
+            options: RestartFileOptions {
+                patterns: options.patterns.iter().map(expand).collect(),
+                done_pattern: options.done_pattern.as_ref().map(expand),
+                ..options.clone()
+            },
+            is_leader,
             cwd: OsStr::from_bytes(&hello.cwd).into(),
+            tmpdir: env_value(&hello.env, TMPDIR_VARIABLES[0])
+                .map(|path| String::from_utf8_lossy(path).into_owned()),
             spool: job.spool.clone(),
             job: job.uuid,
             attempt: launch.attempt,
@@ -75,7 +128,7 @@ impl Starter {
             has_unseen_writers: self.is_script()
                 && args::variable_value(&launch.args, "SLURM_JOB_NUM_NODES").is_some_and(|it| it != "1"),
             origin: first.restart_checkpoint.as_ref().map(|it| (it.from, it.path.clone())),
-            first_listing: self.file_watches.first_listings.get(&launch.subtask).cloned(),
+            resume_before: launch.resume_before,
             save_interval: interval.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
             grace: job.grace,
         })
@@ -84,30 +137,50 @@ impl Starter {
     /// Starts the watcher of attempts whose checkpoint is picked. Returns whether their launch has to wait for it.
     pub(crate) fn watch_restart_files(&mut self, keys: &[AttemptKey]) -> bool {
         let Some(setup) = self.watcher_setup(keys) else { return false };
-        let ((watcher, inbox), events) = (std::sync::mpsc::channel(), self.lookups.helper_events.clone());
-        let (is_leader, grace) = (!setup.patterns.is_empty(), setup.grace);
-        let thread = std::thread::Builder::new().name("restart files".to_owned());
-        let started = thread.spawn(move || RestartFileWatcher::run(setup, inbox, events));
-        if let Err(error) = &started {
-            self.control.send_notice(format!("cannot start a thread for restart files: {error}"));
-        }
-        let (watcher, has_restore_failed) = (started.is_ok().then_some(watcher), started.is_err());
-        self.file_watches.add(RestartFileWatch {
+        let (watcher, inbox) = std::sync::mpsc::channel();
+        let events = self.lookups.helper_events.clone();
+        let link = AttemptLink::new(keys[0], inbox, events, setup.has_other_nodes, setup.grace);
+        let mut watch = RestartFileWatch {
             keys: keys.to_vec(),
-            is_leader,
-            grace,
-            watcher,
-            has_restore_failed,
+            is_leader: setup.is_leader,
+            ranks: setup.ranks,
+            grace: setup.grace,
+            test: TestStage::at_start(&setup),
             ..Default::default()
-        });
-        started.is_ok()
+        };
+        if self.is_script() {
+            watch.early_script_lines = Some(Vec::new());
+        } else if setup.ranks == 1 {
+            watch.subject = format!("subtask {}: ", setup.subtasks[0]);
+        }
+        let thread = std::thread::Builder::new().name("restart files".to_owned());
+        match thread.spawn(move || run_watcher(&setup, link)) {
+            Ok(_) => watch.watcher = Some(watcher),
+            Err(error) => {
+                self.control.send_notice(format!("cannot start a thread for restart files: {error}"));
+                watch.has_restore_failed = true;
+            }
+        }
+        let is_started = watch.watcher.is_some();
+        self.file_watches.add(watch);
+        is_started
     }
 
     pub(crate) fn on_watcher_event(&mut self, first_key: AttemptKey, event: WatcherEvent) {
         let Some(watch) = self.file_watches.by_first_key(first_key) else { return };
         let keys = watch.keys.clone();
         match event {
-            WatcherEvent::Ready(names, listing) => self.on_files_restored(keys[0], names, listing),
+            WatcherEvent::Ready(start) => self.on_files_restored(&keys, start),
+            WatcherEvent::Notice(text) => {
+                let notice = format!("{}{text}", watch.subject);
+                watch.begins_again |=
+                    watch.early_script_lines.is_some() && text.contains(BEGINS_AGAIN_NOTICE);
+                match &mut watch.early_script_lines {
+                    Some(lines) => lines.push(text),
+                    None => self.write_to_script_stderr(keys[0], &text),
+                }
+                self.control.send_notice(notice);
+            }
             WatcherEvent::Exchange(bytes) => {
                 let nodes = self.gang.as_ref().map_or(1, |gang| gang.rank_and_node_counts().1);
                 self.start_exchange(ExchangeWaiter::RestartFiles, RESTART_FILES_FENCE_GROUP, nodes, bytes);
@@ -117,18 +190,34 @@ impl Starter {
                 watch.has_ended_shells = true;
                 shells.terminate();
             }
-            WatcherEvent::Stored { step, is_answer } => {
-                watch.has_stored = true;
-                if is_answer {
-                    watch.on_answered();
-                }
-                self.report_stored_files(&keys, step);
-                if is_answer {
+            WatcherEvent::Saving(is_saving) => {
+                let was_saving = std::mem::replace(&mut watch.is_saving, is_saving);
+                if was_saving && !is_saving && !watch.is_awaiting_save() {
                     self.end_wait_for_save(keys[0]);
                 }
             }
-            WatcherEvent::Finished => {
+            WatcherEvent::Stored { step } => self.report_stored_files(&keys, step),
+            WatcherEvent::Answered => {
+                watch.on_answered();
+                self.end_wait_for_save(keys[0]);
+            }
+            WatcherEvent::Test(TestOrder::Prepare) => {
+                watch.test = TestStage::Killing;
+                if watch.is_leader {
+                    let text = format!(
+                        "{TEST_NOTICE}the first generation is stored; the program is killed and restarted"
+                    );
+                    self.on_watcher_event(first_key, WatcherEvent::Notice(text));
+                }
+            }
+            WatcherEvent::Test(TestOrder::Kill) => {
+                keys.into_iter().for_each(|key| self.on_attempt_event(key, AttemptEvent::Kill));
+            }
+            WatcherEvent::Test(TestOrder::Done | TestOrder::None) => watch.test = TestStage::Off,
+            WatcherEvent::Finished { has_restart_files } => {
                 watch.watcher = None;
+                watch.is_saving = false;
+                watch.has_restart_files = has_restart_files;
                 self.end_wait_for_save(keys[0]);
                 for key in keys {
                     if self.table.get(key).is_some_and(|entry| entry.state == AttemptState::Looking)
@@ -142,35 +231,42 @@ impl Starter {
         }
     }
 
-    fn on_files_restored(
-        &mut self,
-        key: AttemptKey,
-        names: Result<Vec<String>, String>,
-        listing: Vec<MatchedFile>,
-    ) {
-        let text = self.restart_file_options().and_then(|it| it.restart_input.as_ref());
-        let restored = names.and_then(|names| {
-            let text = text.zip(names.first()).map(|(text, name)| text.replace(CHECKPOINT_PLACEHOLDER, name));
-            let input = text.map(|text| memfd_with_content(text.as_bytes())).transpose();
-            Ok((names, input.map_err(|why| why.to_string())?))
-        });
-        let (Some(watch), Some(entry)) = (self.file_watches.get_mut(key), self.table.get(key)) else {
-            return;
-        };
-        match restored {
-            Ok(restored) => (watch.names, watch.input) = restored,
-            Err(why) => {
+    fn on_files_restored(&mut self, keys: &[AttemptKey], start: Result<StartPoint, String>) {
+        let mut input = None;
+        if let Ok(StartPoint::Files(names)) = &start
+            && let Some(name) = names.first()
+            && let Some(text) = self.restart_file_options().and_then(|options| options.restart_input.as_ref())
+        {
+            input = Some(memfd_with_content(text.replace(CHECKPOINT_PLACEHOLDER, name).as_bytes()));
+        }
+        let is_rerun_of_script = self.is_script() && !self.is_first_run(keys[0]);
+        let Some(watch) = self.file_watches.get_mut(keys[0]) else { return };
+        match (start, input.transpose().map_err(|why| why.to_string())) {
+            (Ok(start), Ok(input)) => {
+                watch.begins_again |= is_rerun_of_script && start == StartPoint::Beginning;
+                watch.start = start;
+                watch.input = input;
+            }
+            (Err(why), _) | (_, Err(why)) => {
                 watch.has_restore_failed = true;
                 self.control.send_notice(format!("restart files cannot be put back: {why}"));
             }
         }
-        if entry.restart_checkpoint.is_none() {
-            self.file_watches.first_listings.entry(entry.launch.subtask).or_insert(listing);
+        for key in keys {
+            let Some(entry) = self.table.get_mut(*key) else { continue };
+            if !matches!(watch.start, StartPoint::Files(_)) {
+                entry.restart_checkpoint = None;
+            } else if entry.restart_checkpoint.is_none() {
+                // The scheduler counts failed restarts by their checkpoint. Files that were never stored count as step 0.
+                let from = Restart { attempt: Attempt(1), step: 0 };
+                entry.restart_checkpoint =
+                    Some(RestartCheckpoint { from, path: PathBuf::new(), older: None });
+            }
         }
-        if self.is_gang_member(key) {
+        if self.is_gang_member(keys[0]) {
             self.launch_gang()
         } else {
-            self.on_attempt_event(key, AttemptEvent::Picked)
+            self.on_attempt_event(keys[0], AttemptEvent::Picked)
         }
     }
 
@@ -212,7 +308,8 @@ impl Starter {
             return false;
         };
         let grace = self.job.as_ref().map_or(Duration::ZERO, |job| job.grace);
-        if watch.is_awaiting_save() && watch.asked_at.is_some_and(|at| at.elapsed() < grace) {
+        let is_recent = watch.asked_at.is_some_and(|at| at.elapsed() < grace);
+        if watch.is_awaiting_save() && (is_recent || watch.is_saving) {
             return true;
         }
         let (keys, is_leader, mut held) = (watch.keys.clone(), watch.is_leader, Vec::new());
@@ -309,24 +406,32 @@ impl Starter {
     }
 
     /// Handles the scheduler's request to save. Returns whether the answer follows later.
-    pub(crate) fn request_restart_files(&mut self, key: AttemptKey) -> bool {
+    pub(crate) fn request_restart_files(&mut self, key: AttemptKey, within: Duration) -> bool {
         let is_asked = self.ask_to_save(key);
-        self.file_watches
-            .get_mut(key)
-            .filter(|_| is_asked)
-            .into_iter()
-            .for_each(|it| _ = it.unanswered.insert(key));
+        if let Some(watch) = self.file_watches.get_mut(key).filter(|_| is_asked) {
+            watch.unanswered.insert(key);
+            watch.send(ToWatcher::StopAwaitsSave(within));
+        }
         is_asked
     }
 
-    /// Asks a program that is being stopped to save first. Returns whether its stop signal has to wait.
+    /// Asks a program that is being stopped to save first. Returns whether its stop signal has to wait, for that save or
+    /// for one that the program is writing.
     pub(crate) fn defer_stop_for_save(&mut self, key: AttemptKey) -> bool {
-        let is_needless =
-            |watch: &RestartFileWatch| watch.has_just_saved() || watch.deferred_stops.contains(&key);
-        if self.file_watches.get(key).is_none_or(is_needless) || !self.ask_to_save(key) {
+        let Some(watch) = self.file_watches.get(key).filter(|watch| !watch.deferred_stops.contains(&key))
+        else {
             return false;
+        };
+        let has_just_saved = watch.has_just_saved();
+        let is_asked = !has_just_saved && self.ask_to_save(key);
+        let granted = self.table.get(key).and_then(|entry| entry.grace_end).map(|end| end - Instant::now());
+        let Some(watch) = self.file_watches.get_mut(key) else { return false };
+        if is_asked && watch.unanswered.is_empty() {
+            watch.send(ToWatcher::StopAwaitsSave(watch.grace.max(granted.unwrap_or_default())));
         }
-        self.file_watches.get_mut(key).is_some_and(|watch| watch.deferred_stops.insert(key))
+        // Suspended ranks finish no save.
+        let is_deferred = is_asked || watch.is_saving && !has_just_saved && !self.is_frozen;
+        is_deferred && watch.deferred_stops.insert(key)
     }
 
     fn end_wait_for_save(&mut self, key: AttemptKey) {
@@ -356,7 +461,7 @@ impl Starter {
         let Some(watch) = self.file_watches.get_mut(key).filter(|it| it.deferred_stops.contains(&key)) else {
             return false;
         };
-        let is_saving = watch.is_awaiting_save();
+        let is_saving = watch.is_awaiting_save() || watch.is_saving;
         if !is_saving {
             watch.deferred_stops.remove(&key);
             self.send_stop_signal(key);
@@ -372,19 +477,12 @@ impl Starter {
         else {
             return false;
         };
-        let Some(report) = entry.report.as_mut() else { return false };
+        let Some(mut report) = entry.report else { return false };
         if !watch.ends.contains_key(&key) {
-            // The signal has gone only to processes that catch it, and 128 plus its number is their usual status.
-            let is_own_exit = matches!(report.outcome, Outcome::Exited(_))
-                && report.outcome.signal().map(SaveMethod::Signal) == options.save_by
-                && (!report.stopped || watch.deferred_stops.contains(&key));
-            let is_killed = report.outcome.signal().is_some() && !watch.has_ended_shells && !is_own_exit
-                || report.outcome == Outcome::OutOfMemory
-                || entry.was_killed;
-            let is_orderly = watch.may_exit_on_request(options) && !is_killed;
-            watch.ends.insert(key, is_orderly);
+            let (end, is_on_request) = classify_end(watch, options, entry, key, report);
+            watch.ends.insert(key, is_on_request);
             if entry.process.is_some() {
-                watch.send(ToWatcher::Ended { is_orderly });
+                watch.send(ToWatcher::Ended(end));
             }
         }
         if watch.watcher.is_some() {
@@ -393,27 +491,25 @@ impl Starter {
         // An exit on request leaves work undone, whatever its status.
         let has_stopped = watch.ends[&key] && (watch.answered_at.is_some() || asks_to_terminate(options));
         let is_restarted = has_stopped && !entry.is_over_time_limit && !report.stopped;
-        if is_restarted && watch.is_leader && watch.keys[0] == key {
+        let is_tested = watch.test == TestStage::Killing && !report.outcome.is_success();
+        report.stopped |= is_restarted || is_tested;
+        if report.stopped && report.outcome.is_success() || is_tested {
+            // Only the checkpoints of an unfinished attempt are looked up, and only SIGKILL would count as a failure.
+            report.outcome = Outcome::Signalled(SIGTERM as u8);
+        }
+        entry.report = Some(report);
+        if watch.has_restart_files {
+            entry.footprint = Some(FileFootprint::UsesCheckpoints);
+        }
+        if !watch.is_leader || std::mem::replace(&mut watch.has_explained_end, true) {
+            return false;
+        }
+        if is_restarted {
             self.control
                 .send_notice("the program has saved and exited on request: it is restarted".to_owned());
-        }
-        report.stopped |= is_restarted;
-        if report.stopped && report.outcome.is_success() {
-            // Only the checkpoints of an unfinished attempt are looked up.
-            report.outcome = Outcome::Signalled(nix::libc::SIGTERM as u8);
-        }
-        let has_ended = !report.stopped && report.outcome.signal().is_none();
-        if watch.is_leader
-            && watch.keys[0] == key
-            && !watch.has_stored
-            && watch.names.is_empty()
-            && !has_ended
-        {
+        } else if !watch.has_restart_files && (report.stopped || report.outcome.signal().is_some()) {
             let patterns = options.patterns.join(" and ").escape_debug().to_string();
-            self.control.send_notice(format!("no complete restart file of {patterns} has appeared"));
-        }
-        if report.outcome.is_success() {
-            self.file_watches.first_listings.remove(&entry.launch.subtask);
+            self.control.send_notice(format!("no restart file of {patterns} has appeared"));
         }
         false
     }

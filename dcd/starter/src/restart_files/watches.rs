@@ -1,11 +1,11 @@
 //! The event loop's state of the attempts whose restart files are watched.
 
-use super::glob::MatchedFile;
-use super::restore;
-use super::watcher::ToWatcher;
-use crate::attempt::table::AttemptKey;
+use super::attempt_link::{RankEnd, ToWatcher};
+use super::restart_test::TestStage;
+use super::restore::{self, BEGINS_AGAIN_NOTICE, StartPoint};
+use crate::attempt::table::{AttemptEndReport, AttemptKey};
 use dc_model::job::{RestartFileOptions, SaveMethod};
-use dc_model::{Rank, SubtaskId};
+use dc_model::{Rank, exit};
 use nix::libc::{SIGINT, SIGTERM};
 use nix::unistd::Pid;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,18 +26,29 @@ pub fn exit_time_after_save(grace: Duration) -> Duration {
 pub struct RestartFileWatch {
     pub keys: Vec<AttemptKey>,
     pub is_leader: bool,
+    /// The ranks on all nodes.
+    pub ranks: u32,
     pub grace: Duration,
     /// `None` once the thread has finished.
     pub watcher: Option<Sender<ToWatcher>>,
     pub has_restore_failed: bool,
-    /// The values of `{checkpoint}`; empty in a run from the beginning.
-    pub names: Vec<String>,
+    pub start: StartPoint,
+    /// Put before the notices of an independent subtask.
+    pub subject: String,
+    /// The lines for a script's standard error, until it has one.
+    pub early_script_lines: Option<Vec<String>>,
+    /// Whether this is a script's rerun from the beginning.
+    pub begins_again: bool,
+    pub test: TestStage,
+    /// Whether a stop signal could cut a save short.
+    pub is_saving: bool,
+    /// Whether a restart would find restart files.
+    pub has_restart_files: bool,
     /// The recipe's rewritten input, which `{input}` in the command names.
     pub input: Option<OwnedFd>,
     pub asked_at: Option<Instant>,
     /// When the last request to save was fulfilled.
     pub answered_at: Option<Instant>,
-    pub has_stored: bool,
     /// Whether the program has fulfilled an earlier request.
     pub has_answered_before: bool,
     /// Whether the program is known to go on after saving, so that its exit is its own.
@@ -50,6 +61,8 @@ pub struct RestartFileWatch {
     pub unanswered: BTreeSet<AttemptKey>,
     /// The attempts whose end the thread knows, and whether the program may have exited because it was asked to save.
     pub ends: BTreeMap<AttemptKey, bool>,
+    /// Whether the user has been told what the attempt's end means.
+    pub has_explained_end: bool,
 }
 
 impl RestartFileWatch {
@@ -92,7 +105,12 @@ impl RestartFileWatch {
 
     /// The shell command with which a rank restarts; `None`: its own command line.
     pub fn restart_command(&self, options: &RestartFileOptions, rank: Rank) -> Option<String> {
-        let name = self.names.get(rank.0 as usize).or(self.names.first())?;
+        let names = match &self.start {
+            StartPoint::Beginning => return None,
+            StartPoint::Files(names) => names,
+            StartPoint::Refused => return Some(format!("exit {}", exit::DC_ERROR)),
+        };
+        let name = names.get(rank.0 as usize).or(names.first())?;
         let input =
             self.input.as_ref().map(|file| format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd()));
         Some(restore::shell_command(options.restart_command.as_ref()?, name, &input.unwrap_or_default()))
@@ -109,8 +127,6 @@ pub struct RestartFileWatches {
     /// By the first of their attempts.
     watches: BTreeMap<AttemptKey, RestartFileWatch>,
     first_keys: BTreeMap<AttemptKey, AttemptKey>,
-    /// The files that were there before a subtask's first attempt, until it has a checkpoint or is done.
-    pub(super) first_listings: BTreeMap<SubtaskId, Vec<MatchedFile>>,
     /// The running commands of `--save-by`.
     pub(super) save_commands: BTreeMap<Pid, AttemptKey>,
 }
@@ -142,7 +158,7 @@ impl RestartFileWatches {
         let Some(first) = self.first_keys.remove(&key) else { return };
         let Some(watch) = self.watches.get_mut(&first) else { return };
         watch.keys.retain(|it| *it != key);
-        watch.send(ToWatcher::Ended { is_orderly: false });
+        watch.send(ToWatcher::Ended(RankEnd::Killed));
         if watch.keys.is_empty() {
             self.watches.remove(&first);
         }
@@ -153,7 +169,36 @@ impl RestartFileWatches {
         self.watches.values().for_each(|it| it.send(ToWatcher::Exchanged(bytes.to_vec())));
     }
 
-    pub fn on_started(&self, key: AttemptKey, pid: Pid) {
-        self.get(key).into_iter().for_each(|it| it.send(ToWatcher::Started(pid)));
+    /// Returns the lines for a script's standard error that had to wait for its start.
+    pub fn on_started(&mut self, key: AttemptKey, pid: Pid) -> Vec<String> {
+        let Some(watch) = self.get_mut(key) else { return Vec::new() };
+        watch.send(ToWatcher::Started(pid));
+        watch.early_script_lines.take().unwrap_or_default()
+    }
+
+    /// Tells the watcher that the program gets its stop signal, to which it may answer with a save.
+    pub fn on_signalled(&self, key: AttemptKey) {
+        if let Some(watch) = self.get(key).filter(|watch| !watch.is_awaiting_save()) {
+            watch.send(ToWatcher::Signalled);
+        }
+    }
+
+    /// The last lines for the user about an attempt whose processes have ended, while a script's standard error is open.
+    pub fn closing_lines(&mut self, key: AttemptKey, report: AttemptEndReport) -> Vec<String> {
+        let Some(watch) = self.get_mut(key).filter(|watch| watch.is_leader) else { return Vec::new() };
+        let mut lines = Vec::new();
+        // An exit on request is followed by the save that decides the test.
+        if !watch.is_awaiting_save()
+            && let Some(text) = watch.test.notice_at_end(report.outcome, report.stopped)
+        {
+            watch.test = TestStage::Off;
+            lines.push(format!("{}{text}", watch.subject));
+        }
+        if std::mem::take(&mut watch.begins_again) {
+            lines.push(format!(
+                "this run of the script did not go on from an earlier one: it {BEGINS_AGAIN_NOTICE}"
+            ));
+        }
+        lines
     }
 }

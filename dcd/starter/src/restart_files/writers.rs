@@ -2,38 +2,81 @@
 
 use dc_host::process::children::all_pids;
 use nix::unistd::Pid;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
-/// A process that has one of these files open or mapped for writing, and that file. All visible processes are searched, because the
-/// steps of a script are not its descendants.
-pub fn find_writer(cwd: &Path, paths: &[String]) -> Option<(Pid, PathBuf)> {
-    let real: BTreeSet<PathBuf> =
-        paths.iter().filter_map(|path| cwd.join(path).canonicalize().ok()).collect();
-    all_pids()
-        .ok()?
-        .into_iter()
-        .find_map(|pid| Some((pid, find_open(pid, &real).or_else(|| find_mapped(pid, &real))?)))
+/// How long a file counts as open after its writer has ended. If that was killed, the script around it fails meanwhile.
+const ENDED_WRITER_REST: Duration = Duration::from_millis(500);
+
+/// Remembers the writer of each open file, so that a log costs no search of all processes.
+#[derive(Debug)]
+pub struct WriterSearch {
+    cwd: PathBuf,
+    /// For each file the last process that was seen writing it, and when.
+    writers: BTreeMap<String, (Pid, Instant)>,
 }
 
-fn find_open(pid: Pid, files: &BTreeSet<PathBuf>) -> Option<PathBuf> {
-    // The mode of such a link is that of the descriptor.
-    let is_for_writing =
-        |link: &Path| link.symlink_metadata().is_ok_and(|it| it.permissions().mode() & 0o200 != 0);
-    let mut links =
-        fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten().map(|it| it.path());
-    links.find_map(|link| link.read_link().ok().filter(|file| files.contains(file) && is_for_writing(&link)))
+impl WriterSearch {
+    pub fn new(cwd: &Path) -> Self {
+        Self { cwd: cwd.to_owned(), writers: BTreeMap::new() }
+    }
+
+    /// Those of these files that a process has open or mapped for writing. All visible processes are searched, because
+    /// the steps of a script are not its descendants.
+    pub fn find_open(&mut self, paths: &[String]) -> BTreeSet<String> {
+        let mut sought = BTreeMap::new();
+        for path in paths {
+            if let Ok(real) = self.cwd.join(path).canonicalize() {
+                sought.insert(real, path);
+            }
+        }
+        let known: BTreeSet<Pid> = self.writers.values().map(|(pid, _)| *pid).collect();
+        let others = std::iter::once_with(|| all_pids().unwrap_or_default()).flatten();
+        let mut pids = known.into_iter().chain(others);
+        let mut writers = BTreeMap::new();
+        while !sought.is_empty()
+            && let Some(pid) = pids.next()
+        {
+            for file in files_written_by(pid) {
+                if let Some(path) = sought.remove(&file) {
+                    writers.insert(path.clone(), (pid, Instant::now()));
+                }
+            }
+        }
+        for path in sought.into_values() {
+            if let Some((pid, seen_at)) = self.writers.get(path)
+                && seen_at.elapsed() < ENDED_WRITER_REST
+                && is_exiting(*pid)
+            {
+                writers.insert(path.clone(), (*pid, *seen_at));
+            }
+        }
+        self.writers = writers;
+        self.writers.keys().cloned().collect()
+    }
 }
 
-fn find_mapped(pid: Pid, files: &BTreeSet<PathBuf>) -> Option<PathBuf> {
+fn files_written_by(pid: Pid) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    let Ok(descriptors) = fs::read_dir(format!("/proc/{pid}/fd")) else { return files };
+    for descriptor in descriptors.flatten() {
+        // The mode of such a link is that of the descriptor.
+        if descriptor.metadata().is_ok_and(|link| link.permissions().mode() & 0o200 != 0) {
+            files.extend(descriptor.path().read_link());
+        }
+    }
     let maps = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
-    let written = |line: &str| {
-        let file = line.split_once(" rw-s ").and_then(|(_, rest)| Some(&rest[rest.find('/')?..]));
-        files.get(Path::new(file?)).cloned()
-    };
-    String::from_utf8_lossy(&maps).lines().find_map(written)
+    for line in String::from_utf8_lossy(&maps).lines() {
+        if let Some((_, rest)) = line.split_once(" rw-s ")
+            && let Some(slash) = rest.find('/')
+        {
+            files.push(rest[slash..].into());
+        }
+    }
+    files
 }
 
 /// A field of `/proc/PID/stat`, counted from the state.

@@ -59,7 +59,7 @@ pub struct DcbatchCli {
     #[arg(short = 'W', long)]
     pub wait: bool,
     /// Say whether the script could run, and what it would get; submit nothing
-    #[arg(long)]
+    #[arg(long, aliases = ["te", "tes", "test", "test-"])]
     pub test_only: bool,
     /// Print only the job's number
     #[arg(long)]

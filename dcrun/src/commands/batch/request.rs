@@ -145,10 +145,12 @@ pub fn time_min_warning(options: &BatchOptions, version: u16) -> Option<String> 
 }
 
 fn set_restart_files(record: &mut JobRecord, options: &BatchOptions, version: u16) -> Result<(), String> {
-    let Some(files) = options.restart_files.resolve(Default::default())? else { return Ok(()) };
-    if version < dc_model::VERSION_7 {
-        return Err(restart_files::RESTART_FILES_NEED_UPGRADE.to_owned());
+    let Some(mut files) = options.restart_files.resolve(Default::default())? else { return Ok(()) };
+    restart_files::check_scheduler_version(&files, version)?;
+    if files.tests_restart && options.no_requeue {
+        return Err("--test-restart runs the script again; remove --no-requeue".to_owned());
     }
+    files.may_begin_again = options.requeue;
     if record.subtasks.len() > 1 {
         restart_files::check_files_are_apart(&files, "%a")?;
     }

@@ -4,14 +4,19 @@ use dc_model::job::{RestartFileOptions, SaveMethod};
 use dc_starter::restart_files::FileGlob;
 use nix::libc::{SIGKILL, SIGSTOP};
 
-pub const RESTART_FILES_NEED_UPGRADE: &str =
-    "--checkpoint-files and --recipe need an upgraded scheduler and nodes";
+/// dcbatch and sbatch took these for `--checkpoint-files` before another option began with them.
+const CHECKPOINT_FILES_ABBREVIATIONS: [&str; 9] =
+    ["che", "chec", "check", "checkp", "checkpo", "checkpoi", "checkpoin", "checkpoint", "checkpoint-"];
 
 #[derive(clap::Args, Clone, PartialEq, Eq, Default, Debug)]
 pub struct RestartFileArgs {
     /// Take the program's own restart files as checkpoints; may be repeated
-    #[arg(long, value_name = "PATTERN", help_heading = "Failures")]
+    #[arg(long, aliases = CHECKPOINT_FILES_ABBREVIATIONS, value_name = "PATTERN", help_heading = "Failures")]
     pub checkpoint_files: Vec<String>,
+
+    /// The file that the program writes last in each save
+    #[arg(long, value_name = "PATTERN", help_heading = "Failures")]
+    pub checkpoint_done: Option<String>,
 
     /// The shell command that goes on from {checkpoint} [default: the same command]
     #[arg(long, value_name = "COMMAND", help_heading = "Failures")]
@@ -20,6 +25,10 @@ pub struct RestartFileArgs {
     /// How to make the program write its restart files
     #[arg(long, value_name = "SIGNAL|COMMAND", help_heading = "Failures")]
     pub save_by: Option<String>,
+
+    /// Kill and restart the job at its first checkpoint, and report how that went
+    #[arg(long, help_heading = "Failures")]
+    pub test_restart: bool,
 }
 
 impl RestartFileArgs {
@@ -27,6 +36,8 @@ impl RestartFileArgs {
     pub fn first_given(&self) -> Option<&'static str> {
         let all = [
             ("--checkpoint-files", !self.checkpoint_files.is_empty()),
+            ("--checkpoint-done", self.checkpoint_done.is_some()),
+            ("--test-restart", self.test_restart),
             ("--restart-with", self.restart_with.is_some()),
             ("--save-by", self.save_by.is_some()),
         ];
@@ -48,6 +59,12 @@ impl RestartFileArgs {
             FileGlob::check(pattern)
                 .map_err(|why| format!("--checkpoint-files {}: {why}", pattern.escape_debug()))?;
         }
+        options.done_pattern = self.checkpoint_done.clone().or(options.done_pattern);
+        if let Some(pattern) = &options.done_pattern {
+            FileGlob::check(pattern)
+                .map_err(|why| format!("--checkpoint-done {}: {why}", pattern.escape_debug()))?;
+        }
+        options.tests_restart = self.test_restart;
         if self.restart_with.as_ref().is_some_and(|it| it.trim().is_empty()) {
             return Err("--restart-with: the command is empty".to_owned());
         }
@@ -55,6 +72,18 @@ impl RestartFileArgs {
         options.save_by = self.save_by.as_deref().map(parse_save_method).transpose()?.or(options.save_by);
         Ok(Some(Box::new(options)))
     }
+}
+
+/// Refuses options that a scheduler of this protocol version would ignore. The error is a one-line message.
+pub fn check_scheduler_version(options: &RestartFileOptions, version: u16) -> Result<(), String> {
+    let names = if version < dc_model::VERSION_7 {
+        "--checkpoint-files and --recipe"
+    } else if version < dc_model::VERSION_8 && (options.done_pattern.is_some() || options.tests_restart) {
+        "--checkpoint-done and --test-restart"
+    } else {
+        return Ok(());
+    };
+    Err(format!("{names} need an upgraded scheduler and nodes"))
 }
 
 /// Parses a signal's name or number; any other text is a command.

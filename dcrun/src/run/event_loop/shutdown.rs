@@ -90,6 +90,7 @@ impl<B: Backend> RunLoop<B> {
             && self.is_resumable
             && cut.is_none()
             && reporter.record.options.failure.protects_files
+            && !reporter.record.options.failure.has_restart_files
         {
             reporter.print(crate::run::ui::show::failure::RESUME_OVERWRITES_WARNING);
         }

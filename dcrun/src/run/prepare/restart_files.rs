@@ -32,7 +32,7 @@ pub fn apply(job: &mut NewJobRequest, subtask_count: u32, cwd: &Path, at: &Proce
             }
         }
     }
-    let Some(files) = job.restart_files.resolve(defaults)? else { return Ok(()) };
+    let Some(mut files) = job.restart_files.resolve(defaults)? else { return Ok(()) };
     if job.options.items.is_some() {
         return Err(
             "workers of --items have no restart files; remove --checkpoint-files or --recipe".to_owned()
@@ -42,7 +42,7 @@ pub fn apply(job: &mut NewJobRequest, subtask_count: u32, cwd: &Path, at: &Proce
         check_files_are_apart(&files, "%T")
             .map_err(|why| why + ", or make them one job with --mpi=native")?;
     }
-    (job.options.failure.protects_files, job.options.failure.protects_launched_mpi) = (false, false);
+    files.may_begin_again = job.wants_restarts;
     (job.options.failure.has_restart_files, job.options.node.restart_files) = (true, Some(files));
     Ok(())
 }

@@ -238,6 +238,8 @@ mod tests {
         let it = options("#SBATCH --ch d --res r --ti 5\n").unwrap();
         let given = [&it.chdir, &it.policy.reservation, &it.time].map(Option::as_deref);
         assert_eq!(given, ["d", "r", "5"].map(Some));
+        let files = options("#SBATCH --check a --checkpoint b\n").unwrap().restart_files;
+        assert_eq!(files.checkpoint_files, ["a", "b"]);
     }
 
     #[test]

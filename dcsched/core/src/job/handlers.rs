@@ -106,6 +106,7 @@ impl Job {
             !self.is_cancelled(subtask) && self.decide_retry(subtask, end.outcome, advanced, failures, out);
         self.live.on_ended(subtask);
         let outcome = end.outcome;
+        let checkpoint = self.checkpoint_of_failure(subtask, outcome, checkpoint);
         self.commit_record(
             Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry },
             out,

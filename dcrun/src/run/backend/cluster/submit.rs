@@ -4,7 +4,7 @@ use super::resume::prepare_resumed_job;
 use super::{SchedulerSession, follow_job, output_files_message, savings};
 use crate::error::DcrunError;
 use crate::messages;
-use crate::run::cli::restart_files::RESTART_FILES_NEED_UPGRADE;
+use crate::run::cli::restart_files::check_scheduler_version;
 use crate::run::event_loop::{DcrunSession, print_startup_warnings};
 use crate::run::history::HistoryWriter;
 use crate::run::prepare::ResumeOverrides;
@@ -140,6 +140,11 @@ pub fn submit(
     let mut job = Cow::Borrowed(job);
     if session.run_options.is_elastic && is_shared && scheduler.connection.version() >= dc_model::VERSION_7 {
         session.run_options.first_ranks = Some(cluster::add_spare_ranks(job.to_mut(), &scheduler.nodes)?);
+    }
+    let has_restart_files = job.recipe.is_some() || job.restart_files.first_given().is_some();
+    if has_restart_files && scheduler.connection.version() < dc_model::VERSION_8 {
+        // An earlier scheduler would protect the job's files after a lost node too, and so never restart it.
+        job.to_mut().wants_restarts = true;
     }
     let made = cluster::prepare_new_cluster_job(
         step.as_ref().map(ScriptStep::uuid),
@@ -318,9 +323,10 @@ fn send_submission(
         let text = crate::run::cli::container::CONTAINERS_NEED_UPGRADE.to_owned();
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
     }
-    if record.options.failure.has_restart_files && !is_version_7 {
-        let text = RESTART_FILES_NEED_UPGRADE.to_owned();
-        return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
+    if let Some(files) = &record.options.node.restart_files {
+        let version = scheduler.connection.version();
+        check_scheduler_version(files, version)
+            .map_err(|text| ClusterError::Refused { exit_status: exit::DC_ERROR, text })?;
     }
     if record.options.balances_itself() && !is_version_7 {
         let text = "the scheduler must be upgraded for --split dynamic and --rebalance".to_owned();

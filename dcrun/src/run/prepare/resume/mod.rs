@@ -199,7 +199,8 @@ pub(super) fn prepare_resumed_run(
     let domain = with_signals_unblocked(|| check_domain_unchanged(&record, force))?;
     let input = stdin::rank_stdin_source(&record, true)?;
     let has_checkpoints = state.gang.iter().chain(&state.subtasks).any(|entry| entry.checkpoints.is_some());
-    let may_overwrite = record.options.failure.protects_files && !has_checkpoints;
+    let failure = &record.options.failure;
+    let may_overwrite = failure.protects_files && !failure.has_restart_files && !has_checkpoints;
     Ok(PreparedJob {
         inputs: build_run_inputs(&record, run_options, launcher.as_ref(), input),
         prediction: RunPrediction::for_resumed_job(&record, state, cores, at),

@@ -173,6 +173,9 @@ impl Reporter {
         let then = match (retry, outcome) {
             (true, _) if job.is_stopping() => AfterFailure::Stopping,
             (true, _) => AfterFailure::Restart(from),
+            (false, Outcome::Exited(exit::DC_ERROR)) if self.restart_files.is_refused() => {
+                AfterFailure::CannotExecute
+            }
             (false, Outcome::NotLaunched { stage, .. }) if !stage.may_pass() => AfterFailure::CannotExecute,
             (false, _) if !is_retryable(outcome, advanced, spec.options.failure.restart_on) => {
                 match outcome {
@@ -187,6 +190,7 @@ impl Reporter {
             (false, _) if may_protect_files && has_restarts => AfterFailure::FilesProtected,
             (false, _) => AfterFailure::NoRestartsLeft(spec.options.failure.restarts),
         };
+        let has_restart_files = spec.options.failure.has_restart_files;
         let failure = RankFailureMessage {
             rank,
             subtask,
@@ -196,7 +200,11 @@ impl Reporter {
             program: escaped(self.record.program_of(subtask)).to_string(),
             outcome,
             memory_short,
-            then,
+            then: if has_restart_files && retry && !job.is_stopping() {
+                AfterFailure::RestartFromOwnFiles
+            } else {
+                then
+            },
             stops_others: !retry
                 && !spec.options.failure.keep_going
                 && !job.all_running_attempts().is_empty(),
@@ -220,7 +228,9 @@ impl Reporter {
             }
             _ => self.print(failure::rank_failure_line(&failure)),
         }
-        if let (false, Outcome::Exited(status)) = (retry, outcome) {
+        if let (false, Outcome::Exited(status)) = (retry, outcome)
+            && then != AfterFailure::CannotExecute
+        {
             self.failed_rank_status = self.failed_rank_status.max(Some((status, rank)));
         }
         self.emit_event(|| JsonEvent::Failed {
@@ -368,6 +378,9 @@ impl Reporter {
     /// Saves it in `log` for `--report`.
     pub fn print_final_report(&mut self, status: u8, log: Option<&HistoryWriter>) {
         self.items.iter().for_each(|items| items.report_summary(self));
+        if let Some(line) = self.restart_files.closing_line(self.job.spec().is_gang()) {
+            self.print(line);
+        }
         let wants_lines = match self.run_options.verbosity {
             Verbosity::Quiet => false,
             Verbosity::Normal => self.shows_report || self.record.options.node.mpi_time,

@@ -149,7 +149,14 @@ impl Reporter {
         if self.apply_step_report(node, report) {
             return;
         }
-        if self.job.should_name_nodes() {
+        let has_restart_files = self.record.options.failure.has_restart_files;
+        if has_restart_files {
+            self.restart_files.on_report(report);
+        }
+        // The starter says itself what a program with restart files goes on from.
+        if self.job.should_name_nodes()
+            && (!has_restart_files || matches!(report, FromStarter::Notice { .. }))
+        {
             let line = self.lost_checkpoints.on_report(&self.job, node, report);
             line.into_iter().for_each(|line| self.print_unless_quiet(line));
         }

@@ -8,6 +8,7 @@ mod handlers;
 mod lost_checkpoints;
 mod progress_timers;
 mod repeats;
+mod restart_files;
 mod role;
 mod srun_step;
 mod time_limit;
@@ -84,6 +85,7 @@ pub struct Reporter {
     pub is_requeue_due: bool,
     time_limit: time_limit::TimeLimitTracker,
     lost_checkpoints: lost_checkpoints::LostCheckpointTracker,
+    restart_files: restart_files::RestartFileLog,
     step: srun_step::SrunStepState,
     /// Whether the job's final report is printed without `-v`.
     pub shows_report: bool,
@@ -186,6 +188,7 @@ impl Reporter {
             is_requeue_due: false,
             time_limit: time_limit::TimeLimitTracker::new(),
             lost_checkpoints: lost_checkpoints::LostCheckpointTracker::default(),
+            restart_files: restart_files::RestartFileLog::default(),
             step: srun_step::SrunStepState::default(),
             shows_report,
             failed_rank_status: None,

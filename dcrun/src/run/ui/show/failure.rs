@@ -26,6 +26,8 @@ pub struct RankFailureMessage {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AfterFailure {
     Restart(NextRestartPoint),
+    /// The program has restart files, and the starter chooses among them.
+    RestartFromOwnFiles,
     /// The subtask has used up all its restarts; holds their number.
     NoRestartsLeft(u32),
     /// The attempt exited with an error status and left no new checkpoint or progress, so another attempt would end the
@@ -112,6 +114,7 @@ fn describe_next_step(then: AfterFailure) -> String {
             format!("resumes from a checkpoint before {before}, from which it failed twice")
         }
         AfterFailure::Restart(NextRestartPoint::Beginning) => "starts again from the beginning".to_owned(),
+        AfterFailure::RestartFromOwnFiles => "it is restarted".to_owned(),
         AfterFailure::NoRestartsLeft(0) => "not started again (--restarts 0)".to_owned(),
         AfterFailure::NoRestartsLeft(1) => "not started again: its 1 restart is used up".to_owned(),
         AfterFailure::NoRestartsLeft(restarts) => {

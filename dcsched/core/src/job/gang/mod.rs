@@ -14,7 +14,7 @@ use super::handlers::JobAttemptEnd;
 use super::scheduling::node_shares::GangShape;
 use super::spec::{JobSpec, SubtaskNeed};
 use super::state::durable::JobPhase;
-use super::{DurableSubtaskState, Job, RunningAttempt};
+use super::{Job, RunningAttempt};
 use crate::core_pool::RankPlacement;
 use crate::rebalance::RankAssignment;
 use crate::slots::{NodeShareSpec, SlotAllocator};
@@ -240,6 +240,7 @@ impl Job {
         while let Some(subtask) = self.live.queue().first_ready() {
             self.live.dequeue_placed(&self.spec, subtask);
         }
+        let before = lists.iter().flatten().next().and_then(|subtask| self.restart_limit(*subtask));
         let mut attempt = Attempt(0);
         let mut members: Vec<(u32, Vec<GangMember>)> = Vec::new();
         for ((rank, list), placement) in (0..).map(Rank).zip(lists).zip(&slots) {
@@ -267,7 +268,6 @@ impl Job {
                 None => members.push((placement.node, vec![member])),
             }
         }
-        let before = self.durable.gang.as_ref().and_then(DurableSubtaskState::restart_before);
         let gang_attempt = GangAttempt::new(attempt, slots.into_iter().map(Some).collect());
         if let Some(gang) = &mut self.gang {
             gang.current_attempt = Some(gang_attempt);
@@ -417,6 +417,7 @@ impl Job {
             let retry = self.decide_retry(failed, outcome, advanced, failures, out);
             may_continue = retry;
             let subtask = failed;
+            let checkpoint = self.checkpoint_of_failure(subtask, outcome, checkpoint);
             self.commit_record(
                 Record::AttemptFailed { subtask, attempt, outcome, checkpoint, advanced, retry },
                 out,

@@ -44,7 +44,7 @@ impl Job {
                 }
             }
         }
-        let before = self.durable.gang.as_ref().and_then(DurableSubtaskState::restart_before);
+        let before = self.restart_limit(members[0].subtasks[0]);
         out.push(JobAction::LaunchGang { attempt, members, nodes, before });
     }
 

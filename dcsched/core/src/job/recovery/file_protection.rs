@@ -21,9 +21,14 @@ pub(crate) struct RerunEvidence {
 }
 
 impl Job {
-    /// Whether an attempt that may have written files would not be run again.
+    /// Whether an attempt that may have written files would not be run again after it was lost or stopped. Only a node
+    /// knows whether a program has restart files, so such a job is protected after its own failures alone.
     #[must_use]
     pub fn protects_files(&self) -> bool {
+        self.protects_files_after_failure() && !self.spec.options.failure.has_restart_files
+    }
+
+    fn protects_files_after_failure(&self) -> bool {
         let failure = &self.spec.options.failure;
         (failure.protects_files || failure.protects_launched_mpi && self.rerun_evidence.has_launched_mpi)
             && !self.rerun_evidence.uses_checkpoints
@@ -36,7 +41,7 @@ impl Job {
     }
 
     pub(crate) fn on_footprint(&mut self, subtask: SubtaskId, attempt: Attempt, footprint: FileFootprint) {
-        let is_relevant = self.protects_files() || footprint == FileFootprint::LaunchedMpi;
+        let is_relevant = self.protects_files_after_failure() || footprint == FileFootprint::LaunchedMpi;
         if !is_relevant || !self.accepts_reports_of(subtask, attempt) {
             return;
         }
@@ -63,7 +68,7 @@ impl Job {
     pub(crate) fn refuses_rerun(&mut self, subtask: SubtaskId) -> bool {
         let attempt = self.durable.subtasks[subtask.index()].attempt;
         let is_asked_for = self.is_requeued(subtask, attempt) && !self.rules.is_preempted;
-        if !self.protects_files() || self.durable.phase != JobPhase::Running || is_asked_for {
+        if !self.protects_files_after_failure() || self.durable.phase != JobPhase::Running || is_asked_for {
             return false;
         }
         let may_have_written = |id: &SubtaskId| {
@@ -85,7 +90,7 @@ impl Job {
         out: &mut Vec<JobAction>,
     ) -> bool {
         let crate::job::DurableSubtaskState { phase, attempt, .. } = self.durable.subtasks[subtask.index()];
-        if phase != SubtaskPhase::Computing || !self.refuses_rerun(subtask) {
+        if phase != SubtaskPhase::Computing || !self.protects_files() || !self.refuses_rerun(subtask) {
             return false;
         }
         let outcome = match why {

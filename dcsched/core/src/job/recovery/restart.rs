@@ -1,8 +1,8 @@
 //! The restart policy: whether a subtask runs again after its attempt failed.
 
-use crate::job::{Job, JobAction};
+use crate::job::{DurableSubtaskState, Job, JobAction};
 use dc_model::job::FailurePolicy;
-use dc_model::{LaunchStage, Outcome, RestartCause, RestartCauseSet, SubtaskId};
+use dc_model::{LaunchStage, Outcome, Restart, RestartCause, RestartCauseSet, SubtaskId};
 
 impl Job {
     /// Decides whether a failed attempt is retried, and raises the resource that it lacked. `failures` includes this
@@ -32,15 +32,60 @@ impl Job {
     /// Whether a failure may be due to the program's own restart file, so that the one before deserves a try. Only a
     /// program can tell that its file is damaged, and it does so by any status.
     fn may_blame_restart_file(&self, subtask: SubtaskId, outcome: Outcome) -> bool {
-        let (options, state) = (
-            &self.spec.options,
-            self.durable.gang.as_ref().unwrap_or(&self.durable.subtasks[subtask.index()]),
-        );
-        options.failure.has_restart_files
-            && options.failure.restart_on != RestartCauseSet::NONE
+        let failure = &self.spec.options.failure;
+        let state = self.restart_state(subtask);
+        failure.has_restart_files
+            && failure.restart_on != RestartCauseSet::NONE
             && matches!(outcome, Outcome::Exited(_))
             && state.restarted_from().is_some()
             && state.restart_before().is_none()
+    }
+
+    /// The state that has a subtask's checkpoint history: its gang's, or its own.
+    fn restart_state(&self, subtask: SubtaskId) -> &DurableSubtaskState {
+        self.durable.gang.as_ref().unwrap_or(&self.durable.subtasks[subtask.index()])
+    }
+
+    /// The checkpoint for the record of a failed attempt that has written `written`. A kill says nothing against a
+    /// program's restart files, so the record names them again, and the failure does not count against them.
+    pub(crate) fn checkpoint_of_failure(
+        &self,
+        subtask: SubtaskId,
+        outcome: Outcome,
+        written: Option<Restart>,
+    ) -> Option<Restart> {
+        if written.is_some() || !self.spec.options.failure.has_restart_files || is_own_error(outcome) {
+            return written;
+        }
+        self.restart_state(subtask).restarted_from()
+    }
+
+    /// The checkpoint before which a subtask's next attempt has to restart. For a program with restart files any limit
+    /// also rules out its own files, and one at the next attempt rules out nothing else.
+    pub(crate) fn restart_limit(&self, subtask: SubtaskId) -> Option<Restart> {
+        let state = self.restart_state(subtask);
+        if !self.spec.options.failure.has_restart_files {
+            return state.restart_before();
+        }
+        // After a resume or a stop the program's own files get another try.
+        if state.failures == 0 || !state.last_outcome.is_some_and(is_own_error) {
+            return None;
+        }
+        let next = Restart { attempt: self.durable.subtasks[subtask.index()].attempt, step: 0 };
+        match state.restart_before() {
+            None if state.has_failed_restart() => Some(next),
+            before => before,
+        }
+    }
+}
+
+/// Whether a program has ended by an error of its own, as it does on a damaged file.
+fn is_own_error(outcome: Outcome) -> bool {
+    /// SIGILL, SIGABRT, SIGBUS, SIGFPE and SIGSEGV.
+    const ERROR_SIGNALS: [u8; 5] = [4, 6, 7, 8, 11];
+    match outcome.signal() {
+        Some(signal) => ERROR_SIGNALS.contains(&signal),
+        None => matches!(outcome, Outcome::Exited(_)),
     }
 }
 

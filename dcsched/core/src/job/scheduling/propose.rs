@@ -93,8 +93,8 @@ impl Job {
         after: Option<(SubtaskId, Attempt)>,
         out: &mut Vec<JobAction>,
     ) {
-        let entry = &self.durable.subtasks[subtask.index()];
-        let (attempt, before) = (entry.attempt, entry.restart_before());
+        let attempt = self.durable.subtasks[subtask.index()].attempt;
+        let before = self.restart_limit(subtask);
         let placement =
             RankPlacement { time_s: self.durable.sizes.raised_time_limit_s(subtask), ..placement };
         if let Some(cutter) = self.cutter.as_mut().filter(|_| attempt == Attempt(1)) {

@@ -239,6 +239,12 @@ impl DurableSubtaskState {
         self.checkpoints.as_ref()?.restart_before
     }
 
+    /// Whether the last restart has failed without writing a checkpoint.
+    #[must_use]
+    pub fn has_failed_restart(&self) -> bool {
+        self.checkpoints.as_ref().is_some_and(|known| known.suspect.is_some())
+    }
+
     /// Updates the checkpoint history after a failed attempt. A new checkpoint clears the count of failed restarts; a
     /// failure without one counts against the checkpoint that the attempt restarted from.
     fn record_failed_restart(&mut self, checkpoint: Option<Restart>) {

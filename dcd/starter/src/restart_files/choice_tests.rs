@@ -1,0 +1,126 @@
+//! The table of what a restart goes on from.
+
+use super::super::test_files::TestFiles;
+use super::*;
+
+/// Files are written in this order, each as `PATH[=BYTES]`; `!` after one marks it as being written, and `-PATH`
+/// removes one. `stored` takes the newest save as the stored generation, and `inherited` as that of an earlier job.
+/// `failed`, `failed-again` and `restarts` are the other facts. The result is the choice, then what moves aside.
+fn choose(options: &str, history: &str) -> String {
+    let mut files = TestFiles::new(options);
+    let rules = files.rules();
+    let mut stored = None;
+    let mut unfinished = BTreeSet::new();
+    let mut failed_restart = None;
+    for (at, word) in (0..).zip(history.split_whitespace()) {
+        match word {
+            "stored" | "inherited" => {
+                let listing = files.list();
+                let save = find_saves(&listing, &rules).remove(0);
+                let names = if word == "stored" { save.names(&rules, None) } else { Vec::new() };
+                stored = Some(Generation::from_files(save.all_files(), names));
+            }
+            "failed" => failed_restart = Some(FailedRestart::OwnFiles),
+            "failed-again" => failed_restart = Some(FailedRestart::StoredGeneration),
+            "restarts" => {}
+            _ if word.starts_with('-') => files.remove(&word[1..]),
+            _ => {
+                let write = word.trim_end_matches('!');
+                let (path, len) = write.split_once('=').unwrap_or((write, "100"));
+                files.write(path, len.parse().unwrap(), at * 10);
+                if write != word {
+                    unfinished.insert(path.to_owned());
+                }
+            }
+        }
+    }
+    let choice = choose_restart(RestartFacts {
+        rules: &rules,
+        listing: &files.list(),
+        stored: stored.as_ref(),
+        unfinished: &unfinished,
+        failed_restart,
+        may_begin_again: history.contains("restarts"),
+    });
+    let point = match choice.point {
+        RestartPoint::Own(own) => format!("own {}", own.names.join(",")),
+        other => format!("{other:?}").to_lowercase(),
+    };
+    choice.aside.iter().fold(point, |line, path| format!("{line} -{path}"))
+}
+
+fn check(rows: &[(&str, &str, &str)]) {
+    let mut wrong = Vec::new();
+    for (options, history, wanted) in rows {
+        let found = choose(options, history);
+        if found != *wanted {
+            wrong.push(format!("{options}: {history}: {found}, and not {wanted}"));
+        }
+    }
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+#[test]
+fn files_that_were_not_stored_are_used() {
+    check(&[
+        ("state", "state", "own state"),
+        ("state", "state stored", "own state"),
+        ("state", "state stored state=7", "own state"),
+        ("c*", "c1/a c1/b stored c2/a", "own c2"),
+        ("out", "out/log out/c1/a out/c2/a", "own out"),
+        ("r* told", "r1 stored r2 r3", "own r3"),
+        ("r* told", "r1 stored r2.tmp r.log", "own r1"),
+        ("s.%t ranks=2 told", "s.0 s.1 stored s.1 s.0", "own s.0,s.1"),
+        ("d done=end", "d/a d/log=1 d/end stored d/log=2", "own d"),
+        ("c* done=typo", "c1/a c2/a", "own c2"),
+    ]);
+}
+
+#[test]
+fn missing_and_unfinished_files_give_way() {
+    check(&[
+        ("state", "state stored -state", "stored"),
+        ("d", "d/a d/log=1 stored d/log=2 -d/a", "stored"),
+        ("state", "state stored state!", "stored -state"),
+        ("state", "state stored state=0", "stored -state"),
+        ("state", "state inherited state!", "stored -state"),
+        ("c*", "c1/a stored c2/a c2/b!", "stored -c2/a -c2/b"),
+        ("c*", "c1/a stored c2/a c3/a!", "own c2 -c3/a"),
+        ("c*", "c1/a stored c2/=0", "stored -c2"),
+        ("c* done=end", "c1/a c1/end stored c2/a c2/end c3/a", "own c2 -c3/a"),
+        ("d done=end", "d/a d/b d/end stored d/a", "stored -d/a"),
+        (
+            "out done=end",
+            "out/c1/a out/c1/end stored out/c2/a out/c2/end out/log out/c3/a",
+            "own out -out/c3/a",
+        ),
+        ("s.%t ranks=2", "s.0 s.1 stored s.0", "stored -s.0"),
+        ("p%t/* ranks=2", "p0/0.5/U p1/0.5/U stored p0/1/U", "stored -p0/1/U"),
+        ("{a,b} told", "a stored b a!", "own b -a"),
+    ]);
+}
+
+#[test]
+fn a_failed_restart_goes_back_to_the_stored_generation() {
+    check(&[
+        ("c*", "c1/a stored c2/a c3/a failed", "stored -c2/a -c3/a"),
+        ("out", "out/c1/a stored out/log out/c2/a failed", "stored -out/c2/a"),
+        ("state", "state inherited state failed", "stored -state"),
+    ]);
+}
+
+#[test]
+fn the_beginning_needs_restarts_unless_nothing_was_saved() {
+    check(&[
+        ("state", "", "beginning"),
+        ("c*", "c1/=0", "beginning -c1"),
+        ("state", "state!", "nowhere"),
+        ("state", "state! restarts", "beginning -state"),
+        ("c* done=end", "c1/a", "nowhere"),
+        ("state", "state failed", "own state"),
+        ("state", "state failed restarts", "beginning -state"),
+        ("state", "state inherited state failed-again", "own state"),
+        ("r* told", "r9 inherited r1 failed", "own r1"),
+        ("r* told", "r9 inherited", "stored"),
+    ]);
+}
