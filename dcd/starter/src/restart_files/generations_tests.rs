@@ -134,7 +134,7 @@ fn a_stop_waits_for_the_save_as_long_as_its_end_is_unknown() {
     assert_eq!(stored("c*", "0:stop 100:c1/a 12000:c1/b")[0], "35800:c1/a c1/b");
     assert_eq!(stored("c*", "0:stop 100:c1/a"), ["27000:c1/a"]);
     assert_eq!(stored("state", "0:stop 100:state"), ["10100:state"]);
-    assert_eq!(unfinished("c*", "0:stop 100:c1/a 29500:c1/b", 30_000, ""), "c1/a c1/b");
+    assert_eq!(unfinished("c*", "0:stop 9000:c1/a 18000:c1/b 27000:c1/c", 30_000, ""), "c1/a c1/b c1/c");
 }
 
 #[test]
@@ -200,7 +200,7 @@ fn a_file_that_never_rests_is_stored() {
 #[test]
 fn numbered_and_alternating_files_are_generations_of_their_own() {
     assert_eq!(stored("r* told ranks=4", "500:r5 900:r6 1300:r7"), ["900:r5>r5", "1100:r6>r6", "1500:r7>r7"]);
-    assert_eq!(stored("{a,b} told", "0:a 3000:b 6000:a"), ["2000:a>a", "5000:b>b", "6200:a>a"]);
+    assert_eq!(stored("{a,b} told", "0:a 3000:b 6000:a"), ["2000:a>a", "5000:b>b", "8000:a>a"]);
     assert_eq!(stored("r*", "0:r100 5000:r200"), ["2000:r100", "7000:r200"]);
 }
 
@@ -224,7 +224,7 @@ fn a_generation_waits_for_the_slowest_rank() {
 #[test]
 fn files_that_are_overwritten_one_by_one_are_never_mixed() {
     let actions = "0:d/model 500:d/optimizer 9000:d/model 19000:d/optimizer 50000:d/model";
-    assert_eq!(stored("d", actions), ["2500:d/model d/optimizer", "39000:d/model d/optimizer"]);
+    assert_eq!(stored("d", actions), ["2500:d/model d/optimizer", "21000:d/model d/optimizer"]);
 }
 
 #[test]

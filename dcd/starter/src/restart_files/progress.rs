@@ -202,6 +202,7 @@ impl<'a> SaveProgress<'a> {
             {
                 SHORT_REST
             }
+            _ if self.comparison.has_earlier_size() => REST,
             _ => REST.max(2 * self.longest_pause()),
         }
     }

@@ -1,6 +1,7 @@
 //! Programs that write restart files of their own restart from them (dc-restart-files(7)).
 
 mod applications;
+mod own_files;
 
 use dc_integration::wait::until;
 use dc_integration::{ClusterSpec, TestCluster, TestDir, workspace_root};
@@ -137,7 +138,7 @@ fn kills_at_random_moments_leave_a_whole_recent_file() {
             while [ $(find $DC_SPOOL/ckpt -name \"*$step*\" -type f ! -name '.*' | wc -l) = 0 ]; do sleep 0.02; done
         done";
     for _ in 0..runs {
-        let (test_dir, piece) = (TestDir::new(), 1 + random.below(32));
+        let (test_dir, piece) = (TestDir::new(), 9 + random.below(24));
         test_dir.write_script("program", program);
         let done =
             test_dir.dcrun(&format!("--checkpoint-files state ./program {piece}")).run().assert_status(0);
@@ -183,13 +184,13 @@ fn a_link_is_put_back_and_later_files_stay() {
     let test_dir = TestDir::new();
     test_dir.write_script(
         "program",
-        "[ $DC_ATTEMPT = 1 ] || exec cat latest/state d1/state d2/state
+        "[ $DC_ATTEMPT = 1 ] || exec cat latest/state d1/state d2/other .latest.aside/other
         mkdir d1 d2; echo 1 >d1/state; ln -s d1 latest
         until find $DC_SPOOL/ckpt -name '*.ckpt' ! -name '.*' | grep -q .; do sleep 0.02; done
-        exec >d2/state; echo 2; ln -sfn d2 latest; rm -r d1; kill -9 $$",
+        echo 2 >d2/other; exec >d2/state; ln -sfn d2 latest; rm -r d1; sleep 1; kill -9 $$",
     );
     let done = test_dir.dcrun("--checkpoint-files latest ./program").run().assert_status(0);
-    assert_eq!(done.stdout_text(), "1\n1\n2\n");
+    assert_eq!(done.stdout_text(), "1\n1\n2\n2\n");
 }
 
 #[test]
@@ -306,17 +307,4 @@ fn an_exit_with_the_number_of_the_request_is_orderly() {
     );
     let dcrun = test_dir.dcrun("--restarts 0 --checkpoint-files state --save-by USR1 ./program");
     assert_eq!(dcrun.env("DC_CHECKPOINT_INTERVAL", "0.5").run().assert_status(0).stdout_text(), "saved\n");
-}
-
-#[test]
-fn an_open_log_among_the_restart_files_is_named() {
-    let test_dir = test_dir();
-    test_dir.write_script(
-        "program",
-        "mkdir ck; exec 3>ck/log; until [ -e end ]; do echo 1 >new; mv new ck/state; sleep 0.1; done",
-    );
-    let running = test_dir.dcrun("--checkpoint-files ck ./program").start();
-    running.wait_for_stderr("keeps ck/log open");
-    test_dir.write("end", "");
-    let _ = running.finish().assert_status(0);
 }

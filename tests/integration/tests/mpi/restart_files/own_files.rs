@@ -1,0 +1,223 @@
+//! A restart never leaves a user with less: dc prefers a program's own files, destroys none, and cuts no save short.
+
+use super::{SUITE_DIR, cluster};
+use dc_integration::wait::until;
+use dc_integration::{ClusterSpec, TestDir, workspace_root};
+use dc_test_support::random::{TestRng, count_from_env};
+use nix::sys::signal::Signal;
+use std::fs;
+
+/// Shell functions: `stored N` waits until dc has stored generation N, and `newest` prints the newest directory.
+const FUNCTIONS: &str = r#"
+    stored() { until find "$DC_SPOOL/ckpt" -name "*0$1.ckpt" ! -name '.*' 2>/dev/null | grep -q .; do sleep 0.02; done; }
+    newest() { ls -d save-* 2>/dev/null | sort -V | tail -n 1; }
+    save() { mkdir "save-$1"; echo "$1" >"save-$1/model"; echo "$1" >"save-$1/end"; }
+"#;
+const MARKED: &str = "--checkpoint-files save-* --checkpoint-done end";
+
+fn with_program(text: &str) -> TestDir {
+    let test_dir = TestDir::new();
+    test_dir.write_script("program", &format!("{FUNCTIONS}{text}"));
+    test_dir
+}
+
+fn read(test_dir: &TestDir, name: &str) -> String {
+    fs::read_to_string(test_dir.path(name)).unwrap()
+}
+
+/// `DC_PROGRAMS` sets the number of programs.
+#[test]
+fn random_programs_never_end_with_less_than_under_plain_restarts() {
+    let first_seed = TestRng::for_test("random programs").below(1 << 30);
+    let count = count_from_env("DC_PROGRAMS", 3);
+    let script = workspace_root().join(SUITE_DIR).join("compare_random.py");
+    let path =
+        format!("{}:{}", dc_test_support::commands::directory().display(), std::env::var("PATH").unwrap());
+    let mut python = std::process::Command::new("python3");
+    python.arg("-B").arg(script).args([first_seed.to_string(), count.to_string()]).env("PATH", path);
+    let output = python.output().unwrap();
+    let said = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{said}");
+    println!("trust: random programs with restart files: {count} seeds from {first_seed}");
+}
+
+#[test]
+fn kills_in_a_row_never_lead_to_older_files() {
+    let test_dir = with_program(
+        "echo from $(cat state); [ $DC_ATTEMPT != 4 ] || exit 0
+        [ $DC_ATTEMPT != 1 ] || { echo 5 >state; stored 1; echo 54 >state; }; kill -9 $$",
+    );
+    let done = test_dir.dcrun("--checkpoint-files state ./program").run().assert_status(0);
+    assert_eq!(done.stdout_text(), "from\nfrom 54\nfrom 54\nfrom 54\n");
+}
+
+#[test]
+fn saves_without_their_marker_move_aside_and_stay() {
+    let test_dir = with_program(
+        "echo from $(newest); [ $DC_ATTEMPT != 3 ] || exit 0
+        [ $DC_ATTEMPT != 1 ] || save 0.5; mkdir save-0.75; echo $DC_ATTEMPT >save-0.75/model; kill -9 $$",
+    );
+    let done = test_dir.dcrun(&format!("-q {MARKED} ./program")).run().assert_status(0);
+    let done = done.assert_stderr(&["moved aside: save-0.75 to .save-0.75.aside", "to .save-0.75.2.aside"]);
+    assert_eq!(done.stdout_text(), "from\nfrom save-0.5\nfrom save-0.5\n");
+    assert_eq!(
+        read(&test_dir, ".save-0.75.aside/model") + &read(&test_dir, ".save-0.75.2.aside/model"),
+        "1\n2\n"
+    );
+}
+
+#[test]
+fn a_restart_that_fails_on_the_programs_files_gets_the_stored_ones() {
+    let test_dir = with_program(
+        "[ $DC_ATTEMPT = 1 ] || { grep -x good state; exit; }
+        echo good >state; stored 1; echo torn >state; kill -9 $$",
+    );
+    let done = test_dir.dcrun("--restarts 2 --checkpoint-files state ./program").run().assert_status(0);
+    assert_eq!(done.stdout_text(), "good\n");
+    assert_eq!(read(&test_dir, ".state.aside"), "torn\n");
+}
+
+#[test]
+fn files_that_were_not_the_cause_get_their_names_back() {
+    let test_dir = with_program(
+        "[ $DC_ATTEMPT = 1 ] || { newest; [ -e licence ] || exit 7; exit 0; }
+        save 1; stored 1; save 2; stored 2; kill -9 $$",
+    );
+    let dcrun = || test_dir.dcrun(&format!("--continue job {MARKED} ./program")).run();
+    let failed = dcrun().assert_status(7).assert_stderr(&["moved back: save-2"]);
+    assert_eq!(failed.stdout_text(), "save-2\nsave-2\nsave-1\n");
+    test_dir.write("licence", "");
+    assert_eq!(dcrun().assert_status(0).stdout_text(), "save-2\n");
+}
+
+#[test]
+fn only_restarts_allows_a_job_to_discard_its_only_save() {
+    let program = "[ $DC_ATTEMPT = 1 ] || { echo from $(newest); exit; }; mkdir save-1; echo 1 >save-1/model; kill -9 $$";
+    let test_dir = with_program(program);
+    let refused = test_dir.dcrun(&format!("{MARKED} ./program")).run().assert_status(125);
+    let refused = refused
+        .assert_stderr(&["cannot be restarted: save-1 lacks the file of --checkpoint-done", "--restarts"]);
+    assert_eq!((refused.stdout_text().as_str(), read(&test_dir, "save-1/model").as_str()), ("", "1\n"));
+
+    let test_dir = with_program(program);
+    let done = test_dir.dcrun(&format!("-q --restarts 1 {MARKED} ./program")).run().assert_status(0);
+    assert_eq!(done.stdout_text(), "from\n");
+    let messages = done.stderr_text();
+    assert!(
+        messages.lines().last().unwrap().contains("went back to the beginning: save-1 lacks"),
+        "{messages}"
+    );
+}
+
+#[test]
+fn an_mpi_job_without_a_save_is_not_run_over_its_output() {
+    let program = "[ $DC_ATTEMPT = 1 ] || exit 0; eval \"$1\"; kill -9 $$";
+    for (options, action, status) in
+        [("", "echo 1 >trajectory", 137), ("--restarts 1", "echo 1 >trajectory", 0), ("", "echo 1 >state", 0)]
+    {
+        let test_dir = with_program(program);
+        let dcrun = test_dir.dcrun(&format!("--mpi=native {options} --checkpoint-files state ./program"));
+        let done = dcrun.arg(action).run().assert_status(status);
+        assert_eq!(
+            done.stderr_text().contains("went back to the beginning"),
+            !options.is_empty(),
+            "{action}"
+        );
+    }
+}
+
+#[test]
+fn a_save_at_the_stop_signal_is_stored() {
+    let test_dir = with_program(
+        "[ $DC_ATTEMPT = 1 ] || exec cat save-1/model
+        trap 'save 1; exit 0' TERM; touch ready; while :; do sleep 0.02; done",
+    );
+    let dcrun = || test_dir.dcrun("--continue job --checkpoint-files save-* ./program");
+    let first = dcrun().start();
+    until("the program", || test_dir.path("ready").exists().then_some(()));
+    first.signal(Signal::SIGTERM);
+    let _ = first.finish().assert_status(143);
+    fs::remove_dir_all(test_dir.path("save-1")).unwrap();
+    assert_eq!(dcrun().run().assert_status(0).stdout_text(), "1\n");
+}
+
+#[test]
+fn the_stop_signal_waits_for_a_save_that_is_being_written() {
+    let test_dir = with_program(
+        "mkdir save-1; echo 1 >save-1/model; until [ -e stopping ]; do sleep 0.02; done
+        sleep 0.5; echo 1 >save-1/end; sleep 600",
+    );
+    let running = test_dir.dcrun(&format!("{MARKED} ./program")).env("DC_GRACE", "600").start();
+    let has_note = || {
+        fs::read_dir(test_dir.path(""))
+            .unwrap()
+            .flatten()
+            .any(|file| file.file_name().to_string_lossy().starts_with(".dc-saving"))
+    };
+    until("dc to see the save", || has_note().then_some(()));
+    running.signal(Signal::SIGTERM);
+    running.wait_for_stderr("the job is stopped");
+    test_dir.write("stopping", "");
+    let _ = running.finish().assert_status(143);
+    assert!(test_dir.path("save-1/end").exists() && !has_note());
+}
+
+#[test]
+fn a_restart_test_says_how_the_restart_went() {
+    let first = "[ $DC_ATTEMPT != 1 ] || { save 1; sleep 600; }";
+    for (restart, status, wanted) in [
+        (
+            "cat save-1/model; save 2; stored 2",
+            0,
+            "the restart works: the program has read save-1, and has saved save-2",
+        ),
+        ("rm -r save-1; save 1; stored 2", 0, "the restart has failed: the program has not read save-1"),
+        ("exit 4", 4, "the restart has failed: exit status 4"),
+    ] {
+        let test_dir = with_program(&format!("{first}; {restart}"));
+        let done = test_dir.dcrun(&format!("-q --restarts 0 --test-restart {MARKED} ./program")).run();
+        let _ = done.assert_status(status).assert_stderr(&["is killed and restarted", wanted]);
+    }
+    let done = with_program("").dcrun(&format!("--test-restart {MARKED} ./program")).run();
+    let _ = done.assert_status(0).assert_stderr(&["not tested"]);
+}
+
+#[test]
+fn a_cluster_tests_restarts_and_remembers_an_unfinished_save_beyond_its_node() {
+    let Some(cluster) = cluster("own restart files") else { return };
+    let shared = cluster.net.shared_dir();
+    let sh = |line: &str| cluster.command(0, "sh").arg("-c").arg(line).run().assert_status(0);
+    let program = "[ $DC_ATTEMPT = 1 ] || exec cat state.$DC_RANK; echo saved >state.$DC_RANK; sleep 600";
+    fs::write(shared.join("tested"), program).unwrap();
+    let gang =
+        sh("dcrun -n 2 --mpi=native --restarts 0 --test-restart --checkpoint-files state.%t sh tested");
+    assert!(gang.stdout == "saved\nsaved\n" && gang.stderr.contains("has run to its end"), "{}", gang.stderr);
+    let script = sh(
+        "rm state.*; dcbatch -W -o out --test-restart --checkpoint-files state.0 --wrap 'sh tested' >/dev/null; cat out",
+    );
+    assert!(
+        script.stdout.contains("goes on from state.0") && script.stdout.contains("has run to its end"),
+        "{}",
+        script.stdout
+    );
+
+    let program = "[ $DC_ATTEMPT = 1 ] || exec cat model .model.aside >result
+        echo one >model; stored 1; exec 3>model; echo two three >&3; exec sleep 600";
+    fs::write(shared.join("torn"), format!("{FUNCTIONS}{program}")).unwrap();
+    sh(
+        "dcrun --detach --checkpoint-files model sh torn; until grep -qs two model && grep -qs model .dc-saving-*; do sleep 0.02; done",
+    );
+    let host = (1..4).find(|host| !cluster.host(*host).processes_named("sleep").is_empty()).unwrap();
+    let copies = format!(
+        "find {} -name '*1.ckpt' | xargs grep -l model",
+        ClusterSpec::node_state_dir(&cluster.net).display()
+    );
+    let has_copy =
+        |other: usize| other != host && cluster.host(other).sh(&copies).run().stdout.contains("ckpt");
+    until("a copy", || (1..4).any(has_copy).then_some(()));
+    cluster.host(host).power_off();
+    let result = until("the restart", || {
+        fs::read_to_string(shared.join("result")).ok().filter(|text| text.contains("three"))
+    });
+    assert_eq!(result, "one\ntwo three\n");
+}
