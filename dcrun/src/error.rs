@@ -4,6 +4,7 @@ use crate::run::export::PlanExportError;
 use crate::run::launcher_options::LauncherOptionError;
 use crate::run::prepare::JobSetupError;
 use crate::run::request::RequestError;
+use crate::run::script_step::skip::SkipError;
 use dc_client::ClusterError;
 use dc_model::exit;
 use std::ffi::OsStr;
@@ -27,13 +28,17 @@ pub enum DcrunError {
     /// The job cannot be set up.
     #[error(transparent)]
     Setup(#[from] JobSetupError),
+    #[error(transparent)]
+    Skip(#[from] SkipError),
 }
 
 impl DcrunError {
     #[must_use]
     pub fn exit_status(&self) -> u8 {
         match self {
-            Self::Usage(_) | Self::Launcher(_) | Self::Request(_) | Self::Export(_) => exit::DC_ERROR,
+            Self::Usage(_) | Self::Launcher(_) | Self::Request(_) | Self::Export(_) | Self::Skip(_) => {
+                exit::DC_ERROR
+            }
             Self::Cluster(error) => error.exit_status(),
             Self::Setup(error) => error.exit_status(),
         }

@@ -3,6 +3,7 @@
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use std::os::fd::{AsFd, BorrowedFd};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Signals that are forwarded to the ranks and end the job with status 128 + their number.
@@ -13,6 +14,9 @@ const FORWARDED_SIGNALS: [Signal; 4] = [Signal::SIGUSR1, Signal::SIGUSR2, Signal
 
 /// Two presses of Ctrl-C within this time stop the job.
 const DOUBLE_CTRL_C_WINDOW: Duration = Duration::from_secs(1);
+
+/// A bit for each signal that this process has received.
+static RECEIVED_SIGNALS: AtomicU64 = AtomicU64::new(0);
 
 /// Receives the signals sent to this process through a signalfd.
 #[derive(Debug)]
@@ -39,8 +43,16 @@ impl SignalReceiver {
 
     #[must_use]
     pub fn next(&self) -> Option<u8> {
-        self.0.read_signal().ok().flatten().and_then(|info| u8::try_from(info.ssi_signo).ok())
+        let number = self.0.read_signal().ok()??.ssi_signo;
+        RECEIVED_SIGNALS.fetch_or(1_u64.checked_shl(number).unwrap_or(0), Ordering::Relaxed);
+        u8::try_from(number).ok()
     }
+}
+
+/// Whether a [`SignalReceiver`] of this process has returned this signal.
+#[must_use]
+pub fn has_received(signal: Signal) -> bool {
+    RECEIVED_SIGNALS.load(Ordering::Relaxed) & (1 << signal as u32) != 0
 }
 
 /// Runs `wait` with the terminating and stop signals unblocked. For waits that may never end and leave nothing to clean

@@ -102,6 +102,7 @@ impl SitePolicy {
                 .collect(),
             preempt_grace_ns: it.preempt_grace * NS_PER_MS,
             preempt_after_ns: it.preempt_after.unwrap_or(0) * NS_PER_MS,
+            sends_signal_at_preemption: it.preempt_signal,
         });
         let queues = queues.chain(order.queues.is_empty().then(QueuePolicy::default)).collect();
         let accounts = order.accounts.iter().map(|it| AccountPolicy {

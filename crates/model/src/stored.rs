@@ -5,6 +5,7 @@
 use crate::cluster::cron::{CronEntry, CronOverlap, CronTable};
 use crate::cluster::query::accounting::{AccountingEntry, AccountingRow};
 use crate::cluster::query::history::{JobHistoryRecords, JobOrTask};
+use crate::cluster::script_run::{DONE_STEP_DETAILS_BYTES_MAX, DoneStep};
 use crate::cluster::{
     AccountUsage, After, AllocationRequest, AnnotationText, Change, DependencyKindLayout, Hold,
     JobAnnotations, LabelLayout, MailEventsLayout, NodeRequest, OwnAllocationLayout, PolicyChange,
@@ -33,6 +34,7 @@ layouts! { StoredFormat;
         allocation: ZeroIsNone<StoredFormat>, resume_state, own_allocation: OwnAllocationLayout<StoredFormat>, waits, scheduling,
         no_requeue | priority | task_time_s,
         policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns, continues_in_rerun, ranks_max,
+        allows_moves,
     }
     struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyRequest {
@@ -57,6 +59,7 @@ layouts! { StoredFormat;
         policy, tasks, ranks_max, memory, size,
     }
     struct UsageTotals { cpu_us, read_bytes, written_bytes, gpu_us, peak_bytes, rank_peak_bytes, gpu_peak_bytes }
+    struct DoneStep { command, details: BoundedText<DONE_STEP_DETAILS_BYTES_MAX> }
     struct JobOrTask { job, task }
     struct JobHistoryRecords { job_record, decisions, is_truncated, state, nodes }
     struct AccountUsage { at, recent_ms, total_ms }

@@ -20,7 +20,7 @@ pub mod prepare;
 pub mod pty;
 mod recipe;
 pub mod request;
-mod script_step;
+pub mod script_step;
 pub mod slurm_job;
 pub mod ui;
 mod usage_recorder;
@@ -38,6 +38,7 @@ use event_loop::DcrunSession;
 use prepare::{JobSetupError, LocalMachine, ProcessEnv, ResumeOutcome, ResumeOverrides};
 use request::{DcrunRequest, DcrunTask, RequestError, RunOptions, SchedulerChoice, Verbosity};
 use script_step::ScriptStep;
+use script_step::skip::{self, SkipDecision};
 use std::ffi::OsString;
 use std::process::ExitCode;
 use std::time::Instant;
@@ -87,6 +88,7 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
     let cli = pty::expand_pty_option(cli)?;
     trace::init_logging_from_env();
     let at = backend::cluster::without_pbs_threads(at?);
+    let kernel_to_skip = cli.skip_if_done.then(|| cli.kernel.clone());
     let DcrunRequest { run_options, sched, mut task } =
         DcrunRequest::from_args(cli, at.var("DC_GRACE"), at.var(error::EXIT_ERROR_VAR))?;
     let is_plan = matches!(task, DcrunTask::Plan { .. });
@@ -122,14 +124,34 @@ fn try_main(started_at: Instant, overlap: OverlapHandler) -> Result<u8, DcrunErr
     {
         parent::watch_parent(run_options.dies_with_parent);
     }
+    // A step that is skipped keeps its position among the script's steps too.
+    let step = match &task {
+        DcrunTask::Run { job, spool: None } => ScriptStep::begin(job, &at),
+        _ => None,
+    };
+    let decision = match (&kernel_to_skip, &task) {
+        (Some(kernel), DcrunTask::Run { job, .. }) => skip::decide(kernel, Some(job), &run_options, &at)?,
+        (Some(kernel), DcrunTask::Resume { typed, .. }) => {
+            skip::decide(kernel, typed.as_deref(), &run_options, &at)?
+        }
+        _ => SkipDecision::Run,
+    };
+    if matches!(decision, SkipDecision::Skip) {
+        return Ok(exit::OK);
+    }
     let continues = run_options.continues;
     let session = DcrunSession { run_options, events: EventSink::None, at: &at, signals, started_at };
-    run_task(task, &sched, session, &mut machine).or_else(|error| map_already_running(error, continues))
+    let ended = run_task(task, step.as_ref(), &sched, session, &mut machine);
+    if let (Ok(exit::OK), SkipDecision::RunAndRecord(skippable)) = (&ended, decision) {
+        skippable.on_succeeded(&at);
+    }
+    ended.or_else(|error| map_already_running(error, continues))
 }
 
 /// Chooses the back end (this machine or a scheduler) and runs the task that the command line asks for on it.
 fn run_task(
     task: DcrunTask,
+    step: Option<&ScriptStep>,
     sched: &SchedulerChoice,
     session: DcrunSession<'_>,
     machine: &mut LocalMachine,
@@ -145,16 +167,18 @@ fn run_task(
             if let Some(target) =
                 backend::cluster::find_scheduler_for_job(&job, sched, &session.run_options, at)?
             {
-                return backend::cluster::submit(open_event_stream(session)?, target, &job, spool.as_deref());
+                return backend::cluster::submit(
+                    open_event_stream(session)?,
+                    target,
+                    &job,
+                    spool.as_deref(),
+                    step,
+                );
             }
             request::adapt_to_single_machine(&mut job, &history::local_host_name())?;
             let mut session = prepare_local_session(session, machine)?;
-            let is_in_script =
-                ["DC_ARRAY_TASK_ID", "DC_ALLOCATION"].iter().any(|name| at.var(name).is_some());
-            let is_step = is_in_script && spool.is_none() && job.options.items.is_none();
-            let step = is_step.then(|| ScriptStep::begin(&job, at)).flatten();
-            let uuid = step.as_ref().map(ScriptStep::uuid);
-            let ready = match step.as_ref().and_then(|it| resume_local_step(it, &mut session, machine)) {
+            let uuid = step.map(ScriptStep::uuid);
+            let ready = match step.and_then(|step| resume_local_step(step, &mut session, machine)) {
                 Some(resumed) => resumed,
                 None => prepare::new(uuid, &job, spool.as_deref(), &session.run_options, at, machine)?,
             };
@@ -169,7 +193,7 @@ fn run_task(
                 Some(id) => DcrunTask::ResumeJob { id, force, merges, detach: false },
                 None => DcrunTask::Resume { spool: Some(past.spool), force, merges, nodes, typed },
             };
-            run_task(task, sched, session, machine)
+            run_task(task, step, sched, session, machine)
         }
         DcrunTask::Resume { spool: Some(spool), force, merges, nodes, typed } => {
             typed.iter().try_for_each(|typed| prepare::check_same_job(&spool, typed, at, machine))?;

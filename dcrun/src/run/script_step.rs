@@ -2,6 +2,12 @@
 //! from its script, its position there, its command line, its directory, its inputs and the variables that tell it from
 //! an earlier step of the same command, so that the next run finds it.
 
+mod calls;
+pub mod script_run;
+pub mod skip;
+mod slurm_record;
+pub mod tmpdir;
+
 use crate::run::prepare::{ProcessEnv, recipe_options, state_directory};
 use crate::run::request::{NewJobRequest, SubtaskSource};
 use dc_model::JobUuid;
@@ -10,13 +16,13 @@ use dc_model::exit;
 use dc_model::job::StdinOption;
 use dc_sys::files::OpenDir;
 use dc_sys::hash::{hash64, identify_file};
-use nix::fcntl::{Flock, FlockArg};
 use std::ffi::OsStr;
 use std::fs::File;
 use std::io::{Read, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
+use tmpdir::without_tmpdir_name;
 
 /// A larger input is known by its size and its time, not by its content.
 const HASHED_INPUT_BYTES_MAX: u64 = 16 << 20;
@@ -48,17 +54,22 @@ pub struct ScriptStep {
 impl ScriptStep {
     /// Notes the start of a step. `None` outside a script, or if an input cannot be compared with that of a later run.
     pub fn begin(job: &NewJobRequest, at: &ProcessEnv) -> Option<Self> {
+        if !is_in_script(at) || job.nodes.detach || job.options.items.is_some() {
+            return None;
+        }
         let text = |name| at.var(name)?.to_str();
         let (subtask, attempt) = (text("DC_SUBTASK")?, text("DC_ATTEMPT")?.parse().ok()?);
         let script_hash = hash64(format!("{} {subtask}", text("DC_JOB_UUID")?).as_bytes());
-        let log = Path::new(at.var("DC_SPOOL")?).join(format!(".tmp-steps-{subtask}-{attempt}"));
-        let inputs = input_fingerprints(job, &at.cwd).filter(|_| at.var("SLURM_STEP_ID").is_none())?;
-        let command = format!("{:016x}", hash64(format!("{job:?} {:?}", at.cwd).as_bytes()));
+        let log = log_of_run("steps", at)?;
+        let inputs = input_fingerprints(job, &at.cwd)?;
+        let command = without_tmpdir_name(format!("{job:?} {:?}", at.cwd).as_bytes(), at);
+        let command = format!("{:016x}", hash64(&command));
 
-        let file = File::options().read(true).append(true).create(true).open(&log).ok()?;
-        let (mut file, mut lines) = (Flock::lock(file, FlockArg::LockExclusive).ok()?, String::new());
+        let mut file = calls::open_and_lock(&log).ok()?;
+        let mut lines = String::new();
         file.read_to_string(&mut lines).ok()?;
-        let (variables, prefix) = (hash_variables(at), format!("{command} with "));
+        let variables: Vec<_> = hash_variables(at).iter().map(|hash| format!("{hash:016x}")).collect();
+        let prefix = format!("{command} with ");
         let of_first = lines.lines().find_map(|line| line.strip_prefix(&prefix));
         let parameters: Vec<_> =
             variables.iter().filter(|it| of_first.is_some_and(|all| !all.contains(*it))).collect();
@@ -69,7 +80,8 @@ impl ScriptStep {
         let position = [ENDED_LINE, &command].map(|line| lines.lines().filter(|it| *it == line).count());
         let step = format!("{position:?} {command} {parameters:?} {inputs:?} {:?}", recipe_options(job, at));
         let has_restart_files = job.recipe.is_some() || !job.restart_files.checkpoint_files.is_empty();
-        Some(Self { log, script_hash, step_hash: hash64(step.as_bytes()), attempt, has_restart_files })
+        let step_hash = hash64(&without_tmpdir_name(step.as_bytes(), at));
+        Some(Self { log, script_hash, step_hash, attempt, has_restart_files })
     }
 
     pub fn is_in_rerun(&self) -> bool {
@@ -128,15 +140,29 @@ impl Drop for ScriptStep {
     }
 }
 
+/// Whether this process runs in a script or an array task of dc, and not in a task of its srun.
+fn is_in_script(at: &ProcessEnv) -> bool {
+    let is_in_job = at.var("DC_ARRAY_TASK_ID").is_some() || at.var("DC_ALLOCATION").is_some();
+    is_in_job && at.var("SLURM_STEP_ID").is_none()
+}
+
+/// A file for this run of the script. Its prefix has it removed with the job.
+fn log_of_run(name: &str, at: &ProcessEnv) -> Option<PathBuf> {
+    let subtask = at.var("DC_SUBTASK")?.to_str()?;
+    let attempt = at.var("DC_ATTEMPT")?.to_str()?;
+    Some(Path::new(at.var("DC_SPOOL")?).join(format!(".tmp-{name}-{subtask}-{attempt}")))
+}
+
 /// A hash of each variable that a script may have set as a parameter of its step.
-fn hash_variables(at: &ProcessEnv) -> Vec<String> {
+fn hash_variables(at: &ProcessEnv) -> Vec<u64> {
     let is_parameter = |name: &OsStr| {
         !["DC_", "SLURM_"].iter().any(|prefix| name.as_bytes().starts_with(prefix.as_bytes()))
             && !["_", "OLDPWD", "SHLVL"].map(OsStr::new).contains(&name)
     };
     let variables = at.vars.iter().filter(|(name, _)| is_parameter(name));
-    let mut hashes: Vec<_> =
-        variables.map(|it| format!("{:016x}", hash64(format!("{it:?}").as_bytes()))).collect();
+    let mut hashes: Vec<_> = variables
+        .map(|variable| hash64(&without_tmpdir_name(format!("{variable:?}").as_bytes(), at)))
+        .collect();
     hashes.sort_unstable();
     hashes
 }

@@ -164,6 +164,7 @@ impl Daemon {
             ClusterAction::RequestCheckpoint { node, job, subtask, attempt, within_ns } => {
                 self.request_checkpoint(node, job, (subtask, attempt), within_ns)
             }
+            ClusterAction::SendUserSignal { job, subtask } => self.send_user_signal_once(job, subtask),
             ClusterAction::Suspend { node, job, is_suspended } => {
                 self.queue_for_starter(node, job, &ToStarter::Suspend { is_suspended })
             }
@@ -251,6 +252,8 @@ impl Daemon {
             | ClusterRecord::MoveOrdered { .. }
             | ClusterRecord::Interrupted { .. }
             | ClusterRecord::StepLost { .. }
+            | ClusterRecord::StepKilled { .. }
+            | ClusterRecord::StepDone { .. }
             | ClusterRecord::Rerun { .. }
             | ClusterRecord::StopNoted { .. }
             | ClusterRecord::PreemptionBar { .. }

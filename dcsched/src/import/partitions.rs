@@ -245,5 +245,13 @@ impl QueueConverter<'_> {
             + global.number("KillWait").unwrap_or(GRACE_S);
         table.time("preempt_grace", Some(grace_s.min(DAY_S)));
         table.time("preempt_after", global.time_s("PreemptExemptTime"));
+        // Slurm before 23.02 has the setting among those of its controller.
+        let mut sends_signal = global.mentions("SlurmctldParameters", "preempt_send_user_signal");
+        if let Some(parameters) = global.get("PreemptParameters") {
+            sends_signal |= parameters.has("send_user_signal");
+            parameters
+                .lose_items_except("send_user_signal", "dc chooses victims by the work that they lose.");
+        }
+        table.plain("preempt_signal", sends_signal.then_some(true));
     }
 }

@@ -77,6 +77,7 @@ fn submit(site: &mut SimSite, command: &str, words: &[&str]) -> String {
     (wants.scheduling, wants.policy) = texts(|key| keys.get(key).copied()).parse().unwrap();
     wants.time_min_ns = keys.get("time-min").copied().map(parse_time_ns);
     wants.no_requeue = keys.contains_key("no-requeue");
+    wants.allows_moves = keys.contains_key("requeue");
     wants.scheduling.kernel = number("kernel", 0).into();
     let mut answer = String::new();
     for _ in 0..number("times", 1) {
@@ -516,7 +517,7 @@ fn random_moves_lose_no_work() {
         let mut savers = BTreeSet::new();
         for job in 1..=40 {
             let (kind, saving) =
-                (kinds[pick(kinds.len())], ["", "saves=20s", "saves=20s time-min=5m"][pick(3)]);
+                (kinds[pick(kinds.len())], ["", "saves=20s requeue", "saves=20s time-min=5m"][pick(3)]);
             let line = format!("{kind} {saving} user={} takes={}s", pick(3), 1 + pick(900));
             let words: Vec<_> = line.split_whitespace().collect();
             assert!(submit(&mut site, words[0], &words[1..]).starts_with("job"), "{line}");

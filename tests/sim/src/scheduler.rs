@@ -180,6 +180,7 @@ impl ClusterSimulation {
                 self.queue_order(node, job, &ToStarter::Stop { subtask, attempt, signal })
             }
             ClusterAction::Occupancy { .. } => unreachable!("no simulated node lists occupancies"),
+            ClusterAction::SendUserSignal { .. } => unreachable!("no simulated queue has preempt_signal"),
             ClusterAction::DismissWorker { .. } => unreachable!("no simulated kernel calls dc_next"),
             ClusterAction::Suspend { .. } | ClusterAction::RunProvider { .. } => {
                 unreachable!("it is not simulated")

@@ -4,6 +4,7 @@ use crate::{ClusterError, SchedulerConnection};
 use dc_model::cluster::query::cores::NodeCores;
 use dc_model::cluster::query::detail::{ClusterInfo, JobDetail, JobDetailFilter};
 use dc_model::cluster::query::pending::{ExpectedStart, PriorityFactors};
+use dc_model::cluster::script_run::ScriptRunState;
 use dc_model::cluster::{FromClient, SchedulerQuery, ToClient};
 
 impl SchedulerConnection {
@@ -84,6 +85,19 @@ impl SchedulerConnection {
     pub fn cluster_setup(&mut self, uid: u32) -> Result<ClusterInfo, ClusterError> {
         match self.query_since_version_6(SchedulerQuery::ClusterInfo { uid })? {
             ToClient::ClusterInfo { setup, .. } => Ok(setup),
+            _ => self.unexpected_answer(),
+        }
+    }
+
+    /// Fetches the state of a running script, with its finished steps of this command. Needs protocol version 8.
+    pub fn script_run(
+        &mut self,
+        job: dc_model::JobUuid,
+        subtask: dc_model::SubtaskId,
+        command: Option<u64>,
+    ) -> Result<ScriptRunState, ClusterError> {
+        match self.round_trip(|request| FromClient::ScriptRun { request, job, subtask, command }, &())? {
+            ToClient::ScriptRun { state, .. } => Ok(state),
             _ => self.unexpected_answer(),
         }
     }

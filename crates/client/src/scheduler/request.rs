@@ -221,6 +221,8 @@ fn is_repeatable(question: &FromClient) -> bool {
             | It::ListSubtasks { .. }
             | It::Query { .. }
             | It::Explain { .. }
+            | It::ScriptRun { .. }
+            | It::StepDone { .. }
             | It::Accounting { .. }
             | It::Cron { action: cron::CronRequest::Show { .. } | cron::CronRequest::NextRuns { .. }, .. }
             | It::Stop { .. }
@@ -249,6 +251,7 @@ pub(crate) fn answered_request_id(message: &ToClient) -> Option<u64> {
         | ToClient::Starts { request, .. }
         | ToClient::Members { request, .. }
         | ToClient::Cores { request, .. }
+        | ToClient::ScriptRun { request, .. }
         | ToClient::JobUsage { request, .. }
         | ToClient::NodeUsage { request, .. }
         | ToClient::History { request, .. }

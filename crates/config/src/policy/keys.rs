@@ -7,7 +7,7 @@ use super::kinds::{
 use crate::choices::AllocationUnit;
 use crate::key::{AnyConfigKey, ConfigKey};
 use crate::keys::{DAY_MS, SECOND_MS, reloadable_key};
-use crate::kinds::{ByteSizeKind, CountKind, DurationKind, KeywordKind, NameKind, ValueKind};
+use crate::kinds::{BooleanKind, ByteSizeKind, CountKind, DurationKind, KeywordKind, NameKind, ValueKind};
 use dc_model::cluster::BudgetPeriod;
 use dc_model::cluster::control::QueueState;
 use jiff::civil::DateTime;
@@ -107,6 +107,8 @@ pub static QUEUE_PREEMPT_GRACE: ConfigKey<DurationKind> =
     reloadable_key("queues", "preempt_grace", DurationKind { min_ms: 0, max_ms: DAY_MS }, 120 * SECOND_MS);
 pub static QUEUE_PREEMPT_AFTER: ConfigKey<KeywordOrKind<DurationKind>> =
     reloadable_key("queues", "preempt_after", KeywordOrKind("none", DURATION_RANGE), None);
+pub static QUEUE_PREEMPT_SIGNAL: ConfigKey<BooleanKind> =
+    reloadable_key("queues", "preempt_signal", BooleanKind, false);
 pub static QUEUE_JOBS_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
     reloadable_key("queues", "jobs_per_user", KeywordOrKind("none", AMOUNT_RANGE), None);
 pub static QUEUE_RUNNING_PER_USER: ConfigKey<KeywordOrKind<CountKind>> =
@@ -236,6 +238,7 @@ pub static REPEATED_TABLE_KEYS: &[&dyn AnyConfigKey] = &[
     &QUEUE_PREEMPTS,
     &QUEUE_PREEMPT_GRACE,
     &QUEUE_PREEMPT_AFTER,
+    &QUEUE_PREEMPT_SIGNAL,
     &QUEUE_JOBS_PER_USER,
     &QUEUE_RUNNING_PER_USER,
     &QUEUE_CORES_PER_USER,

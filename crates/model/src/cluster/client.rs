@@ -8,6 +8,7 @@ use super::cron::{self, NextCronRun};
 use super::query::accounting::{AccountingEntry, AccountingQuery, AccountingTotals};
 use super::query::history::{JobHistory, JobOrTask, JobUsage, NodeUsage};
 use super::query::queues::{QueueRow, SchedulerQuery, ShareRow};
+use super::script_run::{DoneStep, ScriptRunState};
 use super::{
     CancelOutcome, Change, EnrolRequest, JobRow, MessageKindSpec, NodeRow, RankProgress, ResourceRequest,
     SUBMIT_BYTES_MAX, SubtaskRow,
@@ -37,6 +38,8 @@ pub const FROM_CLIENT_KINDS: &[MessageKindSpec] = &[
     (ENROL_KIND, "enrol", 256),
     (0x51, "change", 8 << 20),
     (0x52, "operate", 8 << 20),
+    (0x53, "script run", 64),
+    (0x54, "step done", 4 << 10),
     (0x55, "watch", 64),
     (0x56, "fail-over", 256),
     (0x57, "inquire", 8 << 20),
@@ -76,6 +79,7 @@ pub const TO_CLIENT_KINDS: &[MessageKindSpec] = &[
     (0x6a, "attached", 15 << 20),
     (0x6b, "progress", 512 << 10),
     (0x6c, "cancelled", 15 << 20),
+    (0x6d, "state of a script", 1 << 20),
     (0x6e, "labels", 1 << 20),
     (0x6f, "standing", 15 << 20),
     (0x70, "enrolled", 64),
@@ -168,6 +172,23 @@ pub enum FromClient {
         job: u64,
         /// The index of the task, in an array.
         task: Option<u32>,
+    },
+    /// Asks for the state of a script, or of the task of an array that is this subtask. Since version 8.
+    ScriptRun {
+        request: u64,
+        job: JobUuid,
+        subtask: SubtaskId,
+        /// The command whose finished steps are wanted.
+        command: Option<u64>,
+    },
+    /// Records a finished step of a script. The reply is an empty text, once the record is on disk. Since version 8.
+    StepDone {
+        request: u64,
+        job: JobUuid,
+        subtask: SubtaskId,
+        step: DoneStep,
+        /// How long ago the step began.
+        ran_ns: u64,
     },
     /// Changes pending jobs atomically: all or none. Since version [`ALLOCATIONS_SINCE_VERSION`].
     Change {
@@ -406,6 +427,8 @@ pub enum ToClient {
     Members { request: u64, members: Vec<super::query::members::FailoverMemberRow> },
     /// Reply to [`SchedulerQuery::Cores`].
     Cores { request: u64, cores: super::query::cores::NodeCores },
+    /// Reply to [`FromClient::ScriptRun`].
+    ScriptRun { request: u64, state: ScriptRunState },
     /// Progress of the ranks that have reported something new.
     Progress { job: JobUuid, ranks: Vec<RankProgress> },
     /// The request was carried out; `text` is for the user.

@@ -15,6 +15,7 @@ use super::query::accounting::{AccountingQuery, AccountingRow};
 use super::query::members::{FailoverMemberRow, FailoverRequest, HeadHostStatus};
 use super::request::dependencies::DEPENDENCIES_MAX;
 use super::request::policy::QUEUES_MAX;
+use super::script_run::{DONE_STEP_DETAILS_BYTES_MAX, DoneStep, ScriptRunState};
 use super::*;
 use crate::codec::{
     BoundedList, BoundedText, BoxLayout, ByteReader, DecodeError, EnumLayout, FixedArray, FlaggedOption,
@@ -162,6 +163,8 @@ layouts! { WireFormat;
         ENROL_KIND => Enrol(enrol),
         0x51 => Change { request, jobs, change },
         0x52 => Operate { request, order },
+        0x53 => ScriptRun { request, job, subtask, command },
+        0x54 => StepDone { request, job, subtask, step, ran_ns },
         0x56 => Failover { request, order },
         0x57 => Query { request, query },
         0x58 => Accounting { request, query },
@@ -172,6 +175,8 @@ layouts! { WireFormat;
         0x5f => ResultsRefused { job, subtasks },
     }
     enum FailoverRequest: u8, "request about fail-over" { 1 => List, 2 => HandOver { to: BoundedText<64> }, 3 => ShareKeys }
+    struct DoneStep { command, details: BoundedText<DONE_STEP_DETAILS_BYTES_MAX> }
+    struct ScriptRunState { done_steps: BoundedList<BoundedText<DONE_STEP_DETAILS_BYTES_MAX>>, time_left_ns, is_restarting }
     enum JobRef: u8, "way to name a job" { 1 => Id(id), 2 => Uuid(uuid) }
     struct NodeRequest { nodes_min, nodes_max, ranks_per_node, only: NodeNames, except: NodeNames, exclusive }
     struct AllocationRequest { nodes, cores, resources, time_limit_ns }
@@ -179,6 +184,7 @@ layouts! { WireFormat;
         nodes, time_limit_ns, detached, keep_dirs, inputs;
         allocation: ZeroIsNone<WireFormat>, resume_state, own_allocation: OwnAllocationLayout<WireFormat>, waits, scheduling, no_requeue | priority | task_time_s,
         policy, annotations, step, no_kill, array_task, shape, step_layout, time_min_ns, continues_in_rerun, ranks_max,
+        allows_moves,
     }
     struct StepRequest { task, overlaps, plane, resources, gpu_masks, mem_bytes, number, cpus, devices }
     struct PolicyRequest {
@@ -244,6 +250,7 @@ layouts! { WireFormat;
         0x6a => Attached { request, id, resource_request: LengthPrefixed<WireFormat>, record, seq, state },
         0x6b => Progress { job, ranks: ProgressList },
         0x6c => Cancelled { request, uid, jobs },
+        0x6d => ScriptRun { request, state },
         0x6e => Labels { request, jobs: BoundedList<FixedArray<LabelLayout>> },
         0x6f => QueueStatus { request, queues, shares },
         0x70 => Enrolled { request, cluster, scheduler },

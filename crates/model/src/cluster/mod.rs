@@ -26,6 +26,7 @@ pub mod query;
 mod record;
 pub mod relay;
 mod request;
+pub mod script_run;
 
 pub use cancel_outcome::CancelOutcome;
 pub use charge::{BilledResources, BudgetPeriod, BudgetUsage, ChargeWeights};

@@ -61,6 +61,11 @@ pub enum ClusterRecord {
     /// An srun step of this attempt of a script has lost tasks on `node`. However the attempt ends, it counts as
     /// interrupted.
     StepLost { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
+    /// A task of an srun step was killed on `node`, and this attempt of a script with restart files is stopped in order
+    /// to restart. However the attempt ends, it counts as interrupted.
+    StepKilled { job: u64, subtask: SubtaskId, attempt: Attempt, node: u32 },
+    /// A step has succeeded that later runs of the script skip.
+    StepDone { job: u64, subtask: SubtaskId, step: super::script_run::DoneStep },
     /// An interrupted script is launched again.
     Rerun { job: u64, subtask: SubtaskId },
     /// The scheduler's state was restored from an older copy: job numbers up to `last_job`, and `attempts` more

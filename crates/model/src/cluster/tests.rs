@@ -19,6 +19,7 @@ fn sample_request() -> Box<ResourceRequest> {
         step_layout: None,
         time_min_ns: None,
         continues_in_rerun: false,
+        allows_moves: false,
         ranks_max: None,
         no_requeue: false,
         no_kill: false,
@@ -400,6 +401,14 @@ fn cluster_messages_round_trip() {
         FromClient::ResultsRefused { job: JOB, subtasks: vec![SubtaskId(2)] },
         FromClient::Watch { request: 1, job: JobRef::Id(2), after: 3 },
         FromClient::InJob { job: 7, task: Some(3) },
+        FromClient::ScriptRun { request: 1, job: JOB, subtask: SubtaskId(2), command: Some(5) },
+        FromClient::StepDone {
+            request: 1,
+            job: JOB,
+            subtask: SubtaskId(2),
+            step: super::script_run::DoneStep { command: 5, details: "0".to_owned() },
+            ran_ns: 9,
+        },
         FromClient::Operate {
             request: 1,
             order: super::control::OperatorOrder::Reboot {
@@ -431,6 +440,7 @@ fn cluster_messages_round_trip() {
         ToClient::NodeUsage { request: 1, nodes: vec![Default::default()] },
         ToClient::History { request: 1, history: Some(Default::default()) },
         ToClient::Cores { request: 1, cores: Default::default() },
+        ToClient::ScriptRun { request: 1, state: Default::default() },
         ToClient::ClusterInfo { request: 1, setup: Default::default() },
     ];
     assert_round_trips(

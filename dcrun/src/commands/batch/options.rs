@@ -148,7 +148,7 @@ pub struct BatchOptions {
     /// End as node-failed when the script's node is lost, instead of running it again
     #[arg(long, alias = "no-", overrides_with = "requeue")]
     pub no_requeue: bool,
-    /// Run the script again when its node is lost (the default)
+    /// Run the script again when its node is lost (the default), and allow that to move it too
     #[arg(long)]
     pub requeue: bool,
     /// Run on when an srun step loses a node, instead of being requeued

@@ -90,6 +90,7 @@ impl BatchRequest {
         let resource_request = ResourceRequest {
             detached: true,
             no_requeue: options.no_requeue,
+            allows_moves: version >= dc_model::VERSION_8 && (options.requeue || time_min_ns.is_some()),
             no_kill: options.no_kill == Some(true),
             scheduling,
             policy,

@@ -179,7 +179,7 @@ pub fn run_job_to_end<B: Backend>(
     let (requeues, of_job) = (reporter.is_requeue_due, reporter.job.end_state());
     let status = run.shut_down(finish);
     if requeues && status != exit::OK && requeue::should_requeue(&spool, at) {
-        slurm_job::requeue_batch_job();
+        requeue::requeue_script(at);
     } else if let Some(notify) = notify {
         notify.run_and_report(status, of_job);
     }

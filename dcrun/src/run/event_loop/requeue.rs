@@ -1,7 +1,9 @@
-//! Ends a chain of requeued batch jobs (`--requeue`) whose runs make no progress.
+//! Continues a chain of requeued batch jobs (`--requeue`), and ends one whose runs make no progress.
 
 use crate::messages;
 use crate::run::prepare::ProcessEnv;
+use crate::run::script_step::script_run::ScriptRun;
+use crate::run::slurm_job;
 use dc_model::{Attempt, Record, SubtaskId};
 use dc_spool::checkpoint::CheckpointStore;
 use dc_sys::files::OpenDir;
@@ -12,6 +14,16 @@ use std::path::Path;
 /// means never.
 const REQUEUE_RUNS_VAR: &str = "DC_REQUEUE_RUNS";
 const DEFAULT_REQUEUE_RUNS: usize = 3;
+
+/// Has dc's scheduler or Slurm queue the enclosing script again. Does nothing outside a script.
+pub(super) fn requeue_script(at: &ProcessEnv) {
+    let Some(script) = ScriptRun::find(at) else { return slurm_job::requeue_batch_job() };
+    if let Err(error) = script.requeue() {
+        messages::print_message(&format!(
+            "the script is not queued again: {error}; submit it again to go on"
+        ));
+    }
+}
 
 /// Whether the job in this directory should be requeued for another run. If its last runs made no progress, prints why
 /// not.

@@ -12,6 +12,7 @@ use super::{
     truncate_shared_outputs,
 };
 use crate::run::request::{NewJobRequest, RunOptions};
+use crate::run::script_step::tmpdir::follow_tmpdir;
 use dc_client::report::JobReportBuilder;
 use dc_model::cluster::{NodeRequest, NodeRow};
 use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, RunInputs, StreamOptions};
@@ -19,7 +20,7 @@ use dc_model::wire::StarterHello;
 use dc_model::{Record, Topology, exit};
 use dc_spool::layout;
 use dc_spool::spool::{ResumedSpool, SpoolError, used_attempts};
-use dcsched_core::job::{DurableJobState, Job, JobAction, JobPhase, JobSpec};
+use dcsched_core::job::{DurableJobState, Job, JobAction, JobPhase, JobSpec, SubtaskPhase};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
@@ -187,6 +188,8 @@ pub fn resume_from_scheduler_state(
 ) -> Result<PreparedClusterJob, JobSetupError> {
     // A script's variables of Slurm come from dcbatch, not from an outer job.
     let is_script = record.options.array.is_some() || run_options.resumed_script.is_some();
+    let is_done = |phase| matches!(phase, SubtaskPhase::Computed | SubtaskPhase::Merging);
+    follow_tmpdir(&mut record, state.subtasks.iter().any(|subtask| is_done(subtask.phase)), at)?;
     let of_script = is_script.then(|| record.env.clone());
     apply_run_options(&mut record, changes.merges, run_options, at)?;
     record.env = of_script.unwrap_or(record.env);

@@ -193,6 +193,8 @@ pub enum JobSetupError {
         escaped(path)
     )]
     KernelChanged { path: PathBuf },
+    #[error("its finished subtasks have worked in the TMPDIR of the script's earlier run, which is gone")]
+    ResultsInOldTmpdir,
     #[error(
         "the job in {} has {what}: {stored}, and this command has {typed}; --force goes on with that job, or remove \
          the directory to start this one",

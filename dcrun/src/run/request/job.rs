@@ -64,8 +64,6 @@ pub struct NewJobRequest {
     pub restart_files: RestartFileArgs,
     /// The name or file of `--recipe`.
     pub recipe: Option<String>,
-    /// Whether a later run of the enclosing script skips this job once it has succeeded.
-    pub skips_if_done: bool,
     /// Options for a cluster.
     pub nodes: ClusterOptions,
 }
@@ -180,7 +178,6 @@ pub(super) fn parse_new_job_task(
         wants_restarts: has_option && allows_restarts || options.failure.growth.grows_memory(),
         restart_files: cli.restart_files,
         recipe: cli.recipe,
-        skips_if_done: cli.skip_if_done,
         nodes,
         other_programs: Vec::new(),
         program_variables: cli.mpiexec.program_variables,

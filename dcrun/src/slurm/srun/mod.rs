@@ -17,6 +17,7 @@ use crate::run::backend::cluster;
 use crate::run::cli::container::inherited_container;
 use crate::run::event_loop::DcrunSession;
 use crate::run::prepare::ProcessEnv;
+use crate::run::script_step::script_run::ScriptRun;
 use crate::run::ui::console::EventSink;
 use crate::run::{pty, request};
 use crate::signals::SignalReceiver;
@@ -192,6 +193,13 @@ fn run_step(
     };
     cluster::submit_step(session, target, |rows, run_options| {
         step::build_step_job(cli, id, rows, run_options, process_env)
+    })
+    .inspect(|status| {
+        if *status != dc_model::exit::OK
+            && let Some(script) = ScriptRun::find(process_env)
+        {
+            script.wait_if_restarting();
+        }
     })
     .map_err(|failed| {
         match failed {

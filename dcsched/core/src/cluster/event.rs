@@ -226,6 +226,12 @@ pub enum ClusterEvent {
         boot: [u8; 16],
         offset_ns: u64,
     },
+    /// A step of a script has succeeded, and later runs skip it. The script must exist.
+    StepDone {
+        job: JobId,
+        subtask: SubtaskId,
+        step: dc_model::cluster::script_run::DoneStep,
+    },
     /// A job's run ends after this time: subtasks that are predicted to take longer do not start.
     Horizon {
         job: JobId,
@@ -383,6 +389,11 @@ pub enum ClusterAction {
         subtask: SubtaskId,
         attempt: Attempt,
         within_ns: u64,
+    },
+    /// Send its `--signal` to a preempted job, or to one of its subtasks.
+    SendUserSignal {
+        job: JobId,
+        subtask: Option<SubtaskId>,
     },
     /// Have a job's starter pause its ranks for an operator, or let them continue.
     Suspend {

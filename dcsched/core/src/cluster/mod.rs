@@ -56,6 +56,7 @@ pub use scheduling::operator_reservations::OperatorReservation;
 pub use shape::{ArrayTaskNeed, ShapeRules};
 pub use state::durable::ClusterReplayError;
 pub use state::incidents::{PreemptionHistory, ScriptInterruption};
+pub use state::script_steps::ScriptStepHistory;
 
 use crate::job::JobSpec;
 use admission::dependencies::DependencyTracker;
@@ -362,6 +363,9 @@ impl Cluster {
             ClusterEvent::CancelTasks { job, subtasks } => {
                 subtasks.iter().for_each(|subtask| self.revoke_preempt_grace((job, Some(*subtask)), out));
                 self.cancel_tasks(now, job, subtasks, out);
+            }
+            ClusterEvent::StepDone { job, subtask, step } => {
+                self.commit_record(dc_model::cluster::ClusterRecord::StepDone { job, subtask, step }, out);
             }
             ClusterEvent::StopKnown { job, subtask } => self.record_stop_known(job, subtask, out),
             ClusterEvent::Change { job, change } => self.on_change(now, job, change, out),

@@ -71,6 +71,8 @@ layouts! { DecisionFormat;
         89 => MoveOrdered { node },
         90 => MoveNoted { job, note },
         93 => Control { record: StoredFormat },
+        94 => StepKilled { job, subtask, attempt, node },
+        95 => StepDone { job, subtask, step: StoredFormat },
     }
     enum MoveNote: u8, "note on a move" {
         1 => GapTaken { length_ns }, 2 => CanSave, 3 => Stopped { subtask, cause, at, cores }, 4 => Arrived,
@@ -228,14 +230,28 @@ pub fn describe_journal_record(kind: u16, payload: &[u8]) -> RecordDescription {
         }
         Ok(
             record @ (ClusterRecord::Interrupted { job, subtask, attempt, node }
-            | ClusterRecord::StepLost { job, subtask, attempt, node }),
+            | ClusterRecord::StepLost { job, subtask, attempt, node }
+            | ClusterRecord::StepKilled { job, subtask, attempt, node }),
         ) => named(
-            if matches!(record, ClusterRecord::StepLost { .. }) { "step-lost" } else { "interrupted" },
+            match record {
+                ClusterRecord::StepLost { .. } => "step-lost",
+                ClusterRecord::StepKilled { .. } => "step-killed",
+                _ => "interrupted",
+            },
             vec![
                 ("job", json!(job)),
                 ("subtask", json!(subtask.0)),
                 ("attempt", json!(attempt.0)),
                 ("node", json!(node)),
+            ],
+        ),
+        Ok(ClusterRecord::StepDone { job, subtask, step }) => named(
+            "step-done",
+            vec![
+                ("job", json!(job)),
+                ("subtask", json!(subtask.0)),
+                ("command", json!(format!("{:016x}", step.command))),
+                ("details", json!(step.details)),
             ],
         ),
         Ok(ClusterRecord::Preempted { job, subtask, by, lost_ms, .. }) => named(

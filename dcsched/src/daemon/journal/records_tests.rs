@@ -19,6 +19,7 @@ fn submitted(record: &[u8]) -> ClusterRecord {
             step_layout: None,
             time_min_ns: None,
             continues_in_rerun: false,
+            allows_moves: false,
             ranks_max: None,
             no_kill: false,
             array_task: None,
@@ -177,6 +178,21 @@ fn time_record_encoding_is_stable() {
     ] {
         assert_eq!(encode(&record), [(kind, bytes.concat())]);
         assert_eq!(decode(kind, &bytes.concat()).unwrap(), record);
+    }
+}
+
+#[test]
+fn step_record_encoding_is_stable() {
+    let killed = ClusterRecord::StepKilled { job: 7, subtask: SubtaskId(1), attempt: Attempt(2), node: 3 };
+    let step = dc_model::cluster::script_run::DoneStep { command: 5, details: "0".to_owned() };
+    let done = ClusterRecord::StepDone { job: 7, subtask: SubtaskId(1), step };
+    for (record, kind, bytes) in [
+        (killed, 94, "07 00 00 00 00 00 00 00 01 00 00 00 02 00 00 00 03 00 00 00"),
+        (done, 95, "07 00 00 00 00 00 00 00 01 00 00 00 05 00 00 00 00 00 00 00 01 00 00 00 30"),
+    ] {
+        let (found_kind, payload) = encode(&record).remove(0);
+        assert_eq!((found_kind, to_spaced_hex(&payload)), (kind, bytes.to_owned()));
+        assert_eq!(decode(kind, &payload).unwrap(), record);
     }
 }
 

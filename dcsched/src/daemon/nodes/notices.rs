@@ -1,6 +1,7 @@
 //! Notices that the scheduler adds to a script's output. Each is sent ahead of the launch or stop that it explains.
 
 use crate::daemon::Daemon;
+use dc_model::job::FailurePolicy;
 use dc_model::syntax::size::format_size;
 use dc_model::wire::ToStarter;
 use dc_model::{Attempt, JobUuid, StopReason, SubtaskId};
@@ -38,10 +39,18 @@ impl Daemon {
         attempt: Attempt,
     ) {
         let Some(view) = self.core.job_by_uuid(job).and_then(|id| self.core.job(id)) else { return };
+        let restarted = view.step_history().restarted_attempts(subtask);
         let text = match (view.phase(), view.node_of_lost_step(subtask, attempt)) {
             (JobPhase::Stopping(StopReason::TimeLimit), _) if view.is_script() => {
                 format!("job {} has reached its time limit (-t), and is stopped", view.id)
             }
+            (JobPhase::Running, Some(killed_on)) if restarted.contains(&attempt) => format!(
+                "job {} is stopped: a task of srun was killed on {}; it restarts from its first line ({} of {})",
+                view.id,
+                self.node_name(killed_on),
+                restarted.len(),
+                FailurePolicy::default().restarts
+            ),
             (JobPhase::Running, Some(lost)) => {
                 let then = match view.resource_request().no_requeue {
                     true => "it does not run again (--no-requeue)",

@@ -51,7 +51,11 @@ impl Daemon {
         self.replan_time_limit_warnings(id);
         let MoveNote::Stopped { subtask, cause, .. } = note else { return };
         info!(job = id, subtask = subtask.map(|it| it.0), ?cause, "moves");
+        let is_script = self.core.job(id).is_some_and(|view| view.is_script());
         let what = match cause {
+            MoveCause::Drain if is_script => {
+                "has saved and leaves a drained node; it continues ahead of the queue, from the script's first line"
+            }
             MoveCause::Drain => "has saved and leaves a drained node; it continues ahead of the queue",
             MoveCause::GapEnd => "stops at the end of its gap (--time-min); it continues when cores are free",
         };
@@ -98,7 +102,12 @@ impl Daemon {
         let is_restored = id <= self.core.last_job_at_restore();
         let Some(view) = self.core.job(id).filter(|view| {
             let rebalances = view.job().is_some_and(|job| job.spec().options.rebalances());
-            (is_restored || rebalances || view.preemptions().count > 0 || view.move_count() > 0)
+            let has_restarted = !view.step_history().restarted_attempts(subtask).is_empty();
+            (is_restored
+                || rebalances
+                || has_restarted
+                || view.preemptions().count > 0
+                || view.move_count() > 0)
                 && attempt > Attempt(1)
         }) else {
             return;

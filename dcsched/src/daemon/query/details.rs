@@ -104,6 +104,9 @@ impl Daemon {
                 ) || own_node.is_some_and(|node| self.core.occupies_node(view.id, node)));
             let mut job = self.job_detail(&view, has_files, now);
             self.show_epilogs(&view, &mut job.runs);
+            if version < dc_model::VERSION_8 {
+                job.resource_request.downgrade_to_version_7();
+            }
             if version < dc_model::VERSION_7 {
                 job.resource_request.downgrade_to_version_6();
             } else {

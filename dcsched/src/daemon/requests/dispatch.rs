@@ -122,6 +122,12 @@ impl Daemon {
             FromClient::InJob { job, task } => {
                 self.connections.get_mut(connection).into_iter().for_each(|it| it.in_job = Some((job, task)));
             }
+            FromClient::ScriptRun { request, job, subtask, command } => {
+                self.on_script_run_query(connection, principal, request, (job, subtask), command);
+            }
+            FromClient::StepDone { request, job, subtask, step, ran_ns } => {
+                self.on_step_done(connection, principal, request, (job, subtask), step, ran_ns)?;
+            }
             FromClient::Change { request, jobs, change } => {
                 self.on_change_request(connection, principal, request, &jobs, change)?;
             }

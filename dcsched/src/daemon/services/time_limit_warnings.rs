@@ -31,6 +31,8 @@ pub struct TimeLimitWarnings {
     due: BTreeSet<(Tick, TimeLimitWarningKey)>,
     /// Due times of the warnings planned since this scheduler started; `None` if already sent.
     planned: BTreeMap<TimeLimitWarningKey, Option<Tick>>,
+    /// When the `--signal` of a script's present run was sent to its steps.
+    steps_signalled: BTreeMap<(JobId, Option<SubtaskId>), Tick>,
 }
 
 impl TimeLimitWarnings {
@@ -47,8 +49,28 @@ impl TimeLimitWarnings {
             self.planned.range((job, task, TimeLimitWarningKind::Signal)..=last).next()
         {
             self.planned.remove(&key);
+            self.steps_signalled.remove(&(job, key.1));
             due.map(|due| self.due.remove(&(due, key)));
         }
+    }
+
+    /// Whether the steps of a script or task have been sent its `--signal` at this time or later.
+    #[must_use]
+    pub fn has_signalled_steps_since(&self, job: JobId, subtask: SubtaskId, since: Tick) -> bool {
+        let mut sent =
+            [None, Some(subtask)].into_iter().filter_map(|task| self.steps_signalled.get(&(job, task)));
+        sent.any(|at| *at >= since)
+    }
+
+    /// Takes a signal that is sent ahead of its time off the schedule. Returns `false` if it has been sent already.
+    fn take_signal(&mut self, job: JobId, task: Option<SubtaskId>) -> bool {
+        let key = (job, task, TimeLimitWarningKind::Signal);
+        match self.planned.insert(key, None) {
+            Some(None) => return false,
+            Some(Some(due)) => drop(self.due.remove(&(due, key))),
+            None => {}
+        }
+        true
     }
 
     /// Schedules or reschedules a time-limit warning, unless it was already sent. `due` is `None` if there is no limit.
@@ -72,6 +94,17 @@ impl Daemon {
         })
     }
 
+    /// When the time limit of a running attempt began to count, and its length in ns.
+    pub(crate) fn start_and_time_limit(&self, job: JobId, subtask: SubtaskId) -> Option<(Tick, u64)> {
+        let view = self.core.job(job)?;
+        let options = &view.job()?.spec().options;
+        if options.array.is_none() || view.time_limit_ns().is_some() {
+            return view.first_launch().zip(view.time_limit_ns());
+        }
+        let started = self.aux_state.ledger.running_attempt(job, subtask)?.since;
+        Some((started, u64::from(options.failure.subtask_time_s?) * SECOND_NS))
+    }
+
     /// Schedules the signal and the mails that warn a running attempt before its time limit.
     pub(crate) fn plan_time_limit_warnings(&mut self, job: JobId, subtask: SubtaskId) {
         let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
@@ -82,13 +115,7 @@ impl Daemon {
             return;
         }
         let task = Some(subtask).filter(|_| options.array.is_some() && view.time_limit_ns().is_none());
-        let run = match task {
-            Some(task) => {
-                let started = self.aux_state.ledger.running_attempt(job, task).map(|attempt| attempt.since);
-                started.zip(options.failure.subtask_time_s.map(|seconds| u64::from(seconds) * SECOND_NS))
-            }
-            None => view.first_launch().zip(view.time_limit_ns()),
-        };
+        let run = self.start_and_time_limit(job, subtask);
         if let Some(warning) = options.failure.warning {
             let due = run.map(|(started, limit_ns)| {
                 let ns = limit_ns.saturating_sub(warning.before_ms.saturating_mul(1_000_000));
@@ -143,7 +170,7 @@ impl Daemon {
                 continue;
             }
             match kind {
-                TimeLimitWarningKind::Signal => self.signal_before_limit(job, task),
+                TimeLimitWarningKind::Signal => self.send_user_signal(job, task),
                 TimeLimitWarningKind::Mail(percent) => {
                     self.queue_mail(job, task, &format!("Reached {percent}% of time limit"))
                 }
@@ -151,9 +178,16 @@ impl Daemon {
         }
     }
 
-    /// Sends a job its `--signal` before the time limit. Without the prefix `B:`, a job script's signal goes to its
+    /// Sends a preempted job or subtask its `--signal`. As in Slurm, a run gets that signal only once.
+    pub(crate) fn send_user_signal_once(&mut self, job: JobId, task: Option<SubtaskId>) {
+        if self.warnings.take_signal(job, task) {
+            self.send_user_signal(job, task);
+        }
+    }
+
+    /// Sends a job its `--signal`. Without the prefix `B:`, a job script's signal goes to its
     /// steps. An array task without an allocation runs its dcruns itself: its starter finds their ranks.
-    fn signal_before_limit(&mut self, job: JobId, task: Option<SubtaskId>) {
+    fn send_user_signal(&mut self, job: JobId, task: Option<SubtaskId>) {
         let Some((view, machine)) = self.core.job(job).and_then(|view| Some((view, view.job()?))) else {
             return;
         };
@@ -166,6 +200,7 @@ impl Daemon {
             || view.resource_request().own_allocation.is_none()
                 && !view.resource_request().has_task_allocations();
         if view.is_script() && !leaders_only {
+            self.warnings.steps_signalled.insert((job, task), clock::now());
             for step in self.core.steps_of(job, task.map(|task| self.user_subtask_number(job, task).0)) {
                 self.send_to_job_starters(step, &message(None));
             }
@@ -173,6 +208,6 @@ impl Daemon {
         if is_own {
             self.send_to_job_starters(job, &message(task));
         }
-        info!(job, signal, "the job is near its time limit: signalling it");
+        info!(job, signal, "the job is near its time limit, or preempted: signalling it");
     }
 }

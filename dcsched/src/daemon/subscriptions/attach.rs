@@ -114,6 +114,7 @@ impl Daemon {
         }
         let is_recent = self.protocol_version(connection) >= dc_model::VERSION_6;
         let is_watcher_aware = self.protocol_version(connection) >= dc_model::VERSION_7;
+        let resumes_scripts = self.protocol_version(connection) >= dc_model::VERSION_8;
         let Some(view) = self.core.job(id) else { return false };
         // This marks a job of srun or salloc, which `dcrun --attach` only watches.
         let own_allocation = view
@@ -122,7 +123,7 @@ impl Daemon {
             .clone()
             .filter(|_| is_watcher_aware && !view.resource_request().detached);
         // Subscribers do not need these fields, and older versions cannot read them.
-        let resource_request = Box::new(ResourceRequest {
+        let mut resource_request = Box::new(ResourceRequest {
             own_allocation,
             waits: Waits::default(),
             // A resumed job inherits these fields.
@@ -139,8 +140,17 @@ impl Daemon {
             time_min_ns: None,
             continues_in_rerun: false,
             ranks_max: None,
+            allows_moves: false,
             ..view.resource_request().clone()
         });
+        let is_ended_script = view.resource_request().own_allocation.is_some()
+            && view.resource_request().detached
+            && view.status().is_some();
+        if is_ended_script && resumes_scripts {
+            // `dcrun --resume` submits a script again with all that it has asked for.
+            *resource_request =
+                ResourceRequest { waits: Waits::default(), ..view.resource_request().clone() };
+        }
         if record.len() + state.len() + resource_request.inputs.len() > BYTES_MAX {
             return false;
         }

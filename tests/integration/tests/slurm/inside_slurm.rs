@@ -90,6 +90,26 @@ fn dcrun_uses_exactly_its_allocation() {
     });
 }
 
+#[test]
+fn finished_step_is_skipped_after_a_requeue_on_another_node() {
+    let Some(slurm) = start("--skip-if-done in a requeued job", SlurmProctrack::Parents, 2) else { return };
+    slurm.write_script(
+        "job",
+        "dcrun --skip-if-done -n 1 sh -c 'echo prepared >>notes'\n\
+         dcrun --skip-if-done -n 1 sh -c 'echo waits >>notes; until [ -e go ]; do sleep 0.1; done'",
+    );
+    let job = slurm.submit("-N1 --requeue -x n3 job");
+    slurm.retry_until_ok("grep -q waits notes");
+    slurm.run(&format!("scontrol requeue {job}"));
+    slurm.retry_until_ok(&format!("scontrol update JobId={job} ExcNodeList=n2"));
+    let said = finish_requeued(&slurm, &job);
+    assert!(said.contains("this step is skipped"), "{said}");
+    assert_eq!([logged_count(&slurm, "prepared"), logged_count(&slurm, "waits")], [1, 2]);
+
+    slurm.wait_for_output(&slurm.submit("-N1 job"));
+    assert_eq!(logged_count(&slurm, "prepared"), 2);
+}
+
 /// Nodes with two GPUs each, and a task prolog that gives each node a value of its own.
 fn with_gpus_and_prolog() -> Option<SlurmCluster> {
     let more = "GresTypes=gpu\nNodeName=DEFAULT Gres=gpu:2\nTaskProlog=%d/prolog";

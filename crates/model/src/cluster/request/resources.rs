@@ -75,6 +75,9 @@ pub struct ResourceRequest {
     /// The most ranks that a job of `--items` runs at once; with 0 it has done its work. For an array, a changed
     /// throttle. Since version 7.
     pub ranks_max: Option<u32>,
+    /// Whether the owner of a script has typed an option by which a move may run it again from its first line. Since
+    /// version 8.
+    pub allows_moves: bool,
 }
 
 /// The resources that an allocation requests: equal nodes. With a [`ResourceRequest::shape`], only the names of nodes
@@ -127,8 +130,14 @@ impl ResourceRequest {
         [if is_array || has_allocation { size.cores_min / lanes } else { size.cores }, nodes.max(1)]
     }
 
+    /// Clears the fields that a peer of version 7 cannot read.
+    pub fn downgrade_to_version_7(&mut self) {
+        self.allows_moves = false;
+    }
+
     /// Clears the fields that a peer of version 6 cannot read.
     pub fn downgrade_to_version_6(&mut self) {
+        self.downgrade_to_version_7();
         (self.no_kill, self.array_task, self.shape, self.step_layout) = (false, None, None, None);
         (self.time_min_ns, self.continues_in_rerun, self.ranks_max) = (None, false, None);
     }

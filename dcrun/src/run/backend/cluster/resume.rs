@@ -103,6 +103,7 @@ pub(super) fn with_script_request(new: ResourceRequest, old: &ResourceRequest) -
         annotations: old.annotations.clone(),
         no_requeue: old.no_requeue,
         no_kill: old.no_kill,
+        allows_moves: old.allows_moves,
         allocation: None,
         array_task: None,
         ..new

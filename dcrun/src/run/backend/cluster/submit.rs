@@ -98,7 +98,7 @@ pub fn query_cluster_offer(
     Ok(ClusterOffer::new(&nodes, request)?)
 }
 
-/// Submits a new job. `spool`: the directory that the user has named.
+/// Submits a new job. `spool`: the directory that the user has named. `step`: the job as a step of the enclosing script.
 ///
 /// # Errors
 /// If the job is rejected, or cannot be followed.
@@ -107,6 +107,7 @@ pub fn submit(
     target: SchedulerTarget,
     job: &NewJobRequest,
     spool: Option<&Path>,
+    step: Option<&ScriptStep>,
 ) -> Result<u8, DcrunError> {
     if session.run_options.continues && job.nodes.detach {
         return Err(RequestError::ContinueDetached.into());
@@ -127,10 +128,9 @@ pub fn submit(
         .target
         .allocation
         .is_some_and(|script| scheduler.target.own_job.is_some_and(|own| own.0 == script));
-    let is_step = is_step && spool.is_none() && !job.nodes.detach && job.options.items.is_none();
-    let step = is_step.then(|| ScriptStep::begin(job, session.at)).flatten();
+    let step = step.filter(|_| is_step);
     session.run_options.continues_in_rerun = step.is_some();
-    if let Some(step) = step.as_ref().filter(|it| it.is_in_rerun())
+    if let Some(step) = step.filter(|step| step.is_in_rerun())
         && let Some((resumed_at, resumed)) = resume_interrupted_step(&mut session, &mut scheduler, step)
     {
         scheduler.connection.close();
@@ -147,7 +147,7 @@ pub fn submit(
         job.to_mut().wants_restarts = true;
     }
     let made = cluster::prepare_new_cluster_job(
-        step.as_ref().map(ScriptStep::uuid),
+        step.map(ScriptStep::uuid),
         &job,
         spool,
         &nodes_with_lost_placeholders(&scheduler, &session),
@@ -169,7 +169,7 @@ fn resume_interrupted_step(
         .map(|jobs| step.find_earlier(&jobs));
     let why = match earlier {
         Ok(EarlierStep::Succeeded(id)) if step.has_restart_files => format!(
-            "it had succeeded, and may find the restart files of the later job {id}; let the script skip finished steps"
+            "it had succeeded, and may find the restart files of the later job {id}; let the script skip finished steps (--skip-if-done)"
         ),
         Ok(EarlierStep::Nothing | EarlierStep::Succeeded(_)) => return None,
         Ok(EarlierStep::Same(id)) => {

@@ -17,11 +17,13 @@ use super::{
     build_run_inputs, kernel, mpi, work,
 };
 use crate::run::request::{RequestError, RunOptions, Verbosity, check_merges, check_time_limit_warning};
+use crate::run::script_step::tmpdir::follow_tmpdir;
 use crate::signals::with_signals_unblocked;
 use dc_client::report::JobReportBuilder;
 use dc_client::user_name;
 use dc_domain::file::DomainFile;
 use dc_domain::{CellInterpretation, DomainSelection};
+use dc_model::Record;
 use dc_model::job::{DomainKind, JobRecord, MergeTarget};
 use dc_model::wire::StarterHello;
 use dc_spool::journal::JobJournalReplay;
@@ -113,6 +115,8 @@ pub(super) fn open_and_lock_job(
     let directory = at.cwd.join(directory);
     check_owner(&directory)?;
     let ResumedSpool { spool, job: mut record, replay } = Spool::resume(&directory)?;
+    let has_done_subtasks = replay.records.iter().any(|(_, record)| matches!(record, Record::Done { .. }));
+    follow_tmpdir(&mut record, has_done_subtasks, at)?;
     if run_options.continues && (run_options.keep || record.options.keep) {
         let note = with_signals_unblocked(|| edited_domain::apply_domain_edit(&spool, &mut record, &replay))?;
         note.iter()

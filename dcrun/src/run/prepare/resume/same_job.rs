@@ -31,9 +31,10 @@ pub fn check_same_job(
     let dir = at.cwd.join(directory);
     check_owner(&dir)?;
     // The resume reports a job that cannot be read.
-    let Some(record) = OpenDir::open(&dir).ok().and_then(|dir| dc_spool::job::load(&dir).ok()) else {
+    let Some(mut record) = OpenDir::open(&dir).ok().and_then(|dir| dc_spool::job::load(&dir).ok()) else {
         return Ok(());
     };
+    crate::run::script_step::tmpdir::rename_tmpdir(&mut record, at);
     let difference = command_difference(&record, typed, at, machine)
         .or_else(|| image_difference(&record, typed))
         .or_else(|| domain_difference(&record, typed, &at.cwd))

@@ -259,7 +259,7 @@ impl Reporter {
         let text = match reason {
             _ if self.run_options.step.is_some() => None,
             StopReason::TimeLimit if self.is_slurm_job_ending() => {
-                Some("no more work fits before the end of the Slurm job; the job is stopped".to_owned())
+                Some("no more work fits before the end of the batch job; the job is stopped".to_owned())
             }
             StopReason::TimeLimit => Some("the time limit is reached; the job is stopped".to_owned()),
             StopReason::Interrupted => Some("stopping the job; Ctrl-C once more kills it at once".to_owned()),

@@ -159,6 +159,7 @@ impl Reporter {
             _ => console::ProgressDisplay::Lines,
         };
         let ranks = record.options.ranks;
+        let time_limit = time_limit::TimeLimitTracker::new(run_options.requeues);
         let label = run_options.label.then_some(ranks);
         let setup = console::ConsoleOptions { label, style, events, started_at };
         Ok(Self {
@@ -186,7 +187,7 @@ impl Reporter {
             role: AttachRole::default(),
             detach_status: None,
             is_requeue_due: false,
-            time_limit: time_limit::TimeLimitTracker::new(),
+            time_limit,
             lost_checkpoints: lost_checkpoints::LostCheckpointTracker::default(),
             restart_files: restart_files::RestartFileLog::default(),
             step: srun_step::SrunStepState::default(),

@@ -2,6 +2,8 @@
 //! [`WindDownPlanner`] advises.
 
 use super::{JobControl, Reporter};
+use crate::run::prepare::ProcessEnv;
+use crate::run::script_step::script_run::ScriptRun;
 use crate::run::slurm_job;
 use crate::run::ui::events::JsonEvent;
 use dc_client::replica::ReplicaEndedAttempt;
@@ -40,17 +42,27 @@ fn saturating_ns(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
+/// Asks dc's scheduler or Slurm how long the enclosing job has left.
+fn query_time_left() -> Option<Duration> {
+    match ProcessEnv::capture().ok().as_ref().and_then(ScriptRun::find) {
+        Some(script) => script.time_left(),
+        None => slurm_job::query_time_left(),
+    }
+}
+
 impl TimeLimitTracker {
-    pub fn new() -> Self {
+    /// With `requeues` (`--requeue`), the limit of a script of dc counts as that of a Slurm job does.
+    pub fn new(requeues: bool) -> Self {
         let is_in_slurm = slurm_job::node_count().is_some() || slurm_job::time_left_from_env().is_some();
-        Self { due_ns: is_in_slurm.then_some(FIRST_TIME_LIMIT_CHECK_NS), ..Self::default() }
+        let has_limit = is_in_slurm || requeues && dc_cli::slurm::is_in_dc_job();
+        Self { due_ns: has_limit.then_some(FIRST_TIME_LIMIT_CHECK_NS), ..Self::default() }
     }
 
     /// Queries Slurm in a thread. If the thread cannot start, the next tick retries.
     fn query_slurm(&mut self) {
         if self.slurm_query.is_none() {
             self.slurm_query =
-                std::thread::Builder::new().name("squeue".to_owned()).spawn(slurm_job::query_time_left).ok();
+                std::thread::Builder::new().name("squeue".to_owned()).spawn(query_time_left).ok();
         }
     }
 

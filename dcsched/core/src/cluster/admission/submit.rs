@@ -71,6 +71,10 @@ impl Cluster {
             ));
             return;
         }
+        let done_steps = match self.durable.job_by_uuid.get(&job.uuid) {
+            Some(resumed) => self.durable.jobs[resumed].incidents().steps.all_done_steps(),
+            None => Vec::new(),
+        };
         if let Err(id) = self.forget_previous_run(job.uuid, job.uid, out) {
             let text = format!("the same job has not ended yet: dcrun --attach {id} follows it");
             out.push(ClusterAction::Refused { request, status: exit::ALREADY_RUNNING, text });
@@ -108,6 +112,9 @@ impl Cluster {
             self.add_gather(of, id, pools);
         }
         self.append_to_journal(record, 0, out);
+        for (subtask, step) in done_steps {
+            self.commit_record(ClusterRecord::StepDone { job: id, subtask, step }, out);
+        }
         self.unsynced_submissions.push_back((self.seq, request, id));
         match decoded {
             DecodedSubmission::Small(spec) if self.can_stay_undecoded(&spec, waits) => {

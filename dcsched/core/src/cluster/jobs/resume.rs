@@ -52,17 +52,18 @@ impl Cluster {
         let is_lost = |node| self.node(node).is_some_and(|view| !view.is_connected());
         let may_have_copies =
             job_entry.resource_request.continues_in_rerun && entries.clone().any(|it| is_lost(it.node));
+        // A resume skips a script's finished steps, so they count as its checkpoints.
+        let has_done_steps = job_entry.incidents().steps.has_done_steps();
         let has_files = live.has_checkpoints
+            || has_done_steps
             || may_have_copies
             || !job_entry.resource_request.resume_state.is_empty()
             || entries.any(|entry| entry.result.is_some() || entry.checkpoints.is_some());
-        let is_script_with_restart_files = job_entry.resource_request.own_allocation.is_some()
-            && live
-                .job
-                .as_ref()
-                .map(|job| &job.spec().options)
-                .is_some_and(|it| it.failure.has_restart_files && it.array.is_none());
-        if has_files && (job_entry.is_resumable_kind() || is_script_with_restart_files) {
+        let is_resumable_script = job_entry.resource_request.own_allocation.is_some()
+            && live.job.as_ref().map(|job| &job.spec().options).is_some_and(|options| {
+                (options.failure.has_restart_files || has_done_steps) && options.array.is_none()
+            });
+        if has_files && (job_entry.is_resumable_kind() || is_resumable_script) {
             self.commit_record(ClusterRecord::FilesKept { job: id }, out);
         }
     }

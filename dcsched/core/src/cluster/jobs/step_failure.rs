@@ -1,11 +1,12 @@
-//! Scripts whose srun steps lose tasks with a node. Such a run of the script is stopped, and counts as interrupted
-//! whatever its status. docs/design/cluster-states.md has the table.
+//! Scripts whose srun steps lose tasks with a node, or by a signal if the script has restart files. Such a run of the
+//! script is stopped, and counts as interrupted whatever its status. docs/design/cluster-states.md has the table.
 
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobView, NodeId};
 use crate::job::{JobAction, JobPhase};
 use dc_model::cluster::ClusterRecord;
+use dc_model::job::FailurePolicy;
 use dc_model::wire::FromStarter;
-use dc_model::{Attempt, SubtaskId, Tick};
+use dc_model::{Attempt, Outcome, SubtaskId, Tick};
 use std::collections::BTreeMap;
 
 const SIGTERM: u8 = 15;
@@ -32,7 +33,48 @@ impl DeferredScriptEnds {
     }
 }
 
+/// Whether a script restarts after a task of one of its srun steps has ended in this way.
+fn restarts_after_task_end(script: &JobView<'_>, subtask: SubtaskId, outcome: Outcome) -> bool {
+    let Some(job) = script.job() else { return false };
+    let policy = job.spec().options.failure;
+    let request = script.resource_request();
+    let is_killed = match outcome {
+        // `--retry-mem` runs the script again by its own rule.
+        Outcome::OutOfMemory => request.shape.as_ref().is_none_or(|shape| shape.retry_mem_permille == 0),
+        // A task that dies of its own `--signal` would do so in each run.
+        _ => outcome.signal().is_some() && outcome.signal() != policy.warning.map(|warning| warning.signal),
+    };
+    let restarts = script.step_history().restarted_attempts(subtask).len();
+    is_killed
+        && policy.has_restart_files
+        && !request.no_requeue
+        && restarts < FailurePolicy::default().restarts as usize
+}
+
 impl Cluster {
+    /// Restarts a script with restart files if this end, which dc has not caused, is that of a killed srun task.
+    pub(crate) fn maybe_restart_script(
+        &mut self,
+        now: Tick,
+        step: JobId,
+        node: NodeId,
+        outcome: Outcome,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(((id, task), ..)) = self.step_request_of(step) else { return };
+        let Some((subtask, attempt)) = self.current_script_run(id, task) else { return };
+        let Some(script) = self.job(id) else { return };
+        let is_ending = self.is_being_stopped(step)
+            || script.is_cancelled(subtask)
+            || self.has_lost_step(id, subtask, attempt)
+            || self.attempt_knows_of_stop(id, subtask, attempt);
+        if !is_ending && restarts_after_task_end(&script, subtask, outcome) {
+            self.commit_record(ClusterRecord::StepKilled { job: id, subtask, attempt, node }, out);
+            self.scripts_to_check.insert(id);
+            self.stop_interrupted_runs(now, id, out);
+        }
+    }
+
     /// Interrupts the script of a step that has lost tasks on `node`, or cannot start without that node. Returns
     /// whether the script is being stopped because of the loss.
     pub(crate) fn interrupt_script(

@@ -6,7 +6,7 @@ use crate::cluster::preemption::claims::{PreemptionVictim, VictimCause, VictimKe
 use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::scheduling::gang::check_gang_layout;
 use crate::cluster::shape::ShapeDemand;
-use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use crate::cluster::{Cluster, ClusterAction, JobId, JobView, NodeId};
 use crate::job::Job;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, MoveCause, NodeRequest};
@@ -43,6 +43,7 @@ enum StayReason {
     Suspended,
     CannotSave,
     StepsBeginAnew,
+    RerunNotAllowed,
     HasNotSaved,
     FitsNowhere,
 }
@@ -56,6 +57,9 @@ impl StayReason {
             Self::Suspended => "it is suspended",
             Self::CannotSave => "it is not known to save",
             Self::StepsBeginAnew => "its steps would begin anew",
+            Self::RerunNotAllowed => {
+                "its script would run again from the first line, and its owner has not asked for that (--requeue)"
+            }
             Self::HasNotSaved => "it was asked to save, and has written no checkpoint yet",
             Self::FitsNowhere => "it could start on no other nodes",
         }
@@ -67,6 +71,14 @@ struct DrainedWork {
     key: VictimKey,
     nodes: BTreeSet<NodeId>,
     stays: Option<StayReason>,
+}
+
+/// Whether a job is a script whose owner has typed none of `--requeue`, `--time-min` and `--checkpoint-files`. The
+/// last two also show in the request of a client that is too old to say so.
+fn would_rerun_unasked(view: &JobView<'_>) -> bool {
+    let request = view.resource_request();
+    let has_restart_files = view.job().is_some_and(|job| job.spec().options.failure.has_restart_files);
+    view.is_script() && !request.allows_moves && request.time_min_ns.is_none() && !has_restart_files
 }
 
 impl Cluster {
@@ -173,6 +185,7 @@ impl Cluster {
                 StayReason::StepsBeginAnew
             }
             SaveEvidence::None => StayReason::CannotSave,
+            _ if self.job(id).is_some_and(|view| would_rerun_unasked(&view)) => StayReason::RerunNotAllowed,
             SaveEvidence::Expected if self.moves.drains.unsaved.contains(&key) => StayReason::HasNotSaved,
             SaveEvidence::Expected | SaveEvidence::HasSaved => return None,
         })

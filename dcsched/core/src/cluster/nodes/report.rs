@@ -149,6 +149,7 @@ impl Cluster {
                         .is_some_and(|job| job.accepts_reports_of(subtask, attempt));
                 if is_heard && !stopped {
                     self.bar_preemption_on_start_failure(now, id, subtask, outcome, out);
+                    self.maybe_restart_script(now, id, node, outcome, out);
                 }
                 if !stopped
                     && (outcome.is_start_failure()
@@ -166,8 +167,10 @@ impl Cluster {
                     return self.on_end_reported(now, node, id, (subtask, attempt), out);
                 }
                 let last_run = self.record_last_run(now, id, ran_ns, (!stopped).then_some(usage.age_ns));
+                let others_save = is_heard && self.on_signalled_attempt_ended(now, id, subtask, outcome, out);
                 let stopped = stopped
                     || has_incidents
+                        && !others_save
                         && (self.attempt_knows_of_stop(id, subtask, attempt)
                             || self.has_lost_step(id, subtask, attempt));
                 if is_heard && !stopped {

@@ -12,8 +12,8 @@ use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, SchedulingPolicy};
 use crate::job::{JobAction, JobEvent, JobPhase, RunningAttempt};
-use dc_model::cluster::{Change, ClusterRecord, MoveCause};
-use dc_model::{Attempt, SubtaskId, Tick};
+use dc_model::cluster::{Change, ClusterRecord, MoveCause, StopNote};
+use dc_model::{Attempt, Outcome, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};
 
 const SIGKILL: u8 = 9;
@@ -102,6 +102,8 @@ pub(crate) struct PreemptionVictim {
     attempt: Option<Attempt>,
     /// Attempts that were asked to checkpoint and have not answered: the victim's own, and those of its steps.
     unanswered: BTreeMap<(JobId, SubtaskId), Attempt>,
+    /// Whether the victim was sent its `--signal`. It then has its whole grace period, and cannot be spared.
+    is_signalled: bool,
 }
 
 impl PreemptionVictim {
@@ -340,7 +342,16 @@ impl Cluster {
         });
         self.preemption.victims.insert(
             key,
-            PreemptionVictim { cause, stage, grace_end, ready_since: None, nodes, attempt, unanswered },
+            PreemptionVictim {
+                cause,
+                stage,
+                grace_end,
+                ready_since: None,
+                nodes,
+                attempt,
+                unanswered,
+                is_signalled: false,
+            },
         );
         self.needs_pass = true;
     }
@@ -417,7 +428,14 @@ impl Cluster {
         }
         let mut victims = std::mem::take(&mut self.preemption.victims);
         victims.retain(|key, victim| {
-            victim.stage != VictimStage::Checkpointing || self.update_checkpointing_victim(now, *key, victim)
+            if victim.stage != VictimStage::Checkpointing {
+                return true;
+            }
+            let is_needed = self.update_checkpointing_victim(now, *key, victim);
+            if is_needed {
+                self.maybe_send_user_signal(now, *key, victim, out);
+            }
+            is_needed
         });
         let saves = |key: &VictimKey| {
             victims.get(key).filter(|it| it.stage == VictimStage::Checkpointing && it.ready_since.is_none())
@@ -467,8 +485,12 @@ impl Cluster {
             return false;
         }
         victim.unanswered.retain(|(job, subtask), attempt| self.is_attempt_running(*job, *subtask, *attempt));
-        if victim.unanswered.is_empty() || now >= victim.grace_end || self.is_being_stopped(key.0) {
+        let has_saved = victim.unanswered.is_empty() && !victim.is_signalled;
+        if has_saved || now >= victim.grace_end || self.is_being_stopped(key.0) {
             victim.ready_since.get_or_insert(now);
+        }
+        if victim.is_signalled {
+            return true;
         }
         if let VictimCause::Move(cause) = victim.cause
             && self.confirm_move(key, victim, cause)
@@ -483,6 +505,76 @@ impl Cluster {
         let Some(claim) = self.preemption.claims.iter().find(needs_it) else { return false };
         victim.cause = VictimCause::Preemptor(claim.priority_key.id);
         true
+    }
+
+    /// Preempts a victim by its `--signal`, if its queue says so. The program may then exit with any status.
+    fn maybe_send_user_signal(
+        &mut self,
+        now: Tick,
+        key @ (id, subtask): VictimKey,
+        victim: &mut PreemptionVictim,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let Some(by) = victim.preemptor() else { return };
+        let Some(subqueue) = self.queue_index.subqueue_of(id) else { return };
+        let is_due = !victim.is_signalled
+            && self.queue_index.policy.queues[subqueue.queue].sends_signal_at_preemption
+            && self.spec_of(id).is_some_and(|spec| spec.options.failure.warning.is_some())
+            && !self.is_being_stopped(id)
+            && !self.may_claim_be_overridden(by);
+        if !is_due {
+            return;
+        }
+        let mut own = self.victim_attempts(key);
+        own.retain(|(job, _)| *job == id);
+        if own.is_empty() {
+            return;
+        }
+        let grace_ns = self.preempt_grace_ns(id);
+        victim.is_signalled = true;
+        victim.grace_end = now.saturating_add(grace_ns);
+        victim.ready_since = if grace_ns == 0 { Some(now) } else { None };
+        // A scheduler that has restarted since the signal does not repeat it.
+        own.retain(|(_, running)| !self.attempt_knows_of_stop(id, running.subtask, running.attempt));
+        if own.is_empty() {
+            return;
+        }
+        for (_, RunningAttempt { subtask, attempt, .. }) in own {
+            let note = StopNote::Known { subtask, attempt };
+            self.commit_record(ClusterRecord::StopNoted { job: id, note }, out);
+        }
+        self.record_preemption(now, key, by, out);
+        out.push(ClusterAction::SendUserSignal { job: id, subtask });
+    }
+
+    /// Stops a victim that was sent its `--signal`, before the end of one of its attempts is recorded. Returns `true`
+    /// instead if a rank of an MPI job has succeeded and others still run: they keep their grace period.
+    pub(crate) fn on_signalled_attempt_ended(
+        &mut self,
+        now: Tick,
+        id: JobId,
+        subtask: SubtaskId,
+        outcome: Outcome,
+        out: &mut Vec<ClusterAction>,
+    ) -> bool {
+        for key in [(id, Some(subtask)), (id, None)] {
+            let Some(victim) = self.preemption.victims.get(&key) else { continue };
+            if !victim.is_signalled || victim.stage != VictimStage::Checkpointing {
+                continue;
+            }
+            let Some(job) = self.job(id).and_then(|view| view.job()) else { continue };
+            let is_other = |running: &RunningAttempt| {
+                running.subtask != subtask && job.accepts_reports_of(running.subtask, running.attempt)
+            };
+            if job.spec().is_gang() && outcome.is_success() && job.all_running().iter().any(is_other) {
+                return true;
+            }
+            let Some(mut victim) = self.preemption.victims.remove(&key) else { continue };
+            self.stop_victim(now, key, &mut victim, out);
+            self.preemption.victims.insert(key, victim);
+            self.needs_pass = true;
+        }
+        false
     }
 
     /// Moves one preemption victim to its next stage if that is due, and returns whether it still is a victim. With
@@ -501,9 +593,7 @@ impl Cluster {
             if since < now && now < victim.grace_end {
                 self.request_checkpoints(self.victim_attempts(key), victim.grace_end - now, out);
             }
-            victim.stage = VictimStage::Stopping;
-            victim.grace_end = victim.grace_end.max(now + SIGKILL_DELAY_NS);
-            self.stop_victim(now, key, victim.cause, out);
+            self.stop_victim(now, key, victim, out);
         }
         if !self.has_victim_cores(key, victim) {
             if victim.stage != VictimStage::Checkpointing {
@@ -555,25 +645,35 @@ impl Cluster {
         has_cores && (victim.stage == VictimStage::Checkpointing || self.is_being_stopped(id))
     }
 
+    fn record_preemption(
+        &mut self,
+        now: Tick,
+        key @ (id, subtask): VictimKey,
+        by: JobId,
+        out: &mut Vec<ClusterAction>,
+    ) {
+        let lost_ms = self.unsaved_core_ms(key, u64::MAX);
+        let attempt = subtask.and_then(|subtask| Some(self.job(id)?.job()?.running(subtask)?.attempt));
+        self.commit_record(ClusterRecord::Preempted { job: id, subtask, by, at: now, lost_ms, attempt }, out);
+    }
+
     fn stop_victim(
         &mut self,
         now: Tick,
         key @ (id, subtask): VictimKey,
-        cause: VictimCause,
+        victim: &mut PreemptionVictim,
         out: &mut Vec<ClusterAction>,
     ) {
+        victim.stage = VictimStage::Stopping;
+        victim.grace_end = victim.grace_end.max(now + SIGKILL_DELAY_NS);
         if self.is_being_stopped(id) {
             return;
         }
-        let ended_by = match cause {
+        let ended_by = match victim.cause {
             VictimCause::Preemptor(by) => {
-                let lost_ms = self.unsaved_core_ms(key, u64::MAX);
-                let attempt =
-                    subtask.and_then(|subtask| Some(self.job(id)?.job()?.running(subtask)?.attempt));
-                self.commit_record(
-                    ClusterRecord::Preempted { job: id, subtask, by, at: now, lost_ms, attempt },
-                    out,
-                );
+                if !victim.is_signalled {
+                    self.record_preemption(now, key, by, out);
+                }
                 self.is_rerun_forbidden(id).then_some(by)
             }
             VictimCause::Move(cause) => {

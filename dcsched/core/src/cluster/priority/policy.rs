@@ -168,6 +168,8 @@ pub struct QueuePolicy {
     pub preempt_grace_ns: u64,
     /// How long the queue's jobs run before they may be preempted.
     pub preempt_after_ns: u64,
+    /// Whether the queue's jobs get their `--signal` when they are preempted.
+    pub sends_signal_at_preemption: bool,
     pub per_user: JobLimits,
     pub per_account: JobLimits,
 }

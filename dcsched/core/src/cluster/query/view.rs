@@ -90,6 +90,12 @@ impl<'a> JobView<'a> {
         self.entry.incidents().moves.count
     }
 
+    /// What the steps of a script have left for its later runs.
+    #[must_use]
+    pub fn step_history(&self) -> &'a crate::cluster::ScriptStepHistory {
+        &self.entry.incidents().steps
+    }
+
     /// How often a script, or any task of an array, was launched again after an interruption.
     #[must_use]
     pub fn rerun_count(&self) -> u64 {

@@ -65,6 +65,7 @@ impl JobEntry {
             stops: AttemptStopNotes::NONE,
             preemptor: PreemptorState::Unused,
             moves: MoveHistory::NONE,
+            steps: super::script_steps::ScriptStepHistory::NONE,
         };
         self.incidents.as_deref().unwrap_or(&NONE)
     }
@@ -304,6 +305,14 @@ impl DurableClusterState {
             }
             ClusterRecord::StepLost { job, subtask, attempt, node } => {
                 self.incidents_mut(*job)?.lost_steps.insert(*subtask, (*attempt, *node));
+            }
+            ClusterRecord::StepKilled { job, subtask, attempt, node } => {
+                let incidents = self.incidents_mut(*job)?;
+                incidents.lost_steps.insert(*subtask, (*attempt, *node));
+                incidents.steps.add_restart(*subtask, *attempt);
+            }
+            ClusterRecord::StepDone { job, subtask, step } => {
+                self.incidents_mut(*job)?.steps.add_done_step(*subtask, step.clone());
             }
             ClusterRecord::Rerun { job, subtask } => {
                 let incidents = self.incidents_mut(*job)?;

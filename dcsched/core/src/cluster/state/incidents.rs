@@ -1,5 +1,6 @@
 //! The durable facts about a job that was paused, interrupted, preempted, moved or restored. Most jobs have none.
 
+use super::script_steps::ScriptStepHistory;
 use crate::cluster::moves::history::MoveHistory;
 use crate::cluster::preemption::preemptor::PreemptorState;
 use crate::cluster::preemption::stop_notes::AttemptStopNotes;
@@ -26,6 +27,7 @@ pub(crate) struct JobIncidents {
     pub stops: AttemptStopNotes,
     pub preemptor: PreemptorState,
     pub moves: MoveHistory,
+    pub steps: ScriptStepHistory,
 }
 
 /// How often a job or its subtasks were preempted, and at what cost.
@@ -124,6 +126,7 @@ const HAS_LOST_STEPS: u8 = 1 << 2;
 const HAS_STOPS: u8 = 1 << 3;
 const HAS_TASKS_OUT_OF_MEMORY: u8 = 1 << 4;
 const HAS_MOVES: u8 = 1 << 5;
+const HAS_STEPS: u8 = 1 << 6;
 
 layout!(StoredFormat: JobIncidents, 17,
 |it, w| {
@@ -135,6 +138,7 @@ layout!(StoredFormat: JobIncidents, 17,
     flags |= if has_stops { HAS_STOPS } else { 0 };
     flags |= if it.tasks_out_of_memory.is_empty() { 0 } else { HAS_TASKS_OUT_OF_MEMORY };
     flags |= if it.moves == MoveHistory::NONE { 0 } else { HAS_MOVES };
+    flags |= if it.steps == ScriptStepHistory::NONE { 0 } else { HAS_STEPS };
     StoredFormat::put(&(it.paused_until, it.attempt_min, flags), w);
     StoredFormat::put(&it.interruptions, w);
     if it.preemptions.count > 0 {
@@ -154,10 +158,13 @@ layout!(StoredFormat: JobIncidents, 17,
     if it.moves != MoveHistory::NONE {
         StoredFormat::put(&it.moves, w);
     }
+    if flags & HAS_STEPS != 0 {
+        StoredFormat::put(&it.steps, w);
+    }
 },
 |r| {
     let ((paused_until, attempt_min, flags), interruptions): ((_, _, u8), _) = StoredFormat::get(r)?;
-    if flags & !(1 | HAS_PREEMPTIONS | HAS_LOST_STEPS | HAS_STOPS | HAS_TASKS_OUT_OF_MEMORY | HAS_MOVES) != 0 {
+    if flags & !(1 | HAS_PREEMPTIONS | HAS_LOST_STEPS | HAS_STOPS | HAS_TASKS_OUT_OF_MEMORY | HAS_MOVES | HAS_STEPS) != 0 {
         return Err(DecodeError::Invalid("incidents of a job"));
     }
     let has_step_out_of_memory = flags & 1 != 0;
@@ -176,6 +183,9 @@ layout!(StoredFormat: JobIncidents, 17,
     }
     if flags & HAS_MOVES != 0 {
         it.moves = StoredFormat::get(r)?;
+    }
+    if flags & HAS_STEPS != 0 {
+        it.steps = StoredFormat::get(r)?;
     }
     Ok(it)
 });

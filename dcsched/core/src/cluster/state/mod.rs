@@ -10,6 +10,7 @@ pub(super) mod live_job;
 pub(super) mod live_node;
 pub(super) mod node_shares;
 pub(super) mod resource_amount;
+pub(super) mod script_steps;
 mod sharded_gpus;
 pub(super) mod snapshot;
 pub(super) mod time_axis;

@@ -213,7 +213,10 @@ impl Cluster {
             let _ = writeln!(text, "job {id} {:?} {:?} {}", entry.uuid, entry.key, entry.uid);
             let _ = writeln!(text, "began {:?} over {:?}", entry.started_at, entry.end);
             let no_moves = format!(", moves: {:?}", MoveHistory::NONE);
-            text.extend(entry.incidents.iter().map(|it| format!("{it:?}\n").replace(&no_moves, "")));
+            let no_steps = format!(", steps: {:?}", super::script_steps::ScriptStepHistory::NONE);
+            if let Some(incidents) = &entry.incidents {
+                text += &format!("{incidents:?}\n").replace(&no_moves, "").replace(&no_steps, "");
+            }
             match job_state(self.jobs.get(id).map(Box::as_ref), entry) {
                 Some(JobStateRef::Unfinished(durable)) => text += &durable.projection(),
                 Some(JobStateRef::Archived(past)) => {

@@ -54,6 +54,20 @@ fn slurms_defaults_are_written_out() {
 }
 
 #[test]
+fn send_user_signal_becomes_preempt_signal() {
+    let site = "PreemptType=preempt/partition_prio\nPreemptMode=REQUEUE\nNodeName=n1\n\
+                PartitionName=low Nodes=ALL\nPartitionName=high Nodes=ALL PriorityTier=9\n";
+    for (line, count) in [
+        ("PreemptParameters=send_user_signal", 1),
+        ("SlurmctldParameters=preempt_send_user_signal", 1),
+        ("", 0),
+    ] {
+        let done = import(&format!("{site}{line}"), &[]).assert_status(0);
+        assert_eq!(done.stdout_text().matches("\npreempt_signal = true").count(), count, "{done}");
+    }
+}
+
+#[test]
 fn what_slurm_does_not_enforce_is_left_out() {
     let dump = "Cluster - 'c':MaxSubmitJobs=9\nParent - 'root'\nAccount - 'a':GrpTRES=cpu=4\nParent - 'a'\nUser - 'ann'";
     let open = import(ONE_NODE, &[("accounts", dump)]).assert_status(0);

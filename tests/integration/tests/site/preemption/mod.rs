@@ -5,6 +5,7 @@ mod in_vain;
 mod moves;
 mod one_host;
 mod own_ends;
+mod reruns;
 
 use dc_integration::wait::within;
 use dc_integration::{ClusterSpec, DEADLINE, TestCluster, linked_fixture, mpi_fixture};

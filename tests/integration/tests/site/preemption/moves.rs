@@ -34,7 +34,7 @@ fn jobs_that_save_leave_a_drained_node_ahead_of_the_queue() {
 
     // A script whose step has a directory moves as a whole.
     site.sh("dcctl resume n1");
-    let job = site.sh("dcbatch --parsable --wrap 'dcrun --continue state -n 1 ./kernel'");
+    let job = site.sh("dcbatch --parsable --requeue --wrap 'dcrun --continue state -n 1 ./kernel'");
     let first = site.wait_for_logged("start", 1).remove(0).2;
     site.sh(&format!("dcctl drain --move {first}"));
     let (again, saved) =

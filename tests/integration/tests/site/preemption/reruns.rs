@@ -1,0 +1,253 @@
+//! Scripts that run again: when dc may cause that, and what the next run skips and goes on from.
+
+use super::one_host::OneHostPreemptionSite;
+use dc_integration::built_path;
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+
+/// Logs the state that it finds in its directory, saves the next, and runs until the file `go` exists.
+const SOLVER: &str = r#"top=$(dirname "$0")
+state=$(cat state 2>/dev/null || echo 0)
+echo $((state + 1)) >state
+echo "$state" >>"$top/from$DC_ARRAY_TASK_ID"
+until [ -e "$top/go" ]; do sleep 0.05; done"#;
+/// Ends the first run of a script or task by a requeue.
+const REQUEUE_ONCE: &str = r#"[ -e "again$DC_ARRAY_TASK_ID" ] || {
+    touch "again$DC_ARRAY_TASK_ID"
+    scontrol requeue "${DC_ARRAY_JOB_ID:-$DC_JOB_ID}${DC_ARRAY_TASK_ID:+_$DC_ARRAY_TASK_ID}"
+    sleep 600
+}"#;
+
+fn start(nodes: usize) -> OneHostPreemptionSite {
+    let site = OneHostPreemptionSite::start(nodes, 2, "");
+    for name in ["sbatch", "scontrol"] {
+        std::os::unix::fs::symlink(built_path("dcrun"), site.0.path("bin").join(name)).unwrap();
+    }
+    write_script(&site, "solver", SOLVER);
+    site
+}
+
+fn write_script(site: &OneHostPreemptionSite, name: &str, text: &str) {
+    fs::write(site.0.path(name), format!("#!/bin/bash\n{text}\n")).unwrap();
+    fs::set_permissions(site.0.path(name), fs::Permissions::from_mode(0o755)).unwrap();
+}
+
+fn sbatch(site: &OneHostPreemptionSite, options: &str, text: &str) -> String {
+    write_script(site, "job", text);
+    let sbatch = site.0.path("bin/sbatch");
+    site.run_line(&format!("{} --parsable -o out --open-mode=append {options} job", sbatch.display()))
+}
+
+#[track_caller]
+fn wait_for_lines(site: &OneHostPreemptionSite, file: &str, count: usize) -> String {
+    site.wait_for(&format!("{count} lines in {file}"), || site.lines(file).len() >= count);
+    site.lines(file).join(" ")
+}
+
+fn restart_scheduler(site: &mut OneHostPreemptionSite) {
+    site.0.kill_dcsched();
+    site.0.start_dcsched();
+}
+
+fn output(site: &OneHostPreemptionSite) -> String {
+    site.lines("out").join("\n")
+}
+
+#[test]
+fn drain_moves_only_scripts_whose_owners_allow_it() {
+    let mut site = start(2);
+    site.run_line("dcctl drain n2");
+    let step = r#"top=$PWD; cd "$TMPDIR"; dcrun --checkpoint-files state "$top/solver""#;
+    let moves = sbatch(&site, "", &format!("#SBATCH --requeue\n{step}"));
+    let stays =
+        sbatch(&site, "", "mkdir own; cp solver own; cd own; dcrun --checkpoint-files state ./solver");
+    wait_for_lines(&site, "from", 1);
+    wait_for_lines(&site, "own/from", 1);
+    restart_scheduler(&mut site);
+    site.run_line("dcctl resume n2");
+    let why = format!("job {stays} stays: its script would run again from the first line");
+    site.wait_for("the reason", || site.run_line("dcctl drain --move n1").contains(&why));
+
+    // The step finds its file in the new TMPDIR.
+    assert_eq!(wait_for_lines(&site, "from", 2), "0 1", "{}", output(&site));
+    site.touch("go");
+    site.touch("own/go");
+    assert_eq!(site.accounting(&moves, "state,nodelist"), "completed|n2");
+    assert_eq!(site.accounting(&stays, "state,nodelist"), "completed|n1");
+    assert_eq!(site.lines("own/from"), ["0"]);
+}
+
+#[test]
+fn local_step_in_tmpdir_goes_on_unless_finished_subtasks_worked_there() {
+    let site = start(1);
+    let step = r#"top=$PWD; cd "$TMPDIR"; dcrun --local --checkpoint-files "$TMPDIR/state" --save-by 'touch state' "$top/solver""#;
+    let job = sbatch(&site, "", step);
+    wait_for_lines(&site, "from", 1);
+    site.run_line(&format!("dcctl requeue {job}"));
+    assert_eq!(wait_for_lines(&site, "from", 2), "0 1", "{}", output(&site));
+    site.touch("go");
+    assert_eq!(site.accounting(&job, "state"), "completed");
+
+    write_script(
+        &site,
+        "lines",
+        "touch made; echo >>$top/made\necho >>$top/waits; until [ -e $top/end ]; do sleep 0.05; done",
+    );
+    let job = sbatch(
+        &site,
+        "",
+        r#"export top=$PWD; cd "$TMPDIR"; dcrun -n 1 --commands "$top/lines"; test -e made"#,
+    );
+    wait_for_lines(&site, "waits", 1);
+    site.run_line(&format!("dcctl requeue {job}"));
+    wait_for_lines(&site, "waits", 2);
+    site.touch("end");
+    assert_eq!(site.accounting(&job, "state"), "completed", "{}", output(&site));
+}
+
+#[test]
+fn finished_steps_are_skipped_in_later_runs_of_the_same_job() {
+    let mut site = start(1);
+    write_script(&site, "note", r#"echo "$1$PART" >>"$top/ran"; exit "${2:-0}""#);
+    let script = r#"export top=$PWD RUN=$SLURM_RESTART_COUNT
+        dcrun --skip-if-done ./note once
+        dcrun --skip-if-done --local ./note local
+        dcrun --skip-if-done ./note fails 3
+        dcrun --skip-if-done --continue kept ./note kept
+        (cd "$TMPDIR"; dcrun --skip-if-done "$top/note" temporary)
+        echo "$RUN" >input; dcrun --skip-if-done ./note input <input
+        dcrun --skip-if-done ./note twice
+        PART=1 dcrun --skip-if-done ./note part
+        echo >>middle; until [ -e go ]; do sleep 0.05; done
+        dcrun --skip-if-done ./note twice
+        PART=2 dcrun --skip-if-done ./note part"#;
+    let first = "once local fails kept temporary input twice part1";
+    let job = sbatch(&site, "", script);
+    wait_for_lines(&site, "middle", 1);
+    restart_scheduler(&mut site);
+    site.run_line(&format!("dcctl requeue {job}"));
+    wait_for_lines(&site, "middle", 2);
+    site.touch("go");
+    assert_eq!(site.accounting(&job, "state"), "completed");
+    assert_eq!(site.lines("ran").join(" "), format!("{first} fails temporary input twice part2"));
+    assert_eq!(output(&site).matches("this step is skipped").count(), 5, "{}", output(&site));
+
+    fs::remove_file(site.0.path("ran")).unwrap();
+    let other = sbatch(&site, "", script);
+    assert_eq!(site.accounting(&other, "state"), "completed");
+    assert_eq!(site.lines("ran").join(" "), format!("{first} twice part2"));
+
+    for _ in 0..2 {
+        assert_eq!(site.run_line("dcrun --skip-if-done -n 1 echo outside"), "outside");
+    }
+    let (status, _, error) = site.0.run_captured("dcrun", &["--skip-if-done", "--detach", "true"]);
+    assert!(status == 125 && error.contains("cannot go with --detach"), "{error}");
+}
+
+#[test]
+fn array_tasks_and_resumed_scripts_skip_their_own_steps() {
+    let site = start(1);
+    let step = "dcrun --skip-if-done -n 1 sh -c 'echo >>prepared'";
+    let array = sbatch(&site, "-a 1-2%1", &format!("{step}\n{REQUEUE_ONCE}"));
+    assert_eq!(site.accounting(&array, "state"), ["completed"; 3].join("\n"));
+    assert_eq!(site.lines("prepared").len(), 2, "{}", output(&site));
+
+    let job =
+        sbatch(&site, "-n 2", &format!("{step}\ntest -e repaired && srun true && echo $SLURM_NTASKS >tasks"));
+    assert_eq!(site.accounting(&job, "state"), "failed");
+    site.touch("repaired");
+    let resumed = site.run_line(&format!("dcrun --resume {job}"));
+    assert_eq!(site.accounting(&resumed, "state"), "completed", "{}", output(&site));
+    assert_eq!(site.lines("prepared").len(), 3, "{}", output(&site));
+    assert_eq!(site.lines("tasks"), ["2"]);
+}
+
+#[test]
+fn interrupted_step_after_a_skipped_one_goes_on() {
+    let site = start(1);
+    let script = r#"top=$PWD; dcrun --skip-if-done true
+        cd "$TMPDIR"; dcrun --skip-if-done --checkpoint-files state --save-by 'touch state' "$top/solver""#;
+    let job = sbatch(&site, "", script);
+    wait_for_lines(&site, "from", 1);
+    site.run_line(&format!("dcctl requeue {job}"));
+    assert_eq!(wait_for_lines(&site, "from", 2), "0 1", "{}", output(&site));
+    site.touch("go");
+    assert_eq!(site.accounting(&job, "state"), "completed");
+}
+
+#[test]
+fn chain_over_time_limits_runs_to_its_end() {
+    let site = start(2);
+    // The first run ends only by its signal.
+    let script = r#"#SBATCH --time=10 --requeue --signal=B:USR1@597
+        mkdir -p "case$DC_ARRAY_TASK_ID"; cd "case$DC_ARRAY_TASK_ID"
+        dcrun --skip-if-done -n 1 cp ../solver .
+        [ ! -e state ] || touch go
+        exec dcrun --continue work --requeue -n 1 --checkpoint-files state --save-by 'touch state' ./solver"#;
+    let options = "--export=ALL,DC_GRACE=2";
+    let job = sbatch(&site, options, script);
+    let array = sbatch(&site, &format!("{options} -a 1-2"), script);
+    assert_eq!(site.accounting(&job, "state"), "completed", "{}", output(&site));
+    assert_eq!(site.accounting(&array, "state"), ["completed"; 3].join("\n"), "{}", output(&site));
+    for file in ["case/from", "case1/from1", "case2/from2"] {
+        assert_eq!(site.lines(file), ["0", "1"], "{}", output(&site));
+    }
+}
+
+#[test]
+fn script_with_restart_files_restarts_after_a_killed_task() {
+    let site = start(1);
+    write_script(&site, "task", r#"echo >>runs; [ "$(wc -l <runs)" -gt "$1" ] || kill -KILL $$"#);
+    for (options, kills, runs, statuses) in [
+        ("--checkpoint-files state", 2, 3, "0"),
+        ("--checkpoint-files state -a 1", 1, 2, "0"),
+        ("--checkpoint-files state", 9, 4, "137"),
+        ("--checkpoint-files state --no-requeue", 1, 1, "137"),
+        ("", 1, 1, "137"),
+    ] {
+        let job = sbatch(&site, options, &format!("echo 1 >state; srun ./task {kills}; echo $? >>next"));
+        assert!(site.accounting(&job, "state").starts_with("completed"), "{options}");
+        assert_eq!(site.lines("runs").len(), runs, "{options}: {}", output(&site));
+        assert_eq!(site.lines("next"), [statuses], "{options}");
+        for file in ["runs", "next"] {
+            fs::remove_file(site.0.path(file)).unwrap();
+        }
+    }
+    assert!(
+        output(&site).contains("a task of srun was killed on n1; it restarts from its first line (3 of 3)")
+    );
+}
+
+#[test]
+fn preemption_sends_the_jobs_signal_where_the_site_wants_it() {
+    let site = start(1);
+    let config = fs::read_to_string(site.0.path("dc.toml")).unwrap();
+    let config = config.replace("preempt_grace = '0s'", "preempt_grace = '10m'\npreempt_signal = true");
+    fs::write(site.0.path("dc.toml"), config).unwrap();
+    site.run_line("dcctl reload");
+    // The save takes a while, and SIGTERM would cut it short.
+    let saver = "[ ! -e saved ] || { echo again >>notes; exit; }
+        trap 'sleep 0.3; touch saved; echo saved >>notes; exit 0' USR1
+        echo began >>notes; while :; do sleep 0.05; done";
+    write_script(&site, "saver", saver);
+    write_script(&site, "srun-step", "srun ./saver");
+    write_script(&site, "dcrun-step", "dcrun --skip-if-done -n 1 ./saver");
+    for (command, ends, notes) in [
+        ("dcbatch --parsable -t 60 --signal B:USR1@60 saver", "completed|1", "began saved again"),
+        ("dcbatch --parsable --signal B:USR1 -a 1 saver", "completed|1", "began saved again"),
+        ("dcbatch --parsable -t 60 --signal USR1 srun-step", "completed|1", "began saved again"),
+        ("dcbatch --parsable -t 60 --signal USR1 dcrun-step", "completed|1", "began saved again"),
+        ("dcrun --detach -t 60 --signal USR1 -n 1 ./saver", "completed|1", "began saved again"),
+        ("dcbatch --parsable -t 60 --signal B:USR1 --no-requeue saver", "preempted|1", "began saved"),
+    ] {
+        let job = site.run_line(command);
+        wait_for_lines(&site, "notes", 1);
+        let urgent = site.submit("-p urgent -c 2", "true");
+        assert_eq!(site.accounting(&urgent, "state"), "completed");
+        assert_eq!(site.accounting(&job, "state,preemptions").lines().last(), Some(ends), "{command}");
+        assert_eq!(site.lines("notes").join(" "), notes, "{command}");
+        for file in ["notes", "saved"] {
+            fs::remove_file(site.0.path(file)).unwrap();
+        }
+    }
+}
