@@ -203,8 +203,10 @@ fn every_key_is_read_and_its_default_accepted() {
         if is_list || table == "failover" {
             let title = if is_list { format!("[{table}]") } else { table.to_owned() };
             // These tables need several keys to be valid; the error shows that this one is read.
-            let error_with =
-                |line| parse_at("/p", &format!("[{title}]\n{name} = true\n{line}")).unwrap_err().to_string();
+            let wrong_value = if default == "false" { "1" } else { "true" };
+            let error_with = |line| {
+                parse_at("/p", &format!("[{title}]\n{name} = {wrong_value}\n{line}")).unwrap_err().to_string()
+            };
             let error = Some(error_with("")).filter(|it| !it.contains("another `kind`"));
             let error = error.unwrap_or_else(|| error_with("kind = 'command'"));
             assert!(error.contains(&format!("{table}.{name}: wanted")), "{error}");

@@ -230,6 +230,10 @@ fn preemption_sends_the_jobs_signal_where_the_site_wants_it() {
         trap 'sleep 0.3; touch saved; echo saved >>notes; exit 0' USR1
         echo began >>notes; while :; do sleep 0.05; done";
     write_script(&site, "saver", saver);
+    // One rank leaves at once, and the other keeps its time to save.
+    let ranks = r#"[ "$DC_RANK" = 1 ] || { until [ -e ready ]; do sleep 0.05; done; exec ./saver; }
+        trap 'exit 0' USR1; touch ready; until [ -e saved ]; do sleep 0.05; done"#;
+    write_script(&site, "ranks", ranks);
     write_script(&site, "srun-step", "srun ./saver");
     write_script(&site, "dcrun-step", "dcrun --skip-if-done -n 1 ./saver");
     for (command, ends, notes) in [
@@ -238,6 +242,11 @@ fn preemption_sends_the_jobs_signal_where_the_site_wants_it() {
         ("dcbatch --parsable -t 60 --signal USR1 srun-step", "completed|1", "began saved again"),
         ("dcbatch --parsable -t 60 --signal USR1 dcrun-step", "completed|1", "began saved again"),
         ("dcrun --detach -t 60 --signal USR1 -n 1 ./saver", "completed|1", "began saved again"),
+        (
+            "dcrun --detach -t 60 --signal USR1 --mpi native --restarts 1 -n 2 ./ranks",
+            "completed|1",
+            "began saved again",
+        ),
         ("dcbatch --parsable -t 60 --signal B:USR1 --no-requeue saver", "preempted|1", "began saved"),
     ] {
         let job = site.run_line(command);
