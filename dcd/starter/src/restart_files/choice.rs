@@ -102,6 +102,17 @@ pub fn choose_restart(facts: RestartFacts<'_>) -> RestartChoice {
 /// Goes back after a failed restart, if there is something to go back to.
 fn fall_back(facts: RestartFacts<'_>, newer: &[Save<'_>]) -> Option<RestartChoice> {
     let failed = facts.failed_restart?;
+    if let [newest, before, ..] = newer
+        && failed == FailedRestart::OwnFiles
+        && find_unfinished_files(facts, before).is_none()
+    {
+        let aside = newest.files.iter().map(|file| file.path.clone()).collect();
+        return Some(RestartChoice {
+            point: own_files(facts, before),
+            reason: Some(Reason::RestartFailed),
+            aside,
+        });
+    }
     let is_first_fall = failed == FailedRestart::OwnFiles && !facts.rules.names_checkpoint;
     let point = match facts.stored {
         Some(stored) if !stored.is_from_earlier_job() || is_first_fall || facts.may_begin_again => {

@@ -97,13 +97,16 @@ fn missing_and_unfinished_files_give_way() {
         ("s.%t ranks=2", "s.0 s.1 stored s.0", "stored -s.0"),
         ("p%t/* ranks=2", "p0/0.5/U p1/0.5/U stored p0/1/U", "stored -p0/1/U"),
         ("{a,b} told", "a stored b a!", "own b -a"),
+        ("s.{a,b}", "s.a stored s.b s.a!", "own s.b -s.a"),
     ]);
 }
 
 #[test]
 fn a_failed_restart_goes_back_to_the_stored_generation() {
     check(&[
-        ("c*", "c1/a stored c2/a c3/a failed", "stored -c2/a -c3/a"),
+        ("c*", "c1/a stored c2/a failed", "stored -c2/a"),
+        ("c*", "c1/a stored c2/a c3/a failed", "own c2 -c3/a"),
+        ("c*", "c1/a stored c2/a c3/a failed-again", "stored -c2/a -c3/a"),
         ("out", "out/c1/a stored out/log out/c2/a failed", "stored -out/c2/a"),
         ("state", "state inherited state failed", "stored -state"),
     ]);

@@ -5,7 +5,7 @@ use super::file_history::{FileHistory, REST};
 use super::glob::MatchedFile;
 use super::numbers::form;
 use super::progress::{ProgramExit, SAVES_WITHOUT_REST, SaveProgress, SaveRequest, WrittenFile};
-use super::saves::{Generation, Save, SaveRules, find_saves};
+use super::saves::{Generation, Save, SaveRules, find_saves, newest_time};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -78,7 +78,7 @@ impl GenerationTracker {
             }
             self.files.insert(file.path.clone(), history);
         }
-        self.find_numbered_parts(&overwritten);
+        self.find_numbered_parts(&overwritten, &listing);
         if self.awaits_first_marker && listing.iter().any(|file| file.is_marker) {
             self.awaits_first_marker = false;
             self.rules.has_marker = true;
@@ -87,14 +87,21 @@ impl GenerationTracker {
         may_be_open
     }
 
-    /// A program that finds its files by itself, and overwrites those of an older number, numbers parts and not steps.
-    fn find_numbered_parts(&mut self, overwritten: &BTreeSet<String>) {
+    /// A program that finds its files by itself, and overwrites those of an older number, either numbers the parts of a
+    /// save or uses its names in turn. Parts follow each other faster than saves do.
+    fn find_numbered_parts(&mut self, overwritten: &BTreeSet<String>, listing: &[MatchedFile]) {
         if self.rules.names_checkpoint || overwritten.is_empty() {
             return;
         }
         let saves = find_saves(&self.listing, &self.rules);
-        let mut older_files = saves.iter().skip(1).flat_map(|save| &save.files);
-        self.rules.numbers_are_parts |= older_files.any(|file| overwritten.contains(&file.path));
+        let [newest, .., oldest] = &saves[..] else { return };
+        let mut older_files =
+            saves[1..].iter().filter(|save| save.step.is_some()).flat_map(|save| &save.files);
+        let rewritten = listing.iter().filter(|file| overwritten.contains(&file.path));
+        let pause_ns = newest_time(rewritten) - newest.modified_ns();
+        let mean_gap_ns = (newest.modified_ns() - oldest.modified_ns()) / (saves.len() as i128 - 1);
+        self.rules.numbers_are_parts |=
+            older_files.any(|file| overwritten.contains(&file.path)) && 2 * mean_gap_ns < pause_ns;
     }
 
     /// Takes the result of a search for writers, made while the program ran. `is_sure` is false if a writer may run on

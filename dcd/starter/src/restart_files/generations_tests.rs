@@ -201,6 +201,7 @@ fn a_file_that_never_rests_is_stored() {
 fn numbered_and_alternating_files_are_generations_of_their_own() {
     assert_eq!(stored("r* told ranks=4", "500:r5 900:r6 1300:r7"), ["900:r5>r5", "1100:r6>r6", "1500:r7>r7"]);
     assert_eq!(stored("{a,b} told", "0:a 3000:b 6000:a"), ["2000:a>a", "5000:b>b", "8000:a>a"]);
+    assert_eq!(stored("r*", "0:r0 5000:r1 10000:r0"), ["2000:r0", "7000:r1", "12000:r0"]);
     assert_eq!(stored("r*", "0:r100 5000:r200"), ["2000:r100", "7000:r200"]);
 }
 

@@ -56,7 +56,8 @@ fn classify_end(
     let is_killed = entry.was_killed || report.outcome == Outcome::OutOfMemory;
     let is_by_signal = signal.is_some() && !watch.has_ended_shells && !is_exit_by_request;
     let is_on_request = watch.may_exit_on_request(options) && !is_killed && !is_by_signal;
-    let is_by_stop_signal = is_stopped && matches!(signal.map(i32::from), Some(SIGTERM | SIGINT));
+    let is_by_stop_signal =
+        is_stopped && !options.is_saved_by_exit && matches!(signal.map(i32::from), Some(SIGTERM | SIGINT));
     let is_clean = report.outcome.is_success() || signal.is_some() || entry.is_over_time_limit;
     let end = if is_killed || is_by_signal && !is_by_stop_signal {
         let is_from_outside =
@@ -196,7 +197,10 @@ impl Starter {
                     self.end_wait_for_save(keys[0]);
                 }
             }
-            WatcherEvent::Stored { step } => self.report_stored_files(&keys, step),
+            WatcherEvent::Stored { step } => {
+                watch.has_restart_files = true;
+                self.report_stored_files(&keys, step);
+            }
             WatcherEvent::Answered => {
                 watch.on_answered();
                 self.end_wait_for_save(keys[0]);
@@ -217,7 +221,7 @@ impl Starter {
             WatcherEvent::Finished { has_restart_files } => {
                 watch.watcher = None;
                 watch.is_saving = false;
-                watch.has_restart_files = has_restart_files;
+                watch.has_restart_files |= has_restart_files;
                 self.end_wait_for_save(keys[0]);
                 for key in keys {
                     if self.table.get(key).is_some_and(|entry| entry.state == AttemptState::Looking)

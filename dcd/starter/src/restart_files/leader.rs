@@ -334,7 +334,7 @@ impl<'a> Leader<'a> {
             is_final && self.setup.ranks == 1 && !self.setup.has_unseen_writers,
         );
         note.has_saved = is_final && verdict.has_finished_save;
-        if self.setup.options.names_checkpoint() && self.step == 0 {
+        if self.setup.options.names_checkpoint() {
             note.first_save_ns = match self.note.content().first_save_ns {
                 0 => u64::try_from(verdict.first_save_ns.unwrap_or(0)).unwrap_or(0),
                 earlier => earlier,

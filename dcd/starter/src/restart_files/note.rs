@@ -18,7 +18,8 @@ pub struct RestartNote {
     /// Whether the attempt has finished a save that is not stored. Its failure then says nothing about the files that it
     /// started from.
     pub has_saved: bool,
-    /// The time of the job's first restart file while none is stored, or 0. Older files are those of other jobs.
+    /// The time of the job's first restart file, or 0. A program that is told its file gets no older one, since that is
+    /// another job's.
     pub first_save_ns: u64,
 }
 

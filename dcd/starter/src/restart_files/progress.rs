@@ -154,7 +154,7 @@ impl<'a> SaveProgress<'a> {
     pub fn is_whole_at_exit(&self, now: Duration, exit: ProgramExit) -> bool {
         let defect = self.comparison.defect();
         if self.rules.is_saved_by_exit {
-            return self.is_answer() && defect.is_none();
+            return self.is_answer() && defect != Some(Defect::LacksPattern);
         }
         if defect.is_some() || !self.save.has_bytes() || !self.has_restart_file() && !self.is_answer() {
             return false;
@@ -264,7 +264,7 @@ impl<'a> SaveProgress<'a> {
         let quiet = now.saturating_sub(self.changed_at());
         let pause = 2 * self.longest_pause();
         if let Some(grace) = self.stop_grace().filter(|_| self.is_answer()) {
-            let may_get_more = !self.has_fixed_names() && !self.comparison.has_earlier_size();
+            let may_get_more = !self.has_fixed_names() && !self.has_own_last();
             if self.lacks_files() || may_get_more && quiet < pause.max(REST.min(grace / 3)) {
                 return true;
             }

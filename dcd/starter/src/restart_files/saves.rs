@@ -138,6 +138,7 @@ pub fn find_saves<'a>(files: &'a [MatchedFile], rules: &SaveRules) -> Vec<Save<'
     let numbers = read_names(files, rules);
     let is_numbered = files.iter().zip(&numbers).any(|(file, name)| file.pattern == 0 && name.step.is_some());
     let mut saves: BTreeMap<(Option<u64>, String), Save<'a>> = BTreeMap::new();
+    let has_alternatives = rules.names_checkpoint || is_pair_in_turn(files);
     let mut others: BTreeMap<Option<u64>, Vec<&MatchedFile>> = BTreeMap::new();
     for (file, name) in files.iter().zip(numbers) {
         let step = if is_numbered { name.step } else { None };
@@ -147,7 +148,7 @@ pub fn find_saves<'a>(files: &'a [MatchedFile], rules: &SaveRules) -> Vec<Save<'
             others.entry(key).or_default().push(file);
             continue;
         }
-        let letters = if rules.names_checkpoint { form(&file.variable_text) } else { String::new() };
+        let letters = if has_alternatives { form(&file.variable_text) } else { String::new() };
         let save = saves.entry((key, letters)).or_default();
         save.step = step;
         save.files.push(file);
@@ -167,6 +168,16 @@ pub fn find_saves<'a>(files: &'a [MatchedFile], rules: &SaveRules) -> Vec<Save<'
         return vec![Save { files: files.iter().collect(), ..Save::default() }];
     }
     saves
+}
+
+/// Whether the first pattern has two matches that differ in nothing but `a` and `b`, the usual names of two files that
+/// are written in turn.
+fn is_pair_in_turn(files: &[MatchedFile]) -> bool {
+    let names: BTreeSet<&str> =
+        files.iter().filter(|file| file.pattern == 0).map(|file| &*file.matched).collect();
+    let [first, second] = Vec::from_iter(names)[..] else { return false };
+    let differences: Vec<_> = first.bytes().zip(second.bytes()).filter(|(one, other)| one != other).collect();
+    first.len() == second.len() && matches!(differences[..], [(b'a', b'b') | (b'A', b'B')])
 }
 
 /// Finds the rank and the step of each file. Names of one pattern and one form have them in the same places.

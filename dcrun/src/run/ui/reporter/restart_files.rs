@@ -20,7 +20,7 @@ impl RestartFileLog {
     pub fn on_report(&mut self, report: &FromStarter) {
         match report {
             FromStarter::Started { subtask, from, .. } => {
-                if !self.started.insert(*subtask) && from.is_none() && !self.is_refused {
+                if !self.started.insert(*subtask) && from.is_none() {
                     self.without_files.insert(*subtask);
                 }
             }
@@ -40,6 +40,7 @@ impl RestartFileLog {
     /// The line for the job's end. With `is_gang` all subtasks restart together.
     pub fn closing_line(&self, is_gang: bool) -> Option<String> {
         let why = match &self.discarded {
+            None if self.is_refused => return None,
             Some(notice) => notice.split_once(BEGINS_AGAIN_NOTICE)?.1,
             None if self.without_files.is_empty() => return None,
             None => ": there was no restart file",
