@@ -39,6 +39,7 @@ fn main() -> ExitCode {
     match args.next() {
         Some(word) if word == dc_starter::STARTER_ROLE_ARG => return dc_starter::main(),
         Some(word) if word == run::map::shuffle::SHUFFLE_ROLE_ARG => return run::map::shuffle::main(args),
+        Some(word) if word == run::recipe::frames::FRAMES_ROLE_ARG => return run::recipe::frames::main(args),
         _ => {}
     }
     if let Some(status) =

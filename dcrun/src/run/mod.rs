@@ -18,7 +18,7 @@ pub mod own_descriptor;
 pub mod parent;
 pub mod prepare;
 pub mod pty;
-mod recipe;
+pub mod recipe;
 pub mod request;
 pub mod script_step;
 pub mod slurm_job;

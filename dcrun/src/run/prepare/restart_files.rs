@@ -3,7 +3,10 @@
 use super::ProcessEnv;
 use crate::messages;
 use crate::run::cli::restart_files::check_files_are_apart;
-use crate::run::recipe::{BUILT_IN_RECIPES, INPUT_BYTES_MAX, Recipe, RecipeSubjects};
+use crate::run::recipe::{
+    BUILT_IN_RECIPES, INPUT_BYTES_MAX, Recipe, RecipeOutcome, RecipeRefusal, RecipeSubjects,
+    RecipeSyntaxError,
+};
 use crate::run::request::NewJobRequest;
 use crate::run::script_step::file_fingerprint;
 use dc_config::UserDirs;
@@ -15,14 +18,27 @@ use std::path::{Path, PathBuf};
 
 const RECIPE_DIR: &str = "recipes";
 
+#[derive(thiserror::Error, Debug)]
+enum RecipeLoadError {
+    #[error(
+        "no such recipe; dc has {}, and dc-recipes(7) tells how to add one",
+        BUILT_IN_RECIPES.map(|(name, _)| name).join(", ")
+    )]
+    NoSuchRecipe,
+    #[error("cannot read {}: {source}", escaped(file))]
+    Unreadable { file: PathBuf, source: io::Error },
+    #[error("{}:{source}", escaped(file))]
+    Syntax { file: PathBuf, source: RecipeSyntaxError },
+}
+
 /// `cwd` is the ranks' directory. The error is a one-line message.
 pub fn apply(job: &mut NewJobRequest, subtask_count: u32, cwd: &Path, at: &ProcessEnv) -> Result<(), String> {
     let mut defaults = RestartFileOptions::default();
     if let Some(name) = &job.recipe {
         let say = |text: &str| format!("--recipe {}: {text}", escaped(name));
-        let recipe = load_recipe(name, at).map_err(|why| say(&why))?;
+        let recipe = load_recipe(name, at).map_err(|why| say(&why.to_string()))?;
         match apply_recipe(&recipe, job, cwd, at) {
-            Ok((options, warnings)) => {
+            Ok(RecipeOutcome { options, warnings }) => {
                 warnings.iter().for_each(|text| messages::print_message(&say(text)));
                 defaults = options;
             }
@@ -48,10 +64,13 @@ pub fn apply(job: &mut NewJobRequest, subtask_count: u32, cwd: &Path, at: &Proce
 }
 
 /// What the job's recipe makes of its command and its input, or why it cannot restart them. `None` without a recipe.
-pub fn recipe_options(job: &NewJobRequest, at: &ProcessEnv) -> Option<Result<RestartFileOptions, String>> {
+pub fn recipe_options(
+    job: &NewJobRequest,
+    at: &ProcessEnv,
+) -> Option<Result<RestartFileOptions, RecipeRefusal>> {
     let recipe = load_recipe(job.recipe.as_ref()?, at).ok()?;
     let cwd = at.cwd.join(job.chdir.as_deref().unwrap_or(Path::new("")));
-    Some(apply_recipe(&recipe, job, &cwd, at).map(|(options, _)| options))
+    Some(apply_recipe(&recipe, job, &cwd, at).map(|outcome| outcome.options))
 }
 
 fn apply_recipe(
@@ -59,8 +78,9 @@ fn apply_recipe(
     job: &NewJobRequest,
     cwd: &Path,
     at: &ProcessEnv,
-) -> Result<(RestartFileOptions, Vec<String>), String> {
+) -> Result<RecipeOutcome, RecipeRefusal> {
     let subjects = RecipeSubjects {
+        program: job.kernel.iter().take(1).map(|word| word.display().to_string()).collect(),
         command: job.kernel.iter().skip(1).map(|word| format!("{}\n", word.display())).collect(),
         environment: at
             .vars
@@ -68,13 +88,12 @@ fn apply_recipe(
             .map(|(name, value)| format!("{}={}\n", name.display(), value.display()))
             .collect(),
         has_patterns: !job.restart_files.checkpoint_files.is_empty(),
+        dcrun: std::env::current_exe().unwrap_or_else(|_| "dcrun".into()).display().to_string(),
     };
-    let (mut options, warnings) = recipe.apply(&subjects, &|file| {
-        read_text(&cwd.join(file)).map_err(|why| format!("{}: {why}", escaped(file)))
-    })?;
+    let mut outcome = recipe.apply(&subjects, &|file| read_text(&cwd.join(file)))?;
     let with_fingerprint = |name: String| Some(format!("{name} ({})", file_fingerprint(&cwd.join(&name))?));
-    options.data_file = options.data_file.and_then(with_fingerprint);
-    Ok((options, warnings))
+    outcome.options.data_file = outcome.options.data_file.and_then(with_fingerprint);
+    Ok(outcome)
 }
 
 /// Reads a regular file, up to just beyond the limit. A pipe would lose what the program needs.
@@ -91,7 +110,7 @@ fn read_text(path: &Path) -> io::Result<String> {
 }
 
 /// Loads a recipe by its path, or by its name: the user's, else the site's, else dc's.
-fn load_recipe(name: &str, at: &ProcessEnv) -> Result<Recipe, String> {
+fn load_recipe(name: &str, at: &ProcessEnv) -> Result<Recipe, RecipeLoadError> {
     let is_path = name.contains('/') || name.ends_with(".toml");
     let own = at
         .var("XDG_CONFIG_HOME")
@@ -107,15 +126,11 @@ fn load_recipe(name: &str, at: &ProcessEnv) -> Result<Recipe, String> {
         directories.into_iter().flatten().map(|it| it.join(RECIPE_DIR).join(format!("{name}.toml")));
     let file = if is_path { Some(at.cwd.join(name)) } else { named.find(|it| it.exists()) };
     let text = match (&file, BUILT_IN_RECIPES.iter().find(|(known, _)| *known == name)) {
-        (Some(file), _) => read_text(file).map_err(|why| format!("cannot read {}: {why}", escaped(file)))?,
-        (None, Some((_, text))) => (*text).to_owned(),
-        (None, None) => {
-            let known = BUILT_IN_RECIPES.map(|(name, _)| name).join(", ");
-            return Err(format!(
-                "no such recipe; dc has {known}, and dc-restart-files(7) tells how to add one"
-            ));
+        (Some(file), _) => {
+            read_text(file).map_err(|source| RecipeLoadError::Unreadable { file: file.clone(), source })?
         }
+        (None, Some((_, text))) => (*text).to_owned(),
+        (None, None) => return Err(RecipeLoadError::NoSuchRecipe),
     };
-    Recipe::parse(&text)
-        .map_err(|(line, why)| format!("{}:{line}: {}", escaped(&file.unwrap_or_default()), escaped(&why)))
+    Recipe::parse(&text).map_err(|source| RecipeLoadError::Syntax { file: file.unwrap_or_default(), source })
 }

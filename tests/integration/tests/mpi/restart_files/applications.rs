@@ -1,6 +1,9 @@
 //! Debian's LAMMPS, GROMACS and Quantum ESPRESSO, with nothing but `--recipe`, on two of three nodes. After each fault
 //! the result is that of an undisturbed run, and the job has gone on from a checkpoint.
 
+mod frames;
+mod releases;
+
 use super::{SUITE_DIR, cluster};
 use dc_integration::wait::until;
 use dc_integration::{TestCluster, workspace_root};
@@ -23,13 +26,14 @@ enum Fault {
     Move,
 }
 
+fn stored_steps(job: &Path, subtask: u32) -> BTreeSet<u64> {
+    let files = job.join(format!("ckpt/{subtask:08}")).read_dir().into_iter().flatten().flatten();
+    files.filter_map(|file| Some(parse_checkpoint_file_name(&file.file_name())?.step)).collect()
+}
+
 /// The newest step of which both ranks have a checkpoint in the job's directory.
 fn newest_step(job: &Path) -> Option<u64> {
-    let steps_of = |subtask: u32| -> BTreeSet<u64> {
-        let files = job.join(format!("ckpt/{subtask:08}")).read_dir().into_iter().flatten().flatten();
-        files.filter_map(|it| Some(parse_checkpoint_file_name(&it.file_name())?.step)).collect()
-    };
-    steps_of(0).intersection(&steps_of(1)).copied().max()
+    stored_steps(job, 0).intersection(&stored_steps(job, 1)).copied().max()
 }
 
 fn check(recipe: &str, program: &str, faults: &[Fault]) {

@@ -1,6 +1,6 @@
 #!/bin/bash
-# Small inputs for Debian's LAMMPS, GROMACS and Quantum ESPRESSO. Their time steps are short, so that rounding at a
-# restart does not grow.
+# Small inputs for the programs that have a recipe. Their time steps are short, so that rounding at a restart does not
+# grow. PREFIX names a conda or Python environment with the program; without it the program is Debian's.
 # usage: applications.sh prepare|result|run RECIPE [DCRUN OPTION]...
 set -eu
 task=$1 recipe=$2
@@ -30,7 +30,11 @@ prepare_gromacs() {
     }' >argon.gro
     gmx grompp -f argon.mdp -c argon.gro -p argon.top -o md.tpr >grompp.out 2>&1
 }
-run_gromacs() { exec dcrun "$@" gmx_mpi mdrun -deffnm md -cpt 0.01 -ntomp 1 -pin off -dlb no; }
+run_gromacs() {
+    local mdrun=(gmx_mpi mdrun)
+    [ -z "${PREFIX-}" ] || mdrun=(gmx mdrun -ntmpi 1)
+    exec dcrun "$@" "${mdrun[@]}" -deffnm md -cpt 0.01 -ntomp 1 -pin off -dlb no
+}
 result_gromacs() { grep -A 1 ' Potential ' md.log | tail -n 1 | awk '{ printf "result %.3f\n", $3 }'; }
 
 prepare_qe() {
@@ -39,9 +43,66 @@ prepare_qe() {
         '&electrons conv_thr = 1e-11, mixing_beta = 0.3, mixing_ndim = 1, electron_maxstep = 500 /' ATOMIC_SPECIES \
         'Si 28.086 Si.pz-vbc.UPF' 'ATOMIC_POSITIONS alat' 'Si 0 0 0' 'Si 0.25 0.25 0.25' 'K_POINTS automatic' '6 6 6 1 1 1' >si.in
 }
-run_qe() { DC_CHECKPOINT_INTERVAL=1.5 exec dcrun "$@" pw.x -in si.in >>si.out; }
+run_qe() {
+    local interval=1.5
+    [ -z "${PREFIX-}" ] || interval=$(interval_for_this_load)
+    DC_CHECKPOINT_INTERVAL=$interval exec dcrun "$@" pw.x -in si.in >>si.out
+}
+# pw.x gets nowhere if it is asked to stop sooner than it takes to start.
+interval_for_this_load() {
+    local begun=$EPOCHREALTIME
+    sed "s/&control/& nstep = 0,/; s/'scratch'/'dry-run'/" si.in | dcrun -q pw.x >dry-run.out 2>&1 || true
+    awk "BEGIN { print 1 + 2 * ($EPOCHREALTIME - $begun) }"
+}
 result_qe() { awk '/^!/ { energy = $5 } END { printf "result %.6f\n", energy }' si.out; }
 
+foam_file() {
+    mkdir -p "${1%/*}"
+    printf '%s\n' "FoamFile { version 2.0; format ascii; class $2; object ${1##*/}; }" "${@:3}" >"$1"
+}
+prepare_openfoam() {
+    foam_file system/controlDict dictionary 'startFrom latestTime;' 'stopAt endTime; endTime 0.06; deltaT 0.00005;' \
+        'writeControl timeStep; writeInterval 100; purgeWrite 1; writeFormat ascii; writePrecision 15;' \
+        'functions { mean { type fieldAverage; libs ("libfieldFunctionObjects.so"); writeControl writeTime;' \
+        'fields (U { mean on; prime2Mean off; base time; }); } }'
+    foam_file system/blockMeshDict dictionary \
+        'vertices ((0 0 0) (0.1 0 0) (0.1 0.1 0) (0 0.1 0) (0 0 0.01) (0.1 0 0.01) (0.1 0.1 0.01) (0 0.1 0.01));' \
+        'blocks (hex (0 1 2 3 4 5 6 7) (30 30 1) simpleGrading (1 1 1));' \
+        'boundary (lid { type wall; faces ((3 7 6 2)); } walls { type wall; faces ((0 4 7 3) (2 6 5 1) (1 5 4 0)); });'
+    foam_file system/decomposeParDict dictionary 'numberOfSubdomains 2; method simple; coeffs { n (2 1 1); }'
+    foam_file system/fvSchemes dictionary 'ddtSchemes { default Euler; } gradSchemes { default Gauss linear; }' \
+        'divSchemes { default Gauss linear; } laplacianSchemes { default Gauss linear orthogonal; }' \
+        'interpolationSchemes { default linear; } snGradSchemes { default orthogonal; }'
+    foam_file system/fvSolution dictionary 'solvers { "p.*" { solver PCG; preconditioner DIC; tolerance 1e-10; }' \
+        'U { solver smoothSolver; smoother GaussSeidel; tolerance 1e-10; } } PISO { nCorrectors 2; pRefCell 0; pRefValue 0; }'
+    foam_file constant/transportProperties dictionary 'nu 0.01;'
+    foam_file 0/U volVectorField 'dimensions [0 1 -1 0 0 0 0]; internalField uniform (0 0 0); boundaryField {' \
+        'lid { type fixedValue; value uniform (1 0 0); } walls { type noSlip; } defaultFaces { type empty; } }'
+    foam_file 0/p volScalarField 'dimensions [0 2 -2 0 0 0 0]; internalField uniform 0;' \
+        'boundaryField { "lid|walls" { type zeroGradient; } defaultFaces { type empty; } }'
+    blockMesh >blockMesh.out
+    [ "$RANKS" = 1 ] || decomposePar >decomposePar.out
+}
+run_openfoam() {
+    [ "$RANKS" != 1 ] || exec dcrun "$@" icoFoam >>icoFoam.out
+    exec dcrun "$@" icoFoam -parallel >>icoFoam.out
+}
+# The mean over all steps shows a step that was lost or repeated.
+result_openfoam() {
+    [ -d 0 ]
+    find . -path '*/0.06/UMean' -exec cat {} + | tr -d '()' |
+        awk '/^[-0-9]/ && NF == 3 { sum += $1 * $1 } END { printf "result -%.6f\n", sum }'
+}
+
+prepare_transformers() { cp "${0%/*}/applications/train.py" .; }
+run_transformers() {
+    HF_HUB_OFFLINE=1 exec dcrun "$@" python train.py --output_dir out --max_steps 400 --save_steps 50 --save_total_limit 2 \
+        --use_cpu --disable_tqdm true --report_to none >>train.out
+}
+result_transformers() { echo "result -$(sha256sum <out/model.safetensors)"; }
+
+export WM_PROJECT_DIR=${PREFIX:-/usr/share/openfoam}
+[ -z "${PREFIX-}" ] || PATH=$PREFIX/bin:$PATH
 export OMP_NUM_THREADS=1 OPENBLAS_NUM_THREADS=1 OMPI_MCA_mpi_yield_when_idle=1
 [ "$task" != run ] || set -- --recipe "$recipe" "$@"
 "${task}_$recipe" "$@"
