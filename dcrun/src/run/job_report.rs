@@ -8,6 +8,7 @@ use super::ui::events::{self, JsonEvent};
 use super::ui::show::report as show;
 use crate::error::DcrunError;
 use dc_client::job_history::RecordedJob;
+use dc_client::local_usage::UsageFile;
 use dc_client::numbered_job::NumberedJob;
 use dc_client::report::{JobEfficiency, JobReportBuilder, JobRunReport};
 use dc_client::{ClusterError, SchedulerConnection};
@@ -162,7 +163,11 @@ impl From<SavedReport> for FormattedReport {
 
 fn report_of_directory(spool: &Path, at: &ProcessEnv) -> Result<FormattedReport, DcrunError> {
     let (record, account, is_running) = prepare::read_job_report_data(spool, at)?;
+    let running_usage = if is_running { usage_of_running_job(&record, at) } else { None };
     let Some(mut report) = account.report() else {
+        if let Some(usage) = &running_usage {
+            return Ok(report_before_first_end(&record, &account, usage));
+        }
         let dir = spool.to_owned();
         let is_unmeasured = account.is_from_unmeasured_run();
         return Err(if is_unmeasured {
@@ -175,11 +180,37 @@ fn report_of_directory(spool: &Path, at: &ProcessEnv) -> Result<FormattedReport,
     report.progress = account.progress(is_running);
     let saved = history::saved_report(&record.uuid.to_string(), at)
         .filter(|it| !is_running && it.runs == report.runs);
-    let usage = saved.and_then(|it| it.usage);
+    let usage = saved.and_then(|it| it.usage).or(running_usage);
     let mut formatted =
         FormattedReport::of_run(&record, &report, usage.as_ref(), &|node| format!("node {node}"));
     formatted.lines.splice(1..1, super::items::answer_log_summary(&at.cwd.join(spool)));
     Ok(formatted)
+}
+
+/// What the dcrun of a job on this machine has measured so far.
+fn usage_of_running_job(record: &JobRecord, at: &ProcessEnv) -> Option<MeasuredRun> {
+    let state = prepare::state_directory(|name| at.var(name).map(ToOwned::to_owned))?;
+    let usage = UsageFile::new(&state, &record.uuid.to_string()).read()?;
+    Some(MeasuredRun::new(usage.efficiency, None))
+}
+
+fn report_before_first_end(
+    record: &JobRecord,
+    account: &JobReportBuilder,
+    usage: &MeasuredRun,
+) -> FormattedReport {
+    let mut lines = vec![show::job_status_line(&account.progress(true))];
+    lines.extend(usage.lines());
+    let id = record.uuid.to_string();
+    let event = JsonEvent::JobReport {
+        id: &id,
+        name: &record.name,
+        state: "running",
+        status: None,
+        cause: "",
+        usage,
+    };
+    FormattedReport { lines, json_line: events::encode_json_line(&event, None) }
 }
 
 /// The figures of a job of dcrun, from its decisions. `None` if nothing has run, or decisions are missing.

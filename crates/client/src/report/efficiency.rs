@@ -61,6 +61,11 @@ pub struct JobEfficiency {
     cores_min: u64,
 }
 
+/// A percentage of a time for which cores or GPUs were held, which may not be known.
+fn format_share(busy_ms: u64, held_ms: u64) -> String {
+    if held_ms == 0 { "an unknown share".to_owned() } else { format!("{} %", percent(busy_ms, held_ms)) }
+}
+
 /// Rounds up to two digits in MiB or GiB.
 fn round_memory(bytes: u64) -> u64 {
     let unit = if bytes > 4 << 30 { 1 << 30 } else { 1 << 20 };
@@ -136,9 +141,9 @@ impl JobEfficiency {
             _ => "its cores".to_owned(),
         };
         let mut lines = vec![format!(
-            "CPU: {}, {} % of {cores}",
+            "CPU: {}, {} of {cores}",
             duration(self.cpu_ms),
-            percent(self.cpu_ms, self.core_ms)
+            format_share(self.cpu_ms, self.core_ms)
         )];
         let mut memory = format!("memory: {} on a node", format_memory(self.peak_bytes));
         if self.memory_scope == MemoryScope::Rank {
@@ -150,9 +155,9 @@ impl JobEfficiency {
         }
         lines.push(memory);
         if self.gpu_peak_bytes > 0 {
-            let (share, memory) =
-                (percent(self.gpu_busy_ms, self.gpu_ms), format_memory(self.gpu_peak_bytes));
-            lines.push(format!("GPUs: busy {share} % of the time, {memory} of their memory on a node"));
+            let share = format_share(self.gpu_busy_ms, self.gpu_ms);
+            let memory = format_memory(self.gpu_peak_bytes);
+            lines.push(format!("GPUs: busy {share} of the time, {memory} of their memory on a node"));
         }
         if self.read_bytes.max(self.written_bytes) >= SHOWN_IO_BYTES_MIN {
             let [read, written] = [self.read_bytes, self.written_bytes].map(format_file_size);
@@ -312,5 +317,11 @@ mod tests {
             "time: 01:00:00, 8 % of 12:00:00",
         ];
         assert_eq!(lines[1..], rest);
+    }
+
+    #[test]
+    fn a_load_without_core_time_is_unknown() {
+        let lines = JobEfficiency { core_ms: 0, ..script(0, 1) }.usage_lines();
+        assert!(lines[0].ends_with(", an unknown share of 8 cores"), "{lines:?}");
     }
 }

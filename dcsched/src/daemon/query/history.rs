@@ -1,12 +1,14 @@
 //! Answers a query for the history of a job or task. The event loop collects what is in memory, and the accounting
 //! thread adds what the database has.
 
-use crate::daemon::Daemon;
 use crate::daemon::net::authorization::{self, Permission, Principal};
+use crate::daemon::services::usage::pays_for_idle_cores;
+use crate::daemon::{Daemon, clock};
 use dc_model::cluster::ResourceRequest;
 use dc_model::cluster::query::accounting::AccountingEntry;
 use dc_model::cluster::query::history::{JobHistory, JobHistoryRecords, JobOrTask};
 use dc_model::job::Array;
+use dc_model::node::gres::GPU_KIND;
 use dc_model::usage::{CurrentUsage, Usage};
 use dcsched_accounting::database::{AccountingDbError, AccountingReader};
 use dcsched_accounting::history::{JOB_RECORD_BYTES_MAX, StoredHistory};
@@ -39,6 +41,37 @@ fn is_entry_of(entry: &AccountingEntry, of: JobOrTask) -> bool {
     }
 }
 
+/// The entry of a running job, with the core and GPU time that its measured use is to be compared with. That includes
+/// the attempts that run, which the ledger adds only at their end, and stops at the latest sample.
+fn with_measured_core_time(daemon: &Daemon, of: JobOrTask, mut entry: AccountingEntry) -> AccountingEntry {
+    let Some(view) = daemon.core.job(of.job) else { return entry };
+    let Some(job) = view.job() else { return entry };
+    let series = daemon.usage.complete_series(&daemon.aux_state.histories, of);
+    let unsampled_ms = if series.is_empty() { 0 } else { clock::unix_ms().saturating_sub(series.end_ms()) };
+    let running = job.all_running();
+    if running.is_empty() {
+        return entry;
+    }
+    if of.task.is_some() || pays_for_idle_cores(&view) {
+        entry.core_ms = entry.core_ms.saturating_sub(unsampled_ms.saturating_mul(entry.cores));
+        entry.gpu_ms = entry.gpu_ms.saturating_sub(unsampled_ms.saturating_mul(entry.gpus));
+        return entry;
+    }
+    let gpus_of_rank = u64::from(job.spec().options.resources.get(GPU_KIND).unwrap_or(0));
+    for attempt in running {
+        let ledger = &daemon.aux_state.ledger;
+        let Some(usage) = ledger.running_attempt(of.job, attempt.subtask) else { continue };
+        if usage.shares_rank && job.spec().is_gang() {
+            continue;
+        }
+        let ran_ms = (clock::now().saturating_sub(usage.since) / 1_000_000).saturating_sub(unsampled_ms);
+        let cores = job.spec().needs[attempt.subtask.index()].cores.max(1);
+        entry.core_ms += ran_ms * u64::from(cores);
+        entry.gpu_ms += ran_ms * gpus_of_rank;
+    }
+    entry
+}
+
 impl Daemon {
     pub(crate) fn history_query(
         &mut self,
@@ -55,7 +88,7 @@ impl Daemon {
             let entries = if of.task.is_some() { self.provisional_task_entries(&entry) } else { vec![entry] };
             let open = entries.into_iter().find(|it| is_entry_of(it, of));
             is_open = open.is_some();
-            recent.extend(open.map(Arc::new));
+            recent.extend(open.map(|entry| Arc::new(with_measured_core_time(self, of, entry))));
         }
         let (cause, histories) = (self.failure_reason(of.job), &self.aux_state.histories);
         let usage = self.usage.usage_with_steps(histories, of);

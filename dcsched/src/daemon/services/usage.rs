@@ -391,7 +391,7 @@ impl Daemon {
 }
 
 /// Whether a job is charged for what it holds, instead of for its attempts.
-fn pays_for_idle_cores(view: &JobView<'_>) -> bool {
+pub(crate) fn pays_for_idle_cores(view: &JobView<'_>) -> bool {
     let request = view.resource_request();
     request.own_allocation.is_some() || request.has_task_allocations() || request.nodes.exclusive
 }

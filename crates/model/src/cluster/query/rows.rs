@@ -141,7 +141,7 @@ pub struct JobRow {
     pub uid: u32,
     /// `waiting`, `running`, `suspended`, `stopping`, `merging` or `ended`.
     pub state: String,
-    /// Human-readable reason why the job is pending; otherwise empty.
+    /// Human-readable reason why the job is pending or has failed, or for how long it has been silent; otherwise empty.
     pub reason: String,
     /// The exit status, once the job has ended.
     pub status: Option<u8>,
