@@ -131,10 +131,13 @@ pub fn read_usage(uuid: &str) -> Option<LocalJobUsage> {
     UsageFile::new(&state_directory()?, uuid).read()
 }
 
-/// Fills in what the job has requested and used.
-fn with_usage(job: Job) -> Job {
+/// Fills in what the job has requested and used, and whether it is silent.
+fn with_usage(mut job: Job) -> Job {
     let Some(usage) = read_usage(&job.fields.uuid) else { return job };
     let has_ended = JobStateGroup::from_state_word(job.fields.state) == JobStateGroup::Ended;
+    if job.fields.state == "running" {
+        job.fields.reason.clone_from(&usage.silence);
+    }
     Job {
         requested: Some(Requested::from_local(&usage)),
         used: Some(Used::from_local(&usage, has_ended)),

@@ -34,7 +34,7 @@ export const progress = (job) => (job.cells ? job.cells_done / job.cells : job.s
 /** @param {import("./api.js").Row} job */
 export const jobBadge = (job) => badge(job.held && job.state === "waiting" ? "held" : job.state);
 
-/** Why a job waits, or has not completed. @param {import("./api.js").Row} job */
+/** Why a job waits or has not completed, or for how long it is silent. @param {import("./api.js").Row} job */
 export const causeOf = (job) =>
   (job.interactive && /^the script on \S+: exit status 1$/.test(job.reason) ? "its command has failed" : "") ||
   job.reason.replace(/^subtask 0 on (?=\S+:)/, job.subtasks === 1 ? "on " : "$&") ||

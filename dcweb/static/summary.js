@@ -22,7 +22,9 @@ const ENDS = {
 
 /** @param {Row} job */
 function cause(job, /** @type {string} */ noun) {
-  const [title, color] = job.state === "waiting" ? ["The job waits", "busy"] : [ENDS[job.state], tone(job.state)];
+  let [title, color] = [ENDS[job.state], tone(job.state)];
+  if (job.state === "waiting") [title, color] = ["The job waits", "busy"];
+  if (job.state === "running" && job.reason.includes("silent for ")) [title, color] = ["The job may hang", "busy"];
   const why = causeOf(job).replace(/^subtask(?= \d)/, noun);
   const more = job.explanation?.replace(job.reason, "").trim();
   return (

@@ -22,6 +22,8 @@ pub struct LocalJobUsage {
     pub gpus: u64,
     pub efficiency: JobEfficiency,
     pub advice: Vec<String>,
+    /// For how long the running job has been silent, if that is unusual.
+    pub silence: String,
     #[serde(serialize_with = "encode_series", deserialize_with = "decode_series")]
     pub series: UsageSeries,
 }

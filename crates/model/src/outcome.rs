@@ -67,6 +67,8 @@ stages! {
     /// Ending within the subtask's time limit. The attempt ran; the errno is the limit, in seconds.
     Time = 16, "end in time";
     Limits = 17, "enter its control group";
+    /// Showing a sign of life within `--stall`. The attempt ran; the errno is that time, in seconds.
+    Stall = 18, "show a sign of life";
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,7 +79,7 @@ pub enum Outcome {
     Signalled(u8),
     /// The OOM killer killed the process or one of its descendants.
     OutOfMemory,
-    /// The process never ran, or was stopped because its streams failed or it reached its time limit.
+    /// The process never ran, or was stopped because its streams failed, it reached its time limit or it hung.
     NotLaunched {
         stage: LaunchStage,
         /// The errno of the failing stage; for [`LaunchStage::Time`] the limit in seconds.
@@ -121,8 +123,14 @@ impl Outcome {
     /// Whether the program was never executed, so that it can be tried elsewhere without running twice.
     #[must_use]
     pub fn is_start_failure(self) -> bool {
-        use LaunchStage::{Input, Launcher, Output, Result, Time};
-        matches!(self, Self::NotLaunched { stage, .. } if !matches!(stage, Input | Launcher | Output | Result | Time))
+        use LaunchStage::{Input, Launcher, Output, Result, Stall, Time};
+        matches!(self, Self::NotLaunched { stage, .. } if !matches!(stage, Input | Launcher | Output | Result | Stall | Time))
+    }
+
+    /// Whether the attempt's run time is known and counts, also as lost work.
+    #[must_use]
+    pub fn has_run_time(self) -> bool {
+        !matches!(self, Self::NotLaunched { stage, .. } if stage != LaunchStage::Stall)
     }
 
     /// Whether the exit status is 0.
@@ -155,7 +163,7 @@ impl Outcome {
             Self::OutOfMemory => exit::OUT_OF_MEMORY,
             Self::NotLaunched { stage: LaunchStage::Exec, errno: ENOENT } => exit::NOT_FOUND,
             Self::NotLaunched { stage: LaunchStage::Exec, .. } => exit::CANNOT_EXECUTE,
-            Self::NotLaunched { stage: LaunchStage::Time, .. } => exit::TIME_LIMIT,
+            Self::NotLaunched { stage: LaunchStage::Time | LaunchStage::Stall, .. } => exit::TIME_LIMIT,
             Self::NotLaunched { .. } => self.program_exit_status().unwrap_or(exit::DC_ERROR),
         }
     }
@@ -196,6 +204,9 @@ impl fmt::Display for Outcome {
             &Self::NODE_FAILED => f.write_str("the node failed, and --no-requeue forbids a rerun"),
             Self::NotLaunched { stage: LaunchStage::Time, errno: seconds } => {
                 write!(f, "stopped after {seconds} s (--subtask-time)")
+            }
+            Self::NotLaunched { stage: LaunchStage::Stall, errno: seconds } => {
+                write!(f, "killed after {seconds} s of silence (--stall)")
             }
             Self::NotLaunched { stage, errno } => {
                 write!(f, "cannot {}: {}", stage.text(), std::io::Error::from_raw_os_error(*errno))?;

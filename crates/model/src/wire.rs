@@ -16,6 +16,7 @@ mod output;
 mod placement;
 mod resources;
 mod serve;
+mod silence;
 mod streams;
 mod to_starter;
 
@@ -28,6 +29,10 @@ pub use output::{LINE_BYTES_MAX, OutputFrame};
 pub use placement::StarterPlacement;
 pub use resources::{EnforcedLimits, HostGpu, HostGpuDetails, LaunchResources, ScriptMemory, StarterHost};
 pub use serve::{OutputPosition, StarterAttempt, StarterAttemptPhase, StarterConnectionKind, StarterState};
+pub use silence::{
+    NodeStacks, SharedStack, SilenceOrder, SilenceReport, StackProcess, StallOrder, WatchedRanks,
+    WatchedState,
+};
 pub use streams::{InputContinuation, OutputSink, StreamPlan};
 pub use to_starter::{AttemptLaunch, GangLaunch, OpenMpSetup, StarterHello, ToStarter};
 

@@ -352,6 +352,23 @@ fn version_6_messages_match_golden_bytes() {
 }
 
 #[test]
+fn version_8_messages_match_golden_bytes() {
+    let ranks = WatchedRanks { subtask: None, attempt: Attempt(2) };
+    let order = ToStarter::Silence { ranks, order: SilenceOrder::TakeStacks };
+    let mut bytes = Vec::new();
+    order.encode(&mut bytes);
+    assert_eq!(bytes[4..], [0x3d, 0, 2, 0, 0, 0, 1]);
+    assert!(order.is_supported_by(8) && !order.is_supported_by(7));
+
+    let report =
+        FromStarter::Silences(vec![SilenceReport { ranks, state: WatchedState::Stopped, silent_ms: 9 }]);
+    let mut bytes = Vec::new();
+    report.encode(&mut bytes);
+    assert_eq!(bytes[4..], [0x79, 1, 0, 0, 0, 0, 2, 0, 0, 0, 1, 9, 0, 0, 0, 0, 0, 0, 0]);
+    assert!(FromStarter::is_frame_of_version_8(&bytes));
+}
+
+#[test]
 fn fence_chunk_fields_are_appended_to_version_5() {
     let (mut whole, mut bytes) = (Vec::new(), Vec::new());
     let piece = ToStarter::FenceComplete(MpiFence {

@@ -78,6 +78,13 @@ impl AgentHost for NodeSystem {
     type Opening = PreparedNodeJob;
 
     fn send(&mut self, message: &FromNode, now: u64) -> Result<(), String> {
+        // A scheduler of an older release may have taken over, and would hang up on a report that it does not know.
+        if let FromNode::Report { frame, .. } = message
+            && dc_model::wire::FromStarter::is_frame_of_version_8(frame)
+            && self.uplink.scheduler_version() < dc_model::VERSION_8
+        {
+            return Ok(());
+        }
         self.uplink.send(message, now)
     }
 
@@ -128,6 +135,7 @@ impl AgentHost for NodeSystem {
         hello.host.linger_ms = asked.linger_ms;
         hello.host.throttled_tasks = asked.throttled_tasks;
         hello.host.reports_usage = asked.reports_usage;
+        hello.host.silence_look_ms = asked.silence_look_ms;
         if hello.host.enforced.scripts {
             hello.host.enforced.memory |= asked.enforced.scripts;
             hello.host.step_bytes = asked.step_bytes;

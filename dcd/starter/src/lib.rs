@@ -25,6 +25,7 @@ mod serve;
 mod shim;
 mod shm_files;
 mod shutdown;
+mod silence;
 pub mod spawn;
 pub mod stdio;
 mod timers;
@@ -52,6 +53,8 @@ pub use serve::serve;
 use stdio::drains::OutputDrains;
 use stdio::output_socket::OutputSocket;
 use stdio::stdin_feeds::StdinFeeds;
+
+pub use silence::orders::is_silence_notice;
 
 /// Whether a notice is shown even with `-q`, because the job may exit with status 0 without having done its work.
 #[must_use]
@@ -122,6 +125,7 @@ struct Starter {
     /// Set in a serving starter.
     shm_watch: Option<shm_files::ShmFileWatch>,
     sampler: usage::UsageSampler,
+    silence: silence::SilenceWatch,
     /// Set while attempts of a job that protects its files run.
     write_watch: Option<footprint::FileWriteWatch>,
     scripts: attempt::script::BatchScriptState,
@@ -211,6 +215,7 @@ impl Starter {
             killed: Default::default(),
             shm_watch: None,
             sampler: usage::UsageSampler::default(),
+            silence: silence::SilenceWatch::default(),
             write_watch: None,
             scripts: attempt::script::BatchScriptState::default(),
             exec_sessions: exec_session::ExecSessions::default(),

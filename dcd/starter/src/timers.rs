@@ -30,6 +30,8 @@ pub enum StarterTimer {
     CheckLeftovers(AttemptKey),
     /// Check the programs behind an attempt's suspended wrappers.
     CheckWrappers(AttemptKey),
+    /// Look for signs of life of all running attempts.
+    LookForLife,
     /// Look for processes that have outlived their SIGKILL.
     CheckKilled,
     /// Check whether ended attempts have written files.

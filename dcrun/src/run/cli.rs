@@ -4,6 +4,7 @@ pub mod container;
 mod cost;
 mod hosts;
 pub mod restart_files;
+pub mod stall;
 
 use clap::{ArgAction, Parser, ValueEnum};
 use std::ffi::OsString;
@@ -117,7 +118,7 @@ pub struct DcrunArgs {
     #[arg(long, help_heading = "Work")]
     pub compat_env: bool,
 
-    /// How an MPI kernel is launched: auto, native, exec[:openmpi|:mpich], none; or list [default: auto]
+    /// How an MPI kernel is launched: auto, native, exec[:openmpi|:mpich], torch, none; or list [default: auto]
     #[arg(long, value_name = "HOW", help_heading = "Work")]
     pub mpi: Option<String>,
 
@@ -316,6 +317,9 @@ pub struct DcrunArgs {
     /// Failures that are tried again: signal, node, progress, exit [default: signal,node,progress]
     #[arg(long, value_name = "LIST|none", help_heading = "Failures")]
     pub restart_on: Option<String>,
+
+    #[command(flatten)]
+    pub stall: stall::StallArgs,
 
     #[command(flatten)]
     pub restart_files: restart_files::RestartFileArgs,

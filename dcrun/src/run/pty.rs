@@ -3,8 +3,7 @@
 
 use super::cli::DcrunArgs;
 use super::request::RequestError;
-use dc_starter::STARTER_ROLE_ARG;
-use dc_starter::stdio::pty::{PTY_ROLE_ARG, encode_keystrokes, encode_window_size};
+use dc_starter::stdio::pty::{encode_keystrokes, encode_window_size, pty_shell_command};
 use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
 use std::ffi::OsString;
@@ -37,6 +36,9 @@ pub fn expand_pty_option(mut cli: DcrunArgs) -> Result<DcrunArgs, RequestError> 
     if [&cli.ntasks, &cli.nodes].into_iter().flatten().any(|count| count != "1") {
         return Err(RequestError::Pty("runs one rank: ask for its cores with -c"));
     }
+    if cli.stall.seconds().is_some() {
+        return Err(RequestError::Pty("cannot go with --stall: a session at a terminal may be idle"));
+    }
     wrap_in_pty(&mut cli.kernel, "")?;
     cli.job_name.get_or_insert_with(|| "interactive".to_owned());
     (cli.ntasks, cli.restarts) = (Some("1".to_owned()), Some("0".to_owned()));
@@ -53,8 +55,7 @@ pub fn wrap_in_pty(command: &mut Vec<OsString>, before: &str) -> Result<(), Requ
     let mode = tcgetattr(io::stdin())
         .map_err(|_| RequestError::Pty("needs a terminal as standard input: leave it out, or use ssh -t"))?;
     *lock_terminal_state() = Some(TerminalState { mode, window_size: None });
-    // The rank's parent is the starter, so this finds the starter's executable on any node.
-    let line = format!("{before}exec /proc/$PPID/exe {STARTER_ROLE_ARG} {PTY_ROLE_ARG} \"$@\"");
+    let line = format!("{before}{}", pty_shell_command());
     command.splice(..0, ["/bin/sh", "-c", &line, "sh"].map(OsString::from));
     Ok(())
 }

@@ -7,6 +7,8 @@ use dc_client::report::JobEfficiency;
 use dc_model::job::JobRecord;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::usage::UsageSample;
+use dcsched_core::job::Job;
+use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A run has a file from this age on, or if it ends with advice.
@@ -37,14 +39,18 @@ impl UsageRecorder {
         Some(Self { file: UsageFile::new(&state, &record.uuid.to_string()), usage, sampled_ms: 0 })
     }
 
-    pub fn on_sample(&mut self, sample: &UsageSample) {
+    pub fn on_sample(&mut self, sample: &UsageSample, job: &Job, silence: String) {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         self.usage.series.add(now_ms.saturating_sub(sample.interval_ms), now_ms, sample.usage.current);
         self.sampled_ms += sample.interval_ms;
         let mut efficiency = JobEfficiency::from_totals(sample.usage.totals);
         (efficiency.requested_bytes, efficiency.elapsed_ms) =
             (self.usage.efficiency.requested_bytes, self.sampled_ms);
+        let (cores, gpus) = cores_and_gpus_in_use(job);
+        efficiency.core_ms = self.usage.efficiency.core_ms + cores * sample.interval_ms;
+        efficiency.gpu_ms = self.usage.efficiency.gpu_ms + gpus * sample.interval_ms;
         self.usage.efficiency = efficiency;
+        self.usage.silence = silence;
         self.write();
     }
 
@@ -58,4 +64,14 @@ impl UsageRecorder {
             let _ = self.file.write(&self.usage);
         }
     }
+}
+
+/// The subtasks of one rank share its cores.
+fn cores_and_gpus_in_use(job: &Job) -> (u64, u64) {
+    let mut cores_by_rank = BTreeMap::new();
+    for running in job.all_running() {
+        cores_by_rank.insert(running.rank, u64::from(job.spec().needs[running.subtask.index()].cores.max(1)));
+    }
+    let gpus_of_rank = job.spec().options.resources.get(GPU_KIND).unwrap_or(0);
+    (cores_by_rank.values().sum(), cores_by_rank.len() as u64 * u64::from(gpus_of_rank))
 }

@@ -292,8 +292,8 @@ impl HeldAllocation {
     }
 }
 
-/// Refuses the options for restart files: neither a step nor an interactive job is ever restarted.
+/// Refuses the options for restart files, and `--stall`: neither a step nor an interactive job is ever restarted.
 pub fn refuse_restart_files(options: &BatchOptions) -> Result<(), CliError> {
-    let given = options.restart_files.first_given();
+    let given = options.restart_files.first_given().or(options.stall.seconds().map(|_| "--stall"));
     given.map_or(Ok(()), |name| Err(slurm_error(format!("{name} is an option of sbatch and dcrun"))))
 }

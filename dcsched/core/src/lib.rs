@@ -16,6 +16,7 @@ pub mod job;
 pub mod partition;
 pub mod provider;
 pub mod rebalance;
+pub mod silence;
 pub mod slots;
 pub mod wall_clock;
 pub mod wind_down;

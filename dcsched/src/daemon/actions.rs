@@ -1,6 +1,6 @@
 //! Carries out the core's actions: records go into the journal, messages to nodes and commands.
 
-use super::requests::submission::{ScriptMemoryLimit, encode_starter_hello};
+use super::requests::submission::{HelloSettings, ScriptMemoryLimit, encode_starter_hello};
 use super::{Daemon, DaemonError, clock};
 use dc_model::cluster::{ClusterRecord, MoveNote, ToClient, ToNode};
 use dc_model::wire::ToStarter;
@@ -21,6 +21,9 @@ fn option_unknown_to(version: u16, record: &dc_model::job::JobRecord) -> Option<
     let options = &record.options;
     if options.has_container && version < dc_model::VERSION_7 {
         return Some("--container");
+    }
+    if let Some(option) = options.option_of_version_8().filter(|_| version < dc_model::VERSION_8) {
+        return Some(option);
     }
     let is_for_steps = options.failure.warning.is_some_and(|it| !it.leaders_only) && options.array.is_some();
     (options.node.open_mode == Some(dc_model::job::OutputOpenMode::Append))
@@ -372,21 +375,17 @@ impl Daemon {
             None if view.is_script() => ScriptMemoryLimit::Own,
             None => ScriptMemoryLimit::None,
         };
-        let (tmp_dir, grace_max_ms) = (self.settings.job_tmp_dir.as_deref(), self.settings.grace_max_ms);
+        let settings = HelloSettings {
+            tmp_dir: self.settings.job_tmp_dir.as_deref(),
+            grace_max_ms: self.settings.grace_max_ms,
+            silence_look_ms: super::nodes::silence::look_interval_of(&self.core, &view),
+        };
         let message = ToNode::Open {
             job: uuid,
             id: job,
             uid: view.uid(),
             record: dc_spool::job::encode(&described.record.abridged_for_node()),
-            hello: encode_starter_hello(
-                &described.record,
-                &described.inputs,
-                fresh,
-                place,
-                memory,
-                tmp_dir,
-                grace_max_ms,
-            ),
+            hello: encode_starter_hello(&described.record, &described.inputs, fresh, place, memory, settings),
         };
         self.flush_starter_outbox(node, uuid);
         self.send_to_node(node, &message);
@@ -469,6 +468,7 @@ impl Daemon {
         self.starter_nodes.remove(&job);
         self.sent_node_lists.on_ended(job);
         self.fences.on_ended(uuid);
+        self.silences.on_job_ended(job);
         self.progress.forget_job(job);
         self.warnings.on_ended(job, None);
         let range = (uuid, 0, 0)..=(uuid, NodeId::MAX, u64::MAX);

@@ -82,6 +82,7 @@ fn job_record() -> JobRecord {
         keep_going: true,
         warning: Some(TimeLimitWarning { signal: 10, leaders_only: true, before_ms: 5 }),
         subtask_time_s: Some(6),
+        stall_s: None,
         growth: RetryGrowth { mem_permille: 2000, time_permille: 3000 },
     };
     let options = JobOptions {

@@ -30,6 +30,7 @@ impl StarterHello {
             options: NodeOptions {
                 protects_files: options.failure.protects_files,
                 watches_launchers: options.failure.protects_launched_mpi,
+                torch_restarts: if options.is_torch { Some(options.failure.restarts) } else { None },
                 ..options.node.clone()
             },
             broadcast_dir: None,

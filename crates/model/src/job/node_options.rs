@@ -20,6 +20,7 @@ const PROTECTS_FILES_ENV_PREFIX: &str = "DC_PROTECTS_FILES=";
 const WATCHES_LAUNCHERS_ENV_PREFIX: &str = "DC_WATCHES_LAUNCHERS=";
 const RESTART_FILES_ENV_PREFIX: &str = "DC_RESTART_FILES=";
 const CONTAINER_ENV_PREFIX: &str = "DC_CONTAINER_OPTIONS=";
+const TORCH_RESTARTS_ENV_PREFIX: &str = "DC_TORCH_RESTARTS=";
 /// Prefix of the environment entry with the directory of broadcast files. The name is reserved in a starter's first
 /// message only.
 const BROADCAST_DIR_ENV_PREFIX: &str = "DC_BCAST_DIR=";
@@ -27,7 +28,7 @@ const BROADCAST_DIR_ENV_PREFIX: &str = "DC_BCAST_DIR=";
 const JOB_NAME_ENV_PREFIX: &str = "DC_JOB_NAME=";
 
 /// The job options that nodes obey, copied as a whole from the job record to dcd and the starter. Ranks see each as an
-/// environment variable, except `mpi`, `x11_node`, `protects_files`, `watches_launchers` and `restart_files` (dc-kernel(7)).
+/// environment variable, except `mpi`, `x11_node`, `protects_files`, `watches_launchers`, `torch_restarts` and `restart_files` (dc-kernel(7)).
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NodeOptions {
     /// Whether ranks get other launchers' variables too.
@@ -53,6 +54,8 @@ pub struct NodeOptions {
     pub protects_files: bool,
     /// [`super::FailurePolicy::protects_launched_mpi`], in a starter's first message only.
     pub watches_launchers: bool,
+    /// For a job with [`super::JobOptions::is_torch`] its most restarts, in a starter's first message only.
+    pub torch_restarts: Option<u32>,
     pub restart_files: Option<Box<RestartFileOptions>>,
     /// Set by [`super::JobOptions::set_container`].
     pub container: Option<Box<ContainerOptions>>,
@@ -136,6 +139,7 @@ impl NodeOptions {
             x11_node,
             protects_files,
             watches_launchers,
+            torch_restarts,
             restart_files,
             container,
         } = self;
@@ -153,6 +157,7 @@ impl NodeOptions {
             one_thread.then(|| format!("{ONE_THREAD_ENV_PREFIX}1")),
             protects_files.then(|| format!("{PROTECTS_FILES_ENV_PREFIX}1")),
             watches_launchers.then(|| format!("{WATCHES_LAUNCHERS_ENV_PREFIX}1")),
+            torch_restarts.map(|count| format!("{TORCH_RESTARTS_ENV_PREFIX}{count}")),
             restart_files.as_ref().map(|it| format!("{RESTART_FILES_ENV_PREFIX}{}", it.encode())),
             container.as_ref().map(|it| format!("{CONTAINER_ENV_PREFIX}{}", it.encode())),
         ];
@@ -179,6 +184,9 @@ impl NodeOptions {
             options.watches_launchers |= value(WATCHES_LAUNCHERS_ENV_PREFIX) == Some("1");
             options.open_mode =
                 options.open_mode.or_else(|| OutputOpenMode::parse(value(OPEN_MODE_ENV_PREFIX)?));
+            if let Some(text) = value(TORCH_RESTARTS_ENV_PREFIX) {
+                options.torch_restarts = text.parse().ok();
+            }
             if let Some(text) = value(RESTART_FILES_ENV_PREFIX) {
                 options.restart_files = RestartFileOptions::decode(text).map(Box::new);
             }
@@ -242,6 +250,7 @@ fn is_reserved_env_entry(entry: &[u8]) -> bool {
             X11_NODE_ENV_PREFIX,
             PROTECTS_FILES_ENV_PREFIX,
             WATCHES_LAUNCHERS_ENV_PREFIX,
+            TORCH_RESTARTS_ENV_PREFIX,
             RESTART_FILES_ENV_PREFIX,
             CONTAINER_ENV_PREFIX,
         ]

@@ -33,6 +33,8 @@ options! {
         /// Whether the job has [`NodeOptions::container`]. Earlier releases refuse this section, where they would ignore
         /// that option and run the job outside its container.
         has_container: bool = false, section 0x92 "container" StoredFormat;
+        /// Whether the ranks are a gang that gets the variables of torchrun.
+        is_torch: bool = false, section 0x97 "torch" StoredFormat;
         /// An exit status by which a subtask asks for another node, as when its file is not on this one.
         declining_status: Option<u32> = None, section 0x8014 "declining-status" UnflaggedOption<PositiveU32Layout>;
         /// Cores of a subtask, unless its line in the list sets another number.
@@ -89,6 +91,8 @@ options! {
         /// The time limit of an attempt, in seconds.
         subtask_time_s: Option<u32> = None, section 0x23 "subtask-time" UnflaggedOption<PositiveU32Layout>;
         growth: RetryGrowth = RetryGrowth::default(), section 0x24 "growth" StoredFormat;
+        /// The silence after which an attempt counts as hung, in seconds.
+        stall_s: Option<u32> = None, section 0x98 "stall" UnflaggedOption<PositiveU32Layout>;
         /// Whether the kernel is an MPI program that is not known to use dc, and the user has not asked for restarts: it is
         /// not run again after an attempt that may have written files.
         protects_files: bool = false, section 0x8020 "protects-files" StoredFormat;
@@ -124,6 +128,15 @@ impl JobOptions {
     #[must_use]
     pub fn rebalances(&self) -> bool {
         !self.rebalance_neighbours.is_empty()
+    }
+
+    /// The option of this job, if any, that a scheduler or node before protocol 8 could not obey.
+    #[must_use]
+    pub fn option_of_version_8(&self) -> Option<&'static str> {
+        if self.is_torch {
+            return Some("--mpi=torch");
+        }
+        self.failure.stall_s.map(|_| "--stall")
     }
 
     /// Whether the job's blocks or their ranks change while it runs.

@@ -1,9 +1,14 @@
 //! Messages from a starter.
 
-use super::{MpiFence, OutputPosition, StarterState, WireFormat, write_frame};
+use super::{
+    MpiFence, NodeStacks, OutputPosition, SilenceReport, StarterState, WatchedRanks, WireFormat, write_frame,
+};
 use crate::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, EnumLayout};
 use crate::usage::{UsageSample, UsageTotals};
 use crate::{Attempt, CpuSet, Outcome, Rank, Restart, ResultMeta, SubtaskId};
+
+pub(super) const SILENCES_KIND: u8 = 0x79;
+pub(super) const STACKS_KIND: u8 = 0x7a;
 
 /// The usage of an attempt's process and of the children that it waited for; zero if unknown.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -154,6 +159,13 @@ pub enum FromStarter {
     },
     /// Repeated while ranks run, if [`super::StarterHost::reports_usage`] is set.
     Usage(UsageSample),
+    /// Repeated while ranks are silent, if [`super::StarterHost::silence_look_ms`] is set. Since version 8.
+    Silences(Vec<SilenceReport>),
+    /// Answers [`super::SilenceOrder::TakeStacks`].
+    Stacks {
+        ranks: WatchedRanks,
+        stacks: NodeStacks,
+    },
     /// A process has not ended after SIGKILL. Repeated each second while that lasts, for dcd alone. Since version 7.
     Unkillable {
         /// Names the process and its job.
@@ -193,6 +205,12 @@ impl FromStarter {
             usage.age_ns = usage.age_ns.saturating_add(ns);
         }
         self
+    }
+
+    /// Whether an encoded message is one that a peer before version 8 cannot read.
+    #[must_use]
+    pub fn is_frame_of_version_8(frame: &[u8]) -> bool {
+        matches!(frame.get(size_of::<u32>()), Some(&(SILENCES_KIND | STACKS_KIND)))
     }
 
     /// Appends the message to `out` as a frame.

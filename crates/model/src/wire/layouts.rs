@@ -1,10 +1,13 @@
 //! The wire encoding of messages to and from a starter. Nothing that is stored uses these layouts.
 
+use super::from_starter::{SILENCES_KIND, STACKS_KIND};
 use super::{
     AttemptLaunch, AttemptUsage, EnforcedLimits, FileFootprint, FromStarter, GangLaunch, HostGpu,
-    HostGpuDetails, InputContinuation, LaunchResources, MpiFence, MpiFenceId, OpenMpSetup, OutputFrame,
-    OutputPosition, OutputSink, RankWork, ScriptMemory, StarterAttempt, StarterAttemptPhase,
-    StarterConnectionKind, StarterHello, StarterHost, StarterPlacement, StarterState, StreamPlan, ToStarter,
+    HostGpuDetails, InputContinuation, LaunchResources, MpiFence, MpiFenceId, NodeStacks, OpenMpSetup,
+    OutputFrame, OutputPosition, OutputSink, RankWork, ScriptMemory, SharedStack, SilenceOrder,
+    SilenceReport, StackProcess, StallOrder, StarterAttempt, StarterAttemptPhase, StarterConnectionKind,
+    StarterHello, StarterHost, StarterPlacement, StarterState, StreamPlan, ToStarter, WatchedRanks,
+    WatchedState,
 };
 use crate::codec::{ByteFormat, ByteLayout, ByteReader, ByteWriter, DecodeError, EnumLayout, LossyText};
 use crate::job::{NodeOptions, StdinSource, take_broadcast_dir};
@@ -47,7 +50,11 @@ layouts! { WireFormat;
         0x2e => FenceWanted(id),
         0x2f => FenceTooLarge(id),
         0x30 => Gpus(host),
+        0x3d => Silence { ranks, order },
     }
+    struct WatchedRanks { subtask, attempt }
+    enum SilenceOrder: u8, "order" { 0 => Say { text: LossyText, is_detached }, 1 => TakeStacks, 2 => Stall(order) }
+    struct StallOrder { subtask, stall_s, stacks: LossyText, finding: LossyText, requeues, is_detached }
     enum OpenMpSetup: u8, "OpenMP setting" { 0 => Unchanged, 1 => Places, 2 => OnePlace }
     struct StreamPlan {
         stdout, stderr, stdin, unbuffered, label, ranks_are_subtasks, is_first_open, since_ns, name, user,
@@ -58,7 +65,7 @@ layouts! { WireFormat;
     struct StarterHost {
         enforced, step_bytes, gpus, are_gpus_amd, hides_gpus;
         is_script: LenientFlagLayout, linger_ms, script_memory, gpu_details, prefers_gpu_uuids, reports_usage,
-        throttled_tasks, container_runtime,
+        throttled_tasks, container_runtime, silence_look_ms,
     }
     struct ScriptMemory { script, task_key, bytes }
     struct HostGpuDetails { number, capabilities }
@@ -101,7 +108,14 @@ layouts! { WireFormat;
         0x6c => LaunchedMpi { subtask, attempt },
         0x6d => Work { attempt, ranks },
         0x6e => Usage(sample),
+        SILENCES_KIND => Silences(reports),
+        STACKS_KIND => Stacks { ranks, stacks },
     }
+    struct SilenceReport { ranks, state, silent_ms }
+    enum WatchedState: u8, "state of ranks" { 0 => Running, 1 => Stopped, 2 => Ended }
+    struct NodeStacks { stacks, error: LossyText }
+    struct SharedStack { program: LossyText, is_main, frames, error: LossyText, processes }
+    struct StackProcess { rank, subtask, pid, world_rank }
     struct RankWork { rank, at_ns, worked_ns, done_ppm, saved_step }
     enum Outcome: u8, "outcome" {
         1 => Exited(status), 2 => Signalled(signal), 3 => NotLaunched { stage, errno }, 4 => OutOfMemory,

@@ -94,6 +94,8 @@ pub struct StarterHost {
     pub throttled_tasks: u32,
     /// The node's `container` in dc.toml; empty: any runtime that it has.
     pub container_runtime: Vec<u8>,
+    /// How often the starter looks for signs of life; 0 if nobody reads [`super::FromStarter::Silences`].
+    pub silence_look_ms: u32,
 }
 
 impl StarterHost {

@@ -1,8 +1,8 @@
 //! Messages to a starter: the job, launches, stops.
 
 use super::{
-    InputContinuation, LaunchResources, MpiFence, MpiFenceId, StarterConnectionKind, StarterHost,
-    StarterPlacement, StreamPlan, WireFormat, write_frame,
+    InputContinuation, LaunchResources, MpiFence, MpiFenceId, SilenceOrder, StarterConnectionKind,
+    StarterHost, StarterPlacement, StreamPlan, WatchedRanks, WireFormat, write_frame,
 };
 use crate::codec::{ByteReader, DecodeError, EnumLayout};
 use crate::job::NodeOptions;
@@ -195,6 +195,11 @@ pub enum ToStarter {
     Suspend {
         is_suspended: bool,
     },
+    /// Follows from [`super::FromStarter::Silences`]. Since version 8.
+    Silence {
+        ranks: WatchedRanks,
+        order: SilenceOrder,
+    },
 }
 
 impl StarterHello {
@@ -209,6 +214,9 @@ impl ToStarter {
     /// Whether a starter or dcd of this version can read the message.
     #[must_use]
     pub fn is_supported_by(&self, version: u16) -> bool {
+        if matches!(self, Self::Silence { .. }) {
+            return version >= crate::VERSION_8;
+        }
         if matches!(self, Self::Gpus(_) | Self::Suspend { .. }) {
             return version >= crate::VERSION_7;
         }

@@ -324,6 +324,9 @@ impl Starter {
         if self.hello.as_ref().is_some_and(|hello| hello.options.watches_launchers) {
             self.launcher_watch.start(&mut self.timers);
         }
+        if let Some(hello) = &self.hello {
+            self.silence.on_attempt_started(hello, &mut self.timers);
+        }
         let script = self.is_script().then_some(key);
         let Some(entry) = self.table.get_mut(key) else { return };
         let Some(process) = entry.process else { return };
@@ -647,6 +650,7 @@ impl Starter {
             StarterTimer::CheckMpiLibraries(key) => self.check_for_mpi_library(key, now),
             StarterTimer::CheckLeftovers(key) => self.check_leftovers(key, now),
             StarterTimer::CheckWrappers(key) => self.check_suspended_wrappers(key, now),
+            StarterTimer::LookForLife => crate::silence::look_for_life(self),
             StarterTimer::Footprint => self.poll_footprint(now),
             StarterTimer::PipeDrainTimeout(key) => self.streams.on_drain_timeout(key, &mut self.output),
             StarterTimer::ThreadDrainTimeout(key) => self.on_drain_timeout(key, now),
@@ -703,6 +707,7 @@ impl Starter {
                 let sample = self.sampler.on_sampled(result, &mut self.table);
                 self.report_sample(sample);
             }
+            HelperEvent::Silence(event) => crate::silence::on_event(self, event),
             HelperEvent::Notice(text) => self.control.send_notice(text),
         }
     }

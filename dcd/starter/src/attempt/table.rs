@@ -71,6 +71,8 @@ pub struct RankProcess {
 #[derive(Debug)]
 pub struct AttemptEntry {
     pub launch: Box<AttemptLaunch>,
+    /// The devices that the scheduler has given to the attempt, if `launch` also has those of other ranks.
+    pub granted_devices: Option<Vec<dc_model::GresDevice>>,
     /// The node-local rank number.
     pub local_rank: u32,
     pub state: AttemptState,
@@ -164,7 +166,12 @@ impl AttemptEntry {
             _ if self.is_start_reported => StarterAttemptPhase::Running,
             _ => StarterAttemptPhase::Waiting,
         };
-        attempt_summary(&self.launch, phase, self.restart_checkpoint.as_ref().map(|origin| origin.from))
+        let from = self.restart_checkpoint.as_ref().map(|origin| origin.from);
+        let mut summary = attempt_summary(&self.launch, phase, from);
+        if let Some(devices) = &self.granted_devices {
+            summary.devices.clone_from(devices);
+        }
+        summary
     }
 }
 
@@ -210,6 +217,7 @@ impl AttemptTable {
         let local_rank = self.local_ranks.acquire(launch.rank, ahead.map(|ahead| ahead.local_rank));
         let key = self.entries.insert(AttemptEntry {
             launch,
+            granted_devices: None,
             local_rank,
             state: AttemptState::Following,
             successor: None,

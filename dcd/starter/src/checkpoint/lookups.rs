@@ -46,6 +46,7 @@ pub enum HelperEvent {
         failed: Option<OutputStoreError>,
     },
     Sampled(crate::usage::SampleResult),
+    Silence(crate::silence::SilenceEvent),
     /// An attempt has read all the standard input it was given.
     InputConsumed {
         key: AttemptKey,

@@ -71,6 +71,7 @@ impl Starter {
                 ToStarter::Lease { until_boottime_ns } => self.renew_lease(until_boottime_ns),
                 ToStarter::LeaseTerms(terms) => self.on_lease_terms(terms),
                 ToStarter::Suspend { is_suspended } => self.set_suspended(is_suspended),
+                ToStarter::Silence { ranks, order } => crate::silence::orders::on_order(self, ranks, order),
                 ToStarter::Resume => self.on_resume(),
                 ToStarter::StderrNotice { subtask, attempt, text } => {
                     self.on_stderr_message(subtask, attempt, text)

@@ -37,12 +37,7 @@ pub(super) struct ThreadStack {
 impl StackDebugger {
     /// Finds a debugger in the job's PATH. eu-stack is preferred, because it stops each thread for a much shorter time.
     pub(super) fn find() -> Option<Self> {
-        let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
-        let find = |name| {
-            let mut files = std::env::split_paths(&path).map(|dir| dir.join(name));
-            files.find(|file| file.is_file() && access(file, AccessFlags::X_OK).is_ok())
-        };
-        find("eu-stack").map(Self::EuStack).or_else(|| find("gdb").map(Self::Gdb))
+        find_program("eu-stack").map(Self::EuStack).or_else(|| find_program("gdb").map(Self::Gdb))
     }
 
     /// Takes a process's backtraces: at least one thread with frames, or the reason why there is none.
@@ -77,7 +72,13 @@ impl StackDebugger {
     }
 }
 
-fn run_debugger(mut command: Command, target: Pid) -> io::Result<Output> {
+pub(super) fn find_program(name: &str) -> Option<PathBuf> {
+    let path = std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into());
+    let mut files = std::env::split_paths(&path).map(|dir| dir.join(name));
+    files.find(|file| file.is_file() && access(file, AccessFlags::X_OK).is_ok())
+}
+
+pub(super) fn run_debugger(mut command: Command, target: Pid) -> io::Result<Output> {
     let was_stopped = is_stopped(target);
     let child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let (pid, (sender, ended)) = (Pid::from_raw(child.id().cast_signed()), channel());

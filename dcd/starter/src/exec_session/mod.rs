@@ -10,6 +10,7 @@
 mod command;
 mod debugger;
 mod helper;
+mod python;
 mod stacks;
 mod x11;
 
@@ -135,7 +136,7 @@ impl Starter {
     }
 
     pub(super) fn on_exec_session(&mut self, socket: &UnixStream) {
-        if let Err(error) = self.launch_exec_session_helper(socket) {
+        if let Err(error) = self.launch_exec_session_helper(socket, None) {
             self.control
                 .send_notice(format!("cannot start a process for dcctl stacks, --overlap or --x11: {error}"));
         }
@@ -173,11 +174,17 @@ impl Starter {
         running
     }
 
-    fn launch_exec_session_helper(&mut self, socket: &UnixStream) -> io::Result<()> {
+    /// With `only`, the helper knows no other subtask.
+    pub(super) fn launch_exec_session_helper(
+        &mut self,
+        socket: &UnixStream,
+        only: Option<SubtaskId>,
+    ) -> io::Result<()> {
         let all = self.combined_rank_resources();
         let Some(job) = &self.job else { return Ok(()) };
         // The helper's arguments: whether the job has cores here, and RANK:SUBTASK:PID of each process.
-        let running = self.running_processes();
+        let mut running = self.running_processes();
+        running.retain(|(_, subtask, _)| only.is_none_or(|only| only == *subtask));
         let args = ["dc-starter", STARTER_ROLE_ARG, EXEC_SESSION_ROLE_ARG].map(str::to_owned).into_iter();
         let args = args.chain([all.is_some().to_string()]);
         let args = args.chain(running.iter().map(|(rank, subtask, pid)| format!("{rank}:{subtask}:{pid}")));

@@ -26,16 +26,14 @@ pub(super) fn send_backtraces(
     line: &mut BlockingConn<'_>,
     ranks: &[SessionTargetProcess],
 ) -> Result<DataReply, BlockingConnError> {
-    let Some(debugger) = StackDebugger::find() else {
-        return Ok(DataReply::Refused("neither eu-stack nor gdb is installed: install elfutils".to_owned()));
-    };
+    let debugger = StackDebugger::find();
     let (members, next) = (with_descendants(ranks), AtomicUsize::new(0));
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     // If the client disconnects, running debuggers may finish: a killed one could leave its process stopped.
     std::thread::scope(|scope| {
         let (sender, received) = channel();
         for sender in std::iter::repeat_n(sender, cores.min(DEBUGGERS_MAX)) {
-            let (members, next, debugger) = (&members, &next, &debugger);
+            let (members, next, debugger) = (&members, &next, debugger.as_ref());
             let work = move || {
                 while let Some(member) = members.get(next.fetch_add(1, Ordering::Relaxed))
                     && sender.send(backtraces(debugger, *member)).is_ok()
@@ -49,6 +47,11 @@ pub(super) fn send_backtraces(
             match received.recv_timeout(Duration::from_secs(1)) {
                 Ok(found) => found.into_iter().try_for_each(|one| line.send(&DataReply::Backtrace(one)))?,
                 Err(RecvTimeoutError::Timeout) => {}
+                Err(RecvTimeoutError::Disconnected) if debugger.is_none() => {
+                    return Ok(DataReply::Refused(
+                        "neither eu-stack nor gdb is installed: install elfutils".to_owned(),
+                    ));
+                }
                 Err(RecvTimeoutError::Disconnected) => return Ok(DataReply::Done),
             }
             line.poll([], 0)?;
@@ -85,17 +88,22 @@ fn is_stuck(pid: Pid) -> bool {
 
 /// Returns one backtrace for each distinct stack of the process; none if it has ended.
 fn backtraces(
-    debugger: &StackDebugger,
+    debugger: Option<&StackDebugger>,
     SessionTargetProcess { rank, subtask, pid }: SessionTargetProcess,
 ) -> Vec<ThreadBacktrace> {
     let Ok(name) = std::fs::read(format!("/proc/{pid}/comm")) else { return Vec::new() };
     let program = String::from_utf8_lossy(&name).trim_end().to_owned();
+    let mut python_threads = Vec::new();
     let threads = if is_stuck(pid) {
         let place = read_to_string(format!("/proc/{pid}/wchan")).ok().filter(|place| place.len() > 1);
         let frame = format!("[uninterruptible wait in {}]", place.as_deref().unwrap_or("the kernel"));
         Ok(vec![ThreadStack { id: pid.as_raw(), frames: vec![frame] }])
     } else {
-        debugger.thread_stacks(pid)
+        python_threads = super::python::thread_stacks(pid);
+        match debugger {
+            Some(debugger) => debugger.thread_stacks(pid),
+            None => Ok(Vec::new()),
+        }
     };
     let (stacks, error) = match threads {
         Ok(threads) => {
@@ -108,7 +116,19 @@ fn backtraces(
         let (pid, program, error) = (pid.as_raw().cast_unsigned(), program.clone(), error.clone());
         ThreadBacktrace { rank, subtask, pid, program, is_main, frames, error }
     };
-    stacks.into_iter().map(backtrace).collect()
+    let mut found: Vec<ThreadBacktrace> = stacks.into_iter().map(backtrace).collect();
+    for thread in python_threads {
+        found.push(ThreadBacktrace {
+            rank,
+            subtask,
+            pid: pid.as_raw().cast_unsigned(),
+            program: format!("{program} (Python)"),
+            is_main: thread.id == pid.as_raw(),
+            frames: thread.frames,
+            error: String::new(),
+        });
+    }
+    found
 }
 
 /// Replaces the debugger's message about a refused attach by its cause.

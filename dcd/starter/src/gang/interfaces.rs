@@ -21,23 +21,26 @@ impl MpiInterfaces {
             let address = it.address.as_ref().and_then(|address| address.as_sockaddr_in());
             it.flags.contains(InterfaceFlags::IFF_UP) && address.is_some_and(|it| !it.ip().is_loopback())
         };
-        let speed = |name: &str| {
-            std::fs::read_to_string(format!("/sys/class/net/{name}/speed")).ok()?.trim().parse().ok()
-        };
-        Self::from_names(getifaddrs().ok()?.filter(is_usable).map(|it| it.interface_name), speed)
+        Self::from_names(getifaddrs().ok()?.filter(is_usable).map(|it| it.interface_name), speed_of)
     }
 
     fn from_names(names: impl Iterator<Item = String>, speed: impl Fn(&str) -> Option<u32>) -> Option<Self> {
-        // Docker's networks are `br-` and twelve digits; other bridges with that prefix may be real networks.
-        let is_dockers = |id: &str| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let (host_only, others): (Vec<_>, Vec<_>) = names.partition(|name| {
-            HOST_ONLY_INTERFACE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
-                || name.strip_prefix("br-").is_some_and(is_dockers)
-        });
+        let (host_only, others): (Vec<_>, Vec<_>) = names.partition(|name| is_host_only(name));
         let fastest =
             others.into_iter().rev().filter(|_| !host_only.is_empty()).max_by_key(|name| speed(name))?;
         Some(Self { host_only, fastest })
     }
+}
+
+pub(super) fn is_host_only(name: &str) -> bool {
+    // Docker's networks are `br-` and twelve digits; other bridges with that prefix may be real networks.
+    let is_dockers = |id: &str| id.len() == 12 && id.bytes().all(|digit| digit.is_ascii_hexdigit());
+    HOST_ONLY_INTERFACE_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || name.strip_prefix("br-").is_some_and(is_dockers)
+}
+
+pub(super) fn speed_of(name: &str) -> Option<u32> {
+    std::fs::read_to_string(format!("/sys/class/net/{name}/speed")).ok()?.trim().parse().ok()
 }
 
 #[cfg(test)]

@@ -20,6 +20,7 @@ mod shared_memory;
 mod shims;
 mod spawned;
 mod subtask_list;
+mod torch;
 mod work_reports;
 
 use super::Starter;
@@ -196,6 +197,7 @@ impl Starter {
         let (Some(job), Some((attempt, before))) = (&mut self.job, first) else { return };
         job.set_gang(&subtasks, native.as_ref().filter(|_| is_in_cluster).map(|native| native.node_count));
         let mut slots = Vec::with_capacity(lists.len());
+        let is_torch = native.as_ref().is_some_and(|native| native.torch.is_some());
         for list in lists {
             let keys: Vec<_> =
                 list.into_iter().filter_map(|launch| self.table.add(Box::new(launch))).collect();
@@ -228,6 +230,9 @@ impl Starter {
             succeeded: 0,
         });
         let keys = self.gang_keys();
+        if is_torch {
+            torch::share_gpus(&mut self.table, &keys);
+        }
         for key in &keys {
             self.on_attempt_event(*key, AttemptEvent::Freed);
         }
@@ -299,6 +304,10 @@ impl Starter {
         let started = match gang.spec.family {
             MpiFamily::OpenMpi | MpiFamily::Mpich => self.start_launcher(),
             MpiFamily::Pmix => self.start_pmix_server(),
+            MpiFamily::Pmi if gang.native.as_ref().is_some_and(|native| native.torch.is_some()) => {
+                gang.stage = GangStage::Assembling;
+                torch::start_rendezvous(self)
+            }
             MpiFamily::Pmi => {
                 gang.stage = GangStage::Running;
                 return self.start_kernels();

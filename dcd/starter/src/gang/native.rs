@@ -5,6 +5,7 @@ use super::pmi::{PmiAction, PmiServer, fence_group_number};
 use super::pmix::PmixServerConnection;
 use super::requests::{GangRequests, MpiRequester};
 use super::spawned::{SpawnPlacement, SpawnedProcess};
+use super::torch::{self, TorchRank, TorchRendezvous};
 use super::{GangDeadline, ProcessLaunchError, Starter, launcher_command};
 use crate::attempt::table::AttemptKey;
 use crate::checkpoint::lookups::PickedCheckpointSet;
@@ -70,6 +71,7 @@ pub enum ExchangeWaiter {
     ServiceRound,
     SafeSet,
     RestartFiles,
+    Torch,
 }
 
 #[derive(Debug)]
@@ -100,6 +102,7 @@ pub struct NativeGang {
     pub(super) killed_slots: BTreeSet<usize>,
     /// Why there is no PMIx server, until that is reported.
     pub(super) pmix_error: Option<String>,
+    pub(super) torch: Option<TorchRendezvous>,
 }
 
 impl NativeGang {
@@ -153,6 +156,7 @@ impl NativeGang {
             waiters: BTreeMap::new(),
             killed_slots: BTreeSet::new(),
             pmix_error: None,
+            torch: TorchRendezvous::new(hello),
         }
     }
 
@@ -214,6 +218,17 @@ impl NativeGang {
                 format!("OMPI_COMM_WORLD_LOCAL_SIZE={here}"),
             ]);
         }
+        if let Some(torch) = &self.torch {
+            variables.extend(torch.variables(TorchRank {
+                rank: world.pmi_server.rank_at(slot),
+                world_size: world.rank_nodes.len(),
+                local_rank: slot,
+                local_size: here,
+                node: self.node,
+                node_count: self.node_count,
+                attempt: self.attempt.0,
+            }));
+        }
         variables.extend(self.pmix.iter().flat_map(|pmix| pmix.settings.clone()));
         let pmix = world.pmix_variables.get(slot).cloned().unwrap_or_default();
         variables.into_iter().map(String::into_bytes).chain(pmix).collect()
@@ -272,6 +287,7 @@ impl Starter {
             )
             .chain(launcher_command::DISABLE_MPI_BINDING_VARS)
             .chain([DEFAULT_CHECKPOINT_BUDGET_VAR])
+            .chain(native.torch.iter().flat_map(TorchRendezvous::defaults))
             .filter(|(name, _)| is_mpi && !launcher_command::is_env_var_set(job.env.shared_vars(), name))
             .filter(|(name, _)| !of_rank.is_some_and(|own| launcher_command::is_env_var_set(own, name)));
         let defaults = defaults.map(|(name, value)| format!("{name}={value}").into_bytes());
@@ -436,6 +452,7 @@ impl Starter {
             }),
             ExchangeWaiter::ServiceRound => self.on_service_round_complete(bytes),
             ExchangeWaiter::RestartFiles => self.file_watches.on_exchanged(bytes),
+            ExchangeWaiter::Torch => torch::finish_rendezvous(self, bytes),
             ExchangeWaiter::SafeSet => self.on_safe_set_exchanged(bytes),
         }
     }

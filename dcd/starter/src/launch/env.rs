@@ -39,6 +39,7 @@ const PER_SUBTASK_VARS: &[&str] = &[
     "DC_X11_NODE",
     "DC_PROTECTS_FILES",
     "DC_WATCHES_LAUNCHERS",
+    "DC_TORCH_RESTARTS",
 ];
 
 /// The variable of a subtask that has a working directory of its own, as a program of dcmpiexec may.

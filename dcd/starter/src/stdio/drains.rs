@@ -16,6 +16,7 @@ use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::unistd::read;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Weak};
 
@@ -46,7 +47,15 @@ pub enum DrainTarget {
     Result(ResultWriter, ResultStore),
 }
 
+/// What a drain thread does, for the watch on silent ranks.
+#[derive(Default, Debug)]
+struct DrainActivity {
+    chunks_written: AtomicU64,
+    is_writing: AtomicBool,
+}
+
 struct DrainThread {
+    activity: Arc<DrainActivity>,
     pipe: Arc<OwnedFd>,
     wakeup: Arc<EventFd>,
     commits: Receiver<bool>,
@@ -63,6 +72,7 @@ struct DrainThread {
 
 #[derive(Debug)]
 struct DrainHandle {
+    activity: Arc<DrainActivity>,
     wakeup: Arc<EventFd>,
     /// The pipe of a stream that becomes the result, as long as it is being read.
     result_pipe: Option<Weak<OwnedFd>>,
@@ -99,7 +109,9 @@ impl OutputDrains {
         let (sender, commits) = channel();
         let pipe = Arc::new(pipe);
         let result_pipe = matches!(target, DrainTarget::Result(..)).then(|| Arc::downgrade(&pipe));
+        let activity = Arc::new(DrainActivity::default());
         let drain = DrainThread {
+            activity: Arc::clone(&activity),
             pipe,
             wakeup: Arc::clone(&wakeup),
             commits,
@@ -124,7 +136,7 @@ impl OutputDrains {
         thread.spawn(run).map_err(|_| Errno::EAGAIN)?;
         let (left, held) = self.handles.entry(key).or_default();
         *left += 1;
-        held.push(DrainHandle { wakeup, result_pipe, commits: sender, is_woken: false });
+        held.push(DrainHandle { activity, wakeup, result_pipe, commits: sender, is_woken: false });
         Ok(())
     }
 
@@ -171,6 +183,21 @@ impl OutputDrains {
     #[must_use]
     pub fn is_draining(&self, key: AttemptKey) -> bool {
         self.handles.contains_key(&key)
+    }
+
+    fn activities(&self, key: AttemptKey) -> impl Iterator<Item = &DrainActivity> {
+        self.handles.get(&key).into_iter().flat_map(|(_, held)| held).map(|held| &*held.activity)
+    }
+
+    #[must_use]
+    pub fn chunks_written(&self, key: AttemptKey) -> u64 {
+        self.activities(key).map(|activity| activity.chunks_written.load(Ordering::Relaxed)).sum()
+    }
+
+    /// Whether output of this attempt is on its way to a disk, which may hang.
+    #[must_use]
+    pub fn is_writing(&self, key: AttemptKey) -> bool {
+        self.activities(key).any(|activity| activity.is_writing.load(Ordering::Relaxed))
     }
 
     /// Whether some process can still write to the stream that becomes this attempt's result.
@@ -233,7 +260,10 @@ impl DrainThread {
         }
         let mut scratch = vec![0; PIPE_READ_BYTES];
         while let Some(count) = self.read_chunk(&mut scratch) {
+            self.activity.is_writing.store(true, Ordering::Relaxed);
             self.handle_chunk(&mut target, &scratch[..count])?;
+            self.activity.chunks_written.fetch_add(1, Ordering::Relaxed);
+            self.activity.is_writing.store(false, Ordering::Relaxed);
         }
         let rest = self.lines.as_mut().map(LineSplitter::finish).unwrap_or_default();
         if !rest.is_empty() {

@@ -58,6 +58,7 @@ struct OutputPipe {
     /// Bytes in the pipe when the rank ended, less what was read since.
     remaining_bytes: usize,
     is_terminal: bool,
+    bytes_read: u64,
 }
 
 impl OutputPipe {
@@ -130,6 +131,7 @@ impl OutputPipes {
             phase: PipePhase::Open,
             remaining_bytes: 0,
             is_terminal: false,
+            bytes_read: 0,
         });
         let event = EpollEvent::new(EpollFlags::EPOLLIN, key.data().as_ffi());
         if let Err(errno) = self.epoll.add(&self.streams[key].pipe, event) {
@@ -189,6 +191,12 @@ impl OutputPipes {
     #[must_use]
     pub fn epoll(&self) -> &Epoll {
         &self.epoll
+    }
+
+    /// How much a stream has delivered; `None` once it has ended.
+    #[must_use]
+    pub fn bytes_read(&self, key: StreamKey) -> Option<u64> {
+        Some(self.streams.get(key)?.bytes_read)
     }
 
     /// Whether all streams have ended.
@@ -273,6 +281,7 @@ impl OutputPipes {
             true => self.scratch[..bytes].chunks(LINE_BYTES_MAX).for_each(pass_on),
             false => stream.lines.push(&self.scratch[..bytes], &mut pass_on),
         }
+        stream.bytes_read += bytes as u64;
         stream.remaining_bytes = stream.remaining_bytes.saturating_sub(bytes);
         if stream.is_fully_delivered() {
             self.close(key, out);

@@ -26,6 +26,18 @@ const EXIT_POLL_MS: u8 = 100;
 /// for ever.
 const READS_AFTER_EXIT_MAX: u32 = 64;
 
+/// The shell command that runs its arguments on a pseudo-terminal. The rank's parent is the starter, so it finds the
+/// starter's executable on any node.
+#[must_use]
+pub fn pty_shell_command() -> String {
+    format!("exec /proc/$PPID/exe {} {PTY_ROLE_ARG} \"$@\"", crate::STARTER_ROLE_ARG)
+}
+
+/// Whether the job is a user's session at a terminal.
+pub(crate) fn is_pty_job(hello: &dc_model::wire::StarterHello) -> bool {
+    hello.argv.get(2).is_some_and(|command| command.ends_with(pty_shell_command().as_bytes()))
+}
+
 #[must_use]
 pub fn encode_keystrokes(keys: &[u8]) -> Vec<u8> {
     keys.chunks(u8::MAX.into()).flat_map(|keys| [&[keys.len() as u8], keys].concat()).collect()

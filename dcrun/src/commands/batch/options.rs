@@ -158,6 +158,8 @@ pub struct BatchOptions {
     #[command(flatten)]
     pub restart_files: crate::run::cli::restart_files::RestartFileArgs,
     #[command(flatten)]
+    pub stall: crate::run::cli::stall::StallArgs,
+    #[command(flatten)]
     pub container: crate::run::cli::container::ContainerArgs,
     /// They were given to a command of Slurm's name.
     #[arg(skip)]

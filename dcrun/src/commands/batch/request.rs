@@ -59,8 +59,15 @@ impl BatchRequest {
             &from,
         )?;
         record.options.failure.warning = options.signal;
-        // A script that goes on from its restart files does not write its earlier output again.
-        let is_truncated = options.is_slurm && options.restart_files.first_given().is_none();
+        record.options.failure.stall_s = options.stall.seconds();
+        if let Some(text) = crate::run::cli::stall::needed_upgrade(&record.options, version) {
+            return Err(CliError::message(text));
+        }
+        // A script that goes on from its restart files does not write its earlier output again. That of a stalled run
+        // says where it hung.
+        let is_truncated = options.is_slurm
+            && options.restart_files.first_given().is_none()
+            && options.stall.seconds().is_none();
         record.options.node.open_mode =
             options.open_mode.or(is_truncated.then_some(OutputOpenMode::Truncate));
         set_restart_files(&mut record, options, version).map_err(CliError::message)?;

@@ -1,7 +1,6 @@
 //! Exec sessions in a running job: `dcctl stacks` and `dcrun --overlap`. Both find the job's nodes, and send one
 //! request to its starter on each.
 
-mod backtrace_tree;
 mod find;
 mod overlap;
 mod stacks;

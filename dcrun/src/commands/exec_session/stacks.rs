@@ -1,13 +1,12 @@
 //! `dcctl stacks`: asks all nodes of a job for backtraces at the same time, and prints them as one tree.
 
 use super::super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs};
-use super::backtrace_tree;
-use super::backtrace_tree::BacktraceTree;
 use super::{ExecTargetHost, ExecTargetJob, find};
 use dc_model::cluster::data::ThreadBacktrace;
 use dc_model::cluster::{DataReply, DataRequest};
 use dc_model::codec::DecodeError;
 use dc_node_client::blocking::BlockingConnError;
+use dcsched_core::silence::backtrace_tree::{self, BacktraceTree};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -87,6 +87,7 @@ pub(super) fn start_only_options(cli: &DcrunArgs) -> impl Iterator<Item = (&'sta
         ("--restarts", cli.restarts.is_some()),
         ("--restart-on", cli.restart_on.is_some()),
         (cli.restart_files.first_given().unwrap_or_default(), cli.restart_files.first_given().is_some()),
+        ("--stall", cli.stall.seconds().is_some()),
         ("--recipe", cli.recipe.is_some()),
         ("--skip-if-done", cli.skip_if_done),
         ("--container", cli.container.is_given()),

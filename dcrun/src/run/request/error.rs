@@ -82,7 +82,7 @@ pub enum RequestError {
     #[error("{option} {}: {why}", given.escape_debug())]
     Time { option: &'static str, given: String, why: String },
     /// An invalid `--mpi`.
-    #[error("--mpi {}: give auto, native, exec, exec:openmpi, exec:mpich, none or list", given.escape_debug())]
+    #[error("--mpi {}: give auto, native, exec, exec:openmpi, exec:mpich, torch, none or list", given.escape_debug())]
     Mpi { given: String },
     #[error("--gather {}: give auto, direct or mpi", given.escape_debug())]
     Gather { given: String },

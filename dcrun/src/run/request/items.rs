@@ -31,6 +31,7 @@ pub(super) fn parse_items_options(
             "dcrun itself reads the items and writes the answers; run it in a batch script",
         ),
         ("--subtask-time", cli.subtask_time.is_some(), "a worker runs as long as the job; give -t"),
+        ("--stall", cli.stall.seconds().is_some(), "a worker is silent while it waits for items"),
         ("--mpi", cli.mpi.as_ref().is_some_and(|how| how != "none"), "workers are no MPI job"),
     ];
     if let Some((option, _, why)) = refused.into_iter().find(|(_, is_given, _)| *is_given) {

@@ -25,6 +25,8 @@ pub enum MpiLaunchMode {
     Native,
     /// An MPI launcher starts the ranks: the kernel's own, or that of the given family.
     Exec(Option<MpiFamily>),
+    /// dc launches the ranks as torchrun would.
+    Torch,
     None,
 }
 
@@ -73,6 +75,7 @@ fn parse_mpi_launch_mode(given: Option<&str>) -> Result<MpiLaunchMode, RequestEr
         None | Some("auto") => Ok(MpiLaunchMode::Auto),
         Some("exec") => Ok(MpiLaunchMode::Exec(None)),
         Some("none") => Ok(MpiLaunchMode::None),
+        Some("torch") => Ok(MpiLaunchMode::Torch),
         Some("native") => Ok(MpiLaunchMode::Native),
         Some(given) => {
             let family = given.strip_prefix("exec:").and_then(|word| {
@@ -142,7 +145,9 @@ pub(super) fn parse_new_job_task(
         return Err(RequestError::Name { given: name.clone() });
     }
     let (bind, bind_verbose) = placement::parse_bind_option(cli.bind.as_deref())?;
+    let mpi = parse_mpi_launch_mode(cli.mpi.as_deref())?;
     let mut options = JobOptions {
+        is_torch: mpi == MpiLaunchMode::Torch,
         ranks_min,
         cores,
         bind,
@@ -158,6 +163,7 @@ pub(super) fn parse_new_job_task(
             restart_on: failure::parse_restart_on(cli.restart_on.as_deref())?,
             growth,
             keep_going,
+            stall_s: cli.stall.seconds(),
             ..FailurePolicy::default()
         },
         ..JobOptions::default()
@@ -172,7 +178,8 @@ pub(super) fn parse_new_job_task(
         || run_options.save_cost.is_some();
     run_options.apply_to_job(&mut options);
     let has_option =
-        [&cli.restarts, &cli.restart_on, &cli.retry_mem, &cli.retry_time].iter().any(|it| it.is_some());
+        [&cli.restarts, &cli.restart_on, &cli.retry_mem, &cli.retry_time].iter().any(|it| it.is_some())
+            || cli.stall.seconds().is_some();
     let allows_restarts = options.failure.restarts > 0 && options.failure.restart_on != RestartCauseSet::NONE;
     let job = NewJobRequest {
         wants_restarts: has_option && allows_restarts || options.failure.growth.grows_memory(),
@@ -192,7 +199,7 @@ pub(super) fn parse_new_job_task(
         name: cli.job_name,
         chdir: cli.chdir,
         memory: placement::parse_memory(cli.mem.as_deref(), cli.mem_per_cpu.as_deref())?,
-        mpi: parse_mpi_launch_mode(cli.mpi.as_deref())?,
+        mpi,
     };
     let Some(format) = cli.plan else {
         return Ok(DcrunTask::Run { job, spool: cli.spool });

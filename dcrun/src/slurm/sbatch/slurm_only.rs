@@ -88,6 +88,8 @@ pub fn slurm_only_clap_args() -> impl Iterator<Item = Arg> {
     SLURM_ONLY_OPTIONS.iter().map(|&(name, letter, arity, support)| {
         let arg = Arg::new(name).long(name).short(letter).action(ArgAction::Set);
         let arg = if let Implemented(help) = support { arg.help(help) } else { arg.hide(true) };
+        // `--stall` would make this abbreviation ambiguous.
+        let arg = if name == "stepmgr" { arg.alias("st") } else { arg };
         match arity {
             NoValue => arg.num_args(0).default_missing_value(""),
             Value => arg.value_name("VALUE").allow_hyphen_values(true),

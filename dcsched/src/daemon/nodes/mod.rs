@@ -8,6 +8,7 @@ pub(super) mod node_lists;
 pub(super) mod notices;
 pub(super) mod preemption;
 pub(super) mod self_drain;
+pub(super) mod silence;
 pub(super) mod slurm_variables;
 
 use super::net::authorization;
@@ -195,6 +196,10 @@ impl Daemon {
         }
         if let FromStarter::Usage(sample) = report {
             return self.on_usage_sample((node, starter), job, sample).map(Ok);
+        }
+        if matches!(report, FromStarter::Silences(_) | FromStarter::Stacks { .. }) {
+            silence::on_report(self, node, job, report);
+            return Ok(Ok(()));
         }
         // Subscribers have already seen a repeated report.
         let newest = self.last_forwarded_reports.get(&(job, node, starter)).copied().unwrap_or(0);

@@ -1,5 +1,6 @@
 //! Builds the rows of node, job and subtask listings from the core's views and the daemon's own data.
 
+use crate::daemon::nodes::silence::describe_silence;
 use crate::daemon::{Daemon, clock};
 use dc_model::SubtaskId;
 use dc_model::cluster::{JobRow, NodeRow, SubtaskRow};
@@ -92,8 +93,10 @@ impl Daemon {
 
     /// Builds a job's row for a listing. Its reason for waiting is looked up only if `with_reason` is set.
     pub(crate) fn job_row(&mut self, id: JobId, with_reason: bool) -> Option<JobRow> {
+        let silence = describe_silence(&self.silences, &self.core.job(id)?);
         let reason = match self.core.job(id)?.status() {
             Some(_) => truncate_text(&self.failure_reason(id)),
+            None if !silence.is_empty() => silence,
             None if with_reason => truncate_text(&self.core.pending_reason_text(id)),
             None => String::new(),
         };

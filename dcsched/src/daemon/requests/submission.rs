@@ -242,7 +242,8 @@ pub fn validate_submission(
 
 fn check_open_message_size(record: &JobRecord, inputs: &RunInputs) -> Result<(), String> {
     let hello_bytes =
-        encode_starter_hello(record, inputs, false, None, ScriptMemoryLimit::None, None, 0).len();
+        encode_starter_hello(record, inputs, false, None, ScriptMemoryLimit::None, HelloSettings::default())
+            .len();
     let open_bytes = dc_spool::job::encode(&record.abridged_for_node()).len() + hello_bytes;
     if open_bytes + OPEN_MESSAGE_OVERHEAD_BYTES > OPEN_MESSAGE_BYTES_MAX {
         return Err(format!(
@@ -290,9 +291,17 @@ pub enum ScriptMemoryLimit {
     OfParent(dc_model::wire::ScriptMemory, u64),
 }
 
+/// What the scheduler adds to a job's description for its starter.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct HelloSettings<'a> {
+    /// The base of a script's TMPDIR, unless its user has named one.
+    pub tmp_dir: Option<&'a Path>,
+    pub grace_max_ms: u64,
+    pub silence_look_ms: u32,
+}
+
 /// Encodes the `Hello` frame that a job's starter receives first. Its spool path is empty where each node has a
-/// directory of its own. `fresh` means the job's first starter on this node; `place` is the starter's place in the job;
-/// `tmp_dir` is the base of a script's TMPDIR, unless its user has named one.
+/// directory of its own. `fresh` means the job's first starter on this node; `place` is the starter's place in the job.
 #[must_use]
 pub fn encode_starter_hello(
     record: &JobRecord,
@@ -300,9 +309,9 @@ pub fn encode_starter_hello(
     fresh: bool,
     place: Option<StarterPlacement>,
     memory: ScriptMemoryLimit,
-    tmp_dir: Option<&Path>,
-    grace_max_ms: u64,
+    settings: HelloSettings<'_>,
 ) -> Vec<u8> {
+    let HelloSettings { tmp_dir, grace_max_ms, silence_look_ms } = settings;
     let mut hello =
         StarterHello::from_record(record, Path::new(OsStr::from_bytes(&inputs.shared_directory)), inputs);
     hello.streams.is_first_open = fresh;
@@ -331,6 +340,7 @@ pub fn encode_starter_hello(
     }
     hello.limits = record.limits.clone();
     hello.host.reports_usage = true;
+    hello.host.silence_look_ms = silence_look_ms;
     let tasks = record.options.array.as_ref().map_or(0, dc_model::job::Array::count);
     hello.host.throttled_tasks = if tasks > hello.ranks { tasks } else { 0 };
     let mut frame = Vec::new();

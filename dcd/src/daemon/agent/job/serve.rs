@@ -274,6 +274,8 @@ impl<C: StarterChannel> NodeJob<C> {
             | FromStarter::Paused { .. }
             | FromStarter::LaunchedMpi { .. }
             | FromStarter::Usage(_)
+            | FromStarter::Silences(_)
+            | FromStarter::Stacks { .. }
             | FromStarter::Work { .. } => self.send_report(0, &message, actions),
             _ => {}
         }

@@ -328,6 +328,11 @@ fn send_submission(
         check_scheduler_version(files, version)
             .map_err(|text| ClusterError::Refused { exit_status: exit::DC_ERROR, text })?;
     }
+    if let Some(text) =
+        crate::run::cli::stall::needed_upgrade(&record.options, scheduler.connection.version())
+    {
+        return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());
+    }
     if record.options.balances_itself() && !is_version_7 {
         let text = "the scheduler must be upgraded for --split dynamic and --rebalance".to_owned();
         return Err(ClusterError::Refused { exit_status: exit::DC_ERROR, text }.into());

@@ -1,6 +1,6 @@
 //! Handles the local back end's input: starter messages, journal events and deadlines.
 
-use super::starter::StarterDisconnect;
+use super::starter::{StarterConnection, StarterDisconnect};
 use super::{LocalBackend, LocalBackendMessage};
 use crate::run::backend::journal;
 use crate::run::ui::events;
@@ -20,6 +20,14 @@ use std::os::unix::ffi::OsStringExt;
 pub(super) const KILL_TIMEOUT_NS: u64 = 3_000_000_000;
 /// How long the starter may take to read the order to suspend all ranks, before dcrun suspends itself anyway.
 const SUSPEND_TIMEOUT_MS: u16 = 1000;
+
+fn send_all(starter: &mut Option<StarterConnection>, messages: &[ToStarter]) {
+    let Some(link) = starter else { return };
+    for message in messages {
+        link.send(message);
+    }
+    link.flush();
+}
 
 impl LocalBackend {
     /// Handles all pending messages and deadlines.
@@ -150,7 +158,22 @@ impl LocalBackend {
                 self.events.push_back(JobEvent::Footprint { subtask, attempt, footprint });
             }
             FromStarter::Usage(sample) => {
-                self.reporter.usage_recorder.iter_mut().for_each(|it| it.on_sample(&sample));
+                if let Some(recorder) = &mut self.reporter.usage_recorder {
+                    recorder.on_sample(&sample, &self.job, self.silences.describe(&self.job));
+                }
+            }
+            FromStarter::Silences(reports) => {
+                let orders = self.silences.on_reports(self.reporter.now_ns(), &self.job, reports);
+                send_all(&mut self.starter, &orders);
+            }
+            FromStarter::Stacks { ranks, stacks } => {
+                let orders = self.silences.on_stacks(
+                    self.reporter.now_ns(),
+                    &self.reporter.record.name,
+                    ranks,
+                    stacks,
+                );
+                send_all(&mut self.starter, &orders);
             }
             FromStarter::Work { attempt, ranks } => {
                 self.events.push_back(JobEvent::RankWork { attempt, ranks })
@@ -287,7 +310,7 @@ impl JobControl for LocalBackend {
             if !matches!(poll(&mut fds, SUSPEND_TIMEOUT_MS), Ok(1)) {
                 break;
             }
-            self.starter.iter_mut().for_each(super::starter::StarterConnection::flush);
+            self.starter.iter_mut().for_each(StarterConnection::flush);
         }
     }
 

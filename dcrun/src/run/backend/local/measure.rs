@@ -15,7 +15,7 @@ impl LocalBackend {
         (ran_ns, worked_ns): (u64, u64),
         stopped: bool,
     ) {
-        if matches!(outcome, Outcome::NotLaunched { .. }) {
+        if !outcome.has_run_time() {
             return;
         }
         let is_done = outcome.is_success() && !stopped;

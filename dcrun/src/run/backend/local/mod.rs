@@ -9,6 +9,7 @@ mod handlers;
 mod measure;
 mod neighbours;
 mod shutdown;
+mod silence;
 pub mod starter;
 
 use super::journal;
@@ -100,6 +101,7 @@ struct LocalBackend {
     rebound_ranks: BTreeSet<u32>,
     claimed: HostClaim,
     neighbour_warning: neighbours::NeighbourWarningState,
+    silences: silence::LocalSilences,
 }
 
 /// Runs a job on this machine and returns dcrun's exit status.
@@ -109,10 +111,15 @@ pub fn run_local_job(session: DcrunSession<'_>, ready: ReadyLocalJob) -> Result<
         job,
         home: OwnedJobDirectory { spool, writer },
         starter,
-        hello,
+        mut hello,
         named_spool,
         claimed,
     } = ready;
+    // A worker is silent while it waits for items.
+    if job.spec().options.items.is_none() {
+        hello.host.silence_look_ms =
+            dcsched_core::silence::look_interval_ms(job.spec().options.failure.stall_s);
+    }
     let (slots, launcher) =
         (PredictionCores::local(job.spec()).concurrent_subtasks_max(), prepared.inputs.launcher.clone());
     let replica =
@@ -172,6 +179,7 @@ pub fn run_local_job(session: DcrunSession<'_>, ready: ReadyLocalJob) -> Result<
             messages: Vec::new(),
             mailbox,
             notices: Vec::new(),
+            silences: silence::LocalSilences::default(),
             starter_kill_deadline_ns: None,
             stop_deadline_ns: None,
             rebound_ranks: BTreeSet::new(),

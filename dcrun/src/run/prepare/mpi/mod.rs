@@ -379,6 +379,7 @@ fn decide_program_launch(
         (MpiLaunchMode::Native | MpiLaunchMode::Auto, DetectedMpi::Mpi { family: MpiFamily::Mpich, .. }) => {
             (MpiFamily::Pmi, PathBuf::new())
         }
+        (MpiLaunchMode::Torch, _) => (MpiFamily::Pmi, PathBuf::new()),
         (MpiLaunchMode::Native, _)
         | (MpiLaunchMode::Auto, DetectedMpi::Mpi { family: MpiFamily::Pmix, .. }) => {
             (MpiFamily::Pmix, pmix().unwrap_or_default())
@@ -400,7 +401,8 @@ fn decide_program_launch(
         }
         (MpiLaunchMode::Exec(Some(family)), _) => find(family, format!("--mpi=exec:{}", family.keyword()))?,
     };
-    let cannot_spawn = asked == MpiLaunchMode::Auto && recognise::cannot_spawn(program);
+    let cannot_spawn =
+        asked == MpiLaunchMode::Torch || asked == MpiLaunchMode::Auto && recognise::cannot_spawn(program);
     Ok(MpiLaunchDecision {
         launcher: Some(MpiLauncher { family, path, timeout: mpi_timeout_from_env(at)? }),
         cannot_spawn,
@@ -491,6 +493,7 @@ pub fn describe_installed_mpis(program: Option<&Path>, at: &ProcessEnv) -> Vec<S
         })
         .collect();
     lines.insert(0, "native  dc itself".to_owned());
+    lines.push("torch  dc itself, with the variables of torchrun".to_owned());
     lines.push("none  every rank a program of its own".to_owned());
     if let (Some(program), Some(kind)) = (program, kind) {
         let shown = program.to_string_lossy().escape_debug().to_string();

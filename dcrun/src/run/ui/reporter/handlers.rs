@@ -192,6 +192,7 @@ impl Reporter {
                 };
                 match self.run_options.verbosity {
                     Verbosity::Quiet if !is_urgent => self.held_notices.push(text),
+                    _ if dc_starter::is_silence_notice(&text) => self.print(text),
                     _ => self.print_once(text),
                 }
             }

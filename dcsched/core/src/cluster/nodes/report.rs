@@ -201,7 +201,7 @@ impl Cluster {
                     self.reported_end = Some(live.last_end);
                 }
                 self.send_node_memory_limit(now, id, outcome, out);
-                let was_launched = !matches!(outcome, dc_model::Outcome::NotLaunched { .. });
+                let was_launched = outcome.has_run_time();
                 let (checkpointed_ns, worked_ns) = (usage.checkpointed_ns, usage.worked_ns);
                 let measured = JobEvent::Measured { subtask, attempt, ran_ns, checkpointed_ns, worked_ns };
                 let ended = JobEvent::Ended {

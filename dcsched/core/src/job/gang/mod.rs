@@ -335,7 +335,7 @@ impl Job {
         self.gang_attempt().is_some_and(|gang_attempt| !gang_attempt.ends.is_empty())
     }
 
-    pub(super) fn has_ended_in_gang(&self, subtask: SubtaskId) -> bool {
+    pub(crate) fn has_ended_in_gang(&self, subtask: SubtaskId) -> bool {
         self.gang_attempt().is_some_and(|gang_attempt| gang_attempt.ends.contains_key(&subtask))
     }
 

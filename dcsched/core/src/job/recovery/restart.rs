@@ -109,7 +109,7 @@ pub fn is_retryable(outcome: Outcome, advanced: bool, restart_on: RestartCauseSe
         }
         Outcome::Exited(_) => RestartCause::Exit,
         Outcome::NotLaunched { .. } if outcome.program_exit_status().is_some() => RestartCause::Exit,
-        Outcome::NotLaunched { stage: LaunchStage::Time, .. } => RestartCause::Signal,
+        Outcome::NotLaunched { stage: LaunchStage::Time | LaunchStage::Stall, .. } => RestartCause::Signal,
         Outcome::NotLaunched { stage, .. } if !stage.may_pass() => return false,
         Outcome::NotLaunched { .. } => RestartCause::Node,
     };

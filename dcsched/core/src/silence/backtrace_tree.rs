@@ -1,8 +1,8 @@
 //! Merges backtraces from their outermost frames inward. Equal ones are printed once, and ranks that poll at
 //! different depths of a library still share the frames of their program.
 
-use crate::commands::filter::natural_sort_key;
 use dc_model::cluster::data::ThreadBacktrace;
+use dc_model::syntax::hostlist::natural_sort_key;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The maximum number of hosts named in a list. The rest are only counted.
@@ -23,18 +23,18 @@ struct BacktraceBranch<'a> {
 }
 
 #[derive(Default, Debug)]
-pub(crate) struct BacktraceTree<'a> {
+pub struct BacktraceTree<'a> {
     /// The root branches, keyed by whether they hold non-main threads, and by program.
     roots: BTreeMap<(bool, String), BacktraceBranch<'a>>,
     pub has_errors: bool,
 }
 
 impl<'a> BacktraceTree<'a> {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.roots.is_empty()
     }
 
-    pub(crate) fn add_backtrace(&mut self, host: &'a str, backtrace: ThreadBacktrace) {
+    pub fn add_backtrace(&mut self, host: &'a str, backtrace: ThreadBacktrace) {
         let ThreadBacktrace { rank, subtask, pid, program, is_main, frames, error } = backtrace;
         let process = BacktraceProcess { rank: rank.0, subtask: subtask.0, host, pid };
         let error = (!error.is_empty()).then(|| format!("[no backtrace: {error}]"));
@@ -47,7 +47,7 @@ impl<'a> BacktraceTree<'a> {
         }
     }
 
-    pub(crate) fn render_lines(&self, title: &str) -> Vec<String> {
+    pub fn render_lines(&self, title: &str) -> Vec<String> {
         let all = || self.roots.values().flat_map(|root| &root.processes);
         let count = all().map(|it| it.rank).collect::<BTreeSet<_>>().len();
         let s = if count == 1 { "" } else { "s" };
@@ -94,7 +94,7 @@ impl BacktraceBranch<'_> {
 }
 
 /// Formats numbers as ranges, such as `0-3,7`.
-fn format_ranges(numbers: &BTreeSet<u32>) -> String {
+pub(super) fn format_ranges(numbers: &BTreeSet<u32>) -> String {
     let numbers: Vec<u32> = numbers.iter().copied().collect();
     let runs = numbers.chunk_by(|a, b| a + 1 == *b).map(|run| match run {
         [first, .., last] => format!("{first}-{last}"),
@@ -103,7 +103,7 @@ fn format_ranges(numbers: &BTreeSet<u32>) -> String {
     runs.collect::<Vec<_>>().join(",")
 }
 
-pub(crate) fn format_hosts<'a>(names: impl Iterator<Item = &'a str>) -> String {
+pub fn format_hosts<'a>(names: impl Iterator<Item = &'a str>) -> String {
     let mut names: Vec<&str> = names.collect::<BTreeSet<_>>().into_iter().collect();
     names.sort_by_cached_key(|name| natural_sort_key(name));
     match names.split_at_checked(NAMED_HOSTS_MAX) {

@@ -1,0 +1,114 @@
+//! Tells the [`SilenceJudge`] what the cluster knows of a job, and sends its orders to the starters.
+
+use crate::daemon::{Daemon, clock};
+use dc_model::JobUuid;
+use dc_model::wire::{FromStarter, ToStarter};
+use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
+use dcsched_core::silence::{JobPart, PartOrder, PartStacks, SilenceJudge, WatchedUnit, look_interval_ms};
+use std::collections::BTreeMap;
+
+/// How often a job's starters look for signs of life; 0 for a job that may be idle by its nature.
+pub(crate) fn look_interval_of(core: &Cluster, view: &JobView<'_>) -> u32 {
+    let Some(job) = view.job() else { return 0 };
+    let options = &job.spec().options;
+    if view.resource_request().is_interactive() || options.items.is_some() || core.is_gather(view.id) {
+        return 0;
+    }
+    let script = script_of(core, view).and_then(|script| script.job());
+    let of_script = script.and_then(|script| script.spec().options.failure.stall_s);
+    look_interval_ms(options.failure.stall_s.into_iter().chain(of_script).min())
+}
+
+/// Describes a running job's unusual silence; empty if it has none.
+pub(crate) fn describe_silence(judge: &SilenceJudge, view: &JobView<'_>) -> String {
+    match view.job() {
+        Some(job) if view.suspended_since().is_none() => judge.describe(view.id, |part| part.is_current(job)),
+        _ => String::new(),
+    }
+}
+
+fn script_of<'a>(core: &'a Cluster, view: &JobView<'_>) -> Option<JobView<'a>> {
+    core.job(view.resource_request().allocation?)
+}
+
+/// Whether a step of srun is judged only with its script. mpirun's daemons are such steps, and their ranks may be
+/// silent for as long as rank 0 writes.
+fn counts_for_script_only(core: &Cluster, view: &JobView<'_>) -> bool {
+    let Some(step) = &view.resource_request().step else { return false };
+    let is_in_batch_script =
+        script_of(core, view).is_some_and(|script| !script.resource_request().is_interactive());
+    step.overlaps || is_in_batch_script
+}
+
+/// The running parts of a script's steps, by the index of their array task.
+type StepsByTask = BTreeMap<Option<u32>, Vec<JobPart>>;
+
+fn steps_by_task(core: &Cluster, script: &JobView<'_>) -> StepsByTask {
+    let mut steps = StepsByTask::new();
+    if !script.is_script() {
+        return steps;
+    }
+    for step in core.steps_of(script.id, None).into_iter().filter_map(|id| core.job(id)) {
+        if let Some(job) = step.job() {
+            steps
+                .entry(step.resource_request().parent_task())
+                .or_default()
+                .extend(JobPart::all(step.id, job));
+        }
+    }
+    steps
+}
+
+fn unit_led_by(
+    core: &Cluster,
+    view: &JobView<'_>,
+    part: JobPart,
+    steps: &StepsByTask,
+) -> Option<WatchedUnit> {
+    if counts_for_script_only(core, view) {
+        return None;
+    }
+    let job = view.job()?;
+    let mut unit = WatchedUnit::led_by(part, job)?;
+    unit.is_detached = view.resource_request().detached;
+    if view.is_script() {
+        unit.is_script = true;
+        unit.may_requeue = !view.resource_request().no_requeue;
+        let array = job.spec().options.array.as_ref();
+        let task = array.zip(part.ranks.subtask).and_then(|(array, subtask)| array.index(subtask));
+        unit.add_parts(steps.get(&task).into_iter().flatten().copied());
+    }
+    Some(unit)
+}
+
+/// Handles a starter's `Silences` or `Stacks`.
+pub(super) fn on_report(daemon: &mut Daemon, node: NodeId, uuid: JobUuid, report: FromStarter) {
+    let Some(id) = daemon.core.job_by_uuid(uuid) else { return };
+    for (part, order) in judge_report(daemon, node, id, report) {
+        let Some(uuid) = daemon.core.job(part.job).map(|view| view.uuid()) else { continue };
+        daemon.queue_for_starter(part.node, uuid, &ToStarter::Silence { ranks: part.ranks, order });
+    }
+}
+
+fn judge_report(daemon: &mut Daemon, node: NodeId, job: JobId, report: FromStarter) -> Vec<PartOrder> {
+    let Some(view) = daemon.core.job(job).filter(|view| view.ended_at().is_none()) else { return Vec::new() };
+    let now_ms = clock::now() / 1_000_000;
+    match report {
+        FromStarter::Silences(reports) => {
+            let steps = steps_by_task(&daemon.core, &view);
+            let mut orders = Vec::new();
+            for report in reports {
+                let part = JobPart { job, ranks: report.ranks, node };
+                let unit = unit_led_by(&daemon.core, &view, part, &steps);
+                orders.extend(daemon.silences.on_report(now_ms, part, report, unit));
+            }
+            orders
+        }
+        FromStarter::Stacks { ranks, stacks } => {
+            let title = format!("job {job} ({})", daemon.job_cache.name(view.uuid()));
+            let stacks = PartStacks { title, host: daemon.node_name(node), stacks };
+            daemon.silences.on_stacks(now_ms, JobPart { job, ranks, node }, &stacks)
+        }
+        _ => Vec::new(),
+    }
+}
