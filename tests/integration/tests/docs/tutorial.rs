@@ -27,9 +27,11 @@ fn tutorial_runs_as_written() {
         at.write(name, &man_page_blocks(page, Some("EXAMPLES"))[0].text);
     }
     let mut all = man_page_blocks("dc-tutorial.7", None);
-    // science.rs types this section.
-    let scientific = man_page_blocks("dc-tutorial.7", Some("FROM NETCDF TO A MAP"));
-    all.retain(|block| scientific.iter().all(|it| it.text != block.text));
+    // science.rs and torch.rs type these sections.
+    for section in ["FROM NETCDF TO A MAP", "PYTORCH"] {
+        let elsewhere = man_page_blocks("dc-tutorial.7", Some(section));
+        all.retain(|block| elsewhere.iter().all(|other| other.text != block.text));
+    }
     let is_cron = |text: &str| text.starts_with(|c: char| c.is_ascii_digit()) && text.contains("* * *");
     for block in all.iter().filter(|block| block.commands().is_empty() && !is_cron(&block.text)) {
         at.write(&block.file, &block.text);

@@ -157,7 +157,7 @@ fn report_covers_running_and_failed_jobs() {
     let _ = test_dir.wait_for_logged("wait", 1);
     let report = || test_dir.dcrun("--report job --json").run();
     let found = dc_integration::wait::until("a report of what has ended", || {
-        Some(report()).filter(|done| done.code() == 0)
+        Some(report()).filter(|done| done.stdout_text().contains("\"done\""))
     });
     assert_eq!(only_event(&parse_events(&found.stdout_text()), "report")["done"], 1);
     test_dir.write("go", "");

@@ -3,9 +3,11 @@
 mod containers;
 mod dynamic_processes;
 mod external_launcher;
+mod hangs;
 mod launcher_lines;
 mod mpirun_options;
 mod one_machine;
 mod restart_files;
 mod several_hosts;
 mod shallow;
+mod torch;
