@@ -158,7 +158,7 @@ fn set_restart_files(record: &mut JobRecord, options: &BatchOptions, version: u1
     if files.tests_restart && options.no_requeue {
         return Err("--test-restart runs the script again; remove --no-requeue".to_owned());
     }
-    files.may_begin_again = options.requeue;
+    files.may_begin_again = options.requeue || options.stall.seconds().is_some();
     if record.subtasks.len() > 1 {
         restart_files::check_files_are_apart(&files, "%a")?;
     }
