@@ -20,7 +20,8 @@ impl RestartFileLog {
     pub fn on_report(&mut self, report: &FromStarter) {
         match report {
             FromStarter::Started { subtask, from, .. } => {
-                if !self.started.insert(*subtask) && from.is_none() {
+                let is_restart = !self.started.insert(*subtask);
+                if is_restart && from.is_none() {
                     self.without_files.insert(*subtask);
                 }
             }
