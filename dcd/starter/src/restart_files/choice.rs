@@ -6,6 +6,8 @@ use super::glob::MatchedFile;
 use super::numbers::form;
 use super::saves::{Generation, Save, SaveRules, find_saves};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
+use std::path::Path;
 
 /// What is known before a restart.
 #[derive(Clone, Copy, Debug)]
@@ -16,6 +18,8 @@ pub struct RestartFacts<'a> {
     pub stored: Option<&'a Generation>,
     /// The files that were being written when the last attempt ended.
     pub unfinished: &'a BTreeSet<String>,
+    /// Whether those have overwritten an earlier save.
+    pub has_overwritten_save: bool,
     pub failed_restart: Option<FailedRestart>,
     /// Whether the user has asked for restarts that discard the job's saves.
     pub may_begin_again: bool,
@@ -55,6 +59,9 @@ pub struct RestartChoice {
 }
 
 pub fn choose_restart(facts: RestartFacts<'_>) -> RestartChoice {
+    let mut rules = facts.rules.clone();
+    rules.drop_unused_marker(facts.listing, facts.stored);
+    let facts = RestartFacts { rules: &rules, ..facts };
     let mut saves = find_saves(facts.listing, facts.rules);
     if facts.rules.names_checkpoint {
         keep_known_names(&mut saves, facts.stored);
@@ -83,7 +90,8 @@ pub fn choose_restart(facts: RestartFacts<'_>) -> RestartChoice {
     if saves.len() > 1 && !has_own_stored && !facts.rules.names_checkpoint && !saves[0].is_plain() {
         return RestartChoice { point: own_files(facts, &saves[0]), reason: None, aside: BTreeSet::new() };
     }
-    let is_work_lost = facts.listing.iter().any(|file| file.stamp.len > 0 && aside.contains(&file.path));
+    let is_work_lost = facts.has_overwritten_save && !aside.is_empty()
+        || facts.listing.iter().any(|file| file.stamp.len > 0 && aside.contains(&file.path));
     let point = match facts.stored {
         Some(stored) if has_own_stored || !facts.rules.names_checkpoint => {
             reason = reason.or_else(|| find_missing_file(facts.listing, stored));
@@ -143,15 +151,21 @@ fn fall_back(facts: RestartFacts<'_>, newer: &[Save<'_>]) -> Option<RestartChoic
     Some(RestartChoice { point, reason: Some(Reason::RestartFailed), aside })
 }
 
-/// A program that is told its file gets none with a name unlike those that it has used, such as a log or a temporary
-/// file.
+/// A program that is told its file gets none with another extension than those that it has used, such as a log or a
+/// temporary file.
 fn keep_known_names(saves: &mut Vec<Save<'_>>, stored: Option<&Generation>) {
+    let extension = |file: &MatchedFile| match Path::new(&form(&file.path)).extension() {
+        Some(extension) if !extension.as_encoded_bytes().contains(&b'#') => extension.to_owned(),
+        _ => OsString::new(),
+    };
     let has_steps = saves.iter().any(|save| save.step.is_some());
-    let forms = stored.filter(|stored| !stored.is_from_earlier_job()).map(Generation::forms);
+    let own_stored = stored.filter(|stored| !stored.is_from_earlier_job());
+    let extensions: BTreeSet<OsString> =
+        own_stored.iter().flat_map(|stored| &stored.files).map(extension).collect();
     saves.retain(|save| {
-        let is_known = |file: &&MatchedFile| match &forms {
+        let is_known = |file: &&MatchedFile| match own_stored {
             _ if file.is_named || file.is_empty_directory => true,
-            Some(forms) => forms.contains(&form(&file.path)) || file.path != file.matched,
+            Some(_) => extensions.contains(&extension(file)) || file.path != file.matched,
             None => save.step.is_some() || !has_steps,
         };
         save.files.iter().any(is_known)

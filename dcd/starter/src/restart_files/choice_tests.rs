@@ -5,7 +5,7 @@ use super::*;
 
 /// Files are written in this order, each as `PATH[=BYTES]`; `!` after one marks it as being written, and `-PATH`
 /// removes one. `stored` takes the newest save as the stored generation, and `inherited` as that of an earlier job.
-/// `failed`, `failed-again` and `restarts` are the other facts. The result is the choice, then what moves aside.
+/// `failed`, `failed-again`, `overwritten` and `restarts` are the other facts. The result is the choice, then what moves aside.
 fn choose(options: &str, history: &str) -> String {
     let mut files = TestFiles::new(options);
     let rules = files.rules();
@@ -22,7 +22,7 @@ fn choose(options: &str, history: &str) -> String {
             }
             "failed" => failed_restart = Some(FailedRestart::OwnFiles),
             "failed-again" => failed_restart = Some(FailedRestart::StoredGeneration),
-            "restarts" => {}
+            "restarts" | "overwritten" => {}
             _ if word.starts_with('-') => files.remove(&word[1..]),
             _ => {
                 let write = word.trim_end_matches('!');
@@ -39,6 +39,7 @@ fn choose(options: &str, history: &str) -> String {
         listing: &files.list(),
         stored: stored.as_ref(),
         unfinished: &unfinished,
+        has_overwritten_save: history.contains("overwritten"),
         failed_restart,
         may_begin_again: history.contains("restarts"),
     });
@@ -73,6 +74,8 @@ fn files_that_were_not_stored_are_used() {
         ("s.%t ranks=2 told", "s.0 s.1 stored s.1 s.0", "own s.0,s.1"),
         ("d done=end", "d/a d/log=1 d/end stored d/log=2", "own d"),
         ("c* done=typo", "c1/a c2/a", "own c2"),
+        ("c* done=typo", "c1/a stored c2/a", "own c2"),
+        ("c-* told", "c-6d7f.pt stored c-4a24b.pt", "own c-4a24b.pt"),
     ]);
 }
 
@@ -118,6 +121,8 @@ fn the_beginning_needs_restarts_unless_nothing_was_saved() {
         ("state", "", "beginning"),
         ("c*", "c1/=0", "beginning -c1"),
         ("state", "state!", "nowhere"),
+        ("state", "state=0!", "beginning -state"),
+        ("state", "state=0! overwritten", "nowhere"),
         ("state", "state! restarts", "beginning -state"),
         ("c* done=end", "c1/a", "nowhere"),
         ("state", "state failed", "own state"),

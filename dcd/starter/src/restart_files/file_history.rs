@@ -1,6 +1,6 @@
 //! What repeated listings have shown of one restart file. No I/O. Times count from the start of the attempt.
 
-use super::glob::FileStamp;
+use super::glob::{FileStamp, MatchedFile};
 use std::time::Duration;
 
 /// How long a save without a marker must be unchanged before it counts as finished.
@@ -13,6 +13,8 @@ pub struct FileHistory {
     pub changed_at: Option<Duration>,
     /// When the program began to write this version of the file.
     pub begun_at: Duration,
+    /// The time of the version with data that this one has replaced.
+    pub replaced_ns: Option<i128>,
     /// How often the file was written since the last generation.
     pub writes: u32,
     /// Whether all those writes have made the same file longer.
@@ -32,13 +34,14 @@ pub struct FileHistory {
 }
 
 impl FileHistory {
-    /// Takes the file's stamp of a new listing, and returns whether that has changed.
-    pub fn on_listed(&mut self, stamp: FileStamp, now: Duration) -> bool {
+    /// Takes the file of a new listing, and returns whether it has changed.
+    pub fn on_listed(&mut self, file: &MatchedFile, now: Duration) -> bool {
+        let stamp = file.stamp;
         if stamp == self.stamp {
             return false;
         }
         let is_same_file = stamp.inode == self.stamp.inode;
-        let has_grown = is_same_file && stamp.len > self.stamp.len;
+        let has_grown = is_same_file && stamp.len > self.stamp.len && !file.has_new_start;
         let has_rested = match self.changed_at {
             Some(changed_at) => now - changed_at >= REST,
             None => true,
@@ -56,6 +59,9 @@ impl FileHistory {
             self.is_written_in_pieces = true;
         } else {
             self.begun_at = now;
+            if self.stamp.len > 0 && !has_grown {
+                self.replaced_ns = Some(self.stamp.modified_ns);
+            }
             self.writes += u32::from(!has_grown);
         }
         self.writes = self.writes.max(1);

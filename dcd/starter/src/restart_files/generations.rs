@@ -22,6 +22,8 @@ pub struct Verdict {
     pub first_save_ns: Option<i128>,
     /// Whether it has finished a save since then, as far as is known.
     pub has_finished_save: bool,
+    /// Whether the unfinished save has overwritten an earlier one.
+    pub has_overwritten_save: bool,
     /// Whether it has written restart files since the last request.
     pub has_answered: bool,
 }
@@ -44,10 +46,12 @@ pub struct GenerationTracker {
 
 impl GenerationTracker {
     /// `listing` has the files from before the attempt, and `last` is the save that it goes on from.
-    pub fn new(rules: SaveRules, listing: Vec<MatchedFile>, last: Option<Generation>) -> Self {
+    pub fn new(mut rules: SaveRules, listing: Vec<MatchedFile>, last: Option<Generation>) -> Self {
         let history = |file: &MatchedFile| FileHistory { stamp: file.stamp, ..FileHistory::default() };
+        let awaits_first_marker = rules.has_marker && !listing.iter().any(|file| file.is_marker);
+        rules.drop_unused_marker(&listing, last.as_ref());
         Self {
-            awaits_first_marker: rules.has_marker && !listing.iter().any(|file| file.is_marker),
+            awaits_first_marker,
             files: listing.iter().map(|file| (file.path.clone(), history(file))).collect(),
             rules,
             listing,
@@ -69,7 +73,7 @@ impl GenerationTracker {
             }
             let mut history = before.remove(&file.path).unwrap_or_default();
             let was_finished = history.changed_at.is_some() && !history.is_open;
-            let has_changed = history.on_listed(file.stamp, now);
+            let has_changed = history.on_listed(file, now);
             if has_changed && was_finished && history.begun_at == now && file.path == file.matched {
                 overwritten.insert(file.path.clone());
             }
@@ -153,6 +157,8 @@ impl GenerationTracker {
         }
         if !is_whole && progress.is_being_written(now) {
             verdict.unfinished = progress.unfinished_files();
+            verdict.has_overwritten_save =
+                verdict.unfinished.iter().any(|file| self.files[&file.path].replaced_ns.is_some());
         }
         verdict.has_finished_save = saves.len() > 1 || has_restart_file && verdict.unfinished.is_empty();
         if is_whole {

@@ -192,6 +192,19 @@ fn a_kill_in_a_save_is_told_from_one_after_it() {
 }
 
 #[test]
+fn saves_that_follow_each_other_within_the_rest_are_stored_from_the_second() {
+    assert_eq!(stored("d", "0:d/s 1000:d/s 2000:d/s=0+"), ["1200:d/s"]);
+    assert_eq!(stored("s.%t ranks=2", "0:s.0 0:s.1 1000:s.0 1000:s.1 2000:s.0"), ["1200:s.0 s.1"]);
+    assert_eq!(unfinished("s.%t ranks=2", "0:s.0 0:s.1 1000:s.0", 9000, ""), "s.0 s.1");
+}
+
+#[test]
+fn an_old_marker_or_the_match_of_one_pattern_is_no_new_save() {
+    assert_eq!(unfinished("c* done=end", "0:c3/a 0:c3/b 50:c3/end 5000:c3/a=90", 9000, ""), "c3/a");
+    assert_eq!(unfinished("model optimizer", "0:model 0:optimizer 5000:model", 9000, ""), "model");
+}
+
+#[test]
 fn a_file_that_never_rests_is_stored() {
     let writes: Vec<String> = (0..6).map(|at| format!("{}:state", at * 50)).collect();
     assert_eq!(stored("state", &writes.join(" ")), ["100:state", "250:state"]);

@@ -4,6 +4,7 @@ use super::{aside, note, numbers};
 use dc_model::Rank;
 use dc_model::syntax::pattern::FilePattern;
 use regex_lite::Regex;
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -11,6 +12,9 @@ use std::path::{Path, PathBuf};
 
 /// The rank with which the pattern of an MPI job is expanded. Its digits then match any rank.
 pub const ANY_RANK: Rank = Rank(u32::MAX - 6);
+/// These stand for a `*` after and before the number of a task or rank, which must not match more of its digits.
+const AFTER_NUMBER: char = '\u{e000}';
+const BEFORE_NUMBER: char = '\u{e001}';
 const ALTERNATIVES_MAX: usize = 64;
 
 /// What changes when a file is written or replaced.
@@ -46,6 +50,8 @@ pub struct MatchedFile {
     pub is_marker: bool,
     /// The rank in a marker's name, if its pattern has `%t`.
     pub marker_rank: Option<u32>,
+    /// Whether the file begins with other bytes than at the last listing, and so was not merely appended to.
+    pub has_new_start: bool,
     /// A program may take an empty directory for its newest save, so it is listed. It is never stored.
     pub is_empty_directory: bool,
     pub stamp: FileStamp,
@@ -95,12 +101,22 @@ impl MatchedFile {
 pub struct FilePatterns {
     globs: Vec<FileGlob>,
     marker: Option<FileGlob>,
+    /// The marker's pattern in the directory that holds the saves, such as `ck/latest` for `ck/step*`.
+    marker_beside_saves: Option<FileGlob>,
 }
 
 impl FilePatterns {
     pub fn parse(patterns: &[String], marker: Option<&str>) -> Result<Self, PatternError> {
         let globs = patterns.iter().map(|pattern| FileGlob::parse(pattern)).collect::<Result<_, _>>()?;
-        Ok(Self { globs, marker: marker.map(FileGlob::parse).transpose()? })
+        let mut marker_beside_saves = None;
+        if let Some(marker) = marker.filter(|marker| !marker.starts_with('/'))
+            && let Some((directory, _)) = patterns.first().and_then(|first| first.rsplit_once('/'))
+            && !directory.contains(['*', '?', '[', '{', AFTER_NUMBER, BEFORE_NUMBER])
+            && !directory.contains(&ANY_RANK.to_string())
+        {
+            marker_beside_saves = Some(FileGlob::parse(&format!("{directory}/{marker}"))?);
+        }
+        Ok(Self { globs, marker: marker.map(FileGlob::parse).transpose()?, marker_beside_saves })
     }
 
     pub fn is_per_rank(&self) -> Vec<bool> {
@@ -113,9 +129,13 @@ impl FilePatterns {
         for (pattern, glob) in self.globs.iter().enumerate() {
             glob.find(cwd, pattern, &mut found);
         }
-        let Some(marker) = &self.marker else { return found };
         let mut outside = Vec::new();
-        marker.find(cwd, self.globs.len(), &mut outside);
+        for marker in self.marker.iter().chain(&self.marker_beside_saves) {
+            marker.find(cwd, self.globs.len(), &mut outside);
+        }
+        // A marker may be a directory, or a link to the newest save. Its newest file stands for it.
+        outside.sort_by_key(|file| (file.matched.clone(), Reverse(file.stamp.modified_ns)));
+        outside.dedup_by(|older, newest| older.matched == newest.matched);
         if !outside.is_empty() {
             let inside: BTreeSet<&str> = found.iter().map(|file| file.path.as_str()).collect();
             outside.retain(|file| !inside.contains(&*file.path));
@@ -127,7 +147,10 @@ impl FilePatterns {
 
     /// Describes the file with this path as a listing would, without looking at it. `None` if no pattern matches.
     pub fn match_path(&self, path: &str, stamp: FileStamp) -> Option<MatchedFile> {
-        for (pattern, glob) in self.globs.iter().chain(&self.marker).enumerate() {
+        for (pattern, glob) in
+            self.globs.iter().chain(&self.marker).chain(&self.marker_beside_saves).enumerate()
+        {
+            let pattern = pattern.min(self.globs.len());
             if let Some(found) = glob.match_start(path) {
                 let mut file = MatchedFile { pattern, stamp, ..found };
                 self.mark(&mut file);
@@ -140,6 +163,7 @@ impl FilePatterns {
     /// A marker's pattern matches the end of a path, so that it need not repeat the directories of a save.
     fn mark(&self, file: &mut MatchedFile) {
         let Some(marker) = &self.marker else { return };
+        file.is_marker = file.pattern == self.globs.len();
         let starts = file.path.match_indices('/').map(|(slash, _)| slash + 1);
         for start in [0].into_iter().chain(starts) {
             let end = &file.path[start..];
@@ -184,8 +208,11 @@ pub struct FileGlob {
 impl FileGlob {
     /// Parses the placeholders of a pattern as typed.
     pub(super) fn placeholders(pattern: &str) -> Result<FilePattern, PatternError> {
-        FilePattern::parse(pattern.trim_end_matches('/').as_bytes())
-            .map_err(|why| PatternError::Placeholder(why.to_string()))
+        let after = Regex::new(r"(%[0-9]*[aTt])\*")?;
+        let before = Regex::new(r"\*(%[0-9]*[aTt])")?;
+        let pattern = after.replace_all(pattern.trim_end_matches('/'), format!("${{1}}{AFTER_NUMBER}"));
+        let pattern = before.replace_all(&pattern, format!("{BEFORE_NUMBER}${{1}}"));
+        FilePattern::parse(pattern.as_bytes()).map_err(|why| PatternError::Placeholder(why.to_string()))
     }
 
     /// Checks a pattern as typed.
@@ -343,7 +370,7 @@ fn expand_braces(pattern: &str) -> Result<Vec<(String, String)>, PatternError> {
 
 fn parse_component(text: &str) -> Result<PathComponent, PatternError> {
     let any_rank = ANY_RANK.to_string();
-    if !text.contains(['*', '?', '[']) && !text.contains(&any_rank) {
+    if !text.contains(['*', '?', '[', AFTER_NUMBER, BEFORE_NUMBER]) && !text.contains(&any_rank) {
         return Ok(PathComponent::Name(text.to_owned()));
     }
     let mut regex = "(?s)^".to_owned();
@@ -352,6 +379,8 @@ fn parse_component(text: &str) -> Result<PathComponent, PatternError> {
         let (piece, len) = match first {
             _ if rest.starts_with(&any_rank) => (format!("(?<rank{}>[0-9]+)", rest.len()), any_rank.len()),
             '*' => ("(.*)".to_owned(), 1),
+            AFTER_NUMBER => ("((?:[^0-9].*)?)".to_owned(), first.len_utf8()),
+            BEFORE_NUMBER => ("((?:.*[^0-9])?)0*".to_owned(), first.len_utf8()),
             '?' => ("(.)".to_owned(), 1),
             '[' => {
                 let (class, _) = rest[1..].split_once(']').ok_or(PatternError::OpenBracket)?;
@@ -391,6 +420,9 @@ mod tests {
             ("a.*.*", "a.20.03=/20.03"),
             (&format!("a.*.{ANY_RANK}"), "a.20.03=/20@3"),
             ("{b,c,d7/x}", "b=/A d7/x=/C"),
+            (&format!("a.2{AFTER_NUMBER}"), ""),
+            (&format!("a.20{AFTER_NUMBER}"), "a.20.03=/.03"),
+            (&format!("{BEFORE_NUMBER}3"), "a.20.03=/a.20."),
             ("d*/", "d7/sub/y=/7 d7/x=/7"),
             (&absolute, &format!("{absolute}=")),
         ] {
@@ -421,6 +453,11 @@ mod tests {
             let markers: Vec<_> =
                 files.iter().filter(|file| file.is_marker).map(|file| &*file.path).collect();
             assert_eq!(markers.join(" "), wanted);
+        }
+        std::os::unix::fs::symlink("sub", dir.path().join("d7/last")).unwrap();
+        for (marker, wanted) in [("x", "d7/x"), ("last", "d7/last/done")] {
+            let files = FilePatterns::parse(&["d7/s*".to_owned()], Some(marker)).unwrap().list(dir.path());
+            assert_eq!(files.iter().find(|file| file.is_marker).unwrap().path, wanted);
         }
     }
 }

@@ -3,6 +3,7 @@
 
 use super::aside::MovedFiles;
 use super::attempt_link::{AttemptLink, LeaderMessage, RankEnd, StartKind, TestOrder, Vote, WatcherEvent};
+use super::file_starts::FileStarts;
 use super::generations::{GenerationTracker, Verdict};
 use super::glob::FilePatterns;
 use super::held_shells::{HeldShells, ProgramState};
@@ -77,6 +78,7 @@ struct Leader<'a> {
     link: &'a mut AttemptLink,
     patterns: FilePatterns,
     tracker: GenerationTracker,
+    starts: FileStarts,
     writers: WriterSearch,
     store: GenerationStore<'a>,
     note: NoteFile,
@@ -121,6 +123,7 @@ impl<'a> Leader<'a> {
                 .as_ref()
                 .is_some_and(|save| !save.is_from_earlier_job() || !rules.names_checkpoint),
             tracker: GenerationTracker::new(rules, listing, restart.generation.or_else(|| inherited.clone())),
+            starts: FileStarts::default(),
             writers: WriterSearch::new(&setup.cwd),
             store: GenerationStore::new(setup),
             fallback_moves: restart.fallback_moves,
@@ -234,7 +237,11 @@ impl<'a> Leader<'a> {
 
     /// Returns the files that may be open.
     fn list(&mut self) -> Vec<String> {
-        let listing = self.patterns.list(&self.setup.cwd);
+        let mut listing = self.patterns.list(&self.setup.cwd);
+        // The test would take dc's own reads for the program's.
+        if !self.test.watches_reads() {
+            self.starts.find_new_starts(&self.setup.cwd, &mut listing);
+        }
         let may_be_open = self.tracker.on_listing(self.now(), listing);
         if let Some(changed_at) = self.tracker.changed_at() {
             self.changed_at = self.started_at + changed_at;
@@ -333,6 +340,7 @@ impl<'a> Leader<'a> {
             &verdict.unfinished,
             is_final && self.setup.ranks == 1 && !self.setup.has_unseen_writers,
         );
+        note.has_overwritten_save = verdict.has_overwritten_save;
         note.has_saved = is_final && verdict.has_finished_save;
         if self.setup.options.names_checkpoint() {
             note.first_save_ns = match self.note.content().first_save_ns {

@@ -10,6 +10,7 @@ mod attempt_link;
 mod choice;
 mod completeness;
 mod file_history;
+mod file_starts;
 mod generations;
 mod glob;
 mod held_shells;

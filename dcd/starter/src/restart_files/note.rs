@@ -21,6 +21,8 @@ pub struct RestartNote {
     /// The time of the job's first restart file, or 0. A program that is told its file gets no older one, since that is
     /// another job's.
     pub first_save_ns: u64,
+    /// Whether the unfinished files have overwritten an earlier save.
+    pub has_overwritten_save: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,7 +37,7 @@ impl ByteFormat for NoteFormat {}
 
 dc_model::layouts! { NoteFormat;
     struct NotedFile { path, modified_ns }
-    struct RestartNote { unfinished, has_saved, first_save_ns }
+    struct RestartNote { unfinished, has_saved, first_save_ns, has_overwritten_save }
 }
 
 impl RestartNote {

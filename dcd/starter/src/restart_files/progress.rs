@@ -84,7 +84,30 @@ impl<'a> SaveProgress<'a> {
     /// Whether the save has data, is closed, and has no defect.
     pub fn may_be_whole(&self) -> bool {
         let is_open = self.written.iter().any(|written| written.history.is_open);
-        !is_open && self.save.has_bytes() && self.comparison.defect().is_none()
+        !is_open
+            && self.save.has_bytes()
+            && self.comparison.defect().is_none()
+            && !self.is_partly_overwritten()
+    }
+
+    /// Whether the program has begun to overwrite a save, and has yet to write its marker or the file of some rank.
+    fn is_partly_overwritten(&self) -> bool {
+        let replaced = self.written.iter().filter(|written| written.history.replaced_ns.is_some());
+        let Some(newest) = replaced.max_by_key(|written| written.file.stamp.modified_ns) else {
+            return false;
+        };
+        if self.rules.has_marker {
+            return self.save.step.is_some() && !self.written.iter().any(|written| written.file.is_marker);
+        }
+        let Some(replaced_ns) =
+            newest.history.replaced_ns.filter(|_| newest.file.rank.is_some() && self.save.is_plain())
+        else {
+            return false;
+        };
+        // A file that is about as old as the version which another rank has replaced is of that earlier save.
+        let limit_ns = replaced_ns + (newest.file.stamp.modified_ns - replaced_ns) / 8;
+        let mut of_ranks = self.save.files.iter().filter(|file| file.pattern == newest.file.pattern);
+        of_ranks.any(|file| file.stamp.modified_ns < limit_ns)
     }
 
     /// Whether the program has written a file that can be a restart file.
@@ -156,7 +179,11 @@ impl<'a> SaveProgress<'a> {
         if self.rules.is_saved_by_exit {
             return self.is_answer() && defect != Some(Defect::LacksPattern);
         }
-        if defect.is_some() || !self.save.has_bytes() || !self.has_restart_file() && !self.is_answer() {
+        if defect.is_some()
+            || self.is_partly_overwritten()
+            || !self.save.has_bytes()
+            || !self.has_restart_file() && !self.is_answer()
+        {
             return false;
         }
         let is_own_answer = self.is_answer() && self.request.is_some_and(|request| !request.interrupts_save);
@@ -188,14 +215,16 @@ impl<'a> SaveProgress<'a> {
         };
         let is_in_pieces = |written: &WrittenFile<'_>| written.history.is_written_in_pieces;
         let has_piece = self.written.iter().any(|written| is_in_pieces(written) && is_shorter(written));
-        let rewritten =
-            self.written.iter().filter(|written| written.history.writes as usize >= SAVES_WITHOUT_REST);
-        let first_at = rewritten.filter_map(|written| written.history.changed_at).min();
-        match first_at {
-            Some(_) if !has_piece && self.written.len() == 1 => Duration::ZERO,
+        // A save is known to have all its files once the program writes each of them again.
+        let is_repeated =
+            self.written.iter().all(|written| written.history.writes > 1) || self.has_saved_often();
+        let rewritten = self.written.iter().filter(|written| written.history.writes > 1);
+        match rewritten.filter_map(|written| written.history.changed_at).min() {
+            Some(_) if !has_piece && self.written.len() == 1 && self.has_saved_often() => Duration::ZERO,
             // The files may be of two saves. They then rest for less time than lies between them.
-            Some(first_at) if !has_piece && self.has_saved_often() => {
-                (self.changed_at() - first_at).max(SHORT_REST / 4)
+            Some(first_at) if !has_piece && is_repeated => {
+                let least = if self.has_saved_often() { SHORT_REST / 4 } else { SHORT_REST };
+                (self.changed_at() - first_at).max(least)
             }
             _ if self.has_fixed_names()
                 && !self.written.iter().any(|written| is_shorter(written) || is_in_pieces(written)) =>
@@ -221,6 +250,7 @@ impl<'a> SaveProgress<'a> {
         let has_open_file = self.written.iter().any(|written| self.is_open_for_save(written));
         match self.comparison.defect() {
             _ if self.rules.is_saved_by_exit => false,
+            _ if self.is_partly_overwritten() => true,
             Some(Defect::NoMarker) => has_open_file || self.has_large_new_file(),
             None if self.rules.has_marker => {
                 self.written.iter().any(|written| written.file.is_marker && written.history.is_open)
@@ -297,7 +327,9 @@ impl<'a> SaveProgress<'a> {
             self.written.iter().map(|written| written.file.stamp.modified_ns).min().unwrap_or_default();
         self.files_to_follow().into_iter().any(|(next, after_ns)| {
             let is_of_one_save = 2 * after_ns < begun_ns - next.stamp.modified_ns;
-            is_of_one_save && quiet < 2 * duration(after_ns) + SHORT_REST
+            // The user has declared that a save needs a match of each pattern.
+            let is_declared = self.written.iter().all(|written| written.file.pattern != next.pattern);
+            is_of_one_save && (is_declared || quiet < 2 * duration(after_ns) + SHORT_REST)
         })
     }
 
@@ -321,10 +353,16 @@ impl<'a> SaveProgress<'a> {
     pub fn unfinished_files(&self) -> Vec<MatchedFile> {
         let new_files = self.comparison.new_files();
         let new_paths: BTreeSet<&str> = new_files.iter().map(|file| file.path.as_str()).collect();
+        let is_partly_overwritten = self.is_partly_overwritten();
         let mut files = Vec::new();
         for written in &self.written {
             let is_first_save = new_paths.is_empty() && self.last.is_none() && !written.history.is_open;
-            if new_paths.contains(&*written.file.path) || is_first_save || self.is_open_for_save(written) {
+            let is_overwrite = written.history.replaced_ns.is_some() && is_partly_overwritten;
+            if new_paths.contains(&*written.file.path)
+                || is_first_save
+                || is_overwrite
+                || self.is_open_for_save(written)
+            {
                 files.push(written.file.clone());
             }
         }

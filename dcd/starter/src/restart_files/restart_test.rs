@@ -89,6 +89,10 @@ impl RestartTest {
         (escaped(&name).to_string(), step)
     }
 
+    pub fn watches_reads(&self) -> bool {
+        self.reads.is_some()
+    }
+
     pub fn save_interval(&self, setup: &WatcherSetup) -> Option<Duration> {
         if self.stage == TestStage::Off || setup.options.save_by.is_none() {
             return setup.save_interval;

@@ -77,6 +77,7 @@ pub fn prepare_restart(
         listing: &listing,
         stored: stored.as_ref().map(|stored| &stored.generation),
         unfinished: &note.unfinished_paths(&listing),
+        has_overwritten_save: note.has_overwritten_save,
         failed_restart,
         may_begin_again: setup.options.may_begin_again,
     });

@@ -20,6 +20,15 @@ pub struct SaveRules {
     pub numbers_are_parts: bool,
 }
 
+impl SaveRules {
+    /// Does without a marker that is nowhere, not even in a whole save of this job.
+    pub fn drop_unused_marker(&mut self, listing: &[MatchedFile], whole: Option<&Generation>) {
+        if let Some(whole) = whole.filter(|whole| !whole.is_from_earlier_job()) {
+            self.has_marker &= listing.iter().chain(&whole.files).any(|file| file.is_marker);
+        }
+    }
+}
+
 /// A whole save.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Generation {
@@ -54,10 +63,6 @@ impl Generation {
     /// The forms of the numbered entries in the generation's directories.
     pub fn entry_forms(&self) -> BTreeSet<String> {
         self.files.iter().filter_map(MatchedFile::numbered_entry).map(form).collect()
-    }
-
-    pub fn forms(&self) -> BTreeSet<String> {
-        self.files.iter().map(|file| form(&file.path)).collect()
     }
 }
 

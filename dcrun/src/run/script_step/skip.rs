@@ -12,16 +12,23 @@ use crate::run::request::{NewJobRequest, RunOptions, Verbosity};
 use crate::signals::has_received;
 use dc_client::ClusterError;
 use dc_model::cluster::script_run::DoneStep;
+use dc_model::job::StdinOption;
 use dc_model::node::tmpdir::TMPDIR_VARIABLES;
 use dc_sys::hash::hash64;
+use nix::fcntl::{SpliceFFlags, tee};
+use nix::poll::{PollFd, PollFlags, poll};
 use nix::sys::signal::Signal;
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, Read};
+use std::os::fd::AsFd;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use thiserror::Error;
+
+/// How long the writer of a step's standard input gets to finish.
+const PIPE_WRITER_TIMEOUT_MS: u16 = 5000;
 
 #[derive(Debug, Error)]
 pub enum SkipError {
@@ -112,7 +119,16 @@ pub fn decide(
     } else {
         return Ok(SkipDecision::Run);
     };
-    let command = hash64(&without_tmpdir_name(format!("{kernel:?} {:?}", at.cwd).as_bytes(), at));
+    let reads_stdin = job
+        .is_none_or(|job| !matches!(job.options.streams.stdin, StdinOption::Nowhere | StdinOption::File(_)));
+    let Some(piped) = (if reads_stdin { peek_piped_input() } else { Some(Vec::new()) }) else {
+        messages::print_message(
+            "--skip-if-done has no effect: its standard input is a long or slow pipe; use a file",
+        );
+        return Ok(SkipDecision::Run);
+    };
+    let identity = format!("{kernel:?} {:?} {:?} {piped:?}", at.cwd, named_variables(kernel, at));
+    let command = hash64(&without_tmpdir_name(identity.as_bytes(), at));
     let calls = CommandCalls::add(&calls_log, command, &settings(at))?;
     let lines = match &store {
         DoneStepStore::Slurm(record) => record.done_steps(command)?,
@@ -153,6 +169,8 @@ pub fn decide(
     let skipped = "this step is skipped: it has succeeded in an earlier run of the script";
     if done.has_left_temporary_files {
         messages::print_message(&format!("{skipped}; the files that it left in TMPDIR are gone"));
+    } else if is_output_collected() {
+        messages::print_message(&format!("{skipped}; its standard output is not written again"));
     } else if run_options.verbosity > Verbosity::Quiet {
         messages::print_message(skipped);
     }
@@ -203,6 +221,48 @@ impl SkippableStep {
         }
         Ok(())
     }
+}
+
+/// The variables that the command line names as `$NAME` or `${NAME}`. They are arguments in all but form.
+fn named_variables<'a>(kernel: &[OsString], at: &'a ProcessEnv) -> Vec<&'a (OsString, OsString)> {
+    let mut names = Vec::new();
+    for word in kernel {
+        for after_dollar in word.as_bytes().split(|byte| *byte == b'$').skip(1) {
+            let text = after_dollar.strip_prefix(b"{").unwrap_or(after_dollar);
+            names.extend(text.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_').next());
+        }
+    }
+    // These differ from run to run.
+    names.retain(|name| !name.starts_with(b"DC_") && !name.starts_with(b"SLURM") && *name != b"HOSTNAME");
+    let mut variables: Vec<_> = at.vars.iter().filter(|(name, _)| names.contains(&name.as_bytes())).collect();
+    variables.sort();
+    variables
+}
+
+/// The bytes of a pipe or here-document on standard input, which stay in it. `None` if its writer has not finished.
+fn peek_piped_input() -> Option<Vec<u8>> {
+    let stdin = io::stdin();
+    let mut bytes = Vec::new();
+    if !std::fs::metadata("/dev/stdin").is_ok_and(|found| found.file_type().is_fifo()) {
+        return Some(bytes);
+    }
+    // poll(2) reports a hangup whatever events are requested.
+    let mut hangup = [PollFd::new(stdin.as_fd(), PollFlags::empty())];
+    if poll(&mut hangup, PIPE_WRITER_TIMEOUT_MS) != Ok(1) {
+        return None;
+    }
+    let (mut reader, writer) = io::pipe().ok()?;
+    tee(&stdin, &writer, i32::MAX as usize, SpliceFFlags::SPLICE_F_NONBLOCK).ok()?;
+    drop(writer);
+    reader.read_to_end(&mut bytes).ok()?;
+    Some(bytes)
+}
+
+/// Whether standard output is a pipe or a file that the shell has just emptied, and not the script's own.
+fn is_output_collected() -> bool {
+    let Ok(output) = std::fs::metadata("/dev/stdout") else { return false };
+    let is_stderr = std::fs::metadata("/dev/stderr").is_ok_and(|errors| errors.ino() == output.ino());
+    output.file_type().is_fifo() && !is_stderr || output.is_file() && output.len() == 0
 }
 
 fn settings(at: &ProcessEnv) -> Settings {

@@ -17,6 +17,8 @@ use nix::libc::{SIGCONT, SIGSTOP};
 use nix::sys::signal::Signal;
 
 const SIGKILL: u8 = 9;
+/// The restarts of more independent subtasks are counted, and not named one by one.
+const NAMED_RESTARTS_MAX: u32 = 64;
 
 /// An attempt's end as reported by its starter.
 #[derive(Clone, Copy, Debug)]
@@ -193,6 +195,14 @@ impl Reporter {
                 match self.run_options.verbosity {
                     Verbosity::Quiet if !is_urgent => self.held_notices.push(text),
                     _ if dc_starter::is_silence_notice(&text) => self.print(text),
+                    // The numbers in such a notice name the files, so it is like no other.
+                    _ if has_restart_files
+                        && (is_urgent
+                            || self.record.subtasks.len() <= NAMED_RESTARTS_MAX
+                            || self.job.spec().is_gang()) =>
+                    {
+                        self.print(text)
+                    }
                     _ => self.print_once(text),
                 }
             }

@@ -293,6 +293,7 @@ impl Job {
         let made_progress = self.live.record_progress(subtask, end.progress_cells);
         let is_running = self.durable.phase == JobPhase::Running && !self.is_paused;
         let fails_singly = self.spec.options.is_step && self.spec.options.failure.keep_going;
+        let is_torch = self.spec.options.is_torch;
         let Some(gang) = &mut self.gang else { return };
         let count = gang.subtask_count();
         let Some(gang_attempt) =
@@ -308,6 +309,10 @@ impl Job {
             }
         } else if !end.outcome.is_success() && !fails_singly {
             gang_attempt.first_failed.get_or_insert(subtask);
+            // PyTorch's other ranks exit with an error when one is killed, and their nodes may report that first.
+            if is_torch && matches!(end.outcome, Outcome::Signalled(SIGKILL) | Outcome::OutOfMemory) {
+                gang_attempt.first_failed = Some(subtask);
+            }
         }
         // The signal that has ended this rank has reached the others too, or is about to.
         let is_in_grace = match end.outcome {

@@ -43,6 +43,30 @@ fn rank_time_is_divided_among_its_subtasks() {
 }
 
 #[test]
+fn a_killed_rank_of_torch_restarts_the_job_whichever_end_comes_first() {
+    let mut job = Job::new(native_mpi_spec(&[1, 1], 2).with_options(|options| options.is_torch = true));
+    let mut out = Vec::new();
+    job.step(0, JobEvent::Begin, &mut out);
+    let seq = job.durable().seq;
+    job.step(1, JobEvent::Durable { seq }, &mut out);
+    for (subtask, outcome) in [(0, Outcome::Exited(1)), (1, Outcome::Signalled(SIGKILL))] {
+        let ended = JobEvent::Ended {
+            subtask: SubtaskId(subtask),
+            attempt: Attempt(1),
+            outcome,
+            ran_ns: 1,
+            stopped: false,
+            checkpoint: None,
+            progress_cells: 0,
+            result: None,
+        };
+        job.step(2, ended, &mut out);
+    }
+    assert_eq!(job.durable().subtasks[1].last_outcome, Some(Outcome::Signalled(SIGKILL)));
+    assert_eq!(job.durable().phase, JobPhase::Running);
+}
+
+#[test]
 fn equal_counts_assign_one_subtask_per_rank() {
     assert_eq!(assign_to_ranks(&needs(&[1, 9, 5]), 3), [ids(&[0]), ids(&[1]), ids(&[2])]);
 }

@@ -52,6 +52,20 @@ fn kills_in_a_row_never_lead_to_older_files() {
 }
 
 #[test]
+fn a_file_that_gets_longer_with_each_save_is_stored_and_each_restart_is_named() {
+    let test_dir = with_program(
+        "[ $DC_ATTEMPT != 3 ] || exit 0; [ $DC_ATTEMPT != 2 ] || { echo last >ck.1.9; kill -9 $$; }
+        echo other >ck.11.5; step=0
+        until find $DC_SPOOL/ckpt -name '*1.ckpt' ! -name '.*' 2>/dev/null | grep -q .; do
+            step=$((step + 1)); seq $step -1 1 >ck.1.1; sleep 0.3
+        done; kill -9 $$",
+    );
+    test_dir.write_script("tasks", "[ $DC_SUBTASK = 0 ] || exec ./program");
+    let dcrun = test_dir.dcrun("-n 2 --oversubscribe --mpi=none --checkpoint-files ck.%T* ./tasks");
+    let _ = dcrun.run().assert_status(0).assert_stderr(&["goes on from ck.1.1", "goes on from ck.1.9"]);
+}
+
+#[test]
 fn saves_without_their_marker_move_aside_and_stay() {
     let test_dir = with_program(
         "echo from $(newest); [ $DC_ATTEMPT != 3 ] || exit 0

@@ -145,6 +145,19 @@ fn finished_steps_are_skipped_in_later_runs_of_the_same_job() {
 }
 
 #[test]
+fn a_step_with_another_named_variable_or_piped_input_is_not_skipped() {
+    let site = start(1);
+    let steps = r#"RUN=${SLURM_RESTART_COUNT:-0}
+        T=$RUN dcrun --skip-if-done -n 1 sh -c 'echo variable$T >>ran'
+        echo pipe$RUN | dcrun --skip-if-done -n 1 sh -c 'cat >>ran'
+        echo same | dcrun -q --skip-if-done -n 1 tee -a ran >copy"#;
+    let job = sbatch(&site, "", &format!("{steps}\n{REQUEUE_ONCE}"));
+    assert_eq!(site.accounting(&job, "state"), "completed");
+    assert_eq!(site.lines("ran").join(" "), "variable0 pipe0 same variable1 pipe1");
+    assert!(output(&site).contains("its standard output is not written again"), "{}", output(&site));
+}
+
+#[test]
 fn array_tasks_and_resumed_scripts_skip_their_own_steps() {
     let site = start(1);
     let step = "dcrun --skip-if-done -n 1 sh -c 'echo >>prepared'";
