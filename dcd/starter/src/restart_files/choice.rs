@@ -67,6 +67,8 @@ pub fn choose_restart(facts: RestartFacts<'_>) -> RestartChoice {
         keep_known_names(&mut saves, facts.stored);
     }
     if let Some(stored) = facts.stored {
+        let made_ns = stored.made_ns(facts.rules);
+        saves.retain(|save| save.step.is_none() || Some(save.made_ns()) >= made_ns);
         let stored = StoredIndex::new(stored);
         saves.retain(|save| stored.is_older_than(save));
     }
@@ -152,7 +154,7 @@ fn fall_back(facts: RestartFacts<'_>, newer: &[Save<'_>]) -> Option<RestartChoic
 }
 
 /// A program that is told its file gets none with another extension than those that it has used, such as a log or a
-/// temporary file.
+/// temporary file, and no copy of a directory under another kind of name.
 fn keep_known_names(saves: &mut Vec<Save<'_>>, stored: Option<&Generation>) {
     let extension = |file: &MatchedFile| match Path::new(&form(&file.path)).extension() {
         Some(extension) if !extension.as_encoded_bytes().contains(&b'#') => extension.to_owned(),
@@ -162,10 +164,16 @@ fn keep_known_names(saves: &mut Vec<Save<'_>>, stored: Option<&Generation>) {
     let own_stored = stored.filter(|stored| !stored.is_from_earlier_job());
     let extensions: BTreeSet<OsString> =
         own_stored.iter().flat_map(|stored| &stored.files).map(extension).collect();
+    let directories: BTreeSet<String> =
+        own_stored.iter().flat_map(|stored| &stored.files).map(|file| form(&file.matched)).collect();
     saves.retain(|save| {
         let is_known = |file: &&MatchedFile| match own_stored {
             _ if file.is_named || file.is_empty_directory => true,
-            Some(_) => extensions.contains(&extension(file)) || file.path != file.matched,
+            Some(_) if file.path != file.matched && file.has_numbered_match() => {
+                directories.contains(&form(&file.matched))
+            }
+            Some(_) if file.path != file.matched => !has_steps,
+            Some(_) => extensions.contains(&extension(file)),
             None => save.step.is_some() || !has_steps,
         };
         save.files.iter().any(is_known)

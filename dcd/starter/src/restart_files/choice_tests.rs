@@ -74,6 +74,9 @@ fn files_that_were_not_stored_are_used() {
         ("s.%t ranks=2 told", "s.0 s.1 stored s.1 s.0", "own s.0,s.1"),
         ("d done=end", "d/a d/log=1 d/end stored d/log=2", "own d"),
         ("c* done=typo", "c1/a c2/a", "own c2"),
+        ("c* told", "c1/a c1/b c2/a c2/b stored c1/eval c1-copy/a c-best/a", "own c2"),
+        ("s.%t done=end.%t ranks=2", "s.0 end.0 s.1 end.1 stored s.0 end.0 s.1 end.1", "own s.0,s.1"),
+        ("d done=end", "d/a=2 d/log=9 d/end stored d/log=20", "own d"),
         ("c* done=typo", "c1/a stored c2/a", "own c2"),
         ("c-* told", "c-6d7f.pt stored c-4a24b.pt", "own c-4a24b.pt"),
     ]);

@@ -177,11 +177,22 @@ impl<'a> SaveComparison<'a> {
             written.extend(self.save.files.iter().filter(|file| self.begins_save(file, has_new_marker)));
         }
         written.retain(|file| !file.is_marker && !self.is_unchanged(file));
+        let mut newest_by_rank: BTreeMap<Option<u32>, i128> = BTreeMap::new();
+        for file in &written {
+            let newest_ns = newest_by_rank.entry(file.rank).or_insert(i128::MIN);
+            *newest_ns = file.stamp.modified_ns.max(*newest_ns);
+        }
+        let written_ns = newest_time(written.iter().copied());
         if !written.is_empty() {
             // The clock of files is coarse, so an old marker can have the time of the next save's first file.
-            let written_ns = newest_time(written);
-            markers.retain(|marker| marker.stamp.modified_ns >= written_ns && !self.is_unchanged(marker));
+            markers.retain(|marker| !self.is_unchanged(marker));
         }
+        // The marker of a rank follows that rank's files, and the last marker follows all.
+        let last_marker_ns = newest_time(markers.iter().copied());
+        markers.retain(|marker| match newest_by_rank.get(&marker.marker_rank) {
+            Some(own_ns) if marker.marker_rank.is_some() => marker.stamp.modified_ns >= *own_ns,
+            _ => last_marker_ns >= written_ns,
+        });
         self.are_markers_complete(&markers)
     }
 
@@ -192,11 +203,7 @@ impl<'a> SaveComparison<'a> {
             return false;
         }
         let has_grown = Some(file.stamp.len) > self.earlier_len(file);
-        match has_new_marker {
-            _ if file.is_named => true,
-            true => self.is_large(file) && !has_grown,
-            false => self.is_large(file) || !has_grown,
-        }
+        file.is_named || !has_grown && (self.is_large(file) || !has_new_marker)
     }
 
     /// Whether a file had, in the earlier save, at least half the length of the largest.

@@ -40,18 +40,18 @@ pub struct GenerationTracker {
     /// The forms of the names in this attempt's generations, without logs.
     known_forms: BTreeSet<String>,
     request: Option<SaveRequest>,
-    /// Whether the job has a marker, and it has never been seen.
-    awaits_first_marker: bool,
+    /// Whether the user has named a marker. The rules have none while the program does not write it.
+    has_declared_marker: bool,
 }
 
 impl GenerationTracker {
     /// `listing` has the files from before the attempt, and `last` is the save that it goes on from.
     pub fn new(mut rules: SaveRules, listing: Vec<MatchedFile>, last: Option<Generation>) -> Self {
         let history = |file: &MatchedFile| FileHistory { stamp: file.stamp, ..FileHistory::default() };
-        let awaits_first_marker = rules.has_marker && !listing.iter().any(|file| file.is_marker);
+        let has_declared_marker = rules.has_marker;
         rules.drop_unused_marker(&listing, last.as_ref());
         Self {
-            awaits_first_marker,
+            has_declared_marker,
             files: listing.iter().map(|file| (file.path.clone(), history(file))).collect(),
             rules,
             listing,
@@ -74,6 +74,7 @@ impl GenerationTracker {
             let mut history = before.remove(&file.path).unwrap_or_default();
             let was_finished = history.changed_at.is_some() && !history.is_open;
             let has_changed = history.on_listed(file, now);
+            self.rules.has_marker |= has_changed && file.is_marker;
             if has_changed && was_finished && history.begun_at == now && file.path == file.matched {
                 overwritten.insert(file.path.clone());
             }
@@ -83,10 +84,6 @@ impl GenerationTracker {
             self.files.insert(file.path.clone(), history);
         }
         self.find_numbered_parts(&overwritten, &listing);
-        if self.awaits_first_marker && listing.iter().any(|file| file.is_marker) {
-            self.awaits_first_marker = false;
-            self.rules.has_marker = true;
-        }
         self.listing = listing;
         may_be_open
     }
@@ -129,7 +126,7 @@ impl GenerationTracker {
 
     /// Whether the program has saved several times without its marker, so that dc does without that.
     pub fn lacks_marker(&self) -> bool {
-        self.awaits_first_marker && !self.rules.has_marker
+        self.has_declared_marker && !self.rules.has_marker
     }
 
     /// Judges the last listing. With `exit`, that was made after the program's end.
@@ -138,8 +135,10 @@ impl GenerationTracker {
             return Verdict::default();
         }
         self.find_logs();
-        if self.awaits_first_marker && self.rules.has_marker {
-            self.rules.has_marker = !self.has_saved_often();
+        let has_new_marker =
+            self.listing.iter().any(|file| file.is_marker && self.files[&file.path].is_fresh());
+        if self.rules.has_marker && !has_new_marker {
+            self.rules.has_marker = !self.has_saved_without_marker();
         }
         let saves = self.fresh_saves();
         let Some(newest) = saves.first() else { return Verdict::default() };
@@ -189,10 +188,16 @@ impl GenerationTracker {
         !self.rules.names_checkpoint && save.is_plain() && !save.files.iter().any(|file| file.is_marker)
     }
 
-    fn has_saved_often(&self) -> bool {
+    /// Whether the program has finished a save without a marker. Numbered directories may be the parts of one save, so
+    /// they count only if there is no marker anywhere.
+    fn has_saved_without_marker(&self) -> bool {
         let saves = self.fresh_saves();
-        let apart = saves.iter().filter(|save| !self.may_be_part(save));
-        apart.count() > 1 || saves.first().is_some_and(|save| self.progress(save).has_saved_often())
+        let Some(newest) = saves.first() else { return false };
+        let has_no_marker = |save: &&Save<'_>| !save.files.iter().any(|file| file.is_marker);
+        let apart = saves.iter().filter(has_no_marker).filter(|save| !self.may_be_part(save));
+        let progress = self.progress(newest);
+        let has_any_marker = self.listing.iter().any(|file| file.is_marker);
+        apart.count() > 1 || progress.has_overwritten_often() || !has_any_marker && progress.has_saved_often()
     }
 
     /// Finds the logs, and leaves the open ones out of the listing.
@@ -249,7 +254,10 @@ impl GenerationTracker {
         let is_written =
             |file: &&MatchedFile| self.files[&file.path].is_fresh() && !self.logs.contains(&file.path);
         let mut saves = find_saves(&self.listing, &self.rules);
-        saves.retain(|save| save.files.iter().any(is_written));
+        let last_made_ns = self.last.as_ref().and_then(|last| last.made_ns(&self.rules));
+        saves.retain(|save| {
+            save.files.iter().any(is_written) && (save.step.is_none() || Some(save.made_ns()) >= last_made_ns)
+        });
         saves
     }
 

@@ -199,8 +199,19 @@ fn saves_that_follow_each_other_within_the_rest_are_stored_from_the_second() {
 }
 
 #[test]
+fn a_file_that_is_added_to_an_old_save_makes_no_generation() {
+    assert_eq!(stored("c*", "0:c1/a 0:c1/b 5000:c2/a 5000:c2/b 9000:c1/eval").len(), 2);
+}
+
+#[test]
+fn a_marker_that_is_no_longer_written_is_done_without() {
+    let player = Player::play("s done=end", "0:s 0:end 3000:s 6000:s 9000:s", 12_000);
+    assert!(player.tracker.lacks_marker() && player.stored.len() == 2, "{:?}", player.stored);
+}
+
+#[test]
 fn an_old_marker_or_the_match_of_one_pattern_is_no_new_save() {
-    assert_eq!(unfinished("c* done=end", "0:c3/a 0:c3/b 50:c3/end 5000:c3/a=90", 9000, ""), "c3/a");
+    assert_eq!(unfinished("c* done=end", "0:c3/a 0:c3/b 0:c3/end 5000:c3/a=90", 9000, ""), "c3/a");
     assert_eq!(unfinished("model optimizer", "0:model 0:optimizer 5000:model", 9000, ""), "model");
 }
 

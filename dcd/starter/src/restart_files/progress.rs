@@ -97,7 +97,8 @@ impl<'a> SaveProgress<'a> {
             return false;
         };
         if self.rules.has_marker {
-            return self.save.step.is_some() && !self.written.iter().any(|written| written.file.is_marker);
+            let is_of_save = self.save.step.is_some() || self.comparison.is_large(newest.file);
+            return is_of_save && !self.written.iter().any(|written| written.file.is_marker);
         }
         let Some(replaced_ns) =
             newest.history.replaced_ns.filter(|_| newest.file.rank.is_some() && self.save.is_plain())
@@ -125,14 +126,24 @@ impl<'a> SaveProgress<'a> {
         self.save.is_plain() && self.save.files.iter().all(is_fixed)
     }
 
+    /// Whether the program has overwritten a large file several times since the last generation.
+    pub fn has_overwritten_often(&self) -> bool {
+        self.written.iter().any(|WrittenFile { file, history, .. }| {
+            history.writes as usize >= SAVES_WITHOUT_REST && self.comparison.is_large(file)
+        })
+    }
+
     /// Whether the program has saved several times since the last generation, in place or into numbered directories.
     pub fn has_saved_often(&self) -> bool {
+        if self.has_overwritten_often() {
+            return true;
+        }
         let mut directories: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
-        for WrittenFile { file, history, .. } in &self.written {
-            if history.writes as usize >= SAVES_WITHOUT_REST && self.comparison.is_large(file) {
-                return true;
-            }
-            if let Some(directory) = file.numbered_directory() {
+        for WrittenFile { file, .. } in &self.written {
+            if let Some(directory) = file.numbered_directory()
+                && self.save.step.is_none()
+                && !self.comparison.is_overwritten(file)
+            {
                 directories.entry(form(directory)).or_default().insert(directory);
             }
         }
@@ -253,7 +264,10 @@ impl<'a> SaveProgress<'a> {
             _ if self.is_partly_overwritten() => true,
             Some(Defect::NoMarker) => has_open_file || self.has_large_new_file(),
             None if self.rules.has_marker => {
-                self.written.iter().any(|written| written.file.is_marker && written.history.is_open)
+                let has_new_marker = self.written.iter().any(|written| written.file.is_marker);
+                let is_marker_open =
+                    self.written.iter().any(|written| written.file.is_marker && written.history.is_open);
+                is_marker_open || has_open_file && !has_new_marker && self.save.step.is_none()
             }
             _ if has_open_file => true,
             Some(_) => self.last.is_some() || now < self.changed_at() + REST,

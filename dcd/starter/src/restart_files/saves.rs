@@ -1,5 +1,6 @@
 //! Decides by their names which restart files belong to one save. No I/O.
 
+use super::file_history::REST;
 use super::glob::MatchedFile;
 use super::numbers::{self, form};
 use std::cmp::Reverse;
@@ -21,11 +22,12 @@ pub struct SaveRules {
 }
 
 impl SaveRules {
-    /// Does without a marker that is nowhere, not even in a whole save of this job.
+    /// Does without a marker that the program did not write for the last whole save of this job, nor since.
     pub fn drop_unused_marker(&mut self, listing: &[MatchedFile], whole: Option<&Generation>) {
-        if let Some(whole) = whole.filter(|whole| !whole.is_from_earlier_job()) {
-            self.has_marker &= listing.iter().chain(&whole.files).any(|file| file.is_marker);
-        }
+        let Some(whole) = whole.filter(|whole| !whole.is_from_earlier_job()) else { return };
+        let marker_ns = newest_time(listing.iter().chain(&whole.files).filter(|file| file.is_marker));
+        let named_ns = newest_time(whole.files.iter().filter(|file| file.is_named && file.pattern == 0));
+        self.has_marker &= marker_ns > i128::MIN && marker_ns + REST.as_nanos() as i128 >= named_ns;
     }
 }
 
@@ -56,6 +58,12 @@ impl Generation {
         newest_time(&self.files)
     }
 
+    /// When the program made this save, if it is one of this job's.
+    pub fn made_ns(&self, rules: &SaveRules) -> Option<i128> {
+        let saves = find_saves(&self.files, rules);
+        saves.first().filter(|_| !self.is_from_earlier_job()).map(Save::made_ns)
+    }
+
     pub fn by_path(&self) -> BTreeMap<&str, &MatchedFile> {
         self.files.iter().map(|file| (file.path.as_str(), file)).collect()
     }
@@ -80,6 +88,16 @@ pub struct Save<'a> {
 impl<'a> Save<'a> {
     pub fn modified_ns(&self) -> i128 {
         newest_time(self.files.iter().copied())
+    }
+
+    /// When the program made the save. A file that is added to an old one, such as an evaluation, does not make it new.
+    pub fn made_ns(&self) -> i128 {
+        if self.step.is_none() || self.files.is_empty() {
+            return self.modified_ns();
+        }
+        let mut times: Vec<i128> = self.files.iter().map(|file| file.stamp.modified_ns).collect();
+        times.sort_unstable();
+        times[(times.len() - 1) / 2]
     }
 
     pub fn all_files(&self) -> impl Iterator<Item = &'a MatchedFile> + '_ {
@@ -168,7 +186,7 @@ pub fn find_saves<'a>(files: &'a [MatchedFile], rules: &SaveRules) -> Vec<Save<'
         }
     }
     let mut saves: Vec<Save<'a>> = saves.into_values().rev().collect();
-    saves.sort_by_key(|save| Reverse(save.modified_ns()));
+    saves.sort_by_cached_key(|save| Reverse(save.made_ns()));
     if rules.is_saved_by_exit && !saves.is_empty() {
         return vec![Save { files: files.iter().collect(), ..Save::default() }];
     }

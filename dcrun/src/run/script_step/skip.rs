@@ -127,7 +127,8 @@ pub fn decide(
         );
         return Ok(SkipDecision::Run);
     };
-    let identity = format!("{kernel:?} {:?} {:?} {piped:?}", at.cwd, named_variables(kernel, at));
+    let variables = named_variables(kernel, at);
+    let identity = format!("{kernel:?} {:?} {variables:?} {piped:?} {:?}", at.cwd, output_options());
     let command = hash64(&without_tmpdir_name(identity.as_bytes(), at));
     let calls = CommandCalls::add(&calls_log, command, &settings(at))?;
     let lines = match &store {
@@ -237,6 +238,21 @@ fn named_variables<'a>(kernel: &[OsString], at: &'a ProcessEnv) -> Vec<&'a (OsSt
     let mut variables: Vec<_> = at.vars.iter().filter(|(name, _)| names.contains(&name.as_bytes())).collect();
     variables.sort();
     variables
+}
+
+/// dcrun's `-o` and `-e` with their files, as typed.
+fn output_options() -> Vec<OsString> {
+    let words: Vec<OsString> = std::env::args_os().collect();
+    let mut options = Vec::new();
+    for (at, word) in words.iter().enumerate() {
+        let bytes = word.as_bytes();
+        if matches!(bytes, b"-o" | b"-e" | b"--output" | b"--error") {
+            options.extend(words.get(at + 1).cloned());
+        } else if ["-o", "--output=", "--error="].iter().any(|name| bytes.starts_with(name.as_bytes())) {
+            options.push(word.clone());
+        }
+    }
+    options
 }
 
 /// The bytes of a pipe or here-document on standard input, which stay in it. `None` if its writer has not finished.

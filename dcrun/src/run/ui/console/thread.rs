@@ -29,6 +29,8 @@ pub struct ConsoleThread<F> {
     streams: ConsoleStreams,
     style: ProgressDisplay,
     bar: Option<TerminalProgressBar>,
+    /// The subtasks and cells that were done at the last progress line.
+    shown_work: Option<(u64, u64)>,
     events: EventSink,
     started_at: Instant,
     /// Whether messages have timestamps, because they go to a file or a mail and are read later.
@@ -51,6 +53,7 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
             streams: ConsoleStreams::new(out, err, setup.label.map(label::label_width)),
             style: setup.style,
             bar: None,
+            shown_work: None,
             events: setup.events,
             started_at: setup.started_at,
             has_timestamps: !super::can_draw_progress_bar(),
@@ -149,7 +152,13 @@ impl<F: Fn(ConsoleEvent)> ConsoleThread<F> {
     fn show_progress(&mut self, progress: &JobProgress) {
         match (self.style, &self.bar) {
             (ProgressDisplay::None, _) => {}
-            (ProgressDisplay::Lines, _) => self.print_message(&progress.progress_line()),
+            (ProgressDisplay::Lines, _) => {
+                // In a script a line without new work would make a hung step look alive to the script's `--stall`.
+                let work = (progress.done, progress.cells_done);
+                if self.shown_work.replace(work) != Some(work) || !dc_cli::slurm::is_in_dc_job() {
+                    self.print_message(&progress.progress_line());
+                }
+            }
             (ProgressDisplay::Bar, Some(bar)) => bar.update(progress),
             (ProgressDisplay::Bar, None) => {
                 // An open line on the terminal must be ended before the bar is drawn below it.

@@ -150,10 +150,11 @@ fn a_step_with_another_named_variable_or_piped_input_is_not_skipped() {
     let steps = r#"RUN=${SLURM_RESTART_COUNT:-0}
         T=$RUN dcrun --skip-if-done -n 1 sh -c 'echo variable$T >>ran'
         echo pipe$RUN | dcrun --skip-if-done -n 1 sh -c 'cat >>ran'
+        dcrun --skip-if-done -n 1 -o out.$RUN sh -c 'echo output >>ran'
         echo same | dcrun -q --skip-if-done -n 1 tee -a ran >copy"#;
     let job = sbatch(&site, "", &format!("{steps}\n{REQUEUE_ONCE}"));
     assert_eq!(site.accounting(&job, "state"), "completed");
-    assert_eq!(site.lines("ran").join(" "), "variable0 pipe0 same variable1 pipe1");
+    assert_eq!(site.lines("ran").join(" "), "variable0 pipe0 output same variable1 pipe1 output");
     assert!(output(&site).contains("its standard output is not written again"), "{}", output(&site));
 }
 
