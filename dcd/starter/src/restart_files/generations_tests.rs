@@ -179,6 +179,7 @@ fn a_log_that_is_closed_after_each_line_keeps_no_save_from_resting() {
 fn a_kill_in_a_save_is_told_from_one_after_it() {
     assert_eq!(unfinished("state", "0:state 5000:state=90+", 6000, ""), "state");
     assert_eq!(unfinished("state", "0:state", 6000, "state=40"), "state");
+    assert_eq!(unfinished("state", "0:state", 500, "state=0"), "state");
     assert_eq!(unfinished("state", "0:state", 6000, "state=90"), "");
     assert_eq!(unfinished("state", "0:state 5000:state=40+", 6000, "state=97"), "");
     assert_eq!(unfinished("state", "0:state 5000:state=40", 5500, ""), "");

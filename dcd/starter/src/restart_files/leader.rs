@@ -19,13 +19,14 @@ use super::watches::{asks_to_terminate, exit_time_after_save};
 use super::writers::WriterSearch;
 use dc_spool::checkpoint::StoredFiles;
 use dc_sys::files::escaped;
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// The least and the most time between two listings. It grows while no file changes.
 const LISTING_INTERVALS: [Duration; 2] = [Duration::from_millis(50), Duration::from_secs(1)];
 /// The time between two listings while a save is being written. The last one before a failure tells what was open.
 const INTERVAL_DURING_SAVE: Duration = Duration::from_millis(10);
-/// Listings and searches for writers take at most one part in so many of the time.
+/// Listings, and searches for writers, each take at most one part in so many of the time.
 const COST_RATIO: u32 = 10;
 
 /// Runs the leader to the attempt's end. Returns whether a restart would find restart files.
@@ -80,6 +81,11 @@ struct Leader<'a> {
     tracker: GenerationTracker,
     starts: FileStarts,
     writers: WriterSearch,
+    /// The files whose writers the next search looks for.
+    unsearched: BTreeSet<String>,
+    next_search_at: Instant,
+    /// How long the search in this round has taken.
+    search_time: Duration,
     store: GenerationStore<'a>,
     note: NoteFile,
     test: RestartTest,
@@ -125,6 +131,9 @@ impl<'a> Leader<'a> {
             tracker: GenerationTracker::new(rules, listing, restart.generation.or_else(|| inherited.clone())),
             starts: FileStarts::default(),
             writers: WriterSearch::new(&setup.cwd),
+            unsearched: BTreeSet::new(),
+            next_search_at: now,
+            search_time: Duration::ZERO,
             store: GenerationStore::new(setup),
             fallback_moves: restart.fallback_moves,
             step: setup.origin_step(),
@@ -194,7 +203,7 @@ impl<'a> Leader<'a> {
             let is_running = self.look(states.contains(&ProgramState::Exited));
             self.release_shells(states);
             let mut verdict = self.tracker.judge(self.now(), None);
-            cost = begun.elapsed();
+            cost = begun.elapsed().saturating_sub(std::mem::take(&mut self.search_time));
             if let Some(generation) = verdict.whole.take().filter(|_| is_running) {
                 if self.store_generation(generation, false)? == StoreOutcome::Failed {
                     cost = begun.elapsed().max(LISTING_INTERVALS[0]);
@@ -208,17 +217,27 @@ impl<'a> Leader<'a> {
         }
     }
 
-    /// Lists the files and searches for their writers. Returns whether all ranks of this node ran meanwhile.
+    /// Lists the files and searches for their writers. Returns whether that search has covered all changes, and all
+    /// ranks of this node ran meanwhile.
     fn look(&mut self, has_program_exited: bool) -> bool {
         self.note_request();
         if self.setup.options.is_saved_by_exit && !has_program_exited {
             return true;
         }
         let may_be_open = self.list();
-        if may_be_open.is_empty() {
+        self.unsearched.extend(may_be_open);
+        if self.unsearched.is_empty() {
             return self.link.are_ranks_running();
         }
+        // A search of all processes is slow on a busy node. Listings go on meanwhile, so that they miss no save.
+        let begun = Instant::now();
+        if begun < self.next_search_at {
+            return false;
+        }
+        let may_be_open = Vec::from_iter(std::mem::take(&mut self.unsearched));
         let open = self.writers.find_open(&may_be_open);
+        self.search_time = begun.elapsed();
+        self.next_search_at = begun + self.search_time * COST_RATIO;
         let is_running = self.link.are_ranks_running();
         let searched = if is_running { may_be_open } else { open.iter().cloned().collect() };
         self.tracker.on_searched(

@@ -43,6 +43,13 @@ pub struct WrittenFile<'a> {
     pub is_known: bool,
 }
 
+impl WrittenFile<'_> {
+    /// Whether a named file had data earlier in this attempt, stored or not, and has none.
+    fn is_emptied(&self) -> bool {
+        self.file.is_named && self.file.stamp.len == 0 && self.history.replaced_ns.is_some()
+    }
+}
+
 #[derive(Debug)]
 pub struct SaveProgress<'a> {
     rules: &'a SaveRules,
@@ -269,7 +276,7 @@ impl<'a> SaveProgress<'a> {
                     self.written.iter().any(|written| written.file.is_marker && written.history.is_open);
                 is_marker_open || has_open_file && !has_new_marker && self.save.step.is_none()
             }
-            _ if has_open_file => true,
+            _ if has_open_file || self.written.iter().any(WrittenFile::is_emptied) => true,
             Some(_) => self.last.is_some() || now < self.changed_at() + REST,
             None => self.is_incomplete(now),
         }
@@ -374,6 +381,7 @@ impl<'a> SaveProgress<'a> {
             let is_overwrite = written.history.replaced_ns.is_some() && is_partly_overwritten;
             if new_paths.contains(&*written.file.path)
                 || is_first_save
+                || written.is_emptied()
                 || is_overwrite
                 || self.is_open_for_save(written)
             {

@@ -81,6 +81,13 @@ fn saves_without_their_marker_move_aside_and_stay() {
 }
 
 #[test]
+fn a_task_has_no_file_of_one_with_a_longer_number() {
+    let test_dir = with_program("[ $DC_ATTEMPT = 1 ] || exit 0; echo 1 >ck.0.1; echo 2 >ck.01.2; kill -9 $$");
+    let done = test_dir.dcrun("--checkpoint-files ck.%T* ./program").run().assert_status(0);
+    let _ = done.assert_stderr(&["goes on from ck.0.1"]);
+}
+
+#[test]
 fn a_restart_that_fails_on_the_programs_files_gets_the_stored_ones() {
     let test_dir = with_program(
         "[ $DC_ATTEMPT = 1 ] || { grep -x good state; exit; }
