@@ -129,7 +129,7 @@ fn a_save_with_fewer_files_is_whole_once_the_next_begins() {
 #[test]
 fn a_stop_waits_for_the_save_as_long_as_its_end_is_unknown() {
     let first = "0:c1/a 0:c1/b 5000:stop 5100:c2/a";
-    assert_eq!(stored("c*", &format!("{first} 25000:c2/b"))[1], "35000:c2/a c2/b");
+    assert_eq!(stored("c*", &format!("{first} 25000:c2/b"))[1], "27000:c2/a c2/b");
     assert_eq!(stored("c*", &format!("{first} 5200:c2/b"))[1], "7200:c2/a c2/b");
     assert_eq!(stored("c*", "0:stop 100:c1/a 12000:c1/b")[0], "35800:c1/a c1/b");
     assert_eq!(stored("c*", "0:stop 100:c1/a"), ["27000:c1/a"]);

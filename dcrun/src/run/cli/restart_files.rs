@@ -70,12 +70,6 @@ impl RestartFileArgs {
         }
         options.restart_command = self.restart_with.clone().or(options.restart_command);
         options.save_by = self.save_by.as_deref().map(parse_save_method).transpose()?.or(options.save_by);
-        // A file by which a program is asked to stop would stop its next run too.
-        if let Some(file) = self.save_by.as_deref().and_then(|command| command.strip_prefix("touch "))
-            && file.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_./".contains(&byte))
-        {
-            options.request_file = Some(file.to_owned());
-        }
         Ok(Some(Box::new(options)))
     }
 }

@@ -51,7 +51,7 @@ fn all_nodes_reboot_under_a_full_queue_and_no_checkpoint_is_lost() {
         return;
     };
     fs::copy(linked_fixture("yielding"), cluster.net.shared_dir().join("kernel")).unwrap();
-    let commands = ["dcrun --detach --restarts 0 -n 1 ./kernel", "dcbatch --wrap ./kernel"];
+    let commands = ["dcrun --detach --restarts 0 -n 1 ./kernel", "dcbatch --requeue --wrap ./kernel"];
     for job in 0..8 {
         sh(&cluster, &format!("NOTE_STEPS=1 NOTES=$PWD/notes-{job} {}", commands[job % 2]));
     }

@@ -163,16 +163,6 @@ fn a_save_at_the_stop_signal_is_stored() {
 }
 
 #[test]
-fn a_file_that_asks_for_a_stop_does_not_stop_the_restart() {
-    let test_dir = with_program(
-        "[ $DC_ATTEMPT = 1 ] || { [ -e STOP ] || echo done; exit 0; }
-        until [ -e STOP ]; do sleep 0.02; done; echo 1 >state",
-    );
-    let dcrun = test_dir.dcrun("--checkpoint-files state --save-by").arg("touch STOP").arg("./program");
-    assert_eq!(dcrun.env("DC_CHECKPOINT_INTERVAL", "1").run().assert_status(0).stdout_text(), "done\n");
-}
-
-#[test]
 fn the_stop_signal_waits_for_a_save_that_is_being_written() {
     let test_dir = with_program(
         "mkdir save-1; echo 1 >save-1/model; until [ -e stopping ]; do sleep 0.02; done
