@@ -32,6 +32,8 @@ LAYOUTS = {
     "one directory": ("out", "out/shard{part}"),
 }
 MARKER = "finished"
+# dc writes its note under a temporary name first.
+FILES_OF_DC = (".dc-", ".tmp-")
 
 
 @dataclass(frozen=True)
@@ -97,7 +99,7 @@ def record(event: str, **fields: object) -> None:
 
 def contents() -> list[str]:
     """The first line and the length of each file that the program has written, under whatever name it has."""
-    files = [path for path in Path().rglob("*") if path.is_file() and not path.name.startswith(".dc-")]
+    files = [path for path in Path().rglob("*") if not path.name.startswith(FILES_OF_DC) and path.is_file()]
     return [f"{path.read_text()[:24]!r} {path.stat().st_size}" for path in files]
 
 
