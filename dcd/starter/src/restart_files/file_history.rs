@@ -29,8 +29,10 @@ pub struct FileHistory {
     pub was_seen_closed: bool,
     /// Whether the file has changed again, after a rest or without growing, while it stayed open.
     pub is_held_open: bool,
-    /// Whether the file was closed and soon made longer, so that being closed says nothing of it.
+    /// Whether the file was soon made longer without being known to be open, so that being closed says nothing of it.
     pub is_written_in_pieces: bool,
+    /// Whether a search has found the file closed between two such pieces. A busy node may have no search in that time.
+    pub was_closed_between_pieces: bool,
 }
 
 impl FileHistory {
@@ -57,6 +59,7 @@ impl FileHistory {
             self.is_held_open |= has_rested || stamp.len == self.stamp.len;
         } else if has_grown && !has_rested {
             self.is_written_in_pieces = true;
+            self.was_closed_between_pieces |= self.was_searched;
         } else {
             self.begun_at = now;
             if self.stamp.len > 0 && !has_grown {

@@ -102,6 +102,16 @@ fn a_marker_makes_a_save_whole_at_once_and_nothing_else_does() {
 }
 
 #[test]
+fn a_slightly_shorter_file_is_cut_only_if_it_was_found_closed_between_pieces() {
+    assert_eq!(unfinished("c*", "0:c1/a 5000:c2/a=40", 5000, "c2/a=97"), "c2/a");
+
+    let mut player = Player::play("c*", "0:c1/a", 5000);
+    player.act("c2/a=40+");
+    player.tracker.on_listing(player.now, player.files.list());
+    assert_eq!(paths(&player.end("c2/a=97", None).unfinished), "");
+}
+
+#[test]
 fn a_marker_that_never_appears_is_done_without() {
     let player = Player::play("c* done=typo", "0:c1/a 3000:c2/a", 9000);
     assert!(player.tracker.lacks_marker());

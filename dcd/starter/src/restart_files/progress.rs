@@ -332,7 +332,7 @@ impl<'a> SaveProgress<'a> {
         if history.is_open {
             return false;
         }
-        if history.is_written_in_pieces {
+        if history.was_closed_between_pieces {
             return file.stamp.len < earlier_len;
         }
         !history.was_seen_closed && file.stamp.len < earlier_len - earlier_len / 4
