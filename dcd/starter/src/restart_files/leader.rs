@@ -234,17 +234,15 @@ impl<'a> Leader<'a> {
         if begun < self.next_search_at {
             return false;
         }
-        let may_be_open = Vec::from_iter(std::mem::take(&mut self.unsearched));
-        let open = self.writers.find_open(&may_be_open);
+        let mut searched = Vec::from_iter(std::mem::take(&mut self.unsearched));
+        let writers = self.writers.find(&searched);
         self.search_time = begun.elapsed();
         self.next_search_at = begun + self.search_time * COST_RATIO;
         let is_running = self.link.are_ranks_running();
-        let searched = if is_running { may_be_open } else { open.iter().cloned().collect() };
-        self.tracker.on_searched(
-            &searched,
-            &open,
-            !self.setup.has_other_nodes && !self.setup.has_unseen_writers,
-        );
+        // The kernel closes the files of a killed process too, so only a living program shows that a file is finished.
+        searched.retain(|path| writers.open.contains(path) || is_running && !writers.ended.contains(path));
+        let is_sure = !self.setup.has_other_nodes && !self.setup.has_unseen_writers;
+        self.tracker.on_searched(&searched, &writers.open, is_sure);
         is_running
     }
 

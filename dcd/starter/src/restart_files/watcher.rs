@@ -133,7 +133,7 @@ fn start_point(setup: &WatcherSetup, message: LeaderMessage) -> Result<StartPoin
 fn vote_on(message: &LeaderMessage, writers: &mut WriterSearch, link: &mut AttemptLink) -> Option<Vote> {
     if message.is_last {
         link.wait_until(|link| link.end())?;
-    } else if message.step > 0 && !writers.find_open(&message.paths).is_empty() {
+    } else if message.step > 0 && !writers.find(&message.paths).is_empty() {
         return Some(Vote::Open);
     }
     let is_closed = link.are_ranks_running() || matches!(link.end(), Some(RankEnd::Exited(_)));

@@ -8,8 +8,24 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// How long a file counts as open after its writer has ended. If that was killed, the script around it fails meanwhile.
+/// How long nothing is known of a file after its writer has ended. If that was killed, the script around it fails
+/// meanwhile.
 const ENDED_WRITER_REST: Duration = Duration::from_millis(500);
+
+/// The files that a search has not found closed.
+#[derive(Default, Debug)]
+pub struct Writers {
+    /// A process has these files open or mapped for writing.
+    pub open: BTreeSet<String>,
+    /// The writers of these files have just ended, and may or may not have closed them first.
+    pub ended: BTreeSet<String>,
+}
+
+impl Writers {
+    pub fn is_empty(&self) -> bool {
+        self.open.is_empty() && self.ended.is_empty()
+    }
+}
 
 /// Remembers the writer of each open file, so that a log costs no search of all processes.
 #[derive(Debug)]
@@ -24,9 +40,8 @@ impl WriterSearch {
         Self { cwd: cwd.to_owned(), writers: BTreeMap::new() }
     }
 
-    /// Those of these files that a process has open or mapped for writing. All visible processes are searched, because
-    /// the steps of a script are not its descendants.
-    pub fn find_open(&mut self, paths: &[String]) -> BTreeSet<String> {
+    /// Searches all visible processes for writers of these files, because the steps of a script are not its descendants.
+    pub fn find(&mut self, paths: &[String]) -> Writers {
         let mut sought = BTreeMap::new();
         for path in paths {
             if let Ok(real) = self.cwd.join(path).canonicalize() {
@@ -46,16 +61,18 @@ impl WriterSearch {
                 }
             }
         }
+        let mut found = Writers { open: writers.keys().cloned().collect(), ended: BTreeSet::new() };
         for path in sought.into_values() {
             if let Some((pid, seen_at)) = self.writers.get(path)
                 && seen_at.elapsed() < ENDED_WRITER_REST
                 && is_exiting(*pid)
             {
                 writers.insert(path.clone(), (*pid, *seen_at));
+                found.ended.insert(path.clone());
             }
         }
         self.writers = writers;
-        self.writers.keys().cloned().collect()
+        found
     }
 }
 
@@ -98,4 +115,24 @@ pub fn wait_status(pid: Pid) -> Option<i32> {
     const EXIT_CODE_STAT_FIELD: usize = 49;
     stat_field(pid, 0).filter(|state| state == "Z")?;
     stat_field(pid, EXIT_CODE_STAT_FIELD)?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::process::Command;
+
+    #[test]
+    fn a_file_whose_writer_has_ended_is_not_reported_as_open() {
+        let directory = tempfile::tempdir().unwrap();
+        let state = fs::File::create(directory.path().join("state")).unwrap();
+        let mut writer = Command::new("sleep").arg("600").stdout(state).spawn().unwrap();
+        let paths = ["state".to_owned()];
+        let mut search = WriterSearch::new(directory.path());
+        let while_running = search.find(&paths);
+        writer.kill().unwrap();
+        writer.wait().unwrap();
+        assert_eq!(while_running.open, BTreeSet::from(paths.clone()));
+        assert_eq!(search.find(&paths).open, BTreeSet::new());
+    }
 }

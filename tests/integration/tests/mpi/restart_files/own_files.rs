@@ -25,13 +25,10 @@ fn read(test_dir: &TestDir, name: &str) -> String {
     fs::read_to_string(test_dir.path(name)).unwrap()
 }
 
-/// `DC_PROGRAMS` sets a number of programs to draw at random. Without it the first three seeds run.
+/// `DC_PROGRAMS` sets the number of programs.
 #[test]
 fn random_programs_never_end_with_less_than_under_plain_restarts() {
-    let first_seed = match std::env::var_os("DC_PROGRAMS") {
-        Some(_) => TestRng::for_test("random programs").below(1 << 30),
-        None => 1,
-    };
+    let first_seed = TestRng::for_test("random programs").below(1 << 30);
     let count = count_from_env("DC_PROGRAMS", 3);
     let script = workspace_root().join(SUITE_DIR).join("compare_random.py");
     let path =
