@@ -1,9 +1,9 @@
 //! Runs the core's [`BlockCutter`] in virtual time.
 
 use super::SimulatedRun;
+use dc_job::dynamic_split::BlockCutter;
 use dc_model::job::TileGrid;
 use dc_model::{GridBlock, SubtaskId};
-use dcsched_core::dynamic_split::BlockCutter;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -2,9 +2,9 @@
 
 use super::SimulatedRun;
 use super::shape::RANKS_PER_NODE;
+use dc_job::cost_field::{SplitConstraints, learn_from_run, split_by_cost_field};
 use dc_model::GridBlock;
 use dc_model::cost::{KernelMeasurements, RankTiming};
-use dcsched_core::cost_field::{SplitConstraints, learn_from_run, split_by_cost_field};
 use std::cmp::Reverse;
 
 /// One block for each rank, the one with the most cells first.

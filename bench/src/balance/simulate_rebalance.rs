@@ -1,9 +1,9 @@
 //! Runs the core's [`Rebalancer`] in virtual time.
 
 use super::shape::{CostShape, RANKS_PER_NODE};
+use dc_job::rebalance::{RankAssignment, Rebalancer, find_neighbours};
 use dc_model::wire::RankWork;
 use dc_model::{GridBlock, Rank, SubtaskId};
-use dcsched_core::rebalance::{RankAssignment, Rebalancer, find_neighbours};
 
 /// The time of a step if all ranks end it together.
 const IDEAL_STEP_NS: f64 = 400e6;

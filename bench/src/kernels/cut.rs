@@ -2,7 +2,7 @@
 
 use crate::usage;
 use dc_domain::{CellInterpretation, DomainSelection, file};
-use dcsched_core::partition::DomainSplitter;
+use dc_job::partition::DomainSplitter;
 use serde_json::json;
 use std::path::Path;
 use std::process::ExitCode;

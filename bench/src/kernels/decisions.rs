@@ -2,6 +2,7 @@
 //! in a process of its own, so that its memory can be measured.
 
 use crate::statistics::SortedSample;
+use dc_job::job::{JobSpec, SubtaskNeed};
 use dc_model::cluster::ResourceRequest;
 use dc_model::cluster::node::NodeIncarnation;
 use dc_model::wire::FromStarter;
@@ -11,7 +12,6 @@ use dcsched_core::cluster::{
     Cluster, ClusterAction, ClusterConfig, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId,
     NodeRegistration,
 };
-use dcsched_core::job::{JobSpec, SubtaskNeed};
 use nix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;

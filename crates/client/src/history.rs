@@ -3,10 +3,10 @@
 
 use crate::log::OutputNames;
 use crate::report::{JobRunProgress, JobRunState};
+use dc_job::job::{DurableJobState, SubtaskPhase};
 use dc_model::SubtaskId;
 use dc_model::job::JobRecord;
 pub use dc_spool::cost::state_directory;
-use dcsched_core::job::{DurableJobState, SubtaskPhase};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::ffi::OsString;

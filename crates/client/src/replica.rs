@@ -1,12 +1,12 @@
 //! A client's copy of a job's state: the durable state, changed only by records, and which attempts run where. The
 //! records come from this process or from a scheduler.
 
+use dc_job::cost::CostModel;
+use dc_job::job::{DurableJobState, DurableSubtaskState, JobPhase, JobSpec, SubtaskPhase};
 use dc_model::cluster::{NodeRow, NodeState};
 use dc_model::codec::ByteReader;
 use dc_model::{Attempt, CpuSet, Rank, Record, SubtaskId};
 use dc_model::{JobEndState, StopReason};
-use dcsched_core::cost::CostModel;
-use dcsched_core::job::{DurableJobState, DurableSubtaskState, JobPhase, JobSpec, SubtaskPhase};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -316,7 +316,7 @@ impl JobReplica {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dcsched_core::job::SubtaskNeed;
+    use dc_job::job::SubtaskNeed;
 
     #[test]
     fn only_the_lost_node_of_an_mpi_job_is_blamed() {

@@ -83,7 +83,7 @@ impl SubtaskState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dcsched_core::job::SubtaskPhase;
+    use dc_job::job::SubtaskPhase;
 
     #[test]
     fn every_scheduler_phase_maps_to_a_subtask_state() {

@@ -12,11 +12,11 @@ use dc_client::local_usage::UsageFile;
 use dc_client::numbered_job::NumberedJob;
 use dc_client::report::{JobEfficiency, JobReportBuilder, JobRunReport};
 use dc_client::{ClusterError, SchedulerConnection};
+use dc_job::job::DurableJobState;
 use dc_model::cluster::query::history::{JobHistory, JobOrTask};
 use dc_model::job::JobRecord;
 use dc_model::syntax::escape::escape_controls;
 use dc_model::{JobEndState, Record};
-use dcsched_core::job::DurableJobState;
 use std::path::Path;
 
 /// A job's report in both forms.

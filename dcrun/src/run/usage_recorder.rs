@@ -4,10 +4,10 @@ use super::job_report::MeasuredRun;
 use super::prepare::{ProcessEnv, state_directory};
 use dc_client::local_usage::{LocalJobUsage, UsageFile};
 use dc_client::report::JobEfficiency;
+use dc_job::job::Job;
 use dc_model::job::JobRecord;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::usage::UsageSample;
-use dcsched_core::job::Job;
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
 

@@ -71,7 +71,7 @@ impl Daemon {
             ClusterAction::OpenStarter { node, job } => self.launch_starter(node, job),
             ClusterAction::Launch { node, job, subtask, attempt, rank, placement, before, after } => {
                 let Some(described) = self.job_cache.decoded_job(&self.core, job) else { return Ok(()) };
-                let launch = dcsched_core::job::launch_order::attempt_launch_order(
+                let launch = dc_job::job::launch_order::attempt_launch_order(
                     &described.record,
                     subtask,
                     attempt,
@@ -111,7 +111,7 @@ impl Daemon {
                     warn!(job, "an MPI job without a launcher");
                     return Ok(());
                 };
-                let mut gang = dcsched_core::job::launch_order::gang_launch_order(
+                let mut gang = dc_job::job::launch_order::gang_launch_order(
                     &described.record,
                     launcher,
                     attempt,

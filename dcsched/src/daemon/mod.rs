@@ -166,7 +166,7 @@ pub struct Daemon {
     /// For each starter, the list of the job's nodes that it was sent.
     sent_node_lists: SentNodeLists,
     fences: nodes::fences::MpiFences,
-    silences: dcsched_core::silence::SilenceJudge,
+    silences: dc_job::silence::SilenceJudge,
     providers: providers::NodeProviders,
     /// Progress of running attempts, as their ranks report it.
     progress: RankProgressTable,

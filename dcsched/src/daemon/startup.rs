@@ -231,7 +231,7 @@ impl DaemonStartup {
             sent_node_lists: super::nodes::node_lists::SentNodeLists::default(),
             providers,
             fences: super::nodes::fences::MpiFences::default(),
-            silences: dcsched_core::silence::SilenceJudge::default(),
+            silences: dc_job::silence::SilenceJudge::default(),
             progress: super::query::progress::RankProgressTable::default(),
             warnings: super::services::time_limit_warnings::TimeLimitWarnings::default(),
             mails: super::services::mail::MailQueue::default(),

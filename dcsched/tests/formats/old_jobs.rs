@@ -2,11 +2,11 @@
 //! failed, one whose dcrun was killed. They are read, replayed and continued. The files are stored without
 //! their trailing zeros.
 
+use dc_job::job::{Job, JobAction, JobEvent, JobPhase, JobSpec};
 use dc_model::job::{JobRecord, MergeKind};
 use dc_model::{Attempt, CpuBind, RestartCauseSet, Topology};
 use dc_spool::journal::{JournalTail, read_whole_journal};
 use dc_sys::files::OpenDir;
-use dcsched_core::job::{Job, JobAction, JobEvent, JobPhase, JobSpec};
 
 fn load_old_job(job: &[u8], journal: &[u8]) -> (JobRecord, Job) {
     let scratch = tempfile::tempdir().unwrap();

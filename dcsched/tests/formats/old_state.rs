@@ -1,16 +1,16 @@
 //! The scheduler's state as written by earlier releases: all jobs are there, and continue.
 
+use dc_job::job::{JobPhase, JobSpec};
 use dc_model::cluster::ResourceRequest;
 use dc_model::{StopReason, Topology};
 use dcsched::daemon::journal::records::DecisionAssembler;
 use dcsched_core::cluster::{Cluster, ClusterConfig, ClusterEvent};
-use dcsched_core::job::{JobPhase, JobSpec};
 use dcsched_store::JournalStore;
 use std::fs;
 
 fn spec(_: &ResourceRequest, record: &[u8]) -> Option<JobSpec> {
     let record = dc_spool::job::decode(record).ok()?;
-    Some(dcsched_core::job::JobSpec::from_record(
+    Some(dc_job::job::JobSpec::from_record(
         &record,
         Topology { host: String::new(), cores: Vec::new(), numa: Vec::new() },
     ))

@@ -4,11 +4,11 @@ use crate::checker::InvariantChecker;
 use crate::faults::PlantedClusterBug;
 use crate::violation::ClusterViolation;
 use crate::work::SimWorkload;
+use dc_job::job::JobSpec;
 use dc_model::CpuSet;
 use dc_model::cluster::{ClusterRecord, ResourceRequest};
 use dcsched::sim::SimRng;
 use dcsched_core::cluster::{Cluster, ClusterConfig};
-use dcsched_core::job::JobSpec;
 
 #[derive(Default, Debug)]
 pub struct SimJournal {

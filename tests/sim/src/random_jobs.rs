@@ -2,10 +2,10 @@
 
 use crate::run::{MS, SECOND};
 use crate::work::{SimJobKind, SimSubmitCommand, SimWorkload};
+use dc_job::job::SubtaskNeed;
 use dc_model::cluster::{AllocationRequest, Hold, NodeRequest, ResourceRequest, ShapeRequest, When};
 use dc_model::{Attempt, JobUuid, Tick};
 use dcsched::sim::SimRng;
-use dcsched_core::job::SubtaskNeed;
 
 /// A job as its simulated user sees it.
 pub struct SimJob {

@@ -6,10 +6,10 @@ use crate::random_jobs::{SimJob, random_work};
 use crate::run::{ClusterSimulation, LEASE};
 use crate::violation::{ClusterViolation, SimAttemptKey};
 use crate::work::{SimJobKind, SimSubmitCommand, SimWorkload};
+use dc_job::job::SubtaskNeed;
 use dc_model::cluster::{ClusterRecord, NodeRequest, StepRequest};
 use dc_model::{Attempt, Record, SubtaskId};
 use dcsched::sim::SimRng;
-use dcsched_core::job::SubtaskNeed;
 
 /// The limit on reruns of a script, as in docs/design/cluster-states.md.
 const RERUNS_MAX: u32 = 8;

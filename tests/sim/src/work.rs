@@ -1,9 +1,9 @@
 //! A simulated job's subtasks, and the bytes that stand for its job record.
 
+use dc_job::job::{JobSpec, SubtaskNeed};
 use dc_model::codec::{ByteReader, ByteWriter};
 use dc_model::job::Array;
 use dc_model::{MpiFamily, RankDistribution, RestartCauseSet};
-use dcsched_core::job::{JobSpec, SubtaskNeed};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SimJobKind {

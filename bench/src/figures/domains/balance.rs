@@ -11,10 +11,10 @@ use crate::statistics::SortedSample;
 use crate::target::BenchTarget;
 use crate::{BenchSettings, table};
 use dc_domain::Domain;
+use dc_job::dynamic_split::tile_grids;
+use dc_job::partition::{DomainSplitter, split};
 use dc_model::GridBlock;
 use dc_model::cost::KernelMeasurements;
-use dcsched_core::dynamic_split::tile_grids;
-use dcsched_core::partition::{DomainSplitter, split};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 

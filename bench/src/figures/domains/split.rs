@@ -5,7 +5,7 @@ use crate::statistics::SortedSample;
 use crate::target::BenchTarget;
 use crate::{BenchSettings, table};
 use dc_domain::Domain;
-use dcsched_core::partition::{DomainBlock, split};
+use dc_job::partition::{DomainBlock, split};
 use serde_json::{Value, json};
 use std::time::Instant;
 

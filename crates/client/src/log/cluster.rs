@@ -6,6 +6,8 @@ use crate::follow::JobSubscription;
 use crate::job_history::RecordedJob;
 use crate::replica::JobReplica;
 use crate::{ClusterError, SchedulerConnection, SchedulerTarget};
+use dc_job::cost::CostModel;
+use dc_job::job::DurableJobState;
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::query::accounting::{AccountingQuery, NOT_ENDED_MS};
 use dc_model::cluster::query::history::{JobHistory, JobOrTask};
@@ -13,8 +15,6 @@ use dc_model::cluster::{NodeRow, ResourceRequest};
 use dc_model::codec::{ByteReader, DecodeError};
 use dc_model::job::JobRecord;
 use dc_model::{Rank, SubtaskId};
-use dcsched_core::cost::CostModel;
-use dcsched_core::job::DurableJobState;
 use nix::unistd::{Uid, geteuid};
 use std::sync::Arc;
 

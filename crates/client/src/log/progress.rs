@@ -3,13 +3,13 @@
 use super::names::OutputNames;
 use crate::follow::{JobSubscription, SubscriptionUpdate};
 use crate::replica::{InconsistentRecordError, JobReplica};
+use dc_job::job::{DurableSubtaskState, SubtaskPhase};
 use dc_model::cluster::FromClient;
 use dc_model::{JobUuid, Rank, Record, SubtaskId};
 use dc_spool::journal::JournalTailer;
 use dc_spool::layout::JOB_FILE;
 use dc_spool::lock::JobLock;
 use dc_sys::files::OpenDir;
-use dcsched_core::job::{DurableSubtaskState, SubtaskPhase};
 use nix::poll::{PollTimeout, poll};
 use std::time::Duration;
 

@@ -9,12 +9,12 @@ pub use node::MissingOutput;
 
 use crate::nodes::{NodeConnector, NodeUnreachable};
 use crate::replica::{JobReplica, PlacedAttempt};
+use dc_job::job::DurableJobState;
 use dc_model::cluster::NodeRow;
 use dc_model::wire::ToStarter;
 use dc_model::{Attempt, JobUuid, Rank, SubtaskId};
 use dc_node_client::client::JobStreamClient;
 use dc_sys::mailbox::Mailbox;
-use dcsched_core::job::DurableJobState;
 use outstanding::OutputStreamKey;
 use reader::JobOutputReader;
 use skipped::SkippedEvent;

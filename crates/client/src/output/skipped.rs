@@ -2,8 +2,8 @@
 //! the records between them. A state holds only the last attempt of each subtask, and its number of failures.
 
 use crate::replica::PlacedAttempt;
+use dc_job::job::{DurableJobState, DurableSubtaskState, SubtaskPhase};
 use dc_model::{Outcome, SubtaskId};
-use dcsched_core::job::{DurableJobState, DurableSubtaskState, SubtaskPhase};
 
 /// An event of an attempt that matters for its output, reconstructed because a state snapshot replaced its record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

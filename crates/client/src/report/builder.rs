@@ -3,9 +3,9 @@
 use super::progress::{JobRunProgress, RunEndTracker};
 use super::slowest::{AttemptLocation, FinishedSubtaskTimes, find_slowest_subtask};
 use super::{JobRunReport, RequestResizeSummary};
+use dc_job::job::{DurableJobState, SubtaskPhase};
 use dc_model::job::{BlockSplit, JobRecord, JobSubtasks};
 use dc_model::{Rank, Record, SubtaskId};
-use dcsched_core::job::{DurableJobState, SubtaskPhase};
 use std::collections::BTreeMap;
 
 /// The run times and state of one subtask, accumulated from the job's journal records.

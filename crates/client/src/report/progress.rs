@@ -1,7 +1,7 @@
 //! A job's state and progress, as its records show them.
 
+use dc_job::job::{DurableJobState, JobPhase, SubtaskPhase};
 use dc_model::{Record, StopReason, exit};
-use dcsched_core::job::{DurableJobState, JobPhase, SubtaskPhase};
 use serde::{Deserialize, Serialize};
 
 /// Whether a job is running, or how its last run ended.

@@ -1,8 +1,8 @@
 //! Finds the subtask that took longest, and whether it or its core was slow. Its time is compared with the other
 //! subtasks' time per cell, and with the times of other subtasks on the same core.
 
+use dc_job::cost::CostModel;
 use dc_model::SubtaskId;
-use dcsched_core::cost::CostModel;
 
 /// The ratio of actual to expected time, in per mille, from which a subtask counts as slow.
 const SLOW_RATIO_PER_MILLE: u64 = 1250;

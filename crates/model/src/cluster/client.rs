@@ -337,7 +337,7 @@ pub enum ToClient {
         /// The sequence number of the last record included in `state`; if `state` is empty, of the last one that the
         /// subscriber has.
         seq: u64,
-        /// The job's durable state, as dcsched-core encodes it; empty if the missing records are sent one by one.
+        /// The job's durable state, as dc-job encodes it; empty if the missing records are sent one by one.
         state: Vec<u8>,
     },
     /// A job's records, sent as they are made.

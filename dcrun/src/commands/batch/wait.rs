@@ -3,9 +3,9 @@
 use super::CliError;
 use dc_client::follow::{JobSubscription, SubscriptionError, SubscriptionUpdate};
 use dc_client::{REQUEST_RETRY_TIMEOUT, SchedulerConnection, SchedulerTarget};
+use dc_job::job::DurableJobState;
 use dc_model::cluster::client::JobRef;
 use dc_model::codec::ByteReader;
-use dcsched_core::job::DurableJobState;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

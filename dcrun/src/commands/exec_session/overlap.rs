@@ -111,8 +111,7 @@ fn select_hosts<'a>(
     }
     let of_name = |name: String| {
         all().find(|(_, host)| host.name == name).ok_or_else(|| {
-            let hosts =
-                dcsched_core::silence::backtrace_tree::format_hosts(all().map(|(_, host)| &*host.name));
+            let hosts = dc_job::silence::backtrace_tree::format_hosts(all().map(|(_, host)| &*host.name));
             CliError::message(format!("-w: the job has no running rank on {name}, but on {hosts}"))
         })
     };

@@ -2,11 +2,11 @@
 
 use super::super::{CliError, CommandPrinter, EXIT_PARTIAL_FAILURE, SchedulerArgs};
 use super::{ExecTargetHost, ExecTargetJob, find};
+use dc_job::silence::backtrace_tree::{self, BacktraceTree};
 use dc_model::cluster::data::ThreadBacktrace;
 use dc_model::cluster::{DataReply, DataRequest};
 use dc_model::codec::DecodeError;
 use dc_node_client::blocking::BlockingConnError;
-use dcsched_core::silence::backtrace_tree::{self, BacktraceTree};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::sync::atomic::{AtomicUsize, Ordering};

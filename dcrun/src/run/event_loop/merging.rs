@@ -3,9 +3,9 @@
 use super::{Backend, MergeVerdict, ResultLocation, RunLoop};
 use crate::run::merge::{MergeFailure, MergeOutcome, ResultMerger, merge_parts_of_job, table_for_job};
 use crate::run::ui::reporter::{AttachRole, Reporter, ReporterMessage};
+use dc_job::job::JobPhase;
 use dc_merge::MergePart;
 use dc_model::{SubtaskId, exit};
-use dcsched_core::job::JobPhase;
 
 /// Maximum number of subtasks named in the message about results that the merge has refused.
 const REFUSED_SUBTASKS_SHOWN_MAX: usize = 10;

@@ -7,11 +7,11 @@ use crate::run::merge::{MergeOutcome, merge_parts_of_job};
 use crate::run::ui::reporter::Reporter;
 use crate::run::ui::show::failure::describe_outcome;
 use crate::signals::SignalAction;
+use dc_job::job::SubtaskPhase;
 use dc_merge::MergePart;
 use dc_model::args::SubtaskArgEntry;
 use dc_model::syntax::shell::quoted;
 use dc_model::{StopReason, SubtaskId, exit};
-use dcsched_core::job::SubtaskPhase;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 

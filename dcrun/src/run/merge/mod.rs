@@ -8,12 +8,12 @@ mod table;
 pub use grid::is_geotiff;
 
 use dc_domain::file::DomainFile;
+use dc_job::job::DurableSubtaskState;
 use dc_merge::{MergeError, MergePart, ReductionOp, ReductionReport, ResultStreamError, TableMergeInput};
 use dc_model::job::{JobRecord, MergeKind, MergeTarget};
 use dc_model::{SubtaskId, exit};
 use dc_spool::result::ResultStore;
 use dc_sys::files::{OpenDir, escaped};
-use dcsched_core::job::DurableSubtaskState;
 use exec::MergeStopper;
 use std::io::Write;
 use std::path::{Path, PathBuf};

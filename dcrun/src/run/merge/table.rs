@@ -1,11 +1,11 @@
 //! Builds the columns that a merged table has besides the results: each subtask's parameters, or its number and name,
 //! and its outcome.
 
+use dc_job::job::DurableSubtaskState;
 use dc_merge::{MergePart, SubtaskTableRow, TableMergeInput};
 use dc_model::args;
 use dc_model::job::{JobRecord, JobSubtasks, MergeKind};
 use dc_model::{Subtask, SubtaskArgs, SubtaskId};
-use dcsched_core::job::DurableSubtaskState;
 use std::borrow::Cow;
 
 /// Prefix of the environment variables that hold parameters.
@@ -83,8 +83,8 @@ fn failure_reason(subtask: &Subtask, entry: &DurableSubtaskState) -> Option<Cow<
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dc_job::job::SubtaskPhase;
     use dc_model::Outcome;
-    use dcsched_core::job::SubtaskPhase;
 
     #[test]
     fn columns_use_parameter_names_or_variable_names() {

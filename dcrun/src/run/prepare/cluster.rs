@@ -14,13 +14,13 @@ use super::{
 use crate::run::request::{NewJobRequest, RunOptions};
 use crate::run::script_step::tmpdir::follow_tmpdir;
 use dc_client::report::JobReportBuilder;
+use dc_job::job::{DurableJobState, Job, JobAction, JobPhase, JobSpec, SubtaskPhase};
 use dc_model::cluster::{NodeRequest, NodeRow};
 use dc_model::job::{JobRecord, OriginalStdin, OutputTarget, RunInputs, StreamOptions};
 use dc_model::wire::StarterHello;
 use dc_model::{Record, Topology, exit};
 use dc_spool::layout;
 use dc_spool::spool::{ResumedSpool, SpoolError, used_attempts};
-use dcsched_core::job::{DurableJobState, Job, JobAction, JobPhase, JobSpec, SubtaskPhase};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 

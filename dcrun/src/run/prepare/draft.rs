@@ -16,6 +16,7 @@ use dc_client::JobBuilder;
 use dc_client::environment::{InheritedEnvironment, strip_outer_rank_variables};
 use dc_client::report::JobReportBuilder;
 use dc_domain::file::DomainFile;
+use dc_job::dynamic_split::tile_grids;
 use dc_model::JobUuid;
 use dc_model::cluster::NodeRow;
 use dc_model::format::count_with_noun;
@@ -26,7 +27,6 @@ use dc_spool::layout;
 use dc_spool::spool::{Spool, SpoolError};
 use dc_sys::files::escaped;
 use dc_sys::hash;
-use dcsched_core::dynamic_split::tile_grids;
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 

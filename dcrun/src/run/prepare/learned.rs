@@ -18,11 +18,11 @@ pub use save::{
 
 use super::ProcessEnv;
 use dc_domain::Domain;
+use dc_job::cost::{CostModel, makespan};
 use dc_model::job::{ContentHash, JobRecord};
 use dc_model::{CostSums, Topology};
 use dc_spool::cost::{CostDir, CostKey, CostStoreError, KernelCost};
 use dc_sys::hash::hash64;
-use dcsched_core::cost::{CostModel, makespan};
 use std::time::{SystemTime, UNIX_EPOCH};
 use times::SubtaskTimesFile;
 

@@ -16,12 +16,12 @@ use crate::run::request::{NewJobRequest, RunOptions, SubtaskSource, Verbosity};
 use dc_client::environment::InheritedEnvironment;
 use dc_domain::Domain;
 use dc_host::topology::DiscoveredTopology;
+use dc_job::job::{Job, JobSpec};
 use dc_model::args::SubtaskArgEntry;
 use dc_model::format::{count_with_noun, format_count, percent};
 use dc_model::job::{FileIdentity, JobRecord};
 use dc_model::wire::StarterHello;
 use dc_model::{JobUuid, SubtaskId};
-use dcsched_core::job::{Job, JobSpec};
 use std::path::Path;
 
 /// Creates a new job on this machine, with its directory and its starter.

@@ -5,16 +5,16 @@ use super::draft::JobDraft;
 use super::learned::{KernelTimingStore, KernelTimings, LearnedSplitOptions};
 use super::{ProcessEnv, RunPrediction};
 use crate::run::request::RunOptions;
-use dc_model::cluster::{NodeRequest, NodeRow};
-use dc_model::job::JobRecord;
-use dc_model::{CpuBind, CpuSet, GresCounts, SubtaskId, Topology};
-use dcsched_core::cluster::plan_gang;
-use dcsched_core::cost::longest_first_order;
-use dcsched_core::job::{
+use dc_job::cost::longest_first_order;
+use dc_job::job::plan_gang;
+use dc_job::job::{
     DurableJobState, GangMember, GangShape, JobSpec, MaxSubtaskNeed, NodeShareSpec, SubtaskNeed,
     min_gang_shape, plan_gang_members,
 };
-use dcsched_core::slots::{OrderedSubtasks, SlotAllocator, SlotAssignment};
+use dc_job::slots::{OrderedSubtasks, SlotAllocator, SlotAssignment};
+use dc_model::cluster::{NodeRequest, NodeRow};
+use dc_model::job::JobRecord;
+use dc_model::{CpuBind, CpuSet, GresCounts, SubtaskId, Topology};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -494,7 +494,7 @@ impl PlanSimulation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dcsched_core::cost::CostModel;
+    use dc_job::cost::CostModel;
 
     fn predict(spec: &JobSpec, better_split: Option<u32>, timings: Option<&KernelTimings>) -> JobPlan {
         PredictionCores::local(spec).predict(better_split, timings)

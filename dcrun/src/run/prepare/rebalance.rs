@@ -2,8 +2,8 @@
 
 use super::JobSetupError;
 use crate::run::request::NewJobRequest;
+use dc_job::rebalance::find_neighbours;
 use dc_model::job::JobRecord;
-use dcsched_core::rebalance::find_neighbours;
 
 /// The default number of blocks for each rank. More would balance better, and make each checkpoint dearer.
 pub(super) const BLOCKS_PER_RANK: u32 = 16;

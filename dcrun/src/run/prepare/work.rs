@@ -11,12 +11,12 @@ use crate::run::request::{COUNT_MAX, DomainSplit, NewJobRequest, SubtaskMemory, 
 use crate::signals::with_signals_unblocked;
 use dc_domain::file::{DomainFile, DomainFileError};
 use dc_domain::{CellInterpretation, Domain, DomainError, DomainSelection, file, halo_variables};
+use dc_job::core_pool::count_units;
+use dc_job::partition::{DomainBlock, DomainSplitter, split_into_tiles, tile_count};
 use dc_lists::{SubtaskList, SubtaskListError, SubtaskListFormat, SubtaskListOptions};
 use dc_model::job::{FileIdentity, JobOptions, JobSubtasks};
 use dc_model::{CpuBind, Subtask, Topology};
 use dc_sys::files::escaped;
-use dcsched_core::core_pool::count_units;
-use dcsched_core::partition::{DomainBlock, DomainSplitter, split_into_tiles, tile_count};
 use std::ffi::OsStr;
 use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;

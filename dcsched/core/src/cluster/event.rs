@@ -1,8 +1,8 @@
 //! Events and actions of the cluster's state machine.
 
 use super::{JobId, NodeId};
-use crate::core_pool::RankPlacement;
-use crate::job::{Job, JobSpec};
+use dc_job::core_pool::RankPlacement;
+use dc_job::job::{Job, JobSpec};
 use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
 use dc_model::cluster::occupancy::{OccupancyOrder, OccupancyReport};
 use dc_model::cluster::{AllocationRequest, Change, ClusterRecord, ResourceRequest};
@@ -361,7 +361,7 @@ pub enum ClusterAction {
         /// The attempt number of all the gang's subtasks.
         attempt: Attempt,
         /// The gang's ranks on this node, in rank order.
-        members: Vec<crate::job::GangMember>,
+        members: Vec<dc_job::job::GangMember>,
         /// The node of every rank of the gang, on all nodes.
         nodes: Vec<u32>,
         /// Restart only from sets of checkpoints older than this.

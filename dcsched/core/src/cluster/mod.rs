@@ -1,5 +1,5 @@
 //! The cluster's state machine: which job gets which cores of which node, and what follows when nodes join, fall silent
-//! or are lost. Decisions within a job are made by [`crate::job::Job`]. `(now, event)` in, actions out; this file only
+//! or are lost. Decisions within a job are made by [`dc_job::job::Job`]. `(now, event)` in, actions out; this file only
 //! dispatches.
 //!
 //! Some decisions between jobs are journalled (`DurableClusterState`): that a job exists, that a node was seen, is up,
@@ -29,7 +29,6 @@ pub use admission::dependencies::JobNameFn;
 pub use admission::dependencies::UNMET_DEPENDENCY_PREFIX;
 pub use admission::undecoded::DecodeSpecFn;
 pub use control::ControlEvent;
-pub(crate) use control::state::HeldTasks;
 pub use event::{
     AllocationSubmission, ClientRequestId, ClusterAction, ClusterEvent, DecodedSubmission, JobSubmission,
     NodeRegistration, is_large_job,
@@ -50,7 +49,6 @@ pub use query::status::PendingReason;
 pub use query::view::{JobView, NodeView};
 pub use scheduling::features::NodeFeatures;
 pub use scheduling::forecast::{ForecastStart, forecast_starts};
-pub use scheduling::gang_plan::plan_gang;
 pub use scheduling::licenses::SiteLicense;
 pub use scheduling::operator_reservations::OperatorReservation;
 pub use shape::{ArrayTaskNeed, ShapeRules};
@@ -58,8 +56,8 @@ pub use state::durable::ClusterReplayError;
 pub use state::incidents::{PreemptionHistory, ScriptInterruption};
 pub use state::script_steps::ScriptStepHistory;
 
-use crate::job::JobSpec;
 use admission::dependencies::DependencyTracker;
+use dc_job::job::JobSpec;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, ResourceRequest};
 use jobs::allocation::LiveAllocation;
@@ -204,7 +202,7 @@ pub struct Cluster {
     unsynced_decisions: VecDeque<(u64, JobId, u64)>,
     /// `NodeUp` records that are not yet durable.
     unsynced_node_ups: VecDeque<(u64, NodeId)>,
-    scratch_actions: Vec<crate::job::JobAction>,
+    scratch_actions: Vec<dc_job::job::JobAction>,
 }
 
 impl Cluster {
@@ -380,16 +378,16 @@ impl Cluster {
                 }
             }
             ClusterEvent::Horizon { job, left_ns } => {
-                self.step_job(now, job, crate::job::JobEvent::Horizon { left_ns }, out);
+                self.step_job(now, job, dc_job::job::JobEvent::Horizon { left_ns }, out);
             }
             ClusterEvent::ResultsRefused { job, subtasks } => {
-                self.step_job(now, job, crate::job::JobEvent::ResultsRefused { subtasks }, out);
+                self.step_job(now, job, dc_job::job::JobEvent::ResultsRefused { subtasks }, out);
             }
             ClusterEvent::ResultsLost { job, subtasks } => {
-                self.step_job(now, job, crate::job::JobEvent::ResultsLost { subtasks }, out);
+                self.step_job(now, job, dc_job::job::JobEvent::ResultsLost { subtasks }, out);
             }
             ClusterEvent::MergeEnded { job, status } => {
-                self.step_job(now, job, crate::job::JobEvent::MergeEnded { status }, out);
+                self.step_job(now, job, dc_job::job::JobEvent::MergeEnded { status }, out);
             }
             ClusterEvent::Drain { node, drain, reason } => self.on_drain(now, node, drain, reason, out),
             ClusterEvent::MoveJobs { nodes } => self.on_move_jobs(&nodes, out),

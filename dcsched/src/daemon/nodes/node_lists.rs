@@ -2,11 +2,11 @@
 //! order of nodes belongs to the job's state; this file only tracks what each starter was sent.
 
 use crate::daemon::Daemon;
+use dc_job::core_pool::CpuBind;
+use dc_job::job::launch_order;
 use dc_model::JobUuid;
 use dc_model::wire::{StarterPlacement, ToStarter};
 use dcsched_core::cluster::{JobId, NodeId};
-use dcsched_core::core_pool::CpuBind;
-use dcsched_core::job::launch_order;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]

@@ -1,12 +1,12 @@
 //! Notices that the scheduler adds to a script's output. Each is sent ahead of the launch or stop that it explains.
 
 use crate::daemon::Daemon;
+use dc_job::job::JobPhase;
 use dc_model::job::FailurePolicy;
 use dc_model::syntax::size::format_size;
 use dc_model::wire::ToStarter;
 use dc_model::{Attempt, JobUuid, StopReason, SubtaskId};
 use dcsched_core::cluster::{JobId, NodeId};
-use dcsched_core::job::JobPhase;
 
 impl Daemon {
     pub(crate) fn send_rerun_notice(

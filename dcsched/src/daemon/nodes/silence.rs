@@ -1,10 +1,10 @@
 //! Tells the [`SilenceJudge`] what the cluster knows of a job, and sends its orders to the starters.
 
 use crate::daemon::{Daemon, clock};
+use dc_job::silence::{JobPart, PartOrder, PartStacks, SilenceJudge, WatchedUnit, look_interval_ms};
 use dc_model::JobUuid;
 use dc_model::wire::{FromStarter, ToStarter};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId};
-use dcsched_core::silence::{JobPart, PartOrder, PartStacks, SilenceJudge, WatchedUnit, look_interval_ms};
 use std::collections::BTreeMap;
 
 /// How often a job's starters look for signs of life; 0 for a job that may be idle by its nature.

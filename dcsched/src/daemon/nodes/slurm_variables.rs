@@ -2,6 +2,7 @@
 //! submitting command sets all others.
 
 use crate::daemon::Daemon;
+use dc_job::job::launch_order;
 use dc_model::GresDevice;
 use dc_model::args::encode_variable_entry;
 use dc_model::cluster::{MemoryRequest, ShapeRequest};
@@ -14,7 +15,6 @@ use dc_model::slurm::{
 use dc_model::syntax::hostlist;
 use dc_model::wire::{AttemptLaunch, GangLaunch};
 use dcsched_core::cluster::{JobId, NodeId, ScriptNode};
-use dcsched_core::job::launch_order;
 
 /// The variable with the GPUs of a step that a task is bound to.
 const STEP_GPUS: &str = "SLURM_STEP_GPUS";

@@ -7,6 +7,7 @@ use super::{
     ExpectedNode, ExpectedNodeState, LaunchAgentPool, PrivateEventMailbox, PrivateScheduler,
     PrivateSchedulerEvent, SECOND_NS, files,
 };
+use dc_job::job::JobPhase;
 use dc_model::{StopReason, Tick};
 use dc_net::private::discovery::{AllocationReady, DiscoveryReply, DiscoveryRequest};
 use dc_net::private::{
@@ -14,7 +15,6 @@ use dc_net::private::{
     write_secret,
 };
 use dcsched_core::cluster::ClusterEvent;
-use dcsched_core::job::JobPhase;
 use nix::sys::signal::Signal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;

@@ -4,6 +4,7 @@ use super::rows;
 use crate::daemon::net::authorization;
 use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::{Daemon, clock};
+use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::cluster::query::detail::{
     ClusterInfo, JobDetail, JobDetailFilter, JobRecordDetail, JobRunDetail, NEVER_SATISFIED_REASON,
     ResourceTotals, SUSPENDED_CAUSE,
@@ -14,7 +15,6 @@ use dc_model::{GresCounts, SubtaskId, Tick};
 use dcsched_core::cluster::{
     JobId, JobMeter, JobView, NodeId, ScriptNode, UNMET_DEPENDENCY_PREFIX, is_large_job,
 };
-use dcsched_core::job::{JobPhase, SubtaskPhase};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Size limit of one page of job details. A page ends with the job that takes its estimated size above this.

@@ -1,10 +1,10 @@
 //! Why a job has failed, in one line: its node's message, or how its first failed subtask ended.
 
 use crate::daemon::Daemon;
+use dc_job::job::SubtaskPhase;
 use dc_model::{LaunchStage, Outcome, SubtaskId, exit};
 use dc_sys::files::escaped;
 use dcsched_core::cluster::{JobId, JobView};
-use dcsched_core::job::SubtaskPhase;
 use std::io::Error;
 
 /// How an array's task has failed.

@@ -1,11 +1,11 @@
 //! The daemon's cache of job data outside the core: decoded records for launches, and names for listings. All of it can
 //! be rebuilt.
 
+use dc_job::job::{DurableSubtaskState, SubtaskPhase};
 use dc_model::job::RunInputs;
 use dc_model::job::{Array, JobRecord};
 use dc_model::{JobUuid, Record, SubtaskId};
 use dcsched_core::cluster::{Cluster, JobId, JobView, NodeId, is_large_job};
-use dcsched_core::job::{DurableSubtaskState, SubtaskPhase};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

@@ -2,10 +2,10 @@
 
 use crate::daemon::nodes::silence::describe_silence;
 use crate::daemon::{Daemon, clock};
+use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::SubtaskId;
 use dc_model::cluster::{JobRow, NodeRow, SubtaskRow};
 use dcsched_core::cluster::{JobId, JobView, NodeId, NodeView};
-use dcsched_core::job::{JobPhase, SubtaskPhase};
 
 const TEXT_BYTES_MAX: usize = 1000;
 

@@ -3,12 +3,12 @@
 use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::net::connections::ConnectionId;
 use crate::daemon::{Daemon, DaemonError};
+use dc_job::job::SubtaskPhase;
 use dc_model::SubtaskId;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::client::JobRef;
 use dc_model::job::Array;
 use dcsched_core::cluster::{ClusterEvent, JobId};
-use dcsched_core::job::SubtaskPhase;
 use tracing::info;
 
 impl Daemon {

@@ -2,6 +2,7 @@
 //! is stored, so that an accepted job never needs a message too long for the wire.
 
 use crate::daemon::query::job_cache::DecodedJob;
+use dc_job::job::JobSpec;
 use dc_model::cluster::{MemoryRequest, ResourceRequest};
 use dc_model::job::{JobRecord, RunInputs};
 use dc_model::node::gres::GPU_KIND;
@@ -11,7 +12,6 @@ use dc_model::wire::{StarterHello, StarterPlacement};
 use dc_model::{JobUuid, Subtask, Topology};
 use dc_spool::header::{HeaderError, RecordFileHeader, RecordFileKind};
 use dcsched_core::cluster::{ArrayTaskNeed, Cluster, DecodedSubmission, JobSubmission, is_large_job};
-use dcsched_core::job::JobSpec;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;

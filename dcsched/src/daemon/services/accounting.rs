@@ -5,6 +5,7 @@ use crate::daemon::net::authorization::{Permission, Principal};
 use crate::daemon::net::connections::{ConnectionId, ParkedRequest};
 use crate::daemon::query::history::HistoryQuery;
 use crate::daemon::{Daemon, DaemonError, clock};
+use dc_job::job::JobPhase;
 use dc_model::cluster::ToClient;
 use dc_model::cluster::query::accounting::{
     AccountingEntry, AccountingQuery, FILTER_VALUES_MAX, JOBS_PER_PAGE,
@@ -14,7 +15,6 @@ use dc_sys::mailbox::Mailbox;
 use dcsched_accounting::database::{self, AccountingReader};
 use dcsched_accounting::history::table::HistoryBatch;
 use dcsched_accounting::record::AccountingRecord;
-use dcsched_core::job::JobPhase;
 use nix::unistd::{Uid, User};
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd, BorrowedFd};

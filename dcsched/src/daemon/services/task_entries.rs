@@ -3,12 +3,12 @@
 use super::usage::format_node_list;
 use crate::daemon::query::failure_reason::task_failure;
 use crate::daemon::{Daemon, DaemonError, clock};
+use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::cluster::query::accounting::{AccountingEntry, NOT_ENDED_MS};
 use dc_model::job::Array;
 use dc_model::{JobEndState, Outcome, Record, SubtaskId, exit};
 use dcsched_accounting::record::AccountingRecord;
 use dcsched_core::cluster::{JobId, JobMeter, NodeId};
-use dcsched_core::job::{JobPhase, SubtaskPhase};
 
 /// Maximum number of ranges of array indices in one accounting entry. Each takes up to 33 bytes of its text.
 const RANGES_PER_ENTRY_MAX: usize = 30;

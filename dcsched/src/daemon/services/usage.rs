@@ -2,6 +2,7 @@
 
 use crate::daemon::query::rows;
 use crate::daemon::{Daemon, DaemonError, clock};
+use dc_job::job::DurableJobState;
 use dc_model::cluster::query::accounting::{AccountingEntry, ROW_TEXT_BYTES_MAX};
 use dc_model::cluster::{BilledResources, ClusterRecord};
 use dc_model::node::gres::GPU_KIND;
@@ -10,7 +11,6 @@ use dc_model::{GresCounts, Outcome, Record, SubtaskId, exit};
 use dcsched_accounting::billing::JobBill;
 use dcsched_accounting::record::{AccountingRecord, ResourcesUsed, TickAndUnixTime};
 use dcsched_core::cluster::{JobId, JobMeter, JobView, NodeId};
-use dcsched_core::job::DurableJobState;
 
 const SIGKILL: u8 = 9;
 

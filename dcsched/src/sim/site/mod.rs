@@ -12,6 +12,7 @@ pub mod swf;
 pub use checkpoints::SimCheckpointing;
 pub use scripts::ScriptRun;
 
+use dc_job::job::{JobSpec, SubtaskNeed};
 use dc_model::cluster::node::NodeIncarnation;
 use dc_model::cluster::{
     AllocationRequest, ClusterRecord, MoveCause, MoveNote, NodeRequest, ResourceRequest, ShapeRequest,
@@ -24,7 +25,6 @@ use dcsched_core::cluster::{
     Cluster, ClusterAction, ClusterConfig, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId,
     NodeRegistration,
 };
-use dcsched_core::job::{JobSpec, SubtaskNeed};
 use std::collections::{BTreeMap, VecDeque};
 
 pub const SECOND_NS: u64 = 1_000_000_000;

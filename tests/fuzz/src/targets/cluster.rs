@@ -1,11 +1,11 @@
 //! Messages between the processes of a cluster, and a scheduler's snapshot. Decoded messages must survive
 //! encoding and decoding; an accepted state must be usable.
 
+use dc_job::job::{JobSpec, SubtaskNeed};
 use dc_model::cluster::data::{DataReply, DataRequest};
 use dc_model::cluster::peer::{FromPeer, ToPeer};
 use dc_model::cluster::{FromClient, FromNode, ResourceRequest, ToClient, ToNode};
 use dcsched_core::cluster::{Cluster, ClusterConfig, ClusterEvent};
-use dcsched_core::job::{JobSpec, SubtaskNeed};
 
 /// One message of each kind, from dc-model's own tests: a kind and a body per line.
 const GOLDEN: &str = concat!(

@@ -292,7 +292,7 @@ fn variables_in_source_match_man_page() {
         "crates/domain/src",
         "crates/sys/src",
         "dcd/src",
-        "dcd/starter/src",
+        "crates/starter/src",
         "dcrun/src",
         "spool/src",
         "spool/capi/src",

@@ -2,9 +2,9 @@
 //! state.
 
 use super::retries::RetryChecker;
+use dc_job::core_pool::RankPlacement;
+use dc_job::job::{JobSpec, SubtaskNeed};
 use dc_model::{Attempt, CpuBind, CpuSet, Rank, Record, Restart, SubtaskId, Topology};
-use dcsched_core::core_pool::RankPlacement;
-use dcsched_core::job::{JobSpec, SubtaskNeed};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A violated invariant of the job simulation.

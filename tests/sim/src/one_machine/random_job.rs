@@ -1,12 +1,12 @@
 //! Generates random jobs that fit random small machines, moves them to other machines, and generates random cost
 //! models.
 
+use dc_job::cost::CostModel;
+use dc_job::job::{JobSpec, SubtaskNeed, fitting_gang_ranks};
+use dc_job::slots::check_job_fits;
 use dc_model::job::{FailurePolicy, JobOptions, MergeTarget};
 use dc_model::{CpuBind, CpuSet, MpiFamily, RankDistribution, RestartCauseSet, Topology};
 use dcsched::sim::SimRng;
-use dcsched_core::cost::CostModel;
-use dcsched_core::job::{JobSpec, SubtaskNeed, fitting_gang_ranks};
-use dcsched_core::slots::check_job_fits;
 
 /// Memory of each NUMA domain of a simulated machine, in bytes.
 const NUMA_DOMAIN_BYTES: u64 = 1000;

@@ -1,7 +1,7 @@
 //! Checks retries and their checkpoints: the documented policy, computed from the records alone.
 
+use dc_job::job::JobSpec;
 use dc_model::{Attempt, LaunchStage, Outcome, Record, Restart, RestartCause, SubtaskId};
-use dcsched_core::job::JobSpec;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The owner of a retry budget: a subtask, or `None` for the gang, whose subtasks share one.

@@ -6,9 +6,9 @@ use super::faults::{InjectedJobBug, JobFaultRates};
 use super::random_job::{maybe_move_to_other_machine, random_cost_model, random_spec};
 use super::ranks::SimRanks;
 use crate::queue::VirtualTimeQueue;
+use dc_job::job::{GangMember, Job, JobAction, JobEvent, JobSpec, SubtaskNeed};
 use dc_model::{Attempt, Outcome, Restart, RestartCauseSet, StopReason, SubtaskId, exit};
 use dcsched::sim::SimRng;
-use dcsched_core::job::{GangMember, Job, JobAction, JobEvent, JobSpec, SubtaskNeed};
 use std::path::Path;
 
 /// A run counts as stuck after this many events.

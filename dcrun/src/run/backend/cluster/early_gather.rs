@@ -5,7 +5,7 @@ use super::gather_job::{GatherJob, GatherNodes, GatheredJob, gather_nodes};
 use super::mpi_gather::GatherChoice;
 use crate::run::prepare::GatherProgram;
 use crate::run::ui::reporter::Reporter;
-use dcsched_core::job::{JobPhase, SubtaskPhase};
+use dc_job::job::{JobPhase, SubtaskPhase};
 use std::collections::BTreeSet;
 use std::thread::JoinHandle;
 

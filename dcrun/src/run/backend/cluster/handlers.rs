@@ -5,11 +5,11 @@ use crate::run::event_loop::RunEnd;
 use dc_client::JobState;
 use dc_client::follow::{SubscriptionError, SubscriptionUpdate};
 use dc_client::replica::{PlacedAttempt, ReplicaEndedAttempt};
+use dc_job::job::MaxSubtaskNeed;
 use dc_model::cluster::client::FromClient;
 use dc_model::cluster::{JobRow, NodeRow, NodeState};
 use dc_model::wire::FromStarter;
 use dc_model::{GiveUp, Outcome, Record, exit};
-use dcsched_core::job::MaxSubtaskNeed;
 
 const NS_PER_S: u64 = 1_000_000_000;
 /// How long no attempt must have been launched before dcrun prints the job's pending reason.

@@ -10,13 +10,13 @@ use crate::run::event_loop::{Backend, RunExitSummary};
 use crate::run::map::inputs::is_marked_as_shared;
 use crate::run::prepare;
 use crate::signals::with_signals_unblocked;
+use dc_job::job::{JobPhase, SubtaskPhase};
 use dc_model::syntax::shell::quoted;
 use dc_model::{Record, exit};
 use dc_spool::layout;
 use dc_spool::spool::Spool;
 use dc_sys::files::OpenDir;
 use dc_sys::mailbox::Mailbox;
-use dcsched_core::job::{JobPhase, SubtaskPhase};
 use std::io;
 use std::path::Path;
 

@@ -7,13 +7,13 @@ use crate::error::DcrunError;
 use crate::run::event_loop::DcrunSession;
 use crate::run::prepare::{ResumeOutcome, ResumeOverrides, cluster};
 use dc_client::{ClusterError, SchedulerTarget};
+use dc_job::job::DurableJobState;
 use dc_model::cluster::client::JobRef;
 use dc_model::cluster::{AllocationRequest, NodeRequest, ResourceRequest, SchedulingInfo, Waits};
 use dc_model::codec::{ByteReader, DecodeError};
 use dc_model::exit;
 use dc_spool::lock::JobLock;
 use dc_sys::files::OpenDir;
-use dcsched_core::job::DurableJobState;
 use std::path::Path;
 
 /// Takes the record and the last state of an ended job from the scheduler, and submits them again.

@@ -3,9 +3,9 @@
 use crate::run::prepare::ClusterOffer;
 use crate::run::prepare::cluster::PreparedClusterJob;
 use dc_domain::Domain;
+use dc_job::cost::makespan;
 use dc_model::GridBlock;
 use dc_model::cluster::NodeRow;
-use dcsched_core::cost::makespan;
 
 /// Estimates the core time that placement by cost saves, in thousandths of the job's work, if the job gets all the
 /// cores it may use on these nodes.

@@ -4,11 +4,11 @@
 use super::backend::ClusterBackend;
 use crate::run::ui::reporter::JobControl;
 use dc_client::JobState;
+use dc_job::job::{JobSpec, min_gang_shape};
 use dc_model::StopReason;
 use dc_model::cluster::client::FromClient;
 use dc_model::cluster::{JobRow, NodeRow, NodeState};
 use dc_model::job::JobRecord;
-use dcsched_core::job::{JobSpec, min_gang_shape};
 
 /// How many consecutive scheduler replies, a second apart, must show that the remaining nodes cannot run the job before
 /// it is stopped.

@@ -4,10 +4,10 @@ use super::handlers::KILL_TIMEOUT_NS;
 use super::neighbours::NeighbourWarningState;
 use super::starter::StarterConnection;
 use super::{LocalBackend, LocalBackendMessage};
+use dc_job::job::launch_order::attempt_launch_order;
+use dc_job::job::{GangMember, JobAction, JobEvent};
 use dc_model::wire::{FromStarter, ToStarter};
 use dc_model::{Attempt, LaunchStage, Outcome, Record, Restart, StopReason, SubtaskId, exit};
-use dcsched_core::job::launch_order::attempt_launch_order;
-use dcsched_core::job::{GangMember, JobAction, JobEvent};
 use std::os::fd::AsFd;
 
 /// Limit on stdin bytes queued for the starter, because dcrun's commands to the starter queue behind them.
@@ -72,7 +72,7 @@ impl LocalBackend {
         before: Option<Restart>,
     ) {
         let Some(launcher) = &self.launcher else { return };
-        let gang = dcsched_core::job::launch_order::gang_launch_order(
+        let gang = dc_job::job::launch_order::gang_launch_order(
             &self.reporter.record,
             launcher,
             attempt,

@@ -1,9 +1,9 @@
 //! Measures the run times of attempts, for the job's report and the next run's prediction. No decision depends on them.
 
 use super::LocalBackend;
+use dc_job::job::JobEvent;
 use dc_model::{Attempt, Outcome, SubtaskId};
 use dc_spool::layout;
-use dcsched_core::job::JobEvent;
 
 impl LocalBackend {
     /// Queues the measured run time of an ended attempt as a job event, ahead of its `Ended` event.

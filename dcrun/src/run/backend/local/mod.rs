@@ -26,6 +26,8 @@ use crate::run::prepare::{HostClaim, OwnedJobDirectory, ReadyLocalJob};
 use crate::run::ui::reporter::{JobControl, Reporter};
 use crate::signals::SignalAction;
 use dc_client::replica::JobReplica;
+use dc_job::grant_window::GrantWindow;
+use dc_job::job::{Job, JobAction, JobEvent};
 use dc_merge::MergePart;
 use dc_model::job::GangLauncher;
 use dc_model::syntax::shell::quoted;
@@ -35,8 +37,6 @@ use dc_spool::progress::ProgressSlots;
 use dc_spool::spool::Spool;
 use dc_sys::files::OpenDir;
 use dc_sys::mailbox::Mailbox;
-use dcsched_core::grant_window::GrantWindow;
-use dcsched_core::job::{Job, JobAction, JobEvent};
 use nix::poll::{PollFd, PollFlags};
 use starter::{StarterConnection, StarterExecutable};
 use std::collections::{BTreeSet, VecDeque};
@@ -117,8 +117,7 @@ pub fn run_local_job(session: DcrunSession<'_>, ready: ReadyLocalJob) -> Result<
     } = ready;
     // A worker is silent while it waits for items.
     if job.spec().options.items.is_none() {
-        hello.host.silence_look_ms =
-            dcsched_core::silence::look_interval_ms(job.spec().options.failure.stall_s);
+        hello.host.silence_look_ms = dc_job::silence::look_interval_ms(job.spec().options.failure.stall_s);
     }
     let (slots, launcher) =
         (PredictionCores::local(job.spec()).concurrent_subtasks_max(), prepared.inputs.launcher.clone());

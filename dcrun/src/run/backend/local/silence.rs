@@ -1,9 +1,9 @@
 //! Notices hangs of a job on this machine.
 
 use crate::run::history;
+use dc_job::job::Job;
+use dc_job::silence::{JobPart, PartOrder, PartStacks, SilenceJudge, WatchedUnit};
 use dc_model::wire::{NodeStacks, SilenceReport, ToStarter, WatchedRanks};
-use dcsched_core::job::Job;
-use dcsched_core::silence::{JobPart, PartOrder, PartStacks, SilenceJudge, WatchedUnit};
 
 #[derive(Default, Debug)]
 pub(super) struct LocalSilences(SilenceJudge);

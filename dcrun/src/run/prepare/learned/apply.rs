@@ -8,14 +8,14 @@ use crate::run::prepare::work::has_nested_blocks;
 use crate::run::prepare::{JobSetupError, ProcessEnv};
 use crate::run::request::{DomainSplit, NewJobRequest, SubtaskSource};
 use dc_domain::{Domain, HaloSpec, halo_variables};
+use dc_job::cost::{longest_first_order, makespan};
+use dc_job::cost_field;
+use dc_job::cost_field::SplitConstraints;
+use dc_job::partition::DomainSplitter;
 use dc_model::cost::{KernelMeasurements, TIMINGS_MAX};
 use dc_model::format::{count_with_noun, format_count};
 use dc_model::job::{JobRecord, JobSubtasks};
 use dc_model::{GridBlock, Subtask};
-use dcsched_core::cost::{longest_first_order, makespan};
-use dcsched_core::cost_field;
-use dcsched_core::cost_field::SplitConstraints;
-use dcsched_core::partition::DomainSplitter;
 
 /// How measured times changed a job.
 #[derive(Default, Debug)]

@@ -7,12 +7,12 @@ use crate::run::prepare::ProcessEnv;
 use dc_domain::file::DomainCoordinates;
 use dc_domain::netcdf::NetCdfAttribute;
 use dc_domain::{Domain, DomainSelection};
+use dc_job::cost_field;
 use dc_merge::npy::{self, NpyArrayHeader};
 use dc_merge::{Dtype, NetCdfOutput};
 use dc_model::cost::CostField;
 use dc_model::job::{DomainIdentity, JobRecord};
 use dc_spool::cost::CostDir;
-use dcsched_core::cost_field;
 use std::borrow::Cow;
 use std::io::Write;
 

@@ -5,10 +5,10 @@ use super::{MEAN_SUBTASK_NS_MIN, now_unix_s};
 use dc_client::report::SubtaskTiming;
 use dc_domain::mesh::MeshOrigin;
 use dc_domain::{CellInterpretation, Domain, file};
+use dc_job::cost_field::{PartTime, fit_mesh_factors};
 use dc_model::cost::{CostField, KernelMeasurements};
 use dc_model::job::{ContentHash, JobRecord};
 use dc_spool::cost::{CostDir, CostStoreError};
-use dcsched_core::cost_field::{PartTime, fit_mesh_factors};
 
 /// The file with the factors on the weights of a mesh's cells, for one command line.
 pub struct MeshCostFile<'a> {

@@ -2,9 +2,9 @@
 //! perhaps on another machine. A gang that does not fit would wait for ever.
 
 use super::MpiSetupError;
+use dc_job::core_pool::{CorePool, count_units};
+use dc_job::job::{JobSpec, SubtaskNeed, assign_to_ranks, fitting_gang_ranks};
 use dc_model::SubtaskId;
-use dcsched_core::core_pool::{CorePool, count_units};
-use dcsched_core::job::{JobSpec, SubtaskNeed, assign_to_ranks, fitting_gang_ranks};
 
 /// Checks that a gang's ranks can all run at once, each with work. Returns how many run here.
 pub fn check_gang(spec: &JobSpec) -> Result<u32, MpiSetupError> {

@@ -2,9 +2,9 @@
 
 use crate::run::prepare::work::BuiltSubtasks;
 use crate::run::request::NewJobRequest;
+use dc_job::auto_cores::{RankCoreDemand, divide_cores_by_cost};
 use dc_model::job::JobSubtasks;
 use dc_model::{Subtask, args};
-use dcsched_core::auto_cores::{RankCoreDemand, divide_cores_by_cost};
 
 pub fn uses_auto_cores(job: &NewJobRequest) -> bool {
     job.auto_cores || job.other_programs.iter().any(|part| part.auto_cores)

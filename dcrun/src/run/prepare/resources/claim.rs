@@ -6,13 +6,13 @@ use crate::run::prepare::ProcessEnv;
 use dc_host::claims::{
     CLAIM_JOB_NAME_BYTES_MAX, CpuClaimContent, CpuClaimDir, CpuClaimGuard, NeighbourClaim, core_contention,
 };
+use dc_job::core_pool::CpuBind;
+use dc_job::job::{JobSpec, fitting_gang_ranks};
+use dc_job::slots::{OrderedSubtasks, SlotAllocator, SlotAssignment};
 use dc_model::job::JobRecord;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::wire::HostGpu;
 use dc_model::{CpuSet, GresDevice, JobUuid, SubtaskId};
-use dcsched_core::core_pool::CpuBind;
-use dcsched_core::job::{JobSpec, fitting_gang_ranks};
-use dcsched_core::slots::{OrderedSubtasks, SlotAllocator, SlotAssignment};
 use std::cmp::Reverse;
 
 #[derive(Debug)]

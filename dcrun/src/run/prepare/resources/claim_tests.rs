@@ -1,6 +1,6 @@
 use super::*;
+use dc_job::job::SubtaskNeed;
 use dc_model::Topology;
-use dcsched_core::job::SubtaskNeed;
 
 fn spec(cores: &[u32], ranks: u32, bind: CpuBind) -> JobSpec {
     let needs = cores.iter().map(|cores| SubtaskNeed { cells: 10, cores: *cores, mem_bytes: 0 }).collect();

@@ -2,13 +2,13 @@
 //! anything is made, and again at a resume, perhaps on another machine.
 
 use dc_host::devices::DeviceInventory;
+use dc_job::job::JobSpec;
+use dc_job::slots::{UnplaceableReason, check_job_fits};
 use dc_model::job::JobRecord;
 use dc_model::node::gres;
 use dc_model::syntax::size;
 use dc_model::wire::{EnforcedLimits, StarterHost};
 use dc_model::{CpuBind, CpuSet, GresCounts, Rank, Subtask, SubtaskId};
-use dcsched_core::job::JobSpec;
-use dcsched_core::slots::{UnplaceableReason, check_job_fits};
 use thiserror::Error;
 
 /// Why a job does not fit on this machine.

@@ -9,6 +9,7 @@ use crate::run::request::{DomainSplit, NewJobRequest, RunOptions, SubtaskSource}
 use dc_domain::file::DomainFile;
 use dc_domain::mesh::MeshOrigin;
 use dc_domain::{Domain, file};
+use dc_job::partition::{DomainBlock, cover_remaining_cells, split_into_tiles};
 use dc_model::format::{count_with_noun, format_count};
 use dc_model::job::{BlockVersion, DomainBlocks, DomainIdentity, JobRecord, JobSubtasks};
 use dc_model::{GridBlock, Subtask, SubtaskId};
@@ -16,7 +17,6 @@ use dc_spool::journal::JobJournalReplay;
 use dc_spool::spool::Spool;
 use dc_sys::files::escaped;
 use dc_sys::hash;
-use dcsched_core::partition::{DomainBlock, cover_remaining_cells, split_into_tiles};
 use std::collections::BTreeSet;
 
 /// The domain's identity for a new job's record, with block hashes if the job uses `--continue`.

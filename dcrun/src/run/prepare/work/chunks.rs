@@ -3,8 +3,8 @@
 
 use dc_domain::Domain;
 use dc_domain::file::DomainFile;
+use dc_job::partition::{DomainBlock, DomainSplitter, split_into_tiles};
 use dc_model::GridBlock;
-use dcsched_core::partition::{DomainBlock, DomainSplitter, split_into_tiles};
 
 /// With fewer chunks for each rank, blocks of whole chunks could not be balanced.
 const CHUNKS_PER_RANK_MIN: usize = 16;

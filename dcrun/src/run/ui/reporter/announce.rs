@@ -14,12 +14,12 @@ use crate::run::ui::show::progress::JobProgress;
 use crate::run::ui::show::{failure, state};
 use crate::run::ui::{events, show};
 use dc_client::replica::PlacedAttempt;
+use dc_job::job::{JobPhase, NextRestartPoint, is_retryable};
 use dc_model::format::plural;
 use dc_model::syntax::size;
 use dc_model::{LaunchStage, Outcome, Record, Restart, RestartCause, StopReason, exit, format};
 use dc_spool::spool::Spool;
 use dc_sys::files::escaped;
-use dcsched_core::job::{JobPhase, NextRestartPoint, is_retryable};
 
 /// How an attempt ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -165,8 +165,8 @@ impl Reporter {
         let PlacedAttempt { subtask, attempt, rank, node } = rank_slot;
         let (durable, spec) = (job.durable(), job.spec());
         let entry = durable.gang.as_ref().or_else(|| durable.subtasks.get(subtask.index()));
-        let from = entry
-            .map_or(NextRestartPoint::Beginning, dcsched_core::job::DurableSubtaskState::next_restart_point);
+        let from =
+            entry.map_or(NextRestartPoint::Beginning, dc_job::job::DurableSubtaskState::next_restart_point);
         let has_restarts = entry.is_some_and(|entry| entry.failures <= spec.options.failure.restarts);
         let may_protect_files =
             spec.options.failure.protects_files || spec.options.failure.protects_launched_mpi;

@@ -3,9 +3,9 @@
 use crate::run::ui::show::progress::JobProgress;
 use crate::run::ui::show::state::RunningRankRow;
 use dc_client::replica::{JobReplica, PlacedAttempt};
+use dc_job::job::{DurableJobState, JobSpec, SubtaskPhase};
 use dc_model::job::JobRecord;
 use dc_model::{Record, SubtaskId};
-use dcsched_core::job::{DurableJobState, JobSpec, SubtaskPhase};
 use std::collections::HashMap;
 
 /// The most subtasks for which the remaining time is predicted subtask by subtask.

@@ -1,10 +1,10 @@
 //! Warns when a node makes no checkpoint copies, and when a restart cannot use the newest checkpoint.
 
 use dc_client::replica::{JobReplica, PlacedAttempt};
+use dc_job::job::DurableSubtaskState;
 use dc_model::cluster::data::NO_REPLICATION_NOTICE;
 use dc_model::wire::FromStarter;
 use dc_model::{Restart, SubtaskId};
-use dcsched_core::job::DurableSubtaskState;
 use std::collections::BTreeMap;
 
 /// Tracks the checkpoints of unfinished attempts until their subtasks restart.

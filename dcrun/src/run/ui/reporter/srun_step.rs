@@ -219,7 +219,7 @@ impl Reporter {
 
     pub(super) fn step_due_ns(&self) -> Option<u64> {
         let stop_ns = self.step.stop_signal.filter(|_| !self.step.is_stopped).map(|_| 0);
-        let is_open = !matches!(self.job.durable().phase, dcsched_core::job::JobPhase::Ended(_));
+        let is_open = !matches!(self.job.durable().phase, dc_job::job::JobPhase::Ended(_));
         [self.step.report_due_ns, self.step_limit_ns(), stop_ns]
             .into_iter()
             .flatten()

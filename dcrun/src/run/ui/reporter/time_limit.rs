@@ -7,10 +7,10 @@ use crate::run::script_step::script_run::ScriptRun;
 use crate::run::slurm_job;
 use crate::run::ui::events::JsonEvent;
 use dc_client::replica::ReplicaEndedAttempt;
+use dc_job::job::JobPhase;
+use dc_job::wind_down::{WindDownAdvice, WindDownPlanner};
 use dc_model::cluster::RankProgress;
 use dc_model::{Record, StopReason};
-use dcsched_core::job::JobPhase;
-use dcsched_core::wind_down::{WindDownAdvice, WindDownPlanner};
 use std::thread::JoinHandle;
 use std::time::Duration;
 

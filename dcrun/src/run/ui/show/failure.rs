@@ -1,7 +1,7 @@
 //! Formats the one-line message about a failed rank: which, how, and whether it is retried.
 
+use dc_job::job::NextRestartPoint;
 use dc_model::{Attempt, LaunchStage, Outcome, Rank, RestartCauseSet, SubtaskId};
-use dcsched_core::job::NextRestartPoint;
 use nix::errno::Errno;
 use nix::sys::signal::Signal;
 

@@ -2,7 +2,7 @@
 //! follows from the states of both jobs, so only the end of the whole wait is a record. docs/design/cluster-states.md has the table.
 
 use crate::cluster::{Cluster, ClusterAction, JobId};
-use crate::job::{DurableJobState, DurableSubtaskState, JobEvent, SubtaskPhase};
+use dc_job::job::{DurableJobState, DurableSubtaskState, JobEvent, SubtaskPhase};
 use dc_model::cluster::{After, ClusterRecord, When};
 use dc_model::job::Array;
 use dc_model::{Record, SubtaskId, Tick, exit};

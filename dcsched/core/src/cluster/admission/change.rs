@@ -2,7 +2,7 @@
 
 use crate::cluster::jobs::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::{Cluster, ClusterAction, JobId};
-use crate::job::{JobEvent, JobPhase};
+use dc_job::job::{JobEvent, JobPhase};
 use dc_model::cluster::{Change, ClusterRecord, Hold};
 use dc_model::job::Array;
 use dc_model::{SubtaskId, Tick};

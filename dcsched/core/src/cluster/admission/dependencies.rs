@@ -4,7 +4,7 @@
 //! has the table.
 
 use crate::cluster::{Cluster, ClusterAction, JobId};
-use crate::job::SubtaskPhase;
+use dc_job::job::SubtaskPhase;
 use dc_model::cluster::{After, ClusterRecord, Hold, When};
 use dc_model::{StopReason, Tick, TimeSpec, exit};
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,7 +98,7 @@ impl Cluster {
     /// Whether the job is known and has no array task with this index.
     fn is_task_missing(&self, id: JobId, index: u32) -> bool {
         let Some(entry) = self.durable.jobs.get(&id) else { return false };
-        let has = |spec: &crate::job::JobSpec| {
+        let has = |spec: &dc_job::job::JobSpec| {
             spec.options.array.as_ref().is_some_and(|it| it.subtask(index).is_some())
         };
         let decoded = self.job(id).and_then(|view| view.job()).map(|job| has(job.spec()));

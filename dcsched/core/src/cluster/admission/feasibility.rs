@@ -2,7 +2,7 @@
 
 use crate::cluster::query::wording::{count, there_are};
 use crate::cluster::{AllowList, Cluster, DecodedSubmission, JobId, JobSubmission, NodeId};
-use crate::job::{JobSpec, MaxSubtaskNeed};
+use dc_job::job::{JobSpec, MaxSubtaskNeed};
 use dc_model::cluster::MemoryRequest;
 use dc_model::syntax::size::format_size;
 use std::collections::BTreeSet;

@@ -1,7 +1,7 @@
 //! A new size of a waiting script or array, and a new throttle of an array.
 
 use crate::cluster::{Cluster, ClusterAction, JobId};
-use crate::job::{Job, JobEvent, JobSpec, SubtaskNeed};
+use dc_job::job::{Job, JobEvent, JobSpec, SubtaskNeed};
 use dc_model::Tick;
 use dc_model::cluster::Change;
 

@@ -6,7 +6,7 @@ use crate::cluster::state::durable::JobEntry;
 use crate::cluster::{
     ClientRequestId, Cluster, ClusterAction, DecodedSubmission, JobId, JobSubmission, NodeId,
 };
-use crate::job::{Job, JobEvent, JobPhase};
+use dc_job::job::{Job, JobEvent, JobPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{StopReason, Tick, exit};
 
@@ -173,7 +173,7 @@ impl Cluster {
             // A job that only waits for its user to come and merge holds no cores.
             let is_unwatched = self.jobs.get(&id).is_some_and(|live| live.subscriber_count == 0);
             let awaits_merge = is_unwatched
-                && self.job(id).is_some_and(|view| view.phase() == crate::job::JobPhase::Merging);
+                && self.job(id).is_some_and(|view| view.phase() == dc_job::job::JobPhase::Merging);
             if later.is_none() && !awaits_merge && !self.continues_after_gap(id) {
                 self.stop_job(now, id, StopReason::TimeLimit, String::new(), out);
             }

@@ -3,7 +3,7 @@
 
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{Cluster, ClusterAction, JobId};
-use crate::job::{Job, JobEvent, JobSpec};
+use dc_job::job::{Job, JobEvent, JobSpec};
 use dc_model::Tick;
 use dc_model::cluster::ResourceRequest;
 use std::borrow::Cow;

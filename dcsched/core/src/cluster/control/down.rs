@@ -2,7 +2,7 @@
 //! grace period.
 
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::JobEvent;
+use dc_job::job::JobEvent;
 use dc_model::cluster::control::ControlRecord;
 use dc_model::{StopReason, SubtaskId, Tick};
 

@@ -1,7 +1,7 @@
 //! Holds of single tasks of an array. A task that runs is held when it next waits.
 
 use crate::cluster::{Cluster, ClusterAction, JobId};
-use crate::job::JobEvent;
+use dc_job::job::JobEvent;
 use dc_model::cluster::control::ControlRecord;
 use dc_model::cluster::{Change, Hold};
 use dc_model::job::Array;
@@ -38,7 +38,7 @@ impl Cluster {
         let Some(array) = &spec.options.array else { return Vec::new() };
         let job = self.job(id).and_then(|view| view.job());
         let is_unfinished = |subtask: SubtaskId| {
-            job.is_none_or(|job| crate::job::is_unfinished(job.durable().subtasks[subtask.index()].phase))
+            job.is_none_or(|job| dc_job::job::is_unfinished(job.durable().subtasks[subtask.index()].phase))
         };
         let all = (0..).map(SubtaskId).zip(array.indices());
         let named = all.filter(|(_, index)| tasks.is_none_or(|tasks| tasks.subtask(*index).is_some()));

@@ -1,15 +1,13 @@
 //! The journalled state that operators and power saving have set.
 
 use crate::cluster::{JobId, NodeId};
+use dc_job::job::HeldTasks;
 use dc_model::cluster::Hold;
 use dc_model::cluster::control::{ControlRecord, NodeReboot, PowerState, QueueStateOverride, RebootStage};
 use dc_model::stored::StoredFormat;
-use dc_model::{SubtaskId, Tick, layouts};
+use dc_model::{Tick, layouts};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// The held tasks of an array. Its state machine shares the map, and so sees by the address whether it has changed.
-pub(crate) type HeldTasks = Arc<BTreeMap<SubtaskId, Hold>>;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct ControlState {

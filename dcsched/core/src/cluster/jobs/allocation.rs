@@ -3,9 +3,9 @@
 //! nothing. Jobs that are submitted into it take their cores from it, one after another or at the same time;
 //! every other job takes them from the cluster. docs/design/cluster-states.md has the table.
 
-use crate::cluster::state::core_pool::NodeCorePool;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{AllocationSubmission, ClientRequestId, Cluster, ClusterAction, JobId, NodeId};
+use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::{AllocationRequest, ClusterRecord, NodeHolding, ResourceRequest};
 use dc_model::{CpuSet, GresDevice, StopReason, Tick, exit};
 use std::collections::{BTreeMap, BTreeSet};

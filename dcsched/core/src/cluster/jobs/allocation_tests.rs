@@ -271,7 +271,7 @@ fn script_is_credited_time_its_step_waited_for_a_lost_node() {
             [a, c].into_iter().for_each(|node| world.step(ClusterEvent::Heartbeat { node, number }));
         }
         let phase = world.cluster.job(script).unwrap().phase();
-        assert_eq!(phase == crate::job::JobPhase::Running, is_stalled, "{phase:?}");
+        assert_eq!(phase == dc_job::job::JobPhase::Running, is_stalled, "{phase:?}");
     }
 }
 

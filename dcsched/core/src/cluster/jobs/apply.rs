@@ -4,7 +4,7 @@
 use crate::cluster::state::durable::ReplayedJobState;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::{ArchivedJobState, Job, JobAction, JobEvent, JobPhase, JobRules};
+use dc_job::job::{ArchivedJobState, Job, JobAction, JobEvent, JobPhase, JobRules};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{GiveUp, Tick};
 

@@ -4,7 +4,7 @@
 use super::step::script_subtask;
 use crate::cluster::admission::multi_queue::edit_policy_request;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::Job;
+use dc_job::job::Job;
 use dc_model::cluster::{Change, ClusterRecord, PolicyChange, ResourceRequest, SchedulingInfo};
 use dc_model::stored::StoredFormat;
 use dc_model::syntax::hostlist;

@@ -2,7 +2,7 @@
 
 use crate::cluster::state::durable::ReplayedJobState;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::{ArchivedJobState, SubtaskPhase};
+use dc_job::job::{ArchivedJobState, SubtaskPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::{JobEndState, JobUuid, LaunchStage, Outcome, Tick, exit};
 

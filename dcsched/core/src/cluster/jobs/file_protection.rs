@@ -3,7 +3,7 @@
 
 use crate::cluster::state::durable::JobEntry;
 use crate::cluster::{Cluster, ClusterAction, JobId};
-use crate::job::JobEvent;
+use dc_job::job::JobEvent;
 use dc_model::cluster::RankProgress;
 use dc_model::syntax::restart_on::FILES_PROTECTED_MESSAGE;
 use dc_model::wire::FileFootprint;

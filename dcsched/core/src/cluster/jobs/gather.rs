@@ -4,8 +4,8 @@
 
 use super::allocation::STOPPED_BY_SIGTERM;
 use crate::cluster::priority::policy::SECOND_NS;
-use crate::cluster::state::core_pool::NodeCorePool;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobSubmission, NodeId};
+use dc_job::node_pool::NodeCorePool;
 use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 

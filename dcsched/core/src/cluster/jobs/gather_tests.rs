@@ -3,7 +3,7 @@
 use super::*;
 use crate::cluster::tests::{SECOND, TestCluster, spec};
 use crate::cluster::{ClusterEvent, DecodedSubmission, QueuePolicy, SchedulingPolicy, SiteCalendar};
-use crate::job::{JobPhase, JobSpec};
+use dc_job::job::{JobPhase, JobSpec};
 use dc_model::cluster::{NodeRequest, ResourceRequest};
 use dc_model::job::MergeTarget;
 use dc_model::wire::FromStarter;

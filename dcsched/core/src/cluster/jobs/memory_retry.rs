@@ -2,7 +2,7 @@
 //! An array has one request, so its later tasks get more too.
 
 use crate::cluster::{Cluster, ClusterAction, JobId};
-use crate::job::JobPhase;
+use dc_job::job::JobPhase;
 use dc_model::cluster::{Change, ClusterRecord, SchedulingInfo};
 use dc_model::{Attempt, SubtaskId, Tick};
 use std::collections::BTreeMap;

@@ -3,7 +3,7 @@
 
 use crate::cluster::state::durable::JobEntry;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::{ArchivedJobState, SubtaskPhase};
+use dc_job::job::{ArchivedJobState, SubtaskPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::exit;
 use dc_model::job::RunInputs;

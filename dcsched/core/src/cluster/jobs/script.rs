@@ -1,7 +1,7 @@
 //! Batch scripts whose nodes fail: late ends, reruns, and moves to other nodes. docs/design/cluster-states.md has the table.
 
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::{JobEvent, JobPhase};
+use dc_job::job::{JobEvent, JobPhase};
 use dc_model::cluster::node::HeldAttempt;
 use dc_model::cluster::{Change, ClusterRecord};
 use dc_model::{Attempt, Outcome, StopReason, SubtaskId, Tick, exit};

@@ -4,10 +4,10 @@
 
 use super::step_demand::StepDemand;
 use crate::cluster::scheduling::placement::PlacementResult;
-use crate::cluster::state::core_pool::NodeCorePool;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobSubmission, NodeId};
-use crate::core_pool::RankPlacement;
-use crate::job::{Job, JobEvent};
+use dc_job::core_pool::RankPlacement;
+use dc_job::job::{Job, JobEvent};
+use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::{ResourceRequest, StepRequest};
 use dc_model::{CpuBind, GresDevice, Record, StopReason, SubtaskId, Tick, task_layout};
 use std::collections::{BTreeMap, BTreeSet};
@@ -159,7 +159,7 @@ impl Cluster {
         };
         let is_own = self
             .job(id)
-            .is_some_and(|view| view.uid() == job.uid && view.phase() == crate::job::JobPhase::Running);
+            .is_some_and(|view| view.uid() == job.uid && view.phase() == dc_job::job::JobPhase::Running);
         let at = self.placement_of(id, step.task).filter(|_| is_own && !self.is_being_requeued(id));
         let at = at.ok_or("Job/step already completing or completed")?;
         step.number = self.steps.counts.get(&(id, step.task)).copied().unwrap_or(0);
@@ -357,7 +357,7 @@ impl Cluster {
             return Vec::new();
         };
         let demand = StepDemand::with_runs(spec, request, step, task_layout::runs_on_nodes(nodes));
-        let own = crate::job::launch_order::distinct_nodes(nodes).iter().position(|it| *it == node);
+        let own = dc_job::job::launch_order::distinct_nodes(nodes).iter().position(|it| *it == node);
         let cores = own.and_then(|at| demand.cores_taken_from(at, self.core_pool_for_job(id, node)?));
         self.take_step_cores(now, id, &demand, |at| {
             cores.filter(|_| own == Some(at)).map(|cores| (node, cores))

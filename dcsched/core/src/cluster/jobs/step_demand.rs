@@ -1,8 +1,8 @@
 //! What a step needs on each of its nodes, and which of its script's nodes have that free.
 
 use crate::cluster::NodeId;
-use crate::cluster::state::core_pool::NodeCorePool;
-use crate::job::{JobSpec, MaxSubtaskNeed};
+use dc_job::job::{JobSpec, MaxSubtaskNeed};
+use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::{ResourceRequest, StepRequest};
 use dc_model::task_layout::{self, TaskRuns};
 use dc_model::{CpuBind, GresCounts, slurm};

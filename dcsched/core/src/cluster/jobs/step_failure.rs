@@ -2,7 +2,7 @@
 //! script is stopped, and counts as interrupted whatever its status. docs/design/cluster-states.md has the table.
 
 use crate::cluster::{Cluster, ClusterAction, JobId, JobView, NodeId};
-use crate::job::{JobAction, JobPhase};
+use dc_job::job::{JobAction, JobPhase};
 use dc_model::cluster::ClusterRecord;
 use dc_model::job::FailurePolicy;
 use dc_model::wire::FromStarter;

@@ -5,12 +5,12 @@
 use super::allocation::STOPPED_BY_SIGTERM;
 use super::step::script_subtask;
 use crate::cluster::scheduling::placement::PlacementResult;
-use crate::cluster::state::core_pool::NodeCorePool;
 use crate::cluster::state::node_shares::NodeShare;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::core_pool::RankPlacement;
-use crate::job::JobEvent;
-use crate::slots::NodeShareSpec;
+use dc_job::core_pool::RankPlacement;
+use dc_job::job::JobEvent;
+use dc_job::node_pool::NodeCorePool;
+use dc_job::slots::NodeShareSpec;
 use dc_model::cluster::node::HeldAttempt;
 use dc_model::cluster::{ClusterRecord, NodeHolding};
 use dc_model::syntax::hostlist;

@@ -7,7 +7,7 @@ use crate::cluster::priority::policy::SECOND_NS;
 use crate::cluster::scheduling::gang::check_gang_layout;
 use crate::cluster::shape::ShapeDemand;
 use crate::cluster::{Cluster, ClusterAction, JobId, JobView, NodeId};
-use crate::job::Job;
+use dc_job::job::Job;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, MoveCause, NodeRequest};
 use std::collections::{BTreeMap, BTreeSet};

@@ -4,7 +4,7 @@
 use super::outage::TIME_LIMIT_DEFERRAL_NS;
 use crate::cluster::priority::limits::JobLoad;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::JobPhase;
+use dc_job::job::JobPhase;
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
 use std::collections::{BTreeMap, BTreeSet};

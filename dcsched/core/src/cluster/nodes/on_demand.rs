@@ -1,8 +1,8 @@
 //! The cluster's side of nodes on demand: what pending jobs need, and how long such nodes stay.
 
 use crate::cluster::{Cluster, JobId, JobSubmission, NodeId};
-use crate::job::{JobSpec, MaxSubtaskNeed};
 use crate::provider::{ProviderJobDemand, ProviderRules};
+use dc_job::job::{JobSpec, MaxSubtaskNeed};
 use dc_model::Tick;
 use std::collections::BTreeMap;
 

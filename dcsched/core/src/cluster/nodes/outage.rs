@@ -2,7 +2,7 @@
 
 use crate::cluster::priority::limits::JobLoad;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::JobPhase;
+use dc_job::job::JobPhase;
 use dc_model::Tick;
 use dc_model::cluster::ClusterRecord;
 use std::ops::Range;

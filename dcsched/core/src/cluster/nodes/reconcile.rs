@@ -4,7 +4,7 @@
 use super::start_failure::{UNSTARTED_OUTCOME, abandoned_end_event};
 use crate::cluster::state::live_node::LiveNode;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, NodeRegistration};
-use crate::job::JobEvent;
+use dc_job::job::JobEvent;
 use dc_model::cluster::ClusterRecord;
 use dc_model::cluster::node::HeldAttempt;
 use dc_model::wire::FileFootprint;

@@ -1,7 +1,7 @@
 //! Starters' reports. A report is acknowledged once the decisions based on it are on disk.
 
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::JobEvent;
+use dc_job::job::JobEvent;
 use dc_model::wire::{FileFootprint, FromStarter};
 use dc_model::{JobUuid, Tick};
 use std::collections::{BTreeMap, VecDeque};

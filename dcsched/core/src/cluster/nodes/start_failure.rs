@@ -4,7 +4,7 @@
 use crate::cluster::shape::ShapeDemand;
 use crate::cluster::state::live_job::JobNodeFaults;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::JobEvent;
+use dc_job::job::JobEvent;
 use dc_model::{Attempt, LaunchStage, Outcome, SubtaskId, Tick};
 
 /// After failing to start on this many nodes, the job is taken to be at fault.

@@ -2,9 +2,9 @@
 
 use super::Occupant;
 use super::table::{LiveOccupancy, OccupancyKey};
-use crate::cluster::state::core_pool::NodeCorePool;
 use crate::cluster::{Cluster, JobId, NodeId};
-use crate::core_pool::RankPlacement;
+use dc_job::core_pool::RankPlacement;
+use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::occupancy::Occupancy;
 use dc_model::{Attempt, CpuSet, GresDevice, SubtaskId};
 

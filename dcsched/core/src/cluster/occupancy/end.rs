@@ -1,8 +1,8 @@
 //! When occupancies end, and what is kept from other jobs until then.
 
 use super::table::OccupancyKey;
-use crate::cluster::state::history::mul_div;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
+use dc_job::cost::mul_div;
 use dc_model::cluster::occupancy::{JobWaitStatus, OccupancyOrder, OccupancyRecord};
 use dc_model::{Outcome, SubtaskId, exit};
 

@@ -7,7 +7,7 @@ use crate::cluster::scheduling::free_nodes::NodeTier;
 use crate::cluster::shape::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, JobId, NodeId};
-use crate::job::MaxSubtaskNeed;
+use dc_job::job::MaxSubtaskNeed;
 use dc_model::cluster::control::PowerState;
 use dc_model::cluster::{MemoryRequest, ShapeRequest};
 use dc_model::{GresCounts, Tick};

@@ -11,7 +11,7 @@ use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::PriorityKey;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, SchedulingPolicy};
-use crate::job::{JobAction, JobEvent, JobPhase, RunningAttempt};
+use dc_job::job::{JobAction, JobEvent, JobPhase, RunningAttempt};
 use dc_model::cluster::{Change, ClusterRecord, MoveCause, StopNote};
 use dc_model::{Attempt, Outcome, SubtaskId, Tick};
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,7 +3,7 @@
 //! learned of its stop from the scheduler. docs/design/preemption-states.md has the table.
 
 use crate::cluster::{Cluster, ClusterAction, JobId};
-use crate::job::{JobEvent, JobPhase, SubtaskPhase};
+use dc_job::job::{JobEvent, JobPhase, SubtaskPhase};
 use dc_model::cluster::{ClusterRecord, StopNote};
 use dc_model::stored::StoredFormat;
 use dc_model::{Attempt, SubtaskId, Tick, layouts};

@@ -6,9 +6,9 @@ use super::preemptor::PreemptionScope;
 use super::what_if::{ReleasableCores, TrialPlacement, placed_cores};
 use crate::cluster::priority::limits::LimitedResource;
 use crate::cluster::priority::multifactor::PriorityKey;
-use crate::cluster::state::history::mul_div;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::{Job, RunningAttempt};
+use dc_job::cost::mul_div;
+use dc_job::job::{Job, RunningAttempt};
 use dc_model::CpuBind;
 use std::collections::{BTreeMap, BTreeSet};
 

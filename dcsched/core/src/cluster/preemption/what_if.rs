@@ -2,10 +2,10 @@
 //! is asked, so the answer obeys every rule that a scheduling pass does.
 
 use crate::cluster::scheduling::free_nodes::NodeOfferMode;
-use crate::cluster::state::history::mul_div;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, JobId, NodeId};
-use crate::job::{CoreDemand, Job};
+use dc_job::cost::mul_div;
+use dc_job::job::{CoreDemand, Job};
 use dc_model::cluster::{NodeHolding, NodeRequest};
 use std::collections::BTreeMap;
 

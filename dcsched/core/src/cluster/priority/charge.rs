@@ -3,9 +3,9 @@
 use super::held_resources::count_gpus;
 use super::policy::SchedulingPolicy;
 use crate::cluster::jobs::task_allocations::TaskAllocation;
-use crate::cluster::state::core_pool::NodeCorePool;
-use crate::cluster::state::history::mul_div;
 use crate::cluster::{Cluster, JobId, NodeId};
+use dc_job::cost::mul_div;
+use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::{BilledResources, ChargeWeights, NodeSize, ResourceRequest};
 use dc_model::node::gres::{GPU_KIND, SHARD_KIND};
 use dc_model::{CpuSet, GresCounts, GresDevice, SubtaskId};

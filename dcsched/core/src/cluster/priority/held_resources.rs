@@ -3,7 +3,7 @@
 use super::charge::asks_for_shards;
 use super::limits::LimitedResource;
 use crate::cluster::{Cluster, JobId, JobSubmission, NodeId};
-use crate::job::Job;
+use dc_job::job::Job;
 use dc_model::node::gres::GPU_KIND;
 use dc_model::{GresCounts, GresDevice};
 

@@ -3,8 +3,8 @@
 use super::policy::{DAY_NS, SECOND_NS};
 use super::predict::DurationEstimate;
 use super::queue_index::Subqueue;
-use crate::cluster::state::history::mul_div;
 use crate::cluster::{Cluster, JobId};
+use dc_job::cost::mul_div;
 use dc_model::Tick;
 use dc_model::cluster::query::pending::PriorityFactors;
 use std::cmp::Reverse;

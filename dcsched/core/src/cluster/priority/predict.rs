@@ -2,10 +2,10 @@
 
 use super::policy::SECOND_NS;
 use crate::cluster::scheduling::releases::ExpectedRelease;
-use crate::cluster::state::history::mul_div;
 use crate::cluster::state::live_job::LiveJob;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, ClusterAction, JobId};
+use dc_job::cost::mul_div;
 use dc_model::Tick;
 use dc_model::cluster::{ClusterRecord, ResourceRequest, SchedulingInfo};
 

@@ -3,7 +3,7 @@
 use super::wording::count;
 use crate::cluster::shape::ShapeDemand;
 use crate::cluster::{Cluster, JobId, NodeId};
-use crate::job::JobPhase;
+use dc_job::job::JobPhase;
 use dc_model::cluster::{MemoryRequest, NodeState};
 
 impl Cluster {

@@ -4,7 +4,7 @@ use crate::cluster::state::durable::{JobEntry, NodeRecord};
 use crate::cluster::state::live_job::{JobStateRef, LiveJob};
 use crate::cluster::state::live_node::LiveNode;
 use crate::cluster::{Cluster, JobId, NodeId};
-use crate::job::{ArchivedJobState, Job, JobPhase};
+use dc_job::job::{ArchivedJobState, Job, JobPhase};
 use dc_model::cluster::node::NodeIncarnation;
 use dc_model::cluster::{NodeState, ResourceRequest};
 use dc_model::codec::ByteWriter;

@@ -10,7 +10,7 @@ use crate::cluster::priority::predict::DurationEstimate;
 use crate::cluster::shape::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, choose_shape};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, JobId, LiveNode, NodeId};
-use crate::job::GangShape;
+use dc_job::job::GangShape;
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
 use std::cmp::Reverse;

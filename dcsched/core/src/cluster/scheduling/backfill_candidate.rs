@@ -3,9 +3,9 @@
 
 use super::free_nodes::NodeTier;
 use crate::cluster::shape::{NodeOffer, ShapeDemand};
-use crate::cluster::state::core_pool::NodeCorePool;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, LiveNode, NodeId};
+use dc_job::node_pool::NodeCorePool;
 use dc_model::Tick;
 use std::cell::RefCell;
 use std::ops::Range;

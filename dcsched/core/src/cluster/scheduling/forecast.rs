@@ -7,7 +7,7 @@ use super::releases::ExpectedReleases;
 use crate::cluster::priority::multifactor::{PriorityKey, PriorityWalk};
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, JobId, NodeId};
-use crate::job::GangShape;
+use dc_job::job::GangShape;
 use dc_model::Tick;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -3,7 +3,7 @@
 
 use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::{Cluster, JobId, NodeId};
-use crate::job::CoreDemand;
+use dc_job::job::CoreDemand;
 use dc_model::cluster::{NodeRequest, NodeSize};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -195,7 +195,7 @@ impl Cluster {
     fn restricted_free_nodes(&self, id: JobId, request: &NodeRequest) -> Option<Vec<FreeNode>> {
         if let Some(allocation) = self.allocation_of(id) {
             let cores = self.allocation_pools(id, allocation);
-            let key = |(&node, cores): (&NodeId, &crate::cluster::state::core_pool::NodeCorePool)| {
+            let key = |(&node, cores): (&NodeId, &dc_job::node_pool::NodeCorePool)| {
                 let speed = Reverse(self.nodes.get(&node).map_or(0, |node| node.effective_speed_permille()));
                 FreeNode {
                     tier: NodeTier::default(),

@@ -4,10 +4,10 @@
 use super::backfill::WholeJobRequest;
 use super::free_nodes::NodeOfferMode;
 use super::placement::PlacementResult;
-use crate::auto_cores::max_ranks_on_node;
 use crate::cluster::query::wording::count;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::{CoreDemand, GangShape, JobEvent, JobSpec, min_gang_shape};
+use dc_job::auto_cores::max_ranks_on_node;
+use dc_job::job::{CoreDemand, GangShape, JobEvent, JobSpec, min_gang_shape};
 use dc_model::Tick;
 use dc_model::cluster::NodeRequest;
 

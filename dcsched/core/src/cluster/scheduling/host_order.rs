@@ -3,7 +3,7 @@
 
 use super::free_nodes::NodeOfferMode;
 use crate::cluster::{Cluster, JobId, NodeId};
-use crate::job::{CoreDemand, GangShape};
+use dc_job::job::{CoreDemand, GangShape};
 use dc_model::cluster::NodeRequest;
 use dc_model::syntax::hostlist::natural_sort_key;
 use std::collections::BTreeMap;

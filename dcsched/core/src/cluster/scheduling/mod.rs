@@ -7,7 +7,6 @@ pub(super) mod features;
 pub(super) mod forecast;
 pub(super) mod free_nodes;
 pub(super) mod gang;
-pub(super) mod gang_plan;
 pub(super) mod gres;
 pub(super) mod host_order;
 pub(super) mod licenses;

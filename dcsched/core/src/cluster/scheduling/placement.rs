@@ -8,8 +8,8 @@ use crate::cluster::priority::held_resources::count_gpus;
 use crate::cluster::state::node_shares::NodeShare;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId};
-use crate::job::{CoreDemand, GangShape, JobEvent};
-use crate::slots::NodeShareSpec;
+use dc_job::job::{CoreDemand, GangShape, JobEvent};
+use dc_job::slots::NodeShareSpec;
 use dc_model::cluster::NodeRequest;
 use dc_model::{RankDistribution, Tick};
 

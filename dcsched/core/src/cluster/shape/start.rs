@@ -1,10 +1,10 @@
 //! Finds the shape of a waiting script on the free nodes, and picks its cores and devices there.
 
 use super::{NodeOffer, NodeShape, ShapeDemand, ShapeLimits, ShapeRules, choose_shape};
-use crate::cluster::state::core_pool::NodeCorePool;
-use crate::cluster::state::history::mul_div;
 use crate::cluster::state::resource_amount::ResourceAmount;
 use crate::cluster::{Cluster, JobId, NodeId};
+use dc_job::cost::mul_div;
+use dc_job::node_pool::NodeCorePool;
 use dc_model::GresCounts;
 use dc_model::cluster::{HoldingShare, MemoryRequest, NodeHolding, NodeRequest, ShapeRequest};
 

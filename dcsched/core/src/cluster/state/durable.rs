@@ -8,7 +8,7 @@ use crate::cluster::moves::history::MoveHistory;
 use crate::cluster::preemption::preemptor::PreemptorState;
 use crate::cluster::preemption::stop_notes::AttemptStopNotes;
 use crate::cluster::{JobId, NodeId, RenameJobFn};
-use crate::job::{self, JobSpec};
+use dc_job::job::{self, JobSpec};
 use dc_model::cluster::control::ControlRecord;
 use dc_model::cluster::{
     AllocationRequest, Change, ClusterRecord, Hold, HoldingShare, NodeHolding, NodeSize, ResourceRequest,

@@ -1,5 +1,6 @@
 //! The durable inputs of priorities: usage of each user in each account, and the last run times of each kernel.
 
+use dc_job::cost::mul_div;
 use dc_model::cluster::{AccountUsage, BudgetPeriod, BudgetUsage};
 use dc_model::stored::StoredFormat;
 use dc_model::{layout, layouts};
@@ -90,8 +91,3 @@ layout!(StoredFormat: UsageHistory, 8,
     }
     Ok(history)
 });
-
-/// `value` × `times` / `per`, without overflow.
-pub(crate) fn mul_div(value: u64, times: u64, per: u64) -> u64 {
-    u64::try_from(u128::from(value) * u128::from(times) / u128::from(per.max(1))).unwrap_or(u64::MAX)
-}

@@ -3,8 +3,8 @@
 use super::node_shares::JobNodeShares;
 use crate::cluster::NodeId;
 use crate::cluster::jobs::memory_retry::MemoryRetries;
-use crate::grant_window::GrantWindow;
-use crate::job::{ArchivedJobState, CoreDemand, DurableJobState, Job, JobPhase};
+use dc_job::grant_window::GrantWindow;
+use dc_job::job::{ArchivedJobState, CoreDemand, DurableJobState, Job, JobPhase};
 use dc_model::Tick;
 use dc_model::cluster::node::NodeIncarnation;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,8 @@
 //! A node's live state: its connection, its cores, and which jobs have them.
 
-use super::core_pool::NodeCorePool;
 use crate::cluster::scheduling::free_nodes::{FreeNode, NodeTier};
 use crate::cluster::{Cluster, ClusterAction, JobId, NodeId, NodeRegistration};
+use dc_job::node_pool::NodeCorePool;
 use dc_model::cluster::NodeState;
 use dc_model::cluster::control::RebootStage;
 use dc_model::cluster::node::NodeIncarnation;

@@ -1,7 +1,5 @@
 //! The cluster's state: what the journal and snapshots store, and the live state of jobs and nodes.
 
-pub(super) mod core_pool;
-pub(super) mod device_pool;
 pub(super) mod durable;
 pub(super) mod history;
 pub(super) mod incidents;

@@ -1,7 +1,7 @@
 //! A job's cores, as node shares, with totals so that nothing iterates over all shares.
 
-use super::history::mul_div;
 use crate::cluster::NodeId;
+use dc_job::cost::mul_div;
 use dc_model::Tick;
 use std::collections::BTreeMap;
 

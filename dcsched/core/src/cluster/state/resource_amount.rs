@@ -1,7 +1,7 @@
 //! Cores, memory and counted resources of one node, as backfill and preemption count them.
 
-use super::core_pool::NodeCorePool;
 use super::sharded_gpus::ShardedGpus;
+use dc_job::node_pool::NodeCorePool;
 use dc_model::node::gres::{GPU_KIND, SHARD_KIND, gres_request_matches, split_gres_name};
 use dc_model::{GresCounts, GresDevice};
 

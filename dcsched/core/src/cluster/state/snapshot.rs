@@ -7,7 +7,7 @@ use super::live_job::{JobStateRef, LiveJob};
 use crate::cluster::jobs::array_lanes::ArrayLanePositions;
 use crate::cluster::moves::history::MoveHistory;
 use crate::cluster::{Cluster, ClusterConfig};
-use crate::job::{self, JobSpec};
+use dc_job::job::{self, JobSpec};
 use dc_model::cluster::{AllocationRequest, ResourceRequest};
 use dc_model::codec::{ByteLayout, ByteReader, ByteWriter, DecodeError, LengthPrefixed};
 use dc_model::stored::StoredFormat;

@@ -5,7 +5,7 @@ use super::{
     Cluster, ClusterAction, ClusterConfig, ClusterEvent, DecodedSubmission, JobId, JobSubmission, NodeId,
     NodeRegistration,
 };
-use crate::job::{JobSpec, SubtaskNeed};
+use dc_job::job::{JobSpec, SubtaskNeed};
 use dc_model::cluster::node::{HeldAttempt, NodeIncarnation};
 use dc_model::cluster::{ClusterRecord, NodeRequest, ResourceRequest};
 use dc_model::wire::FromStarter;

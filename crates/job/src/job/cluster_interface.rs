@@ -1,0 +1,42 @@
+//! The interface of a job to the cluster around it.
+
+use super::{DurableJobState, Job, JobSpec, RunningAttempt};
+use dc_model::{Attempt, SubtaskId};
+
+impl Job {
+    /// Creates a job from a known durable state, ready for recovery.
+    #[must_use]
+    pub fn from_durable(spec: JobSpec, durable: DurableJobState) -> Self {
+        Self::from_state(spec, durable)
+    }
+
+    /// Whether this attempt was granted before the scheduler's restart, and no node has reported it since.
+    #[must_use]
+    pub fn is_unreported(&self, subtask: SubtaskId, attempt: Attempt) -> bool {
+        let entry = self.durable.subtasks.get(subtask.index());
+        self.live.unreported.contains(subtask) && entry.is_some_and(|entry| entry.attempt == attempt)
+    }
+
+    /// How many subtasks have not finished and do not run.
+    pub fn waiting_count(&self) -> usize {
+        self.unfinished_count.saturating_sub(self.live.all_running().len())
+    }
+
+    /// Whether every subtask is done or has failed.
+    pub fn has_finished_all(&self) -> bool {
+        self.unfinished_count == 0
+    }
+
+    /// All attempts launched in the selected node shares that have not ended, sorted by subtask. Includes prelaunched
+    /// attempts.
+    #[must_use]
+    pub fn attempts_launched_in(&self, is_selected: impl Fn(u32) -> bool) -> Vec<RunningAttempt> {
+        let all = self.live.all_running().into_iter();
+        all.filter(|running| is_selected(running.placement.node_share)).collect()
+    }
+
+    /// The number of attempts that run, or were launched before the scheduler's restart and may run.
+    pub fn launched_count(&self) -> usize {
+        self.live.all_running().len() + self.live.unreported.launched_count()
+    }
+}
