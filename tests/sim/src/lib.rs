@@ -6,6 +6,7 @@
 //!
 //! [`one_machine`] simulates dcrun without a cluster.
 
+mod action_hash;
 mod allocations;
 mod checker;
 mod clocks;

@@ -1,5 +1,6 @@
 //! One simulation run: events in order, until all jobs have ended or a checker has found a violation.
 
+use crate::action_hash::ActionHash;
 use crate::allocations::{SimAllocation, random_allocations};
 use crate::checker::InvariantChecker;
 use crate::disk::SimJournal;
@@ -62,6 +63,8 @@ pub struct SimulationReport {
     pub counts: BTreeMap<&'static str, u32>,
     /// Virtual time, in ns.
     pub took_ns: Tick,
+    /// The hash of every action of the scheduler's core, in order and with its time.
+    pub action_hash: u64,
 }
 
 pub struct ClusterSimulation {
@@ -88,6 +91,7 @@ pub struct ClusterSimulation {
     pub last_busy_at: Tick,
     pub allocations: Vec<SimAllocation>,
     pub checker: InvariantChecker,
+    pub action_hash: ActionHash,
     pub is_trace: bool,
 }
 
@@ -110,6 +114,7 @@ pub fn run_simulation(seed: u64, faults: FaultRates, planted_bug: PlantedCluster
         violation: world.checker.violation,
         counts: world.checker.counts,
         took_ns: world.queue.now,
+        action_hash: world.action_hash.value(),
     }
 }
 
@@ -172,6 +177,7 @@ impl ClusterSimulation {
             registering: 0,
             last_busy_at: 0,
             checker: InvariantChecker::default(),
+            action_hash: ActionHash::default(),
             is_trace: std::env::var_os("DC_TRACE").is_some(),
         }
     }

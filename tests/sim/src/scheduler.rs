@@ -66,6 +66,9 @@ impl ClusterSimulation {
         let Some(scheduler) = &mut self.scheduler else { return };
         let mut actions = Vec::new();
         scheduler.cluster.step(now, event, &mut actions);
+        for action in &actions {
+            self.action_hash.add(now, action);
+        }
         self.check_gangs(&actions);
         let mut to_disconnect = Vec::new();
         for action in actions {

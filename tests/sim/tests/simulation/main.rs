@@ -3,6 +3,7 @@
 
 mod cluster;
 mod one_machine;
+mod recording;
 
 use std::ops::Range;
 
