@@ -1,0 +1,63 @@
+//! The core with its journal. No other file of this test calls a method of `Cluster`.
+
+use crate::kind::decode_spec;
+use dc_model::Tick;
+use dc_model::cluster::{Change, ClusterRecord, ResourceRequest};
+use dcsched_core::cluster::{
+    ArrayTaskNeed, Cluster, ClusterAction, ClusterConfig, ClusterEvent, JobId, NodeId,
+};
+
+pub struct Scheduler {
+    core: Cluster,
+    journal: Vec<ClusterRecord>,
+}
+
+impl Scheduler {
+    pub fn from_journal(journal: Vec<ClusterRecord>) -> Self {
+        let mut core = Cluster::new(ClusterConfig::default()).with_spec_decoder(decode_spec);
+        for record in &journal {
+            if let Err(error) = core.replay(record, decode_spec) {
+                panic!("cannot replay {record:?}: {error:?}");
+            }
+        }
+        core.set_last_seq(journal.len() as u64);
+        Self { core, journal }
+    }
+
+    pub fn step(&mut self, now: Tick, event: ClusterEvent) -> Vec<ClusterAction> {
+        let mut actions = Vec::new();
+        self.core.step(now, event, &mut actions);
+        for action in &actions {
+            if let ClusterAction::Append { record, .. } = action {
+                self.journal.push(record.clone());
+            }
+        }
+        actions
+    }
+
+    pub fn journal(&self) -> &[ClusterRecord] {
+        &self.journal
+    }
+
+    pub fn next_deadline(&self) -> Option<Tick> {
+        self.core.next_deadline()
+    }
+
+    pub fn complete_shape(&self, uid: u32, request: &mut ResourceRequest) -> Option<ArrayTaskNeed> {
+        self.core.complete_shape(uid, request)
+    }
+
+    pub fn refusal_of_change(&self, job: JobId, change: &Change) -> Option<String> {
+        let error = self.core.check_change(job, change).err()?;
+        Some(error.to_string())
+    }
+
+    pub fn refusal_of_suspension(&self, job: JobId, is_suspended: bool) -> Option<String> {
+        let error = self.core.check_suspension(job, is_suspended).err()?;
+        Some(error.to_string())
+    }
+
+    pub fn drain_outcomes(&self, node: NodeId) -> Vec<String> {
+        self.core.drain_outcomes(&[node])
+    }
+}
